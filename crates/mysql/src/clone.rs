@@ -6,6 +6,7 @@ use crate::{
     copy::{COPY, remove},
     private::Private,
     quoted,
+    settings::USUAL,
 };
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::sleep;
@@ -48,7 +49,9 @@ impl Instance {
         self.forget_copies()?;
         let (fetcher, copy) = (self.growing(FETCHER)?, self.growing(COPY)?);
         let (scratch, target) = (&fetcher.layout.data_dir, &copy.layout.data_dir);
-        let alike = parameters.iter().filter(|(name, _)| ALIKE.contains(&name.as_str()));
+        // What is usual has to be said as well: builds differ in their defaults. The last word counts.
+        let own = parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let alike = USUAL.into_iter().chain(own).filter(|(name, _)| ALIKE.contains(name));
         let alike = alike.map(|(name, value)| format!("--{name}={value}"));
         let options: Vec<String> = CARELESS.map(str::to_owned).into_iter().chain(alike).collect();
         fetcher.initialize(&options, &[]).await?;
