@@ -2,6 +2,7 @@
 //! small and in text. Nothing is encrypted: agents use the server's private socket.
 
 use crate::{Error, Flavour, Result};
+use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 
 /// A packet of so many bytes is continued by the next one. Nothing here is that long.
@@ -42,6 +43,8 @@ pub struct Session {
     /// Of the packet that is written next.
     pub(crate) sequence: u8,
     pub(crate) flavour: Flavour,
+    /// The server's, where it is reached by its socket.
+    pub(crate) process: Option<Pid>,
     /// An answer was not read to its end: what comes next does not belong to the next statement.
     is_amiss: bool,
 }
@@ -50,7 +53,7 @@ impl Session {
     /// Nothing has been said yet.
     pub(crate) fn begin(stream: Box<dyn Stream>) -> Self {
         let stream = BufReader::new(stream);
-        Self { stream, sequence: 0, flavour: Flavour::Mariadb, is_amiss: false }
+        Self { stream, sequence: 0, flavour: Flavour::Mariadb, process: None, is_amiss: false }
     }
 
     /// What it goes over. The server says nothing by itself, so nothing of it is left in the buffer.

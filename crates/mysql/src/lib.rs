@@ -16,6 +16,7 @@
 //! | `settings` | its configuration file |
 //! | `client`, `login` | a connection to it |
 //! | `standby`, `primary` | what is asked of it in either role |
+//! | `stop` | how a standby stops at once |
 //! | `busy` | whether its clients have something under way |
 //! | `observe` | what it says of itself |
 //! | `disk` | what its data directory says while it does not run |
@@ -66,6 +67,7 @@ mod set;
 mod settings;
 mod standby;
 mod stays;
+mod stop;
 mod strays;
 mod tables;
 mod traces;

@@ -5,6 +5,7 @@ use crate::{
     Error, Flavour, Result, Session,
     client::{Stream, broken},
 };
+use nix::unistd::Pid;
 use sempre_wire::my::{
     Asked, Greeting, Login, SCRAMBLE,
     auth::{CACHING_SHA2, NATIVE, NativeKey, SHA2_ENOUGH, SHA2_PASSWORD, sha2_proof},
@@ -26,7 +27,10 @@ impl Session {
     /// Logs in by a Unix socket.
     pub async fn connect(socket: &Path, user: &str, password: &str) -> Result<Self> {
         let stream = UnixStream::connect(socket).await.map_err(Error::io("connect to", socket))?;
-        Self::log_in(Box::new(stream), true, None, user, password).await
+        let process = stream.peer_cred().ok().and_then(|peer| peer.pid()).map(Pid::from_raw);
+        let mut session = Self::log_in(Box::new(stream), true, None, user, password).await?;
+        session.process = process;
+        Ok(session)
     }
 
     /// Logs in over TCP, with TLS if the server has it: others than MySQL can do without.

@@ -221,8 +221,8 @@ impl Instance {
         if flavour == Flavour::Mariadb {
             must("gtid_domain_id", gtid::DOMAIN.to_string());
             must("init_rpl_role", role.into());
-            // A standby that stops receiving logs in at its primary to say so, which may be gone. Seconds:
-            // less than a lease, which is waited out at the same time.
+            // A standby that stops receiving logs in at its primary to say so, which may be gone. Seconds, for
+            // where it cannot be hurried (`stop`): less than a lease, which is waited out at the same time.
             must("rpl_semi_sync_slave_kill_conn_timeout", "1".into());
         }
         if is_primary {

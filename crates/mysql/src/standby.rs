@@ -12,9 +12,6 @@ const HEARTBEAT: &str = "0.25";
 /// Its binary logs do not have what this server has, or do not go back that far: MariaDB's number, MySQL's.
 const NOT_IN_ITS_LOGS: [u32; 2] = [1236, 13114];
 
-/// The threads of MySQL that apply what a standby receives.
-const APPLIERS: &str = "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = 'system user' AND STATE = 'Waiting for an event from Coordinator'";
-
 /// From whom a standby receives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upstream {
@@ -47,7 +44,7 @@ pub enum Link {
 pub(crate) struct Status {
     /// It receives: `Yes`, `No`, or it connects.
     receives: String,
-    applies: bool,
+    pub(crate) applies: bool,
     /// Its last errors: number and words.
     receiving: (u32, String),
     applying: (u32, String),
@@ -114,27 +111,10 @@ impl Session {
         Ok(self.status().await?.map_or(Link::Off, |status| status.link()))
     }
 
-    /// No more is received. What was, is applied still.
-    pub async fn stop_receiving(&mut self) -> Result<()> {
-        self.run([self.words("STOP SLAVE IO_THREAD")]).await
-    }
-
-    /// Ends replication. All that came whole must be applied; the rest of a transaction that was cut off is
-    /// thrown away.
-    pub(crate) async fn stop_replicating(&mut self) -> Result<()> {
-        self.stop_receiving().await?;
-        if self.flavour == Flavour::Mysql {
-            // They would wait a minute for the rest.
-            let appliers = self.query(APPLIERS).await?;
-            self.kill(&appliers.rows).await;
-        }
-        self.run([self.words("STOP SLAVE")]).await
-    }
-
     /// The primary is asked at once, instead of in a second.
     pub async fn connect_again(&mut self) -> Result<()> {
-        self.run(["STOP SLAVE IO_THREAD", "START SLAVE IO_THREAD"].map(|text| self.words(text)))
-            .await
+        self.stop_receiving().await?;
+        self.run([self.words("START SLAVE IO_THREAD")]).await
     }
 }
 

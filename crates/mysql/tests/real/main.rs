@@ -9,3 +9,4 @@ mod making;
 mod parameters;
 mod replicating;
 mod servers;
+mod stopping;

@@ -172,7 +172,7 @@ impl Server {
     }
 
     /// How others reach it.
-    fn upstream(&self, counts: bool) -> Upstream {
+    pub fn upstream(&self, counts: bool) -> Upstream {
         let (host, password) = ("127.0.0.1".into(), REPLICATION.into());
         Upstream { host, port: self.instance.port, password, counts }
     }
