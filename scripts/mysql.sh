@@ -1,80 +1,35 @@
 #!/bin/sh
-# Puts a real MySQL (9.x, of Debian's unstable release) with all its libraries into a folder of its own, for systems whose packages
-# have none: nothing is installed, and root is not needed. Prints the path of its `mysqld`. Does nothing that is done already.
-# With `router` it does the same for MySQL Router, which `cargo xtask bench` compares with.
+# Puts a real MySQL with all its libraries into a folder of its own, for systems whose packages have none: nothing is installed,
+# and root is not needed. Prints the path of the program. Does nothing that is done already.
+#
+#   scripts/mysql.sh          MySQL 9.x, of Debian's unstable release
+#   scripts/mysql.sh 8.4      the oldest release that sempre takes, of conda-forge; needs `micromamba`
+#   scripts/mysql.sh router   MySQL Router, which `cargo xtask bench` compares with
 #
 #     SEMPRE_MYSQLD=$(scripts/mysql.sh) cargo nextest run --run-ignored all -E 'test(mysql)'
 set -eu
 
 # Members run as system users of their own, so it cannot be below a private home.
 where=${SEMPRE_MYSQL:-/var/tmp/sempre-mysql}
-packages="mysql-server-core mysql-client-core"
-programs="usr/sbin/mysqld usr/bin/mysql usr/bin/mysqladmin usr/bin/mysqldump usr/bin/mysqlbinlog usr/bin/my_print_defaults"
-if [ "${1:-}" = router ]; then
-    where=$where-router
-    packages=mysql-router
-    programs="usr/bin/mysqlrouter usr/bin/mysqlrouter_keyring"
-fi
-# The first of them is what is asked for.
-program=$where/${programs%% *}
+unstable=$(dirname "$0")/unstable.sh
 
-# The programs in this folder are to use its libraries, and not the system's. Those that do are left alone.
-use_own_libraries() {
-    folder=$1
-    libraries=$(dirname "$(find "$folder/usr/lib" -name 'ld-linux*' | head -n 1)")
-    loader=$(basename "$(find "$libraries" -name 'ld-linux*')")
-    final=$where${libraries#"$folder"}
-    patchelf() { "$libraries/$loader" --library-path "$libraries" "$folder/usr/bin/patchelf" "$@"; }
-    for file in $programs; do
-        if [ "$(patchelf --print-interpreter "$folder/$file")" != "$final/$loader" ]; then
-            # Whoever starts it meanwhile finds one of the two, and all of it.
-            cp -p "$folder/$file" "$folder/$file.new"
-            patchelf --set-interpreter "$final/$loader" --force-rpath \
-                --set-rpath "$final:$where/usr/lib/mysql-router" "$folder/$file.new"
-            mv "$folder/$file.new" "$folder/$file"
+case "${1:-}" in
+    "")
+        program=$("$unstable" "$where" "mysql-server-core mysql-client-core" \
+            "usr/sbin/mysqld usr/bin/mysql usr/bin/mysqladmin usr/bin/mysqldump usr/bin/mysqlbinlog usr/bin/my_print_defaults")
+        ;;
+    8.4)
+        program=$where-8.4/bin/mysqld
+        if [ ! -x "$program" ]; then
+            command -v micromamba >/dev/null || { echo "$0: MySQL 8.4 is fetched by micromamba, which is not installed" >&2; exit 1; }
+            micromamba create --quiet --yes --prefix "$where-8.4" --override-channels --channel conda-forge \
+                mysql-server=8.4 mysql-client=8.4 >&2
+            chmod -R go+rX "$where-8.4"
         fi
-    done
-}
-
-if [ ! -x "$program" ]; then
-    work=$(mktemp -d)
-    trap 'rm -rf "$work" "$where.new"' EXIT
-    mkdir -p "$work/state/lists/partial" "$work/cache/archives/partial" "$work/none"
-    : >"$work/status"
-    keys=/usr/share/keyrings/debian-archive-keyring.gpg
-    echo "deb [signed-by=$keys] http://deb.debian.org/debian sid main" >"$work/sources.list"
-    # As if nothing were installed: so every library comes along.
-    cat >"$work/apt.conf" <<CONF
-Dir::State "$work/state";
-Dir::State::status "$work/status";
-Dir::Cache "$work/cache";
-Dir::Etc::sourcelist "$work/sources.list";
-Dir::Etc::sourceparts "$work/none";
-Dir::Etc::preferencesparts "$work/none";
-APT::Install-Recommends "false";
-APT::Sandbox::User "";
-CONF
-    export APT_CONFIG="$work/apt.conf"
-    apt-get update -qq >&2
-    # shellcheck disable=SC2086 # a list
-    apt-get install -y -qq --download-only $packages patchelf >&2
-    rm -rf "$where.new"
-    mkdir -p "$where.new"
-    for package in "$work"/cache/archives/*.deb; do
-        dpkg-deb -x "$package" "$where.new"
-    done
-    use_own_libraries "$where.new"
-    # What the router's own libraries say of this would count for more.
-    find "$where.new/usr/lib" -path '*/mysql*router/*' -name '*.so*' -type f | while read -r file; do
-        patchelf --remove-rpath "$file"
-    done
-    chmod -R go+rX "$where.new"
-    rm -rf "$where"
-    mv "$where.new" "$where"
-else
-    # It may be from a time when fewer programs were wanted.
-    use_own_libraries "$where"
-fi
+        ;;
+    router) program=$("$unstable" "$where-router" mysql-router "usr/bin/mysqlrouter usr/bin/mysqlrouter_keyring") ;;
+    *) echo "usage: $0 [8.4|router]" >&2; exit 2 ;;
+esac
 case $program in
     *mysqld) "$program" --no-defaults --version >&2 ;;
     *) "$program" --version >&2 ;;
