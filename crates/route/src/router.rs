@@ -226,10 +226,11 @@ enum Serving {
 
 impl Serving {
     async fn run(self, client: Stream) {
+        // Boxed, or each session would take as much room as one of the largest kind.
         match self {
-            Serving::Pass(shared) => session::run(client, None, &shared).await,
-            Serving::Proxy(proxy) => proxy::run(client, &proxy).await,
-            Serving::MySql(front) => my::run(client, &front).await,
+            Serving::Pass(shared) => Box::pin(session::run(client, None, &shared)).await,
+            Serving::Proxy(proxy) => Box::pin(proxy::run(client, &proxy)).await,
+            Serving::MySql(front) => Box::pin(my::run(client, &front)).await,
         }
     }
 

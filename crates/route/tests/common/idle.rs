@@ -30,8 +30,9 @@ fn resident_bytes() -> usize {
 }
 
 const SESSIONS: usize = 1_000;
-/// 5,000 sessions in 60 MB, the test's own two sockets a session included.
-const BYTES_A_SESSION: usize = 12_000;
+/// 5,000 sessions in 35 MB, the test's own two sockets a session included. Those of a real server take some more, and
+/// 60 MB are the limit.
+const BYTES_A_SESSION: usize = 7_000;
 
 /// Measures sessions of a style, in a process that does nothing else.
 pub async fn measure(style: Style) {
