@@ -10,6 +10,7 @@ use std::{
     sync::{Mutex, MutexGuard},
     time::{Duration, SystemTime},
 };
+use tokio::sync::OnceCell;
 use tokio_postgres::{
     Client, NoTls, Row, Socket, Statement,
     config::{ChannelBinding, SslMode},
@@ -39,6 +40,8 @@ pub struct Session {
     pub(crate) client: Client,
     pub(crate) instance: Option<Instance>,
     pub(crate) observe: Statement,
+    /// Of [`Session::password_verifier`], which routing calls for each log-in.
+    verifier: OnceCell<Statement>,
     pub(crate) memory: Mutex<crate::observe::Memory>,
     /// System identifier and version, which do not change while a connection lasts.
     pub(crate) system_identifier: u64,
@@ -161,6 +164,7 @@ impl Session {
                 client,
                 instance,
                 observe,
+                verifier: OnceCell::new(),
                 memory: Mutex::default(),
                 // PostgreSQL shows the 64 bits as a signed number.
                 system_identifier: system_identifier as u64,
@@ -315,7 +319,11 @@ impl Session {
         let doing = "look up how a password is stored";
         let sql = "SELECT (SELECT rolpassword FROM pg_authid WHERE rolname = $1 AND rolcanlogin \
              AND (rolvaliduntil IS NULL OR rolvaliduntil > now()))";
-        get(&self.row(doing, sql, &[&role]).await?, 0, doing)
+        let row = async {
+            let statement = self.verifier.get_or_try_init(|| self.client.prepare(sql)).await?;
+            self.client.query_one(statement, &[&role]).await
+        };
+        get(&row.await.map_err(|e| Error::query(doing, &e))?, 0, doing)
     }
 
     /// Ends all client backends. Returns how many.

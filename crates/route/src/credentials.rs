@@ -9,8 +9,12 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
-use tokio::{sync::watch, task::AbortHandle, time::timeout};
-use tokio_postgres::{Client, Config, NoTls, types::ToSql};
+use tokio::{
+    sync::{OnceCell, watch},
+    task::AbortHandle,
+    time::timeout,
+};
+use tokio_postgres::{Client, Config, NoTls, Statement};
 
 /// A database that has not answered by then is passed over.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -44,6 +48,8 @@ struct Kept {
     /// The address it is connected by.
     host: String,
     client: Client,
+    /// [`QUERY`].
+    statement: OnceCell<Statement>,
     driver: AbortHandle,
 }
 
@@ -87,11 +93,14 @@ impl QueryCredentials {
         loop {
             let kept = self.connection(target).await?;
             let mut question = Question { place: &self.kept, kept, answered: false };
-            let client = &question.kept.client;
-            let asked: [&(dyn ToSql + Sync); 1] = [&user];
+            let Kept { client, statement, .. } = &*question.kept;
+            let found = async {
+                let statement = statement.get_or_try_init(|| client.prepare(QUERY)).await?;
+                client.query_one(statement, &[&user]).await
+            };
             let found = tokio::select! {
                 biased;
-                found = client.query_one(QUERY, &asked) => found,
+                found = found => found,
                 // The address is dead from here, and another one is not: no use to wait.
                 () = dies(&self.table, &question.kept.host) => continue,
                 () = leaves(&self.table, &target.member) => return Err("it is out of reach".into()),
@@ -129,7 +138,13 @@ impl QueryCredentials {
         let (client, connection) =
             config.connect_raw(stream, NoTls).await.map_err(|error| words(&error))?;
         let driver = tokio::spawn(async move { drop(connection.await) }).abort_handle();
-        Ok(Kept { member: target.member.clone(), host: host.to_owned(), client, driver })
+        Ok(Kept {
+            member: target.member.clone(),
+            host: host.to_owned(),
+            client,
+            statement: OnceCell::new(),
+            driver,
+        })
     }
 }
 
