@@ -138,7 +138,7 @@ proptest! {
         bytes.extend_from_slice(b"what does not belong to it");
         let (looked_at, end, over) = follow(command::QUERY, u8::from(!plain), &bytes, &cuts);
         prop_assert_eq!((end, over), (length, true));
-        prop_assert_eq!(looked_at.len(), if plain { 4 } else { 2 });
+        prop_assert_eq!(looked_at.len(), if plain { 6 } else { 4 });
     }
 }
 
@@ -154,7 +154,7 @@ fn a_row_longer_than_a_packet_is_one_row() {
     let bytes = stream(&payloads);
     let (looked_at, end, over) = follow(command::QUERY, 1, &bytes, &[255]);
     assert_eq!((end, over), (bytes.len(), true));
-    assert!(matches!(looked_at[..], [(_, Piece::Failed(_))]));
+    assert!(matches!(looked_at[..], [(0, Piece::Columns(_)), (_, Piece::Failed(_))]));
 }
 
 /// Found by fuzzing: the number went on in the next packet, if that was there already.

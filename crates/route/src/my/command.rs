@@ -75,8 +75,8 @@ impl Session<'_> {
         (self.said, self.in_doubt) = (Said::Nothing, false);
         match command.kind {
             command::QUIT => return Err(Over::Silent),
-            command::CHANGE_USER => self.change_user(command.body()).await?,
-            command::RESET_CONNECTION => self.reset().await?,
+            command::CHANGE_USER => Box::pin(self.change_user(command.body())).await?,
+            command::RESET_CONNECTION => Box::pin(self.reset()).await?,
             kind if Expects::of(kind).is_none() => {
                 self.fail(&mut command, &not_through_routing()).await?;
             }
@@ -237,7 +237,7 @@ impl Session<'_> {
                 Outlook::RunAgain | Outlook::RolledBack => {
                     return self.fail(command, &rolled_back()).await;
                 }
-                Outlook::Unknown => return self.find_out(command).await,
+                Outlook::Unknown => return Box::pin(self.find_out(command)).await,
             }
         }
     }

@@ -10,7 +10,7 @@ use super::{
 };
 use sempre_wire::my::{
     Answer, Done, Expects, Failure, Piece, Upload,
-    capability::{DEPRECATE_EOF, MULTI_STATEMENTS, SESSION_TRACK},
+    capability::{CACHE_METADATA, DEPRECATE_EOF, MULTI_STATEMENTS, SESSION_TRACK},
     code, command,
     packet::HEAD,
     status,
@@ -173,16 +173,18 @@ impl Session<'_> {
         let is_one = command.looks.sort != Sort::Other && self.said == Said::Nothing;
         let may_leave = matches!(piece, Piece::Failed(_)) && is_one && self.can_go_on();
         let link = self.link.as_mut().ok_or(Broken::Lost)?;
-        let size = match piece {
-            Piece::Pass(size)
-            | Piece::Done(size)
-            | Piece::Failed(size)
-            | Piece::Prepared(size)
-            | Piece::File(size) => size,
-        };
+        let size = piece.size();
         let bytes = &link.server.channel.input()[..size];
         match piece {
-            Piece::Pass(_) | Piece::File(_) => self.client.put(bytes),
+            Piece::Columns(_)
+                if self.who.login.capabilities & !link.server.capabilities & CACHE_METADATA
+                    != 0 =>
+            {
+                // This server always describes them (see `attach`), and the client wants that said.
+                self.client.sequence = bytes[HEAD - 1];
+                self.client.put_packet(&[&bytes[HEAD..], &[1]].concat());
+            }
+            Piece::Pass(_) | Piece::Columns(_) | Piece::File(_) => self.client.put(bytes),
             Piece::Failed(_) => {
                 let failure = Failure::decode(&bytes[HEAD..]).map_err(|_| Broken::Lost)?;
                 if matches!(failure.code, code::SERVER_SHUTDOWN | code::CONNECTION_KILLED) {
@@ -292,7 +294,7 @@ impl Session<'_> {
         if !self.carried.is_stale() {
             return Ok(());
         }
-        match self.carried.ask(&mut link.server).await {
+        match Box::pin(self.carried.ask(&mut link.server)).await {
             // Somebody interrupted it, say: it is asked again.
             Ok(()) | Err(AskError::Failed(_)) => Ok(()),
             Err(AskError::Lost(_)) => Err(Broken::Lost),
@@ -332,7 +334,7 @@ impl Server {
                     number = u32::from_le_bytes([1, 2, 3, 4].map(|at| bytes[HEAD + at]));
                     size
                 }
-                Piece::Pass(size) | Piece::Done(size) | Piece::File(size) => size,
+                other => other.size(),
             };
             channel.take(size);
         }

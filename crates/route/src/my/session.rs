@@ -22,7 +22,7 @@ use crate::{
     sessions::Cut,
     stats::count,
 };
-use sempre_wire::my::{Failure, SCRAMBLE, status};
+use sempre_wire::my::{Failure, SCRAMBLE, capability::CACHE_METADATA, status};
 use std::{future::poll_fn, task::Poll, time::Duration};
 use tokio::time::{self, Instant};
 
@@ -166,7 +166,7 @@ impl Session<'_> {
         if self.carried.is_stale() {
             let cut = link.ticket.cut.clone();
             // What is not known then stays behind, and the client is told.
-            let _ = cut.during(self.carried.ask(&mut link.server)).await;
+            let _ = cut.during(Box::pin(self.carried.ask(&mut link.server))).await;
         }
         link.server.quit().await;
     }
@@ -191,8 +191,13 @@ impl Session<'_> {
         if let Some(database) = &self.carried.database {
             who.login.database.clone_from(database);
         }
+        if !self.statements.is_empty() {
+            // They are prepared again unseen, perhaps with other columns, and the server would take those for known.
+            who.login.capabilities &= !CACHE_METADATA;
+        }
         let (carried, left) = (&mut self.carried, self.left.as_ref());
-        let link = find(self.front, &mut self.client, &mut who, carried, left).await?;
+        // Boxed, as all that is rare and large: an idle session has room for whatever it may wait for.
+        let link = Box::pin(find(self.front, &mut self.client, &mut who, carried, left)).await?;
         self.set_link(link);
         Ok(())
     }

@@ -6,7 +6,7 @@ use sempre_wire::my::{
     packet::{HEAD, PAYLOAD_MAX},
     status,
 };
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Statements of one session; servers allow 16,382 for all sessions together.
 const STATEMENTS_MAX: usize = 16_384;
@@ -39,7 +39,7 @@ pub(super) struct Statement {
 
 #[derive(Default)]
 pub(super) struct Statements {
-    all: HashMap<u32, Statement>,
+    all: BTreeMap<u32, Statement>,
     /// The number given last.
     counted: u32,
     /// The one prepared last; 0: that failed.
@@ -63,6 +63,10 @@ impl Statements {
     /// The client's name of a statement.
     pub fn number(&self, id: u32) -> u32 {
         if id == NEWEST { self.newest } else { id }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
     }
 
     pub fn get(&self, id: u32) -> Option<&Statement> {

@@ -66,6 +66,29 @@ async fn an_idle_session_goes_on_with_its_state() {
     assert_eq!(routed.stats().total, 1);
 }
 
+/// MariaDB describes a statement's columns only where it takes them to be new to its client.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn columns_are_left_out_while_known_and_described_by_the_next_server() {
+    let pair = pair();
+    for (server, columns) in [(&pair.old, "7 as a"), (&pair.new, "'seven' as a")] {
+        let create = format!("create table altered as select {columns}");
+        server.direct().await.query_drop(create).await.unwrap();
+    }
+    let routed = routed(&pair.old);
+    let mut client = connect(routed.address).await;
+    let statement = client.prep("select a from altered").await.unwrap();
+    assert_eq!(client.exec_first(&statement, ()).await.unwrap(), Some(7));
+    let left_out = "select variable_value from information_schema.session_status \
+        where variable_name = 'resultset_metadata_skipped'";
+    assert_eq!(one(&mut client, left_out).await, "1");
+
+    leads_to(&routed, pair.new.target());
+    for _ in 0..2 {
+        assert_eq!(client.exec_first(&statement, ()).await.unwrap(), Some("seven".to_owned()));
+    }
+    assert_eq!(server_of(&mut client).await, "new");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_in_flight_gets_1213_and_the_session_goes_on() {
     let pair = pair();

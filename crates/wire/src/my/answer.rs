@@ -1,7 +1,7 @@
 //! Follows a server's answer, packet by packet, without keeping it.
 
 use super::{
-    capability::DEPRECATE_EOF,
+    capability::{CACHE_METADATA, DEPRECATE_EOF},
     command_kinds::Expects,
     packet::{HEAD, Head},
     read::{DecodeError, Reader},
@@ -22,6 +22,8 @@ pub enum Piece {
     Pass(usize),
     /// A packet of so many bytes that says OK, or ends a result ([`Done`]).
     Done(usize),
+    /// One that begins a result: the number of its columns.
+    Columns(usize),
     /// One that says ERR.
     Failed(usize),
     /// One that describes a prepared statement; its number comes first.
@@ -29,6 +31,20 @@ pub enum Piece {
     /// One that asks the client for a file. The client's packets up to an empty one are the answer;
     /// the server's comes then.
     File(usize),
+}
+
+impl Piece {
+    /// Its bytes.
+    pub fn size(self) -> usize {
+        match self {
+            Piece::Pass(size)
+            | Piece::Done(size)
+            | Piece::Columns(size)
+            | Piece::Failed(size)
+            | Piece::Prepared(size)
+            | Piece::File(size) => size,
+        }
+    }
 }
 
 /// Where in an answer we are.
@@ -134,12 +150,6 @@ impl Answer {
                 if head.length <= WHOLE_MAX && payload.len() < head.length {
                     break;
                 }
-                if let Phase::First(Expects::Results) = self.phase {
-                    let Ok(columns) = Reader::new("result", payload).number() else {
-                        return Err(malformed("it has no number of columns"));
-                    };
-                    self.phase = Phase::Columns(columns.saturating_add(1));
-                }
                 self.begin(head);
                 continue;
             }
@@ -185,7 +195,6 @@ impl Answer {
             _ => first == 0xFE && !head.is_continued(),
         };
         match self.phase {
-            Phase::First(Expects::Results) => matches!(first, 0 | 0xFB | 0xFE | 0xFF),
             Phase::First(Expects::Text) => first == 0xFF,
             Phase::First(_) | Phase::ColumnsEnd | Phase::DescribedEnd(_) => true,
             // A column's description begins with `def`.
@@ -223,6 +232,15 @@ impl Answer {
                     _ => Phase::Over,
                 };
                 Ok(Piece::Done(size))
+            }
+            (_, Phase::First(Expects::Results)) => {
+                let mut reader = Reader::new("result", payload);
+                let columns = reader.number()?;
+                let described = self.capabilities & CACHE_METADATA == 0 || reader.u8()? != 0;
+                // This packet is counted with them.
+                self.phase = Phase::Columns(if described { columns.saturating_add(1) } else { 1 });
+                self.packet_passed();
+                Ok(Piece::Columns(size))
             }
             _ => Err(malformed("a packet does not belong there")),
         }

@@ -24,9 +24,11 @@ pub const PLUGIN_AUTH_LENENC: u64 = 1 << 21;
 pub const SESSION_TRACK: u64 = 1 << 23;
 /// Results end with an OK packet, and nothing stands between columns and rows.
 pub const DEPRECATE_EOF: u64 = 1 << 24;
+/// MariaDB: a prepared statement's columns are described only when they change. A byte behind their number says whether.
+pub const CACHE_METADATA: u64 = 1 << 36;
 
 /// All that passes through routing. Not among them: compression, TLS (which is each side's own), attributes
-/// of queries, and what leaves parts of results out or reports progress in between.
+/// of queries, MySQL's results without columns, and reports of progress.
 pub const CARRIED: u64 = MYSQL
     | 1 << 1 // rows found instead of rows changed
     | 1 << 2 // long column flags
@@ -49,4 +51,5 @@ pub const CARRIED: u64 = MYSQL
     | SESSION_TRACK
     | DEPRECATE_EOF
     | 1 << 34 // MariaDB: many rows of parameters at once
-    | 1 << 35; // MariaDB: more about columns
+    | 1 << 35 // MariaDB: more about columns
+    | CACHE_METADATA;

@@ -4,7 +4,7 @@ use super::pieces;
 use sempre_wire::my::{
     Answer, Asked, Changes, Done, Expects, Failure, First, Greeting, Held, Looks, Piece, Upload,
     auth::{NATIVE, NativeKey, sha2_proof},
-    capability::{DEPRECATE_EOF, SESSION_TRACK},
+    capability::{CACHE_METADATA, DEPRECATE_EOF, SESSION_TRACK},
     packet, row,
     text::Kill,
 };
@@ -16,7 +16,8 @@ pub type Followed = (Vec<(usize, Piece)>, usize, bool);
 pub fn follow(kind: u8, flags: u8, bytes: &[u8], cuts: &[u8]) -> Followed {
     let expects = Expects::of(kind).unwrap_or(Expects::Results);
     let capabilities = [0, DEPRECATE_EOF, SESSION_TRACK, DEPRECATE_EOF | SESSION_TRACK];
-    let mut answer = Answer::new(expects, capabilities[usize::from(flags % 4)], 1);
+    let caches = if flags & 4 == 0 { 0 } else { CACHE_METADATA };
+    let mut answer = Answer::new(expects, capabilities[usize::from(flags % 4)] | caches, 1);
     let (mut buffer, mut at, mut looked_at) = (Vec::new(), 0, Vec::new());
     for piece in pieces(bytes, cuts) {
         buffer.extend_from_slice(piece);
@@ -27,13 +28,7 @@ pub fn follow(kind: u8, flags: u8, bytes: &[u8], cuts: &[u8]) -> Followed {
                 Ok(Some(Piece::Pass(size))) => size,
                 Ok(Some(piece)) => {
                     looked_at.push((at, piece));
-                    match piece {
-                        Piece::Pass(size)
-                        | Piece::Done(size)
-                        | Piece::Failed(size)
-                        | Piece::Prepared(size)
-                        | Piece::File(size) => size,
-                    }
+                    piece.size()
                 }
             };
             assert!(size > 0 && size <= buffer.len());
