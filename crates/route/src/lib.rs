@@ -50,6 +50,7 @@ mod listener;
 mod my;
 mod near;
 mod near_stream;
+mod outbox;
 mod pooling;
 mod probe;
 mod proxy;

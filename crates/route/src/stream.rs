@@ -1,12 +1,12 @@
 //! A connection, encrypted or not.
 
-use crate::near_stream::NearStream;
+use crate::{near_stream::NearStream, outbox::Posted};
 use socket2::{Domain, SockRef};
 use std::{
     io,
     os::fd::{AsRawFd, OwnedFd, RawFd},
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready},
@@ -15,7 +15,13 @@ use tokio::{
 use tokio_rustls::TlsStream;
 
 /// A connection of either side.
-pub(crate) enum Stream {
+pub(crate) struct Stream {
+    /// First: it is dropped while the socket is open.
+    posted: Posted,
+    socket: Socket,
+}
+
+enum Socket {
     Plain(TcpStream),
     /// Within this machine, by a Unix-domain socket: of a client, or to the database.
     Near(NearStream),
@@ -24,68 +30,100 @@ pub(crate) enum Stream {
 }
 
 impl Stream {
+    fn new(socket: Socket) -> Self {
+        Self { posted: Posted::default(), socket }
+    }
+
+    pub fn plain(stream: TcpStream) -> Self {
+        Self::new(Socket::Plain(stream))
+    }
+
+    pub fn encrypted(stream: TlsStream<TcpStream>) -> Self {
+        Self::new(Socket::Tls(Box::new(stream)))
+    }
+
     /// A client that was just accepted, watched by the caller's runtime.
     pub fn of_client(socket: OwnedFd) -> io::Result<Self> {
         let is_near = SockRef::from(&socket).domain()? == Domain::UNIX;
-        Ok(match is_near {
-            true => Stream::Near(NearStream::new(socket)?),
-            false => Stream::Plain(TcpStream::from_std(socket.into())?),
-        })
+        Ok(Self::new(match is_near {
+            true => Socket::Near(NearStream::new(socket)?),
+            false => Socket::Plain(TcpStream::from_std(socket.into())?),
+        }))
     }
 
-    /// The connection below, which has addresses. None: it is [`Stream::Near`].
+    /// The connection below, which has addresses. None: it [is near](Self::is_near).
     pub fn tcp(&self) -> Option<&TcpStream> {
-        match self {
-            Stream::Plain(stream) => Some(stream),
-            Stream::Near(_) => None,
-            Stream::Tls(stream) => Some(stream.get_ref().0),
+        match &self.socket {
+            Socket::Plain(stream) => Some(stream),
+            Socket::Near(_) => None,
+            Socket::Tls(stream) => Some(stream.get_ref().0),
         }
     }
 
     /// The connection itself, for a TLS handshake.
     pub fn into_tcp(self) -> io::Result<TcpStream> {
-        match self {
-            Stream::Plain(stream) => Ok(stream),
+        if !self.posted.is_sent() {
+            return Err(io::Error::other("the other side does not take what is said"));
+        }
+        match self.socket {
+            Socket::Plain(stream) => Ok(stream),
             // A stream socket like any other: see `near::connect`.
-            Stream::Near(stream) => TcpStream::from_std(stream.into_socket()?.into()),
-            Stream::Tls(_) => Err(io::Error::other("it is encrypted already")),
+            Socket::Near(stream) => TcpStream::from_std(stream.into_socket()?.into()),
+            Socket::Tls(_) => Err(io::Error::other("it is encrypted already")),
         }
     }
 
     /// Ends when something has come, or the other side has ended.
     pub async fn readable(&self) -> io::Result<Ready> {
-        let tcp = match self {
-            Stream::Plain(stream) => stream,
-            Stream::Near(stream) => return stream.readable().await,
-            Stream::Tls(stream) => stream.get_ref().0,
+        let tcp = match &self.socket {
+            Socket::Plain(stream) => stream,
+            Socket::Near(stream) => return stream.readable().await,
+            Socket::Tls(stream) => stream.get_ref().0,
         };
         tcp.ready(Interest::READABLE).await
     }
 
     /// The same, watched by the caller's runtime if it is not encrypted.
     pub fn watched_here(self) -> io::Result<Self> {
-        Ok(match self {
-            Stream::Plain(stream) => Stream::Plain(TcpStream::from_std(stream.into_std()?)?),
-            Stream::Near(stream) => Stream::Near(NearStream::new(stream.into_socket()?)?),
+        // An error closes the socket.
+        self.posted.send();
+        let socket = match self.socket {
+            Socket::Plain(stream) => Socket::Plain(TcpStream::from_std(stream.into_std()?)?),
+            Socket::Near(stream) => Socket::Near(NearStream::new(stream.into_socket()?)?),
             encrypted => encrypted,
-        })
+        };
+        Ok(Self { posted: self.posted, socket })
     }
 
     /// The same, of a Unix-domain socket on which a session begins now.
     pub fn near(self) -> io::Result<Self> {
-        Ok(match self {
-            Stream::Plain(stream) => Stream::Near(NearStream::new(stream.into_std()?.into())?),
+        // An error closes the socket.
+        self.posted.send();
+        let socket = match self.socket {
+            Socket::Plain(stream) => Socket::Near(NearStream::new(stream.into_std()?.into())?),
             other => other,
-        })
+        };
+        Ok(Self { posted: self.posted, socket })
     }
 
     /// Says something that may as well get lost; nothing, where it is encrypted.
     pub fn try_say(&self, bytes: &[u8]) {
-        let _ = match self {
-            Stream::Plain(stream) => stream.try_write(bytes),
-            Stream::Near(stream) => stream.try_write(bytes),
-            Stream::Tls(_) => Ok(0),
+        let _ = match &self.socket {
+            _ if !self.posted.is_sent() => Ok(0),
+            Socket::Plain(stream) => stream.try_write(bytes),
+            Socket::Near(stream) => stream.try_write(bytes),
+            Socket::Tls(_) => Ok(0),
         };
+    }
+
+    /// Is it certain that the other side never gets the end of what was written last, though that seemed to succeed?
+    pub fn is_refused(&self) -> bool {
+        self.posted.is_refused()
+    }
+
+    /// Is it a Unix-domain socket?
+    pub fn is_near(&self) -> bool {
+        matches!(self.socket, Socket::Near(_))
     }
 
     /// May written bytes still wait for a flush?
@@ -95,21 +133,21 @@ impl Stream {
 
     /// Is it?
     pub fn is_encrypted(&self) -> bool {
-        matches!(self, Stream::Tls(_))
+        matches!(self.socket, Socket::Tls(_))
     }
 
     /// Can nobody on the way read it? It is encrypted, or there is no way: it stays within this machine.
     pub fn is_private(&self) -> bool {
-        !matches!(self, Stream::Plain(_))
+        !matches!(self.socket, Socket::Plain(_))
     }
 }
 
 impl AsRawFd for Stream {
     fn as_raw_fd(&self) -> RawFd {
-        match self {
-            Stream::Plain(stream) => stream.as_raw_fd(),
-            Stream::Near(stream) => stream.as_raw_fd(),
-            Stream::Tls(stream) => stream.get_ref().0.as_raw_fd(),
+        match &self.socket {
+            Socket::Plain(stream) => stream.as_raw_fd(),
+            Socket::Near(stream) => stream.as_raw_fd(),
+            Socket::Tls(stream) => stream.get_ref().0.as_raw_fd(),
         }
     }
 }
@@ -120,10 +158,10 @@ impl AsyncRead for Stream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Stream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            Stream::Near(stream) => Pin::new(stream).poll_read(context, buffer),
-            Stream::Tls(stream) => Pin::new(stream.as_mut()).poll_read(context, buffer),
+        match &mut self.get_mut().socket {
+            Socket::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
+            Socket::Near(stream) => Pin::new(stream).poll_read(context, buffer),
+            Socket::Tls(stream) => Pin::new(stream.as_mut()).poll_read(context, buffer),
         }
     }
 }
@@ -134,26 +172,32 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Stream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            Stream::Near(stream) => Pin::new(stream).poll_write(context, bytes),
-            Stream::Tls(stream) => Pin::new(stream.as_mut()).poll_write(context, bytes),
+        let (socket, this) = (self.as_raw_fd(), self.get_mut());
+        if !this.is_encrypted() && ready!(this.posted.poll_post(context, socket, bytes))? {
+            return Poll::Ready(Ok(bytes.len()));
+        }
+        match &mut this.socket {
+            Socket::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
+            Socket::Near(stream) => Pin::new(stream).poll_write(context, bytes),
+            Socket::Tls(stream) => Pin::new(stream.as_mut()).poll_write(context, bytes),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Stream::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Stream::Near(stream) => Pin::new(stream).poll_flush(context),
-            Stream::Tls(stream) => Pin::new(stream.as_mut()).poll_flush(context),
+        match &mut self.get_mut().socket {
+            Socket::Plain(stream) => Pin::new(stream).poll_flush(context),
+            Socket::Near(stream) => Pin::new(stream).poll_flush(context),
+            Socket::Tls(stream) => Pin::new(stream.as_mut()).poll_flush(context),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Stream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Stream::Near(stream) => Pin::new(stream).poll_shutdown(context),
-            Stream::Tls(stream) => Pin::new(stream.as_mut()).poll_shutdown(context),
+        let this = self.get_mut();
+        ready!(this.posted.poll_sent(context))?;
+        match &mut this.socket {
+            Socket::Plain(stream) => Pin::new(stream).poll_shutdown(context),
+            Socket::Near(stream) => Pin::new(stream).poll_shutdown(context),
+            Socket::Tls(stream) => Pin::new(stream.as_mut()).poll_shutdown(context),
         }
     }
 }

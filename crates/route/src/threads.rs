@@ -14,7 +14,7 @@
 //! would take the processor away from the database and from clients at every message (its slowest
 //! answers took twice as long), and it could hold up heartbeats.
 
-use crate::stream::Stream;
+use crate::{outbox::Outbox, stream::Stream};
 use std::{future::Future, io, os::fd::OwnedFd, sync::Arc, thread};
 use tokio::{
     runtime::{Builder, Handle},
@@ -64,13 +64,15 @@ pub(crate) struct Runtimes {
 
 struct Runtime {
     handle: Handle,
+    outbox: Arc<Outbox>,
     /// Has an owner more for each session.
     sessions: Arc<()>,
 }
 
 impl Runtimes {
     fn new(handles: impl IntoIterator<Item = Handle>, rest: Handle) -> Self {
-        let runtime = |handle| Runtime { handle, sessions: Arc::default() };
+        let runtime =
+            |handle| Runtime { outbox: Outbox::start(&handle), handle, sessions: Arc::default() };
         Self { all: handles.into_iter().map(runtime).collect(), rest }
     }
 
@@ -85,16 +87,16 @@ impl Runtimes {
         F: Future<Output = ()> + Send + 'static,
     {
         let fewest = self.all.iter().min_by_key(|runtime| Arc::strong_count(&runtime.sessions));
-        let Some(Runtime { handle, sessions }) = fewest else { return };
+        let Some(Runtime { handle, outbox, sessions }) = fewest else { return };
         let sessions = sessions.clone();
-        handle.spawn(async move {
+        handle.spawn(outbox.clone().serve(async move {
             // A connection is watched by the runtime that it is made in.
             match Stream::of_client(client) {
                 Ok(client) => session(client).await,
                 Err(error) => tracing::warn!(%error, "a client's connection cannot be watched"),
             }
             drop(sessions);
-        });
+        }));
     }
 }
 

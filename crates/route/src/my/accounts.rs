@@ -96,7 +96,7 @@ impl QueryAccounts {
 
     async fn connect(&self, target: &Target) -> Result<Kept, String> {
         let (stream, host) = connect::to_target(target).await?;
-        let (stream, mut who) = (Stream::Plain(stream), self.who.clone());
+        let (stream, mut who) = (Stream::plain(stream), self.who.clone());
         match Server::log_in(stream, &ServerTls::Off, host, &mut who, None).await {
             Ok((server, _)) => {
                 Ok(Kept { member: target.member.clone(), host: host.to_owned(), server })

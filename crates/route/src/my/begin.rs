@@ -148,7 +148,7 @@ async fn greeting(client: &Channel, front: &Front) -> Result<Greeting, NotIn> {
             return Ok(known);
         }
         let led = hold.lead(&client.stream).await.map_err(|not| held_in_vain(front, not))?;
-        let mut server = Channel::new(Stream::Plain(led.server));
+        let mut server = Channel::new(Stream::plain(led.server));
         let heard = led.ticket.cut.during(in_time(server.hear(LOGIN_MAX))).await;
         let heard = heard.and_then(Result::ok).unwrap_or_default();
         if let Ok(greeting) = Greeting::decode(&heard) {

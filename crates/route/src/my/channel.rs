@@ -19,8 +19,8 @@ use tokio_rustls::TlsStream;
 
 /// The most that is read at once, bytes: large enough that bulk data costs few system calls.
 const SCRATCH: usize = 128 * 1024;
-/// A buffer of an idle connection that is larger than this is given back, bytes.
-const KEEP: usize = 256;
+/// A buffer of an idle connection that is larger than this is given back, bytes. Short answers fit, and cost no new one each.
+const KEEP: usize = 1024;
 
 thread_local! {
     static BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; SCRATCH].into_boxed_slice());
@@ -50,7 +50,7 @@ impl Channel {
         F: Future<Output = io::Result<TlsStream<TcpStream>>>,
     {
         let stream = handshake(self.stream.into_tcp()?).await?;
-        Ok(Self { stream: Stream::Tls(Box::new(stream)), ..self })
+        Ok(Self { stream: Stream::encrypted(stream), ..self })
     }
 
     /// What was read and is not dealt with.

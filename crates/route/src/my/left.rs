@@ -13,7 +13,7 @@ use super::{
     secret::Secret,
     session::{Said, Session},
 };
-use crate::{hold::Hold, stream::Stream};
+use crate::hold::Hold;
 use sempre_model::MemberId;
 use sempre_wire::my::status;
 use std::{io, time::Duration};
@@ -42,7 +42,7 @@ impl Left {
         let stream = &link.server.channel.stream;
         // Within a machine nothing is lost without a word. And where only the client can prove its password, nobody
         // comes back.
-        if matches!(stream, Stream::Near(_)) || matches!(session.who.secret, Secret::Relayed) {
+        if stream.is_near() || matches!(session.who.secret, Secret::Relayed) {
             return None;
         }
         let open = session.status & status::IN_TRANSACTION != 0;

@@ -95,7 +95,7 @@ pub(super) async fn log_in(
     client: Option<&mut Channel>,
 ) -> Result<Link, NoLink> {
     let Led { server, ticket, candidate, host, address } = led;
-    let (stream, tls) = (Stream::Plain(server), &front.settings.server_tls);
+    let (stream, tls) = (Stream::plain(server), &front.settings.server_tls);
     let (mut server, greeting) = Server::log_in(stream, tls, &host, who, client).await?;
     front.greeted(greeting);
     if let Some(Address::Socket(_)) = address {

@@ -128,7 +128,7 @@ pub(super) fn is_unread(link: &Link, loss: &Loss, again: &Again) -> bool {
     }
     // What TLS refused may have gone in part.
     let refused = link.deaf && link.stream.is_encrypted();
-    if link.sent < link.out.len() && !refused {
+    if link.sent < link.out.len() && !refused || link.stream.is_refused() {
         return true;
     }
     matches!(loss, Loss::Ended(_)) && !link.reset && is_end_unacknowledged(&link.stream)

@@ -309,7 +309,7 @@ mod tests {
     async fn connected() -> (Stream, Stream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        (Stream::Plain(near), Stream::Plain(listener.accept().await.unwrap().0))
+        (Stream::plain(near), Stream::plain(listener.accept().await.unwrap().0))
     }
 
     /// What a client hears, and when, does not depend on whether there is such a user.

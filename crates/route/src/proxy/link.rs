@@ -396,7 +396,7 @@ async fn encrypted(
 ) -> Result<Stream, NoLink> {
     let (config, required) = match &proxy.settings.server_tls {
         ServerTls::AsClient(config) if client_encrypts => (config, true),
-        ServerTls::Off | ServerTls::AsClient(_) => return Ok(Stream::Plain(server)),
+        ServerTls::Off | ServerTls::AsClient(_) => return Ok(Stream::plain(server)),
         ServerTls::Prefer(config) => (config, false),
         ServerTls::Require(config) => (config, true),
     };
@@ -411,7 +411,7 @@ async fn encrypted(
     asked.await.map_err(|error| not_yet(format!("the server did not answer: {error}")))?;
     match answer[0] {
         b'S' => {}
-        b'N' if !required => return Ok(Stream::Plain(server)),
+        b'N' if !required => return Ok(Stream::plain(server)),
         _ => return Err(not_yet("the server does not do TLS, which is required".into())),
     }
     let name = rustls::pki_types::ServerName::try_from(host.to_owned())
@@ -424,5 +424,5 @@ async fn encrypted(
         .connect(name, server)
         .await
         .map_err(|error| not_yet(format!("TLS with {host} failed: {error}")))?;
-    Ok(Stream::Tls(Box::new(stream.into())))
+    Ok(Stream::encrypted(stream.into()))
 }

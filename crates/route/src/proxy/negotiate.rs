@@ -118,7 +118,7 @@ async fn encrypted(
         let vouching = proxy.settings.vouching.as_ref()?;
         Some(vouching.name(chain.first()?)?.into_boxed_str())
     });
-    let mut stream = Stream::Tls(Box::new(stream.into()));
+    let mut stream = Stream::encrypted(stream.into());
     let first = read_first(&mut stream, &proxy.shared).await?;
     matches!(first.kind, Kind::Startup | Kind::Cancel).then_some(Negotiated::Ours(
         stream,

@@ -30,7 +30,7 @@ impl Begun {
             .map(|(name, value)| (name.to_vec(), value.to_vec()))
             .partition::<Vec<_>, _>(|(name, _)| name.starts_with(b"_pq_."));
         let options = options.into_iter().map(|(name, _)| name).collect();
-        let (encrypted, by_socket) = (client.is_encrypted(), matches!(client, Stream::Near(_)));
+        let (encrypted, by_socket) = (client.is_encrypted(), client.is_near());
         let at = Instant::now();
         Self { minor: startup.minor, options, encrypted, by_socket, shown, at, parameters }
     }

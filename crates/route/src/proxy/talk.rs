@@ -226,7 +226,7 @@ mod tests {
     async fn many_questions_at_once_do_not_stand_still() {
         const QUESTIONS: usize = 1_000;
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let (mut ours, mut theirs) = (Stream::Plain(narrow(ours)), narrow(theirs));
+        let (mut ours, mut theirs) = (Stream::plain(narrow(ours)), narrow(theirs));
         let mut question = Vec::new();
         write::query(&mut question, &[b'x'; 100]);
         let questions = question.repeat(QUESTIONS);
