@@ -178,6 +178,11 @@ pub fn mysql_router() -> Result<PathBuf> {
     install("mysql.sh", &["router"])
 }
 
+/// The newest `PgBouncer` that Debian has; installs it where it is missing.
+pub fn pgbouncer() -> Result<PathBuf> {
+    install("unstable.sh", &["/var/tmp/sempre-pgbouncer", "pgbouncer", "usr/sbin/pgbouncer"])
+}
+
 /// Starts of Patroni; installs it where it is missing.
 pub fn patroni(profile: Profile, synchronous: bool) -> Result<Start> {
     let environment = match std::env::var_os("PATRONI_BIN") {

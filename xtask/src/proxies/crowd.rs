@@ -1,7 +1,8 @@
 //! Many connections: idle ones, and ones that come and go.
 
-use super::ways::{self, Way, Ways};
-use super::{median, rate::per_second, table};
+use super::churn::{self, CLIENTS, Keys};
+use super::ways::Ways;
+use super::{median, table};
 use anyhow::{Context, Result};
 use std::{fs, thread::sleep, time::Duration};
 
@@ -9,14 +10,16 @@ use std::{fs, thread::sleep, time::Duration};
 const AT_ONCE: usize = 50;
 /// After they are open, until buffers are given back.
 const SETTLE: Duration = Duration::from_secs(3);
-/// Clients that come and go.
-const COMING: &str = "16";
 
 pub fn measure(ways: &Ways, rounds: usize, seconds: u32, idle: usize) -> Result<()> {
     let memory = format!("MB more with {idle} idle");
-    let mut shown = table(&["way", "connections/s", &memory, "errors"]);
+    let mut shown = table(&["way", "connections/s", "with kept keys", &memory, "errors"]);
     for way in &ways.all {
-        let rates = (0..rounds).map(|_| churn(ways, way, seconds)).collect::<Result<Vec<_>>>()?;
+        let rate = |keys| {
+            let rates = (0..rounds).map(|_| churn::measure(ways, way, keys, seconds));
+            anyhow::Ok(format!("{:.0}", median(rates.collect::<Result<_>>()?)))
+        };
+        let (anew, kept) = (rate(Keys::Anew)?, rate(Keys::Kept)?);
         // What hands each connection to a server of its own cannot hold more than the server.
         let pools = matches!(way.name, "sempre" | "pgbouncer");
         let (more, errors) = match way.pid.filter(|_| pools) {
@@ -26,16 +29,10 @@ pub fn measure(ways: &Ways, rounds: usize, seconds: u32, idle: usize) -> Result<
             }
             None => ("-".into(), "-".into()),
         };
-        shown.add_row([way.name.into(), format!("{:.0}", median(rates)), more, errors]);
+        shown.add_row([way.name.into(), anew, kept, more, errors]);
     }
-    println!("connections: a log-in, one SELECT, closed ({COMING} at a time)\n{shown}");
+    println!("connections: a log-in, one SELECT, closed ({CLIENTS} at a time)\n{shown}");
     Ok(())
-}
-
-fn churn(ways: &Ways, way: &Way, seconds: u32) -> Result<f64> {
-    let mut command = ways.client(way, "pgbench");
-    command.args(["-n", "-S", "-C", "-T", &seconds.to_string(), "-c", COMING]);
-    per_second(&ways::output(&mut command)?).context("pgbench did not say how many")
 }
 
 /// MB that `count` idle connections take in the process, and how many could not be opened.

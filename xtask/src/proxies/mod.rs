@@ -5,6 +5,7 @@
 //! directly, through the member's own read-write port, and through the two others.
 
 mod bulk;
+mod churn;
 mod crowd;
 mod oltp;
 mod rate;
@@ -29,6 +30,9 @@ pub struct Arguments {
     /// Its clients
     #[arg(long, default_value_t = 16)]
     clients: u32,
+    /// Those of sysbench encrypt, as MySQL's have to for their sessions to be carried
+    #[arg(long)]
+    tls: bool,
     /// Idle connections whose memory is measured
     #[arg(long, default_value_t = 5_000)]
     idle: usize,
@@ -68,7 +72,7 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
     let wanted = |part| arguments.parts.is_empty() || arguments.parts.contains(&part);
     let ways = Ways::start(&binary, &arguments.engine, &arguments.settings, &arguments.route)?;
     if arguments.engine != "postgresql" {
-        oltp::measure(&ways, arguments.rounds, arguments.seconds, arguments.clients)?;
+        oltp::measure(&ways, arguments)?;
         return Ok(true);
     }
     ways.pgbench_init()?;

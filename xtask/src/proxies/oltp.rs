@@ -1,7 +1,7 @@
 //! sysbench on MariaDB and MySQL: queries a second and their time.
 
 use super::ways::{Way, Ways, output};
-use super::{median, rate::processor_us, table};
+use super::{Arguments, median, rate::processor_us, table};
 use anyhow::{Context, Result};
 use std::{collections::BTreeMap, process::Command};
 
@@ -24,7 +24,8 @@ struct Run {
     middle_us: f64,
 }
 
-pub fn measure(ways: &Ways, rounds: usize, seconds: u32, clients: u32) -> Result<()> {
+pub fn measure(ways: &Ways, arguments: &Arguments) -> Result<()> {
+    let Arguments { rounds, seconds, clients, .. } = *arguments;
     output(sysbench(ways, &ways.all[0], "oltp_read_write").arg("prepare"))?;
     let mut shown =
         table(&["load", "way", "queries/s", "of direct", "p95 ms", "processor µs a query"]);
@@ -32,7 +33,7 @@ pub fn measure(ways: &Ways, rounds: usize, seconds: u32, clients: u32) -> Result
         let mut runs: BTreeMap<&str, Vec<Run>> = BTreeMap::new();
         for _ in 0..rounds {
             for way in &ways.all {
-                let run = run(ways, way, load, seconds, clients)?;
+                let run = run(ways, way, load, arguments)?;
                 eprintln!("{}, {}: {:.0} queries/s", load.0, way.name, run.per_second);
                 runs.entry(way.name).or_default().push(run);
             }
@@ -75,10 +76,12 @@ fn run(
     ways: &Ways,
     way: &Way,
     (_, script, prepares): (&str, &str, &str),
-    seconds: u32,
-    clients: u32,
+    Arguments { seconds, clients, tls, .. }: &Arguments,
 ) -> Result<Run> {
     let mut command = sysbench(ways, way, script);
+    if *tls {
+        command.current_dir(ways.certificates()?).arg("--mysql-ssl=on");
+    }
     command.args([
         format!("--db-ps-mode={prepares}"),
         format!("--time={seconds}"),

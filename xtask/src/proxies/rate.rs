@@ -16,8 +16,16 @@ struct Run {
 }
 
 pub fn measure(ways: &Ways, rounds: usize, seconds: u32, clients: u32) -> Result<()> {
-    let mut shown =
-        table(&["mode", "way", "queries/s", "of direct", "p50 µs", "p99 µs", "processor µs"]);
+    let mut shown = table(&[
+        "mode",
+        "way",
+        "queries/s",
+        "of direct",
+        "× best peer",
+        "p50 µs",
+        "p99 µs",
+        "processor µs",
+    ]);
     for mode in MODES {
         let mut runs: BTreeMap<&str, Vec<Run>> = BTreeMap::new();
         for _ in 0..rounds {
@@ -31,6 +39,8 @@ pub fn measure(ways: &Ways, rounds: usize, seconds: u32, clients: u32) -> Result
             median(runs.get(way).into_iter().flatten().map(value).collect())
         };
         let direct = of("direct", |run| run.per_second);
+        // One that is not installed has no median, which counts for nothing here.
+        let peer = of("haproxy", |run| run.per_second).max(of("pgbouncer", |run| run.per_second));
         for way in &ways.all {
             let per_second = of(way.name, |run| run.per_second);
             shown.add_row([
@@ -38,6 +48,7 @@ pub fn measure(ways: &Ways, rounds: usize, seconds: u32, clients: u32) -> Result
                 way.name.to_owned(),
                 format!("{per_second:.0}"),
                 format!("{:.0} %", per_second / direct * 100.0),
+                format!("{:.2}", per_second / peer),
                 format!("{:.0}", of(way.name, |run| run.p50_us)),
                 format!("{:.0}", of(way.name, |run| run.p99_us)),
                 match way.pid {
@@ -97,7 +108,7 @@ fn processed(printed: &str) -> Option<f64> {
 }
 
 /// The figure in `tps = 1234.5 (without initial connection time)`.
-pub fn per_second(printed: &str) -> Option<f64> {
+fn per_second(printed: &str) -> Option<f64> {
     let line = printed.lines().rfind(|line| line.starts_with("tps = "))?;
     line.split(' ').nth(2)?.parse().ok()
 }

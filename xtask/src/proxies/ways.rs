@@ -37,7 +37,7 @@ pub struct Ways {
     peers: Vec<Child>,
     demo: Child,
     // Dropped last.
-    _folder: tempfile::TempDir,
+    folder: tempfile::TempDir,
 }
 
 impl Ways {
@@ -59,7 +59,7 @@ impl Ways {
                 return Err(error);
             }
         };
-        Ok(Self { all, user, password, peers, demo, _folder: folder })
+        Ok(Self { all, user, password, peers, demo, folder })
     }
 
     /// A program of PostgreSQL that connects this way.
@@ -75,6 +75,20 @@ impl Ways {
             .env("PGSSLMODE", "disable")
             .stdin(Stdio::null());
         command
+    }
+
+    /// A folder with the member's certificates, under the names by which sysbench looks for them where it runs.
+    pub fn certificates(&self) -> Result<&Path> {
+        let root = self.folder.path();
+        for (ours, theirs) in
+            [("ca", "cacert"), ("member", "client-cert"), ("member", "client-key")]
+        {
+            fs::copy(
+                root.join(format!("demo/m1/tls/{ours}.pem")),
+                root.join(format!("{theirs}.pem")),
+            )?;
+        }
+        Ok(root)
     }
 
     /// A connection string of this way.
@@ -120,7 +134,9 @@ fn stop(child: &mut Child) {
 /// What it printed on standard output.
 pub fn output(command: &mut Command) -> Result<String> {
     let done = command.output().with_context(|| format!("{command:?}"))?;
-    let error = String::from_utf8_lossy(&done.stderr);
+    // sysbench says there what went wrong.
+    let error = if done.stderr.is_empty() { &done.stdout } else { &done.stderr };
+    let error = String::from_utf8_lossy(error);
     ensure!(done.status.success(), "{command:?}: {error}");
     Ok(String::from_utf8_lossy(&done.stdout).into_owned())
 }
@@ -272,7 +288,10 @@ fn mysql_router(root: &Path, server: &Server, port: u16) -> Result<Option<Comman
 }
 
 fn pgbouncer(root: &Path, server: &Server, port: u16) -> Result<Option<Command>> {
-    let Some(program) = installed("pgbouncer") else { return Ok(None) };
+    let newest = lab::pgbouncer().inspect_err(|error| eprintln!("{error:#}"));
+    let Some(program) = newest.ok().or_else(|| installed("pgbouncer")) else { return Ok(None) };
+    let version = output(Command::new(&program).arg("--version"))?;
+    println!("{}", version.lines().next().unwrap_or_default());
     let folder = root.join("pgbouncer");
     fs::create_dir(&folder)?;
     let Server { host, port: server_port, user, password } = server;
