@@ -73,6 +73,7 @@ impl Databases {
 
     /// The same for a client that does not wait for long. A connection that takes longer is there for the next one.
     async fn soon_at_the_primary(self: &Arc<Self>, user: &str) -> Result<Option<String>> {
+        self.primary_elsewhere().context("there is no other primary")?;
         let (databases, name) = (self.clone(), user.to_owned());
         let asked = tokio::spawn(async move { databases.at_the_primary(&name).await });
         timeout(PRIMARY_WITHIN, asked).await.context("no answer in time")??
