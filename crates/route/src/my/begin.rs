@@ -72,7 +72,6 @@ pub(super) async fn begin(client: Stream, front: &Front, number: &Number) -> Opt
         connection: number.number,
         scramble: scramble(),
         capabilities: known.capabilities & capability::CARRIED | ssl,
-        plugin: NATIVE.to_vec(),
         ..known
     };
     client.say(&greeting.encode()).await.ok()?;

@@ -95,12 +95,12 @@ pub(super) async fn log_in(
     client: Option<&mut Channel>,
 ) -> Result<Link, NoLink> {
     let Led { server, ticket, candidate, host, address } = led;
-    let (stream, tls) = (Stream::plain(server), &front.settings.server_tls);
-    let (mut server, greeting) = Server::log_in(stream, tls, &host, who, client).await?;
+    let (stream, tls) = match address {
+        Some(Address::Socket(_)) => (Stream::plain(server).near()?, &ServerTls::Off),
+        _ => (Stream::plain(server), &front.settings.server_tls),
+    };
+    let (server, greeting) = Server::log_in(stream, tls, &host, who, client).await?;
     front.greeted(greeting);
-    if let Some(Address::Socket(_)) = address {
-        server.channel.stream = server.channel.stream.near()?;
-    }
     let Candidate { target, generation, .. } = candidate;
     Ok(Link { server, ticket, member: target.member, generation })
 }

@@ -57,10 +57,12 @@ impl Doors {
     }
 }
 
-/// Whose password is known, and who does not encrypt.
-fn fits<'a>(front: &'a Front, who: &'a Who) -> Option<(&'a Near, &'a NativeKey)> {
+/// Whose password is known. MariaDB's clients encrypt where they want to, and then all the way. MySQL's have to, or it
+/// would not be known; who wants all the way there says so with the account (`REQUIRE SSL`), which shuts the socket.
+fn fits<'a>(front: &'a Front, who: &Who) -> Option<(&'a Near, NativeKey)> {
     match (&front.settings.near, &who.secret) {
-        (Some(near), Secret::Native(key)) if !who.encrypted => Some((near, key)),
+        (Some(near), Secret::Native(key)) if !who.encrypted => Some((near, key.clone())),
+        (Some(near), Secret::Clear(password)) => Some((near, NativeKey::of(password))),
         _ => None,
     }
 }
@@ -69,23 +71,39 @@ fn fits<'a>(front: &'a Front, who: &'a Who) -> Option<(&'a Near, &'a NativeKey)>
 pub(super) fn near<'a>(front: &'a Front, who: &Who) -> Option<&'a Near> {
     let (_, key) = fits(front, who)?;
     let near = front.settings.near.as_ref();
-    near.filter(|_| matches!(front.doors.account(&who.login.user, key), Some(Some(_))))
+    near.filter(|_| matches!(front.doors.account(&who.login.user, &key), Some(Some(_))))
 }
 
 /// The client was not let in by the socket: from now on it is TCP.
 pub(super) fn shut(front: &Front, who: &Who) {
     if let Some((_, key)) = fits(front, who) {
-        front.doors.note(&who.login.user, key, None);
+        front.doors.note(&who.login.user, &key, None);
     }
 }
 
-/// Is it to stay at this connection? False: the other way is the right one, and open.
-pub(super) async fn stays(front: &Front, who: &Who, link: &mut Link, by_socket: bool) -> bool {
+/// MySQL may lock an account for wrong passwords (`FAILED_LOGIN_ATTEMPTS`), and by the socket another one of this name may be meant.
+async fn may_lock_another(front: &Front, who: &Who) -> bool {
+    match (&who.secret, &front.settings.accounts) {
+        (Secret::Clear(_), Some(accounts)) => {
+            !accounts.accounts(&who.login.user).await.is_ok_and(|all| all.len() == 1)
+        }
+        _ => false,
+    }
+}
+
+/// Is it to stay at this connection? False: the other way is the right one, and open. `tried`: the socket was.
+pub(super) async fn stays(front: &Front, who: &Who, link: &mut Link, tried: bool) -> bool {
     let Some((near, key)) = fits(front, who).filter(|(near, _)| near.member == link.member) else {
         return true;
     };
-    let known = front.doors.account(&who.login.user, key);
-    if !by_socket && known.is_some() {
+    let known = front.doors.account(&who.login.user, &key);
+    let by_socket = link.server.channel.stream.is_near();
+    if !by_socket && let Some(account) = &known {
+        // A client of MySQL has told its password only now.
+        return tried || account.is_none();
+    }
+    if !by_socket && may_lock_another(front, who).await {
+        shut(front, who);
         return true;
     }
     let reply = link.server.ask(b"SELECT CURRENT_USER()").await.ok();
@@ -99,6 +117,6 @@ pub(super) async fn stays(front: &Front, who: &Who, link: &mut Link, by_socket: 
         return same;
     }
     let is_known = account.is_some();
-    front.doors.note(&who.login.user, key, account);
+    front.doors.note(&who.login.user, &key, account);
     !is_known
 }

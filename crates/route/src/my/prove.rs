@@ -59,7 +59,7 @@ pub(super) async fn prove(
             }
             Asked::More(data) => match &who.secret {
                 Secret::Clear(password) if data == [SHA2_PASSWORD] => {
-                    server.stream.is_encrypted().then(|| [password, &b"\0"[..]].concat())
+                    server.stream.is_private().then(|| [password, &b"\0"[..]].concat())
                 }
                 _ => None,
             },

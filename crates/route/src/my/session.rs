@@ -240,14 +240,15 @@ pub(super) async fn find(
 ) -> Result<Link, NotIn> {
     let mut hold = Hold::new(&front.shared);
     loop {
-        hold.prefer(near::near(front, who));
+        let socket = near::near(front, who);
+        hold.prefer(socket);
         let led = hold.lead(&client.stream).await.map_err(|not| held_in_vain(front, not))?;
         let by_socket = matches!(led.address, Some(Address::Socket(_)));
         let (cut, member) = (led.ticket.cut.clone(), led.candidate.target.member.clone());
         let attempt = async {
             let asked = matches!(who.secret, Secret::Relayed).then_some(&mut *client);
             let mut link = log_in(led, front, who, asked).await?;
-            if !near::stays(front, who, &mut link, by_socket).await {
+            if !near::stays(front, who, &mut link, socket.is_some()).await {
                 link.server.quit().await;
                 return Ok(None);
             }

@@ -1,7 +1,11 @@
 //! Clients of other makes: each is put through what it can do, then goes on in the same session after
 //! the primary has changed. `scripts/drivers.sh` installs them.
 
-use crate::{common::leads_to, servers::*};
+use crate::{
+    common::{leads_to, stdout},
+    of_mysql::{self, MySql},
+    servers::*,
+};
 use std::{
     env,
     io::{BufRead, BufReader, Write},
@@ -49,4 +53,32 @@ fn pymysql_works_and_keeps_its_session() {
 #[test]
 fn mysql2_works_and_keeps_its_session() {
     goes_on("mysql2_driver.js", Path::new("node"));
+}
+
+/// By `caching_sha2_password`: with TLS first, after which the server knows the password, and lets it be proven without.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drivers_log_in_to_mysql() {
+    const PYTHON: &str = "import os, pymysql
+tls = {'ssl': {'verify_mode': False}} if os.environ['TLS'] else {'ssl_disabled': True}
+cursor = pymysql.connect(host='127.0.0.1', port=int(os.environ['PORT']), user='app', password='secret', **tls).cursor()
+cursor.execute('select @@report_host')
+print(cursor.fetchone()[0])";
+    const NODE: &str = "const ssl = process.env.TLS ? { rejectUnauthorized: false } : undefined;
+const conn = require('mysql2').createConnection({ host: '127.0.0.1', port: process.env.PORT, user: 'app', password: 'secret', ssl });
+conn.execute('select @@report_host h', (error, rows) => { console.log(error ?? rows[0].h); conn.end(); });";
+    if !of_mysql::is_there() {
+        return;
+    }
+    let server = MySql::new("only");
+    let routed = of_mysql::before([&server]);
+    let scripts = [(drivers().join("bin/python"), ["-c", PYTHON]), ("node".into(), ["-e", NODE])];
+    for tls in ["yes", ""] {
+        for (interpreter, script) in &scripts {
+            let mut command = Command::new(interpreter);
+            command.args(script).env("NODE_PATH", drivers().join("node_modules"));
+            command.env("TLS", tls).env("PORT", routed.address.port().to_string());
+            assert_eq!(stdout(&command.output().unwrap()), "only", "{interpreter:?}, TLS: {tls}");
+        }
+    }
+    assert_eq!(server_of(&mut connect(routed.address).await).await, "only");
 }

@@ -3,13 +3,15 @@
 
 use crate::{
     common::{
-        PATIENCE, Routed, free_port, leads_to, nix_is_root, stderr, stdout,
+        PATIENCE, Routed, free_port, leads_to, nix_is_root, stderr, stdout, table,
         tls::{served, trusting},
     },
+    rough::hear,
     servers::{program, routed_with},
 };
 use sempre_model::MemberId;
-use sempre_route::{ClientTls, MySqlSettings, ServerTls, Target};
+use sempre_route::{ClientTls, MySqlSettings, Near, QueryAccounts, ServerTls, Target};
+use sempre_wire::my::{Greeting, auth::CACHING_SHA2};
 use std::{
     io::{BufRead, BufReader, Write},
     net::SocketAddr,
@@ -42,7 +44,7 @@ pub struct MySql {
     pub target: Target,
     pub certificate: rustls::pki_types::CertificateDer<'static>,
     process: Child,
-    _folder: tempfile::TempDir,
+    folder: tempfile::TempDir,
 }
 
 impl Drop for MySql {
@@ -78,6 +80,7 @@ impl MySql {
             .args([format!("--port={port}"), format!("--report-host={name}")])
             .args(["--bind-address=127.0.0.1", "--mysqlx=OFF", "--local-infile=ON"])
             // As in a cluster.
+            .arg("--skip-name-resolve")
             .args(["--log-bin=binlog", "--gtid-mode=ON", "--enforce-gtid-consistency=ON"])
             .args([
                 "--performance-schema=OFF",
@@ -106,7 +109,7 @@ impl MySql {
             port,
             rest_port: None,
         };
-        Self { target, certificate: made.cert.der().clone(), process, _folder: folder }
+        Self { target, certificate: made.cert.der().clone(), process, folder }
     }
 
     /// Past routing.
@@ -117,15 +120,18 @@ impl MySql {
 
 /// Routing in front of the first one, encrypted on both sides for clients that encrypt. It trusts them all.
 pub fn before<const N: usize>(servers: [&MySql; N]) -> Routed {
+    routed_with(encrypting(servers), servers[0].target.clone())
+}
+
+fn encrypting<const N: usize>(servers: [&MySql; N]) -> MySqlSettings {
     let client_tls = ClientTls { config: Arc::new(served().0), always: true, required: false };
     let trusted = trusting(servers.map(|server| &server.certificate));
-    let settings = MySqlSettings {
+    MySqlSettings {
         client_tls: Some(client_tls),
         server_tls: ServerTls::AsClient(Arc::new(trusted)),
         accounts: None,
         near: None,
-    };
-    routed_with(settings, servers[0].target.clone())
+    }
 }
 
 /// A client that says one statement after the other.
@@ -213,4 +219,45 @@ async fn a_session_with_a_cached_sha2_password_is_carried() {
     let asks = "select @@report_host, @n + 1, @t, @@time_zone";
     assert_eq!(client.ask(asks), "new\t6\ttext\t+03:00");
     assert!(client.leaves());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_socket_is_for_who_is_the_same_there_and_need_not_encrypt() {
+    if !is_there() {
+        return;
+    }
+    let server = MySql::new("near");
+    let socket = server.folder.path().join("socket");
+    let near = Some(Near { member: server.target.member.clone(), socket: socket.clone().into() });
+    let table = tokio::sync::watch::channel(Arc::new(table(1, Some(server.target.clone())))).1;
+    let accounts = Arc::new(QueryAccounts::new(table, "app", "secret"));
+    let settings = MySqlSettings { near, accounts: Some(accounts), ..encrypting([&server]) };
+    let routed = routed_with(settings, server.target.clone());
+    let users = "create user strict@'%' identified by 'secret' require ssl; \
+                 create user twin@'127.0.0.1' identified by 'secret'; \
+                 create user twin@localhost identified by 'other' failed_login_attempts 1 password_lock_time 1; select 1";
+    let mut admin = Client::new(server.address());
+    assert_eq!(admin.ask(users), "1");
+    assert!(admin.leaves());
+    let who = async |user: &str| {
+        let arguments = ["--ssl", user, "-psecret", "-N", "-e", "select user()"];
+        stdout(&program("mariadb", routed.address, &arguments).await)
+    };
+    // The second time it is known.
+    for _ in 0..2 {
+        assert_eq!(who("-uapp").await, "app@localhost");
+        let wrong = program("mariadb", routed.address, &["--ssl", "-uapp", "-pwrong"]).await;
+        assert!(stderr(&wrong).contains("ERROR 1045"), "{wrong:?}");
+        assert_eq!(who("-ustrict").await, "strict@127.0.0.1");
+        assert_eq!(who("-utwin").await, "twin@127.0.0.1");
+    }
+    let at = format!("--socket={}", socket.display());
+    let other = ["--no-defaults", &at, "-utwin", "-pother", "-N", "-e", "select 'not locked'"];
+    assert_eq!(stdout(&Command::new("mariadb").args(other).output().unwrap()), "not locked");
+    std::fs::remove_file(socket).unwrap();
+    assert_eq!(who("-uapp").await, "app@127.0.0.1");
+
+    // Threads of MariaDB's client library fail now and then where they have to load this in the middle of a log-in.
+    let mut client = tokio::net::TcpStream::connect(routed.address).await.unwrap();
+    assert_eq!(Greeting::decode(&hear(&mut client).await).unwrap().plugin, CACHING_SHA2);
 }
