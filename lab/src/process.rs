@@ -44,7 +44,8 @@ pub fn in_namespace(namespace: &Path) -> Vec<Process> {
 pub fn describe(pid: u32) -> Option<Process> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let field = |key: &str| status.lines().find_map(|line| line.strip_prefix(key)).map(str::trim);
-    if field("State:")?.starts_with('Z') {
+    // That is the first thread's. Until the others have ended, its files are open and locked.
+    if field("State:")?.starts_with('Z') && field("Threads:")? == "1" {
         return None;
     }
     let parent = field("PPid:")?.parse().ok()?;

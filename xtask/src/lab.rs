@@ -260,7 +260,9 @@ async fn all(arguments: &Arguments, start: &Start, faults: &[Fault]) -> Result<V
     let times = faults.iter().flat_map(|fault| (0..arguments.runs).map(move |_| *fault));
     for (index, fault) in times.enumerate() {
         let disks = fault == Fault::DiskFull;
-        if disks && cluster.as_ref().is_some_and(|rig| !rig.fill_disk_possible()) {
+        // A warden comes back only with a new guard.
+        let no_warden = fault == Fault::WardenKilled && index % arguments.runs > 0;
+        if no_warden || disks && cluster.as_ref().is_some_and(|rig| !rig.fill_disk_possible()) {
             cluster = None;
         }
         let rig = match &mut cluster {
