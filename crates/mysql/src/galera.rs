@@ -61,6 +61,9 @@ const SILENCE: &str = "evs.suspect_timeout=PT0.5S";
 /// The same when a member's database is known to have ended: three keep-alives, the least that Galera takes when it starts. Not
 /// for long: if those that are left miss each other before they have agreed, the group has to be formed again.
 const SILENCE_OF_ONE_THAT_ENDED: &str = "evs.suspect_timeout=PT0.3S";
+/// What is acknowledged is on the disk of whoever acknowledged it. 1 is not enough: a transaction with a savepoint commits in
+/// two phases, of which only the first is synced then, and without a binary log recovery takes it back (seen with 10.11.19).
+const DURABLE: (&str, &str) = ("innodb_flush_log_at_trx_commit", "3");
 /// Files that a copy by the group leaves in the data directory.
 const KEPT: &str = r".*\.pem$\|.*galera\.cache$\|.*sst_in_progress$\|.*\.sst$\|.*grastate\.dat$\|.*\.log$\|.*sempre\.json$";
 
@@ -131,8 +134,7 @@ impl Instance {
         let own_settings: Vec<(&str, String)> = vec![
             ("binlog_format", "ROW".into()),
             ("innodb_autoinc_lock_mode", "2".into()),
-            // What is acknowledged is on the disk of whoever acknowledged it.
-            ("innodb_flush_log_at_trx_commit", is_on()),
+            (DURABLE.0, DURABLE.1.into()),
             // Until it is the one that is written to.
             ("read_only", is_on()),
             ("wsrep_on", is_on()),

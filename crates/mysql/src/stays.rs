@@ -74,7 +74,7 @@ impl Session {
         Ok(())
     }
 
-    async fn put_back(&mut self, name: &'static str, due: &str) -> Result<()> {
+    pub(crate) async fn put_back(&mut self, name: &'static str, due: &str) -> Result<()> {
         let name = self.words(name);
         tracing::warn!("somebody changed `{name}`: it is {due} again, for new connections");
         let value = if due.parse::<u64>().is_ok() { due.to_owned() } else { quoted(due) };

@@ -1,5 +1,6 @@
 //! What a server says of its group.
 
+use super::DURABLE;
 use crate::{Error, Result, Rows, Session, group::Said, gtid::position};
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,11 @@ pub(crate) async fn ask(session: &mut Session, side: &mut Side) -> Result<Said> 
             answer => answer.map(|()| true)?,
         };
         *side = Some((Instant::now(), is_open));
+    }
+    // Like the status, both are answered outside of a group, too.
+    let (name, due) = DURABLE;
+    if session.query(&format!("SELECT @@global.{name}")).await?.value() != due {
+        session.put_back(name, due).await?;
     }
     let last = position(status.number("wsrep_last_committed"));
     Ok(Said {

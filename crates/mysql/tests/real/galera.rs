@@ -3,7 +3,7 @@
 use crate::servers::{ADMIN, Server, folder, until};
 use nix::sys::signal::Signal;
 use sempre_model::{Generation, Lsn};
-use sempre_mysql::{GroupSettings, Instance, Peer, Session};
+use sempre_mysql::{GroupSettings, GroupWatch, Instance, Peer, Session};
 use std::{
     fs::{self, File},
     path::Path,
@@ -54,6 +54,28 @@ async fn who_is_killed_while_a_table_is_changed_still_has_its_transactions() {
     assert_eq!(server.instance.stand().await.unwrap(), None, "it needs a fresh copy");
     // Somebody with the same who needs none is preferred.
     assert_eq!(server.instance.reach().await.unwrap(), Lsn(reach.0 - 1));
+}
+
+/// Found by the lab, when all hosts lost their power.
+#[tokio::test]
+async fn a_commit_behind_a_savepoint_survives_a_crash() {
+    let root = folder();
+    let (mut server, mut session) = first_of_group(root.path()).await;
+    session.run(["CREATE TABLE t.w (id INT PRIMARY KEY)"]).await.unwrap();
+    for row in 1..=2 {
+        let insert = format!("INSERT INTO t.w VALUES ({row})");
+        session.run(["BEGIN", &insert, "SAVEPOINT s", "COMMIT"]).await.unwrap();
+        server.end(Signal::SIGKILL);
+        let stand = server.instance.stand().await.unwrap();
+        server.instance.set_stand(stand.as_ref(), true).unwrap();
+        session = server.run(&["--wsrep-new-cluster"]).await;
+        until("it is in its group", async || session.run(["SELECT * FROM t.w"]).await.is_ok())
+            .await;
+        assert_eq!(server.rows().await.len(), row);
+        // The second time somebody has changed what that rests on.
+        session.run(["SET GLOBAL innodb_flush_log_at_trx_commit = 1"]).await.unwrap();
+        GroupWatch::new(&server.instance, ADMIN).await.unwrap().observe().await.unwrap();
+    }
 }
 
 /// Does it miss a member that has been silent for so long?

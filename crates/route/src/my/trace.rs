@@ -34,6 +34,10 @@ impl Session<'_> {
         let open = self.status & status::IN_TRANSACTION != 0 && !self.carried.chains();
         let commits = open && self.wrote && command.looks.sort == Sort::Commits;
         let Some(link) = self.link.as_mut().filter(|_| commits) else { return false };
+        if link.server.is_mariadb && self.front.shared.table.borrow().group {
+            // Galera's members have no binary log, and a savepoint costs their commit a second phase.
+            return false;
+        }
         let name = rand::random();
         let text = [&[command::QUERY], trace::savepoint(name).as_bytes()].concat();
         let mut packet = Vec::with_capacity(packet::HEAD + text.len());
