@@ -57,6 +57,11 @@ impl Session<'_> {
                 code: code::SERVER_SHUTDOWN | code::CONNECTION_KILLED,
                 ..
             })) => return Err(Broken::Lost),
+            // A group has taken the transaction back, and told the savepoint. An OK to the COMMIT would be about nothing.
+            Ok(Asked::Failed(Failure {
+                code: code::DEADLOCK | code::CONFLICT | code::ERROR_DURING_COMMIT,
+                ..
+            })) => return Err(Broken::Lost),
             // Somebody interrupted it, say. The COMMIT does not care.
             _ => self.trace = None,
         }
