@@ -11,8 +11,7 @@
 //! # Limits and known gaps
 //!
 //! - What was called just before a server is lost may be missing on the next one. It is the same where the question fails.
-//! - Triggers, views and operators call functions, too, and no text says so. That is found only when the session is
-//!   warmed up, where all are asked.
+//! - Triggers, views and operators call functions, too, and no text says so.
 //! - A setting that only the application knows (`app.user`) is asked for by its name, which has to be in the text of some
 //!   statement that sets it.
 //! - Who lends its connection (transaction pooling) leaves on it what functions did: it would have to ask after each

@@ -7,8 +7,6 @@ use tokio::{task::JoinHandle, time::timeout};
 use tokio_postgres::{Client, Error, error::SqlState};
 
 const PID: &str = "select pg_backend_pid()";
-/// 1 once routing has asked for this session's state.
-const ASKED: &str = "select count(*) from pg_prepared_statements where name = 'sempre_state'";
 const A_LOCK: &str = "an advisory lock of the session";
 
 async fn run(client: &Client, sql: &str) {
@@ -100,19 +98,6 @@ async fn nobody_leaves_a_primary_that_hands_over_before_it_is_known() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_no_text_calls_is_found_before_a_switchover() {
-    let cluster = Cluster::start(ProxySettings::default()).await;
-    let view = "create view locking as select pg_try_advisory_lock(73)";
-    run(&direct(&cluster.primary).await, view).await;
-    let (client, connection) = connect(&cluster.routed.plain()).await.unwrap();
-    run(&client, "select * from locking").await;
-    cluster.routed.change(|table| table.warm = Some(cluster.standby.target()));
-    until_answers(&client, ASKED, "1").await;
-    cluster.routed.change(|table| table.draining = true);
-    ends(connection, A_LOCK).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_is_warmed_up_is_asked_for_however_busy_it_is() {
     let cluster = Cluster::start(ProxySettings::default()).await;
     make(&direct(&cluster.primary).await, "idles", "null;").await;
@@ -120,7 +105,8 @@ async fn who_is_warmed_up_is_asked_for_however_busy_it_is() {
     run(&client, "select idles()").await;
     cluster.routed.change(|table| table.warm = Some(cluster.standby.target()));
     // It is never idle for as long as it takes otherwise.
-    until_answers(&client, ASKED, "1").await;
+    let asked = "select count(*) from pg_prepared_statements where name = 'sempre_state'";
+    until_answers(&client, asked, "1").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -24,7 +24,6 @@ use crate::{
     },
     stats::count,
 };
-use sempre_wire::pg::track::Hints;
 use std::{
     pin::Pin,
     sync::{Arc, Mutex, atomic::Ordering::Relaxed},
@@ -113,10 +112,6 @@ impl Session<'_> {
             link.ticket.cut.answer_call();
             // What functions did is better known before the switchover begins.
             link.info.calls.ask();
-            if !self.lends() {
-                // Triggers, views and operators call some that no text shows. Once, that is worth asking for.
-                self.touched |= Hints::CALLS;
-            }
         }
         let Some(campaign) = self.proxy.campaigns.now() else { return };
         if let Some(Warm::Made(made)) = self.warm.as_deref()
