@@ -114,10 +114,20 @@ if [ "$postgresql" = true ]; then
     fi
 fi
 
+# A program that conda-forge has built already, where micromamba is: seconds instead of minutes.
+from_conda() {
+    have micromamba || return
+    local folder="${XDG_CACHE_HOME:-$HOME/.cache}/sempre/$1" bin="$HOME/.cargo/bin"
+    say "fetching $1"
+    timeout 120 micromamba create --yes --quiet --prefix "$folder" --override-channels --channel conda-forge "$1" </dev/null >&2 &&
+        mkdir -p "$bin" && ln -sf "$folder/bin/$1" "$bin/$1"
+}
+
 # Tools of the tests that no Debian package has. Without them the tests still run: cargo-nextest is
 # replaced by `cargo test`, and the check of the dependencies counts as skipped.
 cargo_tool() {
     have "cargo-$1" && return
+    from_conda "cargo-$1" && return
     say "building cargo-$1 $2"
     # Most of the time goes into making them faster than they need to be here.
     CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CARGO_PROFILE_RELEASE_LTO=false \
@@ -131,6 +141,8 @@ fi
 if [ "$for_test" = true ]; then
     cargo_tool nextest 0.9.143
     cargo_tool deny 0.20.2
+    # cargo-deny runs offline, and before 0.20 it reads the crates of all platforms.
+    cargo fetch --quiet --locked --manifest-path "$(dirname "$0")/../Cargo.toml" >&2
     # Where no packages have it, and Debian's can be fetched.
     timeout 300 "$(dirname "$0")/mysql.sh" >/dev/null || say "MySQL could not be fetched; its tests are skipped"
     # Clients of other languages, for the tests of what they see.
