@@ -1,6 +1,6 @@
 //! A server as a standby: from whom it receives, and how far it has come.
 
-use crate::{Error, Flavour, History, Instance, Result, Session, account, quoted};
+use crate::{Error, Flavour, History, Instance, Result, Session, account, member_of, quoted};
 use sempre_model::MemberId;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -50,6 +50,8 @@ pub(crate) struct Status {
     applying: (u32, String),
     pub(crate) user: String,
     pub(crate) host: String,
+    /// It has received by GTIDs since the server began, so its relay logs are not what a crash left.
+    has_received: bool,
     /// Changes whenever something comes.
     pub(crate) news: String,
     /// All that it received, applied or not.
@@ -101,6 +103,7 @@ impl Session {
             applying: (number("Last_SQL_Errno"), get("Last_SQL_Error")),
             user: get("Master_User"),
             host: get("Master_Host"),
+            has_received: get("Master_Server_Id") != "0" && rows.get("Auto_Position") == "1",
             news: received.clone() + " " + &get("Read_Master_Log_Pos"),
             received: received.parse()?,
         }))
@@ -109,6 +112,18 @@ impl Session {
     /// How replication stands.
     pub async fn link(&mut self) -> Result<Link> {
         Ok(self.status().await?.map_or(Link::Off, |status| status.link()))
+    }
+
+    /// May MySQL's threads that apply stay as they are for another primary? To start them takes longer than all else in a change of
+    /// primary. Not in the middle of a transaction, whose rest never comes.
+    async fn keeps_applying(&mut self) -> Result<bool> {
+        let is_sound = |status: Status| {
+            let is_amiss = matches!(status.link(), Link::Broken(_) | Link::Diverged(_));
+            status.applies && status.has_received && member_of(&status.user).is_some() && !is_amiss
+        };
+        Ok(self.flavour == Flavour::Mysql
+            && self.status().await?.is_some_and(is_sound)
+            && self.query("SELECT @@global.gtid_owned").await?.value().is_empty())
     }
 
     /// The primary is asked at once, instead of in a second.
@@ -217,18 +232,21 @@ impl Instance {
         ];
         let from =
             from.map(|(name, value)| format!("{} = {value}", session.words(name))).join(", ");
-        session.stop_replicating().await?;
         let acknowledges = session.words("SET GLOBAL rpl_semi_sync_slave_enabled");
         session.run([format!("{acknowledges} = {}", i32::from(upstream.counts))]).await?;
+        if session.flavour == Flavour::Mysql {
+            self.mark_own(session.last_own().await?)?;
+        }
+        if session.keeps_applying().await? {
+            return session.run([&format!("{change} {from}"), "START REPLICA IO_THREAD"]).await;
+        }
+        session.stop_replicating().await?;
         let begin = match session.flavour {
             Flavour::Mariadb => "SET GLOBAL gtid_slave_pos = @@global.gtid_binlog_pos",
             Flavour::Mysql => "RESET REPLICA ALL",
         };
-        session.run([begin]).await?;
-        if session.flavour == Flavour::Mysql {
-            self.mark_own(session.last_own().await?)?;
-        }
-        session.run([format!("{change} {from}, {position}"), session.words("START SLAVE")]).await
+        let change = format!("{change} {from}, {position}");
+        session.run([begin, &change, &session.words("START SLAVE")]).await
     }
 
     /// As whom it receives now: does its acknowledgement count?

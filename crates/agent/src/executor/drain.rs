@@ -86,7 +86,7 @@ impl JobContext {
         }
     }
 
-    fn all_have_heard(&self) -> bool {
+    pub(super) fn all_have_heard(&self) -> bool {
         let audience = self.executor.audience.get();
         audience.is_some_and(|audience| audience.has_heard(self.record.version))
     }

@@ -19,7 +19,7 @@ use sempre_model::{
 };
 use sempre_mysql::{Busy, Link, Recovery, Session, Settings};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// A new primary lets its standbys in within this time, or they go on trying by themselves.
 const LINK_WITHIN: Duration = Duration::from_secs(3);
@@ -406,13 +406,13 @@ impl JobContext {
         began: Instant,
     ) -> Result<()> {
         let limit = Duration::from_millis(self.record.policy.drain_timeout_ms);
-        // What ends before that makes no difference.
-        sleep_until(began + (DRAIN_HEARD_MOSTLY - DRAIN_QUIET_FOR).min(limit)).await;
+        // Until routers have heard of it they send what comes.
+        let mostly = (DRAIN_HEARD_MOSTLY - DRAIN_QUIET_FOR).min(limit);
+        while began.elapsed() < mostly && !self.all_have_heard() {
+            sleep(POLL / 5).await;
+        }
         let (mut quiet, mut busy) = (Instant::now(), Busy::default());
-        // Not before routers have heard of it: until then they send what comes.
-        while began.elapsed() < limit
-            && (began.elapsed() < DRAIN_HEARD_MOSTLY || quiet.elapsed() < DRAIN_QUIET_FOR)
-        {
+        while began.elapsed() < limit && quiet.elapsed() < DRAIN_QUIET_FOR {
             if busy.look(session).await? {
                 quiet = Instant::now();
             }
