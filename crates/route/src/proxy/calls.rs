@@ -5,13 +5,16 @@
 //! is asked
 //!
 //! - before the session leaves it for another one: at a switchover, for PAUSE, and where sessions take turns;
-//! - when the session is warmed up for a switchover, so that few are left to ask when that begins;
+//! - when the session has its warm connection for a switchover, so that few are left to ask when that begins;
 //! - once the client has been idle for a second or two, as a server that is lost tells nothing any more.
+//!
+//! Triggers, views and operators call functions, too, and no text says so. So the last two, for which nobody waits, are for
+//! every session that has run anything.
 //!
 //! # Limits and known gaps
 //!
-//! - What was called just before a server is lost may be missing on the next one. It is the same where the question fails.
-//! - Triggers, views and operators call functions, too, and no text says so.
+//! - What was called just before a server is lost may be missing on the next one. It is the same where the question fails,
+//!   and for what no text calls just before a server is left.
 //! - A setting that only the application knows (`app.user`) is asked for by its name, which has to be in the text of some
 //!   statement that sets it.
 //! - Who lends its connection (transaction pooling) leaves on it what functions did: it would have to ask after each
@@ -32,22 +35,24 @@ pub(crate) struct Asking {
 }
 
 impl Session<'_> {
-    /// May functions have changed its state since the server was asked?
+    /// Has it called functions that may have changed its state since the server was asked?
     pub(super) fn is_in_doubt(&self) -> bool {
-        self.touched.any(Hints::CALLS)
-            && !self.apart.on
-            && !self.tracker.is_out_of_step()
-            && !self.lends()
+        self.touched.any(Hints::CALLS) && self.can_ask_unnoticed()
     }
 
-    /// Asks what they did, if that is to be known now, and nothing is under way.
+    /// Is its server connection the one that has its state?
+    pub(super) fn can_ask_unnoticed(&self) -> bool {
+        !self.apart.on && !self.tracker.is_out_of_step() && !self.lends()
+    }
+
+    /// Asks what functions did, if that is to be known now, and nothing is under way.
     pub(super) fn ask_in_doubt(&mut self) {
-        if !self.is_in_doubt() || !self.is_idle() || self.given < self.to_client.len() {
-            return;
-        }
         let Some(link) = &self.link else { return };
-        let due = link.info.calls.are_due() || link.ticket.cut.is_draining();
-        if due || self.is_asked_to_leave() || self.takes_turns() {
+        let leaves =
+            || link.ticket.cut.is_draining() || self.is_asked_to_leave() || self.takes_turns();
+        let due =
+            link.info.calls.are_due() && self.can_ask_unnoticed() || self.is_in_doubt() && leaves();
+        if due && self.is_idle() && self.given == self.to_client.len() {
             self.ask_state(false);
         }
     }

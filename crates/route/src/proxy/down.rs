@@ -322,7 +322,7 @@ impl Session<'_> {
                 self.ask_state(true);
                 return Step::Swallow;
             }
-            if self.is_in_doubt()
+            if self.can_ask_unnoticed()
                 && let Some(link) = &self.link
             {
                 link.info.calls.note();

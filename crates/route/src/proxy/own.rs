@@ -27,7 +27,8 @@ const XID_TEXT: &[u8] = b"select pg_catalog.pg_current_xact_id_if_assigned(), \
 /// What belongs to the session. See [`super::carry`] for what becomes of it. Nothing in it may depend
 /// on the session's settings: a backslash, say, is warned of with old strings.
 ///
-/// A row has to fit into what is seen at once. What is longer stays where it is.
+/// A row has to fit into what is seen at once. What is longer stays where it is. `pg_class` has no index by schema, and
+/// is read only for who has a temporary one.
 const STATE_TEXT: &[u8] = b"with listed as (select name, setting, source from pg_catalog.pg_settings) \
     select case when long then 'x' else k end, \
         case when long then 'a long text: ' || pg_catalog.left(n, 100) else n end, \
@@ -44,7 +45,8 @@ const STATE_TEXT: &[u8] = b"with listed as (select name, setting, source from pg
     union all (select case when from_sql then 'p' else 'q' end, name, case when from_sql then statement else '' end \
         from pg_catalog.pg_prepared_statements where not pg_catalog.starts_with(name, 'sempre_')) \
     union all (select 'x', 'the temporary table \"' || relname || '\"', '' from pg_catalog.pg_class \
-        where relnamespace = pg_catalog.pg_my_temp_schema() and relkind in ('r', 'p', 'v', 'S', 'm') limit 3) \
+        where pg_catalog.pg_my_temp_schema() <> 0 and relnamespace = pg_catalog.pg_my_temp_schema() \
+        and relkind in ('r', 'p', 'v', 'S', 'm') limit 3) \
     union all (select 'x', 'the held cursor \"' || name || '\"', '' from pg_catalog.pg_cursors \
         where is_holdable limit 3) \
     union all (select 'x', 'an advisory lock of the session', '' from pg_catalog.pg_locks \

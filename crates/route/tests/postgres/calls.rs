@@ -98,15 +98,34 @@ async fn nobody_leaves_a_primary_that_hands_over_before_it_is_known() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_warmed_up_is_asked_for_however_busy_it_is() {
+async fn who_is_warmed_up_is_asked_for_however_busy_it_is_and_whatever_its_texts_show() {
     let cluster = Cluster::start(ProxySettings::default()).await;
-    make(&direct(&cluster.primary).await, "idles", "null;").await;
-    let (client, _connection) = connect(&cluster.routed.plain()).await.unwrap();
-    run(&client, "select idles()").await;
+    let view = "create view locking as select pg_try_advisory_lock(73)";
+    run(&direct(&cluster.primary).await, view).await;
+    let (client, connection) = connect(&cluster.routed.plain()).await.unwrap();
+    run(&client, "select * from locking").await;
     cluster.routed.change(|table| table.warm = Some(cluster.standby.target()));
     // It is never idle for as long as it takes otherwise.
     let asked = "select count(*) from pg_prepared_statements where name = 'sempre_state'";
     until_answers(&client, asked, "1").await;
+    cluster.routed.change(|table| table.draining = true);
+    ends(connection, A_LOCK).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_a_trigger_did_is_known_once_the_client_was_idle() {
+    let pair = pair();
+    let trigger = "create table watched (a int); \
+        create function notes() returns trigger language plpgsql as \
+            $f$ begin create temp table noted (a int); return new; end $f$; \
+        create trigger notes before insert on watched for each row execute function notes()";
+    run(&direct(&pair.old).await, trigger).await;
+    let routed = Routed::proxy(table(1, Some(pair.old.target())));
+    let (client, connection) = connect(&routed.plain()).await.unwrap();
+    let pid = simple(&client, "insert into watched values (1) returning pg_backend_pid()").await;
+    until_asked(&pair.old, &client, &pid).await;
+    moves_to(&routed, &pair.new);
+    ends(connection, "the temporary table \"noted\"").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

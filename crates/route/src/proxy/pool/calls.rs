@@ -14,7 +14,7 @@ const PAUSE_MAX: u8 = 60;
 /// Of the session that has a server connection.
 #[derive(Default)]
 pub(crate) struct Calls {
-    /// It has called functions since the server was asked.
+    /// It has run something, which may have called functions, since the server was asked.
     called: AtomicBool,
     /// The server is to be asked as soon as nothing is under way.
     due: AtomicBool,
@@ -25,7 +25,7 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    /// It has called some, and is between two transactions.
+    /// It has run something, and is between two transactions.
     pub fn note(&self) {
         self.called.store(true, Relaxed);
     }

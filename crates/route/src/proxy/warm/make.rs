@@ -87,6 +87,10 @@ impl Session<'_> {
                 } else if self.lends() {
                     self.proxy.pools.put_warm(&self.pool, made);
                 } else {
+                    if let Some(link) = self.link.as_ref().filter(|l| !l.ticket.cut.is_draining()) {
+                        // What functions did is better known before the switchover begins. Only now: these come one by one.
+                        link.info.calls.ask();
+                    }
                     self.turns = Some(made.turns.clone());
                     made.link.kept.shrink_to_fit();
                     self.warm = Some(Box::new(Warm::Made(Box::new(made))));
@@ -110,8 +114,6 @@ impl Session<'_> {
     fn answer_call(&mut self) {
         if let Some(link) = &self.link {
             link.ticket.cut.answer_call();
-            // What functions did is better known before the switchover begins.
-            link.info.calls.ask();
         }
         let Some(campaign) = self.proxy.campaigns.now() else { return };
         if let Some(Warm::Made(made)) = self.warm.as_deref()
