@@ -1,23 +1,52 @@
-//! What became of transactions of MariaDB and MySQL whose COMMIT was not answered: the primary says what
-//! is in its binary log.
+//! What routing cannot see of commits: whether one of PostgreSQL waits for the standbys, and what became of one of MariaDB or
+//! MySQL that was not answered, which the primary finds in its binary log.
 
 use crate::{executor::Executor, looper::Shown, peers::holds};
 use sempre_model::Topology;
-use sempre_route::Lost;
+use sempre_postgres::Session;
+use sempre_route::{Lost, WAITING_TIMEOUT};
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::{
+    sync::{Mutex, watch},
+    time::timeout,
+};
 
 /// "Have you committed this?"
 pub const COMMITTED: &str = "mariadb/committed";
+/// "Does this process wait for the standbys?"
+pub const WAITING: &str = "postgres/waiting";
 
 /// Answers for this member's database.
 #[derive(Clone)]
 pub struct Outcomes {
-    pub executor: Arc<Executor>,
-    pub shown: watch::Receiver<Arc<Shown>>,
+    executor: Arc<Executor>,
+    shown: watch::Receiver<Arc<Shown>>,
+    /// One connection for all: when the standbys are away, all clients cancel at once.
+    kept: Arc<Mutex<Option<Session>>>,
 }
 
 impl Outcomes {
+    pub fn new(executor: Arc<Executor>, shown: watch::Receiver<Arc<Shown>>) -> Self {
+        Self { executor, shown, kept: Arc::default() }
+    }
+
+    /// None: it is not known.
+    pub async fn waits_for_standbys(&self, process: u32) -> Option<bool> {
+        let process = i32::try_from(process).ok().filter(|_| self.executor.mariadb.is_none())?;
+        let look = async {
+            let mut kept = self.kept.lock().await;
+            // Taken out: one that fails, or is not done with its answer, is not used again.
+            let session = match kept.take().filter(|session| !session.is_closed()) {
+                Some(session) => session,
+                None => self.executor.session().await.ok()?,
+            };
+            let waits = session.waits_for_standbys(process).await.ok()?;
+            *kept = Some(session);
+            Some(waits)
+        };
+        timeout(WAITING_TIMEOUT, look).await.ok()?
+    }
+
     /// None: it is not known, or another member is to be asked.
     pub async fn has_committed(&self, lost: &Lost) -> Option<bool> {
         let generation = self.shown.borrow().record.generation;

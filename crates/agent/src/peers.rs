@@ -7,7 +7,7 @@ use crate::{
     executor::mariadb::{COPY, Copies, GROUP, HISTORY},
     hello::{Answer, HELLO, Hello},
     looper::{Event, Shown},
-    outcomes::{COMMITTED, Outcomes},
+    outcomes::{COMMITTED, Outcomes, WAITING},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -173,11 +173,8 @@ impl Handler for PeerHandler {
             (COPY, Caller::Member(name)) => self.copies()?.piece(&name, &read(&body)?).await,
             (HISTORY, Caller::Member(_)) => self.copies()?.history().await,
             (GROUP, Caller::Member(_)) => self.copies()?.group().await,
-            (COMMITTED, _) => {
-                let outcomes = self.outcomes.get();
-                let outcomes = outcomes.ok_or_else(|| RpcError::Busy("starting".into()))?;
-                write(&outcomes.has_committed(&read(&body)?).await)
-            }
+            (COMMITTED, _) => write(&self.outcomes()?.has_committed(&read(&body)?).await),
+            (WAITING, _) => write(&self.outcomes()?.waits_for_standbys(read(&body)?).await),
             (method, _) => {
                 let kind = method
                     .strip_prefix(RAFT)
@@ -197,6 +194,10 @@ impl Handler for PeerHandler {
 }
 
 impl PeerHandler {
+    fn outcomes(&self) -> Result<&Outcomes, RpcError> {
+        self.outcomes.get().ok_or_else(|| RpcError::Busy("starting".into()))
+    }
+
     fn copies(&self) -> Result<&Copies, RpcError> {
         self.copies.get().ok_or_else(|| RpcError::Busy("starting".into()))
     }

@@ -134,7 +134,7 @@ pub async fn run(
     }
     let (shown_in, shown) = watch::channel(Arc::new(Shown::empty(&state)));
     let _ = handler.shown.set(shown.clone());
-    let outcomes = Outcomes { executor: executor.clone(), shown: shown.clone() };
+    let outcomes = Outcomes::new(executor.clone(), shown.clone());
     let _ = handler.outcomes.set(outcomes.clone());
     let (table_in, table) = watch::channel(Arc::new(Table::default()));
     let followers = Followers::default();

@@ -550,4 +550,8 @@ impl Backend for Service {
         let lost = Lost { trace, generation: Generation(generation), age_ms };
         self.outcomes.has_committed(&lost).await
     }
+
+    async fn waits_for_standbys(&self, process: u32) -> Option<bool> {
+        self.outcomes.waits_for_standbys(process).await
+    }
 }

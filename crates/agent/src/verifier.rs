@@ -2,14 +2,14 @@
 
 use crate::{
     looper::Shown,
-    outcomes::{COMMITTED, Outcomes},
+    outcomes::{COMMITTED, Outcomes, WAITING},
     peers::{VERIFY, holds},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
 use sempre_model::{Generation, MemberId};
 use sempre_net::Peers;
-use sempre_route::{COMMITTED_TIMEOUT, Lost, Verifier};
+use sempre_route::{COMMITTED_TIMEOUT, Lost, Verifier, WAITING_TIMEOUT};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
@@ -61,5 +61,13 @@ impl Verifier for PeerVerifier {
         }
         let (outcomes, lost) = (self.outcomes.clone(), *lost);
         self.agent.spawn(async move { outcomes.has_committed(&lost).await }).await.ok()?
+    }
+
+    async fn waits_for_standbys(&self, member: &MemberId, process: u32) -> Option<bool> {
+        if *member != self.shown.borrow().me {
+            return self.ask(member, WAITING, &process, WAITING_TIMEOUT).await?;
+        }
+        let outcomes = self.outcomes.clone();
+        self.agent.spawn(async move { outcomes.waits_for_standbys(process).await }).await.ok()?
     }
 }

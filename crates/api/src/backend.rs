@@ -43,4 +43,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Has this member, the primary now, committed the transaction of MariaDB or MySQL with this trace,
     /// whose COMMIT the primary of `generation` was sent `age` ago? None: it is not known.
     async fn has_committed(&self, trace: u128, generation: u64, age: Duration) -> Option<bool>;
+
+    /// Does this process of the member's PostgreSQL wait for the standbys? None: it is not known.
+    async fn waits_for_standbys(&self, process: u32) -> Option<bool>;
 }

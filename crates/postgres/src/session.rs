@@ -313,6 +313,14 @@ impl Session {
         Ok((get(&row, 0, doing)?, get(&row, 1, doing)?))
     }
 
+    /// Does this process wait for the standbys to have its commit?
+    pub async fn waits_for_standbys(&self, process: i32) -> Result<bool> {
+        let doing = "look at what a process waits for";
+        let sql =
+            "SELECT EXISTS (SELECT FROM pg_stat_get_activity($1) WHERE wait_event = 'SyncRep')";
+        get(&self.row(doing, sql, &[&process]).await?, 0, doing)
+    }
+
     /// How the password of a role that may log in is stored (`SCRAM-SHA-256$...`, `md5...`); none: there is no
     /// such role, or it has no password that is valid now.
     pub async fn password_verifier(&self, role: &str) -> Result<Option<String>> {

@@ -11,6 +11,8 @@ pub const VERIFY_PATH: &str = "/v1/route/verify";
 /// `GET` it with `trace` (hexadecimal), `generation` and `age_ms` of [`crate::Lost`]: answers
 /// [`CommittedAnswer`], 200.
 pub const COMMITTED_PATH: &str = "/v1/route/committed";
+/// `GET` it with `process`, the number of one of PostgreSQL's: answers [`WaitingAnswer`], 200.
+pub const WAITING_PATH: &str = "/v1/route/waiting";
 /// The longest `wait_ms` a server should grant, ms.
 pub const WAIT_MAX_MS: u64 = 30_000;
 
@@ -65,4 +67,13 @@ pub struct CommittedAnswer {
     pub member: MemberId,
     /// None: it is not known.
     pub committed: Option<bool>,
+}
+
+/// Whether a process of PostgreSQL waits for the standbys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitingAnswer {
+    /// Who says so.
+    pub member: MemberId,
+    /// None: it is not known.
+    pub waiting: Option<bool>,
 }

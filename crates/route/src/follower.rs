@@ -6,7 +6,8 @@
 
 use crate::{
     COMMITTED_PATH, COMMITTED_TIMEOUT, CommittedAnswer, Lost, TABLE_PATH, Table, TableAnswer,
-    VERIFY_PATH, VERIFY_TIMEOUT, Verifier, VerifyAnswer,
+    VERIFY_PATH, VERIFY_TIMEOUT, Verifier, VerifyAnswer, WAITING_PATH, WAITING_TIMEOUT,
+    WaitingAnswer,
     http::Client,
     probe::{Endpoint, LANES, Pulse, probe},
 };
@@ -14,6 +15,7 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use hyper::StatusCode;
 use rustls::ClientConfig;
 use sempre_model::{Generation, MemberId};
+use serde::de::DeserializeOwned;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock},
@@ -91,6 +93,29 @@ impl Follower {
         tokio::spawn(following.run(news, pulses));
         (table, Arc::new(Follower { places, tls, warmed }))
     }
+
+    /// Asks a member at all its addresses at once: one of them may be on a dead network, or another member's by now.
+    async fn first_answer<A: DeserializeOwned>(
+        &self,
+        member: &MemberId,
+        path: &str,
+        within: Duration,
+        is_its: impl Fn(&A) -> bool,
+    ) -> Option<A> {
+        let places = self.places.borrow().get(member).cloned().unwrap_or_default();
+        let ask = |(host, port): Endpoint| async move {
+            let mut client = Client::new(&host, port, self.tls.clone());
+            let (_, body) = client.get(path, within).await.ok()?;
+            serde_json::from_slice(&body).ok()
+        };
+        let mut answers: FuturesUnordered<_> = places.into_iter().map(ask).collect();
+        while let Some(answer) = answers.next().await {
+            if let Some(answer) = answer.filter(&is_its) {
+                return Some(answer);
+            }
+        }
+        None
+    }
 }
 
 #[async_trait::async_trait]
@@ -109,24 +134,17 @@ impl Verifier for Follower {
     }
 
     async fn has_committed(&self, member: &MemberId, lost: &Lost) -> Option<bool> {
-        let places = self.places.borrow().get(member).cloned().unwrap_or_default();
         let Lost { trace, generation, age_ms } = lost;
         let path =
             format!("{COMMITTED_PATH}?trace={trace:x}&generation={generation}&age_ms={age_ms}");
-        let ask = async |(host, port): &Endpoint| {
-            let mut client = Client::new(host, *port, self.tls.clone());
-            let (_, body) = client.get(&path, COMMITTED_TIMEOUT).await.ok()?;
-            let answer = serde_json::from_slice::<CommittedAnswer>(&body).ok()?;
-            (answer.member == *member).then_some(answer.committed)
-        };
-        let mut answers: FuturesUnordered<_> = places.iter().map(ask).collect();
-        while let Some(answer) = answers.next().await {
-            // It knows as much by its other addresses, and one of them may be on a dead network.
-            if let Some(committed) = answer {
-                return committed;
-            }
-        }
-        None
+        let is_its = |answer: &CommittedAnswer| answer.member == *member;
+        self.first_answer(member, &path, COMMITTED_TIMEOUT, is_its).await?.committed
+    }
+
+    async fn waits_for_standbys(&self, member: &MemberId, process: u32) -> Option<bool> {
+        let path = format!("{WAITING_PATH}?process={process}");
+        let is_its = |answer: &WaitingAnswer| answer.member == *member;
+        self.first_answer(member, &path, WAITING_TIMEOUT, is_its).await?.waiting
     }
 
     fn warmed(&self, warmed: watch::Receiver<Option<MemberId>>) {

@@ -71,7 +71,7 @@ mod verify;
 
 pub use answer::{
     COMMITTED_PATH, CommittedAnswer, TABLE_PATH, TableAnswer, TableQuery, VERIFY_PATH,
-    VerifyAnswer, VerifyQuery, WAIT_MAX_MS,
+    VerifyAnswer, VerifyQuery, WAIT_MAX_MS, WAITING_PATH, WaitingAnswer,
 };
 pub use changeable::{Changeable, Reload};
 pub use credentials::QueryCredentials;
@@ -90,7 +90,7 @@ pub use splitting::{Split, SplitSettings};
 pub use stats::RouteStats;
 pub use table::{CutReason, Limits, Role, Standby, Table, Target};
 pub use threads::{Threads, raise_file_limit};
-pub use verify::{COMMITTED_TIMEOUT, Lost, Verifier};
+pub use verify::{COMMITTED_TIMEOUT, Lost, Verifier, WAITING_TIMEOUT};
 
 use std::time::Duration;
 

@@ -120,7 +120,7 @@ impl Router {
         let serving = match style {
             Style::Pass => Serving::Pass(shared.clone()),
             Style::Proxy(settings) => {
-                Serving::Proxy(Arc::new(Proxy::new(shared.clone(), settings)))
+                Serving::Proxy(Arc::new(Proxy::new(shared.clone(), settings, verifier.clone())))
             }
             Style::MySql(settings) => {
                 Serving::MySql(Arc::new(Front::new(shared.clone(), settings, verifier.clone())))

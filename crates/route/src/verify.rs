@@ -23,6 +23,12 @@ pub trait Verifier: Send + Sync {
         None
     }
 
+    /// Does this process of `member`'s PostgreSQL wait for the standbys right now? None: it is not known. The router gives
+    /// up on its own after [`WAITING_TIMEOUT`].
+    async fn waits_for_standbys(&self, _member: &MemberId, _process: u32) -> Option<bool> {
+        None
+    }
+
     /// A router that carries sessions says for whom they are warmed up: see
     /// [`crate::Router::warmed`].
     fn warmed(&self, _: watch::Receiver<Option<MemberId>>) {}
@@ -41,6 +47,9 @@ pub struct Lost {
 
 /// How long an answer may take: the primary reads its newest binary log for it.
 pub const COMMITTED_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a cancel request waits for [`Verifier::waits_for_standbys`].
+pub const WAITING_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Lost {
     /// See [`Lost::age_ms`].

@@ -137,6 +137,7 @@ routes! {
     get "/v1/route" v1::route;
     get "/v1/route/verify" v1::verify_route;
     get "/v1/route/committed" v1::committed;
+    get "/v1/route/waiting" v1::waiting;
     post "/v1/switchover" v1::act;
     delete "/v1/switchover" v1::cancel_switchover;
     post "/v1/failover" v1::act;

@@ -277,3 +277,19 @@ pub(crate) async fn committed(
     };
     finish(found.await)
 }
+
+/// `?process=N`: whether a cancel request would end a wait for the standbys.
+pub(crate) async fn waiting(
+    State(shared): State<Context>,
+    OriginalUri(uri): OriginalUri,
+) -> Response {
+    let found = async {
+        let process = Query::of(&uri).get("process").and_then(|process| process.parse().ok());
+        let bad = || codes::BAD_REQUEST.error("nothing was looked up", "`process` is no number");
+        let process = process.ok_or_else(bad)?;
+        let _permit = poll_permit(&shared)?;
+        let waiting = shared.backend.waits_for_standbys(process).await;
+        Ok(answer::json(200, &json!({"member": shared.backend.snapshot().me, "waiting": waiting})))
+    };
+    finish(found.await)
+}

@@ -141,6 +141,8 @@ async fn sempres_own_information() {
     assert_eq!(longest["wait_ms"], 30_000);
     assert_eq!(rig.ask("GET", "/v1/route/verify?generation=2", "", "").await.0, 200);
     assert_eq!(rig.ask("GET", "/v1/route/verify?generation=1", "", "").await.0, 503);
+    assert_eq!(rig.ask("GET", "/v1/route/waiting?process=7", "", "").await.0, 200);
+    assert_eq!(rig.ask("GET", "/v1/route/waiting?process=-1", "", "").await.0, 400);
     for bad in ["/v1/route/verify", "/v1/route/verify?generation=x", "/v1/events?after=-1"] {
         assert_eq!(rig.ask("GET", bad, "", "").await.0, 400, "{bad}");
     }

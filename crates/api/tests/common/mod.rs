@@ -358,4 +358,8 @@ impl Backend for FakeAgent {
     async fn has_committed(&self, trace: u128, _: u64, _: Duration) -> Option<bool> {
         (trace != 0).then_some(true)
     }
+
+    async fn waits_for_standbys(&self, process: u32) -> Option<bool> {
+        Some(process == 7)
+    }
 }

@@ -12,6 +12,7 @@ mod alone;
 mod archive;
 mod backups;
 mod beside;
+mod cancels;
 mod care;
 mod certificates;
 mod disaster;

@@ -1,4 +1,8 @@
 //! Cancel requests: clients get keys of ours, which lead to the server that runs their query.
+//!
+//! None may reach a process that waits for the standbys: it would stop waiting, and others would see its commit. Of a
+//! COMMIT the session knows that by itself. A statement outside a transaction begins to wait without a word, so the
+//! member is asked at the last moment (`docs/adr/0059-the-member-is-asked-before-a-cancel-request.md`).
 
 use super::{
     link::Link,
@@ -6,7 +10,8 @@ use super::{
     session::{Session, Withheld},
     up::{Step, Stop},
 };
-use crate::{Role, near::Address};
+use crate::{Role, Verifier, WAITING_TIMEOUT, near::Address};
+use sempre_model::MemberId;
 use sempre_wire::pg::{Message, Piece, track::Whose, write};
 use std::{
     collections::HashMap,
@@ -38,6 +43,7 @@ const LAST_PROCESS: u32 = 0x7FFF_FFFF;
 #[derive(Clone, Debug)]
 struct Running {
     address: Address,
+    member: MemberId,
     process: u32,
     key: Vec<u8>,
     coming: Arc<Cancelling>,
@@ -53,8 +59,8 @@ struct State {
 type Client = (u32, Arc<Mutex<State>>);
 
 /// The keys of all clients.
-#[derive(Default)]
 pub(crate) struct Cancels {
+    verifier: Arc<dyn Verifier>,
     next: AtomicU32,
     /// By process number: the secret, and where the client is.
     clients: Mutex<HashMap<u32, Client>>,
@@ -69,6 +75,10 @@ pub(crate) struct CancelKey {
 }
 
 impl Cancels {
+    pub fn new(verifier: Arc<dyn Verifier>) -> Self {
+        Self { verifier, next: AtomicU32::new(0), clients: Mutex::default() }
+    }
+
     pub fn enter(self: &Arc<Self>) -> CancelKey {
         let secret: u32 = rand::random();
         let state = Arc::new(Mutex::new(State::default()));
@@ -104,7 +114,13 @@ impl Cancels {
         };
         let Some((_coming, running)) = running else { return false };
         let send = async {
+            // First, so that as little as can be lies between the member's word and the request.
             let mut server = running.address.connect().await.ok()?;
+            let waits = self.verifier.waits_for_standbys(&running.member, running.process);
+            // Without a word it goes on: queries must be cancellable while an agent is away.
+            if time::timeout(WAITING_TIMEOUT, waits).await == Ok(Some(true)) {
+                return None;
+            }
             let mut request = Vec::new();
             write::cancel_request(&mut request, running.process, &running.key);
             server.write_all(&request).await.ok()?;
@@ -173,6 +189,7 @@ impl CancelKey {
         state.running = at.and_then(|link| {
             Some(Running {
                 address: link.address.clone()?,
+                member: link.member.clone(),
                 process: link.process,
                 key: link.key.clone(),
                 coming: link.cancelling.clone(),

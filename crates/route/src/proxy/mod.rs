@@ -26,11 +26,10 @@
 //! - `replication` connections pass through as in [`crate::Style::Pass`]: they are not carried.
 //! - A statement on its way to a server that resets the connection is taken for read: a reset does
 //!   not prove where it comes from.
-//! - A cancel request may reach a statement outside a transaction that waits for the standbys, as
-//!   nobody can tell from outside when a statement begins to wait (with `resolve_autocommit`
-//!   routing can: it sends the commit itself). Its client gets no answer before
-//!   the standbys have it, or 08007 where the primary is lost; but other sessions may see what it
-//!   did before that.
+//! - A cancel request ends the wait for the standbys of a statement outside a transaction that was just about to
+//!   begin it, or whose member does not answer ([`cancel`]; not with `resolve_autocommit`, where routing sends the commit
+//!   itself). Its client gets no answer before the standbys have it, or 08007 where the primary is lost; but other
+//!   sessions may see what it did before that.
 //! - With `client_min_messages = error` nobody hears that such a wait was cancelled. After a cancel
 //!   request of the client's own a barrier makes sure ([`cancel`]), unless it has sent more
 //!   meanwhile. After `pg_cancel_backend` nothing does.
@@ -67,7 +66,7 @@ mod talk;
 mod up;
 mod warm;
 
-use crate::{Changeable, Near, ProxySettings, ServerTls, hold::Shared};
+use crate::{Changeable, Near, ProxySettings, ServerTls, Verifier, hold::Shared};
 use delays::Delays;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -107,9 +106,9 @@ pub(crate) struct Proxy {
 }
 
 impl Proxy {
-    pub fn new(shared: Arc<Shared>, settings: ProxySettings) -> Self {
+    pub fn new(shared: Arc<Shared>, settings: ProxySettings, verifier: Arc<dyn Verifier>) -> Self {
         let settings = ProxySettings { pool: settings.pool.on(shared.mode), ..settings };
-        let cancels = Arc::default();
+        let cancels = Arc::new(cancel::Cancels::new(verifier));
         let current = Arc::new(watch::Sender::new(Changeable::of(&settings)));
         let splits = split::is_wanted(settings.split.split, shared.mode);
         let standbys = || split::Standbys::new(&shared, &settings, current.clone(), &cancels);

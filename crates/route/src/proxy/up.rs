@@ -221,6 +221,10 @@ impl Session<'_> {
         if self.withheld.is_some() || self.asks_unnoticed() || full {
             return Step::Stop(Stop::Wait);
         }
+        if link.cancelling.any() && !self.open && self.tracker.pending().len() == 0 {
+            // That was meant for what is over.
+            return Step::Stop(Stop::Event(Event::Cancelling));
+        }
         if self.is_idle() && (link.ticket.cut.is_draining() || self.is_asked_to_leave()) {
             if self.is_in_doubt() {
                 self.ask_state(false);

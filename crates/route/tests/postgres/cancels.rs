@@ -1,5 +1,6 @@
 //! Cancel requests and synchronous replication: a statement outside a transaction is told done only
-//! when it is safe. With a real synchronous standby whose receiver is stopped (SIGSTOP).
+//! when it is safe. With a real synchronous standby whose receiver is stopped (SIGSTOP). No member says here who waits, so requests
+//! get through as those do that come a moment before the wait.
 
 use crate::cluster::Cluster;
 use crate::common::*;
