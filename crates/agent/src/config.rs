@@ -121,6 +121,9 @@ pub struct Route {
     pub admin_users: Vec<String>,
     /// How server connections are shared.
     pub pool: PoolSettings,
+    /// MySQL: ask all clients without TLS for their password, sealed with routing's key, so that their sessions are
+    /// carried; they have to allow public key retrieval.
+    pub ask_passwords: bool,
     /// Find out, too, what became of single statements that write, when their answer is lost. Each
     /// takes one more exchange with the server.
     pub resolve_autocommit: bool,
@@ -199,6 +202,7 @@ impl Default for Route {
             database_ca_file: None,
             admin_users: Vec::new(),
             pool: PoolSettings::default(),
+            ask_passwords: false,
             resolve_autocommit: false,
             prepare_threshold: 0,
             split: usual.split,
@@ -234,7 +238,7 @@ pub enum ConfigError {
 }
 
 /// Every key that may stand in the file, for naming the nearest one to a mistyped one.
-const KEYS: [&str; 65] = [
+const KEYS: [&str; 66] = [
     "name",
     "dir",
     "addresses",
@@ -253,6 +257,7 @@ const KEYS: [&str; 65] = [
     "client_ca_file",
     "database_ca_file",
     "admin_users",
+    "ask_passwords",
     "resolve_autocommit",
     "prepare_threshold",
     "split",

@@ -32,6 +32,10 @@ pub fn of(
     reload: Arc<dyn Reload>,
 ) -> Result<Style> {
     let route = &config.route;
+    if route.ask_passwords && engine != Engine::Mysql {
+        let why = "`ask_passwords`: only MySQL's clients seal their passwords with a key";
+        return Err(engine::refused(why)).context(WHERE);
+    }
     if engine != Engine::Postgresql {
         return mysql(config, engine, identity, executor).map(Style::MySql);
     }
@@ -77,12 +81,13 @@ fn mysql(
     let accounts = (config.kind == MemberKind::Data)
         .then(|| -> Arc<dyn Accounts> { Arc::new(OwnAccounts::new(executor)) });
     let mut client_tls = client_tls(route, identity, &[]).context(WHERE)?;
-    // MySQL's users say their passwords over TLS alone.
+    // Most of MySQL's clients say their passwords over TLS alone.
     client_tls.always |= engine == Engine::Mysql;
     Ok(MySqlSettings {
         client_tls: Some(client_tls),
         server_tls: ServerTls::AsClient(Arc::new(server_tls(route, identity, &[]).context(WHERE)?)),
         accounts,
+        ask_passwords: route.ask_passwords,
         near: Flavour::of(engine)
             .and_then(|flavour| near(config, &format!("{}.sock", flavour.file_name()))),
     })

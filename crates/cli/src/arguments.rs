@@ -471,6 +471,10 @@ pub struct RouteHow {
     /// Who signed the databases' certificates, if not --ca
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub database_ca: Option<PathBuf>,
+    /// MySQL: ask all clients without TLS for their password, sealed with routing's key, so that their sessions are
+    /// carried; they have to allow public key retrieval
+    #[arg(long)]
+    pub ask_passwords: bool,
     /// Find out, too, what became of single statements that write, when their answer is lost; each
     /// takes one more exchange with the server
     #[arg(long)]

@@ -72,6 +72,13 @@ pub fn sessions(how: &RouteHow) -> Result<Sessions, Fail> {
         nothing_for_carrying(how)?;
         return Ok(Sessions::Pass);
     }
+    if how.ask_passwords && how.engine != Engine::Mysql {
+        return Err(Fail::usage(
+            "--ask-passwords has no use with this --engine",
+            "only MySQL's clients seal their passwords with a key",
+            "Leave it away, or say --engine mysql.",
+        ));
+    }
     let alpn: &[&[u8]] = if how.engine == Engine::Postgresql { &[ALPN] } else { &[] };
     let (client_tls, server_tls) = match client_tls(how, alpn)? {
         None => (None, ServerTls::Off),
@@ -79,7 +86,12 @@ pub fn sessions(how: &RouteHow) -> Result<Sessions, Fail> {
     };
     if how.engine != Engine::Postgresql {
         nothing_of_postgresql(how)?;
-        let settings = MySqlSettings { client_tls, server_tls, ..MySqlSettings::default() };
+        let settings = MySqlSettings {
+            client_tls,
+            server_tls,
+            ask_passwords: how.ask_passwords,
+            ..MySqlSettings::default()
+        };
         return Ok(Sessions::MySql { reader: reader(how)?, settings });
     }
     let settings = ProxySettings {
@@ -106,6 +118,7 @@ fn nothing_for_carrying(how: &RouteHow) -> Result<(), Fail> {
         ("--split", how.split.is_some()),
         ("--resolve-autocommit", how.resolve_autocommit),
         ("--prepare-threshold", how.prepare_threshold > 0),
+        ("--ask-passwords", how.ask_passwords),
         ("--cert", how.cert.is_some()),
     ];
     match typed.iter().find(|(_, typed)| *typed) {

@@ -46,8 +46,7 @@ pub fn sessions(login: &Login) -> Result<Sessions, Fail> {
     let settings = MySqlSettings {
         client_tls: Some(ClientTls { config: Arc::new(config), always: true, required: false }),
         server_tls: ServerTls::AsClient(trust(identity).map_err(failed)?),
-        accounts: None,
-        near: None,
+        ..MySqlSettings::default()
     };
     Ok(Sessions::MySql { reader: None, settings })
 }

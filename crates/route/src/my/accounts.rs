@@ -40,7 +40,7 @@ struct Kept {
 }
 
 impl QueryAccounts {
-    /// Asks as `user`, who logs in with `mysql_native_password`.
+    /// Asks as `user`, who logs in with `mysql_native_password` or `caching_sha2_password`.
     pub fn new(table: watch::Receiver<Arc<Table>>, user: &str, password: &str) -> Self {
         let login = Login {
             capabilities: capability::MYSQL,

@@ -4,7 +4,7 @@ use super::{
     Front,
     begin::{LOGIN_MAX, NotIn},
     channel::Channel,
-    prove::{prove, refused},
+    prove::{Newcomer, prove, refused},
     secret::Secret,
 };
 use crate::{
@@ -99,7 +99,12 @@ pub(super) async fn log_in(
         Some(Address::Socket(_)) => (Stream::plain(server).near()?, &ServerTls::Off),
         _ => (Stream::plain(server), &front.settings.server_tls),
     };
+    let comes_plain = client.is_some() && !who.encrypted;
+    let client = client.map(|channel| Newcomer::new(channel, front));
     let (server, greeting) = Server::log_in(stream, tls, &host, who, client).await?;
+    if comes_plain && let Secret::Clear(password) = &who.secret {
+        front.unsealed.remember(&who.login.user, password);
+    }
     front.greeted(greeting);
     let Candidate { target, generation, .. } = candidate;
     Ok(Link { server, ticket, member: target.member, generation })
@@ -112,7 +117,7 @@ impl Server {
         tls: &ServerTls,
         host: &str,
         who: &mut Who,
-        client: Option<&mut Channel>,
+        client: Option<Newcomer<'_>>,
     ) -> Result<(Self, Greeting), NoLink> {
         let mut channel = Channel::new(stream);
         let said = channel.hear(LOGIN_MAX).await?;
@@ -135,7 +140,7 @@ impl Server {
             channel = encrypt(channel, config, host).await?;
         }
         channel.say(&login.encode()).await?;
-        let done = prove(&mut channel, who, login.plugin, client).await?;
+        let done = prove(&mut channel, who, greeting.scramble, client).await?;
         let done = Done::decode(&done, login.capabilities).unwrap_or_default();
         let server = Server {
             channel,

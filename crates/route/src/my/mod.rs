@@ -38,6 +38,7 @@ mod left;
 mod link;
 mod near;
 mod prove;
+mod sealed;
 mod secret;
 mod session;
 mod settings;
@@ -62,14 +63,15 @@ pub(crate) struct Front {
     pub verifier: Arc<dyn Verifier>,
     kills: Arc<Kills>,
     doors: near::Doors,
+    unsealed: sealed::Unsealed,
     /// What the servers say of themselves.
     greeting: Mutex<Option<Greeting>>,
 }
 
 impl Front {
     pub fn new(shared: Arc<Shared>, settings: MySqlSettings, verifier: Arc<dyn Verifier>) -> Self {
-        let (kills, doors) = Default::default();
-        Self { shared, settings, verifier, kills, doors, greeting: Mutex::new(None) }
+        let (kills, doors, unsealed) = Default::default();
+        Self { shared, settings, verifier, kills, doors, unsealed, greeting: Mutex::new(None) }
     }
 
     fn greeting(&self) -> Option<Greeting> {

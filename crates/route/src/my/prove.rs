@@ -1,15 +1,17 @@
 //! Proving who a session is: to servers, by what is known of the password, or by the client itself.
 
 use super::{
+    Front,
     begin::{LOGIN_MAX, NotIn, in_time},
     channel::Channel,
     link::{NoLink, Who},
+    sealed,
     secret::Secret,
     words::{needs_encryption, server_gone, unseen},
 };
 use sempre_wire::my::{
-    Asked, Failure,
-    auth::{CACHING_SHA2, NATIVE, SHA2_ENOUGH, SHA2_PASSWORD},
+    Asked, Failure, SCRAMBLE,
+    auth::{CACHING_SHA2, NATIVE, SHA2_ENOUGH, SHA2_KEY, SHA2_PASSWORD},
     code,
 };
 use std::io;
@@ -20,96 +22,171 @@ const ROUNDS_MAX: usize = 16;
 /// Ways to log in that never send the password itself.
 const SIGNED: [&[u8]; 3] = [NATIVE, b"client_ed25519", b"parsec"];
 
+/// The first byte of [`Asked::More`].
+const MORE: u8 = 1;
+
+/// A client of whose password nothing is known yet.
+pub(super) struct Newcomer<'a> {
+    channel: &'a mut Channel,
+    front: &'a Front,
+    /// Its password, sealed for the server before that has asked for it. The client waits for nothing but the last word then.
+    ahead: Option<Vec<u8>>,
+}
+
+/// What came of asking it.
+enum Told {
+    /// This logs in anywhere.
+    Secret(Secret),
+    /// Only this server can make something of it.
+    Answer(Vec<u8>),
+}
+
 /// Answers what the server asks until it is content; its last words are returned.
 pub(super) async fn prove(
     server: &mut Channel,
     who: &mut Who,
-    mut plugin: Vec<u8>,
-    mut client: Option<&mut Channel>,
+    mut scramble: [u8; SCRAMBLE],
+    mut client: Option<Newcomer<'_>>,
 ) -> Result<Vec<u8>, NoLink> {
+    let mut plugin = who.secret.plugin().to_vec();
+    // The client's answer cannot be given to another server.
     let mut spent = false;
     for _ in 0..ROUNDS_MAX {
         let said = match server.hear(LOGIN_MAX).await {
             Ok(said) => said,
-            // The client's answer cannot be given to another server.
             Err(_) if spent => return Err(server_gone().into()),
             Err(error) => return Err(error.into()),
         };
         let asked = Asked::decode(&said).map_err(|error| NoLink::NotYet(error.to_string()))?;
-        let answer = match asked {
+        let client = client.as_mut().filter(|_| matches!(who.secret, Secret::Relayed));
+        match &asked {
             Asked::Done => return Ok(said),
-            Asked::Failed(failure) if spent => return Err(failure.into()),
-            Asked::Failed(failure) => return Err(refused(failure)),
+            Asked::Failed(failure) if spent => return Err(failure.clone().into()),
+            Asked::Failed(failure) => return Err(refused(failure.clone())),
             Asked::Switch { plugin: wanted, data } => {
-                plugin = wanted;
-                if matches!(who.secret, Secret::Relayed)
-                    && let Some(client) = client.as_deref_mut()
-                    && plugin == CACHING_SHA2
-                    && client.stream.is_private()
-                {
-                    who.secret = password(client, &said).await?;
-                }
-                who.secret.proof(&plugin, &data)
+                plugin.clone_from(wanted);
+                scramble = data.first_chunk().copied().unwrap_or(scramble);
             }
-            Asked::More(data) if plugin == CACHING_SHA2 && data == [SHA2_ENOUGH] => {
-                if let (Secret::Relayed, Some(client)) = (&who.secret, client.as_deref_mut()) {
-                    client.say(&said).await.map_err(gone)?;
+            Asked::More(data) if plugin == CACHING_SHA2 && *data == [SHA2_ENOUGH] => {
+                if let Some(client) = client.filter(|client| client.ahead.is_none()) {
+                    client.channel.say(&said).await.map_err(gone)?;
                 }
                 continue;
             }
-            Asked::More(data) => match &who.secret {
-                Secret::Clear(password) if data == [SHA2_PASSWORD] => {
-                    server.stream.is_private().then(|| [password, &b"\0"[..]].concat())
-                }
-                _ => None,
-            },
-        };
-        let answer = match (answer, client.as_deref_mut()) {
-            (Some(answer), _) => answer,
+            Asked::More(_) => {}
+        }
+        if let Some(client) = client {
             // What a client says where nobody else hears it may be its password: it does not go on in clear.
-            (None, Some(client))
-                if client.stream.is_private()
-                    && !server.stream.is_encrypted()
-                    && !SIGNED.contains(&&plugin[..]) =>
-            {
-                return Err(needs_encryption(&plugin).into());
-            }
-            (None, Some(client)) if matches!(who.secret, Secret::Relayed) => {
-                spent = true;
-                client.say(&said).await.map_err(gone)?;
-                let proof = in_time(client.hear(LOGIN_MAX)).await.map_err(gone)?;
-                if plugin == CACHING_SHA2 && is_none(&proof) {
-                    who.secret = Secret::None;
+            let leaks = client.channel.stream.is_private() && !server.stream.is_encrypted();
+            let told = match (&plugin[..], &asked) {
+                (CACHING_SHA2, Asked::Switch { .. }) => client.sha2(&said, who, &scramble).await?,
+                _ if leaks && !SIGNED.contains(&&plugin[..]) => {
+                    return Err(needs_encryption(&plugin).into());
                 }
-                proof
+                (CACHING_SHA2, Asked::More(data)) if *data == [SHA2_PASSWORD] => {
+                    client.password(&scramble).await?
+                }
+                _ => Told::Answer(client.ask(&said).await?),
+            };
+            match told {
+                Told::Secret(secret) => (who.secret, spent) = (secret, false),
+                Told::Answer(answer) => {
+                    spent = true;
+                    server.say(&answer).await?;
+                    continue;
+                }
             }
-            (None, _) => return Err(unseen(&plugin).into()),
-        };
+        }
+        let answer = answer(&asked, &plugin, &scramble, who, server.stream.is_private())?;
         server.say(&answer).await?;
     }
     Err(NoLink::NotYet("the log-in does not come to an end".into()))
 }
 
-/// What clients prove that have no password.
-fn is_none(proof: &[u8]) -> bool {
-    proof.is_empty() || proof == [0]
+/// By what is known of the password. `private`: nobody but the server hears it.
+fn answer(
+    asked: &Asked,
+    plugin: &[u8],
+    scramble: &[u8; SCRAMBLE],
+    who: &Who,
+    private: bool,
+) -> Result<Vec<u8>, Failure> {
+    let answer = match (asked, &who.secret) {
+        (Asked::Switch { data, .. }, secret) => secret.proof(plugin, data),
+        (Asked::More(data), Secret::Clear(password)) if plugin == CACHING_SHA2 => match data[..] {
+            [SHA2_PASSWORD] if private => Some([password, &b"\0"[..]].concat()),
+            // Anybody in between could send a key: that is only for who has taken this risk itself.
+            _ if who.encrypted => return Err(needs_encryption(plugin)),
+            [SHA2_PASSWORD] => Some(vec![SHA2_KEY]),
+            _ => sealed::seal(password, scramble, data),
+        },
+        _ => None,
+    };
+    answer.ok_or_else(|| unseen(plugin))
+}
+
+impl<'a> Newcomer<'a> {
+    pub fn new(channel: &'a mut Channel, front: &'a Front) -> Self {
+        Self { channel, front, ahead: None }
+    }
+
+    async fn ask(&mut self, question: &[u8]) -> Result<Vec<u8>, NoLink> {
+        self.channel.say(question).await.map_err(gone)?;
+        in_time(self.channel.hear(LOGIN_MAX)).await.map_err(gone)
+    }
+
+    /// Has it go on with [`CACHING_SHA2`], as the server's `switch` says, and learns its password if it would tell that.
+    async fn sha2(
+        &mut self,
+        switch: &[u8],
+        who: &Who,
+        scramble: &[u8; SCRAMBLE],
+    ) -> Result<Told, NoLink> {
+        let proof = self.ask(switch).await?;
+        if proof.is_empty() || proof == [0] {
+            return Ok(Told::Secret(Secret::None));
+        }
+        if let Some(password) = self.front.unsealed.proven(&who.login.user, &proof, scramble) {
+            self.channel.say(&[MORE, SHA2_ENOUGH]).await.map_err(gone)?;
+            return Ok(Told::Secret(Secret::Clear(password)));
+        }
+        let seals = self.front.settings.ask_passwords || sealed::fetches_keys(&who.login);
+        if !self.channel.stream.is_private() && !seals {
+            return Ok(Told::Answer(proof));
+        }
+        match self.password(scramble).await? {
+            // It has a server's key in a file.
+            Told::Answer(sealed) => {
+                self.ahead = Some(sealed);
+                Ok(Told::Answer(proof))
+            }
+            told => Ok(told),
+        }
+    }
+
+    /// Its password, which it tells when its proof is said not to be enough.
+    async fn password(&mut self, scramble: &[u8; SCRAMBLE]) -> Result<Told, NoLink> {
+        if let Some(sealed) = self.ahead.take() {
+            return Ok(Told::Answer(sealed));
+        }
+        let mut said = self.ask(&[MORE, SHA2_PASSWORD]).await?;
+        if self.channel.stream.is_private() {
+            said.pop_if(|last| *last == 0);
+            return Ok(Told::Secret(Secret::Clear(said)));
+        }
+        if said == [SHA2_KEY] {
+            let key = sealed::public_key().await.ok_or_else(|| needs_encryption(CACHING_SHA2))?;
+            said = self.ask(&[&[MORE], key.as_bytes()].concat()).await?;
+        }
+        Ok(match sealed::unseal(&said, scramble).await {
+            Some(password) => Told::Secret(Secret::Clear(password)),
+            None => Told::Answer(said),
+        })
+    }
 }
 
 fn gone(_: io::Error) -> NoLink {
     NoLink::NotIn(NotIn::Gone)
-}
-
-/// The client's password, which it tells inside of TLS when its proof is said not to be enough.
-async fn password(client: &mut Channel, switch: &[u8]) -> Result<Secret, NoLink> {
-    client.say(switch).await.map_err(gone)?;
-    let proof = in_time(client.hear(LOGIN_MAX)).await.map_err(gone)?;
-    if is_none(&proof) {
-        return Ok(Secret::None);
-    }
-    client.say(&[1, SHA2_PASSWORD]).await.map_err(gone)?;
-    let mut password = in_time(client.hear(LOGIN_MAX)).await.map_err(gone)?;
-    password.pop_if(|last| *last == 0);
-    Ok(Secret::Clear(password))
 }
 
 /// A server that has no place, or is on its way, is not the last word.

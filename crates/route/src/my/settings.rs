@@ -16,6 +16,9 @@ pub struct MySqlSettings {
     /// The database of this machine, which is reached by its socket where that changes nothing for the
     /// user.
     pub near: Option<Near>,
+    /// All clients of MySQL that do not encrypt are asked for their password, sealed with routing's key. Otherwise only
+    /// those are that never refuse, and others where a server wants it anyway.
+    pub ask_passwords: bool,
 }
 
 impl fmt::Debug for MySqlSettings {
@@ -25,6 +28,7 @@ impl fmt::Debug for MySqlSettings {
             .field("server_tls", &self.server_tls)
             .field("accounts", &self.accounts.is_some())
             .field("near", &self.near)
+            .field("ask_passwords", &self.ask_passwords)
             .finish()
     }
 }

@@ -6,6 +6,7 @@ use crate::{
     of_mysql::{self, MySql},
     servers::*,
 };
+use sempre_route::MySqlSettings;
 use std::{
     env,
     io::{BufRead, BufReader, Write},
@@ -66,6 +67,15 @@ print(cursor.fetchone()[0])";
     const NODE: &str = "const ssl = process.env.TLS ? { rejectUnauthorized: false } : undefined;
 const conn = require('mysql2').createConnection({ host: '127.0.0.1', port: process.env.PORT, user: 'app', password: 'secret', ssl });
 conn.execute('select @@report_host h', (error, rows) => { console.log(error ?? rows[0].h); conn.end(); });";
+    const PINNED: &str = "const mysql = require('mysql2'), serverPublicKey = require('fs').readFileSync(process.env.KEY);
+const authPlugins = { caching_sha2_password: mysql.authPlugins.caching_sha2_password({ serverPublicKey }) };
+const conn = mysql.createConnection({ host: '127.0.0.1', port: process.env.PORT, user: 'open', password: 'secret', authPlugins });
+conn.query('select @@report_host h', (error, rows) => { console.log(error ?? rows[0].h); conn.end(); });";
+    // Its server connection is ended: routing has to log in again.
+    const FETCHES: &str = "const options = { host: '127.0.0.1', port: process.env.PORT, user: 'open', password: 'secret', allowPublicKeyRetrieval: true };
+const conn = require('mysql2').createConnection(options);
+conn.query('kill connection_id()', () => conn.query('do 1', () =>
+  conn.query('select @@report_host h', (error, rows) => { console.log(error ?? rows[0].h); conn.end(); })));";
     if !of_mysql::is_there() {
         return;
     }
@@ -81,4 +91,16 @@ conn.execute('select @@report_host h', (error, rows) => { console.log(error ?? r
         }
     }
     assert_eq!(server_of(&mut connect(routed.address).await).await, "only");
+
+    let asks = MySqlSettings { ask_passwords: true, ..MySqlSettings::default() };
+    let routed = routed_with(asks, server.target.clone());
+    let node = |script: &str| {
+        let mut node = Command::new("node");
+        node.args(["-e", script]).env("NODE_PATH", drivers().join("node_modules"));
+        node.env("KEY", server.public_key()).env("PORT", routed.address.port().to_string());
+        stdout(&node.output().unwrap())
+    };
+    // One that has the server's key seals for the server, whether that needs it (the first time) or not.
+    assert_eq!([node(PINNED), node(PINNED)], ["only", "only"]);
+    assert_eq!(node(FETCHES), "only");
 }

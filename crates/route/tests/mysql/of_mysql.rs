@@ -7,7 +7,7 @@ use crate::{
         tls::{served, trusting},
     },
     rough::hear,
-    servers::{program, routed_with},
+    servers::{one, program, routed_with, server_of, try_connect},
 };
 use sempre_model::MemberId;
 use sempre_route::{ClientTls, MySqlSettings, Near, QueryAccounts, ServerTls, Target};
@@ -96,6 +96,7 @@ impl MySql {
             std::thread::sleep(std::time::Duration::from_millis(20));
         }
         let setup = "create user app@'%' identified by 'secret'; grant all on *.* to app@'%'; \
+                     create user open@'%' identified by 'secret'; grant all on app.* to open@'%'; \
                      create database app";
         let socket = option("--socket", "socket");
         let out = Command::new("mariadb")
@@ -110,6 +111,11 @@ impl MySql {
             rest_port: None,
         };
         Self { target, certificate: made.cert.der().clone(), process, folder }
+    }
+
+    /// The file with the key that clients seal passwords with.
+    pub fn public_key(&self) -> String {
+        self.folder.path().join("data/public_key.pem").display().to_string()
     }
 
     /// Past routing.
@@ -129,8 +135,7 @@ fn encrypting<const N: usize>(servers: [&MySql; N]) -> MySqlSettings {
     MySqlSettings {
         client_tls: Some(client_tls),
         server_tls: ServerTls::AsClient(Arc::new(trusted)),
-        accounts: None,
-        near: None,
+        ..MySqlSettings::default()
     }
 }
 
@@ -215,7 +220,18 @@ async fn a_session_with_a_cached_sha2_password_is_carried() {
     let mut client = Client::new(routed.address);
     let sets = "set @n = 5, @t = 'text', time_zone = '+03:00'; select @@report_host";
     assert_eq!(client.ask(sets), "old");
+    // Without TLS the first seals its password, though the server would be content with a proof. The second proves it.
+    drop(try_connect(old.address(), "open").await.unwrap());
+    let mut plain = Vec::new();
+    for _ in 0..2 {
+        let out = program("mariadb", routed.address, &["--skip-ssl", "-uopen", "-pwrong"]).await;
+        assert!(!out.status.success(), "{out:?}");
+        plain.push(try_connect(routed.address, "open").await.unwrap());
+    }
     leads_to(&routed, new.target.clone());
+    for client in &mut plain {
+        assert_eq!(server_of(client).await, "new");
+    }
     let asks = "select @@report_host, @n + 1, @t, @@time_zone";
     assert_eq!(client.ask(asks), "new\t6\ttext\t+03:00");
     assert!(client.leaves());
@@ -250,6 +266,10 @@ async fn the_socket_is_for_who_is_the_same_there_and_need_not_encrypt() {
         assert!(stderr(&wrong).contains("ERROR 1045"), "{wrong:?}");
         assert_eq!(who("-ustrict").await, "strict@127.0.0.1");
         assert_eq!(who("-utwin").await, "twin@127.0.0.1");
+        let mut plain = try_connect(routed.address, "app").await.unwrap();
+        assert_eq!(one(&mut plain, "select user()").await, "app@localhost");
+        let refused = try_connect(routed.address, "strict").await.unwrap_err();
+        assert!(refused.to_string().contains("1045"), "{refused}");
     }
     let at = format!("--socket={}", socket.display());
     let other = ["--no-defaults", &at, "-utwin", "-pother", "-N", "-e", "select 'not locked'"];

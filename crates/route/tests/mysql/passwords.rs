@@ -96,8 +96,7 @@ async fn who_encrypts_is_encrypted_all_the_way() {
     let settings = MySqlSettings {
         client_tls: Some(tls),
         server_tls: ServerTls::AsClient(Arc::new(trusting([&pair.old.certificate]))),
-        accounts: None,
-        near: None,
+        ..MySqlSettings::default()
     };
     let routed = routed_with(settings, pair.old.target());
     for user in ["-uapp", "-usigning"] {
@@ -119,7 +118,7 @@ async fn by_a_socket_nobody_has_to_encrypt() {
         client_tls: Some(ClientTls { config: Arc::new(served().0), always: true, required: true }),
         server_tls: ServerTls::AsClient(Arc::new(trusted)),
         accounts: Some(Arc::new(accounts(&pair.old))),
-        near: None,
+        ..MySqlSettings::default()
     };
     let style = Style::MySql(settings);
     let (routed, _) = Routed::by_socket(folder.path(), style, pair.old.target());
@@ -152,7 +151,7 @@ async fn a_certificate_that_nobody_signed_is_vouched_for() {
         client_tls: Some(tls),
         server_tls: ServerTls::AsClient(Arc::new(trusting([&pair.old.certificate]))),
         accounts: Some(Arc::new(accounts(&pair.old))),
-        near: None,
+        ..MySqlSettings::default()
     };
     let routed = routed_with(settings, pair.old.target());
     let arguments = ["-uapp", "-psecret", "-N", "-e", "select current_user()"];

@@ -100,7 +100,7 @@ impl Ways {
     }
 
     /// With passwords that are right, wrong, sent in clear, or have expired.
-    async fn log_ins(&self) {
+    async fn log_ins(&self, public_key: &str) {
         let mysql = own("bin/mysql");
         let users = "create user plain@'%' identified by 'secret'; \
                      create user late@'%' identified by 'secret' password expire";
@@ -116,6 +116,12 @@ impl Ways {
         let plain = ["-uplain", "-psecret", "--ssl-mode=DISABLED", "-N"];
         let out = self.same("mysql", &asking(&plain, who)).await;
         assert!(stderr(&out).contains("ERROR 2061"), "{out:?}");
+        let file = format!("--server-public-key-path={public_key}");
+        let pinned = [&plain[..], &[&file]].concat();
+        assert_eq!(stdout(&program(&mysql, self.routed, &asking(&pinned, who)).await), "plain@%");
+        // Now it has, and routing does not ask for more than the server.
+        assert_eq!(stdout(&self.same("mysql", &asking(&plain, who)).await), "plain@%");
+        stdout(&program(&mysql, self.direct, &asking(&APP, "flush privileges")).await);
         let with_key = [&plain[..], &["--get-server-public-key"]].concat();
         for _ in 0..2 {
             let out = program(&mysql, self.routed, &asking(&with_key, who)).await;
@@ -149,7 +155,7 @@ async fn the_client_says_what_it_says_without_routing() {
     let cipher = stdout(&program(&own("bin/mysql"), routed.address, &cipher).await);
     assert!(cipher.starts_with("Ssl_cipher\t"), "{cipher}");
     ways.statements(&APP).await;
-    ways.log_ins().await;
+    ways.log_ins(&server.public_key()).await;
     let status = [&APP[..], &["status"]].concat();
     let status = program(&own("bin/mysqladmin"), routed.address, &status).await;
     assert!(stdout(&status).starts_with("Uptime: "), "{status:?}");

@@ -3,7 +3,7 @@
 //! | way | what the server keeps | what a client reveals with its proof |
 //! |---|---|---|
 //! | `mysql_native_password` | SHA1(SHA1(password)) | SHA1(password), to those who know what is kept |
-//! | `caching_sha2_password` | a slow hash | nothing; or the password itself, inside of TLS |
+//! | `caching_sha2_password` | a slow hash | nothing; or the password itself, inside of TLS or sealed with a public key |
 //! | `client_ed25519` | a public key | nothing |
 
 use super::greeting::SCRAMBLE;
@@ -17,6 +17,8 @@ pub const NATIVE: &[u8] = b"mysql_native_password";
 /// MySQL's way since version 8.
 pub const CACHING_SHA2: &[u8] = b"caching_sha2_password";
 
+/// [`CACHING_SHA2`]: the client wants a public key, to seal its password with.
+pub const SHA2_KEY: u8 = 2;
 /// [`CACHING_SHA2`]: the proof was enough.
 pub const SHA2_ENOUGH: u8 = 3;
 /// [`CACHING_SHA2`]: the password itself is needed.
@@ -91,6 +93,11 @@ pub fn sha2_proof(password: &[u8], scramble: &[u8; SCRAMBLE]) -> Vec<u8> {
     let twice = Sha256::digest(once);
     let mask = Sha256::new().chain_update(twice).chain_update(scramble).finalize();
     xor(&once, &mask.into()).to_vec()
+}
+
+/// Is it the [`sha2_proof`] of this password?
+pub fn sha2_proves(proof: &[u8], password: &[u8], scramble: &[u8; SCRAMBLE]) -> bool {
+    sha2_proof(password, scramble).ct_eq(proof).into()
 }
 
 #[cfg(test)]

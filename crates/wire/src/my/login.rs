@@ -94,6 +94,17 @@ impl Login {
         }
     }
 
+    /// One of the things that it tells about itself.
+    pub fn attribute(&self, wanted: &[u8]) -> Option<&[u8]> {
+        let mut reader = Reader::new("attributes", &self.attributes);
+        loop {
+            let (name, value) = (reader.counted().ok()?, reader.counted().ok()?);
+            if name == wanted {
+                return Some(value);
+            }
+        }
+    }
+
     /// Reads the body of COM_CHANGE_USER, sent by one that logged in like this.
     pub fn change(&self, body: &[u8]) -> Result<Login, DecodeError> {
         let mut reader = Reader::new("change of user", body);

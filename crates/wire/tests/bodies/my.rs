@@ -77,7 +77,7 @@ pub fn decode(payload: &[u8]) {
     if let Ok(First::Login(login)) = First::decode(payload) {
         let again = First::decode(&login.encode());
         assert!(matches!(again, Ok(First::Login(again)) if again.user == login.user));
-        let _ = login.change(payload);
+        let _ = (login.change(payload), login.attribute(b"_client_name"));
     }
     for capabilities in [0, DEPRECATE_EOF, SESSION_TRACK, DEPRECATE_EOF | SESSION_TRACK] {
         if let Ok(done) = Done::decode(payload, capabilities) {
