@@ -10,18 +10,21 @@ use std::{
 };
 
 const ROW_MB: u32 = 100;
+/// The row comes so often in each round: it takes a second, most of it the client's, and that varies.
+const ROW_TIMES: usize = 5;
 /// One line of what is copied: 999 bytes and the end of the line.
 const LINE: usize = 1_000;
 
 struct Run {
     out_mb_s: f64,
     in_mb_s: f64,
-    row_mb_s: f64,
     /// The most memory the process in the middle had, more than before, MB.
     peak_mb: f64,
 }
 
 pub fn measure(ways: &Ways, rounds: usize, copy_mb: u32) -> Result<()> {
+    // First: what COPY writes keeps the machine busy for a while.
+    let rows = rows(ways, rounds * ROW_TIMES)?;
     let folder = tempfile::tempdir_in("/var/tmp")?;
     let file = folder.path().join("lines");
     let line = format!("{}\n", "x".repeat(LINE - 1));
@@ -35,18 +38,33 @@ pub fn measure(ways: &Ways, rounds: usize, copy_mb: u32) -> Result<()> {
     }
     let mut shown =
         table(&["way", "COPY out MB/s", "COPY in MB/s", "100 MB row MB/s", "peak MB more"]);
-    for (way, runs) in ways.all.iter().zip(&runs) {
+    for ((way, runs), row) in ways.all.iter().zip(&runs).zip(rows) {
         let of = |value: fn(&Run) -> f64| median(runs.iter().map(value).collect());
         shown.add_row([
             way.name.to_owned(),
             format!("{:.0}", of(|r| r.out_mb_s)),
             format!("{:.0}", of(|r| r.in_mb_s)),
-            format!("{:.0}", of(|r| r.row_mb_s)),
+            format!("{:.0}", median(row)),
             way.pid.map_or("-".into(), |_| format!("{:.1}", of(|r| r.peak_mb))),
         ]);
     }
     println!("COPY of {copy_mb} MB both ways, {rounds} rounds, medians\n{shown}");
     Ok(())
+}
+
+/// MB/s of each way, in turns.
+fn rows(ways: &Ways, times: usize) -> Result<Vec<Vec<f64>>> {
+    let mut rates = vec![Vec::new(); ways.all.len()];
+    for _ in 0..times {
+        for (way, rates) in ways.all.iter().zip(&mut rates) {
+            rates.push(row(ways, way)?);
+        }
+    }
+    Ok(rates)
+}
+
+fn row(ways: &Ways, way: &Way) -> Result<f64> {
+    timed(ways, way, &format!("select repeat('x', {ROW_MB} * 1000000)"), None, ROW_MB)
 }
 
 fn run(ways: &Ways, way: &Way, copy_mb: u32, file: &std::path::Path) -> Result<Run> {
@@ -66,13 +84,13 @@ fn run(ways: &Ways, way: &Way, copy_mb: u32, file: &std::path::Path) -> Result<R
     let out_mb_s = timed(ways, way, &out, None, copy_mb)?;
     ways.psql(&ways.all[0], "truncate bulk")?;
     let in_mb_s = timed(ways, way, "copy bulk from stdin", Some(file), copy_mb)?;
-    let row = format!("select repeat('x', {ROW_MB} * 1000000)");
-    let row_mb_s = timed(ways, way, &row, None, ROW_MB)?;
+    // For its memory.
+    row(ways, way)?;
     let peak_mb = match way.pid {
         Some(pid) => field(pid, "VmHWM:")?.saturating_sub(before) as f64 / 1024.0,
         None => 0.0,
     };
-    Ok(Run { out_mb_s, in_mb_s, row_mb_s, peak_mb })
+    Ok(Run { out_mb_s, in_mb_s, peak_mb })
 }
 
 fn timed(

@@ -30,7 +30,7 @@ pub struct Arguments {
     /// Its clients
     #[arg(long, default_value_t = 16)]
     clients: u32,
-    /// Those of sysbench encrypt, as MySQL's have to for their sessions to be carried
+    /// Those of sysbench encrypt
     #[arg(long)]
     tls: bool,
     /// Idle connections whose memory is measured
