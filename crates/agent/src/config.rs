@@ -121,8 +121,8 @@ pub struct Route {
     pub admin_users: Vec<String>,
     /// How server connections are shared.
     pub pool: PoolSettings,
-    /// MySQL: ask all clients without TLS for their password, sealed with routing's key, so that their sessions are
-    /// carried; they have to allow public key retrieval.
+    /// Ask for the password where a proof would not carry the session: MySQL's clients without TLS, and MariaDB's users
+    /// with ed25519. Without TLS they have to allow public key retrieval.
     pub ask_passwords: bool,
     /// Find out, too, what became of single statements that write, when their answer is lost. Each
     /// takes one more exchange with the server.

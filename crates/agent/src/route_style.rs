@@ -32,8 +32,8 @@ pub fn of(
     reload: Arc<dyn Reload>,
 ) -> Result<Style> {
     let route = &config.route;
-    if route.ask_passwords && engine != Engine::Mysql {
-        let why = "`ask_passwords`: only MySQL's clients seal their passwords with a key";
+    if route.ask_passwords && engine == Engine::Postgresql {
+        let why = "`ask_passwords`: PostgreSQL's sessions are carried without";
         return Err(engine::refused(why)).context(WHERE);
     }
     if engine != Engine::Postgresql {

@@ -471,8 +471,8 @@ pub struct RouteHow {
     /// Who signed the databases' certificates, if not --ca
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub database_ca: Option<PathBuf>,
-    /// MySQL: ask all clients without TLS for their password, sealed with routing's key, so that their sessions are
-    /// carried; they have to allow public key retrieval
+    /// Ask for the password where a proof would not carry the session: MySQL's clients without TLS, and MariaDB's users
+    /// with ed25519. Without TLS they have to allow public key retrieval
     #[arg(long)]
     pub ask_passwords: bool,
     /// Find out, too, what became of single statements that write, when their answer is lost; each

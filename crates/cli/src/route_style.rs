@@ -72,11 +72,11 @@ pub fn sessions(how: &RouteHow) -> Result<Sessions, Fail> {
         nothing_for_carrying(how)?;
         return Ok(Sessions::Pass);
     }
-    if how.ask_passwords && how.engine != Engine::Mysql {
+    if how.ask_passwords && how.engine == Engine::Postgresql {
         return Err(Fail::usage(
             "--ask-passwords has no use with this --engine",
-            "only MySQL's clients seal their passwords with a key",
-            "Leave it away, or say --engine mysql.",
+            "PostgreSQL's sessions are carried without",
+            "Leave it away, or say --engine mariadb or mysql.",
         ));
     }
     let alpn: &[&[u8]] = if how.engine == Engine::Postgresql { &[ALPN] } else { &[] };

@@ -112,7 +112,7 @@ pub(super) fn malformed(front: &Front, error: &sempre_wire::my::DecodeError) -> 
 }
 
 /// Printable, as some clients take it for a string.
-fn scramble() -> [u8; SCRAMBLE] {
+pub(super) fn scramble() -> [u8; SCRAMBLE] {
     rand::random::<[u8; SCRAMBLE]>().map(|byte| b'!' + byte % 94)
 }
 

@@ -57,8 +57,9 @@ impl Doors {
     }
 }
 
-/// Whose password is known. MariaDB's clients encrypt where they want to, and then all the way. MySQL's mostly do so
-/// for the password's sake; who wants all the way there says so with the account (`REQUIRE SSL`), which shuts the socket.
+/// Whose password is known. Clients with a native one encrypt where they want to, and then all the way. Those that tell the
+/// password itself mostly do so for its sake; who wants all the way there says so with the account (`REQUIRE SSL`), which
+/// shuts the socket.
 fn fits<'a>(front: &'a Front, who: &Who) -> Option<(&'a Near, NativeKey)> {
     match (&front.settings.near, &who.secret) {
         (Some(near), Secret::Native(key)) if !who.encrypted => Some((near, key.clone())),

@@ -2,7 +2,7 @@
 
 use super::{
     Front,
-    begin::{LOGIN_MAX, NotIn, in_time},
+    begin::{LOGIN_MAX, NotIn, in_time, scramble},
     channel::Channel,
     link::{NoLink, Who},
     sealed,
@@ -11,7 +11,7 @@ use super::{
 };
 use sempre_wire::my::{
     Asked, Failure, SCRAMBLE,
-    auth::{CACHING_SHA2, NATIVE, SHA2_ENOUGH, SHA2_KEY, SHA2_PASSWORD},
+    auth::{CACHING_SHA2, ED25519, NATIVE, SHA2_ENOUGH, SHA2_KEY, SHA2_PASSWORD},
     code,
 };
 use std::io;
@@ -20,7 +20,7 @@ use std::io;
 const ROUNDS_MAX: usize = 16;
 
 /// Ways to log in that never send the password itself.
-const SIGNED: [&[u8]; 3] = [NATIVE, b"client_ed25519", b"parsec"];
+const SIGNED: [&[u8]; 3] = [NATIVE, ED25519, b"parsec"];
 
 /// The first byte of [`Asked::More`].
 const MORE: u8 = 1;
@@ -80,6 +80,9 @@ pub(super) async fn prove(
             let leaks = client.channel.stream.is_private() && !server.stream.is_encrypted();
             let told = match (&plugin[..], &asked) {
                 (CACHING_SHA2, Asked::Switch { .. }) => client.sha2(&said, who, &scramble).await?,
+                (ED25519, Asked::Switch { .. }) if client.front.settings.ask_passwords => {
+                    client.in_place_of_signature(who).await?
+                }
                 _ if leaks && !SIGNED.contains(&&plugin[..]) => {
                     return Err(needs_encryption(&plugin).into());
                 }
@@ -162,6 +165,14 @@ impl<'a> Newcomer<'a> {
             }
             told => Ok(told),
         }
+    }
+
+    /// A signature is good for one server, so it is asked as MySQL would ask. What it seals for anybody else is a wrong signature.
+    async fn in_place_of_signature(&mut self, who: &Who) -> Result<Told, NoLink> {
+        // Not the server's: that may have a zero in it, where clients take it to end.
+        let scramble = scramble();
+        let switch = Asked::encode_switch(CACHING_SHA2, &[&scramble[..], b"\0"].concat());
+        self.sha2(&switch, who, &scramble).await
     }
 
     /// Its password, which it tells when its proof is said not to be enough.

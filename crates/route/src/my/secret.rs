@@ -2,7 +2,7 @@
 
 use sempre_wire::my::{
     SCRAMBLE,
-    auth::{CACHING_SHA2, NATIVE, NativeKey, sha2_proof},
+    auth::{CACHING_SHA2, ED25519, NATIVE, NativeKey, ed25519_proof, sha2_proof},
 };
 
 /// What a client revealed when it logged in.
@@ -40,6 +40,9 @@ impl Secret {
             }
             Secret::Clear(password) if plugin == CACHING_SHA2 => {
                 Some(sha2_proof(password, scramble?))
+            }
+            Secret::Clear(password) if plugin == ED25519 => {
+                Some(ed25519_proof(password, data.first_chunk()?))
             }
             Secret::Native(_) | Secret::Clear(_) | Secret::Relayed => None,
         }

@@ -17,7 +17,8 @@ pub struct MySqlSettings {
     /// user.
     pub near: Option<Near>,
     /// All clients of MySQL that do not encrypt are asked for their password, sealed with routing's key. Otherwise only
-    /// those are that never refuse, and others where a server wants it anyway.
+    /// those are that never refuse, and others where a server wants it anyway. So are MariaDB's users with `ed25519`, who
+    /// otherwise sign for one server.
     pub ask_passwords: bool,
 }
 

@@ -7,16 +7,15 @@ use crate::{
         tls::{served, trusting},
     },
     rough::hear,
-    servers::{one, program, routed_with, server_of, try_connect},
+    servers::{Client, one, program, routed_with, server_of, try_connect},
 };
 use sempre_model::MemberId;
 use sempre_route::{ClientTls, MySqlSettings, Near, QueryAccounts, ServerTls, Target};
 use sempre_wire::my::{Greeting, auth::CACHING_SHA2};
 use std::{
-    io::{BufRead, BufReader, Write},
     net::SocketAddr,
     os::unix::net::UnixStream,
-    process::{Child, ChildStdin, ChildStdout, Command, Stdio},
+    process::{Child, Command, Stdio},
     sync::Arc,
     time::Instant,
 };
@@ -139,41 +138,7 @@ fn encrypting<const N: usize>(servers: [&MySql; N]) -> MySqlSettings {
     }
 }
 
-/// A client that says one statement after the other.
-struct Client {
-    process: Child,
-    says: ChildStdin,
-    hears: BufReader<ChildStdout>,
-}
-
-impl Client {
-    fn new(address: SocketAddr) -> Self {
-        let mut process = Command::new("mariadb")
-            .args(["--no-defaults", "-h127.0.0.1", &format!("-P{}", address.port())])
-            .args(["--ssl", "-uapp", "-psecret", "-N", "--unbuffered", "--skip-reconnect"])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let (says, hears) = (process.stdin.take().unwrap(), process.stdout.take().unwrap());
-        Self { process, says, hears: BufReader::new(hears) }
-    }
-
-    /// One line of answer.
-    fn ask(&mut self, sql: &str) -> String {
-        writeln!(self.says, "{sql};").unwrap();
-        let mut line = String::new();
-        self.hears.read_line(&mut line).unwrap();
-        line.trim_end().to_owned()
-    }
-
-    /// Did all go well?
-    fn leaves(self) -> bool {
-        let Self { mut process, says, hears: _hears } = self;
-        drop(says);
-        process.wait().unwrap().success()
-    }
-}
+const ENCRYPTED: [&str; 3] = ["--ssl", "-uapp", "-psecret"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_of_mysql_begins_where_its_first_statement_runs() {
@@ -183,7 +148,7 @@ async fn a_transaction_of_mysql_begins_where_its_first_statement_runs() {
     let servers = two().await;
     let routed = before(servers.each_ref());
     let [old, new] = servers.each_ref().map(|server| server.target.clone());
-    let mut client = Client::new(routed.address);
+    let mut client = Client::new(routed.address, &ENCRYPTED);
     assert_eq!(client.ask("select @@report_host"), "old");
     leads_to(&routed, new.clone());
     assert_eq!(client.ask("create table app.b (a int); select @@report_host"), "new");
@@ -217,7 +182,7 @@ async fn a_session_with_a_cached_sha2_password_is_carried() {
         let arguments = ["--ssl", "-uapp", "-psecret", "-N", "-e", "select @@report_host"];
         assert_eq!(stdout(&program("mariadb", routed.address, &arguments).await), "old");
     }
-    let mut client = Client::new(routed.address);
+    let mut client = Client::new(routed.address, &ENCRYPTED);
     let sets = "set @n = 5, @t = 'text', time_zone = '+03:00'; select @@report_host";
     assert_eq!(client.ask(sets), "old");
     // Without TLS the first seals its password, though the server would be content with a proof. The second proves it.
@@ -252,7 +217,7 @@ async fn the_socket_is_for_who_is_the_same_there_and_need_not_encrypt() {
     let users = "create user strict@'%' identified by 'secret' require ssl; \
                  create user twin@'127.0.0.1' identified by 'secret'; \
                  create user twin@localhost identified by 'other' failed_login_attempts 1 password_lock_time 1; select 1";
-    let mut admin = Client::new(server.address());
+    let mut admin = Client::new(server.address(), &ENCRYPTED);
     assert_eq!(admin.ask(users), "1");
     assert!(admin.leaves());
     let who = async |user: &str| {

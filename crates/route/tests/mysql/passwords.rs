@@ -90,6 +90,39 @@ async fn a_password_that_passed_unseen_ends_with_its_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_would_sign_is_carried_where_passwords_are_asked_for() {
+    let pair = pair();
+    let trusted = trusting([&pair.old.certificate, &pair.new.certificate]);
+    let settings = MySqlSettings {
+        client_tls: Some(ClientTls { config: Arc::new(served().0), always: true, required: false }),
+        server_tls: ServerTls::AsClient(Arc::new(trusted)),
+        accounts: Some(Arc::new(accounts(&pair.old))),
+        ask_passwords: true,
+        ..MySqlSettings::default()
+    };
+    let routed = routed_with(settings, pair.old.target());
+    let mut clients = Vec::new();
+    // Inside of TLS; sealed; only proven, as it is remembered by then; and a native one as ever.
+    for who in [
+        &["--ssl", "-usigning", "-psecret"][..],
+        &["--skip-ssl", "-usigning", "-psecret"],
+        &["--skip-ssl", "-usigning", "-psecret"],
+        &["--skip-ssl", "-uapp", "-psecret"],
+    ] {
+        let wrong = program("mariadb", routed.address, &[who, &["-pwrong"]].concat()).await;
+        assert!(stderr(&wrong).contains("ERROR 1045 (28000): Access denied"), "{wrong:?}");
+        let mut client = Client::new(routed.address, who);
+        assert_eq!(client.ask("set @n = 5; select @@report_host"), "old", "{who:?}");
+        clients.push(client);
+    }
+    leads_to(&routed, pair.new.target());
+    for mut client in clients {
+        assert_eq!(client.ask("select @@report_host, @n"), "new\t5");
+        assert!(client.leaves());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_encrypts_is_encrypted_all_the_way() {
     let pair = pair();
     let tls = ClientTls { config: Arc::new(served().0), always: true, required: true };

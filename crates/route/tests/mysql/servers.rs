@@ -5,10 +5,11 @@ use mysql_async::{Conn, OptsBuilder, prelude::Queryable};
 use sempre_model::MemberId;
 use sempre_route::{Accounts, Mode, MySqlSettings, QueryAccounts, Style, Table, Target};
 use std::{
+    io::{BufRead, BufReader, Write},
     net::SocketAddr,
     os::unix::net::UnixStream,
     path::Path,
-    process::{Child, Command, Output, Stdio},
+    process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio},
     sync::{Arc, Mutex, Weak},
     time::Instant,
 };
@@ -277,4 +278,41 @@ pub async fn program_fed(
     }
     command.args(arguments).stdin(input);
     tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap()
+}
+
+/// A client that says one statement after the other.
+pub struct Client {
+    process: Child,
+    says: ChildStdin,
+    hears: BufReader<ChildStdout>,
+}
+
+impl Client {
+    pub fn new(address: SocketAddr, who: &[&str]) -> Self {
+        let mut process = Command::new("mariadb")
+            .args(["--no-defaults", "-h127.0.0.1", &format!("-P{}", address.port())])
+            .args(who)
+            .args(["-N", "--unbuffered", "--skip-reconnect"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let (says, hears) = (process.stdin.take().unwrap(), process.stdout.take().unwrap());
+        Self { process, says, hears: BufReader::new(hears) }
+    }
+
+    /// One line of answer.
+    pub fn ask(&mut self, sql: &str) -> String {
+        writeln!(self.says, "{sql};").unwrap();
+        let mut line = String::new();
+        self.hears.read_line(&mut line).unwrap();
+        line.trim_end().to_owned()
+    }
+
+    /// Did all go well?
+    pub fn leaves(self) -> bool {
+        let Self { mut process, says, hears: _hears } = self;
+        drop(says);
+        process.wait().unwrap().success()
+    }
 }

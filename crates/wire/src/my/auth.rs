@@ -7,8 +7,12 @@
 //! | `client_ed25519` | a public key | nothing |
 
 use super::greeting::SCRAMBLE;
+use ed25519_dalek::{
+    VerifyingKey,
+    hazmat::{ExpandedSecretKey, raw_sign},
+};
 use sha1::{Digest, Sha1};
-use sha2::Sha256;
+use sha2::{Sha256, Sha512};
 use std::fmt;
 use subtle::ConstantTimeEq;
 
@@ -16,6 +20,8 @@ use subtle::ConstantTimeEq;
 pub const NATIVE: &[u8] = b"mysql_native_password";
 /// MySQL's way since version 8.
 pub const CACHING_SHA2: &[u8] = b"caching_sha2_password";
+/// MariaDB's way by a signature.
+pub const ED25519: &[u8] = b"client_ed25519";
 
 /// [`CACHING_SHA2`]: the client wants a public key, to seal its password with.
 pub const SHA2_KEY: u8 = 2;
@@ -98,6 +104,12 @@ pub fn sha2_proof(password: &[u8], scramble: &[u8; SCRAMBLE]) -> Vec<u8> {
 /// Is it the [`sha2_proof`] of this password?
 pub fn sha2_proves(proof: &[u8], password: &[u8], scramble: &[u8; SCRAMBLE]) -> bool {
     sha2_proof(password, scramble).ct_eq(proof).into()
+}
+
+/// The proof of [`ED25519`]: a signature (RFC 8032) of what the server sent, with the password in the place of the private key.
+pub fn ed25519_proof(password: &[u8], nonce: &[u8; 32]) -> Vec<u8> {
+    let key = ExpandedSecretKey::from_bytes(&Sha512::digest(password).into());
+    raw_sign::<Sha512>(&key, nonce, &VerifyingKey::from(&key)).to_bytes().to_vec()
 }
 
 #[cfg(test)]
