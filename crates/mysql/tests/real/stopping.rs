@@ -83,6 +83,11 @@ async fn a_standby_of_mysql_stops_in_the_middle_of_anything() {
         until("b has all of it", async || noise(&b).await == noise(&a).await).await;
     }
 
+    let threads = replicators(&b).await;
+    b.follow(&mut session, &a, true).await;
+    let new = replicators(&b).await.into_iter().filter(|id| !threads.contains(id));
+    assert_eq!(new.count(), 1, "between two transactions only the receiver is started again");
+
     let before = noise(&b).await;
     receive_a_part(&a, &b, false).await;
     let none = sync(0, &[]);
@@ -135,4 +140,10 @@ async fn receive_a_part(a: &Server, b: &Server, compressed: bool) {
 async fn noise(server: &Server) -> String {
     let count = server.session().await.query("SELECT COUNT(*) FROM t.noise").await;
     count.unwrap().value().to_owned()
+}
+
+/// Its threads that receive and apply.
+async fn replicators(server: &Server) -> Vec<Vec<Option<String>>> {
+    let ids = "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = 'system user'";
+    server.session().await.query(ids).await.unwrap().rows
 }
