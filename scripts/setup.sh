@@ -145,6 +145,9 @@ if [ "$for_test" = true ]; then
     cargo fetch --quiet --locked --manifest-path "$(dirname "$0")/../Cargo.toml" >&2
     # Where no packages have it, and Debian's can be fetched.
     timeout 300 "$(dirname "$0")/mysql.sh" >/dev/null || say "MySQL could not be fetched; its tests are skipped"
+    # Since 11.4 MariaDB's client checks certificates in a way of its own.
+    timeout 120 "$(dirname "$0")/unstable.sh" /var/tmp/sempre-mariadb mariadb-client-core usr/bin/mariadb >/dev/null ||
+        say "MariaDB's newest client could not be fetched; its test is skipped"
     # Clients of other languages, for the tests of what they see.
     "$(dirname "$0")/drivers.sh" >/dev/null || say "client drivers could not be installed; their test will fail"
 fi

@@ -30,6 +30,9 @@ const CASES: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
 const FEW_OF_MYSQL: &str = "not test(/_mysql/) or package(sempre-mysql) or package(sempre-route) \
     or test(/a_killed_mysql_|sessions_outlive_their_mysql|a_group_of_mysql_loses_/)";
 
+/// Where `scripts/setup.sh` puts one of 11.4 or later.
+const NEW_MARIADB_CLIENT: &str = "/var/tmp/sempre-mariadb/usr/bin/mariadb";
+
 #[derive(clap::Args)]
 pub struct Arguments {
     /// Only suites whose name contains this; several times if wished
@@ -102,16 +105,7 @@ fn suites(arguments: &Arguments) -> Suites {
         // Most of the time they wait for a server.
         let cores = thread::available_parallelism().map_or(1, |cores| cores.get());
         unit.args(["--test-threads", &(cores + 1).to_string()]);
-        match mysqld() {
-            Some(Mysqld::Named) => {}
-            Some(Mysqld::Fetched(mysqld)) => {
-                unit.env("SEMPRE_MYSQLD", mysqld).args(["--filterset", FEW_OF_MYSQL]);
-            }
-            // Their names say it. So they count as skipped.
-            None => {
-                unit.args(["--filterset", "not test(/_mysql/)"]);
-            }
-        }
+        select(&mut unit);
     }
     if env::var_os(CASES.0).is_none() {
         unit.env(CASES.0, CASES.1);
@@ -189,6 +183,27 @@ fn suites(arguments: &Arguments) -> Suites {
         ),
     ];
     Suites { servers, computing }
+}
+
+/// Tells the tests of the programs that were fetched for them, and leaves out those that need one that is missing: so they count
+/// as skipped.
+fn select(nextest: &mut Command) {
+    let of_mysql = match mysqld() {
+        Some(Mysqld::Named) => "all()",
+        Some(Mysqld::Fetched(mysqld)) => {
+            nextest.env("SEMPRE_MYSQLD", mysqld);
+            FEW_OF_MYSQL
+        }
+        // Their names say it.
+        None => "not test(/_mysql/)",
+    };
+    let client = env::var_os("SEMPRE_MARIADB").unwrap_or_else(|| NEW_MARIADB_CLIENT.into());
+    let of_client = match works(Command::new(&client).arg("--version")) {
+        true => "all()",
+        false => "not test(/_new_mariadb_/)",
+    };
+    nextest.env("SEMPRE_MARIADB", client);
+    nextest.args(["--filterset", &format!("({of_mysql}) and ({of_client})")]);
 }
 
 /// A MySQL for the tests. Debian 12 has no packages of it.
