@@ -137,6 +137,18 @@ impl Snapshot {
         self.observation(member)?.database.as_ref()
     }
 
+    /// Does its database say that it is in the group, while others make up a smaller one? MySQL hears seconds later that it was expelled.
+    pub fn is_left_out(&self, member: &MemberId) -> bool {
+        let size_at = |member: &MemberId| {
+            let database = self.database(member).filter(|_| !self.is_silent(member))?;
+            database.group.as_ref().filter(|group| group.ready).map(|group| group.size as usize)
+        };
+        let all = self.record.data_members();
+        let sizes: Vec<usize> = all.filter_map(|member| size_at(&member.name)).collect();
+        let is_whole = |size: usize| sizes.iter().filter(|other| **other == size).count() >= size;
+        size_at(member).is_some_and(|own| (1..own).any(is_whole))
+    }
+
     /// This member's own entry in the record.
     pub fn own_member(&self) -> Option<&Member> {
         self.record.member(&self.me)

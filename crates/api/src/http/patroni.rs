@@ -209,7 +209,8 @@ fn member_document(snapshot: &Snapshot, member: &MemberStatus) -> Value {
         "unknown"
     } else {
         let word = state_word(database, member.busy.is_some()).0;
-        database.and_then(replication_state).filter(|_| word == "running").unwrap_or(word)
+        let replicates = word == "running" && !snapshot.is_left_out(&member.name);
+        database.and_then(replication_state).filter(|_| replicates).unwrap_or(word)
     };
     let mut map = Map::new();
     map.insert("name".into(), member.name.as_str().into());

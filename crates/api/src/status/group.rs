@@ -12,6 +12,13 @@ const HELD_UP_MUCH: u64 = 100;
 
 pub(super) fn oddities(snapshot: &Snapshot, found: &mut Vec<Oddity>) {
     found.extend(without_majority(snapshot));
+    for member in snapshot.record.data_members().filter(|m| snapshot.is_left_out(&m.name)) {
+        found.push(odd(
+            format!("the group goes on without the database of {}", member.name),
+            "the others have taken it out, and it has not noticed yet",
+            "take no other member down; it comes in again by itself",
+        ));
+    }
     let members = snapshot.record.data_members();
     let appliers = match snapshot.record.engine() {
         Engine::Mysql => "replica_parallel_workers",

@@ -218,6 +218,7 @@ fn state(snapshot: &Snapshot, member: &Member, database: Option<&Database>) -> S
         ProcessState::Hung => "hung".into(),
         ProcessState::Stopping => "stopping".into(),
         ProcessState::Failing(_) => "does not start".into(),
+        ProcessState::Running if snapshot.is_left_out(&member.name) => "out of the group".into(),
         ProcessState::Running => match (database.role, &snapshot.record.phase) {
             (Role::Standby, _) if database.streaming_from.is_some() => "streaming".into(),
             (Role::Standby, Phase::Fencing { .. }) => "fenced".into(),

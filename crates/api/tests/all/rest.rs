@@ -14,12 +14,12 @@ use tokio::{
     net::TcpStream,
 };
 
-struct Rig {
-    agent: Arc<FakeAgent>,
+pub struct Rig {
+    pub agent: Arc<FakeAgent>,
     server: ApiServer,
 }
 
-fn rig(me: &str) -> Rig {
+pub fn rig(me: &str) -> Rig {
     let agent = FakeAgent::new(snapshot(me));
     let server = serve(vec!["127.0.0.1:0".parse().unwrap()], agent.clone()).unwrap();
     Rig { agent, server }
@@ -55,7 +55,7 @@ impl Rig {
         (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
     }
 
-    async fn get(&self, target: &str) -> Value {
+    pub async fn get(&self, target: &str) -> Value {
         let (code, body) = self.ask("GET", target, "", "").await;
         assert_eq!(code, 200, "{target}: {body}");
         serde_json::from_str(&body).unwrap()
