@@ -20,7 +20,7 @@ const HOSTS_MAX: usize = 8;
 /// Connects to `host` (an address or a name).
 pub(crate) async fn to_host(host: &str, port: u16) -> io::Result<TcpStream> {
     let stream = TcpStream::connect((host, port)).await?;
-    socket::tune(&stream);
+    socket::tune_to_server(&stream);
     Ok(stream)
 }
 
