@@ -80,19 +80,21 @@ struct Writer<'a> {
     /// A simple query was sent. One that fails in a block leaves a portal behind that crashes PostgreSQL
     /// when it is executed: from then on a Bind comes before that.
     queried: &'a mut bool,
+    /// The statement without a name may be a `COPY FROM STDIN` since, whatever `texts` say.
+    copied: &'a mut bool,
     allows: Allows,
 }
 
 impl Script {
     pub fn new(seed: u64, allows: Allows) -> Self {
         let mut random = Random(seed);
-        let (mut texts, mut queried) = (Vec::new(), false);
+        let (mut texts, mut queried, mut copied) = (Vec::new(), false, false);
         let steps = 2 + random.below(8);
         let mut made = Vec::new();
         for number in 0..=steps {
             let step = Step { bytes: Vec::new(), ready: 0, says: Vec::new() };
             let (random, texts, queried) = (&mut random, &mut texts, &mut queried);
-            let mut writer = Writer { random, step, texts, queried, allows };
+            let mut writer = Writer { random, step, texts, queried, copied: &mut copied, allows };
             for _ in 0..=writer.random.one(&[0, 0, 0, 1, 3, 12]) {
                 writer.exchange();
             }
@@ -149,6 +151,10 @@ impl Writer<'_> {
     fn extended(&mut self) {
         for _ in 0..=self.random.one(&[0, 0, 0, 1, 2, 5]) {
             self.run_extended();
+        }
+        if *self.copied {
+            // A COPY would pass over the Sync and wait for ever. Without one this is passed over.
+            write::copy_fail(self.say("CopyFail"), b"not meant");
         }
         self.step.ready += 1;
         write::sync(self.say("Sync"));
@@ -266,6 +272,7 @@ impl Writer<'_> {
         ]);
         let extended = self.random.chance(40);
         if extended {
+            *self.copied = true;
             write::parse(self.say(format!("Parse {text}")), b"", text.as_bytes(), &[]);
             write::bind(self.say("Bind"), b"", b"", &[]);
             write::execute(self.say("Execute"), b"", 0);

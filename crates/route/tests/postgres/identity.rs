@@ -170,7 +170,9 @@ fn show(message: &[u8]) -> String {
 }
 
 fn compare(seed: u64, script: &Script, direct: &[Vec<u8>], routed: &[Vec<u8>]) {
-    if direct == routed {
+    // A script that hangs both ways compares nothing from there on.
+    let hung = direct.last().is_some_and(|last| last.starts_with(b"[step "));
+    if direct == routed && !hung {
         return;
     }
     for (number, step) in script.steps.iter().enumerate() {
@@ -183,7 +185,7 @@ fn compare(seed: u64, script: &Script, direct: &[Vec<u8>], routed: &[Vec<u8>]) {
             eprintln!("{number}: {}", show(message));
         }
     }
-    panic!("SEMPRE_ROUTE_SEED={seed} SEMPRE_ROUTE_SCRIPTS=1: message {at} differs");
+    panic!("SEMPRE_ROUTE_SEED={seed} SEMPRE_ROUTE_SCRIPTS=1: message {at} differs or is missing");
 }
 
 fn pooled(mode: PoolMode) -> ProxySettings {
