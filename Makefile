@@ -5,7 +5,7 @@ export PATH := $(HOME)/.cargo/bin:$(PATH)
 # Passed on to what is run, such as `make demo ARGS="--base-port 9000"`.
 ARGS ?=
 
-.PHONY: help demo test build setup setup-test
+.PHONY: help demo test build build-test setup setup-test
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -13,10 +13,14 @@ help: ## this list
 demo: setup ## three real members on this machine; Ctrl-C ends it all
 	@cargo run --quiet --release --package sempre -- demo $(ARGS)
 
-test: setup-test ## every test there is; ends with `N passed, N failed, N skipped`
-# As the tests are built, so that nothing is built twice.
-	@cargo build --workspace --lib --bins --tests
+test: setup ## every test there is; ends with `N passed, N failed, N skipped`
+# One waits for the network, the other for the processors.
+	@$(MAKE) --no-print-directory --jobs=2 setup-test build-test
 	@$${CARGO_TARGET_DIR:-target}/debug/xtask test $(ARGS)
+
+# As the tests are built, so that nothing is built twice. With all processors, not with make's two jobs.
+build-test:
+	@MAKEFLAGS= MFLAGS= cargo build --workspace --lib --bins --tests
 
 build: ## target/release/sempre
 	@cargo build --release --package sempre

@@ -74,7 +74,7 @@ fn command(words: &str) -> Command {
     command
 }
 
-/// `words` for the simulation's own workspace.
+/// `words` for the simulation's own workspace. All say `--release`, so that macros and build scripts are built once.
 fn in_sim(words: &str) -> Command {
     let mut command = project::sim_cargo();
     command.args(words.split_whitespace());
@@ -122,7 +122,7 @@ fn suites(arguments: &Arguments) -> Suites {
         command(
             "doc --workspace --no-deps --lib --examples --bin sempre --bin sempre-fetch-wal --bin xtask",
         ),
-        in_sim("doc --no-deps --lib --examples"),
+        in_sim("doc --release --no-deps --lib --examples"),
     ];
     for doc in &mut docs {
         doc.env("RUSTDOCFLAGS", "-D warnings");
@@ -155,7 +155,7 @@ fn suites(arguments: &Arguments) -> Suites {
             Count::Whole,
             [
                 lint(command("clippy --workspace")),
-                lint(in_sim("clippy")),
+                lint(in_sim("clippy --release")),
                 in_fuzz("check --no-default-features"),
             ],
         ),
