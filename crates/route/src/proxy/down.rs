@@ -125,6 +125,9 @@ impl Session<'_> {
 
     fn server_piece(&mut self, piece: &Piece<'_>) -> Step {
         let may_be_outdated = self.may_be_outdated(piece);
+        if piece.tag() == b'E' {
+            self.doubt_unnamed();
+        }
         let Heard { whose, what } = self.tracker.heard(piece);
         let ours = whose == Whose::Proxy;
         if let (What::Error { .. }, Some(link)) = (&what, &mut self.link) {

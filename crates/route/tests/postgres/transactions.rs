@@ -1,6 +1,6 @@
 //! Transaction pooling: a server connection for a transaction, prepared statements on any of them.
 
-use crate::common::*;
+use crate::{common::*, raw::Raw};
 use sempre_route::{
     Changeable, Mode, PoolMode, PoolSettings, PortPools, ProxySettings, SplitSettings, Style,
 };
@@ -255,4 +255,41 @@ async fn a_commit_sent_at_once_with_what_it_waits_for_does_not_stand_still() {
     client.write_all(&bytes).await.unwrap();
     let answer = all(&mut client).await;
     assert!(answer.contains("seen 1") && answer.contains("COMMIT"), "{answer}");
+}
+
+/// What is answered, up to so many ReadyForQuery.
+async fn answers(client: &mut Raw, said: &[u8], mut cycles: usize) -> String {
+    client.say(said).await;
+    let mut answers = Vec::new();
+    while cycles > 0 {
+        let message = client.message().await;
+        cycles -= usize::from(message[0] == b'Z');
+        answers.extend(message);
+    }
+    String::from_utf8_lossy(&answers).into_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nobody_runs_the_unnamed_statement_of_another_client() {
+    let parse = |text: &str| {
+        let mut out = Vec::new();
+        write::parse(&mut out, b"", text.as_bytes(), &[]);
+        out
+    };
+    let (mut sync, mut run, mut fail) = (Vec::new(), Vec::new(), Vec::new());
+    write::sync(&mut sync);
+    write::bind(&mut run, b"", b"", &[]);
+    write::execute(&mut run, b"", 0);
+    write::sync(&mut run);
+    write::execute(&mut fail, b"no such portal", 0);
+    let pair = pair();
+    let routed = pooled(&pair, 1);
+    let (mut ann, mut bob) = (Raw::begin(&routed).await, Raw::begin(&routed).await);
+    answers(&mut ann, &[parse("select 'of ann'"), sync.clone()].concat(), 1).await;
+    // Behind the error the server overlooks a Parse: that of routing, or her own.
+    for overlooked in [run.clone(), [parse("select 'never'"), sync.clone()].concat()] {
+        answers(&mut bob, &[parse("select 'of bob'"), sync.clone()].concat(), 1).await;
+        let heard = answers(&mut ann, &[&fail[..], &overlooked, &run].concat(), 2).await;
+        assert!(heard.contains("of ann"), "{heard}");
+    }
 }

@@ -15,7 +15,7 @@ use repeated::Repeated;
 use sempre_wire::pg::{
     BindNames, Parse, Piece, Scanner, Side,
     scan::HEADER,
-    track::{Prepared, Tracker, Whose},
+    track::{Kind, Pending, Prepared, Tracker, Whose},
     write,
 };
 use std::{
@@ -174,6 +174,8 @@ pub(crate) struct Names {
     names: HashMap<Box<[u8]>, Arc<Shared>>,
     /// The attachment in which the unnamed statement was last sent; 0: it has to be sent again.
     unnamed: u64,
+    /// It was we who sent it last.
+    sent_again: bool,
     repeated: Repeated,
 }
 
@@ -196,11 +198,21 @@ impl Session<'_> {
             (b'D', [b'S', rest @ ..]) => rest.split(|byte| *byte == 0).next().unwrap_or_default(),
             _ => return false,
         };
-        let renamed = match name {
-            [] => self.names.repeated.is_now(),
-            _ => self.renames(),
-        };
-        renamed && self.tracker.statement_is_open(name)
+        if !name.is_empty() {
+            return self.renames() && self.tracker.statement_is_open(name);
+        }
+        let ours = |pending: &Pending| pending.whose == Whose::Proxy && defines(pending);
+        let mut behind_ours = self.tracker.pending().skip_while(|pending| !ours(pending));
+        self.tracker.statement_is_open(name)
+            || (self.names.sent_again && behind_ours.any(Pending::ends_cycle))
+    }
+
+    /// The server says that something failed, and overlooks what follows. If that may be the unnamed statement, it keeps
+    /// the one it had: another client's, or an empty one. To be called before the tracker hears of it.
+    pub(super) fn doubt_unnamed(&mut self) {
+        if self.tracker.pending().any(defines) {
+            self.names.unnamed = 0;
+        }
     }
 
     /// The client's message under the names that servers know. None: as it came.
@@ -230,6 +242,7 @@ impl Session<'_> {
             (b'P', _) => {
                 let name = Parse::name_of(body).unwrap_or(b"?");
                 match name {
+                    [] if self.tracker.is_skipping() => {}
                     [] => self.unnamed_is_sent(),
                     _ => self.pinned_for_good = true,
                 }
@@ -282,6 +295,7 @@ impl Session<'_> {
     /// Everything that was sent is answered: now it is known what is prepared.
     pub(super) fn all_answered(&mut self) {
         self.names.repeated.all_answered();
+        self.names.sent_again = false;
         let own = self.tracker.statements().names();
         self.entry.info.prepared.store(own, Relaxed);
         let renames = self.renames();
@@ -338,7 +352,7 @@ impl Session<'_> {
             }
             let repeated = self.unnamed_used();
             if repeated.is_none() && self.names.unnamed != self.attached {
-                self.names.unnamed = self.attached;
+                (self.names.unnamed, self.names.sent_again) = (self.attached, true);
                 let raw = self.tracker.statement(b"").and_then(Prepared::raw);
                 let raw = raw.map(<[u8]>::to_vec);
                 if let Some(link) = &mut self.link {
@@ -390,6 +404,11 @@ impl Session<'_> {
             inject(&mut self.tracker, out, |out| shared.write_parse(out));
         }
     }
+}
+
+/// Does it make a prepared statement, or take one away?
+fn defines(pending: &Pending) -> bool {
+    matches!(pending.kind, Kind::Parse | Kind::CloseStatement)
 }
 
 /// What stands behind this name in the Parse that made a statement.

@@ -107,11 +107,6 @@ impl Repeated {
         }
     }
 
-    /// Do servers know the unnamed statement by a name?
-    pub(super) fn is_now(&self) -> bool {
-        self.now.is_some()
-    }
-
     /// The client prepares a statement with a name, and the server gets that as it came.
     pub(super) fn gives_name(&mut self) {
         self.gives_name = true;
@@ -179,7 +174,7 @@ impl Session<'_> {
 
     /// The server gets the unnamed statement as it came.
     pub(super) fn unnamed_is_sent(&mut self) {
-        self.names.unnamed = self.attached;
+        (self.names.unnamed, self.names.sent_again) = (self.attached, false);
         self.names.repeated.now = None;
     }
 
