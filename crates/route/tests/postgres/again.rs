@@ -156,9 +156,19 @@ async fn what_a_server_ended_as_it_stopped_runs_on_the_next_primary() {
     assert_eq!(rows(&pair.new).await, "3");
 }
 
-/// Leads to a server. The first connection ends as told: from `deaf` on nothing of the client is read, and what
-/// it says fills up on the way; `ends` is the server's side.
-async fn way(server: &Server, deaf: &Arc<Notify>, ends: &Arc<Notify>) -> Target {
+/// What becomes of the first connection of a [`way`].
+#[derive(Default)]
+struct Fate {
+    /// Nothing of the client is to be read any more: what it says fills up on the way.
+    deafen: Notify,
+    /// That is so now.
+    deaf: Notify,
+    /// The server's side is to end.
+    end: Notify,
+}
+
+/// Leads to a server.
+async fn way(server: &Server, fate: Arc<Fate>) -> Target {
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     socket.set_recv_buffer_size(2048).unwrap();
     socket.bind(&std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
@@ -166,12 +176,12 @@ async fn way(server: &Server, deaf: &Arc<Notify>, ends: &Arc<Notify>) -> Target 
     socket.set_nonblocking(true).unwrap();
     let listener = TcpListener::from_std(socket.into()).unwrap();
     let port = listener.local_addr().unwrap().port();
-    let (there, deaf, ends) = (server.port, deaf.clone(), ends.clone());
+    let there = server.port;
     tokio::spawn(async move {
         for number in 0.. {
             let (mut near, _) = listener.accept().await.unwrap();
             let mut far = TcpStream::connect(("127.0.0.1", there)).await.unwrap();
-            let (deaf, ends) = (deaf.clone(), ends.clone());
+            let fate = fate.clone();
             tokio::spawn(async move {
                 let led = copy_bidirectional(&mut near, &mut far);
                 if number > 0 {
@@ -180,9 +190,9 @@ async fn way(server: &Server, deaf: &Arc<Notify>, ends: &Arc<Notify>) -> Target 
                 }
                 tokio::select! {
                     _ = led => return,
-                    () = deaf.notified() => {}
+                    () = fate.deafen.notified() => fate.deaf.notify_one(),
                 }
-                ends.notified().await;
+                fate.end.notified().await;
                 near.shutdown().await.unwrap();
                 // Closing it would be a reset, which proves nothing.
                 std::future::pending::<()>().await;
@@ -195,17 +205,18 @@ async fn way(server: &Server, deaf: &Arc<Notify>, ends: &Arc<Notify>) -> Target 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_never_read_is_said_again_and_runs_once() {
     let (pair, routed) = start().await;
-    let (deaf, ends) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let target = way(&pair.old, &deaf, &ends).await;
+    let fate = Arc::new(Fate::default());
+    let target = way(&pair.old, fate.clone()).await;
     routed.change(|table| table.primary = Some(target));
     let (client, _connection) = connect(&routed.plain()).await.unwrap();
     assert_eq!(simple(&client, "select 1").await, "1");
-    deaf.notify_one();
+    fate.deafen.notify_one();
+    fate.deaf.notified().await;
     let before = routed.stats().bytes_to_server;
     let insert = format!("insert into again values (1) /* {} */", "x".repeat(9_000));
     let insert = tokio::spawn(async move { client.batch_execute(&insert).await });
     until("it is on its way", || routed.stats().bytes_to_server > before + 9_000).await;
-    ends.notify_one();
+    fate.end.notify_one();
     insert.await.unwrap().unwrap();
     assert_eq!(rows(&pair.old).await, "1");
 }

@@ -431,7 +431,10 @@ async fn many_sessions_take_turns_on_few_connections_around_the_switchover() {
     }
     assert_eq!(own.len(), MANY);
     // None has two: who used another one first gives its own back in a while.
-    until_answers(&direct(&cluster.standby).await, OTHERS, &MANY.to_string()).await;
+    // Who found the pool empty for a moment has logged in: as many stay in the pool.
+    let idle: u64 = cluster.routed.router.pools().iter().map(|pool| pool.servers_idle).sum();
+    let there = (MANY as u64 + idle).to_string();
+    until_answers(&direct(&cluster.standby).await, OTHERS, &there).await;
     assert_eq!(each().await.into_iter().collect::<std::collections::BTreeSet<_>>(), own);
     works(7).await;
 }
