@@ -9,6 +9,10 @@
 //!
 //! Only a silence beside another path that goes on speaking says something of the path. When all
 //! fall silent at once, the member was busy, or we were.
+//!
+//! Where all paths lose packets, each speaks for a moment now and then while another is silent, and
+//! to change between them gains nothing. So a path that falls silent again and again has to speak for
+//! longer before it counts as the better one.
 
 /// A path that speaks again after a longer silence was down, ms: that tells nothing of what silence
 /// means.
@@ -17,6 +21,10 @@ const LOSSY_MAX_MS: u64 = 1_500;
 const TIMES: u64 = 2;
 /// Silences are remembered for this long after the last one, ms.
 const REMEMBERED_MS: u64 = 30_000;
+/// A path that has spoken for so many usual silences without one is sound, whatever was before.
+const SOUND_AFTER: u64 = 10;
+/// One that is silent for so many of them is worse than any that speaks at all.
+const WORST_AFTER: u64 = 20;
 
 /// When a path spoke, and what its silences have meant lately. Times are ms of one monotonic clock;
 /// `usual_ms` is the silence that counts on a path that never was silent for so long.
@@ -29,6 +37,8 @@ pub struct Patience {
     /// The longest silence that meant nothing, and when the last such ended.
     longest_ms: u64,
     silent_until_ms: u64,
+    /// How often it fell silent since it was sound, whatever the other paths did.
+    lapses: u64,
 }
 
 impl Patience {
@@ -47,6 +57,8 @@ impl Patience {
             self.spoke = Some((now_ms, since_ms));
             return;
         }
+        let was_sound = last_ms.saturating_sub(since_ms) >= usual_ms * SOUND_AFTER;
+        self.lapses = if was_sound { 1 } else { (self.lapses + 1).min(SOUND_AFTER) };
         self.spoke = Some((now_ms, now_ms));
         if others && silence_ms <= LOSSY_MAX_MS.max(usual_ms) {
             self.longest_ms = self.remembered(now_ms).max(silence_ms);
@@ -68,11 +80,14 @@ impl Patience {
 
     /// Does it speak while `other`, another path to the same member, is silent? When the member or we had no
     /// time for a moment, all of them were silent, and one is heard again before the others. So it has to have
-    /// spoken as often as it should all the while; or for much longer, on a machine that is always busy.
+    /// spoken as often as it should all the while; or for much longer, on a machine that is always busy. And
+    /// the more often it fell silent itself, the longer.
     pub fn outlives(&self, other: &Self, usual_ms: u64, now_ms: u64) -> bool {
         let even = now_ms.saturating_sub(self.even_since_ms) >= usual_ms;
-        let long = other.silent_ms(now_ms).is_none_or(|silent_ms| silent_ms >= usual_ms * 3);
-        self.steady(usual_ms, now_ms) && (even || long)
+        let silent_for = |times| other.silent_ms(now_ms).is_none_or(|ms| ms >= usual_ms * times);
+        let spoken_ms = self.spoke.map_or(0, |(_, since_ms)| now_ms.saturating_sub(since_ms));
+        let is_better = spoken_ms >= usual_ms * self.lapses || silent_for(WORST_AFTER);
+        self.steady(usual_ms, now_ms) && (even || silent_for(3)) && is_better
     }
 
     /// It has been silent for longer than it is at times.
@@ -142,5 +157,23 @@ mod tests {
         // It is held up again and again.
         let busy = spoken(true, &[1_000, 1_250, 1_500, 1_750, 2_000]);
         assert!(!busy.outlives(&other, USUAL_MS, 2_050) && busy.outlives(&other, USUAL_MS, 2_090));
+    }
+
+    #[test]
+    fn a_path_that_falls_silent_again_and_again_has_to_speak_for_longer() {
+        let outlives_after = |mut path: Patience, from_ms: u64, other: &Patience| {
+            (0..).step_by(100).find(|after_ms| {
+                path.speaks(false, USUAL_MS, from_ms + after_ms);
+                path.outlives(other, USUAL_MS, from_ms + after_ms)
+            })
+        };
+        let other = spoken(false, &[4_000]);
+        assert_eq!(outlives_after(spoken(false, &[1_000]), 5_000, &other), Some(300));
+        let lossy = spoken(false, &[1_000, 2_000, 3_000, 4_000]);
+        assert_eq!(outlives_after(lossy, 5_000, &other), Some(1_200));
+        assert_eq!(outlives_after(lossy, 10_000, &other), Some(300), "the other one is far worse");
+        let mut mended = lossy;
+        (4_100..=7_000).step_by(100).for_each(|at| mended.speaks(false, USUAL_MS, at));
+        assert_eq!(outlives_after(mended, 8_000, &spoken(false, &[7_000])), Some(300));
     }
 }

@@ -269,6 +269,10 @@ impl Following {
             target.hosts.sort_by_key(|host| dead.contains(host));
         }
         self.publish.send_if_modified(|published| {
+            if table.dead_hosts != published.dead_hosts {
+                let dead = table.dead_hosts.join(", ");
+                tracing::info!(dead, "the paths that routing avoids have changed");
+            }
             let news = table != **published;
             if news {
                 *published = Arc::new(table);

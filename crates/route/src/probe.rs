@@ -186,4 +186,28 @@ mod tests {
         }
         assert_eq!(dead, [300, 400, 1_500], "1000 ms are needed when 500 meant nothing");
     }
+
+    /// A session was cut off in each try to log in again, until its time was over.
+    #[test]
+    fn routing_does_not_go_to_and_fro_between_paths_that_both_lose_packets() {
+        use rand::{RngExt, SeedableRng, rngs::SmallRng};
+        const RUNS: u64 = 100;
+        let (a, b, places) = two();
+        let mut changes = 0;
+        for seed in 0..RUNS {
+            let mut random = SmallRng::seed_from_u64(seed);
+            let start = Instant::now();
+            let (mut pulse, mut dead) = (Pulse::new(start), Vec::new());
+            for turn in 0..600 {
+                let now = start + Duration::from_millis(50 * turn);
+                // With 30 % lost each way, and connections to be made anew, about one in four is answered in time.
+                if random.random_ratio(1, 4) {
+                    pulse.beat(if turn % 2 == 0 { a.clone() } else { b.clone() }, &places, now);
+                }
+                let before = std::mem::replace(&mut dead, pulse.dead_hosts(&places, now));
+                changes += u64::from(!dead.is_empty() && dead != before);
+            }
+        }
+        assert!(changes < 2 * RUNS, "{changes} in {RUNS} runs of 30 s");
+    }
 }
