@@ -138,6 +138,15 @@ const DEFAULTS: [(&str, &str); 14] = [
 /// Defaults of ours from version 17 on: base backups then know what changed without reading all of it.
 const DEFAULTS_17: [(&str, &str); 1] = [("summarize_wal", "on")];
 
+/// PostgreSQL's own defaults of what only a standby gets lines for. Where the last line of one goes away, as with a
+/// promotion, the server logs at each reload that its configuration "contains errors", though the value stays.
+const BUILT_IN: [(&str, &str); 4] = [
+    ("max_connections", "100"),
+    ("max_worker_processes", "8"),
+    ("max_prepared_transactions", "0"),
+    ("max_locks_per_transaction", "64"),
+];
+
 /// Members that a cluster has room for from its beginning.
 const MEMBERS_EXPECTED: usize = 7;
 
@@ -158,6 +167,9 @@ impl Settings {
             // Writing to a String cannot fail.
             let _ = writeln!(text, "{name} = {}", quote(value));
         };
+        for (name, value) in BUILT_IN {
+            line(name, value);
+        }
         if let Some(base) = base {
             line("include_if_exists", &base.to_string_lossy());
         }

@@ -69,6 +69,19 @@ async fn two_promotions(root: &std::path::Path, primary: &mut Server) -> Result<
 }
 
 #[tokio::test]
+async fn a_promoted_standby_finds_nothing_wrong_with_its_configuration() -> Result<()> {
+    let root = folder();
+    let mut a = Server::new(root.path(), "a").await;
+    a.start(&a.primary_settings()).await?.ensure_slots(&[member("b")].into()).await?;
+    let (b, on_b) = standby(root.path(), "b", &a).await?;
+    on_b.promote().await?;
+    b.reconfigure(&on_b, &b.primary_settings()).await?;
+    let check = "DO $$ BEGIN ASSERT NOT EXISTS (SELECT FROM pg_file_settings WHERE error IS NOT NULL); END $$";
+    on_b.execute(check).await?;
+    Ok(())
+}
+
+#[tokio::test]
 async fn two_standbys_promoted_at_different_generations_get_different_timelines() -> Result<()> {
     let root = folder();
     let mut a = Server::new(root.path(), "a").await;
