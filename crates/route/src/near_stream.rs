@@ -18,6 +18,10 @@ use tokio::{
     net::unix::pipe,
 };
 
+/// Asked for as the send buffer of a socket that was full, bytes: with the kernel's doubling, as much as TCP grows to by itself.
+/// With the usual 200 kB a database that takes a COPY runs dry before the thread is woken to write more.
+const BULK_BUFFER: usize = 2 << 20;
+
 /// See the module.
 pub(crate) struct NearStream {
     /// The socket. Only ends of pipes are watched by tokio in one direction; what is really behind
@@ -86,6 +90,8 @@ impl AsyncWrite for NearStream {
             Some(output) => output,
             None => match this.try_write(bytes) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    // The system may allow less (`net.core.wmem_max`), and that will do.
+                    let _ = SockRef::from(&this.input).set_send_buffer_size(BULK_BUFFER);
                     Box::new(this.watch_for_room()?)
                 }
                 written => return Poll::Ready(written),
@@ -114,7 +120,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     /// Much more than a socket takes at once.
-    const BYTES: usize = 4 << 20;
+    const BYTES: usize = 8 * BULK_BUFFER;
 
     fn pair() -> (NearStream, UnixStream) {
         let (ours, theirs) = UnixStream::pair().unwrap();
@@ -143,6 +149,7 @@ mod tests {
         let (mut ours, theirs) = pair();
         ours.write_all(b"question").await.unwrap();
         assert!(ours.output.is_none() && !waits_for_room(ours.as_raw_fd()));
+        let usual = SockRef::from(&ours.input).send_buffer_size().unwrap();
         let bytes = vec![7; BYTES];
         let mut written = 0;
         poll_fn(|context| {
@@ -154,6 +161,7 @@ mod tests {
         .await;
         let output = ours.output.as_ref().expect("there is no room");
         assert!(waits_for_room(output.as_raw_fd()));
+        assert!(SockRef::from(&ours.input).send_buffer_size().unwrap() > usual);
         theirs.set_nonblocking(true).unwrap();
         let mut theirs = tokio::net::UnixStream::from_std(theirs).unwrap();
         let mut heard = vec![0; b"question".len() + written + BYTES];
