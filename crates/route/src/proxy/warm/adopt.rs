@@ -43,11 +43,12 @@ impl Session<'_> {
         let led = hold.lead_warm(&self.client, &link.ticket, &link.member, link.born).await?;
         if led.is_some()
             && let Some(place) = place
-            // One of the old primary's is over.
             && !place.turn.as_ref().is_some_and(Turn::lasts)
         {
-            place.turn = None;
-            place.turn = self.take_turn().await;
+            place.turn = match place.turn.take() {
+                Some(turn) => turn.renewed(),
+                None => self.take_turn().await,
+            };
             // Another one has been used already: its own is kept for later.
             if place.turn.is_some()
                 && let Some(link) = self.proxy.pools.take(&self.pool)

@@ -11,6 +11,8 @@
 //! *After it*, on the new one: a promotion makes all processes forget what they have read of the catalogs, and to read it
 //! again takes several times as long as a small transaction. So the first few connections serve everybody
 //! who waits, and the others come into use one by one, within 0.6 s.
+//!
+//! *In between* everybody keeps its place in the queue: who has waited longest is the first on the new primary.
 
 use super::{Warm, campaign::Campaign, is_for_later};
 use crate::{
@@ -26,7 +28,7 @@ use sempre_wire::pg::track::Hints;
 use std::{
     pin::pin,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -81,8 +83,8 @@ pub(crate) struct Turns {
     may_leave: AtomicUsize,
     /// How many more may come at each step.
     step: AtomicUsize,
-    /// When somebody got a turn last.
-    moved: Mutex<Instant>,
+    /// When somebody got a turn last. None: no primary serves, so that nobody can give one back.
+    moved: Mutex<Option<Instant>>,
 }
 
 /// The right to use one of the shared connections; given back when dropped.
@@ -97,6 +99,12 @@ impl Turn {
     pub fn lasts(&self) -> bool {
         self.phase == self.turns.phase()
     }
+
+    /// One that came too late for the old primary is for the new one. None: there are no turns any more.
+    pub fn renewed(self) -> Option<Self> {
+        let phase = self.turns.phase();
+        (phase != Phase::Off).then_some(Self { phase, ..self })
+    }
 }
 
 impl Turns {
@@ -106,7 +114,7 @@ impl Turns {
             places: Arc::new(Semaphore::new(SHARED)),
             may_leave: AtomicUsize::new(0),
             step: AtomicUsize::new(0),
-            moved: Mutex::new(Instant::now()),
+            moved: Mutex::new(Some(Instant::now())),
         }
     }
 
@@ -142,6 +150,7 @@ impl Turns {
 
     /// The old primary hands over.
     pub fn hand_over(&self) {
+        *self.moved() = None;
         self.phase.send_if_modified(|phase| {
             let leaving = *phase == Phase::Leaving;
             if leaving {
@@ -154,6 +163,7 @@ impl Turns {
     /// The new primary serves: more and more may come at once.
     pub async fn let_come(&self) {
         if self.phase() == Phase::Coming {
+            *self.moved() = Some(Instant::now());
             time::sleep(FIRST).await;
             for _ in 0..STEPS {
                 time::sleep(STEP).await;
@@ -170,13 +180,9 @@ impl Turns {
 
     /// Waits for a turn. None: there are none, or they take too long.
     pub async fn take(self: &Arc<Self>) -> Option<Turn> {
-        let phase = self.phase();
-        if phase == Phase::Off {
-            return None;
-        }
         let until = Instant::now() + WAIT_MAX;
         let mut changes = self.phase.subscribe();
-        let mut over = pin!(changes.wait_for(|now| *now != phase));
+        let mut over = pin!(changes.wait_for(|now| *now == Phase::Off));
         let mut place = pin!(self.places.clone().acquire_owned());
         loop {
             tokio::select! {
@@ -184,7 +190,7 @@ impl Turns {
                 _ = &mut over => return None,
                 place = &mut place => {
                     self.moves();
-                    return Some(Turn { turns: self.clone(), phase, _place: place.ok()? });
+                    return Some(Turn { turns: self.clone(), phase: self.phase(), _place: place.ok()? });
                 }
                 () = time::sleep(PATIENCE) => if self.stands_still() || Instant::now() >= until {
                     return None;
@@ -193,16 +199,22 @@ impl Turns {
         }
     }
 
-    fn moves(&self) {
-        *self.moved.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    fn moved(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.moved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has nobody got a turn for long? True for one caller at a time.
-    fn stands_still(&self) -> bool {
-        let mut moved = self.moved.lock().unwrap_or_else(PoisonError::into_inner);
-        let still = moved.elapsed() >= PATIENCE;
-        if still {
+    fn moves(&self) {
+        if let Some(moved) = &mut *self.moved() {
             *moved = Instant::now();
+        }
+    }
+
+    /// Has nobody got a turn for long, though a primary serves? True for one caller at a time.
+    fn stands_still(&self) -> bool {
+        let mut moved = self.moved();
+        let still = moved.is_some_and(|at| at.elapsed() >= PATIENCE);
+        if still {
+            *moved = Some(Instant::now());
         }
         still
     }
@@ -334,11 +346,31 @@ mod tests {
         let before = Instant::now();
         assert!(turns.take().await.is_none(), "long transactions have them all");
         assert!(before.elapsed() >= PATIENCE);
-        let mut next = Box::pin(turns.take());
-        assert!((&mut next).now_or_never().is_none());
+        turns.end();
+        assert!(turns.take().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn who_waited_for_the_old_primary_is_the_first_on_the_new_one() {
+        let turns = Arc::new(Turns::new());
+        turns.phase.send_replace(Phase::Leaving);
+        let mut taken = Vec::new();
+        for _ in 0..SHARED {
+            taken.extend(turns.take().await);
+        }
+        let (mut early, mut late) = (Box::pin(turns.take()), Box::pin(turns.take()));
+        assert!((&mut early).now_or_never().is_none());
         turns.hand_over();
-        assert!(next.await.is_none());
         assert!(!taken.iter().any(Turn::lasts), "they were of the old primary");
+        assert!((&mut late).now_or_never().is_none());
+        time::sleep(PATIENCE).await;
+        assert!(!turns.stands_still(), "nobody serves yet");
+        let renewed = taken.pop().and_then(Turn::renewed);
+        assert!(renewed.as_ref().is_some_and(Turn::lasts));
+        drop(renewed);
+        let early = early.await;
+        assert!(early.as_ref().is_some_and(Turn::lasts));
+        assert!(late.await.is_none(), "nobody waits for ever");
     }
 
     #[tokio::test]
