@@ -2,13 +2,11 @@
 
 use super::{
     Proxy,
-    carry::RestoreError,
+    carry::{Carried, RestoreError},
     link::{Answerer, Link, LoggedIn, NoLink, log_in},
     lost::not_carriable,
     pool::{ClientState, NotEntered},
     session::{Over, Session},
-    share::set_name,
-    talk::Answers,
 };
 use crate::{
     Role, farewell,
@@ -178,24 +176,17 @@ impl Session<'_> {
     /// Brings a connection to the session's state, and tells the client what is different.
     pub(super) async fn restore(&mut self, link: &mut Link) -> Result<(), NoLink> {
         // The one setting that a session may have and still share its connections.
-        let name = self.parameter(b"application_name").unwrap_or_default().to_vec();
-        if link.parameter(b"application_name").unwrap_or_default() != name {
-            let set = set_name(link, &name).await;
-            set.ok_or_else(|| NoLink::NotYet("the client's name cannot be set".into()))?;
-        }
-        // Of one that shares its connections nothing needs to be restored; its prepared
+        let own = self.parameter(b"application_name").unwrap_or_default().to_vec();
+        let name =
+            (link.parameter(b"application_name").unwrap_or_default() != own).then_some(&own[..]);
+        // Of one that shares its connections nothing else needs to be restored; its prepared
         // statements come when they are used.
-        let none = Statements::default();
-        let statements = match self.renames() {
-            true => &none,
-            false => self.tracker.statements(),
-        };
-        let restored = match self.shares() && !self.pinned {
-            true => Ok(Answers::default()),
-            false => self.carried.restore(statements, &mut link.stream, &mut link.kept).await,
-        };
+        let (nothing, none) = (Carried::default(), Statements::default());
+        let carried = if self.shares() && !self.pinned { &nothing } else { &self.carried };
+        let statements = if self.renames() { &none } else { self.tracker.statements() };
+        let restored = carried.restore(name, statements, &mut link.stream, &mut link.kept).await;
         let restored = restored.map_err(|error| match error {
-            RestoreError::Talk(error) => NoLink::NotYet(error.to_string()),
+            RestoreError::Talk(_) | RestoreError::Name => NoLink::NotYet(error.to_string()),
             RestoreError::Refused(_) => match not_carriable(&format!("{error}.")) {
                 Over::Error(error) => NoLink::Error(error),
                 Over::Silent | Over::Raw(_) => NoLink::ClientGone,

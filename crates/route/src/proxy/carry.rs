@@ -3,7 +3,10 @@
 //! It is asked from the server whenever a statement may have changed it, not derived from the
 //! statements: settings, channels, prepared statements, role. What cannot be carried is named.
 
-use super::talk::{Answers, Talk, TalkError};
+use super::{
+    share::write_name,
+    talk::{Answers, Talk, TalkError},
+};
 use crate::stream::Stream;
 use sempre_wire::pg::{SettingNames, Side, track::Statements, write};
 use std::collections::HashMap;
@@ -204,16 +207,21 @@ impl Carried {
         written
     }
 
-    /// Restores the session on a new connection. What the server reported meanwhile is returned:
-    /// parameters, and notifications for the client.
+    /// Restores the session on a new connection, all in one exchange; `name`: that has another `application_name`.
+    /// What the server reported meanwhile is returned: parameters, and notifications for the client.
     pub async fn restore(
         &self,
+        name: Option<&[u8]>,
         statements: &Statements,
         stream: &mut Stream,
         kept: &mut Vec<u8>,
     ) -> Result<Answers, RestoreError> {
         let mut out = Vec::new();
         let mut what = Vec::new();
+        if let Some(name) = name {
+            write_name(&mut out, name);
+            what.push(String::new());
+        }
         if let Some(snapshot) = &self.snapshot {
             snapshot.write(&mut out, &mut what);
         }
@@ -237,6 +245,7 @@ impl Carried {
         let answers = talk.ask(&out, cycles).await?;
         *kept = talk.rest();
         match answers.errors.iter().find(|(cycle, ..)| *cycle < needed) {
+            Some((0, ..)) if name.is_some() => Err(RestoreError::Name),
             Some((cycle, _, message)) => Err(RestoreError::Refused(format!(
                 "{}: {message}",
                 what.get(*cycle).map_or("", String::as_str)
@@ -327,6 +336,9 @@ impl Ahead {
 pub(crate) enum RestoreError {
     #[error("{0}")]
     Talk(#[from] TalkError),
+    /// Any name will do, so something is wrong with the server.
+    #[error("the client's name cannot be set")]
+    Name,
     #[error("the new server refuses to restore {0}")]
     Refused(String),
 }

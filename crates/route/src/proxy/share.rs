@@ -5,10 +5,9 @@ use super::{
     link::Link,
     pool::{ClientState, goodbye},
     session::Session,
-    talk::Talk,
 };
 use crate::PoolMode;
-use sempre_wire::pg::{Side, track::Hints, write};
+use sempre_wire::pg::{track::Hints, write};
 
 const SET_NAME: &[u8] = b"select pg_catalog.set_config('application_name', $1, false)";
 
@@ -103,17 +102,4 @@ pub(super) fn write_name(out: &mut Vec<u8>, name: &[u8]) {
     write::bind(out, b"", b"", &[Some(name)]);
     write::execute(out, b"", 0);
     write::sync(out);
-}
-
-/// Gives a connection the client's name, whoever had it before.
-pub(super) async fn set_name(link: &mut Link, name: &[u8]) -> Option<()> {
-    let mut question = Vec::new();
-    write_name(&mut question, name);
-    let mut talk = Talk::new(&mut link.stream, Side::Backend, std::mem::take(&mut link.kept));
-    let answers = talk.ask(&question, 1).await.ok()?;
-    link.kept = talk.rest();
-    for (name, value) in answers.parameters {
-        link.reported(&name, &value);
-    }
-    answers.errors.is_empty().then_some(())
 }
