@@ -292,4 +292,14 @@ async fn nobody_runs_the_unnamed_statement_of_another_client() {
         let heard = answers(&mut ann, &[&fail[..], &overlooked, &run].concat(), 2).await;
         assert!(heard.contains("of ann"), "{heard}");
     }
+    // The same where routing has heard of the error already, for one that is short enough to be kept, and for one that is not.
+    write::flush(&mut fail);
+    for length in [1, 2 << 20] {
+        answers(&mut bob, &[parse("select 'of bob'"), sync.clone()].concat(), 1).await;
+        ann.say(&fail).await;
+        assert_eq!(ann.message().await[0], b'E');
+        let overlooked = parse(&format!("select '{}'", "x".repeat(length)));
+        let heard = answers(&mut ann, &[&overlooked[..], &sync, &run].concat(), 2).await;
+        assert!(heard.contains("of ann"), "{length}: {heard}");
+    }
 }
