@@ -203,7 +203,11 @@ fn select(nextest: &mut Command) {
         false => "not test(/_new_mariadb_/)",
     };
     nextest.env("SEMPRE_MARIADB", client);
-    nextest.args(["--filterset", &format!("({of_mysql}) and ({of_client})")]);
+    let of_kernel = match io_uring::IoUring::new(1) {
+        Ok(_) => "all()",
+        Err(_) => "not test(/by_io_uring_/)",
+    };
+    nextest.args(["--filterset", &format!("({of_mysql}) and ({of_client}) and ({of_kernel})")]);
 }
 
 /// A MySQL for the tests. Debian 12 has no packages of it.

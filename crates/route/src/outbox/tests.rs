@@ -12,7 +12,7 @@ use tokio::{
     task::{JoinSet, yield_now},
 };
 
-/// None: the system has no io_uring, and the test says so.
+/// None: the system has no io_uring, and the test says so. `make test` leaves those with `by_io_uring` in their names out then.
 fn outbox() -> Option<Arc<Outbox>> {
     let outbox = Outbox::start(&Handle::current());
     let works = lock(&outbox.batch).ring.works();
@@ -38,7 +38,7 @@ fn came(mut socket: &UnixStream) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn messages_leave_together_and_each_has_its_own_fate() {
+async fn by_io_uring_messages_leave_together_and_each_has_its_own_fate() {
     let Some(outbox) = outbox() else { return };
     let ((mut a, at_a), (mut b, _), (mut c, at_c)) = (pair(), pair(), pair());
     let session = async {
@@ -55,7 +55,7 @@ async fn messages_leave_together_and_each_has_its_own_fate() {
 }
 
 #[tokio::test]
-async fn nothing_overtakes_a_message_not_even_the_end() {
+async fn by_io_uring_nothing_overtakes_a_message_not_even_the_end() {
     let Some(outbox) = outbox() else { return };
     let ((mut a, at_a), (mut b, at_b)) = (pair(), pair());
     let session = async {
@@ -74,7 +74,7 @@ async fn nothing_overtakes_a_message_not_even_the_end() {
 }
 
 #[tokio::test]
-async fn who_does_not_read_holds_its_writer_up_and_gets_all_after_that_is_gone() {
+async fn by_io_uring_who_does_not_read_holds_its_writer_up_and_gets_all_after_that_is_gone() {
     let Some(outbox) = outbox() else { return };
     let (mut ours, theirs) = pair();
     let session = async move {
