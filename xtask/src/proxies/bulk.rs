@@ -11,7 +11,7 @@ use std::{
 
 const ROW_MB: u32 = 100;
 /// The row comes so often in each round: it takes a second, most of it the client's, and that varies.
-const ROW_TIMES: usize = 5;
+const ROW_TIMES: usize = 8;
 /// One line of what is copied: 999 bytes and the end of the line.
 const LINE: usize = 1_000;
 
@@ -24,43 +24,47 @@ struct Run {
 
 pub fn measure(ways: &Ways, rounds: usize, copy_mb: u32) -> Result<()> {
     // First: what COPY writes keeps the machine busy for a while.
-    let rows = rows(ways, rounds * ROW_TIMES)?;
+    let rows = in_turns(ways, rounds * ROW_TIMES, |way| row(ways, way))?;
     let folder = tempfile::tempdir_in("/var/tmp")?;
     let file = folder.path().join("lines");
     let line = format!("{}\n", "x".repeat(LINE - 1));
     fs::write(&file, line.repeat(1_000_000 / LINE * copy_mb as usize))?;
     ways.psql(&ways.all[0], "create unlogged table bulk (line text)")?;
-    let mut runs: Vec<Vec<Run>> = ways.all.iter().map(|_| Vec::new()).collect();
-    for _ in 0..rounds {
-        for (way, runs) in ways.all.iter().zip(&mut runs) {
-            runs.push(run(ways, way, copy_mb, &file)?);
-        }
-    }
+    let runs = in_turns(ways, rounds, |way| run(ways, way, copy_mb, &file))?;
     let mut shown =
         table(&["way", "COPY out MB/s", "COPY in MB/s", "100 MB row MB/s", "peak MB more"]);
-    for ((way, runs), row) in ways.all.iter().zip(&runs).zip(rows) {
-        let of = |value: fn(&Run) -> f64| median(runs.iter().map(value).collect());
+    for ((way, own), row) in ways.all.iter().zip(&runs).zip(&rows) {
+        let of = |runs: &[Run], value: fn(&Run) -> f64| runs.iter().map(value).collect::<Vec<_>>();
+        let rate = |value| beside(&of(own, value), &of(&runs[0], value));
         shown.add_row([
             way.name.to_owned(),
-            format!("{:.0}", of(|r| r.out_mb_s)),
-            format!("{:.0}", of(|r| r.in_mb_s)),
-            format!("{:.0}", median(row)),
-            way.pid.map_or("-".into(), |_| format!("{:.1}", of(|r| r.peak_mb))),
+            rate(|r| r.out_mb_s),
+            rate(|r| r.in_mb_s),
+            beside(row, &rows[0]),
+            way.pid.map_or("-".into(), |_| format!("{:.1}", median(of(own, |r| r.peak_mb)))),
         ]);
     }
-    println!("COPY of {copy_mb} MB both ways, {rounds} rounds, medians\n{shown}");
+    println!(
+        "COPY of {copy_mb} MB both ways, {rounds} rounds; medians, also of the shares of direct in each round\n{shown}"
+    );
     Ok(())
 }
 
-/// MB/s of each way, in turns.
-fn rows(ways: &Ways, times: usize) -> Result<Vec<Vec<f64>>> {
-    let mut rates = vec![Vec::new(); ways.all.len()];
-    for _ in 0..times {
-        for (way, rates) in ways.all.iter().zip(&mut rates) {
-            rates.push(row(ways, way)?);
+/// What each way gives, so many times. Each round begins with another one, as each leaves work behind for the machine.
+fn in_turns<T>(ways: &Ways, rounds: usize, of: impl Fn(&Way) -> Result<T>) -> Result<Vec<Vec<T>>> {
+    let mut all: Vec<Vec<T>> = ways.all.iter().map(|_| Vec::new()).collect();
+    for round in 0..rounds {
+        for (way, index) in ways.all.iter().zip(0..).cycle().skip(round).take(all.len()) {
+            all[index].push(of(way)?);
         }
     }
-    Ok(rates)
+    Ok(all)
+}
+
+/// The machine's speed changes from round to round, so each rate is compared with the direct one of its own round.
+fn beside(rates: &[f64], direct: &[f64]) -> String {
+    let shares = rates.iter().zip(direct).map(|(rate, direct)| 100.0 * rate / direct);
+    format!("{:.0} ({:.0} %)", median(rates.to_vec()), median(shares.collect()))
 }
 
 fn row(ways: &Ways, way: &Way) -> Result<f64> {
