@@ -12,42 +12,51 @@ use std::{
 const ROW_MB: u32 = 100;
 /// The row comes so often in each round: it takes a second, most of it the client's, and that varies.
 const ROW_TIMES: usize = 8;
+/// The same for COPY out: it keeps both processors busy, and takes twice as long whenever the machine has other work.
+const OUT_TIMES: usize = 3;
 /// One line of what is copied: 999 bytes and the end of the line.
 const LINE: usize = 1_000;
 
-struct Run {
-    out_mb_s: f64,
-    in_mb_s: f64,
-    /// The most memory the process in the middle had, more than before, MB.
-    peak_mb: f64,
-}
-
 pub fn measure(ways: &Ways, rounds: usize, copy_mb: u32) -> Result<()> {
-    // First: what COPY writes keeps the machine busy for a while.
-    let rows = in_turns(ways, rounds * ROW_TIMES, |way| row(ways, way))?;
+    let before = ways.all.iter().map(|way| way.pid.map(resident_anew).transpose());
+    let before = before.collect::<Result<Vec<_>>>()?;
+    let row = format!("select repeat('x', {ROW_MB} * 1000000)");
+    let rows = in_turns(ways, rounds * ROW_TIMES, |way| timed(ways, way, &row, None, ROW_MB))?;
+    let (text, lines) = (LINE - 1, 1_000_000 / LINE * copy_mb as usize);
+    let out =
+        format!("copy (select repeat('x', {text}) from generate_series(1, {lines})) to stdout");
+    let outs = in_turns(ways, rounds * OUT_TIMES, |way| timed(ways, way, &out, None, copy_mb))?;
+    // Last: what it writes keeps the machine busy for a while.
     let folder = tempfile::tempdir_in("/var/tmp")?;
     let file = folder.path().join("lines");
-    let line = format!("{}\n", "x".repeat(LINE - 1));
-    fs::write(&file, line.repeat(1_000_000 / LINE * copy_mb as usize))?;
+    fs::write(&file, format!("{}\n", "x".repeat(text)).repeat(lines))?;
     ways.psql(&ways.all[0], "create unlogged table bulk (line text)")?;
-    let runs = in_turns(ways, rounds, |way| run(ways, way, copy_mb, &file))?;
+    let ins = in_turns(ways, rounds, |way| {
+        ways.psql(&ways.all[0], "truncate bulk")?;
+        timed(ways, way, "copy bulk from stdin", Some(&file), copy_mb)
+    })?;
     let mut shown =
         table(&["way", "COPY out MB/s", "COPY in MB/s", "100 MB row MB/s", "peak MB more"]);
-    for ((way, own), row) in ways.all.iter().zip(&runs).zip(&rows) {
-        let of = |runs: &[Run], value: fn(&Run) -> f64| runs.iter().map(value).collect::<Vec<_>>();
-        let rate = |value| beside(&of(own, value), &of(&runs[0], value));
-        shown.add_row([
-            way.name.to_owned(),
-            rate(|r| r.out_mb_s),
-            rate(|r| r.in_mb_s),
-            beside(row, &rows[0]),
-            way.pid.map_or("-".into(), |_| format!("{:.1}", median(of(own, |r| r.peak_mb)))),
-        ]);
+    for (index, (way, before)) in ways.all.iter().zip(before).enumerate() {
+        let peak = match way.pid.zip(before) {
+            Some((pid, before)) => {
+                format!("{:.1}", field(pid, "VmHWM:")?.saturating_sub(before) as f64 / 1024.0)
+            }
+            None => "-".into(),
+        };
+        let [out, into, row] = [&outs, &ins, &rows].map(|rates| beside(&rates[index], &rates[0]));
+        shown.add_row([way.name.to_owned(), out, into, row, peak]);
     }
     println!(
         "COPY of {copy_mb} MB both ways, {rounds} rounds; medians, also of the shares of direct in each round\n{shown}"
     );
     Ok(())
+}
+
+/// The resident size of a process, kB. Its highest so far is forgotten.
+fn resident_anew(pid: u32) -> Result<u64> {
+    fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
+    field(pid, "VmRSS:")
 }
 
 /// What each way gives, so many times. Each round begins with another one, as each leaves work behind for the machine.
@@ -67,36 +76,7 @@ fn beside(rates: &[f64], direct: &[f64]) -> String {
     format!("{:.0} ({:.0} %)", median(rates.to_vec()), median(shares.collect()))
 }
 
-fn row(ways: &Ways, way: &Way) -> Result<f64> {
-    timed(ways, way, &format!("select repeat('x', {ROW_MB} * 1000000)"), None, ROW_MB)
-}
-
-fn run(ways: &Ways, way: &Way, copy_mb: u32, file: &std::path::Path) -> Result<Run> {
-    let before = match way.pid {
-        Some(pid) => {
-            // 5: the highest resident size so far is forgotten.
-            fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
-            field(pid, "VmRSS:")?
-        }
-        None => 0,
-    };
-    let rows = u64::from(copy_mb) * 1_000_000 / LINE as u64;
-    let out = format!(
-        "copy (select repeat('x', {}) from generate_series(1, {rows})) to stdout",
-        LINE - 1
-    );
-    let out_mb_s = timed(ways, way, &out, None, copy_mb)?;
-    ways.psql(&ways.all[0], "truncate bulk")?;
-    let in_mb_s = timed(ways, way, "copy bulk from stdin", Some(file), copy_mb)?;
-    // For its memory.
-    row(ways, way)?;
-    let peak_mb = match way.pid {
-        Some(pid) => field(pid, "VmHWM:")?.saturating_sub(before) as f64 / 1024.0,
-        None => 0.0,
-    };
-    Ok(Run { out_mb_s, in_mb_s, peak_mb })
-}
-
+/// MB/s.
 fn timed(
     ways: &Ways,
     way: &Way,
