@@ -149,6 +149,8 @@ mod tests {
         let (mut ours, theirs) = pair();
         ours.write_all(b"question").await.unwrap();
         assert!(ours.output.is_none() && !waits_for_room(ours.as_raw_fd()));
+        // Whatever this machine's own default is.
+        SockRef::from(&ours.input).set_send_buffer_size(16 << 10).unwrap();
         let usual = SockRef::from(&ours.input).send_buffer_size().unwrap();
         let bytes = vec![7; BYTES];
         let mut written = 0;
