@@ -59,9 +59,9 @@ fn resident_anew(pid: u32) -> Result<u64> {
     field(pid, "VmRSS:")
 }
 
-/// What each way gives, so many times. Each round begins with another one, as each leaves work behind for the machine.
-fn in_turns<T>(ways: &Ways, rounds: usize, of: impl Fn(&Way) -> Result<T>) -> Result<Vec<Vec<T>>> {
-    let mut all: Vec<Vec<T>> = ways.all.iter().map(|_| Vec::new()).collect();
+/// The rate of each way, so many times. Each round begins with another one, as each leaves work behind for the machine.
+fn in_turns(ways: &Ways, rounds: usize, of: impl Fn(&Way) -> Result<f64>) -> Result<Vec<Vec<f64>>> {
+    let mut all = vec![Vec::new(); ways.all.len()];
     for round in 0..rounds {
         for (way, index) in ways.all.iter().zip(0..).cycle().skip(round).take(all.len()) {
             all[index].push(of(way)?);
