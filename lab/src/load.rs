@@ -49,6 +49,8 @@ pub struct Options {
     pub writers: usize,
     /// Between an acknowledgement and the next insert.
     pub period: Duration,
+    /// Between the insert of an explicit transaction and its COMMIT: the application's own work.
+    pub think: Duration,
     /// All writers use explicit transactions, retried in the same session. Without it half of them do, and the
     /// others insert by single statements.
     pub transactions: bool,
@@ -57,7 +59,8 @@ pub struct Options {
 impl Options {
     /// Four writers, an insert every 10 ms each.
     pub fn new(target: Target, table: impl Into<String>) -> Self {
-        Self { target, table: table.into(), writers: 4, period: PERIOD, transactions: false }
+        let (table, think) = (table.into(), Duration::ZERO);
+        Self { target, table, writers: 4, period: PERIOD, think, transactions: false }
     }
 }
 
@@ -247,7 +250,7 @@ async fn write(w: usize, options: Options, log: Shared, mut stop: watch::Receive
             }
             again = false;
             let sent = Instant::now();
-            let inserted = insert(open, &options.table, explicit, (w, number)).await;
+            let inserted = insert(open, &options, explicit, (w, number)).await;
             if inserted.as_ref().is_err_and(|error| client::is(error, TRY_AGAIN)) {
                 with(&log, |log| log.rolled_back.insert(number, false));
             }
@@ -298,7 +301,7 @@ async fn write(w: usize, options: Options, log: Shared, mut stop: watch::Receive
 
 async fn insert(
     session: &mut Session,
-    table: &str,
+    Options { table, think, .. }: &Options,
     explicit: bool,
     (w, number): (usize, i64),
 ) -> Result<()> {
@@ -306,10 +309,12 @@ async fn insert(
     if !explicit {
         return ask(session, &statement).await.map(drop);
     }
-    for statement in ["begin", &statement, "commit"] {
-        ask(session, statement).await?;
+    ask(session, "begin").await?;
+    ask(session, &statement).await?;
+    if !think.is_zero() {
+        sleep(*think).await;
     }
-    Ok(())
+    ask(session, "commit").await.map(drop)
 }
 
 async fn ask(session: &mut Session, statement: &str) -> Result<Vec<Vec<Option<String>>>> {

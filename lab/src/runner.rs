@@ -38,6 +38,8 @@ pub struct Options {
     pub writers: usize,
     /// Between an acknowledgement and a writer's next insert.
     pub period: Duration,
+    /// Between the insert of a transaction and its COMMIT.
+    pub think: Duration,
     /// They use transactions, and retry them in the same session.
     pub transactions: bool,
 }
@@ -45,7 +47,13 @@ pub struct Options {
 impl Options {
     /// Four writers of single statements.
     pub fn new(acceptance: Acceptance) -> Self {
-        Self { acceptance, writers: 4, period: load::PERIOD, transactions: false }
+        Self {
+            acceptance,
+            writers: 4,
+            period: load::PERIOD,
+            think: Duration::ZERO,
+            transactions: false,
+        }
     }
 }
 
@@ -143,6 +151,7 @@ async fn attempt(rig: &mut dyn Rig, run: &mut Run, options: Options) -> Result<(
     let load_options = load::Options {
         writers: options.writers,
         period: options.period,
+        think: options.think,
         transactions: options.transactions,
         ..load::Options::new(rig.endpoint(), &table)
     };

@@ -42,6 +42,9 @@ pub struct Arguments {
     /// How long each waits between an acknowledgement and its next insert, ms
     #[arg(long, default_value_t = 10)]
     pub period_ms: u64,
+    /// How long each waits in a transaction, before its COMMIT, ms. That is part of every stall
+    #[arg(long, default_value_t = 0)]
+    pub think_ms: u64,
     /// All clients use transactions, and retry serialization failures in the same session; else half of them do
     #[arg(long)]
     pub transactions: bool,
@@ -252,6 +255,7 @@ async fn all(arguments: &Arguments, start: &Start, faults: &[Fault]) -> Result<V
         },
         writers: arguments.writers,
         period: Duration::from_millis(arguments.period_ms),
+        think: Duration::from_millis(arguments.think_ms),
         transactions: arguments.transactions,
     };
     let mut runs = Vec::new();
@@ -321,6 +325,9 @@ fn replay(arguments: &Arguments, fault: Fault) -> String {
     }
     if arguments.period_ms != 10 {
         command += &format!(" --period-ms {}", arguments.period_ms);
+    }
+    if arguments.think_ms != 0 {
+        command += &format!(" --think-ms {}", arguments.think_ms);
     }
     if arguments.transactions {
         command += " --transactions";
