@@ -2,7 +2,7 @@
 
 use super::{
     Proxy,
-    carry::{Carried, RestoreError},
+    carry::{Carried, First, RestoreError},
     link::{Answerer, Link, LoggedIn, NoLink, log_in},
     lost::not_carriable,
     pool::{ClientState, NotEntered},
@@ -16,7 +16,7 @@ use crate::{
 };
 use sempre_wire::pg::{ErrorResponse, sqlstate, track::Statements, write};
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
-use tokio::time;
+use tokio::time::{self, Instant};
 
 /// How long a server may take to log a session in and to restore its state. Its own log-in limit is 60 s.
 const LOG_IN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -91,7 +91,11 @@ impl Session<'_> {
         while warm.is_none()
             && let Some(link) = self.take_pooled(shares).await
         {
+            let asked = Instant::now();
             if let Some(mut link) = self.make_own(link).await {
+                if let Some(turn) = place.as_mut().and_then(|place| place.turn.as_mut()) {
+                    turn.round_trip = Some(asked.elapsed());
+                }
                 link.place = place;
                 self.set_link(link);
                 return Ok(());
@@ -177,16 +181,22 @@ impl Session<'_> {
     pub(super) async fn restore(&mut self, link: &mut Link) -> Result<(), NoLink> {
         // The one setting that a session may have and still share its connections.
         let own = self.parameter(b"application_name").unwrap_or_default().to_vec();
-        let name =
-            (link.parameter(b"application_name").unwrap_or_default() != own).then_some(&own[..]);
+        let first = if std::mem::take(&mut link.soiled) {
+            link.forget_statements();
+            First::Discard { name: &own }
+        } else if link.parameter(b"application_name").unwrap_or_default() != own {
+            First::Name(&own)
+        } else {
+            First::Nothing
+        };
         // Of one that shares its connections nothing else needs to be restored; its prepared
         // statements come when they are used.
         let (nothing, none) = (Carried::default(), Statements::default());
         let carried = if self.shares() && !self.pinned { &nothing } else { &self.carried };
         let statements = if self.renames() { &none } else { self.tracker.statements() };
-        let restored = carried.restore(name, statements, &mut link.stream, &mut link.kept).await;
+        let restored = carried.restore(first, statements, &mut link.stream, &mut link.kept).await;
         let restored = restored.map_err(|error| match error {
-            RestoreError::Talk(_) | RestoreError::Name => NoLink::NotYet(error.to_string()),
+            RestoreError::Talk(_) | RestoreError::First => NoLink::NotYet(error.to_string()),
             RestoreError::Refused(_) => match not_carriable(&format!("{error}.")) {
                 Over::Error(error) => NoLink::Error(error),
                 Over::Silent | Over::Raw(_) => NoLink::ClientGone,

@@ -207,23 +207,38 @@ impl Carried {
         written
     }
 
-    /// Restores the session on a new connection, all in one exchange; `name`: that has another `application_name`.
+    /// Restores the session on a new connection, all in one exchange.
     /// What the server reported meanwhile is returned: parameters, and notifications for the client.
     pub async fn restore(
         &self,
-        name: Option<&[u8]>,
+        first: First<'_>,
         statements: &Statements,
         stream: &mut Stream,
         kept: &mut Vec<u8>,
     ) -> Result<Answers, RestoreError> {
         let mut out = Vec::new();
         let mut what = Vec::new();
-        if let Some(name) = name {
-            write_name(&mut out, name);
-            what.push(String::new());
+        match first {
+            First::Nothing => {}
+            First::Name(name) => {
+                write_name(&mut out, name);
+                write::sync(&mut out);
+                what.push(String::new());
+            }
+            // Up to the first setting's Sync, as each costs a packet. DISCARD ALL commits by itself.
+            First::Discard { name } => {
+                write::parse(&mut out, b"", b"DISCARD ALL", &[]);
+                write::bind(&mut out, b"", b"", &[]);
+                write::execute(&mut out, b"", 0);
+                write_name(&mut out, name);
+            }
         }
         if let Some(snapshot) = &self.snapshot {
             snapshot.write(&mut out, &mut what);
+        }
+        if what.is_empty() && !out.is_empty() {
+            write::sync(&mut out);
+            what.push(String::new());
         }
         let needed = what.len();
         let mut cycles = what.len();
@@ -245,7 +260,7 @@ impl Carried {
         let answers = talk.ask(&out, cycles).await?;
         *kept = talk.rest();
         match answers.errors.iter().find(|(cycle, ..)| *cycle < needed) {
-            Some((0, ..)) if name.is_some() => Err(RestoreError::Name),
+            Some((0, ..)) if !matches!(first, First::Nothing) => Err(RestoreError::First),
             Some((cycle, _, message)) => Err(RestoreError::Refused(format!(
                 "{}: {message}",
                 what.get(*cycle).map_or("", String::as_str)
@@ -253,6 +268,18 @@ impl Carried {
             None => Ok(answers),
         }
     }
+}
+
+/// What a connection needs before a session is restored on it.
+#[derive(Clone, Copy)]
+pub(crate) enum First<'a> {
+    Nothing,
+    /// Another `application_name`.
+    Name(&'a [u8]),
+    /// The same, after all is undone that another session left on it.
+    Discard {
+        name: &'a [u8],
+    },
 }
 
 /// Exchanges that were written: those that must succeed, and others behind them.
@@ -337,8 +364,8 @@ pub(crate) enum RestoreError {
     #[error("{0}")]
     Talk(#[from] TalkError),
     /// Any name will do, so something is wrong with the server.
-    #[error("the client's name cannot be set")]
-    Name,
+    #[error("the connection cannot be made the client's")]
+    First,
     #[error("the new server refuses to restore {0}")]
     Refused(String),
 }

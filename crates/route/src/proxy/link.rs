@@ -62,6 +62,8 @@ pub(crate) struct Link {
     /// Our own statements are prepared on it.
     pub xid_prepared: bool,
     pub state_prepared: bool,
+    /// What the last session left on it is not undone yet: the next one does so as it restores its own state.
+    pub soiled: bool,
     /// It said that it ends the session.
     pub farewell: Farewell,
     pub role: Role,
@@ -324,6 +326,7 @@ pub(crate) async fn log_in(
         down: Scanner::new(Side::Backend),
         xid_prepared: false,
         state_prepared: false,
+        soiled: false,
         farewell: Farewell::None,
         role,
         place: None,

@@ -96,10 +96,9 @@ impl Session<'_> {
     }
 }
 
-/// Writes the exchange that gives a connection a client's name.
+/// Writes what gives a connection a client's name, without a Sync.
 pub(super) fn write_name(out: &mut Vec<u8>, name: &[u8]) {
     write::parse(out, b"", SET_NAME, &[]);
     write::bind(out, b"", b"", &[Some(name)]);
     write::execute(out, b"", 0);
-    write::sync(out);
 }

@@ -5,10 +5,15 @@ use crate::cluster::Cluster;
 use crate::common::*;
 use futures_util::{StreamExt, stream::poll_fn};
 use sempre_route::{PoolMode, PoolSettings, ProxySettings, Target};
-use std::sync::{Arc, atomic::Ordering::SeqCst};
-use tokio::{sync::Barrier, task::JoinSet};
+use std::{
+    sync::{Arc, atomic::Ordering::SeqCst},
+    time::Duration,
+};
+use tokio::{sync::Barrier, task::JoinSet, time::sleep};
 use tokio_postgres::{AsyncMessage, Client, NoTls};
 
+/// Enough sessions to take turns.
+const MANY: usize = 52;
 const PID: &str = "select pg_backend_pid()";
 /// Connections of clients to a server, but for the one that asks.
 const OTHERS: &str = "select count(*) from pg_stat_activity where pid <> pg_backend_pid() \
@@ -374,7 +379,6 @@ async fn who_shares_connections_is_warmed_up_while_it_works() {
 /// Few processes shut down sooner, and few have to read the catalogs again before clients go on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_sessions_take_turns_on_few_connections_around_the_switchover() {
-    const MANY: usize = 52;
     let cluster = Cluster::start(ProxySettings::default()).await;
     let admin = direct(&cluster.primary).await;
     admin.batch_execute("create table counted (a serial)").await.unwrap();
@@ -382,6 +386,12 @@ async fn many_sessions_take_turns_on_few_connections_around_the_switchover() {
     let mut prepared = Vec::new();
     for (number, client) in clients.iter().enumerate() {
         client.batch_execute(&format!("set work_mem = '{}MB'", 5 + number)).await.unwrap();
+        if number % 2 == 1 {
+            client
+                .batch_execute("set role pg_write_all_data; set jit_above_cost = 7")
+                .await
+                .unwrap();
+        }
         prepared.push(client.prepare("insert into t values ($1)").await.unwrap());
     }
     clients[3].batch_execute("set app.who = 'ann'").await.unwrap();
@@ -400,6 +410,10 @@ async fn many_sessions_take_turns_on_few_connections_around_the_switchover() {
         let own = 5 + number;
         assert_eq!(client.execute(&prepared[number], &[&(number as i32)]).await.unwrap(), 1);
         assert_eq!(simple(client, "show work_mem").await, format!("{own}MB"));
+        // Nothing is left of who had the connection before.
+        let (role, cost) = [("none", "100000"), ("pg_write_all_data", "7")][number % 2];
+        assert_eq!(simple(client, "show role").await, role);
+        assert_eq!(simple(client, "show jit_above_cost").await, cost);
     };
     let all = || futures_util::future::join_all((0..MANY).map(works));
     all().await;
@@ -412,8 +426,7 @@ async fn many_sessions_take_turns_on_few_connections_around_the_switchover() {
     clients[0].batch_execute("insert into counted default values").await.unwrap();
     assert_eq!(simple(&clients[0], "select lastval()").await, "2");
     clients[2].batch_execute("commit").await.unwrap();
-    let left: usize = simple(&admin, OTHERS).await.parse().unwrap();
-    assert!(left <= 16 + 4, "{left} connections are left");
+    until_answers(&admin, &format!("select ({OTHERS}) <= 16 + 4"), "t").await;
     drop(admin);
 
     hand_over(&cluster).await;
@@ -431,10 +444,52 @@ async fn many_sessions_take_turns_on_few_connections_around_the_switchover() {
     }
     assert_eq!(own.len(), MANY);
     // None has two: who used another one first gives its own back in a while.
-    // Who found the pool empty for a moment has logged in: as many stay in the pool.
-    let idle: u64 = cluster.routed.router.pools().iter().map(|pool| pool.servers_idle).sum();
-    let there = (MANY as u64 + idle).to_string();
-    until_answers(&direct(&cluster.standby).await, OTHERS, &there).await;
+    until_answers(&direct(&cluster.standby).await, OTHERS, &MANY.to_string()).await;
     assert_eq!(each().await.into_iter().collect::<std::collections::BTreeSet<_>>(), own);
     works(7).await;
+}
+
+/// Each needs its connection nearly all the time: with few of them it would wait for the others' clients.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transactions_that_wait_for_their_clients_keep_as_many_connections_as_they_need() {
+    const THINK: Duration = Duration::from_millis(250);
+    let cluster = Cluster::start(ProxySettings::default()).await;
+    let mut working = JoinSet::new();
+    for (client, number) in sessions(&cluster, MANY).await.into_iter().zip(0..) {
+        working.spawn(async move {
+            // So that some transaction ends all the time.
+            sleep(THINK * number / MANY as u32).await;
+            loop {
+                client.batch_execute("begin; insert into t values (1)").await.unwrap();
+                sleep(THINK).await;
+                client.batch_execute("commit").await.unwrap();
+            }
+        });
+    }
+    sleep(THINK).await;
+    warm_up(&cluster).await;
+    let left: usize = simple(&direct(&cluster.primary).await, OTHERS).await.parse().unwrap();
+    assert!(left > 16 + 4, "{left} connections are left");
+    assert!(working.try_join_next().is_none(), "nobody had an error");
+    working.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_user_loses_its_last_connection_where_sessions_take_turns() {
+    const USERS: usize = MANY / 2;
+    let cluster = Cluster::start(ProxySettings::default()).await;
+    let admin = direct(&cluster.primary).await;
+    let mut clients = Vec::new();
+    for user in 0..USERS {
+        admin.batch_execute(&format!("create role u{user} login")).await.unwrap();
+        let dsn = format!("{} user=u{user}", cluster.routed.plain());
+        for _ in 0..2 {
+            let client = connect(&dsn).await.unwrap().0;
+            client.batch_execute("select 1").await.unwrap();
+            clients.push(client);
+        }
+    }
+    warm_up(&cluster).await;
+    let users = OTHERS.replace("count(*)", "count(*) || ' of ' || count(distinct usename)");
+    until_answers(&admin, &users, &format!("{USERS} of {USERS}")).await;
 }

@@ -8,7 +8,7 @@
 //!
 //! A connection fits if it was begun with the same parameters, is in contact with a server that
 //! the table still leads to, and nothing is under way on it. What a client changed is undone by
-//! `server_reset` before it is idle.
+//! `server_reset` before it is idle; only where sessions take turns, that is left to the next one ([`Link::soiled`]).
 //!
 //! # Known gaps
 //!
@@ -323,6 +323,8 @@ impl Pools {
             let mut idle = lock(&pool.idle);
             let all = std::mem::take(&mut *idle);
             for mut one in all {
+                // What is left on it may be a lock that others wait for.
+                let limit = if one.link.soiled { TIDY_EVERY } else { limit };
                 let idles = !limit.is_zero() && one.since.elapsed() >= limit;
                 if !idles && self.is_usable(&pool, &mut one.link) {
                     idle.push(one);

@@ -50,6 +50,18 @@ impl Pools {
         }
     }
 
+    /// Closes idle connections, `most` at most, as long as more than `keep` are idle. How many it has closed.
+    pub fn close_spare(&self, most: usize, keep: usize) -> usize {
+        let mut pools = self.all();
+        let idle: usize = pools.iter().map(|pool| pool.idle()).sum();
+        let closed = (0..most.min(idle.saturating_sub(keep))).take_while(|_| {
+            // No other user's connection can stand in for its last one.
+            pools.retain(|pool| pool.connections() > 1);
+            close_oldest(&pools)
+        });
+        closed.count()
+    }
+
     /// Have its database or its user more connections than they may have?
     pub(super) fn is_crowded(&self, pool: &Pool) -> bool {
         shared(pool).into_iter().any(|(limit, together)| self.exceeds(limit, pool, together))
@@ -83,14 +95,21 @@ fn shared(pool: &Pool) -> [(&Arc<Limit>, Together); 2] {
 fn keep_to(limit: &Limit, pools: &[Arc<Pool>]) -> bool {
     let there = || pools.iter().map(|pool| pool.connections()).sum::<usize>();
     while limit.most() > 0 && there() > limit.most() {
-        // Whosever it is: the one that nobody has needed for longest.
-        let since = |pool: &Arc<Pool>| lock(&pool.idle).first().map(|idle| idle.since);
-        let oldest = pools.iter().filter_map(|pool| Some((since(pool)?, pool)));
-        let Some((_, pool)) = oldest.min_by_key(|(since, _)| *since) else { return false };
-        let mut idle = lock(&pool.idle);
-        if !idle.is_empty() {
-            goodbye(idle.remove(0).link);
+        if !close_oldest(pools) {
+            return false;
         }
+    }
+    true
+}
+
+/// Closes the connection that nobody has needed for longest, whosever it is. False: none is idle.
+fn close_oldest(pools: &[Arc<Pool>]) -> bool {
+    let since = |pool: &Arc<Pool>| lock(&pool.idle).first().map(|idle| idle.since);
+    let oldest = pools.iter().filter_map(|pool| Some((since(pool)?, pool)));
+    let Some((_, pool)) = oldest.min_by_key(|(since, _)| *since) else { return false };
+    let mut idle = lock(&pool.idle);
+    if !idle.is_empty() {
+        goodbye(idle.remove(0).link);
     }
     true
 }

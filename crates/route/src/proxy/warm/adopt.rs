@@ -100,6 +100,7 @@ impl Session<'_> {
         let name = self.parameter(b"application_name").unwrap_or_default().to_vec();
         if link.parameter(b"application_name").unwrap_or_default() != name {
             write_name(&mut out, &name);
+            write::sync(&mut out);
             cycles += 1;
         }
         let mut needed = cycles;

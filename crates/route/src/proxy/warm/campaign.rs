@@ -289,7 +289,7 @@ impl Campaigns {
         let work = async {
             campaign.run(proxy).await;
             self.done.send_replace(Some(member.clone()));
-            campaign.turns.give_up().await;
+            campaign.turns.give_up(&proxy.pools).await;
             std::future::pending::<()>().await;
         };
         tokio::select! {

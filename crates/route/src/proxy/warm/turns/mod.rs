@@ -4,9 +4,10 @@
 //! PostgreSQL has shut down when all of its processes have ended, and each takes some milliseconds
 //! of processor time for that: with hundreds of them clients wait longer for this than for all else
 //! together. A session that has its warm connection is ready to leave for good. So while the old primary
-//! still serves, it gives back what it had there after each transaction, most of these
-//! connections are closed, and the next transaction runs on one of those that are left. For the session that is what
-//! the switchover would be a moment later: its state is restored in the same way.
+//! still serves, it gives back what it had there after each transaction, and the next one runs on any of these
+//! connections. For the session that is what the switchover would be a moment later: its state is restored in the same way.
+//! Then connections are closed, some at a time, down to as few as hold nobody up ([`need`]). All are in one queue from the
+//! beginning: beside sessions that still have their own, those that share would get next to nothing of a busy server.
 //!
 //! *After it*, on the new one: a promotion makes all processes forget what they have read of the catalogs, and to read it
 //! again takes several times as long as a small transaction. So the first few connections serve everybody
@@ -14,42 +15,34 @@
 //!
 //! *In between* everybody keeps its place in the queue: who has waited longest is the first on the new primary.
 
-use super::{Warm, campaign::Campaign, is_for_later};
-use crate::{
-    proxy::{
-        Proxy,
-        link::Link,
-        pool::{ClientState, goodbye},
-        session::Session,
-    },
-    sessions::Sessions,
-};
-use sempre_wire::pg::track::Hints;
+mod need;
+mod session;
+
+use super::campaign::Campaign;
+use crate::proxy::{Proxy, pool::Pools};
+use need::{SHARED, Times};
 use std::{
     pin::pin,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
     time::Duration,
 };
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    sync::{Semaphore, watch},
     time::{self, Instant},
 };
 
-/// Connections that are shared: enough for two processors and the disk to be busy all the time.
-const SHARED: usize = 16;
 /// Fewer sessions are not worth it.
 const SESSIONS_MIN: usize = 3 * SHARED;
-/// How long all sessions may take to give back their own connections.
-const LEAVE_WITHIN: Duration = Duration::from_secs(1);
-/// Some may leave so often: processes that end all at once hold up those that work. The same when they come.
+/// How long a switchover waits for connections to be closed.
+const LEAVE_WITHIN: Duration = Duration::from_secs(3);
+/// Some are closed so often: processes that end all at once hold up those that work. The same when they come.
 const STEP: Duration = Duration::from_millis(10);
-/// In so many steps all of them leave, and come.
-const STEPS: usize = 50;
-/// Nobody has left for so long: those that are still there will not.
-const LEAVE_SILENCE: Duration = Duration::from_millis(100);
+/// In so many steps all of them are closed.
+const STEPS_TO_LEAVE: usize = 100;
+/// In so many steps all of them come.
+const STEPS_TO_COME: usize = 50;
+/// None was closed for so long: those that are still there will stay.
+const LEAVE_SILENCE: Duration = Duration::from_millis(200);
 /// Where nobody has got a turn for so long, long transactions have them all: the next session gets a connection of
 /// its own.
 const PATIENCE: Duration = Duration::from_millis(20);
@@ -61,8 +54,6 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The hand-over begins within this time, or everybody has a connection again: others are still warming up, or the
 /// primary has much to write.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(10);
-/// A session with more statements than this keeps its connection: they are prepared again for each turn.
-const STATEMENTS_MAX: usize = 16;
 
 /// Who takes turns, where.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,20 +69,33 @@ enum Phase {
 /// See the module.
 pub(crate) struct Turns {
     phase: watch::Sender<Phase>,
-    places: Arc<Semaphore>,
-    /// So many sessions may give back their own connections now.
-    may_leave: AtomicUsize,
-    /// How many more may come at each step.
-    step: AtomicUsize,
+    /// Places that nobody has, and the queue for them.
+    free: Semaphore,
+    counts: Mutex<Counts>,
+}
+
+#[derive(Default)]
+struct Counts {
+    /// Who takes turns, at most.
+    sessions: usize,
+    /// So many may have a turn at once.
+    places: usize,
+    /// Places that were taken away while somebody had them.
+    owed: usize,
+    /// Connections that are still there, of places that were taken away.
+    spare: usize,
     /// When somebody got a turn last. None: no primary serves, so that nobody can give one back.
-    moved: Mutex<Option<Instant>>,
+    moved: Option<Instant>,
+    times: Times,
 }
 
 /// The right to use one of the shared connections; given back when dropped.
 pub(crate) struct Turn {
     turns: Arc<Turns>,
     phase: Phase,
-    _place: OwnedSemaphorePermit,
+    began: Instant,
+    /// How long it took to restore the session on its connection.
+    pub round_trip: Option<Duration>,
 }
 
 impl Turn {
@@ -101,56 +105,107 @@ impl Turn {
     }
 
     /// One that came too late for the old primary is for the new one. None: there are no turns any more.
-    pub fn renewed(self) -> Option<Self> {
-        let phase = self.turns.phase();
-        (phase != Phase::Off).then_some(Self { phase, ..self })
+    pub fn renewed(mut self) -> Option<Self> {
+        self.phase = self.turns.phase();
+        (self.phase != Phase::Off).then_some(self)
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let mut counts = self.turns.counts();
+        if let Some(round_trip) = self.round_trip {
+            counts.times.note(self.began.elapsed(), round_trip);
+        }
+        match counts.owed.checked_sub(1) {
+            Some(owed) => counts.owed = owed,
+            None => self.turns.free.add_permits(1),
+        }
     }
 }
 
 impl Turns {
     pub fn new() -> Self {
-        Self {
-            phase: watch::Sender::new(Phase::Off),
-            places: Arc::new(Semaphore::new(SHARED)),
-            may_leave: AtomicUsize::new(0),
-            step: AtomicUsize::new(0),
-            moved: Mutex::new(Some(Instant::now())),
-        }
+        let counts = Counts { moved: Some(Instant::now()), ..Counts::default() };
+        let phase = watch::Sender::new(Phase::Off);
+        Self { phase, free: Semaphore::new(0), counts: Mutex::new(counts) }
     }
 
     fn phase(&self) -> Phase {
         *self.phase.borrow()
     }
 
-    /// Has sessions take turns, and returns when as many as can be have given back their own connections.
-    pub async fn begin(&self, sessions: &Sessions) {
+    fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Has sessions take turns, and returns when as many connections as can be are closed.
+    async fn begin(&self, proxy: &Proxy) {
+        let sessions = &proxy.shared.sessions;
         let warm = sessions.warm();
         if warm < SESSIONS_MIN {
             return;
         }
-        let step = warm.div_ceil(STEPS);
-        self.step.store(step, Relaxed);
+        self.counts().sessions = warm;
         self.phase.send_replace(Phase::Leaving);
+        sessions.nudge();
         let began = Instant::now();
-        let mut left = began;
-        while began.elapsed() < LEAVE_WITHIN && left.elapsed() < LEAVE_SILENCE {
-            if self.may_leave.swap(step, Relaxed) < step {
-                left = Instant::now();
-            }
-            sessions.nudge();
+        let mut closed = began;
+        while began.elapsed() < LEAVE_WITHIN && closed.elapsed() < LEAVE_SILENCE {
             time::sleep(STEP).await;
+            if self.adjust(&proxy.pools) > 0 {
+                closed = Instant::now();
+            }
+        }
+        let connections = self.counts().places;
+        if connections > 0 {
+            tracing::info!(sessions = warm, connections, "sessions take turns");
         }
     }
 
-    /// Ends where that does not hand over.
-    pub async fn give_up(&self) {
-        time::sleep(HAND_OVER_WITHIN).await;
+    /// Goes on until that hands over, and ends where it does not.
+    pub async fn give_up(&self, pools: &Pools) {
+        let began = Instant::now();
+        while self.phase() == Phase::Leaving && began.elapsed() < HAND_OVER_WITHIN {
+            time::sleep(STEP).await;
+            self.adjust(pools);
+        }
         self.end();
+    }
+
+    /// A step towards as many connections as are needed. How many it has closed.
+    fn adjust(&self, pools: &Pools) -> usize {
+        let spare = {
+            let mut counts = self.counts();
+            let step = counts.sessions.div_ceil(STEPS_TO_LEAVE);
+            let next = counts.times.next(counts.places, self.free.available_permits(), step);
+            // On a slow machine it takes longer, instead of all happening at once.
+            if counts.owed == 0 || next > counts.places {
+                counts.spare = (counts.spare + counts.places).saturating_sub(next);
+                self.resize(&mut counts, next);
+            }
+            counts.spare.min(step)
+        };
+        let closed = pools.close_spare(spare, self.free.available_permits());
+        self.counts().spare -= closed;
+        closed
+    }
+
+    fn resize(&self, counts: &mut Counts, places: usize) {
+        // Each is free, or somebody's.
+        let there = counts.places + counts.owed;
+        self.free.add_permits(places.saturating_sub(there));
+        let too_many = there.saturating_sub(places);
+        counts.owed = too_many - self.free.forget_permits(too_many);
+        counts.places = places;
     }
 
     /// The old primary hands over.
     pub fn hand_over(&self) {
-        *self.moved() = None;
+        let mut counts = self.counts();
+        counts.moved = None;
+        let places = counts.places.max(SHARED);
+        self.resize(&mut counts, places);
         self.phase.send_if_modified(|phase| {
             let leaving = *phase == Phase::Leaving;
             if leaving {
@@ -163,11 +218,13 @@ impl Turns {
     /// The new primary serves: more and more may come at once.
     pub async fn let_come(&self) {
         if self.phase() == Phase::Coming {
-            *self.moved() = Some(Instant::now());
+            self.counts().moved = Some(Instant::now());
             time::sleep(FIRST).await;
-            for _ in 0..STEPS {
+            for _ in 0..STEPS_TO_COME {
                 time::sleep(STEP).await;
-                self.places.add_permits(self.step.load(Relaxed));
+                let mut counts = self.counts();
+                let places = counts.places + counts.sessions.div_ceil(STEPS_TO_COME);
+                self.resize(&mut counts, places);
             }
         }
         self.end();
@@ -178,19 +235,31 @@ impl Turns {
         self.phase.send_replace(Phase::Off);
     }
 
+    /// One more place, for a connection that was somebody's own.
+    fn bring(self: &Arc<Self>) -> Turn {
+        self.counts().places += 1;
+        self.turn()
+    }
+
+    fn turn(self: &Arc<Self>) -> Turn {
+        Turn { turns: self.clone(), phase: self.phase(), began: Instant::now(), round_trip: None }
+    }
+
     /// Waits for a turn. None: there are none, or they take too long.
-    pub async fn take(self: &Arc<Self>) -> Option<Turn> {
+    async fn take(self: &Arc<Self>) -> Option<Turn> {
         let until = Instant::now() + WAIT_MAX;
         let mut changes = self.phase.subscribe();
         let mut over = pin!(changes.wait_for(|now| *now == Phase::Off));
-        let mut place = pin!(self.places.clone().acquire_owned());
+        let mut place = pin!(self.free.acquire());
         loop {
             tokio::select! {
                 biased;
                 _ = &mut over => return None,
                 place = &mut place => {
+                    // The turn gives it back.
+                    place.ok()?.forget();
                     self.moves();
-                    return Some(Turn { turns: self.clone(), phase: self.phase(), _place: place.ok()? });
+                    return Some(self.turn());
                 }
                 () = time::sleep(PATIENCE) => if self.stands_still() || Instant::now() >= until {
                     return None;
@@ -199,115 +268,20 @@ impl Turns {
         }
     }
 
-    fn moved(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.moved.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn moves(&self) {
-        if let Some(moved) = &mut *self.moved() {
+        if let Some(moved) = &mut self.counts().moved {
             *moved = Instant::now();
         }
     }
 
     /// Has nobody got a turn for long, though a primary serves? True for one caller at a time.
     fn stands_still(&self) -> bool {
-        let mut moved = self.moved();
+        let moved = &mut self.counts().moved;
         let still = moved.is_some_and(|at| at.elapsed() >= PATIENCE);
         if still {
             *moved = Some(Instant::now());
         }
         still
-    }
-}
-
-impl Session<'_> {
-    /// Is next to nothing to be restored where it gets another connection, and nothing lost?
-    fn may_share(&self) -> bool {
-        !self.lends()
-            && !self.splits()
-            && !self.secret_is_spent()
-            // Who waits for a place in the pool would keep it.
-            && self.pool.pool.waiting().0 == 0
-            && !self.carried.listens()
-            && !self.carried.leaves_settings()
-            && !self.asks_sequences
-            && self.tracker.statements().iter().count() <= STATEMENTS_MAX
-            && self.carried.stuck(self.tracker.statements()).is_none()
-    }
-
-    /// Has it one of the shared connections?
-    fn has_turn(&self) -> bool {
-        let place = self.link.as_ref().and_then(|link| link.place.as_ref());
-        place.and_then(|place| place.turn.as_ref()).is_some_and(Turn::lasts)
-    }
-
-    /// Is its server connection to be given back between two transactions, if nothing is left on it?
-    pub(in crate::proxy) fn takes_turns(&self) -> bool {
-        let phase = self.turns.as_ref().map_or(Phase::Off, |turns| turns.phase());
-        // One of its own: it leaves only where it is ready to leave for good.
-        let ready = matches!(self.warm.as_deref(), Some(Warm::Made(_)));
-        let leaves = phase == Phase::Leaving && ready;
-        phase != Phase::Off && (leaves || self.has_turn()) && self.may_share()
-    }
-
-    /// Is its server connection to be given back now, between two transactions?
-    pub(in crate::proxy) fn gives_way(&mut self) -> bool {
-        let Some(turns) = &self.turns else { return false };
-        let phase = turns.phase();
-        if phase == Phase::Off && self.warm.is_none() {
-            // That was the switchover.
-            self.turns = None;
-            return false;
-        }
-        let Some(link) = self.link.as_ref().filter(|_| phase != Phase::Off) else { return false };
-        let quiet = self.is_quiet()
-            && !self.tracker.is_out_of_step()
-            && !self.touched.any(Hints::STATE | Hints::CALLS)
-            && !link.ticket.cut.is_draining();
-        if !quiet || !self.takes_turns() {
-            return false;
-        }
-        let may_leave = |left: usize| left.checked_sub(1);
-        self.has_turn() || turns.may_leave.fetch_update(Relaxed, Relaxed, may_leave).is_ok()
-    }
-
-    /// Gives it back: for the others, or to be closed.
-    pub(in crate::proxy) fn give_way(&mut self) {
-        let place = self.link.as_ref().and_then(|link| link.place.as_ref());
-        let shared = place.is_some_and(|place| place.turn.is_some());
-        let free = self.turns.as_ref().map_or(0, |turns| turns.places.available_permits());
-        let wanted = shared || free > self.pool.pool.idle();
-        self.key.runs(None);
-        self.entry.info.is(ClientState::Idle);
-        match self.link.take() {
-            Some(link) if wanted && !link.cancelling.any() => {
-                self.proxy.pools.reset(self.pool.clone(), link);
-            }
-            Some(link) => goodbye(link),
-            None => {}
-        }
-    }
-
-    /// An idle connection of the pool. Who has a turn waits for one for a moment, unless it has a warm one.
-    pub(in crate::proxy) async fn take_pooled(&self, shares: bool) -> Option<Link> {
-        let until = Instant::now() + PATIENCE;
-        loop {
-            // Before the look: what is given back behind it counts.
-            let given_back = self.proxy.pools.left.notified();
-            let link = self.proxy.pools.take(&self.pool);
-            let has_warm =
-                || self.warm.is_some() && !is_for_later(&self.proxy.shared.table.borrow());
-            if link.is_some() || !shares || has_warm() {
-                return link;
-            }
-            time::timeout_at(until, given_back).await.ok()?;
-        }
-    }
-
-    /// Waits until it may have one of the shared connections. None: it may have one of its own.
-    pub(in crate::proxy) async fn take_turn(&self) -> Option<Turn> {
-        let turns = self.turns.as_ref().filter(|_| self.may_share())?;
-        turns.take().await
     }
 }
 
@@ -318,7 +292,7 @@ impl Campaign {
         let reset =
             proxy.current.borrow().pool.server_reset.trim().trim_end_matches(';').to_owned();
         if reset.eq_ignore_ascii_case("discard all") && !self.locked.load(Relaxed) {
-            self.turns.begin(&proxy.shared.sessions).await;
+            self.turns.begin(proxy).await;
         }
     }
 }
@@ -328,16 +302,33 @@ mod tests {
     use super::*;
     use futures_util::FutureExt;
 
+    /// On the old primary, with all places taken.
+    fn taken() -> (Arc<Turns>, Vec<Turn>) {
+        let turns = Arc::new(Turns::new());
+        turns.phase.send_replace(Phase::Leaving);
+        let taken = (0..SHARED).map(|_| turns.bring()).collect();
+        (turns, taken)
+    }
+
+    #[test]
+    fn a_place_that_is_taken_away_from_somebody_is_gone_when_its_turn_ends() {
+        let (turns, mut taken) = taken();
+        taken.pop();
+        turns.resize(&mut turns.counts(), SHARED - 3);
+        for free in [0, 0, 1] {
+            taken.pop();
+            assert_eq!(turns.free.available_permits(), free);
+        }
+        turns.resize(&mut turns.counts(), 1);
+        turns.resize(&mut turns.counts(), SHARED);
+        drop(taken);
+        assert_eq!(turns.free.available_permits(), SHARED);
+    }
+
     #[tokio::test]
     async fn who_waits_gets_a_turn_or_a_connection_of_its_own_where_nobody_gives_one_back() {
-        let turns = Arc::new(Turns::new());
-        assert!(turns.take().await.is_none(), "they have not begun");
-        turns.phase.send_replace(Phase::Leaving);
-        let mut taken = Vec::new();
-        for _ in 0..SHARED {
-            taken.extend(turns.take().await);
-        }
-        assert_eq!(taken.len(), SHARED);
+        assert!(Arc::new(Turns::new()).take().await.is_none(), "they have not begun");
+        let (turns, mut taken) = taken();
         let mut next = Box::pin(turns.take());
         assert!((&mut next).now_or_never().is_none());
         taken.pop();
@@ -352,12 +343,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_waited_for_the_old_primary_is_the_first_on_the_new_one() {
-        let turns = Arc::new(Turns::new());
-        turns.phase.send_replace(Phase::Leaving);
-        let mut taken = Vec::new();
-        for _ in 0..SHARED {
-            taken.extend(turns.take().await);
-        }
+        let (turns, mut taken) = taken();
         let (mut early, mut late) = (Box::pin(turns.take()), Box::pin(turns.take()));
         assert!((&mut early).now_or_never().is_none());
         turns.hand_over();
@@ -379,7 +365,7 @@ mod tests {
         turns.hand_over();
         assert!(turns.take().await.is_none(), "few sessions take no turns");
         turns.phase.send_replace(Phase::Leaving);
-        turns.step.store(1, Relaxed);
+        turns.counts().sessions = STEPS_TO_COME;
         turns.hand_over();
         let mut taken = Vec::new();
         for _ in 0..SHARED {
@@ -387,7 +373,7 @@ mod tests {
         }
         assert!((&mut Box::pin(turns.take())).now_or_never().is_none());
         turns.let_come().await;
-        assert_eq!(turns.places.available_permits(), STEPS);
+        assert_eq!(turns.free.available_permits(), STEPS_TO_COME);
         assert_eq!(turns.phase(), Phase::Off);
     }
 }
