@@ -399,6 +399,11 @@ impl Looper {
                 // The one that the hand-over waits for is a short one then.
                 tokio::spawn(self.executor.clone().checkpoint_ahead());
             }
+            if !warming.at_it && self.state.warming.at_it && warming.target.is_some() {
+                // A log-in takes processor time, for which clients would wait during the hand-over.
+                let executor = self.executor.clone();
+                tokio::spawn(async move { executor.make_ready().await });
+            }
             self.state.warming = warming;
         }
     }

@@ -242,6 +242,16 @@ impl Session {
         done.map_err(|e| Error::query("checkpoint", &e))
     }
 
+    /// Has a primary go on in a new segment of the WAL, if more than a third of the present one is filled.
+    ///
+    /// A standby that follows a promoted one gets the last segment from its beginning, once for each timeline. Now it gets the
+    /// empty rest instead, which is less.
+    pub async fn leave_filled_segment(&self) -> Result<()> {
+        let sql = "SELECT count(pg_switch_wal()) FROM pg_walfile_name_offset(pg_current_wal_insert_lsn()) \
+             WHERE file_offset > pg_size_bytes(current_setting('wal_segment_size')) / 3";
+        self.row("begin a new segment", sql, &[]).await.map(drop)
+    }
+
     /// Primary: flushed. Standby: received and flushed, or replayed, if that is further.
     pub async fn flush_lsn(&self) -> Result<Lsn> {
         let doing = "tell its position";

@@ -93,6 +93,10 @@ impl JobContext {
             Step::Reload => self.rewrite().await,
             Step::Checkpoint => {
                 let session = self.executor.ready_session().await?;
+                if self.applied.sync.k > 0 && self.record.data_members().count() > 2 {
+                    // The first commits of the next primary will wait for one of the others.
+                    session.leave_filled_segment().await?;
+                }
                 session.checkpoint().await?;
                 self.executor.keep_ready(session);
                 Ok(Done { hand_over_ready: true, ..Done::default() })

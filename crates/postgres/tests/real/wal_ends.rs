@@ -65,3 +65,22 @@ async fn we_and_recovery_come_to_the_same_end() -> Result<()> {
     assert_eq!(end.0.0 as usize, loads.len() + 1);
     Ok(())
 }
+
+#[tokio::test]
+async fn a_segment_is_left_only_where_its_rest_is_less_than_standbys_would_get_again() -> Result<()>
+{
+    let root = folder();
+    let mut server = Server::new(root.path(), "a").await;
+    let session = server.start(&server.primary_settings()).await?;
+    const SEGMENT: u64 = 4 << 20;
+    for (fill, left) in [(SEGMENT / 8, false), (SEGMENT / 2, true)] {
+        session.execute("SELECT pg_switch_wal()").await?;
+        let message = format!("SELECT pg_logical_emit_message(true, 'm', repeat('z', {fill}))");
+        session.execute(&message).await?;
+        let before = session.flush_lsn().await?;
+        session.leave_filled_segment().await?;
+        let after = session.flush_lsn().await?;
+        assert_eq!(after.0 / SEGMENT > before.0 / SEGMENT, left, "{before} {after}");
+    }
+    Ok(())
+}
