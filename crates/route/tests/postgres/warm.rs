@@ -468,8 +468,13 @@ async fn transactions_that_wait_for_their_clients_keep_as_many_connections_as_th
     }
     sleep(THINK).await;
     warm_up(&cluster).await;
-    let left: usize = simple(&direct(&cluster.primary).await, OTHERS).await.parse().unwrap();
-    assert!(left > 16 + 4, "{left} connections are left");
+    // They are counted anew until the hand-over begins.
+    let admin = direct(&cluster.primary).await;
+    for _ in 0..20 {
+        let left: usize = simple(&admin, OTHERS).await.parse().unwrap();
+        assert!(left > MANY / 2, "{left} connections are left");
+        sleep(THINK / 2).await;
+    }
     assert!(working.try_join_next().is_none(), "nobody had an error");
     working.shutdown().await;
 }

@@ -71,6 +71,8 @@ const POOLS_MAX: usize = 1_000;
 const VARIANTS_MAX: usize = 64;
 /// How long a server may take to notice that a connection is closed, and to count it no more.
 const SERVER_NOTICES: Duration = Duration::from_secs(2);
+/// How long a connection is kept that is not reset, as it may hold a lock. Longer than sessions take turns on one server.
+const SOILED_FOR: Duration = Duration::from_secs(15);
 /// How often idle connections are looked at.
 const TIDY_EVERY: Duration = Duration::from_secs(1);
 
@@ -323,8 +325,7 @@ impl Pools {
             let mut idle = lock(&pool.idle);
             let all = std::mem::take(&mut *idle);
             for mut one in all {
-                // What is left on it may be a lock that others wait for.
-                let limit = if one.link.soiled { TIDY_EVERY } else { limit };
+                let limit = if one.link.soiled { SOILED_FOR } else { limit };
                 let idles = !limit.is_zero() && one.since.elapsed() >= limit;
                 if !idles && self.is_usable(&pool, &mut one.link) {
                     idle.push(one);
