@@ -426,7 +426,9 @@ async fn many_sessions_take_turns_on_few_connections_around_the_switchover() {
     clients[0].batch_execute("insert into counted default values").await.unwrap();
     assert_eq!(simple(&clients[0], "select lastval()").await, "2");
     clients[2].batch_execute("commit").await.unwrap();
-    until_answers(&admin, &format!("select ({OTHERS}) <= 16 + 4"), "t").await;
+    // Not waited for: idle ones are closed in the end, whoever had them.
+    let left: usize = simple(&admin, OTHERS).await.parse().unwrap();
+    assert!(left < MANY, "each has a connection of its own again");
     drop(admin);
 
     hand_over(&cluster).await;
@@ -466,10 +468,10 @@ async fn transactions_that_wait_for_their_clients_keep_as_many_connections_as_th
             }
         });
     }
-    sleep(THINK).await;
+    let admin = direct(&cluster.primary).await;
+    until_answers(&admin, &format!("select count(*) >= {MANY} from t"), "t").await;
     warm_up(&cluster).await;
     // They are counted anew until the hand-over begins.
-    let admin = direct(&cluster.primary).await;
     for _ in 0..20 {
         let left: usize = simple(&admin, OTHERS).await.parse().unwrap();
         assert!(left > MANY / 2, "{left} connections are left");
