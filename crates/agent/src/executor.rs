@@ -4,6 +4,9 @@
 //! the generation changes (the loop then drops it), so nothing in here leaves anything half done
 //! that the next step would not put right.
 
+pub mod audit;
+mod bootstrap;
+mod configure;
 mod drain;
 mod fill;
 mod galera;
@@ -36,8 +39,7 @@ use sempre_model::{
 use sempre_mysql::Flavour;
 use sempre_net::Peers;
 use sempre_postgres::{
-    self as postgres, Encryption, Installation, Instance, Layout, ServerRole, Session, Settings,
-    Upstream,
+    self as postgres, Encryption, Installation, Instance, Layout, Session, Upstream,
 };
 use std::{
     collections::BTreeMap,
@@ -97,6 +99,7 @@ pub struct Executor {
     record: RwLock<Arc<Record>>,
     upstream_host: Mutex<Option<String>>,
     ready: ready::Ready,
+    pub(crate) fallback: configure::Fallback,
     running: AtomicBool,
     own_certificate: AtomicBool,
 }
@@ -182,6 +185,7 @@ impl Executor {
             record: RwLock::new(record),
             upstream_host: Mutex::new(None),
             ready: ready::Ready::default(),
+            fallback: configure::Fallback::default(),
             running: false.into(),
             own_certificate: false.into(),
         })
@@ -200,6 +204,19 @@ impl Executor {
     /// Whether the guard has a database.
     pub fn set_running(&self, running: bool) {
         self.running.store(running, Ordering::Release);
+    }
+
+    /// Why the server did not start with the cluster's current configuration.
+    pub fn configuration_error(&self) -> Option<String> {
+        match &self.mariadb {
+            Some(mariadb) => mariadb.configuration_error(),
+            None => self.fallback.error(),
+        }
+    }
+
+    /// Whether the guard has a database.
+    pub fn is_running(&self) -> bool {
+        self.running.load(Ordering::Acquire)
     }
 
     /// The upstream's address that stands first in the configuration.
@@ -424,55 +441,6 @@ impl JobContext {
         encryption_of(&self.record, self.executor.own_certificate())
     }
 
-    /// Writes the configuration for a role, and that it did; the caller reloads or starts.
-    pub(crate) async fn configure(&mut self, role: ServerRole, next: Applied) -> Result<()> {
-        self.write_config(role, &next).await?;
-        self.note(next).map(drop)
-    }
-
-    /// Has the running server take over another configuration. That is written down while the server reads it, as clients
-    /// may wait for it. An agent that ends in between leaves the note of before: the next one finds the step still to be
-    /// done, and does it again.
-    pub(crate) async fn reconfigure(&mut self, role: ServerRole, next: Applied) -> Result<Done> {
-        self.write_config(role, &next).await?;
-        self.reload().await?;
-        self.note(next)
-    }
-
-    /// Writes down what the server does now.
-    pub(crate) fn note(&mut self, next: Applied) -> Result<Done> {
-        self.executor.dir.set_applied(&next)?;
-        self.applied = next;
-        Ok(self.done())
-    }
-
-    async fn write_config(&self, role: ServerRole, next: &Applied) -> Result<()> {
-        let policy = &self.record.policy;
-        let upstream = match (&next.upstream, role) {
-            (Some(member), ServerRole::Standby) => Some(self.upstream(member)?),
-            _ => None,
-        };
-        let mut order: Vec<_> = self.record.data_members().collect();
-        order.sort_by_key(|m| (-m.tags.priority, m.name.clone()));
-        let host = upstream.as_ref().and_then(|u| u.hosts.first().cloned());
-        let settings = Settings {
-            role,
-            upstream,
-            sync: next.sync.clone(),
-            durability: policy.durability,
-            sync_order: order.iter().map(|m| m.name.clone()).collect(),
-            admitted: next.admitted || role == ServerRole::Standby,
-            parameters: self.record.parameters.clone(),
-            hba: self.record.hba.clone(),
-            data_members: self.record.data_members().count(),
-            slot_max_wal_bytes: policy.slot_max_wal_bytes,
-            encryption: self.own_encryption(),
-        };
-        self.instance().write_config(&settings).await?;
-        *self.executor.upstream_host.lock().unwrap_or_else(|e| e.into_inner()) = host;
-        Ok(())
-    }
-
     pub(crate) async fn reload(&self) -> Result<()> {
         self.executor.guard.reload(GUARD_WITHIN).await?;
         Ok(())
@@ -496,18 +464,6 @@ impl JobContext {
             }
         }
         Ok(())
-    }
-
-    pub(crate) async fn start(&self, lease: Option<Lease>) -> Result<()> {
-        let command = self.instance().start_command();
-        let program = Program {
-            program: command.program,
-            args: command.args,
-            env: command.env.into_iter().collect(),
-            log_file: self.instance().layout.log_file.clone(),
-            stop_signal: None,
-        };
-        self.start_program(program, lease).await
     }
 
     /// Has the guard start a server on the data directory.

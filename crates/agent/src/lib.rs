@@ -14,6 +14,7 @@
 
 mod accounts;
 mod audience;
+mod audit;
 mod backups;
 mod certificate;
 pub mod clock;

@@ -86,6 +86,8 @@ pub enum Event {
     Answered { from: MemberId, path: usize, rtt_us: u64, answer: Option<Answer> },
     /// The database watcher.
     Report(Box<Report>),
+    /// The periodic audit of the database.
+    Audited(crate::audit::Findings),
     /// The disk probe.
     Disk(DiskState),
     /// A job ended.
@@ -242,6 +244,10 @@ impl Looper {
             }
             Event::Report(report) if report.asked_at < self.reports_from => {}
             Event::Report(report) => self.take_report(*report, now),
+            Event::Audited(findings) => {
+                self.news |= findings != self.state.findings;
+                self.state.findings = findings;
+            }
             Event::Disk(disk) => {
                 self.news |= disk != self.state.disk;
                 self.state.disk = disk;
@@ -348,6 +354,7 @@ impl Looper {
                     ));
                 }
             }
+            self.state.findings = Default::default();
             self.state.report.answers = false;
             self.state.report.hung = false;
             // An answer from before may still come, and is no sign of life.
@@ -373,6 +380,7 @@ impl Looper {
     fn act(&mut self) {
         let now = clock::now_ms();
         self.acted = now;
+        self.state.configuration_error = self.executor.configuration_error();
         self.silences.look(&self.state, now);
         self.warm_up(now);
         if self.news && now >= self.last_beat + NEWS_PAUSE_MS {

@@ -202,6 +202,7 @@ pub async fn run(
         let (hang_in, hang) = watch::channel(record.policy.hang_ms);
         tasks.spawn(keep_hang_ms(consensus.record(), hang_in));
         tasks.spawn(disk::watch_disk(dir.data(), hang.clone(), events_in.clone()));
+        tasks.spawn(crate::audit::run(executor.clone(), consensus.clone(), events_in.clone()));
         tasks.spawn(database_log::keep_short(executor.log_file().to_owned()));
         tasks.spawn(Watcher::new(executor.clone(), guard.status(), hang, events_in.clone()).run());
     }

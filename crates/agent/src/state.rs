@@ -93,6 +93,10 @@ pub struct State {
     pub settings_differ: bool,
     pub pending_restart: Vec<String>,
     pub hba_trouble: Option<String>,
+    /// The findings of the last audit of the running database.
+    pub findings: crate::audit::Findings,
+    /// Why the server did not start with the cluster's current configuration.
+    pub configuration_error: Option<String>,
     pub notes: Vec<String>,
     /// What this member does for backups.
     pub backups: BackupView,
@@ -148,6 +152,8 @@ impl State {
             settings_differ: false,
             pending_restart: Vec::new(),
             hba_trouble: None,
+            findings: Default::default(),
+            configuration_error: None,
             notes: Vec::new(),
             backups: BackupView::default(),
             phase_key: key(&record),
@@ -333,6 +339,8 @@ impl State {
         database.clean_end_lsn = self.clean_end;
         database.fits = self.applied.checked_for;
         database.pending_restart = self.pending_restart.clone();
+        database.not_writable = self.findings.not_writable.clone();
+        database.configuration_error = self.configuration_error.clone();
         if !self.report.answers {
             database.role = Role::Unknown;
             database.streaming_from = None;
@@ -457,6 +465,7 @@ impl State {
                 .chain(self.hba_trouble.clone())
                 .chain(self.backups.notes())
                 .collect(),
+            warnings: self.findings.warnings.clone(),
             at_unix_ms: clock::now_unix_ms(),
         }
     }

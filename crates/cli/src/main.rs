@@ -12,6 +12,7 @@ mod backup;
 mod change;
 mod config;
 mod connect;
+mod daemon;
 mod demo;
 mod drill;
 mod fail;
@@ -81,7 +82,7 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
             member::init(&scene, &cluster, (engine, topology), &set)
         }
         Task::Join { token, from_backup } => member::join(&scene, &token, from_backup),
-        Task::Run(how) => member::run(&scene, &how),
+        Task::Run(how) => daemon::run(&scene, &how),
         Task::Guard { dir } => match sempre_guard::main(&dir) {
             code if code == ExitCode::SUCCESS => Ok(()),
             _ => Err(Fail::new("the guard ended", "its last words are above", "")),

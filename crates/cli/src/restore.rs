@@ -4,8 +4,9 @@ use crate::{
     act,
     arguments::RestoreHow,
     connect::{self, Scene},
+    daemon,
     fail::Fail,
-    files, in_place, member, privileges, show,
+    files, in_place, privileges, show,
     terminal::Bar,
 };
 use nix::unistd::Uid;
@@ -137,7 +138,7 @@ async fn instantly(scene: &Scene, how: &RestoreHow, restore: &Restore<'_>) -> Re
         }
         tokio::select! {
             () = tokio::time::sleep(DRAW_EVERY) => {}
-            () = member::signalled() => {
+            () = daemon::signalled() => {
                 drop(bar);
                 server.stop().await.map_err(failed)?;
                 eprintln!("stopped; the same command goes on where it was");

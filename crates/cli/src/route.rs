@@ -2,9 +2,9 @@
 
 use crate::{
     arguments::RouteHow,
-    connect,
+    connect, daemon,
     fail::Fail,
-    logs, member,
+    logs,
     route_style::{self, Sessions},
 };
 use rustls::ClientConfig;
@@ -129,8 +129,8 @@ pub fn run(how: &RouteHow) -> Result<(), Fail> {
         let metrics = how.metrics.map(|address| routing.show(address)).transpose()?;
         tracing::info!(%read_write, %read_only, "routing");
         // Its settings come with its start. But who asks for them to be read again does not mean it to end.
-        tokio::spawn(member::reload_on_signals(Arc::default()));
-        member::signalled().await;
+        tokio::spawn(daemon::reload_on_signals(Arc::default()));
+        daemon::signalled().await;
         tracing::info!("stopping");
         if let Some(metrics) = metrics {
             metrics.shutdown().await;

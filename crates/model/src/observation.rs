@@ -138,6 +138,66 @@ pub struct Database {
     /// or, in a group, have no primary key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unfit_tables: Vec<String>,
+    /// Standby: the state of replay.
+    #[serde(default, skip_serializing_if = "Replay::is_default")]
+    pub replay: Replay,
+    /// Standby: why replication fails, in the server's words.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication_error: Option<String>,
+    /// Why the agent cannot log in or query, although the server accepts connections.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub control_error: Option<String>,
+    /// Primary: why a new client cannot log in and write, although clients are admitted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_writable: Option<String>,
+    /// The values in effect of the parameters that must not be lower on a standby than on its
+    /// primary.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub standby_limits: BTreeMap<String, u64>,
+    /// Why the server did not start with the cluster's current configuration. It then runs with
+    /// the last configuration that worked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub configuration_error: Option<String>,
+}
+
+/// The state of replay on a standby.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Replay {
+    /// Replay is paused, or a pause was requested.
+    pub paused: bool,
+    /// The commit time of the last replayed transaction, ms since 1970.
+    pub last_commit_unix_ms: Option<u64>,
+    /// The age of the oldest received WAL that is not replayed yet, ms. The agent measures it.
+    pub delay_ms: u64,
+}
+
+impl Replay {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// A problem that a member reports about itself. `sempre status` shows it unchanged.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Warning {
+    /// The problem. It names the member.
+    pub what: String,
+    /// Its cause or its consequence.
+    pub why: String,
+    /// The remedy.
+    pub what_to_do: String,
+}
+
+impl Warning {
+    /// A warning from its three parts.
+    pub fn new(
+        what: impl Into<String>,
+        why: impl Into<String>,
+        what_to_do: impl Into<String>,
+    ) -> Self {
+        Self { what: what.into(), why: why.into(), what_to_do: what_to_do.into() }
+    }
 }
 
 /// What one member heard of another on one path.
@@ -228,6 +288,9 @@ pub struct Observation {
     pub busy: Option<String>,
     /// Database + agent trouble, in words, for `status`.
     pub notes: Vec<String>,
+    /// Problems that need an operator.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<Warning>,
     /// The last primary known to have served, ms since 1970 (shown only).
     pub at_unix_ms: u64,
 }
@@ -263,6 +326,7 @@ impl Observation {
             restored: None,
             busy: None,
             notes: Vec::new(),
+            warnings: Vec::new(),
             at_unix_ms: 0,
         }
     }

@@ -12,7 +12,7 @@
 //! ([`Instance::start_command`]). All of it runs as the user that owns the data directory;
 //! PostgreSQL refuses to run as root.
 
-mod adopt;
+pub mod adopt;
 mod base_backup;
 mod clone;
 mod command;
@@ -34,7 +34,7 @@ mod logical;
 mod lost;
 mod observe;
 mod outside;
-mod parameters;
+pub mod parameters;
 mod replication;
 mod rewind;
 mod roles;

@@ -444,30 +444,4 @@ impl JobContext {
         propose.extend(self.certificate_change().await);
         Ok(Done { data: Some(data), checked: true, propose, ..self.done() })
     }
-
-    /// The first data directory: made, or adopted as it is.
-    async fn bootstrap(&mut self) -> Result<Done> {
-        let cluster = self.record.cluster.clone().context("not initialised")?;
-        let (data, _, _) = self.executor.inspect().await;
-        match data {
-            DataDir::Unusable(why) => bail!("{why}"),
-            DataDir::Missing => self.instance().init_db(&cluster.secrets).await?,
-            DataDir::Present { .. } => self.instance().adopt(&cluster.secrets).await?,
-        }
-        let data = self.executor.inspect().await;
-        let system_identifier = data.1.context("the new data directory has no identifier")?;
-        let control = self.instance().control_data()?;
-        // An adopted server may have been promoted many times before.
-        let timeline = control.timeline.max(control.min_recovery_timeline);
-        let me = self.instance().me.clone();
-        let major_version = self.instance().installation.major;
-        Ok(Done {
-            data: Some(data),
-            propose: vec![
-                Change::Identify { system_identifier, major_version },
-                Change::Bootstrap { primary: me, timeline },
-            ],
-            ..self.done()
-        })
-    }
 }

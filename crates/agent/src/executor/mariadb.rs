@@ -2,6 +2,7 @@
 //! lease, what is written down) is the executor's; what only MariaDB knows is `sempre-mysql`'s.
 
 mod adopt;
+pub mod audit;
 mod cascade;
 mod copies;
 mod rejoin;
@@ -47,6 +48,11 @@ pub struct MariaDb {
 }
 
 impl MariaDb {
+    /// Why the server did not start with the cluster's current configuration. Does not block.
+    pub fn configuration_error(&self) -> Option<String> {
+        None
+    }
+
     /// Finds it, and knows where everything is.
     pub fn new(
         flavour: Flavour,

@@ -1,8 +1,48 @@
 //! Changes of the configuration, as a whole or not at all.
 
+use super::Service;
 use crate::engine;
 use sempre_api::{Action, ActionError, apply_policy_changes, codes};
 use sempre_model::{Record, command::Change};
+use sempre_postgres::Instance;
+
+impl Service {
+    /// A parameter that the database does not know, or a value that it cannot read, would keep every member from
+    /// starting again.
+    pub(super) async fn check_known(&self, action: &Action) -> Result<(), ActionError> {
+        let parts = match action {
+            Action::Together(parts) => parts.as_slice(),
+            one => std::slice::from_ref(one),
+        };
+        let named = |part: &Action| match part {
+            Action::SetParameters(parameters) => parameters.clone(),
+            _ => Default::default(),
+        };
+        let set: std::collections::BTreeMap<_, _> =
+            parts.iter().flat_map(named).filter_map(|(n, v)| Some((n, v?))).collect();
+        // One that may not be set at all is refused by name first.
+        let made_of = self.record().engine();
+        if set.is_empty()
+            || set.iter().any(|(n, v)| engine::check_parameter(made_of, n, v).is_err())
+        {
+            return Ok(());
+        }
+        let bad = |why| engine::bad_parameter(made_of, "no parameter was changed", why);
+        let unchecked = "the parameters cannot be checked";
+        if let Some(mariadb) = &self.mariadb {
+            let unreadable = mariadb.unreadable(&set).await;
+            let unreadable =
+                unreadable.map_err(|error| codes::INTERNAL.error(unchecked, error.to_string()))?;
+            return unreadable.map_or(Ok(()), |why| Err(bad(why)));
+        }
+        let data = |instance: &&Instance| instance.layout.data_dir.join("PG_VERSION").exists();
+        let Some(instance) = self.instance.as_ref().filter(data) else { return Ok(()) };
+        instance.check_parameters(&set).await.map_err(|error| match error {
+            sempre_postgres::Error::Parameter(why) => bad(why.to_string()),
+            other => codes::INTERNAL.error(unchecked, other.to_string()),
+        })
+    }
+}
 
 /// What a change of the configuration comes to in the record, checked, and in words.
 pub(super) fn configuration(

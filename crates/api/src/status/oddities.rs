@@ -262,6 +262,9 @@ fn members(snapshot: &Snapshot, status: &Status, member: &MemberStatus, found: &
             database_oddities(snapshot, status, member, database, found);
         }
     }
+    for warning in &seen.observation.warnings {
+        found.push(odd(&warning.what, &warning.why, &warning.what_to_do));
+    }
     for note in &member.notes {
         // Other notes explain what is said above; these ask for something by themselves.
         if let Some(code) = Code::named_in(note).filter(|code| *code == codes::BAD_HBA) {

@@ -15,8 +15,9 @@ mod story;
 use crate::{
     arguments::DemoHow,
     connect::{self, Scene},
+    daemon,
     fail::Fail,
-    logs, member,
+    logs,
     route::Routing,
     show,
     terminal::Progress,
@@ -55,7 +56,7 @@ pub fn run(scene: &Scene, how: &DemoHow) -> Result<(), Fail> {
         let mut agents = Agents::new();
         let ended = tokio::select! {
             biased;
-            () = member::signalled() => Ok(()),
+            () = daemon::signalled() => Ok(()),
             ended = live(scene, how, &plan, &mut agents) => ended,
         };
         let progress = Progress::start("stopping");

@@ -1,0 +1,1 @@
+//! Adoption of an existing PostgreSQL server with all of its configuration.

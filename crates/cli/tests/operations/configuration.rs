@@ -1,0 +1,1 @@
+//! Changes of parameters and pg_hba rules that must not stop the cluster.

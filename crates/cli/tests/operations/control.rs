@@ -1,0 +1,1 @@
+//! The agent keeps control of PostgreSQL under unusual settings and manual changes.

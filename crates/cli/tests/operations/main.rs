@@ -1,0 +1,11 @@
+//! PostgreSQL clusters under ordinary administration.
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod adoption;
+mod configuration;
+mod control;
+mod patroni;
+mod status;
+mod stops;

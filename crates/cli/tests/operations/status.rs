@@ -1,0 +1,1 @@
+//! Warnings, and commands that follow each other in a script.

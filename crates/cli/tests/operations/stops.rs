@@ -1,0 +1,1 @@
+//! Planned stops, short pauses and servers that were started by hand.
