@@ -1,7 +1,7 @@
 //! Periodic checks of the running database: settings that safety depends on, the agent's own
 //! roles, and resources that a failover needs. Each engine has its own checks.
 
-use crate::{clock, executor::Executor, looper::Event};
+use crate::{clock, disk, executor::Executor, looper::Event};
 use sempre_consensus::Consensus;
 use sempre_model::{Command, command::Change, observation::Warning};
 use std::{sync::Arc, time::Duration};
@@ -60,7 +60,11 @@ pub async fn run(
                 continue;
             }
         };
-        if events.send(Event::Audited(audit.findings)).await.is_err() {
+        let mut findings = audit.findings;
+        let (data_dir, me) = (executor.dir.data(), executor.config.name.clone());
+        let space = tokio::task::spawn_blocking(move || disk::space_warning(&data_dir, &me));
+        findings.warnings.extend(space.await.ok().flatten());
+        if events.send(Event::Audited(findings)).await.is_err() {
             return;
         }
         if audit.rewrite {

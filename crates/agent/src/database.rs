@@ -1,16 +1,23 @@
 //! The database watcher: asks the running database what it is and whether it answers, for as long
 //! as the agent lives.
+//!
+//! A server is hung only if it gives no sign of life for `hang_ms`. An error that the server
+//! itself returns is a sign of life, and so is a new login while a query is blocked.
 
 use crate::{clock, executor::Executor, looper::Event, state::Report};
+use anyhow::Result;
 use sempre_guard::GuardStatus;
-use sempre_model::{Topology, observation::Role};
+use sempre_model::{
+    Topology,
+    observation::{Database, Role},
+};
 use sempre_postgres::Session;
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UnixStream,
     sync::{mpsc, watch},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 /// Between two observations while all is quiet.
@@ -21,6 +28,12 @@ const LIVELY: Duration = Duration::from_millis(25);
 const KNOCK_EVERY_MS: u64 = 1_000;
 /// A database that has started for so long, ms, may have given up: before, its log is that of the one before it.
 const STARTS_MS: u64 = 10_000;
+/// The watcher reports that it has no control after it has had none for this long, ms.
+const NO_CONTROL_MS: u64 = 1_000;
+/// A blocked query is abandoned after this time, ms.
+const BLOCKED_MAX_MS: u64 = 10_000;
+/// The error of MariaDB and MySQL for a server that shuts down.
+const ER_SERVER_SHUTDOWN: u16 = 1053;
 /// PostgreSQL's request for TLS, which its postmaster answers with one byte and a new process:
 /// a cheap proof that it still takes connections.
 const KNOCK: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
@@ -44,6 +57,8 @@ pub struct Watcher {
     /// The database's process, and since when it is there.
     seen: (i32, u64),
     knocked_at: u64,
+    /// Since when the server is alive and the watcher gets no observation.
+    no_control_since: Option<u64>,
     report: Report,
 }
 
@@ -64,6 +79,7 @@ impl Watcher {
             answered_pid: None,
             seen: (0, 0),
             knocked_at: 0,
+            no_control_since: None,
             report: Report::default(),
         }
     }
@@ -89,7 +105,11 @@ impl Watcher {
             if self.events.send(Event::Report(report)).await.is_err() {
                 return;
             }
-            let pause = if self.lively() { LIVELY } else { QUIET };
+            let pause = match self.report.control_error {
+                Some(_) => Duration::from_millis(NO_CONTROL_MS.min(*self.hang_ms.borrow() / 2)),
+                None if self.lively() => LIVELY,
+                None => QUIET,
+            };
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 changed = self.guard.changed() => if changed.is_err() { return },
@@ -109,66 +129,166 @@ impl Watcher {
         let now = clock::now_ms();
         if self.seen.0 != pid {
             self.seen = (pid, now);
+            self.no_control_since = None;
         }
         let limit = *self.hang_ms.borrow();
-        let within = Duration::from_millis(limit.max(100));
-        let outcome = timeout(within, self.ask()).await;
+        let knocks = now.saturating_sub(self.knocked_at) >= KNOCK_EVERY_MS;
+        if knocks {
+            self.knocked_at = now;
+        }
+        let (executor, half) = (self.executor.clone(), Duration::from_millis(limit.max(100) / 2));
+        let mut asked = pin!(ask(&executor, self.look.take(), knocks, limit));
+        let (look, outcome) = loop {
+            let probe = async {
+                sleep(half).await;
+                timeout(half, answers_login(&executor)).await.unwrap_or(false)
+            };
+            let is_alive = tokio::select! {
+                answer = &mut asked => break answer,
+                is_alive = probe => is_alive,
+            };
+            let waited_ms = clock::now_ms().saturating_sub(now);
+            if is_alive {
+                self.alive(
+                    pid,
+                    now,
+                    format!("a query has been blocked for {} s", waited_ms / 1_000),
+                );
+                let _ = self.events.send(Event::Report(Box::new(self.report.clone()))).await;
+            } else {
+                self.unanswered(pid, now, limit);
+            }
+            if !is_alive && waited_ms >= limit || waited_ms >= BLOCKED_MAX_MS.max(limit) {
+                return;
+            }
+        };
+        self.look = look;
         match outcome {
-            Ok(Ok(database)) => {
+            Ok(database) => {
                 self.answered_at = clock::now_ms();
                 self.answered_pid = Some(pid);
-                self.report = Report { asked_at: now, database, answers: true, hung: false };
+                self.no_control_since = None;
+                self.report =
+                    Report { asked_at: now, database, answers: true, ..Report::default() };
             }
-            Ok(Err(error)) => {
+            Err(error) => {
                 tracing::debug!(error = format!("{error:#}"), "the database does not answer");
-                self.look = None;
-                self.unanswered(pid, now, limit);
+                if timeout(half, is_refusal(&executor, &error)).await.unwrap_or(false) {
+                    self.alive(pid, now, format!("{error:#}"));
+                } else {
+                    self.unanswered(pid, now, limit);
+                }
                 if self.answered_pid != Some(pid) && now.saturating_sub(self.seen.1) >= STARTS_MS {
                     self.executor.end_given_up().await;
                 }
             }
-            Err(_) => {
-                self.look = None;
-                self.unanswered(pid, now, limit);
-            }
         }
+    }
+
+    /// The server gave a sign of life, but no observation. Its last observation stays.
+    fn alive(&mut self, pid: i32, asked_at: u64, why: String) {
+        let now = clock::now_ms();
+        let since = *self.no_control_since.get_or_insert(asked_at);
+        self.answered_at = now;
+        self.report.asked_at = asked_at;
+        self.report.hung = false;
+        self.report.answers = self.answered_pid == Some(pid);
+        self.report.control_error = (now.saturating_sub(since) >= NO_CONTROL_MS).then_some(why);
     }
 
     /// A database that never answered is still starting; one that did is hung after a while.
     fn unanswered(&mut self, pid: i32, now: u64, limit: u64) {
         self.report.asked_at = now;
+        self.report.control_error = None;
         let did = self.answered_pid == Some(pid);
         let silent = clock::now_ms().saturating_sub(self.answered_at);
         self.report.hung = did && silent >= limit;
         self.report.answers =
             did && !self.report.hung && now.saturating_sub(self.answered_at) < limit;
     }
+}
 
-    async fn ask(&mut self) -> anyhow::Result<sempre_model::observation::Database> {
-        if self.look.is_none() {
-            self.look = Some(match self.executor.mariadb {
-                None => Look::Postgres(Box::new(self.executor.session().await?)),
-                Some(_) if self.executor.record().topology() == Topology::Group => {
-                    Look::Group(Box::new(self.executor.group_watch().await?))
-                }
-                Some(_) => Look::MariaDb(Box::new(self.executor.mariadb_watch().await?)),
-            });
-        }
-        let now = clock::now_ms();
-        if now.saturating_sub(self.knocked_at) >= KNOCK_EVERY_MS {
-            self.knocked_at = now;
-            match self.executor.mariadb {
-                None => knock(self.executor.socket()).await?,
-                Some(_) => self.executor.knock_at_mariadb().await?,
-            }
-        }
-        match &mut self.look {
-            Some(Look::Postgres(session)) => Ok(session.observe().await?),
-            Some(Look::MariaDb(watch)) => Ok(watch.observe().await?),
-            Some(Look::Group(watch)) => Ok(watch.observe().await?),
-            None => anyhow::bail!("no session"),
-        }
+/// Asks for an observation. Returns the connection too, if it can be used again.
+async fn ask(
+    executor: &Arc<Executor>,
+    look: Option<Look>,
+    knocks: bool,
+    hang_ms: u64,
+) -> (Option<Look>, Result<Database>) {
+    let look = match look {
+        Some(look) => Ok(look),
+        None => connect(executor, hang_ms).await,
+    };
+    let mut look = match look {
+        Ok(look) => look,
+        Err(error) => return (None, Err(error)),
+    };
+    if knocks && let Err(error) = accepts_connections(executor).await {
+        return (None, Err(error));
     }
+    let observed: Result<Database> = match &mut look {
+        Look::Postgres(session) => session.observe().await.map_err(Into::into),
+        Look::MariaDb(watch) => watch.observe().await.map_err(Into::into),
+        Look::Group(watch) => watch.observe().await.map_err(Into::into),
+    };
+    // A catalog lock that cancels the query would also block a new login.
+    let was_cancelled = |error: &anyhow::Error| {
+        use sempre_postgres::Error::Query;
+        matches!(error.downcast_ref(), Some(Query { code: Some(code), .. }) if code == "57014")
+    };
+    (observed.as_ref().err().is_none_or(was_cancelled).then_some(look), observed)
+}
+
+async fn connect(executor: &Arc<Executor>, hang_ms: u64) -> Result<Look> {
+    Ok(match executor.mariadb {
+        None => {
+            let session = executor.session().await?;
+            // The server cancels a query that waits for a lock, which shows that it is alive.
+            session.execute(&format!("SET statement_timeout = {}", hang_ms / 3)).await?;
+            Look::Postgres(Box::new(session))
+        }
+        Some(_) if executor.record().topology() == Topology::Group => {
+            Look::Group(Box::new(executor.group_watch().await?))
+        }
+        Some(_) => Look::MariaDb(Box::new(executor.mariadb_watch().await?)),
+    })
+}
+
+async fn accepts_connections(executor: &Arc<Executor>) -> Result<()> {
+    match executor.mariadb {
+        None => knock(executor.socket()).await?,
+        Some(_) => executor.knock_at_mariadb().await?,
+    }
+    Ok(())
+}
+
+/// Whether the server accepts or refuses a new login.
+async fn answers_login(executor: &Arc<Executor>) -> bool {
+    let login = async {
+        accepts_connections(executor).await?;
+        match executor.mariadb {
+            None => executor.session().await.map(drop),
+            Some(_) => executor.mariadb_session().await.map(drop),
+        }
+    };
+    match login.await {
+        Ok(()) => true,
+        Err(error) => is_refusal(executor, &error).await,
+    }
+}
+
+/// Whether a server that is neither starting nor stopping returned this error.
+async fn is_refusal(executor: &Arc<Executor>, error: &anyhow::Error) -> bool {
+    if let Some(sempre_mysql::Error::Server { code, .. }) = error.downcast_ref() {
+        return *code != ER_SERVER_SHUTDOWN;
+    }
+    if error.downcast_ref().is_none_or(sempre_postgres::Error::is_timeout) {
+        return false;
+    }
+    // The eighth line is the postmaster's status. Unlike an error message, it is not translated.
+    let pid_file = tokio::fs::read_to_string(executor.dir.data().join("postmaster.pid")).await;
+    let is_ready = pid_file.is_ok_and(|text| text.lines().nth(7).map(str::trim) == Some("ready"));
+    is_ready && accepts_connections(executor).await.is_ok()
 }
 
 async fn knock(socket: PathBuf) -> std::io::Result<()> {

@@ -2,7 +2,10 @@
 //! deadline.
 
 use crate::{clock, looper::Event};
-use sempre_model::observation::DiskState;
+use sempre_model::{
+    MemberId,
+    observation::{DiskState, Warning},
+};
 use std::{
     fs::OpenOptions,
     io::{self, Write},
@@ -22,6 +25,10 @@ const OF_A_DATABASE: [&str; 2] = ["PG_VERSION", "ibdata1"];
 /// Less room than this is none: PostgreSQL needs a segment of WAL (16 MiB) at any moment, and
 /// a shutdown, to hand over, needs some as well.
 const ROOM_MIN_BYTES: u64 = 4 << 20;
+/// A disk is nearly full when less than its size divided by this is free.
+const NEARLY_FULL_DIVISOR: u64 = 20;
+/// A disk with this much free space is not nearly full, whatever its size.
+const NEARLY_FULL_MAX_BYTES: u64 = 4 << 30;
 
 /// Probes the folder for as long as the agent lives. A probe that does not come back within
 /// `hang_ms` is a stalled disk; there is never more than one under way.
@@ -80,6 +87,25 @@ pub fn has_room(folder: &Path) -> bool {
     room_bytes(folder).is_none_or(|bytes| bytes >= ROOM_MIN_BYTES)
 }
 
+/// Warns when the file system of the data directory is nearly full.
+pub fn space_warning(data_dir: &Path, member: &MemberId) -> Option<Warning> {
+    let disk = nix::sys::statvfs::statvfs(data_dir).ok()?;
+    let blocks: u64 = disk.blocks();
+    let (free, size) = (room_bytes(data_dir)?, blocks.saturating_mul(disk.fragment_size()));
+    is_nearly_full(free, size).then(|| {
+        Warning::new(
+            format!("the disk of {member} is nearly full"),
+            format!("less than {} % of it is free", 100 / NEARLY_FULL_DIVISOR),
+            format!("free space on the file system of {}", data_dir.display()),
+        )
+    })
+}
+
+/// A full disk has a warning of its own.
+fn is_nearly_full(free: u64, size: u64) -> bool {
+    (ROOM_MIN_BYTES..(size / NEARLY_FULL_DIVISOR).min(NEARLY_FULL_MAX_BYTES)).contains(&free)
+}
+
 fn room_bytes(folder: &Path) -> Option<u64> {
     let disk = nix::sys::statvfs::statvfs(folder).ok()?;
     let blocks: u64 = disk.blocks_available();
@@ -114,6 +140,14 @@ fn probe(folder: &Path) -> DiskState {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn disk_is_nearly_full_below_five_percent_and_four_gibibytes() {
+        assert!(is_nearly_full(400 << 20, 10 << 30));
+        assert!(!is_nearly_full(600 << 20, 10 << 30));
+        assert!(!is_nearly_full(5 << 30, 1 << 40));
+        assert!(!is_nearly_full(0, 10 << 30));
+    }
 
     #[test]
     fn a_probe_tells_states_apart() {

@@ -344,14 +344,35 @@ impl Executor {
         }
     }
 
+    /// Begins a clean shutdown of the database, and waits for its end up to `timeout`.
+    pub async fn stop_database(&self, timeout: Duration) {
+        let mut status = self.guard.status();
+        if self.guard.stop(sempre_guard::StopMode::Fast, GUARD_WITHIN).await.is_ok() {
+            let gone = status.wait_for(|s| s.nothing_runs() || !s.connected);
+            let _ = tokio::time::timeout(timeout, gone).await;
+        }
+    }
+
+    /// Replaces a guard of an older release. That is possible only while it runs no database.
+    async fn replace_outdated_guard(&self) -> Result<()> {
+        let mut status = self.guard.status();
+        let old = status.borrow().clone();
+        if old.can_hold || !old.nothing_runs() {
+            return Ok(());
+        }
+        tracing::info!("replacing the guard of an older release");
+        self.guard.quit(false, GUARD_WITHIN).await?;
+        // The control loop starts a guard whenever there is none.
+        let replaced = status.wait_for(|new| new.connected && new.guard_pid != old.guard_pid);
+        tokio::time::timeout(GUARD_WITHIN, replaced)
+            .await
+            .context("no new guard has started")??;
+        Ok(())
+    }
+
     /// Ends database and guard: for the demo and for `run --stop-database`.
     pub async fn shut_down(&self) {
-        use sempre_guard::StopMode;
-        let mut status = self.guard.status();
-        if self.guard.stop(StopMode::Fast, GUARD_WITHIN).await.is_ok() {
-            let gone = status.wait_for(|s| s.nothing_runs() || !s.connected);
-            let _ = tokio::time::timeout(Duration::from_secs(10), gone).await;
-        }
+        self.stop_database(Duration::from_secs(10)).await;
         let _ = self.guard.quit(true, GUARD_WITHIN).await;
     }
 
@@ -469,6 +490,7 @@ impl JobContext {
     /// Has the guard start a server on the data directory.
     pub(crate) async fn start_program(&self, server: Program, lease: Option<Lease>) -> Result<()> {
         self.refuse_taken_port()?;
+        self.executor.replace_outdated_guard().await?;
         let request = StartRequest {
             program: server.program,
             args: server.args,

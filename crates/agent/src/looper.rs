@@ -3,23 +3,25 @@
 //! events.
 
 mod beat;
+mod duties;
+mod event;
 mod hear;
+mod hold;
 mod jobs;
 mod outcome;
 mod shown;
 mod silence;
 mod upkeep;
 
+pub use event::Event;
 pub use shown::Shown;
 pub use silence::Silences;
 
 use crate::{
-    backups::BackupView,
     clock,
-    executor::{Done, Executor, Job},
-    hello::{Answer, Hello},
+    executor::{Executor, Job},
     membership, routing,
-    state::{Report, State},
+    state::State,
     warmth::Warmth,
 };
 use sempre_api::codes;
@@ -31,9 +33,7 @@ use sempre_decide::{
 };
 use sempre_guard::{GuardClient, GuardStatus};
 use sempre_model::{
-    Command, Engine, Generation, MemberId, Record,
-    command::Change,
-    observation::{DiskState, ProcessState},
+    Command, Engine, Generation, MemberId, Record, command::Change, observation::ProcessState,
     record::Phase,
 };
 use sempre_net::Peers;
@@ -44,7 +44,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{mpsc, watch},
     task::AbortHandle,
     time::MissedTickBehavior,
 };
@@ -78,47 +78,6 @@ const DONE_SHOWS_MS: u64 = 10_000;
 /// Between two looks at a data directory that cannot be used.
 const LOOK_AGAIN_MS: u64 = 2_000;
 
-/// Something happened.
-pub enum Event {
-    /// Another member's heartbeat.
-    Hello { from: MemberId, hello: Box<Hello>, reply: oneshot::Sender<Answer> },
-    /// The answer to ours, or none.
-    Answered { from: MemberId, path: usize, rtt_us: u64, answer: Option<Answer> },
-    /// The database watcher.
-    Report(Box<Report>),
-    /// The periodic audit of the database.
-    Audited(crate::audit::Findings),
-    /// The disk probe.
-    Disk(DiskState),
-    /// A job ended.
-    Done { job: Job, result: Result<Box<Done>, String> },
-    /// A job was given up half-way, and does nothing any more.
-    GivenUp(Job),
-    /// A proposal ended.
-    Proposed { rule: &'static str, error: Option<String> },
-    /// A promise is on disk.
-    Promised(Generation),
-    /// The longest grant is on disk, ms.
-    LongestWritten(u64),
-    /// Progress of a long job, in words.
-    Busy(Option<String>),
-    /// What this member does for backups.
-    Backups(Box<BackupView>),
-    /// The config file or the record asks for the configuration to be written again.
-    Rewrite,
-}
-
-impl Event {
-    /// Comes many times a second, and says nothing new.
-    fn is_routine(&self) -> bool {
-        match self {
-            Event::Hello { hello, .. } => !hello.news,
-            Event::Answered { .. } => true,
-            _ => false,
-        }
-    }
-}
-
 /// The loop and what it works with.
 pub struct Looper {
     pub state: State,
@@ -134,6 +93,10 @@ pub struct Looper {
     pub promising: bool,
     pub writing_longest: bool,
     pub proposing: bool,
+    pub changing_hold: bool,
+    pub preparing: bool,
+    /// When the running job began.
+    pub job_began: Millis,
     pub membership: membership::Duty,
     pub under_way: BTreeMap<(MemberId, usize), u32>,
     /// Who did not get the last news, as too many heartbeats were under way.
@@ -254,8 +217,35 @@ impl Looper {
             }
             Event::Done { job, result } => self.take_done(job, result, now),
             Event::GivenUp(job) => self.take_given_up(&job),
-            Event::Proposed { rule, error } => {
+            Event::Stopping(stopping) => {
+                self.state.stopping = Some(stopping);
+                self.news = true;
+            }
+            Event::HoldChanged { began, error } => {
+                self.changing_hold = false;
+                self.news = true;
+                if let Some(error) = &error {
+                    tracing::warn!(%error, "the hold of the lease could not be changed");
+                }
+                self.state.backoff.note(hold::HOLD, error.as_deref(), began, now);
+                // The next step must see both halves of this one.
+                let record = self.consensus.record().borrow().clone();
+                let guard = self.guard.status().borrow().clone();
+                self.take_record(record);
+                self.take_guard(guard);
+            }
+            Event::Prepared(marked) => {
+                self.preparing = false;
+                self.news = true;
+                let error = marked.as_ref().err().map(String::as_str);
+                self.state.backoff.note(duties::PREPARE, error, now, now);
+                self.state.who.format = marked.unwrap_or(self.state.who.format);
+            }
+            Event::Unmanaged(pid) => self.take_unmanaged(pid),
+            Event::Crashed(why) => self.state.crash_log = Some(why),
+            Event::Proposed { rule, began, error } => {
                 self.proposing = false;
+                self.state.rejected.note(rule, error.as_deref(), began, now);
                 if let Some(error) = error {
                     tracing::warn!(rule, %error, "a proposal was not accepted");
                 }
@@ -293,6 +283,8 @@ impl Looper {
             || record.engine() != Engine::Postgresql
                 && record.primary.as_ref().is_some_and(|primary| primary != me)
                 && waited_for(&record) != waited_for(&self.state.record);
+        // Commands return when every member reports their result.
+        self.news |= record.version != self.state.record.version;
         self.peers.set_members(record.members.values());
         self.executor.set_record(record.clone());
         if self.state.set_record(record) {
@@ -318,6 +310,7 @@ impl Looper {
             handle.abort();
         }
         if differ {
+            self.state.configuring = true;
             self.settings_change += 1;
             self.state.settings_differ = true;
         }
@@ -352,9 +345,17 @@ impl Looper {
                         "the database ended while starting ({why}): {log} ({})",
                         codes::DATABASE_DOES_NOT_START
                     ));
+                } else {
+                    let (executor, events) = (self.executor.clone(), self.events.clone());
+                    tokio::task::spawn_blocking(move || {
+                        let why = format!("the database ended ({why}): {}", executor.log_tail());
+                        let _ = events.blocking_send(Event::Crashed(why));
+                    });
                 }
             }
             self.state.findings = Default::default();
+            self.state.pending_restart.clear();
+            self.state.report.control_error = None;
             self.state.report.answers = false;
             self.state.report.hung = false;
             // An answer from before may still come, and is no sign of life.
@@ -389,6 +390,9 @@ impl Looper {
         self.keep_promise();
         self.keep_longest_grant(now);
         self.keep_guard();
+        self.keep_hold(now);
+        self.prepare_level(now);
+        self.kill_hung_standby(now);
         self.step(now);
         self.lead(now);
         self.show(now);
@@ -475,7 +479,9 @@ impl Looper {
         let mut next = self.next_step(now);
         // A fence runs beside everything else: nothing waits for it, and it waits for nothing.
         if let Some(member::Next { rule, step: member::Step::Fence { below } }) = next {
-            if self.fencing.is_none() {
+            if self.fencing.is_none()
+                && self.may_start(&Job::Step(member::Step::Fence { below }), now)
+            {
                 tracing::info!(rule, %below, "fence");
                 self.fencing = Some(below);
                 self.start(Job::Step(member::Step::Fence { below }));
@@ -484,18 +490,19 @@ impl Looper {
                 self.next_step(now).filter(|next| !matches!(next.step, member::Step::Fence { .. }));
         }
         if let Some(next) = next {
-            if self.job.is_none() && !self.inspect_due {
-                tracing::info!(rule = next.rule, step = ?next.step, "step");
-                self.start(Job::Step(next.step));
-            } else {
+            let job = Job::Step(next.step.clone());
+            if self.job.is_some() || self.inspect_due {
                 self.give_way(&next.step, now);
+            } else if self.may_start(&job, now) {
+                tracing::info!(rule = next.rule, step = ?next.step, "step");
+                self.start(job);
             }
             self.inspect(now);
             return;
         }
         self.inspect(now);
         if self.job.is_none()
-            && let Some(job) = self.upkeep(now)
+            && let Some(job) = self.upkeep(now).filter(|job| self.may_start(job, now))
         {
             self.start(job);
         }
@@ -538,7 +545,9 @@ impl Looper {
         if !self.proposing && caught_up {
             let decision = leader::decide(&self.state.view(now, &voters));
             self.state.notes = decision.why_not;
-            if let Some(proposal) = decision.proposal {
+            let is_due =
+                |proposal: &leader::Proposal| self.state.rejected.allows(proposal.rule, now);
+            if let Some(proposal) = decision.proposal.filter(is_due) {
                 tracing::info!(rule = proposal.rule, change = ?proposal.change, "propose");
                 self.propose(proposal.rule, proposal.change);
             }
@@ -551,13 +560,14 @@ impl Looper {
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
         tokio::spawn(async move {
             let command = Command { at_unix_ms: clock::now_unix_ms(), change };
+            let began = clock::now_ms();
             let error = consensus.propose(command).await.err().map(|e| e.to_string());
-            let _ = events.send(Event::Proposed { rule, error }).await;
+            let _ = events.send(Event::Proposed { rule, began, error }).await;
         });
     }
 
     fn show(&mut self, now: Millis) {
-        let lease_until = self.state.lease_until(now);
+        let lease_until = self.state.serves_until(now);
         let paths: BTreeMap<_, _> = self
             .state
             .record

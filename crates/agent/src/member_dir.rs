@@ -2,7 +2,7 @@
 //!
 //! | path | content |
 //! |---|---|
-//! | `member.json` | who this member is: name, Raft node, cluster id (format 1) |
+//! | `member.json` | who this member is: name, Raft node, cluster id, feature level |
 //! | `tls/` | its key and certificate, the cluster's CA certificate |
 //! | `record/` | the record (Raft log and state) |
 //! | `data/` | the database, unless the config names another folder |
@@ -15,8 +15,12 @@
 //! | `served/` | the time, as noted for each folder that is served as a repository |
 //! | `salvage/` | diverged WAL, saved before a rewind |
 
+mod format;
+
 use crate::{Config, logical_slots::SlotNotes};
-use sempre_model::{Engine, Generation, Lsn, Member, MemberId, NodeId, SyncSet, backup::Restored};
+use sempre_model::{
+    Engine, FeatureLevel, Generation, Lsn, Member, MemberId, NodeId, SyncSet, backup::Restored,
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
     fs::{self, File, OpenOptions},
@@ -25,7 +29,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The version of both JSON files.
+/// The version of `applied.json` and `logical-slots.json`.
 const FORMAT: u16 = 1;
 
 /// The member's folder.
@@ -38,8 +42,9 @@ pub struct MemberDir {
 /// Who this member is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Who {
-    /// Version of the file.
-    pub format: u16,
+    /// The feature level that a binary must support to open this directory.
+    #[serde(with = "format")]
+    pub format: FeatureLevel,
     /// Its name.
     pub name: MemberId,
     /// Its Raft node.
@@ -55,9 +60,16 @@ pub struct Who {
 }
 
 impl Who {
-    /// With the present format.
+    /// A member whose directory every release can open.
     pub fn new(name: MemberId, node: NodeId, cluster_id: String, first: bool) -> Self {
-        Self { format: FORMAT, name, node, cluster_id, first, engine: Engine::default() }
+        Self {
+            format: FeatureLevel::FIRST,
+            name,
+            node,
+            cluster_id,
+            first,
+            engine: Engine::default(),
+        }
     }
 
     /// Of a cluster that is made of this.
@@ -115,6 +127,18 @@ pub enum DirError {
         path: PathBuf,
         /// Why.
         source: io::Error,
+    },
+    /// A newer release has marked the directory.
+    #[error(
+        "{path} is of feature level {level}, and this sempre supports level {}; nothing was \
+         changed. Install the newer sempre again",
+        FeatureLevel::SUPPORTED
+    )]
+    Newer {
+        /// Which file.
+        path: PathBuf,
+        /// Its level.
+        level: FeatureLevel,
     },
     /// It does not hold what it should.
     #[error("{path} is damaged: {why}")]
@@ -186,7 +210,18 @@ impl MemberDir {
 
     /// Who this member is; none before `init` or `join`.
     pub fn who(&self) -> Result<Option<Who>, DirError> {
-        read_json(&self.root.join("member.json"))
+        #[derive(Deserialize)]
+        struct Header {
+            #[serde(with = "format")]
+            format: FeatureLevel,
+        }
+        let path = self.root.join("member.json");
+        match read_json(&path)? {
+            Some(Header { format }) if format > FeatureLevel::SUPPORTED => {
+                Err(DirError::Newer { path, level: format })
+            }
+            _ => read_json(&path),
+        }
     }
 
     /// Writes who this member is.
@@ -221,6 +256,11 @@ impl MemberDir {
                 Applied::default()
             }
         }
+    }
+
+    /// Whether sempre has configured the database at least once.
+    pub fn was_configured(&self) -> bool {
+        self.root.join("applied.json").exists()
     }
 
     /// What was known of logical slots. Without the file, none of them is usable.

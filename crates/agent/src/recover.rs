@@ -44,6 +44,11 @@ pub fn outlook(config: &Config) -> Result<Outlook> {
             who.name
         ));
     }
+    if let Some(primary) = record.primary.as_ref().filter(|_| record.hold.is_some()) {
+        warnings.push(format!(
+            "the lease of {primary} is held, so its database may run without an agent: stop it first"
+        ));
+    }
     Ok(Outlook { record, dropped, warnings })
 }
 
@@ -67,6 +72,13 @@ pub async fn recover(config: &Config) -> Result<Generation> {
     propose(Change::PutMember { member: Box::new(me), token_hash: None }).await?;
     for name in before.members.keys().filter(|m| **m != who.name) {
         propose(Change::RemoveMember { name: name.clone(), force: true }).await?;
+    }
+    let record = consensus.record().borrow().clone();
+    if record.maintenance.is_some() {
+        propose(Change::SetMaintenance(false)).await?;
+    }
+    if let Some(hold) = record.hold {
+        propose(Change::EndHold { version: hold.version, why: "`sempre recover`".into() }).await?;
     }
     if before.paused {
         propose(Change::SetPaused(false)).await?;

@@ -4,7 +4,7 @@ use crate::state::State;
 use sempre_decide::Millis;
 use sempre_model::{
     Member, MemberId, MemberKind, Record, Topology,
-    observation::{Database, ProcessState, Role},
+    observation::{Database, ProcessState, Role, Stopping},
     record::Phase,
 };
 use sempre_route::{Limits, Standby, Table, Target};
@@ -38,6 +38,7 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
         ..Table::default()
     };
     table.warm = state.warming.target.as_ref().and_then(|to| record.member(to)).map(target);
+    table.held = record.promotion_barrier().is_some();
     let primary = record.primary.as_ref().and_then(|p| record.member(p));
     let leading = primary.and_then(|p| database(state, &p.name, now));
     match (&record.phase, primary, leading) {
@@ -52,6 +53,9 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
                 ProcessState::Crashed | ProcessState::Stopped | ProcessState::Failing(_)
             );
             table.why_no_primary = format!("{} does not let clients in yet", primary.name);
+        }
+        (Phase::Serving, Some(primary), None) if table.held => {
+            table.primary = Some(target(primary))
         }
         (Phase::Serving, Some(primary), None) => {
             table.why_no_primary = format!("the primary {} is not heard", primary.name);
@@ -71,6 +75,17 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
         let same = |leading: &Database| d.timeline == leading.timeline;
         d.streaming_from.is_some() && leading.is_some_and(same)
     };
+    let stop = |member: &Member| {
+        let heard = state.heard.get(&member.name)?;
+        Some((heard.observation.stopping?, now.saturating_sub(heard.at)))
+    };
+    // Its sessions go on, and it gets no new ones.
+    let runs_without_agent = |member: &Member| {
+        let is_restarting = |(stopping, age_ms)| {
+            stopping == Stopping::Agent && age_ms < record.policy.agent_restart_ms
+        };
+        record.maintenance.is_some() || stop(member).is_some_and(is_restarting)
+    };
     for member in record.data_members() {
         let heard = database(state, &member.name, now);
         let rests = heard.is_some_and(|d| d.role == Role::Standby);
@@ -84,13 +99,17 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
             Some(d) if d.process == ProcessState::Starting || is_out(d) => {}
             Some(d) if d.process == ProcessState::Running && d.role == Role::Standby => {
                 let lag_fits = lsn.is_some() || record.policy.route_stale_reads;
-                if !member.tags.no_route && lag_fits {
+                // Without a primary, WAL that is not replayed may be an incomplete record.
+                let is_stale = d.replay.paused || lsn.is_some() && d.replay.is_stale();
+                let is_watched = d.control_error.is_none() && stop(member).is_none();
+                if !member.tags.no_route && lag_fits && !is_stale && is_watched {
                     let lag = lsn.map_or(0, |lsn| lsn.bytes_since(d.replay_lsn));
                     let lag_bytes = lag / LAG_STEP_BYTES * LAG_STEP_BYTES;
                     let (target, follows) = (target(member), follows(d));
                     table.standbys.push(Standby { target, lag_bytes, follows });
                 }
             }
+            None if runs_without_agent(member) => {}
             _ => table.lost.push(member.name.clone()),
         }
     }

@@ -10,6 +10,7 @@ use crate::{
     database_log, disk,
     executor::{Executor, mariadb::Copies},
     followers::Followers,
+    listen::{addresses, loopback_warnings},
     logical_slots::SlotKeeper,
     looper::{EVENTS_MAX, Looper, Shown, Silences},
     member_dir::{MemberDir, Who},
@@ -20,6 +21,7 @@ use crate::{
     rest_tls, route_style,
     service::{ConfigFile, Reloader, Service},
     state::State,
+    stop::{Preparation, Stop},
     verifier::PeerVerifier,
     warmth::Warmth,
 };
@@ -34,7 +36,6 @@ use sempre_net::{Handler, Identity, PeerServer, Peers};
 use sempre_route::{Listen, Mode, Router, Table, Threads};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{SocketAddr, ToSocketAddrs},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, OnceLock, RwLock},
     time::Duration,
@@ -51,13 +52,15 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// How long a member whose record was lost asks the others to be let in again.
 const REENTER_WITHIN: Duration = Duration::from_secs(5);
 
-/// Runs the member until `stop` fires. The guard and the database keep running, unless
-/// `stop_database` says otherwise. `file`: where `config` came from; it is read again when `reload` is notified.
+/// The time that the database gets for a clean shutdown when the member stops.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs the member until `stop` fires. [`Stop`] says what becomes of the database.
+/// `file`: where `config` came from; it is read again when `reload` is notified.
 pub async fn run(
     config: Config,
     file: PathBuf,
-    mut stop: watch::Receiver<bool>,
-    stop_database: watch::Receiver<bool>,
+    mut stop: watch::Receiver<Option<Stop>>,
     reload: Arc<Notify>,
 ) -> Result<()> {
     sempre_route::raise_file_limit();
@@ -125,6 +128,11 @@ pub async fn run(
     let mut state = State::new(who.clone(), record.clone(), voter, applied);
     // What runs may have been configured by an older agent.
     state.settings_differ = true;
+    state.config_warnings = loopback_warnings(&config);
+    state
+        .config_warnings
+        .iter()
+        .for_each(|warning| tracing::warn!(warning.why, "{}", warning.what));
     if config.kind == MemberKind::Data {
         executor.look_at_certificate().await;
         let (data, identifier, clean_end) = executor.inspect().await;
@@ -203,6 +211,7 @@ pub async fn run(
         tasks.spawn(keep_hang_ms(consensus.record(), hang_in));
         tasks.spawn(disk::watch_disk(dir.data(), hang.clone(), events_in.clone()));
         tasks.spawn(crate::audit::run(executor.clone(), consensus.clone(), events_in.clone()));
+        tasks.spawn(crate::unmanaged::run(executor.clone(), events_in.clone()));
         tasks.spawn(database_log::keep_short(executor.log_file().to_owned()));
         tasks.spawn(Watcher::new(executor.clone(), guard.status(), hang, events_in.clone()).run());
     }
@@ -217,6 +226,11 @@ pub async fn run(
     let keeper = Keeper::new(executor.clone(), consensus.clone(), view, to_loop, program, reached);
     tasks.spawn(keeper.run());
     tracing::info!(member = %who.name, node = who.node, "running");
+    let preparation = Preparation {
+        shown: shown.clone(),
+        consensus: consensus.clone(),
+        events: events_in.clone(),
+    };
     let looper = Looper {
         state,
         consensus: consensus.clone(),
@@ -231,6 +245,9 @@ pub async fn run(
         promising: false,
         writing_longest: false,
         proposing: false,
+        changing_hold: false,
+        preparing: false,
+        job_began: 0,
         membership: Duty::default(),
         under_way: BTreeMap::new(),
         missed: BTreeSet::new(),
@@ -255,11 +272,15 @@ pub async fn run(
     tasks.spawn(async move { alive.0.stay_alive(alive.1).await });
     let record_dir = dir.record();
     let broken = tokio::select! {
-        _ = stop.wait_for(|stop| *stop) => None,
+        _ = stop.wait_for(Option::is_some) => None,
         why = lost_record(consensus.standing(), &record_dir) => Some(why),
     };
     tracing::info!("stopping");
     manager.stopping();
+    let how = *stop.borrow();
+    if let Some(how) = how {
+        preparation.run(how).await;
+    }
     // Clients that do not listen at once are waited for, as long as a lease may last. So the loop renews it until then,
     // and the next agent finds all of it.
     service.end_routing().await;
@@ -268,12 +289,18 @@ pub async fn run(
         let next = "this agent ends, as only a new start helps";
         bail!("the record could not be written ({why}): {next}");
     }
+    if how == Some(Stop::Member) {
+        // The loop renews the lease meanwhile, so a long shutdown is not cut short.
+        executor.stop_database(SHUTDOWN_TIMEOUT).await;
+    }
     end_loop.send_replace(true);
     tasks.shutdown().await;
     let _ = looping.await;
     api.shutdown().await;
     server.shutdown().await;
-    if *stop_database.borrow() {
+    // The supervisor may have ended during a stop of the agent alone.
+    let how = *stop.borrow();
+    if matches!(how, Some(Stop::Member | Stop::Cluster)) {
         executor.shut_down().await;
     }
     consensus.shutdown().await;
@@ -346,23 +373,6 @@ async fn open_record(
     who.node = node;
     dir.set_who(who)?;
     Ok(Arc::new(open(node).await?))
-}
-
-/// Where a port is listened on: every address of the member, and the loopback.
-fn addresses(config: &Config, port: u16) -> Result<Vec<SocketAddr>> {
-    let mut list = Vec::new();
-    for host in &config.addresses {
-        let found = (host.as_str(), port)
-            .to_socket_addrs()
-            .with_context(|| format!("`{host}` in `addresses` is no address of this machine"))?;
-        list.extend(found);
-    }
-    if !list.iter().any(|a: &SocketAddr| a.ip().is_loopback()) {
-        list.push(SocketAddr::from(([127, 0, 0, 1], port)));
-    }
-    list.sort();
-    list.dedup();
-    Ok(list)
 }
 
 async fn keep_nodes(

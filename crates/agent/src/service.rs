@@ -1,7 +1,9 @@
 //! What REST asks of the agent.
 
 mod configuration;
+mod maintenance;
 mod reload;
+mod visibility;
 
 pub use reload::{ConfigFile, Reloader};
 
@@ -22,7 +24,7 @@ use sempre_api::{
     Snapshot, action::Done, codes,
 };
 use sempre_consensus::{Consensus, ProposeError};
-use sempre_decide::{LeaderView, leader, restart::standbys_first, sync::fences_needed};
+use sempre_decide::{leader, restart, sync::fences_needed};
 use sempre_model::{
     Command, Generation, MemberId, Phase, Record, Topology,
     command::Change,
@@ -33,7 +35,6 @@ use sempre_net::{Identity, JoinToken};
 use sempre_postgres::Instance;
 use sempre_route::{Lost, Router, Table};
 use std::{
-    collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard},
     time::{Duration, UNIX_EPOCH},
 };
@@ -65,13 +66,16 @@ pub struct Service {
 
 impl Service {
     async fn propose(&self, change: Change) -> Result<Arc<Record>, ActionError> {
+        self.check_feature_level(change.feature_level())?;
         majority::there(&self.shown).await?;
         let command = Command { at_unix_ms: clock::now_unix_ms(), change };
         self.consensus.propose(command).await.map_err(not_proposed)
     }
 
     async fn agreed(&self, change: Change, message: String) -> Result<Done, ActionError> {
+        let configures = visibility::configures(&change);
         let record = self.propose(change).await?;
+        self.wait_until_visible(record.version, configures).await;
         Ok(Done { message, version: record.version, data: serde_json::Value::Null })
     }
 
@@ -91,25 +95,7 @@ impl Service {
     }
 
     async fn switchover(&self, wish: Switchover) -> Result<Done, ActionError> {
-        let what = "no switchover was begun";
-        let shown = self.shown.borrow().clone();
-        let record = &shown.record;
-        if record.phase != Phase::Serving {
-            return Err(codes::BUSY.error(what, format!("the cluster is {}", record.phase.name())));
-        }
-        let primary = record
-            .primary
-            .clone()
-            .ok_or_else(|| codes::REFUSED.error(what, "there is no primary"))?;
-        if let Some(to) = &wish.to {
-            known(record, to, what)?;
-        }
-        // A scheduled one is judged when its time comes.
-        if wish.at_unix_ms.is_none() {
-            let voters = BTreeSet::new();
-            leader::target(&view(&shown, &voters), &primary, &wish)
-                .map_err(|why| target_error(&wish, record, &primary, what, why))?;
-        }
+        let primary = self.with_fresh_state(|shown| check_switchover(shown, &wish)).await?;
         let to = wish.to.as_ref().map_or("the best standby".to_owned(), |m| m.to_string());
         let message = match wish.at_unix_ms {
             None => format!("switchover from {primary} to {to} requested"),
@@ -128,6 +114,7 @@ impl Service {
         let shown = self.shown.borrow().clone();
         let record = &shown.record;
         let member = known(record, &to, what)?;
+        maintenance::check_barrier(record, what)?;
         if !member.can_lead() {
             return Err(codes::NOT_ELIGIBLE.error(what, format!("{to} may not be primary")));
         }
@@ -139,8 +126,7 @@ impl Service {
         let wish = Switchover { to: Some(to.clone()), at_unix_ms: None };
         let orderly = record.phase == Phase::Serving
             && record.primary.as_ref().is_some_and(|primary| {
-                let voters = BTreeSet::new();
-                leader::target(&view(&shown, &voters), primary, &wish).is_ok()
+                shown.with_view(|view| leader::target(view, primary, &wish)).is_ok()
             });
         if orderly && !allow_data_loss {
             // The primary still answers: it can hand over everything, which loses nothing.
@@ -186,23 +172,6 @@ impl Service {
         }
         let change = Change::RemoveMember { name: name.clone(), force };
         self.agreed(change, format!("{name} removed")).await
-    }
-
-    /// Some parameters, when raised, must be in force on standbys before they are on the primary:
-    /// a standby with a lower one stops replaying.
-    fn check_restart(&self, member: &MemberId) -> Result<(), ActionError> {
-        let what = format!("{member} was not restarted");
-        let shown = self.shown.borrow().clone();
-        known(&shown.record, member, &what)?;
-        let voters = BTreeSet::new();
-        let first = standbys_first(&view(&shown, &voters), member);
-        let Some(next) = first.first() else { return Ok(()) };
-        let names: Vec<_> = first.iter().map(|m| m.as_str()).collect();
-        let why = format!(
-            "a parameter that is pending must be in force on standbys first: {}",
-            names.join(", ")
-        );
-        Err(codes::REFUSED.error(what, why).next(format!("`sempre restart {next}` first")))
     }
 
     /// What it hangs on is judged when its time comes.
@@ -264,6 +233,42 @@ fn known<'a>(
     })
 }
 
+/// Whether a switchover can be requested. Returns the primary.
+fn check_switchover(shown: &Shown, wish: &Switchover) -> Result<MemberId, ActionError> {
+    let what = "no switchover was begun";
+    let record = &shown.record;
+    if record.phase != Phase::Serving {
+        return Err(codes::BUSY.error(what, format!("the cluster is {}", record.phase.name())));
+    }
+    let primary =
+        record.primary.clone().ok_or_else(|| codes::REFUSED.error(what, "there is no primary"))?;
+    if let Some(to) = &wish.to {
+        known(record, to, what)?;
+    }
+    // A scheduled one is judged when its time comes.
+    if wish.at_unix_ms.is_some() {
+        return Ok(primary);
+    }
+    maintenance::check_barrier(record, what)?;
+    shown.with_view(|view| {
+        let target = wish.to.as_ref().filter(|to| **to != primary);
+        if let Some(why) = target.and_then(|to| restart::switchover_obstacle(view, to)) {
+            return Err(codes::REFUSED.error(what, why));
+        }
+        leader::target(view, &primary, wish)
+            .map_err(|why| target_error(wish, record, &primary, what, why))
+    })?;
+    Ok(primary)
+}
+
+/// Whether the database of `member` may be restarted now.
+fn check_restart(shown: &Shown, member: &MemberId) -> Result<(), ActionError> {
+    let what = format!("{member} was not restarted");
+    known(&shown.record, member, &what)?;
+    let obstacle = shown.with_view(|view| restart::restart_obstacle(view, member));
+    obstacle.map_or(Ok(()), |(why, next)| Err(codes::REFUSED.error(what, why).next(next)))
+}
+
 fn target_error(
     wish: &Switchover,
     record: &Record,
@@ -280,20 +285,6 @@ fn target_error(
         Some(_) => codes::TARGET_LAGS,
     };
     code.error(what, why)
-}
-
-fn view<'a>(shown: &'a Shown, voters: &'a BTreeSet<MemberId>) -> LeaderView<'a> {
-    LeaderView {
-        record: &shown.record,
-        me: &shown.me,
-        now: clock::now_ms(),
-        now_unix_ms: clock::now_unix_ms(),
-        started: shown.started,
-        since: shown.since,
-        since_before_start: shown.since_before_start,
-        voters,
-        heard: &shown.heard,
-    }
 }
 
 /// May acknowledged commits be lost if `to` takes over now? The error says how many bytes.
@@ -424,11 +415,14 @@ impl Backend for Service {
             }
             Action::Failover { to, allow_data_loss } => self.failover(to, allow_data_loss).await,
             action @ (Action::Pause | Action::Resume) => {
+                if action == Action::Resume && self.record().maintenance.is_some() {
+                    maintenance::check_barrier(&self.record(), "the cluster was not resumed")?;
+                }
                 let (change, message) = configuration(&self.record(), action)?;
                 self.agreed(change, message).await
             }
             Action::Restart { member } => {
-                self.check_restart(&member)?;
+                self.with_fresh_state(|shown| check_restart(shown, &member)).await?;
                 let message = format!("restart of {member} requested");
                 self.agreed(Change::RequestRestart(member), message).await
             }
@@ -437,6 +431,8 @@ impl Backend for Service {
                 let message = format!("scheduled restart of {member} cancelled");
                 self.agreed(Change::CancelRestart(member), message).await
             }
+            Action::Maintenance { on: true, .. } => self.begin_maintenance().await,
+            Action::Maintenance { on: false, force } => self.end_maintenance(force).await,
             Action::Reload => self.reload().await,
             Action::Reinit { member, from_backup } => {
                 let what = format!("{member} gets no fresh copy");

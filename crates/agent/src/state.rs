@@ -1,12 +1,16 @@
 //! All that the loop knows, and how it changes. No IO, no waiting: the loop gathers events and
 //! applies them here.
 
+mod health;
+
 use crate::{
+    backoff::Backoff,
     backups::BackupView,
     clock,
     executor::group,
     hello::{Answer, Hello, Renewal},
     member_dir::{Applied, Who},
+    replay_delay::ReplayDelay,
     warmth::Warming,
 };
 use sempre_consensus::Standing;
@@ -17,8 +21,12 @@ use sempre_decide::{
 };
 use sempre_guard::GuardStatus;
 use sempre_model::{
-    Engine, Generation, Lsn, MemberId, NodeId, Observation, Patience, Record, Topology,
-    observation::{Database, DiskState, LeaseView, PathView, ProcessState, Role},
+    Engine, FeatureLevel, Generation, Lsn, MemberId, NodeId, Observation, Patience, Record,
+    Topology,
+    feature::Features,
+    observation::{
+        Database, DiskState, LeaseView, PathView, ProcessState, Role, Stopping, Warning,
+    },
     record::{Fenced, Phase},
 };
 use std::{
@@ -45,6 +53,8 @@ pub struct Report {
     pub answers: bool,
     /// It did answer before, and has not for `hang_ms`.
     pub hung: bool,
+    /// Why the agent cannot log in or query, although the server is alive.
+    pub control_error: Option<String>,
 }
 
 /// What the loop knows.
@@ -97,10 +107,23 @@ pub struct State {
     pub findings: crate::audit::Findings,
     /// Why the server did not start with the cluster's current configuration.
     pub configuration_error: Option<String>,
+    /// The configuration changed, and `pending_restart` was not read since.
+    pub configuring: bool,
+    /// How the database last crashed, with the last lines of its log.
+    pub crash_log: Option<String>,
+    /// Warnings about the config file.
+    pub config_warnings: Vec<Warning>,
+    /// The planned stop that is in progress.
+    pub stopping: Option<Stopping>,
+    /// Jobs that failed.
+    pub backoff: Backoff,
+    /// Proposals that failed.
+    pub rejected: Backoff,
+    replay_delay: ReplayDelay,
     pub notes: Vec<String>,
     /// What this member does for backups.
     pub backups: BackupView,
-    phase_key: (Generation, &'static str, Option<MemberId>),
+    phase_key: PhaseKey,
 }
 
 impl State {
@@ -154,6 +177,13 @@ impl State {
             hba_trouble: None,
             findings: Default::default(),
             configuration_error: None,
+            configuring: false,
+            crash_log: None,
+            config_warnings: Vec::new(),
+            stopping: None,
+            backoff: Backoff::default(),
+            rejected: Backoff::default(),
+            replay_delay: ReplayDelay::default(),
             notes: Vec::new(),
             backups: BackupView::default(),
             phase_key: key(&record),
@@ -182,6 +212,8 @@ impl State {
                 self.retry_at = 0;
                 self.failures = 0;
                 self.holder.release();
+                self.backoff = Backoff::default();
+                self.rejected = Backoff::default();
             }
             self.phase_key = next;
         }
@@ -220,6 +252,18 @@ impl State {
             .may_hold_lease(&self.me)
             .then(|| self.holder.until(self.record.generation, now))
             .flatten()
+    }
+
+    /// Until when this member may serve as the primary: by its lease, or by a hold of it. A hold
+    /// is reported one lease term at a time.
+    pub fn serves_until(&self, now: Millis) -> Option<Millis> {
+        let server = self.guard.postmaster.as_ref().filter(|server| {
+            self.guard.connected && server.generation == Some(self.record.generation)
+        });
+        let term = now + self.record.policy.lease_ttl_ms;
+        let held = server.and_then(|server| server.hold).filter(|_| self.record.hold.is_some());
+        let held = held.map(|hold| hold.deadline().map_or(term, |at| term.min(at.0 / 1_000_000)));
+        self.lease_until(now).max(held.filter(|until| *until > now))
     }
 
     /// Begins a renewal, if this member is entitled to one. Its own vote is counted at once.
@@ -336,7 +380,10 @@ impl State {
         database.has_data = matches!(self.data, DataDir::Present { .. });
         database.system_identifier = self.system_identifier;
         database.generation = running.and_then(|p| p.generation).unwrap_or_default();
-        database.clean_end_lsn = self.clean_end;
+        // After a stop by hand, a server that was started by hand may have written more.
+        let was_stopped_here = self.guard.last_exit.as_ref().is_none_or(|exit| exit.asked_for);
+        database.clean_end_lsn = self.clean_end.filter(|_| was_stopped_here);
+        database.control_error = self.report.control_error.clone();
         database.fits = self.applied.checked_for;
         database.pending_restart = self.pending_restart.clone();
         database.not_writable = self.findings.not_writable.clone();
@@ -360,7 +407,7 @@ impl State {
             database.recovered_lsn = self.applied.recovered.unwrap_or(Lsn(u64::MAX));
             // Only with a lease does it really let anyone in.
             let ends = running.is_some_and(|postmaster| postmaster.stopping.is_some());
-            database.admitted = self.applied.admitted && self.lease_until(now).is_some() && !ends;
+            database.admitted = self.applied.admitted && self.serves_until(now).is_some() && !ends;
         } else {
             database.sync = None;
             database.admitted = false;
@@ -430,7 +477,12 @@ impl State {
             incarnation: self.incarnation,
             seq: self.seq,
             agent_version: env!("CARGO_PKG_VERSION").to_owned(),
+            features: Features { supported: FeatureLevel::SUPPORTED, prepared: self.who.format },
+            stopping: self.stopping,
             record_version: self.record.version,
+            configuring: self.is_configuring(),
+            lease_held: self.guard.postmaster.as_ref().is_some_and(|server| server.hold.is_some()),
+            guard_outdated: self.guard.connected && !self.guard.can_hold,
             generation,
             raft_leader: self.standing.leader,
             database: (!witness).then(|| self.database(now)),
@@ -446,7 +498,7 @@ impl State {
             hand_over_ready: self.hand_over_ready || self.record.topology() == Topology::Group,
             warming: self.warming.at_it,
             lease: self
-                .lease_until(now)
+                .serves_until(now)
                 .map(|until| LeaseView { generation, remaining_ms: until.saturating_sub(now) }),
             heard,
             archives: self.backups.archives.clone(),
@@ -457,15 +509,8 @@ impl State {
             backing_up: self.backups.backing_up.clone(),
             restored: self.applied.restored,
             busy: self.busy.clone(),
-            notes: self
-                .notes
-                .iter()
-                .cloned()
-                .chain(self.last_failure.clone())
-                .chain(self.hba_trouble.clone())
-                .chain(self.backups.notes())
-                .collect(),
-            warnings: self.findings.warnings.clone(),
+            notes: self.all_notes(),
+            warnings: self.warnings(now),
             at_unix_ms: clock::now_unix_ms(),
         }
     }
@@ -483,6 +528,7 @@ impl State {
     pub fn succeeded(&mut self) {
         self.failures = 0;
         self.last_failure = None;
+        self.crash_log = None;
         self.crashed_at = None;
     }
 
@@ -551,6 +597,10 @@ impl State {
     }
 }
 
-fn key(record: &Record) -> (Generation, &'static str, Option<MemberId>) {
-    (record.generation, record.phase.name(), record.primary.clone())
+/// Generation, phase, primary and hold. `State::since` counts from their last change.
+type PhaseKey = (Generation, &'static str, Option<MemberId>, Option<u64>);
+
+fn key(record: &Record) -> PhaseKey {
+    let hold = record.hold.map(|hold| hold.version);
+    (record.generation, record.phase.name(), record.primary.clone(), hold)
 }

@@ -52,7 +52,12 @@ impl Verifier for PeerVerifier {
         if *member == shown.me {
             return holds(&shown, generation);
         }
-        self.ask(member, VERIFY, &generation, VERIFY_WITHIN).await.unwrap_or(false)
+        let answer = self.ask(member, VERIFY, &generation, VERIFY_WITHIN).await;
+        // The agent may be stopped by plan. No other member can be the primary then.
+        answer.unwrap_or_else(|| {
+            let record = &self.shown.borrow().record;
+            record.generation == generation && record.promotion_barrier().is_some()
+        })
     }
 
     async fn has_committed(&self, member: &MemberId, lost: &Lost) -> Option<bool> {

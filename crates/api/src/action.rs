@@ -37,6 +37,13 @@ pub enum Action {
     Pause,
     /// It does again.
     Resume,
+    /// Begin or end maintenance mode.
+    Maintenance {
+        /// Begin it.
+        on: bool,
+        /// End it although the primary's agent is not heard: the primary is confirmed to be down.
+        force: bool,
+    },
     /// Restart the database of a member.
     Restart {
         /// Whose.
@@ -119,6 +126,14 @@ struct FailoverBody {
     to: MemberId,
     #[serde(default)]
     allow_data_loss: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct MaintenanceBody {
+    on: bool,
+    #[serde(default)]
+    force: bool,
 }
 
 #[derive(Deserialize)]
@@ -246,11 +261,12 @@ fn plain(key: &str, value: &Value) -> Result<String, ActionError> {
 impl Action {
     /// The names that `POST /v1/NAME` knows (`switchover` and `restart` also know `DELETE`; the configuration
     /// is changed by `PATCH /v1/config`).
-    pub const NAMES: [&str; 9] = [
+    pub const NAMES: [&str; 10] = [
         "switchover",
         "failover",
         "pause",
         "resume",
+        "maintenance",
         "restart",
         "reload",
         "reinit",
@@ -270,6 +286,9 @@ impl Action {
             }
             Action::Pause => ("POST", "/v1/pause", json!({})),
             Action::Resume => ("POST", "/v1/resume", json!({})),
+            Action::Maintenance { on, force } => {
+                ("POST", "/v1/maintenance", json!({"on": on, "force": force}))
+            }
             Action::Restart { member } => ("POST", "/v1/restart", json!({"member": member})),
             Action::ScheduleRestart { member, wish } => (
                 "POST",
@@ -331,6 +350,10 @@ impl Action {
             "failover" => {
                 let FailoverBody { to, allow_data_loss } = read(name, body)?;
                 Action::Failover { to, allow_data_loss }
+            }
+            "maintenance" => {
+                let MaintenanceBody { on, force } = read(name, body)?;
+                Action::Maintenance { on, force }
             }
             "restart" => read::<RestartBody>(name, body)?.action(),
             "reinit" => {
@@ -395,6 +418,7 @@ mod tests {
             Action::Failover { to: member(), allow_data_loss: true },
             Action::Pause,
             Action::Resume,
+            Action::Maintenance { on: false, force: true },
             Action::Restart { member: member() },
             Action::ScheduleRestart { member: member(), wish: wish() },
             Action::Reload,

@@ -159,11 +159,18 @@ impl Snapshot {
     pub fn lease_remaining_ms(&self, member: &MemberId) -> Option<u64> {
         let seen = self.seen.get(member)?;
         let lease = seen.observation.lease?;
-        let left = lease.remaining_ms.saturating_sub(seen.age_ms);
+        // A held lease does not run out, but only a standby can show that the primary still runs.
+        let is_held = self.record.hold.is_some() && self.is_streamed_from(member);
+        let left = lease.remaining_ms.saturating_sub(if is_held { 0 } else { seen.age_ms });
         let counts = lease.generation == self.record.generation
             && self.record.may_hold_lease(member)
             && left > 0;
         counts.then_some(left)
+    }
+
+    fn is_streamed_from(&self, upstream: &MemberId) -> bool {
+        let heard = self.seen.keys().filter(|member| !self.is_silent(member));
+        heard.filter_map(|m| self.database(m)).any(|d| d.streaming_from.as_ref() == Some(upstream))
     }
 
     /// The primary of the present generation, if its lease is seen to hold.

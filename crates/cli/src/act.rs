@@ -47,6 +47,9 @@ pub async fn run(scene: &Scene, task: Task) -> Result<(), Fail> {
         }
         Task::Pause => simple(scene, &client, Action::Pause).await,
         Task::Resume => simple(scene, &client, Action::Resume).await,
+        Task::Maintenance { mode, force } => {
+            simple(scene, &client, Action::Maintenance { on: mode == "on", force }).await
+        }
         Task::Restart { member, cancel: true, .. } => {
             simple(scene, &client, Action::CancelRestart { member }).await
         }

@@ -114,6 +114,15 @@ pub enum Task {
     Pause,
     /// End `pause`
     Resume,
+    /// Begin or end maintenance mode, in which agents can be stopped and no member is promoted
+    Maintenance {
+        /// Begin it, or end it
+        #[arg(value_parser = ["on", "off"])]
+        mode: String,
+        /// With `off`: the primary's machine is down, so do not wait for its agent
+        #[arg(long)]
+        force: bool,
+    },
     /// Restart the database of a member
     Restart {
         /// The member
@@ -530,7 +539,7 @@ pub enum RouteStyle {
 /// `sempre run ...`.
 #[derive(Debug, Args)]
 pub struct RunHow {
-    /// When told to stop, stop the database and its guard too (else both go on)
+    /// When told to stop, switch over and stop the database and its guard too (else both go on)
     #[arg(long)]
     pub stop_database: bool,
     /// How logs look; SEMPRE_LOG filters them (`debug`, `sempre_agent=trace,info`)

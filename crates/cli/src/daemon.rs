@@ -6,15 +6,21 @@ use crate::{
     fail::Fail,
     logs, privileges,
 };
+use sempre_agent::stop::Stop;
 use std::{
     io::{self, IsTerminal, Read},
     path,
     sync::Arc,
+    time::Duration,
 };
 use tokio::{
+    process::Command,
     signal::unix::{SignalKind, signal},
     sync::{Notify, watch},
 };
+
+/// The longest wait for systemd to say whether the machine shuts down.
+const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `sempre run`.
 pub fn run(scene: &Scene, how: &RunHow) -> Result<(), Fail> {
@@ -26,31 +32,44 @@ pub fn run(scene: &Scene, how: &RunHow) -> Result<(), Fail> {
     logs::start(how.log_format);
     let name = config.name.clone();
     connect::block_on_threads(async {
-        let (stop_in, stop) = watch::channel(false);
-        let (database_in, database) = watch::channel(how.stop_database);
+        let (stop_in, stop) = watch::channel(None);
         if how.stop_with_input {
             let stop_in = stop_in.clone();
             // A thread, not a task: the runtime would wait for a read that never returns.
             std::thread::spawn(move || {
                 while matches!(io::stdin().read(&mut [0; 64]), Ok(n) if n > 0) {}
                 tracing::info!("the supervisor is gone, or wants all of this to end");
-                database_in.send_replace(true);
-                stop_in.send_replace(true);
+                stop_in.send_replace(Some(Stop::Cluster));
             });
         }
-        tokio::spawn(stop_on_signals(stop_in));
+        tokio::spawn(stop_on_signals(stop_in, how.stop_database));
         let reload = Arc::new(Notify::new());
         tokio::spawn(reload_on_signals(reload.clone()));
-        sempre_agent::run::run(config, file, stop, database, reload)
+        sempre_agent::run::run(config, file, stop, reload)
             .await
             .map_err(|error| Fail::agent(format!("{name} does not run"), &error))
     })
 }
 
 /// SIGTERM and SIGINT end the daemon.
-async fn stop_on_signals(stop: watch::Sender<bool>) {
+async fn stop_on_signals(stop: watch::Sender<Option<Stop>>, stop_database: bool) {
     signalled().await;
-    stop.send_replace(true);
+    // In a container, every process ends with process 1.
+    let how = if stop_database || std::process::id() == 1 { Stop::Member } else { reason().await };
+    stop.send_modify(|stop| *stop = stop.or(Some(how)));
+}
+
+/// Asks systemd whether the machine shuts down, or only this service stops.
+async fn reason() -> Stop {
+    let mut systemctl = Command::new("systemctl");
+    let asked = systemctl.arg("is-system-running").kill_on_drop(true).output();
+    let output = tokio::time::timeout(SYSTEMD_TIMEOUT, asked).await.ok().and_then(Result::ok);
+    let state = output.map(|output| output.stdout).unwrap_or_default();
+    match state.trim_ascii() {
+        b"stopping" => Stop::Member,
+        b"" | b"unknown" if path::Path::new("/run/systemd/system").exists() => Stop::Unknown,
+        _ => Stop::Agent,
+    }
 }
 
 /// SIGHUP has the config file read again. In a terminal it means that this is gone, and ends the daemon as ever.

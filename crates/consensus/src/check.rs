@@ -380,6 +380,14 @@ mod tests {
     }
 
     #[test]
+    fn intact_row_of_a_newer_release_is_not_reported_as_corrupt() {
+        let entry = serde_json::json!({"id": id(2, 5), "body": {"future": {}}});
+        let row = format::encode("log", &5u64.to_be_bytes(), &entry).unwrap();
+        let result = reopen(|write| write.raw_entry(5, &row));
+        assert!(matches!(result, Err(OpenError::Newer { .. })), "{result:?}");
+    }
+
+    #[test]
     fn rows_that_do_not_fit_together_are_named() {
         let gap = reopen(|write| write.remove_entries(4..=4));
         assert_eq!(what(gap), "log entry 4 is missing");

@@ -160,6 +160,14 @@ pub enum StoreError {
         /// What is wrong with it.
         what: String,
     },
+    /// A newer release wrote the file. It is not damaged, and is left as it is.
+    #[error("{file} was written by a newer sempre ({what}); upgrade sempre", file = .file.display())]
+    Newer {
+        /// Which file.
+        file: PathBuf,
+        /// What this release cannot read.
+        what: String,
+    },
     /// The disk refused (full, read-only, broken).
     #[error("cannot {doing} {file}: {why}", file = .file.display())]
     Io {
@@ -191,6 +199,14 @@ pub enum OpenError {
         /// Which file.
         file: PathBuf,
         /// What is wrong with it.
+        what: String,
+    },
+    /// A newer release wrote the file. It is not damaged, and is left as it is.
+    #[error("{file} was written by a newer sempre ({what}); upgrade sempre", file = .file.display())]
+    Newer {
+        /// Which file.
+        file: PathBuf,
+        /// What this release cannot read.
         what: String,
     },
     /// Another process has it open.
@@ -240,6 +256,7 @@ impl From<StoreError> for OpenError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Corrupt { file, what } => OpenError::Corrupt { file, what },
+            StoreError::Newer { file, what } => OpenError::Newer { file, what },
             StoreError::Io { file, doing, why } => OpenError::Io { file, doing, why },
             StoreError::Closed { file } => {
                 OpenError::Io { file, doing: "use", why: "it is closed".into() }

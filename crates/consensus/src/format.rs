@@ -98,6 +98,12 @@ pub(crate) fn encode<T: Serialize>(place: &str, key: &[u8], value: &T) -> Result
     Ok(bytes)
 }
 
+/// Whether the version and the checksum are right. Such bytes are not damaged: if [`decode`] fails
+/// on them, a newer release wrote them.
+pub(crate) fn is_intact(place: &str, key: &[u8], bytes: &[u8]) -> bool {
+    decode::<serde::de::IgnoredAny>(place, key, bytes).is_ok()
+}
+
 /// Reads what [`encode`] made, or says what is wrong.
 pub(crate) fn decode<T: DeserializeOwned>(
     place: &str,

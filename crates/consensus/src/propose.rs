@@ -69,6 +69,8 @@ impl RaftConsensus {
         &self,
         command: Command,
     ) -> Result<Arc<Record>, ProposeError> {
+        // The level never falls, so a stale copy of the state errs on the safe side.
+        crate::Consensus::record(self).borrow().check_feature_level(&command.change)?;
         let deadline = Instant::now() + PROPOSE_WITHIN;
         let id: RequestId = once::draw();
         // A copy given before may yet be applied; why that is not known.

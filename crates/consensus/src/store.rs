@@ -106,6 +106,8 @@ pub(crate) struct Snapshots {
 pub(crate) enum Trouble {
     /// What is wrong with the content.
     Content(String),
+    /// An intact row that this release cannot read.
+    Newer(String),
     /// What redb said.
     Database(redb::Error),
 }
@@ -117,10 +119,19 @@ impl<E: Into<redb::Error>> From<E> for Trouble {
 }
 
 impl Trouble {
+    /// A row could not be decoded.
+    fn undecodable(place: &str, key: &[u8], row: &[u8], what: String) -> Self {
+        match format::is_intact(place, key, row) {
+            true => Trouble::Newer(what),
+            false => Trouble::Content(what),
+        }
+    }
+
     /// As an error about `file`, that came up while `doing` it.
     pub fn about(self, file: PathBuf, doing: &'static str) -> StoreError {
         match self {
             Trouble::Content(what) => StoreError::Corrupt { file, what },
+            Trouble::Newer(what) => StoreError::Newer { file, what },
             Trouble::Database(redb::Error::Io(error))
                 if error.kind() != io::ErrorKind::InvalidData
                     && error.kind() != io::ErrorKind::UnexpectedEof =>
@@ -145,15 +156,19 @@ pub(crate) fn read_row<T: DeserializeOwned>(
     key: &str,
 ) -> Result<Option<T>, Trouble> {
     let Some(row) = table.get(key)? else { return Ok(None) };
-    format::decode(place, key.as_bytes(), row.value())
-        .map(Some)
-        .map_err(|why| Trouble::Content(format!("row `{key}` of table `{place}`: {why}")))
+    format::decode(place, key.as_bytes(), row.value()).map(Some).map_err(|why| {
+        let what = format!("row `{key}` of table `{place}`: {why}");
+        Trouble::undecodable(place, key.as_bytes(), row.value(), what)
+    })
 }
 
 /// Reads one row of `log`.
 pub(crate) fn read_entry(index: u64, row: &[u8]) -> Result<StoredEntry, Trouble> {
     let bad = |why: String| Trouble::Content(format!("log entry {index}: {why}"));
-    let entry: StoredEntry = format::decode("log", &index.to_be_bytes(), row).map_err(bad)?;
+    let key = index.to_be_bytes();
+    let entry: StoredEntry = format::decode("log", &key, row).map_err(|why| {
+        Trouble::undecodable("log", &key, row, format!("log entry {index}: {why}"))
+    })?;
     match entry.id.index == index {
         true => Ok(entry),
         false => Err(bad(format!("it says it is entry {}", entry.id.index))),

@@ -2,8 +2,10 @@
 //!
 //! A member's own word (its database crashed, hangs, its disk fails) is believed at once. Silence
 //! is believed only when a majority of voters, each by all its paths, misses the primary, and no
-//! standby still receives from it: one member with a broken network condemns nobody. A lease that
-//! a majority has not renewed condemns whatever else is seen: its guard has ended the database.
+//! standby still receives from it: one member with a broken network condemns nobody. A failover
+//! for silence also waits until the primary's guard has reached its deadline, so that a shorter
+//! disturbance has no effect. A lease that a majority has not renewed condemns whatever else is
+//! seen: its guard has ended the database.
 
 use crate::{LeaderView, Millis};
 use sempre_model::{
@@ -151,7 +153,24 @@ fn silence(view: &LeaderView, primary: &MemberId) -> Option<Condemned> {
     if primary == view.me || !known_to_have_served(view, primary) {
         return None;
     }
+    let policy = &view.record.policy;
+    // The guard acts `lease_margin_ms` before the lease ends. Fencing uses that time.
+    if !policy.fast_promotion && majority_without_grant(view, policy.lease_margin_ms).is_none() {
+        return None;
+    }
     condemned(view, primary, Cause::MemberLost, missed(view, primary)?)
+}
+
+/// The voters whose grant ends within `within_ms`, if the others are no majority.
+fn majority_without_grant<'a>(view: &LeaderView<'a>, within_ms: u64) -> Option<Vec<&'a MemberId>> {
+    let grant_ends = |name: &&MemberId| {
+        view.observation(name).is_some_and(|o| {
+            let left_ms = o.grant_ms.saturating_sub(view.age(name).unwrap_or(0));
+            o.generation == view.record.generation && left_ms <= within_ms
+        })
+    };
+    let without: Vec<&MemberId> = view.voters.iter().filter(grant_ends).collect();
+    (view.voters.len() - without.len() < view.majority()).then_some(without)
 }
 
 /// A majority of voters misses it, this member among them, and no standby receives from it. In words.
@@ -207,20 +226,8 @@ fn no_lease(view: &LeaderView, primary: &MemberId) -> Option<Condemned> {
     if holds {
         return None;
     }
-    let without: Vec<&MemberId> = view
-        .voters
-        .iter()
-        .filter(|name| {
-            view.observation(name).is_some_and(|o| {
-                let passed = view.age(name).unwrap_or(0);
-                o.generation == generation && o.grant_ms.saturating_sub(passed) == 0
-            })
-        })
-        .collect();
-    let could_grant = view.voters.len() - without.len();
-    if could_grant >= view.majority() || !known_to_have_served(view, primary) {
-        return None;
-    }
+    let without =
+        majority_without_grant(view, 0).filter(|_| known_to_have_served(view, primary))?;
     let names: Vec<_> = without.iter().map(|m| m.as_str()).collect();
     condemned(
         view,

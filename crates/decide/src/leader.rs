@@ -4,10 +4,11 @@
 //! that one that comes too late is refused when it is applied.
 
 use crate::{
-    LeaderView, archive, detect, group, in_place,
+    LeaderView, archive, detect, group, hold, in_place,
     promote::{self, Choice, Grounds},
     restart,
     sync::{future_commits_safe, hull, past_commits_safe},
+    upgrade,
 };
 use sempre_model::{
     Lsn, Member, MemberId, SyncSet, Topology,
@@ -72,13 +73,28 @@ pub const RULES: [(&str, Rule); 11] = [
     ("keep-sync-set", keep_sync_set),
 ];
 
+/// Rules of every topology. They apply when no rule of the topology's table fires.
+const COMMON_RULES: [(&str, Rule); 2] =
+    [("end-expired-hold", hold::end_expired), ("raise-feature-level", upgrade::raise_level)];
+
 /// Decides what to propose now.
 pub fn decide(view: &LeaderView) -> Decision {
-    if view.record.topology() == Topology::Group {
-        return group::leader::decide(view);
+    let mut decision = match view.record.topology() {
+        Topology::Group => group::leader::decide(view),
+        Topology::Standbys => first_proposal(view, &RULES),
+    };
+    if let Some(Err(why)) = decision.proposal.as_ref().map(|p| view.record.check_barrier(&p.change))
+    {
+        decision.proposal = None;
+        decision.why_not.push(format!("the primary is not replaced: {why}"));
     }
+    decision.proposal = decision.proposal.or_else(|| first_proposal(view, &COMMON_RULES).proposal);
+    decision
+}
+
+fn first_proposal(view: &LeaderView, rules: &[(&'static str, Rule)]) -> Decision {
     let mut why_not = Vec::new();
-    for (rule, fires) in RULES {
+    for (rule, fires) in rules {
         if let Some(change) = fires(view, &mut why_not) {
             return Decision { proposal: Some(Proposal { rule, change }), why_not };
         }
@@ -255,7 +271,9 @@ pub(crate) fn alive(view: &LeaderView, member: &MemberId) -> bool {
 /// The same of a standby that commits wait for; or it could not be heard yet, as my agent has just started.
 fn may_be_alive(view: &LeaderView, member: &MemberId) -> bool {
     let is_new = view.now.saturating_sub(view.started) < view.record.policy.sync_timeout_ms;
-    alive(view, member) || is_new && view.age(member).is_none()
+    // In maintenance mode it streams without its agent.
+    let by_plan = view.record.maintenance.is_some() && !view.fresh(member);
+    alive(view, member) || by_plan || is_new && view.age(member).is_none()
 }
 
 fn complete_hand_over(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
@@ -281,6 +299,10 @@ fn served_until_hand_over(view: &LeaderView) -> u64 {
 
 fn replace_lost_primary(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
     if matches!(view.record.phase, Phase::Forming | Phase::Fencing { .. }) {
+        return None;
+    }
+    if view.record.hold.is_some() {
+        // The primary's agent may be silent by plan.
         return None;
     }
     let primary = view.record.primary.as_ref()?;
@@ -437,6 +459,12 @@ fn hand_over_obstacle(view: &LeaderView, primary: &Database, member: &Member) ->
     if !alive(view, name) {
         return Some(format!("{name} is not running"));
     }
+    if view.observation(name).is_some_and(|o| o.stopping.is_some()) {
+        return Some(format!("{name} is stopping"));
+    }
+    if let Some(why) = restart::switchover_obstacle(view, name) {
+        return Some(why);
+    }
     let Some(downstream) = primary.downstreams.get(name).filter(|d| d.state == "streaming") else {
         return Some(format!("{name} is not streaming from the primary"));
     };
@@ -458,6 +486,11 @@ fn keep_sync_set(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change>
     let primary = record.primary.as_ref()?;
     let database = view.database(primary)?;
     if database.role != Role::Primary || database.generation != record.generation {
+        return None;
+    }
+    if !view.hears_majority() {
+        // This member is cut off, or was paused. Its proposal would be applied after the
+        // disturbance, and would remove standbys that never failed.
         return None;
     }
     let enforced = database.sync.as_ref()?;

@@ -6,6 +6,8 @@
 //! * [`promote`]: who may be promoted, and when (rules 1 and 2);
 //! * [`leader`]: what the Raft leader proposes, as one ordered table;
 //! * [`group`]: the same for databases that form a group, in tables of their own;
+//! * [`hold`]: when the lease is held open while agents are stopped;
+//! * [`upgrade`]: when the feature level rises;
 //! * [`restart`]: which restarts wait for others, and for their time;
 //! * [`member`]: what a member does to its own database, as one ordered table.
 //!
@@ -18,6 +20,7 @@ pub mod files;
 #[cfg(test)]
 mod fixtures;
 pub mod group;
+pub mod hold;
 mod in_place;
 pub mod leader;
 pub mod lease;
@@ -25,6 +28,7 @@ pub mod member;
 pub mod promote;
 pub mod restart;
 pub mod sync;
+pub mod upgrade;
 pub mod view;
 
 pub use view::{Heard, LeaderView};

@@ -11,7 +11,7 @@ use crate::{LeaderView, Millis, detect, group, in_place, leader, sync::enforced}
 use sempre_model::{
     Generation, Lsn, MemberId, MemberKind, Record, SyncSet, Timeline, Topology,
     backup::{InPlace, Restored},
-    observation::{Database, ProcessState, Role},
+    observation::{Database, DiskState, ProcessState, Role},
     record::{Fenced, Phase},
 };
 
@@ -21,6 +21,10 @@ const CRASH_PATIENCE_MS: u64 = 3_000;
 /// Voters that are silent for this long are gone for reads to go on without them, ms. Long enough
 /// that a hiccup of the network does not start and stop a database for nothing.
 const ALONE_MS: u64 = 5_000;
+
+/// A standby is restarted after it has been reported as hung for this many times `hang_ms`. No
+/// commit waits for it by then, so a slow server gets time to recover.
+const HUNG_STANDBY_PERIODS: u64 = 4;
 
 /// What is in the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -440,5 +444,20 @@ pub(crate) fn restart_on_request(local: &Local) -> Option<Step> {
 }
 
 pub(crate) fn reload(local: &Local) -> Option<Step> {
-    (local.running && local.settings_differ && answers(local)).then_some(Step::Reload)
+    // The configuration may be what locks the agent out.
+    let is_up = answers(local) || local.database.control_error.is_some();
+    (local.running && local.settings_differ && is_up).then_some(Step::Reload)
+}
+
+/// A standby's server hangs, and is killed so that it starts again. That needs no running step to
+/// end, as the step may hang on the same server. A new start does not help against a stalled disk.
+pub fn must_kill_hung_standby(local: &Local) -> bool {
+    let (record, view) = (record(local), &local.view);
+    let wait_ms = HUNG_STANDBY_PERIODS * record.policy.hang_ms;
+    record.topology() == Topology::Standbys
+        && !record.paused
+        && local.armed.is_none()
+        && local.database.process == ProcessState::Hung
+        && view.observation(view.me).is_some_and(|own| own.disk != DiskState::Stalled)
+        && local.hangs_since.is_some_and(|since| view.now.saturating_sub(since) >= wait_ms)
 }

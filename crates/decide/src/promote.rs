@@ -23,6 +23,9 @@ const TARGET_PATIENCE_MS: u64 = 3_000;
 /// failure began this, so it is only taken when the others cannot be.
 const LAST_SERVING_PATIENCE_MS: u64 = 4_000;
 
+/// A standby whose replay is later than this would delay its promotion, ms.
+const REPLAY_LATE_MS: u64 = 1_000;
+
 /// Why a promotion loses nothing (or who accepted that it may).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Grounds {
@@ -58,7 +61,8 @@ pub enum Choice {
     Wait(Vec<String>),
 }
 
-/// Members fenced for the present generation, most advanced first (then by priority and name). Those that
+/// Members fenced for the present generation, most advanced first. With the same WAL, one whose
+/// replay is current comes first, then the order is by priority, replay position and name. Those that
 /// somebody wrote on are among them: what they have received counts, though they are never promoted.
 pub fn fenced(view: &LeaderView) -> Vec<Fenced> {
     let generation = view.record.generation;
@@ -73,7 +77,13 @@ pub fn fenced(view: &LeaderView) -> Vec<Fenced> {
         .filter(|f| f.generation == generation)
         .collect();
     let priority = |f: &Fenced| view.record.member(&f.member).map_or(0, |m| m.tags.priority);
-    let rank = |f: &Fenced| (served(view, f), f.timeline, f.lsn, priority(f));
+    let rank = |f: &Fenced| {
+        let database = view.database(&f.member);
+        let replayed = database.map_or(Lsn(0), |d| d.replay_lsn);
+        let is_current =
+            database.is_some_and(|d| !d.replay.paused && d.replay.delay_ms < REPLAY_LATE_MS);
+        (served(view, f), f.timeline, f.lsn, is_current, priority(f), replayed)
+    };
     list.sort_by(|a, b| rank(b).cmp(&rank(a)).then_with(|| a.member.cmp(&b.member)));
     list
 }

@@ -1,7 +1,9 @@
 //! Restarts of databases: which go first, and what becomes of one whose time has come.
 
 use crate::{LeaderView, leader::alive};
-use sempre_model::{MemberId, Phase, command::Change, restart::ScheduledRestart};
+use sempre_model::{
+    MemberId, Phase, command::Change, observation::Database, restart::ScheduledRestart,
+};
 
 /// A standby refuses to follow a primary where one of these is larger than its own. So a larger
 /// value goes to the standbys first, a smaller one to the primary first.
@@ -24,12 +26,89 @@ pub fn standbys_first(view: &LeaderView, member: &MemberId) -> Vec<MemberId> {
         return Vec::new();
     }
     let waits = |name: &MemberId| {
-        view.heard.get(name).and_then(|h| h.observation.database.as_ref()).is_some_and(|d| {
-            d.pending_restart.iter().any(|p| STANDBYS_FIRST_ON_INCREASE.contains(&p.as_str()))
+        last_database(view, name).is_some_and(|database| {
+            STANDBYS_FIRST_ON_INCREASE.iter().any(|parameter| {
+                match (configured(view, parameter), database.standby_limits.get(*parameter)) {
+                    (Some(configured), Some(in_effect)) => configured > *in_effect,
+                    _ => database.pending_restart.iter().any(|pending| pending == parameter),
+                }
+            })
         })
     };
     let others = view.record.data_members().filter(|m| m.name != *member);
     others.filter(|m| waits(&m.name)).map(|m| m.name.clone()).collect()
+}
+
+fn last_database<'a>(view: &LeaderView<'a>, member: &MemberId) -> Option<&'a Database> {
+    view.heard.get(member)?.observation.database.as_ref()
+}
+
+/// The value that a server has after its next start, if the cluster sets the parameter.
+fn configured(view: &LeaderView, parameter: &str) -> Option<u64> {
+    let mut parameters = view.record.parameters.iter();
+    parameters.find(|(name, _)| name.eq_ignore_ascii_case(parameter))?.1.trim().parse().ok()
+}
+
+/// A parameter that a restarted standby would have lower than `primary` has it now.
+fn lowered(view: &LeaderView, primary: &MemberId) -> Option<String> {
+    let mut limits = last_database(view, primary)?.standby_limits.iter();
+    limits.find_map(|(parameter, in_effect)| {
+        let configured = configured(view, parameter).filter(|value| value < in_effect)?;
+        Some(format!("{parameter} is lowered to {configured}, but {primary} still has {in_effect}"))
+    })
+}
+
+/// A member other than `except` that did not start with the current configuration, and why.
+fn failed_configuration(view: &LeaderView, except: Option<&MemberId>) -> Option<String> {
+    let error = |name: &MemberId| last_database(view, name)?.configuration_error.as_ref();
+    if except.is_some_and(|member| error(member).is_some()) {
+        // That member runs with its last working configuration, and falls back to it again.
+        return None;
+    }
+    view.record.members.keys().find_map(|name| {
+        Some(format!("{name} did not start with the current configuration: {}", error(name)?))
+    })
+}
+
+/// Why the database of `member` must not be restarted now, and the remedy.
+pub fn restart_obstacle(view: &LeaderView, member: &MemberId) -> Option<(String, String)> {
+    if let Some(why) = failed_configuration(view, Some(member)) {
+        return Some((why, "Correct the configuration with `sempre config` first.".into()));
+    }
+    let first = standbys_first(view, member);
+    if let Some(next) = first.first() {
+        let names: Vec<_> = first.iter().map(|m| m.as_str()).collect();
+        let names = names.join(", ");
+        let why =
+            format!("a parameter that is pending must be in force on standbys first: {names}");
+        return Some((why, format!("`sempre restart {next}` first")));
+    }
+    let primary = view.record.primary.as_ref().filter(|primary| *primary != member)?;
+    let why = format!("{}, so {member} could not replay its WAL", lowered(view, primary)?);
+    Some((why, format!("`sempre restart {primary}` first")))
+}
+
+/// Why a switchover to `target` would stop another database: the old primary would start with a
+/// configuration that failed, or a standby could not replay the new primary's WAL.
+pub fn switchover_obstacle(view: &LeaderView, target: &MemberId) -> Option<String> {
+    if let Some(why) = failed_configuration(view, None) {
+        return Some(why);
+    }
+    if let Some(why) = lowered(view, target) {
+        return Some(format!("{why}, so the old primary could not replay its WAL"));
+    }
+    let limits = &view.database(target)?.standby_limits;
+    let others = view.record.data_members().map(|member| &member.name);
+    let mut standbys = others.filter(|name| view.record.primary.as_ref() != Some(*name));
+    standbys.find_map(|name| {
+        view.database(name)?.standby_limits.iter().find_map(|(parameter, own)| {
+            let needed = limits.get(parameter).filter(|needed| *needed > own)?;
+            Some(format!(
+                "{name} would pause replay, because its {parameter} is {own} and that of {target} \
+                 is {needed}: restart {name} first"
+            ))
+        })
+    })
 }
 
 /// What is to be done about a scheduled restart that is due.
@@ -86,6 +165,8 @@ fn judge(view: &LeaderView, member: &MemberId, wish: &ScheduledRestart) -> Verdi
         Some(first) => {
             Verdict::Wait(format!("a parameter that is pending must be in force on {first} first"))
         }
-        None => Verdict::Begin,
+        None => {
+            restart_obstacle(view, member).map_or(Verdict::Begin, |(why, _)| Verdict::Wait(why))
+        }
     }
 }

@@ -26,7 +26,7 @@ pub struct LeaderView<'a> {
     pub now_unix_ms: u64,
     /// When my agent started, my clock.
     pub started: Millis,
-    /// When my agent first saw the record's present generation and phase, my clock.
+    /// When my agent first saw the record's present generation, phase and hold, my clock.
     pub since: Millis,
     /// The present generation and phase are older than my agent.
     pub since_before_start: bool,
@@ -45,6 +45,11 @@ impl LeaderView<'_> {
     /// Voters needed to agree.
     pub fn majority(&self) -> usize {
         self.voters.len() / 2 + 1
+    }
+
+    /// A majority of the voters was heard within the detection time.
+    pub fn hears_majority(&self) -> bool {
+        self.voters.iter().filter(|voter| self.fresh(voter)).count() >= self.majority()
     }
 
     /// Heard within the detection time?

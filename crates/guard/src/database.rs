@@ -2,7 +2,7 @@
 
 use crate::{
     boot::{BootTime, boot_now},
-    protocol::{Lease, Postmaster, StartRequest, StopMode},
+    protocol::{Hold, Lease, Postmaster, StartRequest, StopMode},
 };
 use nix::{
     sys::{
@@ -37,6 +37,7 @@ pub(crate) struct Database {
     pub data_dir: PathBuf,
     pub started_at: BootTime,
     pub lease: Option<Lease>,
+    pub hold: Option<Hold>,
     pub stop: Option<StopMode>,
     pub kill: Option<KillReason>,
     /// For a server that knows one way of a clean shutdown only.
@@ -88,6 +89,7 @@ impl Database {
             data_dir: request.data_dir.clone(),
             started_at: boot_now(),
             lease: request.lease,
+            hold: None,
             stop: None,
             kill: None,
             stop_signal: request.stop_signal.and_then(|signal| Signal::try_from(signal).ok()),
@@ -102,6 +104,19 @@ impl Database {
         }
     }
 
+    /// When the database is killed: at the end of the lease or of the hold, whichever is later.
+    pub fn deadline(&self) -> Option<BootTime> {
+        let lease = self.lease.filter(|_| self.kill.is_none())?.deadline;
+        self.hold.map_or(Some(lease), |hold| hold.deadline().map(|held| held.max(lease)))
+    }
+
+    /// When the database is shut down because its hold runs out.
+    pub fn stop_at(&self) -> Option<BootTime> {
+        let Some(Hold::Limited { stop_at, .. }) = self.hold else { return None };
+        let lease = self.lease.filter(|_| self.kill.is_none() && self.stop.is_none())?;
+        Some(stop_at.max(lease.deadline))
+    }
+
     pub fn status(&self) -> Postmaster {
         Postmaster {
             pid: self.pid.as_raw(),
@@ -109,6 +124,7 @@ impl Database {
             started_at: self.started_at,
             generation: self.lease.map(|l| l.generation),
             deadline: self.lease.map(|l| l.deadline),
+            hold: self.hold,
             stopping: self.stop,
             dying: self.kill.is_some(),
         }

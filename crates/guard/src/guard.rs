@@ -1,6 +1,9 @@
 //! What the guard knows and does: the database, its lease, the fence. The loop in `server` calls
 //! in here; nothing in here waits, but for a start, which happens only while nothing runs.
 
+mod hold;
+mod unmanaged;
+
 use crate::{
     boot::{BootTime, boot_now},
     database::{Database, KillReason},
@@ -73,6 +76,8 @@ pub(crate) struct Guard {
     database: Option<Database>,
     left_behind: Option<PathBuf>,
     strays: Vec<i32>,
+    /// The data directory of the last database, and the next time to search it for servers.
+    watched: Option<(PathBuf, BootTime)>,
     last_exit: Option<LastExit>,
     fences: Vec<WaitingFence>,
     kill_next: BootTime,
@@ -106,6 +111,7 @@ impl Guard {
             database: None,
             left_behind,
             strays: Vec::new(),
+            watched: None,
             last_exit: None,
             fences: Vec::new(),
             kill_next: BootTime::default(),
@@ -123,6 +129,7 @@ impl Guard {
             connected: false,
             guard_pid: std::process::id() as i32,
             version: self.version.to_owned(),
+            can_hold: true,
             postmaster: self.database.as_ref().map(Database::status),
             strays: self.strays.clone(),
             last_exit: self.last_exit.clone(),
@@ -133,19 +140,18 @@ impl Guard {
 
     /// The first thing on every wake-up: is the lease over?
     pub fn enforce(&mut self) {
-        let over = self
-            .database
-            .as_ref()
-            .filter(|db| db.kill.is_none())
-            .and_then(|db| db.lease)
-            .filter(|lease| boot_now() >= lease.deadline);
-        if let Some(lease) = over {
+        let Some(db) = &self.database else { return };
+        let (now, stop_at) = (boot_now(), db.stop_at());
+        if let (Some(lease), Some(deadline)) = (db.lease, db.deadline().filter(|at| now >= *at)) {
             self.kill(KillReason::Lease);
-            let late = boot_now().since(lease.deadline).as_micros();
+            let late = boot_now().since(deadline).as_micros();
             self.disk.log(format!(
                 "the lease of generation {} ended: killed the database ({late} us after the deadline)",
                 lease.generation
             ));
+        } else if stop_at.is_some_and(|at| now >= at) {
+            self.disk.log("the hold of the lease runs out");
+            self.stop(StopMode::Fast);
         }
     }
 
@@ -196,15 +202,11 @@ impl Guard {
     /// When to wake up next, without an event.
     pub fn wake_at(&self) -> Option<BootTime> {
         let dying = self.database.as_ref().is_some_and(|db| db.kill.is_some());
-        let deadline = self
-            .database
-            .as_ref()
-            .filter(|db| db.kill.is_none())
-            .and_then(|db| db.lease)
-            .map(|lease| lease.deadline);
+        let deadline = self.database.as_ref().and_then(Database::deadline);
+        let stop_at = self.database.as_ref().and_then(Database::stop_at);
         let killing = (dying || self.left_behind.is_some()).then_some(self.kill_next);
         let saving = (self.saved != self.state && !self.saving).then_some(self.save_next);
-        [deadline, killing, saving].into_iter().flatten().min()
+        [deadline, stop_at, killing, saving].into_iter().flatten().min()
     }
 
     /// Waits for every child that ended: ours, and orphans, which become ours.
@@ -330,6 +332,8 @@ impl Guard {
             Request::Start(start) => self.start(&start),
             Request::Arm(lease) => self.arm(lease),
             Request::Renew(lease) => self.renew(lease),
+            Request::Hold { generation, hold } => self.hold(generation, hold),
+            Request::Release(lease) => self.release(lease),
             Request::Disarm => self.disarm(),
             Request::Reload => self.running().map(|db| db.signal(Signal::SIGHUP)),
             Request::Stop { mode } => self.running().map(|_| ()).map(|()| self.stop(mode)),
@@ -434,6 +438,7 @@ impl Guard {
                     request.lease
                 ));
                 self.database = Some(db);
+                self.watched = Some((request.data_dir.clone(), boot_now()));
                 Ok(())
             }
             Err(e) => {
@@ -484,6 +489,7 @@ impl Guard {
             }
         }
         db.lease = Some(lease);
+        db.hold = None;
         self.shared.set(Some(lease.deadline));
         self.disk.log(format!("armed: generation {}", lease.generation));
         Ok(())
@@ -496,7 +502,7 @@ impl Guard {
                 if lease.deadline > held.deadline {
                     self.check_lease(lease)?;
                     self.running()?.lease = Some(lease);
-                    self.shared.set(Some(lease.deadline));
+                    self.share_deadline();
                 }
                 Ok(())
             }
@@ -513,6 +519,7 @@ impl Guard {
 
     fn disarm(&mut self) -> Result<(), Refusal> {
         let db = self.running()?;
+        db.hold = None;
         if db.lease.take().is_some() {
             self.shared.set(None);
             self.disk.log("disarmed: a standby");

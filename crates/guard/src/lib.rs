@@ -51,9 +51,9 @@ pub use boot::{BootTime, boot_now};
 pub use client::{GuardClient, SOCKET_NAME};
 pub use error::{GuardError, SOCKET_PATH_MAX, ServeError};
 pub use protocol::{
-    GuardStatus, LEASE_MAX, LastExit, Lease, PROTOCOL, Postmaster, REQUEST_MAX, Refusal,
+    GuardStatus, Hold, LEASE_MAX, LastExit, Lease, PROTOCOL, Postmaster, REQUEST_MAX, Refusal,
     RefusalCode, Request, Role, StartRequest, StopMode,
 };
 pub use run::{EXIT_LOCKED, main};
 pub use spawn::SpawnBinary;
-pub use strays::{kill_strays, stray_processes};
+pub use strays::{kill_strays, kill_unmanaged, stray_processes};

@@ -29,6 +29,31 @@ pub struct Lease {
     pub deadline: BootTime,
 }
 
+/// A lease that is valid without renewals, so that the database can run without an agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Hold {
+    /// Until it is released.
+    Unlimited,
+    /// Until it is released, or runs out.
+    Limited {
+        /// A clean shutdown begins at this time, unless the lease is being renewed.
+        stop_at: BootTime,
+        /// The database is killed at this time, unless the lease is being renewed.
+        deadline: BootTime,
+    },
+}
+
+impl Hold {
+    /// The end of the hold.
+    pub fn deadline(self) -> Option<BootTime> {
+        match self {
+            Hold::Unlimited => None,
+            Hold::Limited { deadline, .. } => Some(deadline),
+        }
+    }
+}
+
 /// What to start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartRequest {
@@ -78,6 +103,15 @@ pub enum Request {
     Arm(Lease),
     /// A later deadline for the same generation. An earlier one than the present changes nothing.
     Renew(Lease),
+    /// The lease of this generation stays valid without renewals.
+    Hold {
+        /// The generation that is armed.
+        generation: Generation,
+        /// How long.
+        hold: Hold,
+    },
+    /// Ends a hold: only this lease and its renewals count.
+    Release(Lease),
     /// The database is a standby (still, or again): no deadline.
     Disarm,
     /// SIGHUP to the postmaster.
@@ -109,6 +143,8 @@ impl Request {
             Request::Start(_) => "start",
             Request::Arm(_) => "arm",
             Request::Renew(_) => "renew",
+            Request::Hold { .. } => "hold",
+            Request::Release(_) => "release",
             Request::Disarm => "disarm",
             Request::Reload => "reload",
             Request::Stop { .. } => "stop",
@@ -134,6 +170,9 @@ pub struct Postmaster {
     /// As primary: up to when.
     #[serde(default)]
     pub deadline: Option<BootTime>,
+    /// As primary: the lease is valid without renewals.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hold: Option<Hold>,
     /// A shutdown was asked for.
     #[serde(default)]
     pub stopping: Option<StopMode>,
@@ -175,6 +214,9 @@ pub struct GuardStatus {
     /// The guard's release.
     #[serde(default)]
     pub version: String,
+    /// The guard knows [`Request::Hold`]. A guard of the first release does not.
+    #[serde(default)]
+    pub can_hold: bool,
     /// The database; none once all of its processes are gone.
     #[serde(default)]
     pub postmaster: Option<Postmaster>,

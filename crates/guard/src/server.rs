@@ -2,6 +2,7 @@
 //! anything else, so that a guard that was paused kills first and listens then.
 
 use crate::{
+    boot::BootTime,
     client::SOCKET_NAME,
     connection::{Connection, Input},
     error::{SOCKET_PATH_MAX, ServeError},
@@ -94,7 +95,8 @@ impl Server {
                 self.guard.close();
                 return Ok(());
             }
-            self.set_timer()?;
+            let search = self.commander.is_none().then(|| self.guard.kill_unmanaged()).flatten();
+            self.set_timer(search)?;
             let ready = self.wait()?;
             self.guard.enforce();
             if ready.signals {
@@ -109,8 +111,8 @@ impl Server {
         }
     }
 
-    fn set_timer(&self) -> Result<(), ServeError> {
-        let set = match self.guard.wake_at() {
+    fn set_timer(&self, search: Option<BootTime>) -> Result<(), ServeError> {
+        let set = match self.guard.wake_at().into_iter().chain(search).min() {
             // Zero would switch the timer off.
             Some(at) => self.timer.set(
                 Expiration::OneShot(TimeSpec::from_duration(Duration::from_nanos(at.0.max(1)))),

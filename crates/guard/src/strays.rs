@@ -4,6 +4,7 @@
 //! one that computes without looking may go on for long.
 
 use crate::processes::{all_processes, cwd, kill_if, program_name, stat};
+use nix::unistd::{Pid, getsid};
 use std::{
     fs,
     path::Path,
@@ -39,6 +40,32 @@ pub fn kill_strays(data_dir: &Path, within: Duration) -> Result<(), Vec<i32>> {
         }
         std::thread::sleep(LOOK_AGAIN);
     }
+}
+
+/// Kills the servers in this data directory that descend neither from the calling process nor
+/// from the guard. Returns their processes.
+pub fn kill_unmanaged(data_dir: &Path, guard_pid: impl Fn() -> i32) -> Vec<i32> {
+    let Ok(data_dir) = fs::canonicalize(data_dir) else { return Vec::new() };
+    let named = postmaster_pid(&data_dir);
+    let own = std::process::id() as i32;
+    let is_unmanaged = |mut pid: i32| loop {
+        // A process that ends during the walk leaves the question open until the next search.
+        let Some(stat) = stat(pid).filter(|_| pid != own && pid != guard_pid()) else {
+            return false;
+        };
+        if stat.parent <= 1 {
+            // Process 1 adopts every daemon. If it is the caller, the session tells them apart.
+            return stat.parent != own || getsid(Some(Pid::from_raw(pid))) != getsid(None);
+        }
+        pid = stat.parent;
+    };
+    let mut servers = stray_processes(&data_dir);
+    servers.retain(|pid| is_unmanaged(*pid));
+    servers.sort_by_key(|pid| (Some(*pid) != named, *pid));
+    for pid in &servers {
+        kill_if(*pid, |_| is_stray(*pid, &data_dir, named));
+    }
+    servers
 }
 
 /// Kills them once; returns those that were there.

@@ -2,7 +2,7 @@
 //! result, so a command carries all it needs, and says what it expects to find.
 
 use crate::{
-    Topology,
+    FeatureLevel, Topology,
     backup::BackupChange,
     ids::{Generation, Lsn, MemberId, NodeId, Timeline},
     member::Member,
@@ -190,6 +190,29 @@ pub enum Change {
     IssueToken(JoinToken),
     /// What the record knows of backups.
     Backup(Box<BackupChange>),
+    /// Every member has prepared for a higher feature level.
+    RaiseFeatureLevel {
+        /// The new level.
+        level: FeatureLevel,
+        /// The version of the cluster state whose members were checked.
+        expect_version: u64,
+    },
+    /// Begins or ends maintenance mode.
+    SetMaintenance(bool),
+    /// The primary's agent holds its lease open: see [`crate::hold`].
+    BeginHold {
+        /// The generation of the lease.
+        generation: Generation,
+        /// The longest duration, ms. None: until maintenance mode ends.
+        limit_ms: Option<u64>,
+    },
+    /// No guard relies on the hold any more.
+    EndHold {
+        /// The hold.
+        version: u64,
+        /// How that is known.
+        why: String,
+    },
     /// Something happened that is worth keeping.
     Note {
         /// The rule that fired.
@@ -237,12 +260,14 @@ impl Record {
 
     fn change(&mut self, at: u64, change: &Change) -> Result<Option<(String, String)>, Rejected> {
         let event = |rule: &str, text: String| Ok(Some((rule.to_owned(), text)));
+        self.check_barrier(change)?;
         match change {
             Change::Init { cluster, policy, member } => {
                 if self.cluster.is_some() {
                     return Err(refused("the cluster is initialised already"));
                 }
                 policy.validate()?;
+                self.feature_level = policy.feature_level();
                 self.last_node = member.node;
                 self.cluster = Some((**cluster).clone());
                 self.policy = (**policy).clone();
@@ -571,6 +596,14 @@ impl Record {
                 self.tokens.push(token.clone());
                 event("token", "join token issued".into())
             }
+            Change::RaiseFeatureLevel { level, expect_version } => {
+                event("feature-level", self.raise_feature_level(*level, *expect_version)?)
+            }
+            Change::SetMaintenance(on) => event("maintenance", self.set_maintenance(*on)?),
+            Change::BeginHold { generation, limit_ms } => {
+                event("lease-hold", self.begin_hold(*generation, *limit_ms)?)
+            }
+            Change::EndHold { version, why } => event("lease-hold", self.end_hold(*version, why)?),
             Change::Backup(change) => self.change_backups(at, change),
             Change::Note { rule, text } => event(rule, text.clone()),
         }

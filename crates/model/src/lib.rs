@@ -1,12 +1,13 @@
 //! Plain data shared by every part of `sempre`.
 //!
 //! Nothing in this crate does IO, reads a clock or draws a random number. The types fall into
-//! seven groups:
+//! these groups:
 //!
 //! * [`ids`]: names and counters (member, generation, LSN, timeline);
 //! * [`policy`] and [`member`]: what an operator decides;
 //! * [`record`] and [`command`] (and of it [`restart`]): what the members agree on through Raft,
 //!   and the only ways to change it;
+//! * [`feature`] and [`hold`]: the feature level, and a lease that needs no renewals;
 //! * [`group`]: databases that agree among themselves on what is committed;
 //! * [`observation`]: what a member says of itself and of the others;
 //! * [`backup`]: where backups are, and what came of them;
@@ -15,7 +16,9 @@
 pub mod backup;
 pub mod care;
 pub mod command;
+pub mod feature;
 pub mod group;
+pub mod hold;
 pub mod ids;
 mod joining;
 pub mod member;
@@ -27,6 +30,7 @@ mod refusal;
 pub mod restart;
 
 pub use command::{Command, Rejected};
+pub use feature::FeatureLevel;
 pub use group::{GroupView, Topology};
 pub use ids::{Generation, Lsn, MemberId, NodeId, Timeline};
 pub use member::{Member, MemberKind, Path, Tags};

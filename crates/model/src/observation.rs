@@ -3,6 +3,7 @@
 use crate::{
     GroupView,
     backup::{ArchiveView, BackupProgress, Restored},
+    feature::Features,
     ids::{Generation, Lsn, MemberId, NodeId, Timeline},
     record::{Fenced, SyncSet},
 };
@@ -168,11 +169,19 @@ pub struct Replay {
     pub paused: bool,
     /// The commit time of the last replayed transaction, ms since 1970.
     pub last_commit_unix_ms: Option<u64>,
-    /// The age of the oldest received WAL that is not replayed yet, ms. The agent measures it.
+    /// The age of the primary's oldest WAL that is not replayed here yet, ms. The agent measures it.
     pub delay_ms: u64,
 }
 
 impl Replay {
+    /// A longer delay makes a standby stale, ms.
+    pub const STALE_MS: u64 = 10_000;
+
+    /// Queries on this standby see old data.
+    pub fn is_stale(&self) -> bool {
+        self.paused || self.delay_ms > Self::STALE_MS
+    }
+
     fn is_default(&self) -> bool {
         *self == Self::default()
     }
@@ -218,6 +227,16 @@ pub struct LeaseView {
     pub remaining_ms: u64,
 }
 
+/// A planned stop that an agent announces in its last heartbeats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stopping {
+    /// The agent stops, and the database keeps running.
+    Agent,
+    /// The agent and the database stop.
+    Member,
+}
+
 /// What a member says with each heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observation {
@@ -231,8 +250,17 @@ pub struct Observation {
     pub seq: u64,
     /// Of the agent.
     pub agent_version: String,
+    /// The feature levels of its binary and its member directory.
+    #[serde(default)]
+    pub features: Features,
+    /// The agent is stopping.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopping: Option<Stopping>,
     /// The record it acts on.
     pub record_version: u64,
+    /// The configuration is being loaded: `pending_restart` may be out of date.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub configuring: bool,
     /// The generation it acts on.
     pub generation: Generation,
     /// The Raft leader it follows.
@@ -270,6 +298,12 @@ pub struct Observation {
     pub warming: bool,
     /// The lease it holds.
     pub lease: Option<LeaseView>,
+    /// Primary: its guard holds the lease open.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lease_held: bool,
+    /// Its guard was started by a release that cannot hold a lease.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub guard_outdated: bool,
     /// Whom it hears, by path.
     pub heard: BTreeMap<MemberId, Vec<PathView>>,
     /// WAL that it keeps in repositories, by repository.
@@ -304,7 +338,10 @@ impl Observation {
             incarnation: 0,
             seq: 0,
             agent_version: String::new(),
+            features: Features::default(),
+            stopping: None,
             record_version: 0,
+            configuring: false,
             generation: Generation(0),
             raft_leader: None,
             database: None,
@@ -319,6 +356,8 @@ impl Observation {
             hand_over_ready: false,
             warming: false,
             lease: None,
+            lease_held: false,
+            guard_outdated: false,
             heard: BTreeMap::new(),
             archives: BTreeMap::new(),
             fenced_archives: BTreeMap::new(),

@@ -30,6 +30,9 @@ pub enum OnCrash {
     Failover,
 }
 
+/// The default of `agent_restart_ms`. It is not stored, so it must never change.
+const AGENT_RESTART_MS: u64 = 60_000;
+
 /// The policy of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -67,6 +70,10 @@ pub struct Policy {
     pub sync_timeout_ms: u64,
     /// After a start of everything, how long the last primary is waited for, ms.
     pub startup_grace_ms: u64,
+    /// How long the primary keeps running after a planned stop of its agent, ms. No failover
+    /// happens in that time. 0: the agent switches over before it stops.
+    #[serde(skip_serializing_if = "Policy::is_default_agent_restart")]
+    pub agent_restart_ms: u64,
     /// Promote as soon as the sync set is fenced, without waiting for the old lease to end.
     /// The old primary can then no longer commit, but may serve stale reads until its lease ends.
     pub fast_promotion: bool,
@@ -156,6 +163,7 @@ impl Default for Policy {
             hang_ms: 2_000,
             sync_timeout_ms: 1_000,
             startup_grace_ms: 10_000,
+            agent_restart_ms: AGENT_RESTART_MS,
             fast_promotion: false,
             on_crash: OnCrash::Auto,
             drain_timeout_ms: 1_000,
@@ -219,7 +227,7 @@ pub enum PolicyError {
 impl Policy {
     /// Checks that the values fit together. Every change goes through here as a whole.
     pub fn validate(&self) -> Result<(), PolicyError> {
-        let rules: [(bool, String); 13] = [
+        let rules: [(bool, String); 14] = [
             (self.heartbeat_ms >= 20, "heartbeat_ms must be at least 20".into()),
             (
                 self.detect_ms >= 2 * self.heartbeat_ms,
@@ -264,6 +272,7 @@ impl Policy {
             ),
             (self.election_max_ms <= 60_000, "election_max_ms must be at most 60000 (1 minute)".into()),
             (self.clock_drift_ppm <= 100_000, "clock_drift_ppm must be at most 100000 (10 %)".into()),
+            (self.agent_restart_ms <= 3_600_000, "agent_restart_ms must be at most 3600000 (1 hour); use maintenance mode for longer work".into()),
             (self.hang_ms >= 500, "hang_ms must be at least 500".into()),
             (
                 self.durability == Durability::Async || self.sync_count >= 1,
@@ -278,6 +287,10 @@ impl Policy {
             None => Ok(()),
             Some((_, why)) => Err(PolicyError::Contradiction(why)),
         }
+    }
+
+    pub(crate) fn is_default_agent_restart(ms: &u64) -> bool {
+        *ms == AGENT_RESTART_MS
     }
 
     /// A lease as the voters count it: the term plus what two clocks may drift apart meanwhile.

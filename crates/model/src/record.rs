@@ -3,7 +3,9 @@
 
 use crate::{
     backup::Backups,
+    feature::FeatureLevel,
     group::Topology,
+    hold::{Hold, Maintenance},
     ids::{Generation, Lsn, MemberId, NodeId, Timeline},
     member::{Member, MemberKind},
     policy::Policy,
@@ -282,6 +284,9 @@ pub struct Event {
 pub struct Record {
     /// Counts accepted commands.
     pub version: u64,
+    /// The commands and formats that every member can read.
+    #[serde(default, skip_serializing_if = "FeatureLevel::is_first")]
+    pub feature_level: FeatureLevel,
     /// None until `init`.
     pub cluster: Option<Cluster>,
     /// The policy.
@@ -308,6 +313,12 @@ pub struct Record {
     pub sync_wanted: SyncSet,
     /// Nothing automatic happens.
     pub paused: bool,
+    /// Maintenance mode. It includes `paused`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<Maintenance>,
+    /// The primary's lease is valid without renewals.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hold: Option<Hold>,
     /// Wished change of primary.
     pub switchover: Option<Switchover>,
     /// Members whose database is to be restarted, and the record version of the wish.

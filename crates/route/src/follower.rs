@@ -56,7 +56,11 @@ pub struct Follower {
     places: watch::Receiver<Places>,
     tls: Option<Arc<ClientConfig>>,
     warmed: Warmed,
+    held: watch::Receiver<Held>,
 }
+
+/// The primary and its generation, while the newest table says that its lease is held.
+type Held = Option<(MemberId, Generation)>;
 
 /// For whom the router has warmed up its sessions, once there is a router.
 type Warmed = Arc<OnceLock<watch::Receiver<Option<MemberId>>>>;
@@ -72,6 +76,7 @@ impl Follower {
     ) -> (watch::Receiver<Arc<Table>>, Arc<dyn Verifier>) {
         let (publish, table) = watch::channel(Arc::new(Table::default()));
         let (publish_places, places) = watch::channel(Places::new());
+        let (publish_held, held) = watch::channel(None);
         let (report, news) = mpsc::channel(QUEUE);
         let (beats, pulses) = mpsc::channel(QUEUE);
         let warmed = Warmed::default();
@@ -79,6 +84,7 @@ impl Follower {
             router: rand::random_range(1..=u64::MAX),
             publish,
             publish_places,
+            publish_held,
             report,
             answers: BTreeMap::new(),
             known: BTreeSet::new(),
@@ -91,7 +97,7 @@ impl Follower {
         };
         members.into_iter().for_each(|endpoint| following.learn(endpoint));
         tokio::spawn(following.run(news, pulses));
-        (table, Arc::new(Follower { places, tls, warmed }))
+        (table, Arc::new(Follower { places, tls, warmed, held }))
     }
 
     /// Asks a member at all its addresses at once: one of them may be on a dead network, or another member's by now.
@@ -125,9 +131,16 @@ impl Verifier for Follower {
         // All its addresses at once: one dead network must not delay the answer.
         let mut answers: FuturesUnordered<_> =
             places.iter().map(|place| ask(place, self.tls.clone(), member, generation)).collect();
+        let mut refused = false;
         while let Some(holds) = answers.next().await {
-            if holds {
-                return true;
+            match holds {
+                Some(true) => return true,
+                Some(false) => refused = true,
+                // Another address may be on a dead network, so its answer is not waited for.
+                None if !refused && *self.held.borrow() == Some((member.clone(), generation)) => {
+                    return true;
+                }
+                None => {}
             }
         }
         false
@@ -153,23 +166,24 @@ impl Verifier for Follower {
     }
 }
 
+/// Whether the member holds the lease. None: its agent did not answer.
 async fn ask(
     (host, port): &Endpoint,
     tls: Option<Arc<ClientConfig>>,
     member: &MemberId,
     generation: Generation,
-) -> bool {
+) -> Option<bool> {
     let path = format!("{VERIFY_PATH}?generation={generation}");
     match Client::new(host, *port, tls).get(&path, VERIFY_TIMEOUT).await {
         Ok((StatusCode::OK, body)) => {
             // The whole answer is compared: another member may have taken over the address.
             let want = VerifyAnswer { member: member.clone(), generation, holds: true };
-            serde_json::from_slice::<VerifyAnswer>(&body).is_ok_and(|answer| answer == want)
+            Some(serde_json::from_slice::<VerifyAnswer>(&body).is_ok_and(|answer| answer == want))
         }
-        Ok(_) => false,
+        Ok(_) => Some(false),
         Err(error) => {
             tracing::debug!(host, port, %error, "no answer about the lease");
-            false
+            None
         }
     }
 }
@@ -180,6 +194,7 @@ struct Following {
     router: u64,
     publish: watch::Sender<Arc<Table>>,
     publish_places: watch::Sender<Places>,
+    publish_held: watch::Sender<Held>,
     report: mpsc::Sender<News>,
     answers: BTreeMap<Endpoint, TableAnswer>,
     known: BTreeSet<Endpoint>,
@@ -252,6 +267,9 @@ impl Following {
             .max_by_key(|answer| (answer.table.generation, answer.confirmed, answer.table.version));
         let Some(best) = best else { return };
         if self.best.as_ref().is_none_or(|known| best.table.generation >= known.generation) {
+            let primary = best.table.primary.as_ref().filter(|_| best.table.held);
+            self.publish_held
+                .send_replace(primary.map(|p| (p.member.clone(), best.table.generation)));
             self.best = Some(best.table.clone());
         }
         self.publish();

@@ -88,6 +88,10 @@ pub struct Table {
     /// sessions of this generation are cut.
     #[serde(default)]
     pub primary_stopped: bool,
+    /// The primary cannot be replaced at present, and its agent may be stopped. A router that gets
+    /// no answer from that agent lets clients in.
+    #[serde(default)]
+    pub held: bool,
     /// The primary is about to hand over (a switchover was asked for). No new session is led to
     /// it. Sessions that are carried begin no new transaction there, and leave it when they are idle.
     #[serde(default)]

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 #[async_trait::async_trait]
 pub trait Verifier: Send + Sync {
     /// "Do you hold the lease of this generation right now, and does your database admit
-    /// clients?" No answer is a no. The router gives up on its own after
+    /// clients?" No answer is a no, unless [`crate::Table::held`] is set. The router gives up on its own after
     /// [`crate::VERIFY_TIMEOUT`].
     ///
     /// The router connects to the database first and asks then. So the connection leads to a

@@ -3,8 +3,17 @@
 use super::{Event, Looper};
 use crate::{clock, executor::Job, member_dir::Applied};
 use sempre_decide::{Millis, group::member::comes_in_vain, member};
+use sempre_model::observation::Stopping;
 
 impl Looper {
+    /// A job that failed waits for its retry, and a member that stops starts no database.
+    pub(super) fn may_start(&self, job: &Job, now: Millis) -> bool {
+        let state = &self.state;
+        let stays_down =
+            state.stopping == Some(Stopping::Member) && state.guard.postmaster.is_none();
+        state.backoff.allows(job.name(), now) && (is_fence(job) || !stays_down)
+    }
+
     pub(super) fn start(&mut self, job: Job) {
         let now = clock::now_ms();
         if matches!(job, Job::HouseKeeping { .. }) {
@@ -33,6 +42,7 @@ impl Looper {
         self.state.busy = job.busy().map(str::to_owned);
         let running = tokio::spawn(task);
         if !is_fence(&job) {
+            self.job_began = now;
             self.job = Some((job.clone(), running.abort_handle()));
         }
         let events = self.events.clone();

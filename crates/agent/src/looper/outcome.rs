@@ -15,7 +15,8 @@ use sempre_decide::{
 use sempre_model::{observation::Role, record::Phase};
 
 impl Looper {
-    pub(super) fn take_report(&mut self, report: Report, now: Millis) {
+    pub(super) fn take_report(&mut self, mut report: Report, now: Millis) {
+        report.database.replay.delay_ms = self.state.replay_delay_ms(&report, now);
         let old = &self.state.report;
         let in_group = |report: &Report| {
             report.database.group.as_ref().map(|group| (group.ready, group.cut, group.size))
@@ -29,6 +30,7 @@ impl Looper {
                     || old.database.lsn != report.database.lsn));
         if report.answers && !old.answers {
             self.state.succeeded();
+            self.state.configuring = true;
             self.look_after_soon(now);
         }
         let streams = report.database.streaming_from.is_some();
@@ -54,6 +56,15 @@ impl Looper {
         }
         self.state.busy = None;
         self.news = true;
+        let began = if is_fence(&job) { now } else { self.job_began };
+        // A failed start has a longer delay of its own, and is reported with the database's state.
+        let has_own_delay =
+            job.is_attempt() && !matches!(job, Job::Step(member::Step::Promote { .. }));
+        let error = result.as_ref().err().filter(|_| !has_own_delay);
+        self.state.backoff.note(job.name(), error.map(String::as_str), began, now);
+        if matches!(job, Job::HouseKeeping { .. }) {
+            self.state.configuring &= self.state.settings_differ;
+        }
         // What the job did to the guard is known before the next step is chosen.
         let status = self.guard.status().borrow().clone();
         self.take_guard(status);
@@ -103,7 +114,10 @@ impl Looper {
                 if let Some(database) = done.observed {
                     self.reports_from = now + 1;
                     let (answers, hung) = (true, false);
-                    self.take_report(Report { asked_at: now, database, answers, hung }, now);
+                    self.take_report(
+                        Report { asked_at: now, database, answers, hung, control_error: None },
+                        now,
+                    );
                 }
                 if done.fenced.is_some() {
                     self.state.fenced = done.fenced;

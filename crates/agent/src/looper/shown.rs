@@ -1,7 +1,7 @@
 //! What the loop shows to REST and routing: a copy, so that nobody waits for it.
 
-use crate::state::State;
-use sempre_decide::Millis;
+use crate::{clock, state::State};
+use sempre_decide::{LeaderView, Millis};
 use sempre_guard::GuardStatus;
 use sempre_model::{MemberId, Record};
 use std::{collections::BTreeMap, sync::Arc};
@@ -22,6 +22,33 @@ pub struct Shown {
 }
 
 impl Shown {
+    /// Calls `decide` with the view that decisions are made from.
+    pub fn with_view<T>(&self, decide: impl FnOnce(&LeaderView) -> T) -> T {
+        let voting =
+            self.record.members.values().filter(|m| self.standing.voters.contains(&m.node));
+        decide(&LeaderView {
+            record: &self.record,
+            me: &self.me,
+            now: clock::now_ms(),
+            now_unix_ms: clock::now_unix_ms(),
+            started: self.started,
+            since: self.since,
+            since_before_start: self.since_before_start,
+            voters: &voting.map(|member| member.name.clone()).collect(),
+            heard: &self.heard,
+        })
+    }
+
+    /// The cluster state names this member as the primary.
+    pub fn is_primary(&self) -> bool {
+        self.record.primary.as_ref() == Some(&self.me)
+    }
+
+    /// A majority of the voters was heard within the detection time.
+    pub fn hears_majority(&self) -> bool {
+        self.with_view(|view| view.hears_majority())
+    }
+
     /// Before the first event.
     pub fn empty(state: &State) -> Self {
         Self {

@@ -143,6 +143,7 @@ routes! {
     post "/v1/failover" v1::act;
     post "/v1/pause" v1::act;
     post "/v1/resume" v1::act;
+    post "/v1/maintenance" v1::act;
     post "/v1/restart" v1::act;
     delete "/v1/restart" v1::cancel_restart;
     post "/v1/reload" v1::act;

@@ -35,6 +35,10 @@ pub fn render_status(status: &Status, colours: bool, width: u16) -> String {
 
 fn headline(status: &Status, paint: Paint, width: u16) -> Vec<String> {
     let (mark, tone, state) = match (status.writable, status.paused) {
+        (true, _) if status.maintenance => ("●", Tone::Warn, "writable, maintenance mode"),
+        (false, _) if status.maintenance => {
+            ("○", Tone::Bad, "not known to be writable, maintenance mode")
+        }
         (true, false) => ("●", Tone::Good, "writable"),
         (true, true) => ("●", Tone::Warn, "writable, paused"),
         (false, false) => ("○", Tone::Bad, "no writes now"),

@@ -2,7 +2,7 @@
 
 use crate::snapshot::Snapshot;
 use sempre_model::{
-    GroupView, Member, MemberId, MemberKind, Phase, Tags,
+    FeatureLevel, GroupView, Member, MemberId, MemberKind, Phase, Tags,
     observation::{Database, DiskState, ProcessState, Role},
     restart::ScheduledRestart,
 };
@@ -134,6 +134,9 @@ pub struct MemberStatus {
     pub notes: Vec<String>,
     /// Its agent's version.
     pub agent_version: Option<String>,
+    /// The highest feature level that its agent supports. None: it was never heard.
+    #[serde(default)]
+    pub feature_level: Option<FeatureLevel>,
     /// A restart was asked for and is not done.
     pub restart_requested: bool,
     /// A restart that is to come at its time.
@@ -145,7 +148,10 @@ pub struct MemberStatus {
 
 /// Does this database let clients in, as a primary?
 pub(super) fn admits(database: &Database) -> bool {
-    database.process == ProcessState::Running && database.role == Role::Primary && database.admitted
+    database.process == ProcessState::Running
+        && database.role == Role::Primary
+        && database.admitted
+        && database.not_writable.is_none()
 }
 
 /// `host` as it stands in a URL.
@@ -179,6 +185,7 @@ pub(super) fn member_status(snapshot: &Snapshot, member: &Member) -> MemberStatu
         agent_version: observation
             .map(|o| o.agent_version.clone())
             .filter(|version| !version.is_empty()),
+        feature_level: observation.map(|o| o.features.supported),
         restart_requested: record.restarts.contains_key(name),
         scheduled_restart: record.scheduled_restarts.get(name).cloned(),
         reinit_requested: record.reinits.contains_key(name),

@@ -5,6 +5,7 @@
 
 mod files;
 mod group;
+mod health;
 mod member;
 mod oddities;
 mod repositories;
@@ -17,7 +18,7 @@ use crate::{
     snapshot::{AgentView, Snapshot},
 };
 use sempre_model::{
-    Member, MemberId, Phase, SyncSet, Topology, backup::InPlace, policy::Durability,
+    FeatureLevel, Member, MemberId, Phase, SyncSet, Topology, backup::InPlace, policy::Durability,
     record::Switchover,
 };
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,9 @@ pub struct Status {
     pub system_identifier: Option<String>,
     /// PostgreSQL's major version.
     pub major_version: Option<u32>,
+    /// The cluster's feature level.
+    #[serde(default)]
+    pub feature_level: FeatureLevel,
     /// Who says all this.
     pub answered_by: MemberId,
     /// When, ms since 1970.
@@ -51,6 +55,9 @@ pub struct Status {
     pub sync: SyncStatus,
     /// Nothing automatic happens.
     pub paused: bool,
+    /// Maintenance mode: agents may be stopped, and no member is promoted.
+    #[serde(default)]
+    pub maintenance: bool,
     /// The wished change of primary.
     pub switchover: Option<Switchover>,
     /// The cluster is being brought back to an earlier moment.
@@ -131,6 +138,7 @@ pub fn status(snapshot: &Snapshot) -> Status {
         cluster: snapshot.cluster_name().to_owned(),
         system_identifier: cluster.and_then(|c| c.system_identifier).map(|id| id.to_string()),
         major_version: cluster.and_then(|c| c.major_version),
+        feature_level: record.feature_level,
         answered_by: snapshot.me.clone(),
         at_unix_ms: snapshot.now_unix_ms,
         record_version: record.version,
@@ -151,6 +159,7 @@ pub fn status(snapshot: &Snapshot) -> Status {
             wished_k: if policy.durability == Durability::Async { 0 } else { policy.sync_count },
         },
         paused: record.paused,
+        maintenance: record.maintenance.is_some(),
         switchover: record.switchover.clone(),
         in_place: record.backups.in_place.clone(),
         raft: RaftStatus {

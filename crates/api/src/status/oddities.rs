@@ -1,6 +1,6 @@
 //! The reason for anything odd.
 
-use super::{MemberRole, MemberStatus, PathState, Status, group, repositories};
+use super::{MemberRole, MemberStatus, PathState, Status, group, health, repositories};
 use crate::{
     codes::{self, Code},
     render::cause_words,
@@ -10,7 +10,7 @@ use crate::{
 use sempre_model::{
     MemberKind, Phase,
     backup::Stage,
-    observation::{DiskState, ProcessState, Role},
+    observation::{DiskState, ProcessState, Role, Stopping},
     policy::Durability,
 };
 use serde::{Deserialize, Serialize};
@@ -46,6 +46,7 @@ pub(super) fn oddities(snapshot: &Snapshot, status: &Status) -> Vec<Oddity> {
     let mut found = Vec::new();
     cluster(snapshot, status, &mut found);
     sync_set(status, &mut found);
+    health::cluster(snapshot, &mut found);
     for member in &status.members {
         scheduled_restart(snapshot, member, &mut found);
         members(snapshot, status, member, &mut found);
@@ -111,7 +112,7 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Oddity>) {
             "it was requested",
             since(snapshot, *began_unix_ms, "wait: new transactions are held meanwhile"),
         )),
-        Phase::Serving if status.lease.is_none() => found.push(odd(
+        Phase::Serving if status.lease.is_none() && record.hold.is_none() => found.push(odd(
             "the primary's lease is not seen to hold",
             match &record.primary {
                 Some(primary) if snapshot.is_silent(primary) => {
@@ -124,7 +125,7 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Oddity>) {
         )),
         Phase::Serving => {}
     }
-    if record.paused {
+    if record.paused && record.maintenance.is_none() {
         found.push(odd(
             "the cluster is paused: nothing automatic happens",
             "an operator asked for it",
@@ -225,7 +226,11 @@ fn members(snapshot: &Snapshot, status: &Status, member: &MemberStatus, found: &
     if snapshot.is_silent(name) {
         found.push(odd(
             format!("{name} is silent for {}", show_ms(seen.age_ms)),
-            "its machine, its agent, or every path to it is down",
+            match seen.observation.stopping {
+                Some(Stopping::Agent) => "its agent was stopped, and left the database running",
+                Some(Stopping::Member) => "the member was stopped",
+                None => "its machine, its agent, or every path to it is down",
+            },
             format!("look at machine {name}; it rejoins by itself when it is back"),
         ));
         kept_wal(snapshot, member, found);
@@ -321,7 +326,7 @@ fn database_oddities(
         )),
         ProcessState::Crashed | ProcessState::Hung | ProcessState::Stopped if member.busy.is_none() => {
             let do_ = if status.paused {
-                "nothing is done about it while the cluster is paused: `sempre resume`"
+                "nothing is done about it while the cluster is paused: `sempre resume`, or `sempre restart`"
             } else {
                 "wait: it is started again or replaced"
             };
@@ -333,11 +338,16 @@ fn database_oddities(
         }
         _ => {}
     }
+    health::database(name, database, found);
     if !database.pending_restart.is_empty() {
+        let mut all = snapshot.seen.values().filter_map(|seen| seen.observation.database.as_ref());
         found.push(odd(
             format!("{name} waits for a restart"),
             format!("these parameters need one: {}", database.pending_restart.join(", ")),
-            format!("`sempre restart {name}`"),
+            match all.any(|database| database.configuration_error.is_some()) {
+                true => "correct the configuration first".to_owned(),
+                false => format!("`sempre restart {name}`"),
+            },
         ));
     }
     if member.role == MemberRole::FormerPrimary {
@@ -366,7 +376,7 @@ fn standby(
     if database.streaming_from.is_none() {
         found.push(odd(
             format!("{name} does not stream"),
-            member.notes.first().cloned().unwrap_or_else(|| "it has no connection to its upstream".into()),
+            database.replication_error.as_ref().or(member.notes.first()).cloned().unwrap_or_else(|| "it has no connection to its upstream".into()),
             format!("wait: it is pointed to the primary, rewound or copied afresh; if it lasts, `sempre reinit {name}`"),
         ));
         kept_wal(snapshot, member, found);
@@ -388,7 +398,7 @@ fn standby(
             "it has the WAL, but replays it more slowly than the primary writes, or a query holds replay up",
             "look for long queries there; it gets no read-only clients meanwhile",
         )),
-        _ => {}
+        _ => found.extend(health::late_replay(name, database)),
     }
     if let Some(wished) = &member.tags.replicate_from
         && database.streaming_from.as_ref() != Some(wished)

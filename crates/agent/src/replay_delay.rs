@@ -1,0 +1,43 @@
+//! Measures how old the data on a standby are, by its own clock.
+//!
+//! The commit time of the last replayed transaction cannot tell: it is also old when the primary
+//! is idle, and it depends on two wall clocks.
+
+use sempre_decide::Millis;
+use sempre_model::Lsn;
+use std::collections::VecDeque;
+
+/// The most samples that are kept. Beyond it, the delay is underestimated as replay catches up.
+const SAMPLES_MAX: usize = 16_384;
+
+/// The WAL positions that are not replayed yet, and when each was first seen.
+#[derive(Default)]
+pub struct ReplayDelay(VecDeque<(Millis, Lsn)>);
+
+impl ReplayDelay {
+    /// Takes the known end of WAL and the replay position. Returns the delay, ms.
+    pub fn sample(&mut self, end: Lsn, replayed: Lsn, now: Millis) -> u64 {
+        // After a failover, the old primary's last WAL may never arrive.
+        self.0.retain(|(_, lsn)| replayed < *lsn && *lsn <= end);
+        let newest = self.0.back().map_or(replayed, |(_, lsn)| *lsn);
+        if end > newest && self.0.len() < SAMPLES_MAX {
+            self.0.push_back((now, end));
+        }
+        self.0.front().map_or(0, |(seen, _)| now.saturating_sub(*seen))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delay_is_the_age_of_the_oldest_wal_that_is_not_replayed() {
+        let mut delay = ReplayDelay::default();
+        assert_eq!(delay.sample(Lsn(10), Lsn(10), 0), 0);
+        assert_eq!(delay.sample(Lsn(20), Lsn(10), 60_000), 0, "the primary was idle");
+        assert_eq!(delay.sample(Lsn(30), Lsn(10), 61_000), 1_000);
+        assert_eq!(delay.sample(Lsn(40), Lsn(20), 65_000), 4_000);
+        assert_eq!(delay.sample(Lsn(25), Lsn(25), 70_000), 0, "a failover discarded the rest");
+    }
+}

@@ -1,0 +1,45 @@
+//! The parts of a heartbeat that describe the member's health.
+
+use super::{Report, State};
+use sempre_decide::Millis;
+use sempre_model::{
+    Topology,
+    observation::{Role, Warning},
+};
+
+impl State {
+    /// Explanations for `status`. The first is shown as the cause when the database is down.
+    pub(super) fn all_notes(&self) -> Vec<String> {
+        let crash = self.crash_log.iter().filter(|_| self.crashed_at.is_some());
+        let own = self.last_failure.iter().chain(crash).chain(&self.notes).chain(&self.hba_trouble);
+        own.cloned().chain(self.backups.notes()).collect()
+    }
+
+    pub(super) fn warnings(&self, now: Millis) -> Vec<Warning> {
+        let failing = self.backoff.persistent(now).map(|(job, error)| {
+            let what = format!("{} repeatedly fails at: {job}", self.me);
+            Warning::new(what, error, "remove the cause; the agent keeps trying")
+        });
+        self.config_warnings.iter().chain(&self.findings.warnings).cloned().chain(failing).collect()
+    }
+
+    /// The running database has not loaded the configuration, or its effect is not known yet.
+    pub(super) fn is_configuring(&self) -> bool {
+        let is_late = self.configuring && self.record.topology() == Topology::Standbys;
+        self.report.answers && (self.settings_differ || is_late)
+    }
+
+    /// Takes a sample of a standby's replay position. Returns its delay, ms.
+    pub fn replay_delay_ms(&mut self, report: &Report, now: Millis) -> u64 {
+        let own = &report.database;
+        let is_current = report.answers && report.control_error.is_none();
+        if !is_current || own.role != Role::Standby || self.record.topology() == Topology::Group {
+            self.replay_delay = Default::default();
+            return 0;
+        }
+        let primary = self.record.primary.as_ref().and_then(|primary| self.heard.get(primary));
+        let primary = primary.and_then(|heard| heard.observation.database.as_ref());
+        let end = primary.filter(|d| d.role == Role::Primary).map_or(own.lsn, |d| d.lsn);
+        self.replay_delay.sample(end.max(own.lsn), own.replay_lsn, now)
+    }
+}

@@ -1,0 +1,32 @@
+//! Decides when the cluster feature level rises.
+//!
+//! The rise has two steps, so that an older binary never opens a log that it cannot read. Each
+//! member first marks its member directory, once it sees that all members support the level. The
+//! Raft leader raises the level when all members report the mark.
+
+use crate::LeaderView;
+use sempre_model::{FeatureLevel, MemberId, command::Change, feature::Features};
+
+/// The lowest level of all members. A member that is not heard may have been downgraded.
+fn lowest(view: &LeaderView, level: fn(Features) -> FeatureLevel) -> FeatureLevel {
+    let of = |name| view.observation(name).map(|o| level(o.features)).unwrap_or_default();
+    view.record.members.keys().map(of).min().unwrap_or_default()
+}
+
+/// The level that this member's directory must be marked with.
+pub fn level_to_prepare(view: &LeaderView) -> FeatureLevel {
+    lowest(view, |features| features.supported).max(view.record.feature_level)
+}
+
+/// Raises the level when every member has prepared for it.
+pub(crate) fn raise_level(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+    let level = lowest(view, |features| features.prepared);
+    (level > view.record.feature_level)
+        .then_some(Change::RaiseFeatureLevel { level, expect_version: view.record.version })
+}
+
+/// The members that are not known to support `level`.
+pub fn members_below<'a>(view: &LeaderView<'a>, level: FeatureLevel) -> Vec<&'a MemberId> {
+    let supports = |name| view.observation(name).is_some_and(|o| o.features.supported >= level);
+    view.record.members.keys().filter(|name| !supports(*name)).collect()
+}

@@ -1,0 +1,169 @@
+//! The cluster feature level, which protects rolling upgrades.
+//!
+//! A release that adds a Raft command, a policy key or a stored field that an older release cannot
+//! read adds a feature level. The cluster's level rises only after every member has prepared for
+//! the next one, and [`Change::feature_level`] keeps newer commands out of the log until then.
+//!
+//! | level | adds |
+//! |---|---|
+//! | 1 | the first release |
+//! | 2 | maintenance mode, lease holds, the policy key `agent_restart_ms` |
+
+use crate::{
+    Policy, Record,
+    command::{Change, Rejected},
+    refusal::{refused, stale},
+};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A set of commands and stored formats. Each level includes the levels below it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct FeatureLevel(pub u16);
+
+impl FeatureLevel {
+    /// The level of the first release, which does not report one.
+    pub const FIRST: Self = Self(1);
+    /// The level that adds maintenance mode and lease holds.
+    pub const LEASE_HOLD: Self = Self(2);
+    /// The highest level that this binary supports.
+    pub const SUPPORTED: Self = Self(2);
+
+    pub(crate) fn is_first(&self) -> bool {
+        *self == Self::FIRST
+    }
+}
+
+impl Default for FeatureLevel {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The feature levels that a member reports in its heartbeats.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Features {
+    /// The highest level that its binary supports.
+    pub supported: FeatureLevel,
+    /// The level that its member directory is marked with. An older binary refuses the directory.
+    pub prepared: FeatureLevel,
+}
+
+impl Policy {
+    /// The level that a member needs to read this policy.
+    pub fn feature_level(&self) -> FeatureLevel {
+        match Self::is_default_agent_restart(&self.agent_restart_ms) {
+            true => FeatureLevel::FIRST,
+            false => FeatureLevel::LEASE_HOLD,
+        }
+    }
+}
+
+impl Change {
+    /// The level that the cluster must have before this change is proposed.
+    ///
+    /// The match has no wildcard, so that a new command must be given a level.
+    pub fn feature_level(&self) -> FeatureLevel {
+        match self {
+            Change::SetMaintenance(_) | Change::BeginHold { .. } | Change::EndHold { .. } => {
+                FeatureLevel::LEASE_HOLD
+            }
+            Change::SetPolicy { policy, .. } => policy.feature_level(),
+            Change::Together(changes) => {
+                changes.iter().map(Change::feature_level).max().unwrap_or_default()
+            }
+            // It has no reader but its proposer.
+            Change::Init { .. }
+            // It is proposed only when every member can read it.
+            | Change::RaiseFeatureLevel { .. }
+            | Change::Identify { .. }
+            | Change::Bootstrap { .. }
+            | Change::PutMember { .. }
+            | Change::RemoveMember { .. }
+            | Change::SetParameters { .. }
+            | Change::SetHba { .. }
+            | Change::BeginFailover { .. }
+            | Change::Promote { .. }
+            | Change::ConfirmServing { .. }
+            | Change::SetSync { .. }
+            | Change::BeginHandOver { .. }
+            | Change::AbortHandOver { .. }
+            | Change::RequestSwitchover(_)
+            | Change::CancelSwitchover
+            | Change::SetPaused(_)
+            | Change::RequestRestart(_)
+            | Change::RestartDone(_)
+            | Change::ScheduleRestart { .. }
+            | Change::CancelRestart(_)
+            | Change::EndScheduledRestart { .. }
+            | Change::RequestReinit(_)
+            | Change::ReinitDone(_)
+            | Change::IssueToken(_)
+            | Change::Backup(_)
+            | Change::Note { .. } => FeatureLevel::FIRST,
+        }
+    }
+}
+
+impl Record {
+    /// Refuses a change that some member might not be able to read.
+    pub fn check_feature_level(&self, change: &Change) -> Result<(), Rejected> {
+        let (needed, level) = (change.feature_level(), self.feature_level);
+        if needed <= level {
+            return Ok(());
+        }
+        Err(refused(format!("it needs feature level {needed}, and the cluster has level {level}")))
+    }
+
+    pub(crate) fn raise_feature_level(
+        &mut self,
+        level: FeatureLevel,
+        expect_version: u64,
+    ) -> Result<String, Rejected> {
+        if expect_version != self.version || level <= self.feature_level {
+            return Err(stale("the cluster state changed after the members were checked"));
+        }
+        self.feature_level = level;
+        Ok(format!("feature level {level}: every member supports it"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_level_state_has_no_field_that_the_first_release_rejects() {
+        let record = serde_json::to_value(Record::default()).unwrap();
+        for key in ["feature_level", "hold", "maintenance"] {
+            assert!(record.get(key).is_none(), "{key}");
+        }
+        // The first release rejects unknown keys in these. A new key needs a new level, and must
+        // not be written while it has its default value.
+        let keys = |value: serde_json::Value| value.as_object().unwrap().len();
+        assert_eq!(keys(record["policy"].clone()), 45);
+        assert_eq!(keys(serde_json::to_value(crate::member::Ports::default()).unwrap()), 5);
+        assert_eq!(keys(serde_json::to_value(crate::Tags::default()).unwrap()), 6);
+    }
+
+    #[test]
+    fn newer_change_is_refused_until_the_level_rises() {
+        let policy = Box::new(Policy { agent_restart_ms: 5_000, ..Policy::default() });
+        let nested = Change::Together(vec![Change::SetPolicy { policy, expect_version: None }]);
+        let mut record = Record::default();
+        for change in [&nested, &Change::SetMaintenance(true)] {
+            assert!(record.check_feature_level(change).is_err());
+        }
+        assert!(record.raise_feature_level(FeatureLevel(2), record.version + 1).is_err());
+        record.raise_feature_level(FeatureLevel(2), record.version).unwrap();
+        assert_eq!(record.check_feature_level(&nested), Ok(()));
+    }
+}
