@@ -191,6 +191,7 @@ impl Watcher {
         let since = *self.no_control_since.get_or_insert(asked_at);
         self.answered_at = now;
         self.report.asked_at = asked_at;
+        self.report.is_old = true;
         self.report.hung = false;
         self.report.answers = self.answered_pid == Some(pid);
         self.report.control_error = (now.saturating_sub(since) >= NO_CONTROL_MS).then_some(why);
@@ -199,6 +200,7 @@ impl Watcher {
     /// A database that never answered is still starting; one that did is hung after a while.
     fn unanswered(&mut self, pid: i32, now: u64, limit: u64) {
         self.report.asked_at = now;
+        self.report.is_old = true;
         self.report.control_error = None;
         let did = self.answered_pid == Some(pid);
         let silent = clock::now_ms().saturating_sub(self.answered_at);

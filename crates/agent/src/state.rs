@@ -49,6 +49,8 @@ pub struct Report {
     pub asked_at: Millis,
     /// What the database said, when it last answered.
     pub database: Database,
+    /// `database` is from an earlier report.
+    pub is_old: bool,
     /// It answers.
     pub answers: bool,
     /// It did answer before, and has not for `hang_ms`.

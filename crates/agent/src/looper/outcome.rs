@@ -16,6 +16,10 @@ use sempre_model::{observation::Role, record::Phase};
 
 impl Looper {
     pub(super) fn take_report(&mut self, mut report: Report, now: Millis) {
+        if report.is_old && report.answers {
+            // A job may have made a newer observation than the watcher's last one.
+            report.database = self.state.report.database.clone();
+        }
         report.database.replay.delay_ms = self.state.replay_delay_ms(&report, now);
         let old = &self.state.report;
         let in_group = |report: &Report| {
@@ -35,7 +39,9 @@ impl Looper {
         }
         let streams = report.database.streaming_from.is_some();
         self.state.not_streaming_since = match (report.answers, report.database.role) {
-            (true, Role::Standby) if !streams && self.state.applied.upstream.is_some() => {
+            (true, Role::Standby)
+                if !streams && !report.is_old && self.state.applied.upstream.is_some() =>
+            {
                 self.state.not_streaming_since.or(Some(now))
             }
             _ => None,
@@ -113,11 +119,9 @@ impl Looper {
                 }
                 if let Some(database) = done.observed {
                     self.reports_from = now + 1;
-                    let (answers, hung) = (true, false);
-                    self.take_report(
-                        Report { asked_at: now, database, answers, hung, control_error: None },
-                        now,
-                    );
+                    let report =
+                        Report { asked_at: now, database, answers: true, ..Report::default() };
+                    self.take_report(report, now);
                 }
                 if done.fenced.is_some() {
                     self.state.fenced = done.fenced;

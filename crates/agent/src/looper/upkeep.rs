@@ -54,7 +54,7 @@ impl Looper {
 
     /// Do commits on the running primary wait for something else than we said? An administrator can change that.
     pub(super) fn sync_was_changed(&self) -> bool {
-        let Report { asked_at, database, answers, .. } = &self.state.report;
+        let Report { asked_at, database, answers, is_old, .. } = &self.state.report;
         let Some(there) = &database.sync else { return false };
         let ours = &self.state.applied.sync;
         // MariaDB and MySQL say only how many they wait for.
@@ -62,7 +62,7 @@ impl Looper {
         let is_same =
             there.k == ours.k && (there.k == 0 || !by_name || there.members == ours.members);
         let has_settled = *asked_at > self.sync_written_at + SYNC_LOOK_MS;
-        *answers && database.role == Role::Primary && has_settled && !is_same
+        *answers && !is_old && database.role == Role::Primary && has_settled && !is_same
     }
 
     pub(super) fn housekeeping(&self, now: Millis) -> Option<Job> {

@@ -32,7 +32,7 @@ impl State {
     /// Takes a sample of a standby's replay position. Returns its delay, ms.
     pub fn replay_delay_ms(&mut self, report: &Report, now: Millis) -> u64 {
         let own = &report.database;
-        let is_current = report.answers && report.control_error.is_none();
+        let is_current = report.answers && !report.is_old;
         if !is_current || own.role != Role::Standby || self.record.topology() == Topology::Group {
             self.replay_delay = Default::default();
             return 0;

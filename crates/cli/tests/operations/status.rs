@@ -1,1 +1,60 @@
 //! Warnings, and commands that follow each other in a script.
+
+use crate::common::{
+    cluster::{Cluster, data, query},
+    psql,
+};
+use std::process::Stdio;
+
+fn warnings(cluster: &Cluster) -> String {
+    cluster.status().unwrap()["oddities"].to_string()
+}
+
+fn until_warned(cluster: &Cluster, words: &str) {
+    cluster.until(words, |cluster| warnings(cluster).contains(words).then_some(()));
+}
+
+#[test]
+fn script_sees_each_result_and_restarts_follow_the_safe_order() {
+    let cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
+    cluster.ok(&["config", "set", "postgresql.max_connections=150"]);
+    assert_eq!(warnings(&cluster).matches("waits for a restart").count(), 3);
+    cluster.refused(&["restart", "m1"], "standbys first");
+    cluster.ok(&["restart", "m2"]);
+    cluster.refused(&["switchover", "--yes", "--to", "m2"], "m3 would pause replay");
+    cluster.ok_at("m2", &["restart", "m3"]);
+    cluster.ok_at("m3", &["restart", "m1"]);
+    cluster.ok_at("m2", &["switchover", "--yes", "--to", "m3"]);
+    cluster.ok_at("m3", &["switchover", "--yes", "--to", "m1"]);
+
+    // A lower value goes to the primary first.
+    cluster.ok(&["config", "set", "postgresql.max_connections=120"]);
+    cluster.refused(&["restart", "m2"], "sempre restart m1");
+    cluster.refused(&["switchover", "--yes", "--to", "m2"], "could not replay");
+    for name in ["m1", "m2", "m3"] {
+        cluster.ok(&["restart", name]);
+    }
+    cluster.whole();
+}
+
+#[test]
+fn paused_replay_and_a_blocked_agent_are_reported_without_a_failover() {
+    let cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
+    let (primary, standby) = (cluster.member("m1"), cluster.member("m2"));
+    query(&standby.direct(), "select pg_wal_replay_pause()").unwrap();
+    until_warned(&cluster, "replay is paused on m2");
+    for _ in 0..6 {
+        let port = query(&primary.read_only(), "show port").unwrap();
+        assert_eq!(port, cluster.member("m3").port.to_string());
+    }
+    query(&standby.direct(), "select pg_wal_replay_resume()").unwrap();
+    let before = cluster.whole();
+
+    // The lock blocks the agent's queries and every login for longer than hang_ms.
+    let lock = "begin; lock table pg_authid; select pg_sleep(5); commit";
+    let mut locker =
+        psql().args([&primary.direct(), "-c", lock]).stdout(Stdio::null()).spawn().unwrap();
+    until_warned(&cluster, "the agent of m1 cannot log in to its database or query it");
+    assert!(locker.wait().unwrap().success());
+    assert_eq!(cluster.whole()["generation"], before["generation"]);
+}

@@ -1,1 +1,257 @@
 //! Planned stops, short pauses and servers that were started by hand.
+
+use crate::common::{
+    base_port,
+    cluster::{Cluster, data, dsn, query, signal},
+    program, sempre, until,
+    writer::Writer,
+};
+use nix::{sys::signal::Signal, unistd::Pid};
+use serde_json::Value;
+use std::{
+    fs,
+    os::unix::{
+        fs::{MetadataExt, PermissionsExt},
+        process::CommandExt,
+    },
+    process::{Child, Command, Stdio},
+};
+use tokio::runtime::Runtime;
+
+/// One client session. Any error fails the test.
+struct Session(Runtime, tokio_postgres::Client);
+
+impl Session {
+    fn open(dsn: &str) -> Self {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let connect = tokio_postgres::connect(dsn, tokio_postgres::NoTls);
+        let (client, connection) = runtime.block_on(connect).unwrap();
+        runtime.spawn(connection);
+        Self(runtime, client)
+    }
+
+    fn run(&self, statements: &str) {
+        self.0.block_on(self.1.batch_execute(statements)).unwrap();
+    }
+}
+
+/// A process that is killed when the test ends.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Starts `sempre route run`. Returns it with the address of its read-write port.
+fn standalone_router(cluster: &Cluster) -> (Process, String) {
+    let members: Vec<_> = cluster.members.iter().map(|member| member.rest()).collect();
+    let port = base_port();
+    let child = sempre()
+        .args(["route", "run", "--members", &members.join(",")])
+        .args(["--read-write", &format!("127.0.0.1:{port}")])
+        .args(["--read-only", &format!("127.0.0.1:{}", port + 1)])
+        .stdin(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn();
+    let (router, address) = (Process(child.unwrap()), dsn("127.0.0.1", port));
+    until("the router leads to the primary", || query(&address, "select 1").ok());
+    (router, address)
+}
+
+/// Sends SIGTERM to an agent, and waits until it has exited.
+fn stop_agent(cluster: &mut Cluster, name: &str) {
+    let pid = cluster.agent(name);
+    signal(pid, Signal::SIGTERM);
+    until("the agent exits", || {
+        fs::read_to_string(format!("/proc/{pid}/stat")).unwrap().contains(") Z ").then_some(())
+    });
+    cluster.kill_agent(name);
+}
+
+fn member<'a>(status: &'a Value, name: &str) -> &'a Value {
+    status["members"].as_array().unwrap().iter().find(|member| member["name"] == name).unwrap()
+}
+
+/// Waits until a member has been silent for longer than the lease, and than routing waits.
+fn until_long_silent(cluster: &Cluster, name: &str) -> Value {
+    cluster.until("the agent has been silent for 6 s", |cluster| {
+        cluster.status().filter(|status| member(status, name)["age_ms"].as_u64() > Some(6_000))
+    })
+}
+
+fn start(names: &[&str]) -> Cluster {
+    let cluster = Cluster::start(names.iter().map(|name| data(name)).collect(), &[]);
+    cluster.until("the feature level rises", |c| c.status().filter(|s| s["feature_level"] == 2));
+    cluster
+}
+
+fn has_event(cluster: &Cluster, rule: &str) -> bool {
+    cluster.events().iter().any(|event| event["rule"] == rule)
+}
+
+fn database_log(cluster: &Cluster, name: &str) -> String {
+    fs::read_to_string(cluster.member(name).dir.join("log/postgresql.log")).unwrap()
+}
+
+/// Runs `pg_ctl` on a member's data directory, as its owner.
+fn pg_ctl(cluster: &Cluster, name: &str, arguments: &[&str]) {
+    let data_dir = cluster.data_dir(name);
+    let owner = fs::metadata(&data_dir).unwrap();
+    let mut command = Command::new(program("pg_ctl"));
+    command.uid(owner.uid()).gid(owner.gid()).current_dir("/").arg("-D").arg(&data_dir);
+    command.arg("-l").arg(cluster.member(name).dir.join("by-hand.log")).args(arguments);
+    assert!(command.stdout(Stdio::null()).status().unwrap().success(), "{arguments:?}");
+}
+
+#[test]
+fn agent_restart_and_maintenance_mode_keep_the_primary_and_its_sessions() {
+    let mut cluster = start(&["m1", "m2", "m3"]);
+    let (_router, standalone) = standalone_router(&cluster);
+    let routes = [cluster.member("m2").read_write(), standalone.clone()];
+    let (server, generation) = (cluster.postmaster("m1"), cluster.whole()["generation"].clone());
+
+    // Open transactions and new sessions work while the primary's agent is stopped.
+    let sessions = routes.each_ref().map(|route| Session::open(route));
+    sessions[0].run("begin; insert into w values (-1)");
+    sessions[1].run("begin; insert into w values (-2)");
+    stop_agent(&mut cluster, "m1");
+    let status = until_long_silent(&cluster, "m1");
+    assert_eq!(status["writable"], true, "{status}");
+    assert!(status["oddities"].to_string().contains("no failover is possible"), "{status}");
+    sessions.iter().for_each(|session| session.run("commit"));
+    for route in &routes {
+        assert_eq!(query(route, "select count(*) from w").unwrap(), "2");
+    }
+    cluster.refused(&["failover", "--to", "m2", "--allow-data-loss", "--yes"], "lease is held");
+    cluster.refused(&["maintenance", "off", "--force"], "still runs");
+    cluster.run("m1");
+    cluster.whole();
+
+    // In maintenance mode, every agent can be stopped or killed.
+    cluster.ok(&["maintenance", "on"]);
+    cluster.refused(&["switchover", "--yes"], "maintenance mode");
+    cluster.refused(&["resume"], "maintenance off");
+    cluster.kill_agent("m1");
+    until_long_silent(&cluster, "m1");
+    cluster.refused(&["maintenance", "off"], "--force");
+    stop_agent(&mut cluster, "m2");
+    stop_agent(&mut cluster, "m3");
+    sessions[1].run("insert into w values (-3)");
+    query(&standalone, "insert into w values (-4)").unwrap();
+    for name in ["m1", "m2", "m3"] {
+        cluster.run(name);
+    }
+    cluster.until("the agents are back", |cluster| {
+        let status = cluster.status()?;
+        (status["writable"] == true && status["raft"]["quorum"] == true).then_some(())
+    });
+    cluster.ok(&["maintenance", "off"]);
+    assert_eq!(cluster.whole()["generation"], generation);
+    assert_eq!(cluster.postmaster("m1"), server);
+
+    // The lease needs renewals again: without its agent, the primary is stopped and replaced.
+    cluster.kill_agent("m1");
+    cluster.until("another member serves", |c| {
+        c.status().filter(|s| s["primary"] != "m1" && s["writable"] == true)
+    });
+    assert_eq!(cluster.postmaster("m1"), None);
+    cluster.has_rows(&[-1, -2, -3, -4]);
+}
+
+#[test]
+fn agent_that_does_not_return_ends_in_a_clean_shutdown_and_a_failover() {
+    let mut cluster = start(&["m1", "m2", "m3"]);
+    cluster.ok(&["config", "set", "agent_restart_ms=3s"]);
+    let writer = Writer::start(&cluster.member("m2").read_write(), 0);
+    stop_agent(&mut cluster, "m1");
+    let status = cluster.until("another member serves", |c| {
+        c.status().filter(|s| s["primary"] != "m1" && s["writable"] == true)
+    });
+    assert!(database_log(&cluster, "m1").trim_end().ends_with("database system is shut down"));
+    cluster.run("m1");
+    cluster.whole();
+
+    // A primary that is lost in maintenance mode is replaced only on the operator's word.
+    let primary = status["primary"].as_str().unwrap();
+    let rows = writer.stop();
+    cluster.ok(&["maintenance", "on"]);
+    cluster.kill_members(&[primary]);
+    assert_eq!(until_long_silent(&cluster, primary)["primary"], primary);
+    cluster.ok(&["maintenance", "off", "--force"]);
+    cluster.until("another member serves", |c| {
+        c.status().filter(|s| s["primary"] != primary && s["writable"] == true)
+    });
+    cluster.has_rows(&rows);
+}
+
+#[test]
+fn primary_of_two_voters_outlives_a_restart_of_the_other_agent() {
+    let mut cluster = start(&["m1", "m2"]);
+    let (server, route) = (cluster.postmaster("m1"), cluster.member("m1").read_write());
+    assert!(cluster.ok(&["status"]).contains("two voters tolerate no failure"));
+    stop_agent(&mut cluster, "m2");
+    until_long_silent(&cluster, "m2");
+    query(&route, "insert into w values (1)").unwrap();
+    cluster.run("m2");
+    cluster.whole();
+    assert_eq!(cluster.postmaster("m1"), server);
+}
+
+#[test]
+fn machine_shutdown_switches_over_and_stops_the_database_cleanly() {
+    let mut cluster = start(&["m1", "m2", "m3"]);
+    // The agent of m1 runs where systemd says that the machine shuts down.
+    let bin = cluster.folder.path().join("bin");
+    fs::create_dir(&bin).unwrap();
+    fs::write(bin.join("systemctl"), "#!/bin/sh\necho stopping\nexit 1\n").unwrap();
+    fs::set_permissions(bin.join("systemctl"), fs::Permissions::from_mode(0o755)).unwrap();
+    stop_agent(&mut cluster, "m1");
+    let mut agent = sempre();
+    agent.arg("--config").arg(&cluster.member("m1").config).arg("run").stderr(Stdio::null());
+    agent.env("PATH", format!("{}:{}", bin.display(), std::env::var("PATH").unwrap()));
+    let mut agent = Process(agent.spawn().unwrap());
+    assert_eq!(cluster.whole()["primary"], "m1");
+
+    let session = Session::open(&cluster.member("m2").read_write());
+    session.run("insert into w values (1)");
+    signal(Pid::from_raw(agent.0.id().try_into().unwrap()), Signal::SIGTERM);
+    assert!(agent.0.wait().unwrap().success());
+    session.run("insert into w values (2)");
+    assert_eq!(cluster.last_change()["cause"], "switchover");
+    assert_eq!(cluster.postmaster("m1"), None);
+    assert!(database_log(&cluster, "m1").trim_end().ends_with("database system is shut down"));
+    cluster.has_rows(&[1, 2]);
+}
+
+#[test]
+fn server_started_by_hand_is_killed_and_a_hung_standby_is_restarted() {
+    let mut cluster = start(&["m1", "m2", "m3"]);
+    let writer = Writer::start(&cluster.member("m2").read_write(), 0);
+    // In a pause, the agent does not start the database before pg_ctl does.
+    cluster.ok(&["pause"]);
+    pg_ctl(&cluster, "m1", &["restart", "--mode=fast", "--no-wait"]);
+    cluster.until("the server is killed", |c| has_event(c, "unmanaged-server").then_some(()));
+    cluster.ok(&["resume"]);
+    let status = cluster.whole();
+    writer.goes_on();
+    cluster.has_rows(&writer.stop());
+
+    let mut names = ["m1", "m2", "m3"].into_iter();
+    let standby = names.find(|name| status["primary"] != *name).unwrap();
+    let hung = cluster.postmaster(standby).unwrap();
+    signal(Pid::from_raw(hung), Signal::SIGSTOP);
+    cluster.until("the standby is restarted", |c| c.postmaster(standby).filter(|pid| *pid != hung));
+    assert!(has_event(&cluster, "hung-standby"));
+    cluster.whole();
+
+    // Without an agent, the guard kills the server.
+    stop_agent(&mut cluster, standby);
+    pg_ctl(&cluster, standby, &["restart", "--mode=fast", "--no-wait"]);
+    let guard_log = cluster.member(standby).dir.join("run/guard.log");
+    until("the guard kills the server", || {
+        fs::read_to_string(&guard_log).ok()?.contains("that no guard started").then_some(())
+    });
+}

@@ -96,6 +96,7 @@ fn table() -> Vec<(&'static str, Cluster3, Change)> {
     lost.silent_for("m0", 900);
     for m in ["m1", "m2"] {
         lost.database(m).receiver_age_ms = Some(900);
+        lost.word(m).grant_ms = 100;
     }
     let lost_change = Change::BeginFailover {
         expect: G,
@@ -193,12 +194,13 @@ fn a_word_older_than_the_record_narrows_no_sync_set() {
 #[test]
 fn a_leader_that_was_started_again_gives_up_no_standby_before_it_could_be_heard() {
     let mut all = Cluster3::serving("m0");
-    all.heard.remove(&name("m1"));
     all.heard.remove(&name("m2"));
     all.started = NOW - 20;
     assert_eq!(proposed(&all), None);
     all.started = NOW - all.record.policy.sync_timeout_ms;
-    assert_eq!(proposed(&all).map(|(rule, _)| rule), Some("keep-sync-set"), "they are lost");
+    assert_eq!(proposed(&all).map(|(rule, _)| rule), Some("keep-sync-set"), "it is lost");
+    all.heard.remove(&name("m1"));
+    assert_eq!(proposed(&all), None, "the leader itself may be cut off");
 }
 
 #[test]
@@ -284,6 +286,7 @@ fn a_leader_that_was_paused_condemns_nobody_by_old_words() {
 fn a_primary_that_the_leader_itself_streams_from_is_not_lost() {
     let mut all = Cluster3::serving("m1");
     all.silent_for("m0", 900);
+    (all.word("m1").grant_ms, all.word("m2").grant_ms) = (100, 100);
     all.database("m2").receiver_age_ms = Some(900);
     assert_eq!(all.database("m1").receiver_age_ms, Some(30));
     assert_eq!(proposed(&all).filter(|(rule, _)| *rule == "replace-lost-primary"), None);

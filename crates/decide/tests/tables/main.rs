@@ -9,3 +9,4 @@ mod group_table;
 mod in_place_table;
 mod leader_table;
 mod member_table;
+mod operations_table;
