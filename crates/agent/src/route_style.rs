@@ -17,7 +17,7 @@ use sempre_route::{
     ALPN, Accounts, ClientTls, MySqlSettings, Near, ProxySettings, Reload, ServerTls, Style, Table,
     Vouching,
 };
-use std::{fs, path::Path, sync::Arc};
+use std::{path::Path, sync::Arc};
 use tokio::sync::watch;
 
 const WHERE: &str = "`[route]` in the config file";
@@ -101,7 +101,7 @@ fn near(config: &Config, socket: &str) -> Option<Near> {
 }
 
 fn read(path: &Path) -> Result<String> {
-    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+    sempre_folder::read_input(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
 /// With a certificate of the administrator's, or else the member's; both follow their renewals.

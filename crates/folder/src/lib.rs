@@ -6,12 +6,15 @@
 //! before the next one, so that this holds after a loss of power, too.
 //!
 //! Beside the data there is the server's log, which must not fill the disk ([`renew_log`]).
+//! [`read_input`] reads the files that users name, within a size limit.
 
 mod held;
+mod input;
 mod log;
 mod room;
 
 pub use held::Held;
+pub use input::{INPUT_MAX_BYTES, read_input, read_input_no_follow};
 pub use log::{end_of_log, renew_log};
 pub use room::{free_bytes, has_room_beside};
 

@@ -1,0 +1,141 @@
+//! Reads the small text files that users name: configuration, tokens, keys and certificates.
+//!
+//! The path may name a pipe, as in `--key-file <(...)`, so the limits apply to what is read and not
+//! to the size that the file system reports.
+
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    fs::{Mode, OFlags, open},
+    io::Errno,
+};
+use std::{
+    fs::File,
+    io::{self, ErrorKind, Read},
+    os::unix::fs::FileTypeExt,
+    path::Path,
+    time::{Duration, Instant},
+};
+
+/// The largest input file. A bundle of all public certificate authorities takes a quarter of it.
+pub const INPUT_MAX_BYTES: u64 = 1 << 20;
+/// How long a pipe or a device may take to deliver its whole content.
+const INPUT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Reads a text file of at most [`INPUT_MAX_BYTES`], and removes its byte order mark.
+pub fn read_input(path: &Path) -> io::Result<String> {
+    decode(read_limited(path, OFlags::empty(), INPUT_TIMEOUT)?)
+}
+
+/// Like [`read_input`], but refuses a symbolic link.
+pub fn read_input_no_follow(path: &Path) -> io::Result<String> {
+    match read_limited(path, OFlags::NOFOLLOW, INPUT_TIMEOUT) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::LOOP) => {
+            Err(io::Error::new(ErrorKind::InvalidInput, "the file is a symbolic link"))
+        }
+        bytes => decode(bytes?),
+    }
+}
+
+fn read_limited(path: &Path, flags: OFlags, timeout: Duration) -> io::Result<Vec<u8>> {
+    let deadline = Instant::now() + timeout;
+    // Without NONBLOCK, opening a FIFO waits for a writer indefinitely.
+    let flags = flags | OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    let file = File::from(open(path, flags, Mode::empty())?);
+    // A FIFO without a writer reads as empty, although the writer may be about to open it.
+    if file.metadata()?.file_type().is_fifo() {
+        wait_readable(&file, deadline)?;
+    }
+    let mut limited = (&file).take(INPUT_MAX_BYTES + 1);
+    let mut bytes = Vec::new();
+    while let Err(error) = limited.read_to_end(&mut bytes) {
+        if error.kind() != ErrorKind::WouldBlock {
+            return Err(error);
+        }
+        wait_readable(&file, deadline)?;
+    }
+    if limited.limit() == 0 {
+        let why = format!("the file is larger than the limit of {} MiB", INPUT_MAX_BYTES >> 20);
+        return Err(io::Error::new(ErrorKind::FileTooLarge, why));
+    }
+    Ok(bytes)
+}
+
+fn wait_readable(file: &File, deadline: Instant) -> io::Result<()> {
+    while let Some(left) = deadline.checked_duration_since(Instant::now()) {
+        let left = Timespec::try_from(left).map_err(io::Error::other)?;
+        match poll(&mut [PollFd::new(file, PollFlags::IN)], Some(&left)) {
+            Ok(0) | Err(Errno::INTR) => {}
+            Ok(_) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let seconds = INPUT_TIMEOUT.as_secs();
+    let why = format!("the pipe or device did not end within the limit of {seconds} s");
+    Err(io::Error::new(ErrorKind::TimedOut, why))
+}
+
+/// Windows programs write a byte order mark, and PowerShell's `>` writes UTF-16.
+fn decode(bytes: Vec<u8>) -> io::Result<String> {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        let (pairs, rest) = bytes.as_chunks();
+        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
+        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
+    };
+    let text = match bytes.as_slice() {
+        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+        _ => String::from_utf8(bytes).ok(),
+    };
+    let text =
+        text.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the file is not UTF-8 text"))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::fs::{CWD, mkfifoat};
+    use std::{fs, io::Write, thread};
+
+    #[test]
+    fn size_limit_is_exact() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("file");
+        let full = "x".repeat(INPUT_MAX_BYTES as usize);
+        fs::write(&file, &full).unwrap();
+        assert!(read_input(&file).unwrap() == full);
+        fs::write(&file, full + "x").unwrap();
+        assert_eq!(read_input(&file).unwrap_err().kind(), ErrorKind::FileTooLarge);
+    }
+
+    #[test]
+    fn pipe_is_read_to_its_end_and_refused_if_it_stays_open() {
+        let directory = tempfile::tempdir().unwrap();
+        let fifo = directory.path().join("fifo");
+        mkfifoat(CWD, &fifo, Mode::RWXU).unwrap();
+        let briefly = || read_limited(&fifo, OFlags::empty(), Duration::from_millis(50));
+        assert_eq!(briefly().unwrap_err().kind(), ErrorKind::TimedOut, "no writer");
+
+        // More than a pipe holds, so that the reader has to wait in between.
+        let text = "key\n".repeat(100_000);
+        thread::scope(|scope| {
+            scope.spawn(|| fs::write(&fifo, &text).unwrap());
+            assert!(read_input(&fifo).unwrap() == text);
+        });
+
+        let mut writer = File::options().read(true).write(true).open(&fifo).unwrap();
+        writer.write_all(b"half a key").unwrap();
+        assert_eq!(briefly().unwrap_err().kind(), ErrorKind::TimedOut, "the writer stays");
+    }
+
+    #[test]
+    fn byte_order_marks_are_removed_and_utf16_is_decoded() {
+        let marked = "\u{feff}kä\r\n";
+        let little = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for bytes in [marked.into(), little, big] {
+            assert_eq!(decode(bytes).unwrap(), "kä\r\n");
+        }
+        assert_eq!(decode(b"k\xe4".into()).unwrap_err().kind(), ErrorKind::InvalidData);
+    }
+}
