@@ -98,6 +98,10 @@ pub struct Client {
     /// In the order they are tried.
     places: Vec<Place>,
     token: Option<String>,
+    /// The error to report when a member asks for the token that could not be read.
+    token_error: Option<ActionError>,
+    /// Why some members are missing from `places`.
+    missing_members: Option<String>,
     tls: Option<Arc<ClientConfig>>,
 }
 
@@ -132,7 +136,17 @@ impl Client {
     ) -> Result<Self, ClientError> {
         let places =
             base_urls.into_iter().map(|url| place(url.as_ref())).collect::<Result<Vec<_>, _>>()?;
-        Ok(Self { places, token, tls: None })
+        Ok(Self { places, token, token_error: None, missing_members: None, tls: None })
+    }
+
+    /// Reports this error when a member refuses a request for lack of the token.
+    pub fn with_token_error(self, error: ActionError) -> Self {
+        Self { token_error: Some(error), ..self }
+    }
+
+    /// Reports this reason for an incomplete list of members when none of them answers.
+    pub fn with_missing_members(self, why: String) -> Self {
+        Self { missing_members: Some(why), ..self }
     }
 
     /// Talks by TLS to every member whose address does not say `http://`. There is no way back to
@@ -212,7 +226,12 @@ impl Client {
         let mut tried = Vec::new();
         for place in &self.places {
             match self.send_to(place, &method, path, body, within).await {
-                Ok(answer) => return Ok(answer),
+                Ok(answer) => {
+                    return match &self.token_error {
+                        Some(error) if answer.status == 401 => Err(error.clone().into()),
+                        _ => Ok(answer),
+                    };
+                }
                 Err(Failed { why, sent }) => {
                     tried.push(format!("{}: {why}", place.authority));
                     if sent && method != Method::GET {
@@ -221,6 +240,7 @@ impl Client {
                 }
             }
         }
+        tried.extend(self.missing_members.clone());
         let tried = if tried.is_empty() { "no address is known".into() } else { tried.join("; ") };
         Err(ClientError::Unreachable { tried })
     }

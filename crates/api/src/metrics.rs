@@ -7,6 +7,7 @@
 mod files;
 mod group;
 mod pools;
+mod replay;
 mod repositories;
 mod routing;
 
@@ -24,6 +25,9 @@ use std::{
     fmt::{Display, Write},
 };
 
+/// The version of Patroni whose REST API sempre provides. Tools decide by it which states to expect.
+pub(crate) const PATRONI_VERSION: &str = "4.1.0";
+
 /// The text of `/metrics`.
 pub fn render(snapshot: &Snapshot, pools: &[PoolView]) -> String {
     let status = status::status(snapshot);
@@ -34,6 +38,7 @@ pub fn render(snapshot: &Snapshot, pools: &[PoolView]) -> String {
     patroni(snapshot, &mut page);
     cluster(snapshot, &status, &mut page);
     members(snapshot, &status, &mut page);
+    replay::write(snapshot, &mut page);
     group::write(snapshot, &mut page);
     agent(snapshot, &mut page);
     repositories::write(&status, &mut page);
@@ -90,17 +95,6 @@ fn seconds(ms: u64) -> f64 {
     ms as f64 / 1_000.0
 }
 
-/// `1.2.3` is 010203, as Patroni writes it.
-fn padded_version(version: &str) -> String {
-    let number = version.split(['-', '+']).next().unwrap_or_default();
-    let padded: String = number
-        .split('.')
-        .filter(|part| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit()))
-        .map(|part| format!("{part:0>2}"))
-        .collect();
-    if padded.is_empty() { "0".into() } else { padded }
-}
-
 fn patroni(snapshot: &Snapshot, page: &mut Page) {
     use sempre_model::policy::Durability;
     let database = snapshot.database(&snapshot.me);
@@ -113,8 +107,8 @@ fn patroni(snapshot: &Snapshot, page: &mut Page) {
 
     page.gauge(
         "patroni_version",
-        "Version of this program, without dots.",
-        padded_version(&snapshot.agent.version),
+        "Version of Patroni whose REST API is provided, with two digits for each part.",
+        PATRONI_VERSION.split('.').map(|part| format!("{part:0>2}")).collect::<String>(),
     );
     page.gauge("patroni_postgres_running", "1 if PostgreSQL runs.", flag(running.is_some()));
     let started = snapshot.database_started_unix_ms.filter(|_| running.is_some()).unwrap_or(0);
@@ -133,7 +127,7 @@ fn patroni(snapshot: &Snapshot, page: &mut Page) {
         "WAL position of the primary, bytes; 0 on a standby.",
         primary.map_or(0, |d| d.lsn.0),
     );
-    page.gauge("patroni_standby_leader", "1 if this member leads a standby cluster.", 0);
+    page.gauge("patroni_standby_leader", "Always 0: there are no standby clusters.", 0);
     page.gauge("patroni_replica", "1 if this member is a standby.", flag(is(Role::Standby)));
     page.gauge(
         "patroni_sync_standby",
@@ -158,18 +152,23 @@ fn patroni(snapshot: &Snapshot, page: &mut Page) {
     page.gauge(
         "patroni_xlog_replayed_timestamp",
         "Seconds since 1970 of the last replayed transaction; 0: not known.",
-        0,
+        seconds(standby.and_then(|d| d.replay.last_commit_unix_ms).unwrap_or(0)),
     );
-    page.gauge("patroni_xlog_paused", "1 if replay is paused.", 0);
+    page.gauge(
+        "patroni_xlog_paused",
+        "1 if replay is paused.",
+        flag(standby.is_some_and(|d| d.replay.paused)),
+    );
     page.gauge(
         "patroni_postgres_streaming",
         "1 if PostgreSQL streams.",
         flag(standby.and_then(words::replication_state).is_some()),
     );
+    let has_archive = snapshot.record.parameters.contains_key("restore_command");
     page.gauge(
         "patroni_postgres_in_archive_recovery",
-        "1 if PostgreSQL replays from an archive.",
-        0,
+        "1 if PostgreSQL does not stream and has a restore_command.",
+        flag(has_archive && standby.is_some_and(|d| d.streaming_from.is_none())),
     );
     page.gauge(
         "patroni_postgres_server_version",
@@ -326,7 +325,7 @@ fn members(snapshot: &Snapshot, status: &Status, page: &mut Page) {
         "gauge",
         "WAL of the primary that a member has not received, or not replayed.",
     );
-    for member in &status.members {
+    for member in status.members.iter().filter(|member| !snapshot.is_silent(&member.name)) {
         let Some(database) = &member.database else { continue };
         for (kind, lag) in
             [("receive", database.receive_lag_bytes), ("replay", database.replay_lag_bytes)]
@@ -359,6 +358,8 @@ fn members(snapshot: &Snapshot, status: &Status, page: &mut Page) {
 }
 
 fn agent(snapshot: &Snapshot, page: &mut Page) {
+    page.head("sempre_build_info", "gauge", "Always 1; the label holds the version of sempre.");
+    page.sample("sempre_build_info", &[("version", &snapshot.agent.version)], 1);
     page.gauge(
         "sempre_uptime_seconds",
         "Since the agent was started.",
@@ -378,18 +379,4 @@ fn agent(snapshot: &Snapshot, page: &mut Page) {
         );
     }
     routing::write(&snapshot.route, page);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn versions_are_padded() {
-        for (version, padded) in
-            [("4.1.5", "040105"), ("0.1.0-rc1", "000100"), ("", "0"), ("x", "0")]
-        {
-            assert_eq!(padded_version(version), padded);
-        }
-    }
 }

@@ -3,6 +3,8 @@
 //! Keys come from the serde form of [`Policy`], so that a new key needs nothing here but its line
 //! in [`KEYS`].
 
+pub mod patroni;
+
 use crate::units::{parse_bytes, parse_ms};
 use sempre_model::{
     Policy,
@@ -284,6 +286,14 @@ fn show_value(value: Option<&Value>) -> String {
         Some(other) => other.to_string(),
         None => String::new(),
     }
+}
+
+/// The keys that differ from their defaults, with their values.
+pub(crate) fn non_default_values(policy: &Policy) -> Map<String, Value> {
+    let defaults = as_map(&Policy::default());
+    let mut map = as_map(policy);
+    map.retain(|key, value| defaults.get(key) != Some(value));
+    map
 }
 
 fn as_map(policy: &Policy) -> Map<String, Value> {

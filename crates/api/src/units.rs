@@ -1,5 +1,9 @@
 //! Sizes, times and positions as people write and read them.
 
+mod timestamp;
+
+pub use timestamp::{BadTime, parse_time};
+
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// Bytes from text: `1048576`, `16kB`, `64MB`, `1 GB`, `1TB`, `2MiB`. Units are powers of 1024,
@@ -107,40 +111,6 @@ pub fn show_time_short(unix_ms: u64) -> String {
     text.trim_end_matches('Z').replace('T', " ")
 }
 
-/// Why a time could not be read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BadTime {
-    /// It has no time zone.
-    NoZone,
-    /// It is not a time.
-    Unreadable,
-}
-
-/// ms since 1970 from ISO 8601 text with a time zone, such as `2026-01-31T12:00:00+01:00`,
-/// `2026-01-31T12:00+00` or `2026-01-31 12:00:00Z`.
-pub fn parse_time(text: &str) -> Result<u64, BadTime> {
-    let text = text.trim();
-    if !text.is_ascii() || text.len() < 16 || text.len() > 40 {
-        return Err(BadTime::Unreadable);
-    }
-    let (date, rest) = (&text[..10], &text[11..]);
-    if !matches!(text.as_bytes()[10], b'T' | b't' | b' ') {
-        return Err(BadTime::Unreadable);
-    }
-    let zone_at = rest.find(['Z', 'z', '+', '-']).ok_or(BadTime::NoZone)?;
-    let (clock, zone) = rest.split_at(zone_at);
-    let clock = if clock.len() == 5 { format!("{clock}:00") } else { clock.to_owned() };
-    let zone = match zone.len() {
-        1 => "Z".to_owned(),
-        3 => format!("{zone}:00"),
-        5 if !zone.contains(':') => format!("{}:{}", &zone[..3], &zone[3..]),
-        _ => zone.to_owned(),
-    };
-    let moment = OffsetDateTime::parse(&format!("{date}T{}{zone}", clock.trim()), &Rfc3339)
-        .map_err(|_| BadTime::Unreadable)?;
-    u64::try_from(moment.unix_timestamp_nanos() / 1_000_000).map_err(|_| BadTime::Unreadable)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -182,20 +152,6 @@ mod tests {
     #[test]
     fn moments() {
         let noon = 1_769_860_800_000;
-        for text in [
-            "2026-01-31T12:00:00Z",
-            "2026-01-31T13:00:00+01:00",
-            "2026-01-31T12:00+00",
-            "2026-01-31 14:00:00.000+0200",
-        ] {
-            assert_eq!(parse_time(text), Ok(noon), "{text}");
-        }
-        assert_eq!(parse_time("2026-01-31T12:00:00"), Err(BadTime::NoZone));
-        for bad in
-            ["", "soon", "2026-13-31T12:00:00Z", "ääääääääääääääääääää", "1026-01-31T12:00:00Z"]
-        {
-            assert_eq!(parse_time(bad), Err(BadTime::Unreadable), "{bad}");
-        }
         assert_eq!(show_time(noon), "2026-01-31T12:00:00Z");
         assert_eq!(show_time_short(noon + 5), "2026-01-31 12:00:00");
         assert_eq!(show_time(u64::MAX), format!("{} ms", u64::MAX));

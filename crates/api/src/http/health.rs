@@ -2,10 +2,10 @@
 //!
 //! | 200 for | when |
 //! |---|---|
-//! | `/ /primary /master /read-write` | this member holds the lease of the present generation, and its database lets clients in |
+//! | `/ /primary /master /read-write` | this member holds the lease of the present generation, and a new client can log in and write |
 //! | `/leader` | it holds the lease |
 //! | `/standby-leader` | never: there are no standby clusters |
-//! | `/replica` | a running standby without `no_route`, within `lag=`, of `replication_state=` |
+//! | `/replica` | a running standby without `no_route` whose replay is neither paused nor delayed, within `lag=`, of `replication_state=` |
 //! | `/sync`, `/quorum`, `/async` | such a standby that is in the sync set (durability sync, quorum), or in none |
 //! | `/read-only`, `/read-only-sync`, `/read-only-quorum` | the primary, or as `/replica`, `/sync`, `/quorum` |
 //! | `/health` | the database runs |
@@ -24,13 +24,15 @@ use answer::{Query, Response};
 use axum::extract::{OriginalUri, State};
 use sempre_model::{
     Tags,
-    observation::{ProcessState, Role},
+    observation::{Database, ProcessState, Role},
     policy::Durability,
 };
 
 /// The agent's loop may be silent for this long before `/liveness` says so, even with a shorter
 /// lease: the probe's answer is a restart, and a slow moment is no reason for one.
 const LIVENESS_FLOOR_MS: u64 = 10_000;
+/// A standby whose replay is delayed for longer than this serves no reads.
+const REPLAY_DELAY_MAX_MS: u64 = 10_000;
 
 /// `GET` and `HEAD` with the status document.
 pub(crate) async fn check(
@@ -53,7 +55,8 @@ pub(crate) async fn check_code(
 
 /// The code of a health check. Pure.
 pub(crate) fn code_for(snapshot: &Snapshot, path: &str, query: &Query) -> u16 {
-    let primary = snapshot.is_serving_primary();
+    let primary = snapshot.is_serving_primary()
+        && snapshot.database(&snapshot.me).is_some_and(|d| d.not_writable.is_none());
     let standby = || is_good_standby(snapshot, query);
     let is = |durability| in_sync_set(snapshot, durability);
     let (good, tags_count) = match path {
@@ -79,12 +82,18 @@ pub(crate) fn code_for(snapshot: &Snapshot, path: &str, query: &Query) -> u16 {
     if good && (!tags_count || tags_match(snapshot, query)) { 200 } else { 503 }
 }
 
+/// Whether replay on this standby is paused or delayed.
+pub(super) fn is_stale(database: &Database) -> bool {
+    database.replay.paused || database.replay.delay_ms > REPLAY_DELAY_MAX_MS
+}
+
 fn is_good_standby(snapshot: &Snapshot, query: &Query) -> bool {
     let Some(database) = snapshot.database(&snapshot.me) else { return false };
     let routed = snapshot.own_member().is_some_and(|member| !member.tags.no_route);
     // A limit that cannot be read is no limit, as Patroni has it.
     let max_lag = query.get("lag").and_then(parse_bytes).unwrap_or(u64::MAX);
-    let leader_lsn = snapshot.primary_lsn().unwrap_or_default();
+    // Without a primary, the received WAL still shows how far replay is behind.
+    let leader_lsn = snapshot.primary_lsn().unwrap_or_default().max(database.lsn);
     let state_fits = match query.get("replication_state") {
         None | Some("") => true,
         wanted => replication_state(database) == wanted,
@@ -93,6 +102,7 @@ fn is_good_standby(snapshot: &Snapshot, query: &Query) -> bool {
         && database.process == ProcessState::Running
         && database.role == Role::Standby
         && leader_lsn.bytes_since(database.replay_lsn) <= max_lag
+        && !is_stale(database)
         && state_fits
 }
 
@@ -113,8 +123,11 @@ fn is_ready(snapshot: &Snapshot, query: &Query) -> bool {
     }
     let Some(database) = snapshot.database(&snapshot.me) else { return false };
     let Some(leader_lsn) = snapshot.primary_lsn() else { return false };
-    let position =
-        if query.get("mode") == Some("write") { database.lsn } else { database.replay_lsn };
+    let position = match query.get("mode") {
+        Some("write") => database.lsn,
+        _ if is_stale(database) => return false,
+        _ => database.replay_lsn,
+    };
     let max_lag =
         query.get("lag").and_then(parse_bytes).unwrap_or(snapshot.record.policy.max_lag_bytes);
     database.process == ProcessState::Running

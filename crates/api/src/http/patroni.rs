@@ -1,9 +1,10 @@
 //! `/patroni`, `/cluster`, `/history` and `/metrics`, in the words of Patroni, so that exporters
 //! and tools written for it work.
 
-use super::{Context, answer, restart};
+use super::{Context, answer, health::is_stale, restart};
 use crate::{
-    Snapshot, metrics as prometheus,
+    Snapshot,
+    metrics::{self as prometheus, PATRONI_VERSION},
     status::{self, MemberRole, MemberStatus},
     units::show_time,
     words::{dcs_last_seen, in_sync_set, replication_state, role_word, state_word},
@@ -11,7 +12,7 @@ use crate::{
 use answer::Response;
 use axum::extract::State;
 use sempre_model::{
-    Lsn, Tags,
+    Engine, Lsn, Tags,
     observation::{Database, ProcessState, Role},
     policy::Durability,
 };
@@ -92,20 +93,27 @@ pub(crate) fn document(snapshot: &Snapshot) -> Value {
     map.insert(
         "patroni".into(),
         json!({
-            "version": snapshot.agent.version,
+            "version": PATRONI_VERSION,
             "scope": snapshot.cluster_name(),
             "name": snapshot.me,
         }),
     );
+    let engine = snapshot.record.engine();
+    map.insert("sempre".into(), json!({"version": snapshot.agent.version, "engine": engine}));
     map.into()
+}
+
+/// A time in the format of Patroni's database fields.
+fn database_time(unix_ms: u64) -> String {
+    show_time(unix_ms).replace('T', " ").replace('Z', "+00:00")
 }
 
 fn database_fields(snapshot: &Snapshot, database: &Database, map: &mut Map<String, Value>) {
     if let Some(started) = snapshot.database_started_unix_ms {
-        map.insert(
-            "postmaster_start_time".into(),
-            show_time(started).replace('T', " ").replace('Z', "+00:00").into(),
-        );
+        map.insert("postmaster_start_time".into(), database_time(started).into());
+    }
+    if let Some(why) = &database.not_writable {
+        map.insert("not_writable".into(), why.as_str().into());
     }
     if let Some(version) = database.version_num {
         map.insert("server_version".into(), version.into());
@@ -116,8 +124,8 @@ fn database_fields(snapshot: &Snapshot, database: &Database, map: &mut Map<Strin
         json!({
             "received_location": database.lsn.0,
             "replayed_location": database.replay_lsn.0,
-            "replayed_timestamp": null,
-            "paused": false,
+            "replayed_timestamp": database.replay.last_commit_unix_ms.map(database_time),
+            "paused": database.replay.paused,
         })
     };
     map.insert("xlog".into(), xlog);
@@ -131,17 +139,23 @@ fn database_fields(snapshot: &Snapshot, database: &Database, map: &mut Map<Strin
     if let Some(state) = replication_state(database) {
         map.insert("replication_state".into(), state.into());
     }
+    let is_postgresql = snapshot.record.engine() == Engine::Postgresql;
     let replication: Vec<_> = database
         .downstreams
         .iter()
         .map(|(name, downstream)| {
             json!({
-                "usename": "sempre_replication",
+                "usename": is_postgresql.then_some("sempre_replication"),
                 "application_name": name,
                 "client_addr": downstream.client_addr,
                 "state": downstream.state,
                 "sync_state": downstream.sync_state,
-                "sync_priority": i32::from(downstream.sync_state != "async"),
+                "sync_priority": match downstream.sync_state.as_str() {
+                    "async" => Some(0),
+                    "quorum" => Some(1),
+                    // The position in a priority list is not observed.
+                    _ => None,
+                },
             })
         })
         .collect();
@@ -157,7 +171,8 @@ fn pending_reason(snapshot: &Snapshot, database: Option<&Database>) -> Value {
         .iter()
         .map(|name| {
             let new = snapshot.record.parameters.get(name);
-            (name.clone(), json!({"old_value": null, "new_value": new}))
+            let old = database.and_then(|d| d.standby_limits.get(name)).map(u64::to_string);
+            (name.clone(), json!({"old_value": old, "new_value": new}))
         })
         .collect::<Map<_, _>>()
         .into()
@@ -197,7 +212,10 @@ pub(crate) fn cluster_document(snapshot: &Snapshot) -> Value {
 fn member_document(snapshot: &Snapshot, member: &MemberStatus) -> Value {
     let record = &snapshot.record;
     let database = snapshot.database(&member.name);
-    let is_leader = record.primary.as_ref() == Some(&member.name);
+    let is_silent = snapshot.is_silent(&member.name);
+    // Patroni's leader is the holder of the lease. A silent primary is listed with state `unknown`.
+    let is_leader = record.primary.as_ref() == Some(&member.name)
+        && (is_silent || snapshot.lease_holder().is_some());
     let role = match record.policy.durability {
         _ if is_leader => "leader",
         Durability::Quorum if member.in_sync_set => "quorum_standby",
@@ -205,7 +223,7 @@ fn member_document(snapshot: &Snapshot, member: &MemberStatus) -> Value {
         _ => "replica",
     };
     // What was said long ago does not hold any more.
-    let state = if snapshot.is_silent(&member.name) {
+    let state = if is_silent {
         "unknown"
     } else {
         let word = state_word(database, member.busy.is_some()).0;
@@ -227,35 +245,40 @@ fn member_document(snapshot: &Snapshot, member: &MemberStatus) -> Value {
             map.insert("tags".into(), tags.into());
         }
     }
-    if let Some(database) = database {
-        map.insert("timeline".into(), database.timeline.0.into());
-        if !database.pending_restart.is_empty() {
-            map.insert("pending_restart".into(), true.into());
-        }
+    // check_patroni requires this key of every member, and a number for the leader.
+    let last_served = record.history.last().filter(|_| is_leader).map(|entry| entry.timeline.0);
+    let timeline = database.map(|d| d.timeline.0).filter(|timeline| *timeline > 0);
+    map.insert("timeline".into(), timeline.or(last_served).into());
+    if database.is_some_and(|d| !d.pending_restart.is_empty()) {
+        map.insert("pending_restart".into(), true.into());
+        map.insert("pending_restart_reason".into(), pending_reason(snapshot, database));
     }
     if let Some(wish) = record.scheduled_restarts.get(&member.name) {
         map.insert("scheduled_restart".into(), restart::document(wish).into());
     }
     if !is_leader {
-        lag_fields(snapshot, database, &mut map);
+        lag_fields(snapshot, database.filter(|_| !is_silent), &mut map);
     }
     map.into()
 }
 
 fn lag_fields(snapshot: &Snapshot, database: Option<&Database>, map: &mut Map<String, Value>) {
-    let leader = snapshot.primary_lsn().unwrap_or_default();
-    let standby = database.filter(|d| d.role == Role::Standby);
+    let leader = snapshot.primary_lsn();
+    let standby =
+        database.filter(|d| d.role == Role::Standby && d.process == ProcessState::Running);
     let mut put = |prefix: &str, lsn: Option<Lsn>| {
         let lsn = lsn.filter(|lsn| lsn.0 > 0);
         let unknown = || Value::from("unknown");
         let shown = lsn.map_or_else(unknown, |lsn| lsn.to_string().into());
-        let lag = lsn.map_or_else(unknown, |lsn| leader.bytes_since(lsn).into());
+        let lag =
+            leader.zip(lsn).map_or_else(unknown, |(leader, lsn)| leader.bytes_since(lsn).into());
         map.insert(format!("{prefix}lsn"), shown);
         map.insert(format!("{prefix}lag"), lag);
     };
     put("receive_", standby.map(|d| d.lsn));
     put("replay_", standby.map(|d| d.replay_lsn));
-    put("", standby.map(|d| d.lsn.max(d.replay_lsn)));
+    // Patroni counts received WAL here, which would hide a standby that has stopped replaying.
+    put("", standby.map(|d| if is_stale(d) { d.replay_lsn } else { d.lsn.max(d.replay_lsn) }));
 }
 
 /// The document of `/history`: what ended each timeline, and where.

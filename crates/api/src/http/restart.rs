@@ -45,7 +45,7 @@ async fn schedule(shared: &Shared, snapshot: &Snapshot, at_unix_ms: u64, wanted:
     match act(shared, action).await {
         Ok(done) => {
             v1::wait_for_version(shared, done.version).await;
-            Ok((202, "the restart is scheduled".into()))
+            Ok((202, format!("the restart is scheduled for {}", show_time(at_unix_ms))))
         }
         Err(error) if error.code == codes::ALREADY_SCHEDULED => {
             refuse(409, "another restart is scheduled already")

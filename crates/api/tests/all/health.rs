@@ -120,6 +120,10 @@ async fn a_primary_that_may_not_or_does_not_serve() {
     change_database(&mut closed, "m1", |d| d.admitted = false);
     expect("clients are not let in", closed, &leads).await;
 
+    let mut full = snapshot("m1");
+    change_database(&mut full, "m1", |d| d.not_writable = Some("too many clients".into()));
+    expect("new clients cannot write", full, &leads).await;
+
     let mut promoting = snapshot("m1");
     change_database(&mut promoting, "m1", |d| {
         d.role = Role::Standby;
@@ -179,6 +183,20 @@ async fn standbys() {
     change_database(&mut behind, "m2", |d| d.replay_lsn = Lsn(0x100));
     let yes: Vec<_> = QUORUM_STANDBY.iter().copied().filter(|p| *p != "/readiness").collect();
     expect("far behind: only readiness has a limit of its own", behind, &yes).await;
+}
+
+#[tokio::test]
+async fn standby_with_paused_or_delayed_replay_serves_no_reads() {
+    let alive: &[&str] = &["/health", "/liveness"];
+    for (paused, delay_ms, yes) in
+        [(false, 10_000, QUORUM_STANDBY), (false, 10_001, alive), (true, 0, alive)]
+    {
+        let mut standby = snapshot("m2");
+        change_database(&mut standby, "m2", |d| {
+            (d.replay.paused, d.replay.delay_ms) = (paused, delay_ms);
+        });
+        expect(&format!("paused: {paused}, delay: {delay_ms} ms"), standby, yes).await;
+    }
 }
 
 #[tokio::test]

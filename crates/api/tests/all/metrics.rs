@@ -62,7 +62,8 @@ fn of_a_primary() {
     expect(
         &read(&snapshot("m1")),
         &[
-            ("patroni_version", 100.0),
+            ("patroni_version", 40_100.0),
+            ("sempre_build_info{version=\"0.1.0\"}", 1.0),
             ("patroni_postgres_running", 1.0),
             ("patroni_postmaster_start_time", 1_769_774_800.0),
             ("patroni_primary", 1.0),
@@ -125,6 +126,28 @@ fn of_a_group_that_waits_for_a_slow_member() {
             ("sempre_group_held_up_ratio{member=\"m1\"}", 0.25),
         ],
     );
+}
+
+#[test]
+fn replay_metrics_follow_the_standby_and_omit_silent_members() {
+    let mut snapshot = snapshot("m2");
+    change_database(&mut snapshot, "m2", |d| {
+        (d.replay.paused, d.replay.delay_ms) = (true, 12_500);
+        d.replay.last_commit_unix_ms = Some(1_769_860_787_500);
+    });
+    silence(&mut snapshot, "m3", 5_000);
+    let samples = read(&snapshot);
+    expect(
+        &samples,
+        &[
+            ("patroni_xlog_paused", 1.0),
+            ("patroni_xlog_replayed_timestamp", 1_769_860_787.5),
+            ("sempre_replay_paused{member=\"m2\"}", 1.0),
+            ("sempre_replay_delay_seconds{member=\"m2\"}", 12.5),
+        ],
+    );
+    assert!(!samples.contains_key("sempre_replay_paused{member=\"m3\"}"));
+    assert!(!samples.contains_key("sempre_lag_bytes{member=\"m3\",kind=\"replay\"}"));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Information, actions, who may act, the client, and what the server makes of garbage.
 
+mod patroni;
+
 use crate::common::{FakeAgent, NOW, TOKEN, change_database, change_record, id, silence, snapshot};
 use sempre_api::{
     Action, ApiError, ApiServer, Client, ClientError, codes,
@@ -85,7 +87,8 @@ async fn documents_have_the_fields_that_tools_look_for() {
     assert_eq!(patroni["dcs_last_seen"], NOW / 1_000 - 1);
     assert_eq!(patroni["database_system_identifier"], "7268616322854375442");
     assert_eq!(patroni["postmaster_start_time"], "2026-01-30 12:06:40+00:00");
-    assert_eq!(patroni["patroni"], json!({"version": "0.1.0", "scope": "demo", "name": "m1"}));
+    assert_eq!(patroni["patroni"], json!({"version": "4.1.0", "scope": "demo", "name": "m1"}));
+    assert_eq!(patroni["sempre"], json!({"version": "0.1.0", "engine": "postgresql"}));
     for absent in ["cluster_unlocked", "pause", "pending_restart", "quorum_standby", "tags"] {
         assert!(patroni.get(absent).is_none(), "{absent}");
     }
@@ -349,11 +352,10 @@ async fn the_configuration_in_patronis_words() {
 
     rig.agent.asked();
     for bad in [
-        json!({"loop_wait": 99}),
         json!({"ttl": 0.1}),
         json!({"ttl": "x"}),
-        json!({"nonsense": 1}),
-        json!({"postgresql": {"bin_dir": "/x"}}),
+        json!({"pause": "perhaps"}),
+        json!({"postgresql": {"parameters": []}}),
         json!({"postgresql": 1}),
         json!({"synchronous_mode": "perhaps"}),
         json!({}),

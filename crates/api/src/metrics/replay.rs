@@ -1,0 +1,23 @@
+//! Metrics of replay on the standbys.
+
+use super::{Page, seconds};
+use crate::snapshot::Snapshot;
+use sempre_model::observation::{ProcessState, Replay, Role};
+
+pub(super) fn write(snapshot: &Snapshot, page: &mut Page) {
+    let mut gauge = |name: &str, help: &str, value: fn(&Replay) -> f64| {
+        page.head(name, "gauge", help);
+        for member in snapshot.record.members.keys().filter(|member| !snapshot.is_silent(member)) {
+            let running = snapshot.database(member).filter(|d| d.process == ProcessState::Running);
+            if let Some(standby) = running.filter(|d| d.role == Role::Standby) {
+                page.sample(name, &[("member", member.as_str())], value(&standby.replay));
+            }
+        }
+    };
+    gauge("sempre_replay_paused", "1 if replay on a standby is paused.", |r| r.paused.into());
+    gauge(
+        "sempre_replay_delay_seconds",
+        "Age of the oldest WAL that a standby has received and not replayed.",
+        |replay| seconds(replay.delay_ms),
+    );
+}

@@ -1,0 +1,151 @@
+//! Translates the keys of Patroni's dynamic configuration, for `/config` and `sempre config set`.
+
+use super::{bad, policy_pairs};
+use crate::units::show_ms;
+use sempre_model::{
+    Policy,
+    policy::{Durability, PolicyError},
+};
+use sempre_postgres::{check_parameter, is_managed};
+
+/// Patroni's keys that have an equivalent, and the policy key of each.
+pub const EQUIVALENTS: [(&str, &str); 5] = [
+    ("ttl", "lease_ttl_ms"),
+    ("maximum_lag_on_failover", "max_lag_bytes"),
+    ("synchronous_mode", "durability"),
+    ("synchronous_mode_strict", "strict"),
+    ("synchronous_node_count", "sync_count"),
+];
+
+/// Patroni's keys that have no equivalent, with the reason.
+const IGNORED: [(&[&str], &str); 12] = [
+    (
+        &["loop_wait", "retry_timeout", "primary_race_backoff"],
+        "failure detection is set with heartbeat_ms and detect_ms",
+    ),
+    (
+        &[
+            "primary_start_timeout",
+            "primary_stop_timeout",
+            "master_start_timeout",
+            "master_stop_timeout",
+        ],
+        "the reaction to a crashed or hung primary is set with on_crash and hang_ms",
+    ),
+    (&["maximum_lag_on_syncnode"], "a standby leaves the sync set after sync_timeout_ms"),
+    (&["failsafe_mode"], "there is no external configuration store that could fail"),
+    (&["check_timeline", "max_timelines_history"], "sempre manages timelines itself"),
+    (&["standby_cluster"], "standby clusters are not supported; this cluster accepts writes"),
+    (&["slots", "ignore_slots"], "create replication slots with SQL; see docs/logical-slots.md"),
+    (
+        &["member_slots_ttl", "postgresql.use_slots"],
+        "members always use replication slots, limited by slot_max_wal_bytes",
+    ),
+    (
+        &[
+            "postgresql.use_pg_rewind",
+            "postgresql.remove_data_directory_on_rewind_failure",
+            "postgresql.remove_data_directory_on_diverged_timelines",
+        ],
+        "a former primary is always rewound, or cloned again",
+    ),
+    (&["postgresql.recovery_conf"], "sempre configures replication and recovery itself"),
+    (&["postgresql.pg_ident"], "each member uses its own pg_ident.conf"),
+    (
+        &[
+            "postgresql.parameters_primary",
+            "postgresql.parameters_replica",
+            "postgresql.parameters_standby_leader",
+            "postgresql.pg_hba_primary",
+            "postgresql.pg_hba_replica",
+            "postgresql.pg_hba_standby_leader",
+            "postgresql.pg_ident_primary",
+            "postgresql.pg_ident_replica",
+            "postgresql.pg_ident_standby_leader",
+        ],
+        "the configuration does not depend on the role of a member",
+    ),
+];
+
+/// Parameters that can be raised but not lowered. Patroni allows lower values.
+const BOUNDED: [&str; 4] =
+    ["ssl", "synchronous_commit", "max_wal_senders", "max_replication_slots"];
+/// Parameters of old PostgreSQL versions that Patroni's sample configurations contain.
+const OBSOLETE: [&str; 2] = ["wal_keep_segments", "checkpoint_segments"];
+
+/// Why this key of Patroni, or a key below it, has no effect. `None` for all other keys.
+pub fn ignored_reason(key: &str) -> Option<&'static str> {
+    let covers = |name: &&str| {
+        key.strip_prefix(*name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+    };
+    IGNORED.iter().find(|(names, _)| names.iter().any(covers)).map(|(_, reason)| *reason)
+}
+
+/// The policy change for a key of Patroni or of the policy; `None` for all other keys.
+///
+/// A value of `None` selects sempre's default. Patroni's default would turn synchronous commit off.
+pub fn policy_change(
+    key: &str,
+    value: Option<&str>,
+) -> Result<Option<(String, String)>, PolicyError> {
+    let name = EQUIVALENTS.iter().find(|(patroni, _)| *patroni == key).map_or(key, |pair| pair.1);
+    let mut defaults = policy_pairs(&Policy::default()).into_iter();
+    let Some((_, default)) = defaults.find(|(known, _)| *known == name) else { return Ok(None) };
+    let value = match (key, value) {
+        (_, None) => default,
+        ("ttl", Some(seconds)) if seconds.trim().parse::<f64>().is_ok() => format!("{seconds}s"),
+        ("synchronous_mode", Some(mode)) => match mode.trim().to_ascii_lowercase().as_str() {
+            "quorum" => "quorum".into(),
+            "on" | "true" | "yes" | "1" => "sync".into(),
+            "off" | "false" | "no" | "0" => "async".into(),
+            _ => return Err(bad(key, mode, "give true, false or quorum")),
+        },
+        (_, Some(value)) => value.to_owned(),
+    };
+    Ok(Some((name.to_owned(), value)))
+}
+
+/// The value to store for a PostgreSQL parameter, or the reason why the parameter is ignored.
+pub fn parameter_value(name: &str, value: &str) -> Result<String, String> {
+    let name = name.to_ascii_lowercase();
+    if OBSOLETE.contains(&name.as_str()) {
+        return Err("no supported version of PostgreSQL has this parameter".into());
+    }
+    if is_managed(&name) || BOUNDED.contains(&name.as_str()) {
+        check_parameter(&name, value).map_err(|error| error.to_string())?;
+    }
+    if is_managed(&name) {
+        return Err("sempre sets this parameter itself".into());
+    }
+    // Patroni's default is the name that this level had before PostgreSQL 9.6.
+    let is_old_name = ["hot_standby", "archive"].iter().any(|old| value.eq_ignore_ascii_case(old));
+    Ok(if name == "wal_level" && is_old_name { "replica" } else { value }.to_owned())
+}
+
+/// The guarantees that a change of the policy weakens.
+pub fn weakened_guarantees(old: &Policy, new: &Policy) -> Vec<String> {
+    let is_async = new.durability == Durability::Async;
+    let mut warnings = Vec::new();
+    if is_async && (old.durability != Durability::Async || new.max_lag_bytes > old.max_lag_bytes) {
+        warnings.push(format!(
+            "durability is async: a failover can lose acknowledged commits, up to {} bytes of WAL",
+            new.max_lag_bytes
+        ));
+    }
+    if !is_async && old.strict && !new.strict {
+        warnings.push("strict is off: commits stop waiting when too few standbys are left".into());
+    }
+    if !is_async && new.sync_count < old.sync_count {
+        warnings.push(format!(
+            "sync_count was lowered from {} to {}: commits wait for fewer standbys",
+            old.sync_count, new.sync_count
+        ));
+    }
+    if new.lease_ttl_ms > old.lease_ttl_ms {
+        warnings.push(format!(
+            "lease_ttl_ms was raised: a failover after the loss of a host waits up to {}",
+            show_ms(new.lease_ttl_ms)
+        ));
+    }
+    warnings
+}
