@@ -3,7 +3,7 @@
 use crate::{
     arguments::BackupTask,
     connect::Scene,
-    fail::Fail,
+    fail::{Fail, read_option_file, unusable_file},
     files,
     ordered::{self, ASK_WITHIN, Known, ask},
     show, terminal,
@@ -148,21 +148,15 @@ fn bucket(
     credentials: &Path,
     ca: Option<&Path>,
 ) -> Result<StoreAt, Fail> {
-    let read = |file: &Path| {
-        std::fs::read_to_string(file).map_err(|error| {
-            Fail::usage(format!("cannot read {}", file.display()), error.to_string(), "")
-        })
-    };
-    let text = read(credentials)?;
+    let next = "Name a credentials file in the format of the AWS tools.";
+    let text = read_option_file("--s3-credentials", credentials, next)?;
+    let read_ca = |file| read_option_file("--s3-ca", file, "Name a CA certificate in PEM format.");
     let value = |wanted: &str| {
         let mut pairs = text.lines().filter_map(|line| line.split_once('='));
         let found = pairs.find(|(name, _)| name.trim() == wanted);
         found.map(|(_, value)| value.trim().to_owned()).ok_or_else(|| {
-            Fail::usage(
-                format!("{} cannot be used", credentials.display()),
-                format!("it has no line `{wanted} = ...`"),
-                "Write both lines as the credentials file of the AWS tools has them.",
-            )
+            let why = format!("it has no line `{wanted} = ...`");
+            unusable_file("--s3-credentials", credentials, &why, next)
         })
     };
     let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
@@ -174,7 +168,7 @@ fn bucket(
         prefix: prefix.trim_matches('/').to_owned(),
         access_key_id: value("aws_access_key_id")?,
         secret_access_key: BackupKey(value("aws_secret_access_key")?),
-        ca_pem: ca.map(read).transpose()?,
+        ca_pem: ca.map(read_ca).transpose()?,
     })))
 }
 
@@ -250,9 +244,14 @@ async fn find(
     }
     match (fitting.pop(), fitting.is_empty()) {
         (Some(found), true) => Ok(found),
-        (found, _) => Err(Fail::usage(
+        (Some(_), false) => Err(Fail::usage(
+            format!("`{wanted}` is ambiguous"),
+            "it matches several backups",
+            "Give the whole name, or --repository; `sempre backup list` shows them.",
+        )),
+        (None, _) => Err(Fail::usage(
             format!("there is no backup `{wanted}`"),
-            if found.is_some() { "several begin like this" } else { "none begins like this" },
+            "none begins like this",
             "`sempre backup list` shows them.",
         )),
     }

@@ -1,14 +1,21 @@
 //! `sempre config`: what all members share.
 
-use crate::{arguments::ConfigTask, connect::Scene, fail::Fail, member, show, terminal};
-use sempre_api::{Action, Client, apply_policy_changes, policy_edit::policy_pairs, render};
-use sempre_model::{Policy, Record};
-use serde::Deserialize;
-use serde_json::Value;
-use std::{collections::BTreeMap, io::Write, process::Command};
+mod changes;
 
-/// How PostgreSQL parameters are told from policy keys.
-const PARAMETER: &str = "postgresql.";
+use crate::{arguments::ConfigTask, connect::Scene, fail::Fail, member, show, terminal};
+use changes::{Changes, Parameters, prefix};
+use sempre_api::{
+    Action, Client, apply_policy_changes,
+    policy_edit::{patroni::weakened_guarantees, policy_pairs},
+    render,
+};
+use sempre_model::{Engine, Policy, Record};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::{collections::BTreeMap, io::Write, process::Command, time::Duration};
+
+/// How long a member may take to name the cluster's engine.
+const ENGINE_WITHIN: Duration = Duration::from_secs(5);
 
 /// What `/v1/config` says.
 #[derive(Clone, Debug, Deserialize)]
@@ -65,50 +72,61 @@ fn tell(scene: &Scene, document: &Value) -> Result<(), Fail> {
     Ok(())
 }
 
-type Parameters = BTreeMap<String, Option<String>>;
+/// The cluster's engine; `None` if the member is too old to name it.
+async fn engine(client: &Client) -> Result<Option<Engine>, Fail> {
+    let document: Value = client.get("/patroni", ENGINE_WITHIN).await?;
+    Ok(Engine::deserialize(&document["sempre"]["engine"]).ok())
+}
 
-/// Policy keys, and PostgreSQL parameters.
-fn sort(changes: &[String]) -> Result<(Vec<(String, String)>, Parameters), Fail> {
-    let mut policy = Vec::new();
-    let mut parameters = Parameters::new();
-    for text in changes {
-        let (key, value) = member::pair(text)?;
-        match key.strip_prefix(PARAMETER) {
-            Some(name) => {
-                parameters.insert(name.to_owned(), Some(value).filter(|v| !v.is_empty()));
-            }
-            None => policy.push((key, value)),
+async fn set(scene: &Scene, client: &Client, arguments: &[String]) -> Result<(), Fail> {
+    let pairs = arguments.iter().map(|text| member::pair(text)).collect::<Result<Vec<_>, _>>()?;
+    let shared = read(&client.config().await?)?;
+    let changes = Changes::read(pairs, engine(client).await?, &shared.parameters)?;
+    let mut actions = Vec::new();
+    if !changes.parameters.is_empty() {
+        actions.push(Action::SetParameters(changes.parameters));
+    }
+    if !changes.policy.is_empty() {
+        actions.push(Action::SetPolicy(changes.policy));
+    }
+    ask(scene, client, &shared.policy, actions, &changes.ignored).await
+}
+
+/// Applies all actions or none, and reports what was ignored or weakened.
+async fn ask(
+    scene: &Scene,
+    client: &Client,
+    policy: &Policy,
+    actions: Vec<Action>,
+    ignored: &BTreeMap<String, String>,
+) -> Result<(), Fail> {
+    let mut warnings = Vec::new();
+    for action in &actions {
+        if let Action::SetPolicy(changes) = action {
+            let changed = apply_policy_changes(policy, changes)
+                .map_err(|error| member::policy_error(&error))?;
+            warnings = weakened_guarantees(policy, &changed);
         }
     }
-    Ok((policy, parameters))
-}
-
-async fn set(scene: &Scene, client: &Client, changes: &[String]) -> Result<(), Fail> {
-    let (policy, parameters) = sort(changes)?;
-    // Checked here first, so that either all of it is asked for or nothing.
-    let shared = read(&client.config().await?)?;
-    apply_policy_changes(&shared.policy, &policy).map_err(|error| member::policy_error(&error))?;
-    let mut actions = Vec::new();
-    if !parameters.is_empty() {
-        actions.push(Action::SetParameters(parameters));
-    }
-    if !policy.is_empty() {
-        actions.push(Action::SetPolicy(policy));
-    }
-    ask(scene, client, actions).await
-}
-
-async fn ask(scene: &Scene, client: &Client, actions: Vec<Action>) -> Result<(), Fail> {
-    let mut document = Value::Null;
-    for action in actions {
-        document = client.act(&action).await?.data;
-    }
-    if document.is_null() {
-        eprintln!("nothing differs");
+    let is_unchanged = actions.is_empty();
+    let mut document = match is_unchanged {
+        true => client.config().await?,
+        false => client.act(&Action::Together(actions)).await?.data,
+    };
+    if scene.json {
+        if !ignored.is_empty() {
+            document["ignored"] = json!(ignored);
+        }
+        if !warnings.is_empty() {
+            document["warnings"] = json!(warnings);
+        }
+        show::print_json(&document);
         return Ok(());
     }
-    if scene.json {
-        show::print_json(&document);
+    ignored.iter().for_each(|(key, reason)| eprintln!("ignored {key}: {reason}"));
+    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    if is_unchanged {
+        eprintln!("nothing differs");
         return Ok(());
     }
     show::print("changed\n");
@@ -127,11 +145,11 @@ struct Edited {
     hba: Vec<String>,
     #[serde(default)]
     policy: BTreeMap<String, toml::Value>,
-    #[serde(default)]
-    postgresql: BTreeMap<String, toml::Value>,
+    #[serde(default, alias = "mariadb", alias = "mysql")]
+    postgresql: toml::Table,
 }
 
-fn as_toml(shared: &Shared) -> String {
+fn as_toml(shared: &Shared, engine: Engine) -> String {
     let quoted = |text: &str| toml::Value::String(text.to_owned()).to_string();
     let mut text = String::from(
         "# What all members share. Save and leave to apply; leave it as it is to change nothing.\n\
@@ -144,7 +162,7 @@ fn as_toml(shared: &Shared) -> String {
     for (key, value) in policy_pairs(&shared.policy) {
         text += &format!("{key} = {}\n", quoted(&value));
     }
-    text += "\n[postgresql]\n";
+    text += &format!("\n[{}]\n", prefix(engine));
     for (name, value) in &shared.parameters {
         text += &format!("{} = {}\n", quoted(name), quoted(value));
     }
@@ -158,6 +176,22 @@ fn plain(value: &toml::Value) -> String {
     }
 }
 
+/// Collects the parameters of a table. TOML reads `auto_explain.log_analyze = true` as a table
+/// within a table, and Patroni keeps all parameters in a table named `parameters`.
+fn flatten(table: &toml::Table, path: &str, parameters: &mut Parameters) {
+    for (name, value) in table {
+        match value {
+            toml::Value::Table(inner) if path.is_empty() && name == "parameters" => {
+                flatten(inner, path, parameters);
+            }
+            toml::Value::Table(inner) => flatten(inner, &format!("{path}{name}."), parameters),
+            value => {
+                parameters.insert(format!("{path}{name}"), Some(plain(value)));
+            }
+        }
+    }
+}
+
 /// The actions that lead from one to the other.
 fn differences(shared: &Shared, edited: &Edited) -> Vec<Action> {
     let mut actions = Vec::new();
@@ -168,15 +202,10 @@ fn differences(shared: &Shared, edited: &Edited) -> Vec<Action> {
         .map(|(key, value)| (key.clone(), plain(value)))
         .filter(|(key, value)| before.get(key.as_str()) != Some(value))
         .collect();
-    let mut parameters: Parameters = edited
-        .postgresql
-        .iter()
-        .map(|(name, value)| (name.clone(), Some(plain(value))))
-        .filter(|(name, value)| shared.parameters.get(name) != value.as_ref())
-        .collect();
-    for name in shared.parameters.keys().filter(|name| !edited.postgresql.contains_key(*name)) {
-        parameters.insert(name.clone(), None);
-    }
+    let mut parameters: Parameters =
+        shared.parameters.keys().map(|name| (name.clone(), None)).collect();
+    flatten(&edited.postgresql, "", &mut parameters);
+    parameters.retain(|name, value| shared.parameters.get(name) != value.as_ref());
     if !parameters.is_empty() {
         actions.push(Action::SetParameters(parameters));
     }
@@ -191,17 +220,11 @@ fn differences(shared: &Shared, edited: &Edited) -> Vec<Action> {
 
 async fn edit(scene: &Scene, client: &Client) -> Result<(), Fail> {
     let shared = read(&client.config().await?)?;
-    let text = in_editor(&as_toml(&shared))?;
-    let edited: Edited = toml::from_str(&text)
-        .map_err(|error| Fail::usage("nothing was changed", error.to_string(), ""))?;
-    let actions = differences(&shared, &edited);
-    for action in &actions {
-        if let Action::SetPolicy(changes) = action {
-            apply_policy_changes(&shared.policy, changes)
-                .map_err(|error| member::policy_error(&error))?;
-        }
-    }
-    ask(scene, client, actions).await
+    let text = in_editor(&as_toml(&shared, engine(client).await?.unwrap_or_default()))?;
+    let edited: Edited = toml::from_str(&text).map_err(|error| {
+        Fail::usage("nothing was changed", error.to_string(), "Run `sempre config edit` again.")
+    })?;
+    ask(scene, client, &shared.policy, differences(&shared, &edited), &BTreeMap::new()).await
 }
 
 fn in_editor(text: &str) -> Result<String, Fail> {
@@ -225,7 +248,7 @@ fn in_editor(text: &str) -> Result<String, Fail> {
     if !status.success() {
         return Err(failed(format!("`{editor}` ended with {status}")));
     }
-    std::fs::read_to_string(file.path()).map_err(|error| failed(error.to_string()))
+    sempre_folder::read_input(file.path()).map_err(|error| failed(error.to_string()))
 }
 
 #[cfg(test)]
@@ -243,13 +266,13 @@ mod tests {
 
     #[test]
     fn what_is_left_alone_changes_nothing() {
-        let edited: Edited = toml::from_str(&as_toml(&shared())).unwrap();
+        let edited: Edited = toml::from_str(&as_toml(&shared(), Engine::Mariadb)).unwrap();
         assert_eq!(differences(&shared(), &edited), []);
     }
 
     #[test]
     fn what_was_edited_is_asked_for() {
-        let text = as_toml(&shared())
+        let text = as_toml(&shared(), Engine::Postgresql)
             .replace("\"work_mem\" = \"64MB\"", "max_connections = 200")
             .replace("strict = \"false\"", "strict = true");
         let edited: Edited = toml::from_str(&text).unwrap();
@@ -269,12 +292,10 @@ mod tests {
     }
 
     #[test]
-    fn parameters_and_policy_are_told_apart() {
-        let typed = ["strict=on", "postgresql.work_mem=64MB", "postgresql.a.b="].map(String::from);
-        let (policy, parameters) = sort(&typed).unwrap();
-        assert_eq!(policy, [("strict".to_owned(), "on".to_owned())]);
-        assert_eq!(parameters["work_mem"].as_deref(), Some("64MB"));
-        assert_eq!(parameters["a.b"], None);
-        assert!(sort(&["strict".to_owned()]).is_err());
+    fn nested_tables_are_parameters() {
+        let text = "[postgresql]\na.b = 1\n[postgresql.parameters]\nwork_mem = '64MB'\nc.d = 2";
+        let edited = Edited { hba: shared().hba, ..toml::from_str(text).unwrap() };
+        let set = [("a.b", "1"), ("c.d", "2")].map(|(name, to)| (name.into(), Some(to.into())));
+        assert_eq!(differences(&shared(), &edited), [Action::SetParameters(set.into())]);
     }
 }

@@ -1,21 +1,20 @@
 //! How commands find the members, and the token that lets them change something.
 
 use crate::fail::Fail;
-use nix::libc::O_NOFOLLOW;
 use rustls::ClientConfig;
 use sempre_agent::{
     Config,
     config::{ConfigError, RestTls},
     member_dir::MemberDir,
 };
-use sempre_api::{Client, ClientError, codes};
+use sempre_api::{ActionError, Client, ClientError, codes};
+use sempre_folder::{read_input, read_input_no_follow};
 use sempre_model::Member;
 use sempre_net::{CA_FILE, https_client};
 use std::{
-    fs::File,
+    fs,
     future::Future,
-    io,
-    os::unix::fs::OpenOptionsExt,
+    io::{self, ErrorKind},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -46,7 +45,12 @@ impl Scene {
                 format!("cannot read the config file {}", path.display()),
                 source.to_string(),
             )
-            .next("Name it with --config FILE or SEMPRE_CONFIG; docs/production.md shows one."),
+            .next(match source.kind() {
+                ErrorKind::PermissionDenied => {
+                    "Run the command as root, or as a user who may read the file."
+                }
+                _ => "Name it with --config FILE or SEMPRE_CONFIG; docs/production.md shows one.",
+            }),
             ConfigError::Invalid { path, what } => Fail::coded(
                 codes::CONFIG_FILE,
                 format!("the config file {} cannot be used", path.display()),
@@ -68,43 +72,69 @@ pub fn client_of(config: &Config) -> Result<Client, ClientError> {
     let known = dir.members();
     let others = known.iter().filter(|member| member.name != own.name);
     let addresses: Vec<String> = std::iter::once(&own).chain(others).flat_map(rest).collect();
-    let token = token(&dir.root().join(TOKEN_FILE));
-    let trust = trust(config, &dir)?;
-    if trust.is_none() && token.is_some() && config.rest.tls != RestTls::Off {
-        let why = format!("there is no {}", dir.tls().join(CA_FILE).display());
-        return Err(ClientError::Untrusted(why));
+    let token_file = dir.root().join(TOKEN_FILE);
+    let token = token(&token_file);
+    let trust = trust(config, &dir, token.is_ok())?;
+    let mut client = match token {
+        Ok(token) => Client::new(addresses, Some(token))?,
+        Err(error) => {
+            Client::new(addresses, None)?.with_token_error(token_error(config, &token_file, &error))
+        }
+    };
+    if fs::read_dir(dir.root()).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+        client = client.with_missing_members(format!(
+            "other members were not tried: this user may not read their addresses in {}",
+            dir.root().display()
+        ));
     }
-    let client = Client::new(addresses, token)?;
     Ok(match trust {
         Some(tls) => client.with_tls(Arc::new(tls)),
         None => client,
     })
 }
 
-/// The token, if this user may read it. The folder is the member's user's, who gets to see what is sent: a link there must
-/// not have root send another secret.
-fn token(file: &Path) -> Option<String> {
-    let mut options = File::options();
-    let file = options.read(true).custom_flags(O_NOFOLLOW).open(file).ok()?;
-    io::read_to_string(file).ok().map(|token| token.trim().to_owned())
+/// Reads the REST token. The member's user owns the directory and sees what is sent, so a symbolic
+/// link there must not make root send another secret.
+fn token(file: &Path) -> io::Result<String> {
+    let text = read_input_no_follow(file)?;
+    let token = text.trim();
+    if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(io::Error::new(ErrorKind::InvalidData, "the file does not contain a token"));
+    }
+    Ok(token.to_owned())
 }
 
-/// By what commands check whom they talk to; none: they talk in clear, because REST does, or
-/// because this user may read neither the cluster's CA nor the token, and nothing secret is sent.
-fn trust(config: &Config, dir: &MemberDir) -> Result<Option<ClientConfig>, ClientError> {
+fn token_error(config: &Config, file: &Path, error: &io::Error) -> ActionError {
+    let next = match error.kind() {
+        ErrorKind::PermissionDenied => {
+            format!("Run the command as root or as the system user `{}`.", config.user)
+        }
+        _ => "Check that --config names this member's config file. Every member has the same token, so the file can be copied from another member.".into(),
+    };
+    let what = format!("cannot read the REST token {}", file.display());
+    codes::UNAUTHORISED.error(what, error.to_string()).next(next)
+}
+
+/// The TLS settings for checking members. `None` means clear text: REST is not encrypted, or this
+/// user can read neither the cluster's CA nor the token, so nothing secret is sent.
+fn trust(
+    config: &Config,
+    dir: &MemberDir,
+    has_token: bool,
+) -> Result<Option<ClientConfig>, ClientError> {
     if config.rest.tls == RestTls::Off {
         return Ok(None);
     }
-    let ours = std::fs::read_to_string(dir.tls().join(CA_FILE)).ok();
-    let others = match &config.rest.ca_file {
-        Some(file) => Some(std::fs::read_to_string(file).map_err(|error| {
-            ClientError::Untrusted(format!("cannot read `ca_file` {}: {error}", file.display()))
-        })?),
-        None => None,
+    let read = |name: &str, file: &Path| {
+        read_input(file).map_err(|error| {
+            ClientError::Untrusted(format!("cannot read {name} {}: {error}", file.display()))
+        })
     };
-    if ours.is_none() && others.is_none() {
-        return Ok(None);
-    }
+    let others = config.rest.ca_file.as_deref().map(|file| read("`ca_file`", file)).transpose()?;
+    let ours = match read("the cluster's CA certificate", &dir.tls().join(CA_FILE)) {
+        Err(error) if others.is_none() => return if has_token { Err(error) } else { Ok(None) },
+        ours => ours.ok(),
+    };
     let tls = https_client(ours.as_deref(), others.as_deref());
     tls.map(Some).map_err(|error| ClientError::Untrusted(error.to_string()))
 }
@@ -165,7 +195,7 @@ mod tests {
         let [file, link] = [TOKEN_FILE, "link"].map(|name| folder.path().join(name));
         std::fs::write(&file, "secret\n").unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();
-        assert_eq!(token(&file).as_deref(), Some("secret"));
-        assert_eq!(token(&link), None);
+        assert_eq!(token(&file).unwrap(), "secret");
+        assert!(token(&link).unwrap_err().to_string().contains("symbolic link"));
     }
 }

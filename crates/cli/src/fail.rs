@@ -4,7 +4,7 @@
 use crate::terminal;
 use sempre_api::{ActionError, ClientError, Code, codes};
 use serde_json::json;
-use std::io;
+use std::{fmt::Display, io, path::Path};
 
 /// It did not work.
 pub const FAILED: u8 = 1;
@@ -106,6 +106,22 @@ impl Fail {
     }
 }
 
+/// Reads the file that a command-line option names. `next` says what the file should contain.
+pub fn read_option_file(option: &str, file: &Path, next: &str) -> Result<String, Fail> {
+    sempre_folder::read_input(file).map_err(|error| {
+        let next = match error.kind() {
+            io::ErrorKind::PermissionDenied => "Run the command as a user who may read the file.",
+            _ => next,
+        };
+        unusable_file(option, file, &error, next)
+    })
+}
+
+/// The error for a file that a command-line option names.
+pub fn unusable_file(option: &str, file: &Path, why: &dyn Display, next: &str) -> Fail {
+    Fail::usage(format!("{option} {} cannot be used", file.display()), why.to_string(), next)
+}
+
 fn exit_of(code: Code) -> u8 {
     if [codes::NO_QUORUM, codes::UNREACHABLE, codes::NOT_INITIALISED].contains(&code) {
         return UNREACHABLE;
@@ -133,11 +149,12 @@ fn next_of(error: &anyhow::Error) -> &'static str {
         io.is_some_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
     });
     match (damaged, denied) {
+        // A file that this user may not read is not damaged.
+        (_, true) => {
+            "Run the command as root or as the member's system user (`user` in the config file). If you did, give the file to that user."
+        }
         (true, _) => {
             "Put that file back if there is a copy of it; else take this member out on another one (`sempre remove`), and let it join anew with an empty `dir`."
-        }
-        (_, true) => {
-            "Give it to the system user that the member runs as (`user` in the config file)."
         }
         _ => "Put right what the reason names; `SEMPRE_LOG=debug` says more.",
     }
@@ -187,7 +204,9 @@ impl From<ClientError> for Fail {
                 Self::coded(codes::BAD_ANSWER, format!("the answer of {url} cannot be read"), why)
             }
             ClientError::Untrusted(why) => {
-                Self::coded(codes::CONFIG_FILE, "the members cannot be checked", why)
+                Self::coded(codes::CONFIG_FILE, "the members cannot be checked", why).next(
+                    "Make the CA certificate readable. Every member has a copy in `tls/ca.pem`.",
+                )
             }
             ClientError::BadAddress(address) => {
                 Self::usage(format!("`{address}` is not an address"), "it should be host:port", "")

@@ -5,15 +5,15 @@ use crate::{
     arguments::RestoreHow,
     connect::{self, Scene},
     daemon,
-    fail::Fail,
+    fail::{Fail, read_option_file, unusable_file},
     files, in_place, privileges, show,
     terminal::Bar,
 };
 use nix::unistd::Uid;
 use sempre_agent::member_dir::MemberDir;
 use sempre_api::{
-    BackupRequest, codes,
-    units::{show_bytes, show_ms},
+    BackupRequest, ClientError, codes,
+    units::{show_bytes, show_ms, show_time},
 };
 use sempre_backup::{Progress, Repository, RestoreOptions};
 use sempre_model::{
@@ -48,6 +48,9 @@ pub fn run(scene: &Scene, how: &RestoreHow) -> Result<(), Fail> {
         return files::restore(scene, how, name);
     }
     let moment = moment(how)?;
+    if let (Goal::Time(at), false) = (&moment.goal, scene.json) {
+        eprintln!("the recovery target is {}", show_time(*at));
+    }
     if how.in_place {
         return connect::block_on(in_place::run(scene, how, moment));
     }
@@ -216,9 +219,10 @@ fn tablespaces(pairs: &[String]) -> Result<BTreeMap<String, PathBuf>, Fail> {
 }
 
 fn from_folder(folder: &Path, key_file: &Path) -> Result<Place, Fail> {
-    let key = std::fs::read_to_string(key_file).map_err(|error| {
-        Fail::usage(format!("cannot read {}", key_file.display()), error.to_string(), "")
-    })?;
+    let next = "Name a file that holds the output of `sempre backup key`.";
+    let key = read_option_file("--key-file", key_file, next)?;
+    sempre_backup::Secret::from_text(&key)
+        .map_err(|error| unusable_file("--key-file", key_file, &error, next))?;
     let name = folder.display().to_string();
     let store = StoreAt::Folder(std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned()));
     let key = BackupKey(key.trim().to_owned());
@@ -226,9 +230,9 @@ fn from_folder(folder: &Path, key_file: &Path) -> Result<Place, Fail> {
 }
 
 fn from_file(scene: &Scene, file: &Path) -> Result<Place, Fail> {
-    let unusable = |why: String| Fail::usage(format!("cannot use {}", file.display()), why, "");
-    let text = std::fs::read_to_string(file).map_err(|error| unusable(error.to_string()))?;
-    let place = serde_json::from_str(&text).map_err(|error| unusable(error.to_string()))?;
+    let next = "Name a file that holds the output of `sempre --json backup key`.";
+    let place = serde_json::from_str(&read_option_file("--place", file, next)?)
+        .map_err(|error| unusable_file("--place", file, &error, next))?;
     Ok(as_here(scene, place))
 }
 
@@ -243,10 +247,11 @@ fn as_here(scene: &Scene, mut place: Place) -> Place {
 pub async fn from_cluster(scene: &Scene, repository: Option<String>) -> Result<Place, Fail> {
     let client = scene.client()?;
     let found = client.backups(&BackupRequest::Key { repository }, ASK_WITHIN).await;
-    let place = found.map_err(|error| {
-        Fail::from(error).next(
+    let place = found.map_err(|error| match error {
+        ClientError::Unreachable { .. } => Fail::from(error).next(
             "If no member answers any more: --folder PATH --key-file FILE, with the key that `sempre backup key` printed.",
-        )
+        ),
+        error => error.into(),
     })?;
     Ok(as_here(scene, place))
 }

@@ -3,7 +3,7 @@
 use crate::{
     arguments::RouteHow,
     connect, daemon,
-    fail::Fail,
+    fail::{Fail, read_option_file, unusable_file},
     logs,
     route_style::{self, Sessions},
 };
@@ -142,12 +142,9 @@ pub fn run(how: &RouteHow) -> Result<(), Fail> {
 
 /// By what members' REST is checked.
 fn trust(file: &Path) -> Result<Arc<ClientConfig>, Fail> {
-    let what = || format!("--ca {} cannot be used", file.display());
     let next = "Name a copy of `tls/ca.pem` from a member's folder, or the `[rest] ca_file` of the members.";
-    let text = std::fs::read_to_string(file)
-        .map_err(|error| Fail::usage(what(), error.to_string(), next))?;
-    let tls =
-        https_client_by(&text).map_err(|error| Fail::usage(what(), error.to_string(), next))?;
+    let text = read_option_file("--ca", file, next)?;
+    let tls = https_client_by(&text).map_err(|error| unusable_file("--ca", file, &error, next))?;
     Ok(Arc::new(tls))
 }
 

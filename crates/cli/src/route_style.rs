@@ -2,7 +2,7 @@
 
 use crate::{
     arguments::{RouteHow, RoutePool, RouteSplit, RouteStyle},
-    fail::Fail,
+    fail::{Fail, read_option_file, unusable_file},
 };
 use sempre_model::Engine;
 use sempre_net::{https_client_by, https_server_with};
@@ -10,7 +10,7 @@ use sempre_route::{
     ALPN, Accounts, ClientTls, Credentials, MySqlSettings, PoolMode, PoolSettings, ProxySettings,
     QueryAccounts, QueryCredentials, ServerTls, Split, SplitSettings, Style, Table,
 };
-use std::{fs, path::Path, sync::Arc};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// How sessions are treated.
@@ -195,22 +195,13 @@ fn split(how: &RouteHow) -> SplitSettings {
     }
 }
 
-/// A file that was named as `flag`; `next` says what to name.
-fn read(flag: &str, file: &Path, next: &str) -> Result<String, Fail> {
-    fs::read_to_string(file).map_err(|error| unusable(flag, file, &error, next))
-}
-
-fn unusable(flag: &str, file: &Path, why: &dyn std::error::Error, next: &str) -> Fail {
-    Fail::usage(format!("{flag} {} cannot be used", file.display()), why.to_string(), next)
-}
-
 /// As whom password verifiers are read.
 fn reader(how: &RouteHow) -> Result<Option<(String, String)>, Fail> {
     let (Some(user), Some(file)) = (&how.auth_user, &how.auth_password_file) else {
         return Ok(None);
     };
     let next = "Name a file that holds the password of --auth-user, and nothing else.";
-    let text = read("--auth-password-file", file, next)?;
+    let text = read_option_file("--auth-password-file", file, next)?;
     Ok(Some((user.clone(), text.trim_end_matches(['\r', '\n']).to_owned())))
 }
 
@@ -219,10 +210,10 @@ fn client_tls(how: &RouteHow, alpn: &[&[u8]]) -> Result<Option<ClientTls>, Fail>
     let (Some(cert), Some(key)) = (&how.cert, &how.key) else { return Ok(None) };
     let next = "Name the certificate with its chain as --cert, and its unencrypted key as --key, both PEM.";
     // Each by itself first: the message names the flag.
-    read("--cert", cert, next)?;
-    read("--key", key, next)?;
-    let mut config =
-        https_server_with(cert, key).map_err(|error| unusable("--cert", cert, &error, next))?;
+    read_option_file("--cert", cert, next)?;
+    read_option_file("--key", key, next)?;
+    let mut config = https_server_with(cert, key)
+        .map_err(|error| unusable_file("--cert", cert, &error, next))?;
     config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
     Ok(Some(ClientTls { config: Arc::new(config), always: true, required: how.require_tls }))
 }
@@ -241,8 +232,8 @@ fn server_tls(how: &RouteHow, alpn: &[&[u8]]) -> Result<ServerTls, Fail> {
             ));
         }
     };
-    let mut config = https_client_by(&read(flag, file, next)?)
-        .map_err(|error| unusable(flag, file, &error, next))?;
+    let mut config = https_client_by(&read_option_file(flag, file, next)?)
+        .map_err(|error| unusable_file(flag, file, &error, next))?;
     config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
     Ok(ServerTls::AsClient(Arc::new(config)))
 }

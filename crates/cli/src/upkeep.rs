@@ -38,7 +38,7 @@ async fn open(place: &Place) -> Result<Repository, Fail> {
 }
 
 fn failed(error: impl std::fmt::Display) -> Fail {
-    Fail::coded(codes::REPOSITORY, "it was not done", error.to_string())
+    Fail::coded(codes::REPOSITORY, "the operation on the repository failed", error.to_string())
 }
 
 /// `sempre backup verify`.

@@ -83,6 +83,39 @@ fn a_config_file_that_is_no_text_or_no_file() {
     said(&["--config", folder, "run"]).refused(2, "SEMPRE-0057", &["Is a directory"]);
 }
 
+#[test]
+fn oversized_and_endless_files_are_refused_by_every_option() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+    fs::File::create(path("large")).unwrap().set_len(1 << 33).unwrap();
+    fs::write(path("keys"), "aws_access_key_id = a\naws_secret_access_key = b\n").unwrap();
+    let s3 = "backup init main --s3 bucket --s3-credentials";
+    let route = "route run --members 127.0.0.1:1";
+    for (file, why) in [
+        (path("large"), "limit of 1 MiB"),
+        ("/dev/zero".to_owned(), "limit of 1 MiB"),
+        (path(""), "Is a directory"),
+    ] {
+        said(&["--config", &file, "status"]).refused(2, "SEMPRE-0057", &[&file, why]);
+        let rest = format!("{COMMON}[rest]\nca_file = \"{file}\"\n");
+        with_config(&rest, &["status"]).refused(2, "SEMPRE-0057", &[&file, why]);
+        for command in [
+            format!("restore --target {} --folder {} --key-file {file}", path("to"), path("from")),
+            format!("restore --target {} --place {file}", path("to")),
+            format!("{s3} {file}"),
+            format!("{s3} {} --s3-ca {file}", path("keys")),
+            format!("{route} --ca {file}"),
+            format!("{route} --cert {file} --key {file}"),
+            format!("{route} --auth-user reader --auth-password-file {file}"),
+        ] {
+            let arguments: Vec<_> = command.split(' ').collect();
+            with_config(COMMON, &arguments).refused(2, "", &[&file, why]);
+        }
+    }
+    nix::unistd::mkfifo(path("fifo").as_str(), nix::sys::stat::Mode::S_IRWXU).unwrap();
+    said(&["--config", &path("fifo"), "status"]).refused(2, "SEMPRE-0057", &["limit of 3 s"]);
+}
+
 /// Each relation between the times, before a cluster is made with them.
 #[test]
 fn times_that_do_not_fit_together() {
