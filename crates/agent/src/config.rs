@@ -321,7 +321,10 @@ impl Config {
 
     /// Checks the text of a file; the error says what is wrong.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let config: Config = toml::from_str(text).map_err(|e| explain(&e))?;
+        if text.trim().is_empty() {
+            return Err("the file is empty; it needs `name`, `dir` and `addresses`".into());
+        }
+        let config: Config = toml::from_str(text).map_err(|e| explain(&e, text))?;
         if config.addresses.is_empty() || config.addresses.len() > ADDRESSES_MAX {
             return Err(format!(
                 "`addresses` must name 1 to {ADDRESSES_MAX} addresses of this member, one a network"
@@ -489,14 +492,20 @@ fn has_port(address: &str) -> bool {
     address.contains(':') && address.parse::<std::net::Ipv6Addr>().is_err()
 }
 
-/// toml's message, and the nearest known key to an unknown one.
-fn explain(error: &toml::de::Error) -> String {
+/// toml's message, with the nearest known key or the character that only looks correct.
+fn explain(error: &toml::de::Error, source: &str) -> String {
     let message = error.message();
     let hint = message
         .strip_prefix("unknown field `")
         .and_then(|rest| rest.split('`').next())
         .and_then(|key| nearest(key, KEYS))
         .map(|key| format!("; did you mean `{key}`?"))
+        .or_else(|| {
+            let found = source.get(error.span()?.start..)?.chars().next()?;
+            let code = u32::from(found);
+            (!found.is_ascii())
+                .then(|| format!("; replace the character U+{code:04X} with plain ASCII"))
+        })
         .unwrap_or_default();
     // serde speaks of Rust's types.
     let text = error.to_string().replace("expected u16", "expected a port, 1 to 65535");

@@ -62,7 +62,10 @@ impl Fail {
         if let Some(said) = error.downcast_ref::<ActionError>() {
             return said.clone().into();
         }
-        let why = format!("{error:#}");
+        // Some errors include the text of their source.
+        let mut causes: Vec<_> = error.chain().map(ToString::to_string).collect();
+        causes.dedup_by(|cause, previous| previous.ends_with(cause.as_str()));
+        let why = causes.join(": ");
         match code_of(error) {
             Some(code) => Self::coded(code, what, why),
             None => Self::new(what, why, next_of(error)),

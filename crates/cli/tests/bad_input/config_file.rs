@@ -1,6 +1,10 @@
 //! Keys of the config file and of the policy.
 
-use crate::rig::{self, Member, Said, said};
+use crate::{
+    common::until,
+    rig::{self, Member, Said, said},
+};
+use sempre_model::Engine;
 use std::fs;
 
 fn with_config(text: &str, arguments: &[&str]) -> Said {
@@ -66,6 +70,9 @@ fn keys_that_contradict_each_other_are_named() {
         (COMMON.replace("name = \"m1\"\n", ""), &["`name`"]),
         (COMMON.replace("name = \"m1\"", "name = \"M 1\""), &["not a member name"]),
         ("\u{0}\u{1}garbage".into(), &[]),
+        (String::new(), &["is empty"]),
+        (COMMON.replace("name = ", "name =\u{a0}"), &["U+00A0"]),
+        (COMMON.replace("\"m1\"", "\u{201c}m1\u{201d}"), &["U+201C"]),
         (format!("{COMMON}name = \"m2\"\n"), &["duplicate key"]),
     ] {
         let said = with_config(&text, &["status"]);
@@ -161,4 +168,19 @@ fn a_running_cluster_keeps_its_configuration() {
     }
     assert_eq!(member.sempre(&["config", "show", "--json"]).ok().out, before);
     assert_eq!(member.status().unwrap()["writable"], true);
+}
+
+#[test]
+fn mariadb_parameters_are_set_with_every_prefix() {
+    let folder = rig::folder();
+    let member = Member::new(folder.path(), "m1", "").of(Engine::Mariadb).serving(&[]);
+    for (prefix, value) in
+        [("mariadb", "201"), ("mysql", "202"), ("postgresql", "203"), ("mariadb.parameters", "204")]
+    {
+        member.sempre(&["config", "set", &format!("{prefix}.max_connections={value}")]).ok();
+        until(&format!("max_connections is {value}"), || {
+            member.try_sql("select @@max_connections").ok().filter(|shown| shown == value)
+        });
+    }
+    member.sempre(&["config", "set", "mariadb.sync_binlog=0"]).refused(2, "SEMPRE-0033", &[]);
 }
