@@ -123,6 +123,11 @@ pub const KEYS: &[Key] = &[
         "After a start of everything, how long the last primary is waited for.",
     ),
     key(
+        "agent_restart_ms",
+        Unit::Milliseconds,
+        "How long the primary keeps running after a planned stop of its agent, at most 1 hour. No failover happens in that time. 0: the agent switches over before it stops. Needs feature level 2.",
+    ),
+    key(
         "fast_promotion",
         Unit::Flag,
         "Promote as soon as the sync set is fenced, without waiting for the old lease to end. Clients that still reach the old primary may read stale data until then. Needs durability quorum.",
@@ -296,9 +301,13 @@ pub(crate) fn non_default_values(policy: &Policy) -> Map<String, Value> {
     map
 }
 
-fn as_map(policy: &Policy) -> Map<String, Value> {
+/// The policy with every key, also those that are not stored while they have their default.
+pub(crate) fn as_map(policy: &Policy) -> Map<String, Value> {
     match serde_json::to_value(policy) {
-        Ok(Value::Object(map)) => map,
+        Ok(Value::Object(mut map)) => {
+            map.insert("agent_restart_ms".into(), policy.agent_restart_ms.into());
+            map
+        }
         // A struct of plain fields always becomes an object.
         _ => Map::new(),
     }

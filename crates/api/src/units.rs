@@ -111,6 +111,11 @@ pub fn show_time_short(unix_ms: u64) -> String {
     text.trim_end_matches('Z').replace('T', " ")
 }
 
+/// A time for people that can be used as input anywhere: `2026-01-31 12:00:05Z`.
+pub fn show_time_zoned(unix_ms: u64) -> String {
+    show_time_short(unix_ms) + "Z"
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -135,15 +135,7 @@ async fn switchover(
 
 pub fn moment(text: &str, option: &str) -> Result<u64, Fail> {
     units::parse_time(text).map_err(|error| {
-        let why = match error {
-            units::BadTime::NoZone => "it has no time zone",
-            units::BadTime::Unreadable => "it is not a time",
-        };
-        Fail::usage(
-            format!("`{text}` cannot be used as {option}"),
-            why,
-            "Write it like 2026-01-31T03:00:00Z or 2026-01-31T03:00:00+01:00.",
-        )
+        Fail::usage(format!("`{text}` cannot be used as {option}"), error.to_string(), error.hint())
     })
 }
 

@@ -222,8 +222,8 @@ pub enum Task {
 pub enum ConfigTask {
     /// Show it
     Show,
-    /// Change policy keys (`lease_ttl_ms=3s`) and database parameters (`postgresql.work_mem=64MB`, with this
-    /// prefix for MariaDB and MySQL as well; `postgresql.work_mem=` goes back to the server's own)
+    /// Change policy keys (`lease_ttl_ms=3s`) and database parameters (`postgresql.work_mem=64MB`,
+    /// `postgresql.parameters.NAME`, `mariadb.NAME`, `mysql.NAME`; an empty value resets one)
     Set {
         /// The changes
         #[arg(required = true, value_name = "KEY=VALUE")]

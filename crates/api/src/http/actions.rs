@@ -162,9 +162,9 @@ fn plan_change(
 
 pub(super) fn read_schedule(text: &str, now_unix_ms: u64) -> Result<u64, (u16, String)> {
     match parse_time(text) {
-        Err(BadTime::NoZone) => refuse(400, "the time needs a time zone"),
-        Err(BadTime::Unreadable) => {
-            refuse(422, "the time cannot be read; use ISO 8601, such as 2026-01-31T12:00:00+01:00")
+        Err(error) => {
+            let code = if error == BadTime::NoZone { 400 } else { 422 };
+            refuse(code, format!("the time cannot be used: {error}. {}", error.hint()))
         }
         Ok(at) if at < now_unix_ms => refuse(422, "the time is in the past"),
         Ok(at) => Ok(at),

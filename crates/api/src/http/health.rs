@@ -24,15 +24,13 @@ use answer::{Query, Response};
 use axum::extract::{OriginalUri, State};
 use sempre_model::{
     Tags,
-    observation::{Database, ProcessState, Role},
+    observation::{ProcessState, Role},
     policy::Durability,
 };
 
 /// The agent's loop may be silent for this long before `/liveness` says so, even with a shorter
 /// lease: the probe's answer is a restart, and a slow moment is no reason for one.
 const LIVENESS_FLOOR_MS: u64 = 10_000;
-/// A standby whose replay is delayed for longer than this serves no reads.
-const REPLAY_DELAY_MAX_MS: u64 = 10_000;
 
 /// `GET` and `HEAD` with the status document.
 pub(crate) async fn check(
@@ -82,11 +80,6 @@ pub(crate) fn code_for(snapshot: &Snapshot, path: &str, query: &Query) -> u16 {
     if good && (!tags_count || tags_match(snapshot, query)) { 200 } else { 503 }
 }
 
-/// Whether replay on this standby is paused or delayed.
-pub(super) fn is_stale(database: &Database) -> bool {
-    database.replay.paused || database.replay.delay_ms > REPLAY_DELAY_MAX_MS
-}
-
 fn is_good_standby(snapshot: &Snapshot, query: &Query) -> bool {
     let Some(database) = snapshot.database(&snapshot.me) else { return false };
     let routed = snapshot.own_member().is_some_and(|member| !member.tags.no_route);
@@ -102,7 +95,7 @@ fn is_good_standby(snapshot: &Snapshot, query: &Query) -> bool {
         && database.process == ProcessState::Running
         && database.role == Role::Standby
         && leader_lsn.bytes_since(database.replay_lsn) <= max_lag
-        && !is_stale(database)
+        && !database.replay.is_stale()
         && state_fits
 }
 
@@ -125,7 +118,7 @@ fn is_ready(snapshot: &Snapshot, query: &Query) -> bool {
     let Some(leader_lsn) = snapshot.primary_lsn() else { return false };
     let position = match query.get("mode") {
         Some("write") => database.lsn,
-        _ if is_stale(database) => return false,
+        _ if database.replay.is_stale() => return false,
         _ => database.replay_lsn,
     };
     let max_lag =

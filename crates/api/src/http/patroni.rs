@@ -1,7 +1,7 @@
 //! `/patroni`, `/cluster`, `/history` and `/metrics`, in the words of Patroni, so that exporters
 //! and tools written for it work.
 
-use super::{Context, answer, health::is_stale, restart};
+use super::{Context, answer, restart};
 use crate::{
     Snapshot,
     metrics::{self as prometheus, PATRONI_VERSION},
@@ -278,7 +278,10 @@ fn lag_fields(snapshot: &Snapshot, database: Option<&Database>, map: &mut Map<St
     put("receive_", standby.map(|d| d.lsn));
     put("replay_", standby.map(|d| d.replay_lsn));
     // Patroni counts received WAL here, which would hide a standby that has stopped replaying.
-    put("", standby.map(|d| if is_stale(d) { d.replay_lsn } else { d.lsn.max(d.replay_lsn) }));
+    put(
+        "",
+        standby.map(|d| if d.replay.is_stale() { d.replay_lsn } else { d.lsn.max(d.replay_lsn) }),
+    );
 }
 
 /// The document of `/history`: what ended each timeline, and where.

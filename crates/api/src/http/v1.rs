@@ -87,7 +87,7 @@ pub(crate) fn config_document(snapshot: &Snapshot) -> Value {
         .collect();
     json!({
         "record_version": record.version,
-        "policy": record.policy,
+        "policy": crate::policy_edit::as_map(&record.policy),
         "parameters": record.parameters,
         "hba": record.hba,
         "pending_restart": pending,

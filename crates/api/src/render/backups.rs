@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     backup::{ListedBackup, Listing, Window},
-    units::{show_bytes, show_ms, show_time_short},
+    units::{show_bytes, show_ms, show_time_zoned},
 };
 use comfy_table::{CellAlignment, Table, presets};
 
@@ -91,7 +91,7 @@ fn files(listing: &Listing, width: u16) -> String {
             show_bytes(snapshot.bytes),
             show_bytes(snapshot.stored_bytes),
             show_ms(snapshot.took_ms),
-            show_time_short(snapshot.at_unix_ms),
+            show_time_zoned(snapshot.at_unix_ms),
         ]);
     }
     for column in 3..=5 {
@@ -122,7 +122,7 @@ fn picture(listing: &Listing, now_unix_ms: u64, paint: Paint, width: u16) -> Str
         marks[usize::try_from(at).unwrap_or(columns).min(columns - 1)] = '▲';
     }
     let marks: String = marks.into_iter().collect();
-    let (left, right) = (show_time_short(from), show_time_short(to));
+    let (left, right) = (show_time_zoned(from), show_time_zoned(to));
     let between = columns.saturating_sub(left.len() + right.len());
     let mut text = format!("  {}\n  {}\n", paint.tone(&bar, Tone::Good), marks.trim_end());
     text += &paint.dim(&format!("  {left}{}{right}", " ".repeat(between)));
@@ -133,11 +133,12 @@ fn picture(listing: &Listing, now_unix_ms: u64, paint: Paint, width: u16) -> Str
     text
 }
 
+/// The start is rounded up, so that the printed time can be restored.
 fn words(window: &Window) -> String {
-    let from = show_time_short(window.from_unix_ms);
+    let from = show_time_zoned(window.from_unix_ms.next_multiple_of(1_000));
     match window.open {
         true => format!("{from} to now"),
-        false => format!("{from} to about {}", show_time_short(window.to_unix_ms)),
+        false => format!("{from} to about {}", show_time_zoned(window.to_unix_ms)),
     }
 }
 

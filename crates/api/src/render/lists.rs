@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     policy_edit::policy_pairs,
-    units::{show_bytes, show_ms, show_time_short},
+    units::{show_bytes, show_ms, show_time_zoned},
 };
 use comfy_table::{Attribute, Cell};
 use sempre_model::{
@@ -55,7 +55,7 @@ pub fn render_history(history: &[HistoryEntry], colours: bool, width: u16) -> St
     for entry in history {
         table.add_row([
             entry.generation.to_string(),
-            show_time_short(entry.at_unix_ms),
+            show_time_zoned(entry.at_unix_ms),
             match &entry.from {
                 Some(from) if *from != entry.primary => format!("{from} → {}", entry.primary),
                 _ => entry.primary.to_string(),
@@ -78,7 +78,7 @@ pub fn render_events(events: &[Event], colours: bool, width: u16) -> String {
     let width = usize::from(width.max(WIDTH_MIN));
     let mut text = String::new();
     for event in events {
-        let time = show_time_short(event.at_unix_ms);
+        let time = show_time_zoned(event.at_unix_ms);
         let rule = clean(&event.rule);
         let head = format!("{time} {rule:<17} ");
         let indent = head.chars().count();
