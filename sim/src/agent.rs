@@ -85,7 +85,7 @@ pub struct Agent {
     pub record: Rc<Record>,
     pub(crate) since: Millis,
     pub(crate) since_before_start: bool,
-    key: Option<(Generation, &'static str, Option<MemberId>)>,
+    key: Option<PhaseKey>,
     /// What it is doing.
     pub doing: Option<Doing>,
     pub(crate) next_id: u64,
@@ -95,6 +95,11 @@ pub struct Agent {
     /// Failed starts in a row.
     pub failures: u32,
     pub(crate) not_streaming_since: Option<Millis>,
+    /// It announces a planned stop.
+    pub(crate) stopping: bool,
+    /// When it proposed a hold, and the newest version of the cluster state at that time.
+    pub(crate) hold_proposed: Option<(Millis, u64)>,
+    pub(crate) hold_retry_at: Millis,
     /// For the hand-over.
     pub hand_over_ready: bool,
     /// It had the database read its configuration. An earlier life may have written it only.
@@ -496,6 +501,10 @@ impl World {
     }
 }
 
-fn key(record: &Record) -> (Generation, &'static str, Option<MemberId>) {
-    (record.generation, record.phase.name(), record.primary.clone())
+/// Generation, phase, primary and hold.
+type PhaseKey = (Generation, &'static str, Option<MemberId>, Option<u64>);
+
+fn key(record: &Record) -> PhaseKey {
+    let hold = record.hold.map(|hold| hold.version);
+    (record.generation, record.phase.name(), record.primary.clone(), hold)
 }

@@ -34,6 +34,7 @@ impl World {
         agent.heard.insert(me, Heard { at: now, observation });
         let news = agent.said.as_ref() != Some(&said);
         agent.said = Some(said);
+        self.keep_hold(m);
         self.next_step(m);
         self.lead(m);
         if news {

@@ -32,6 +32,7 @@ impl World {
             return;
         }
         machine.guard.armed = None;
+        machine.guard.held_until = None;
         machine.guard.late = false;
         if crashed {
             machine.guard.crashed_at = Some(clock);

@@ -271,6 +271,10 @@ pub enum Mend {
     Cuts(Vec<(usize, usize, usize)>),
     /// Not an end: what the member says is heard no more (the second half of a fault).
     Silence,
+    /// The agent of a planned stop exits (the second half of a fault).
+    AgentExits,
+    /// Maintenance mode ends.
+    EndMaintenance,
     /// No more loss, delay, duplicates.
     Weather,
     /// The primary is cut off and its successor serves: a standby is replaced, and meets only the

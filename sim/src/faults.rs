@@ -41,6 +41,10 @@ impl World {
             self.group_fault(m);
             return;
         }
+        if self.scenario.planned_stops && self.rng.chance(300) {
+            self.planned_stop(m);
+            return;
+        }
         if self.scenario.written_on && self.rng.chance(200) {
             self.write_on_standby(m);
             return;

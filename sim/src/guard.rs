@@ -1,7 +1,19 @@
 //! The guard's part: deadlines.
 
-use crate::{clock::MS, database::Running, event::What, world::World};
+use crate::{
+    clock::MS,
+    database::Running,
+    event::What,
+    world::{Guard, World},
+};
 use sempre_model::Generation;
+
+impl Guard {
+    /// The end of the lease or of its hold, whichever is later.
+    pub fn deadline(&self) -> Option<u64> {
+        self.armed.map(|(_, deadline)| deadline.max(self.held_until.unwrap_or(0)))
+    }
+}
 
 impl World {
     /// A renewed deadline. An earlier one, or one of another generation, changes nothing.
@@ -21,7 +33,7 @@ impl World {
     pub fn on_deadline(&mut self, m: usize) {
         let now = self.clock(m);
         let machine = &self.members[m];
-        let over = machine.guard.armed.is_some_and(|(_, deadline)| now >= deadline);
+        let over = machine.guard.deadline().is_some_and(|deadline| now >= deadline);
         if machine.guard.up && over && machine.db.running != Running::Down {
             let life = machine.db.life;
             let delay = self.rng.range(0, 20) * MS;

@@ -42,6 +42,7 @@ pub mod event;
 pub mod faults;
 pub mod group;
 pub mod guard;
+mod hold;
 pub mod in_place;
 pub mod net;
 pub mod observe;

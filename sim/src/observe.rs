@@ -7,7 +7,9 @@ use sempre_decide::{
 };
 use sempre_model::{
     Generation, Lsn, MemberId, Observation, Phase, Timeline,
-    observation::{Database, DiskState, Downstream, LeaseView, PathView, ProcessState, Role},
+    observation::{
+        Database, DiskState, Downstream, LeaseView, PathView, ProcessState, Role, Stopping,
+    },
     record::Fenced,
 };
 use std::collections::BTreeSet;
@@ -252,6 +254,7 @@ impl World {
             grant_ms: voter.grant_ms(generation, now),
             hand_over_ready: agent.hand_over_ready || self.makes_groups(),
             warming: false,
+            stopping: agent.stopping.then_some(Stopping::Agent),
             lease: lease
                 .map(|until| LeaseView { generation, remaining_ms: until.saturating_sub(now) }),
             heard,

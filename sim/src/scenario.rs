@@ -9,6 +9,8 @@ const GROUP_SEEDS: [u64; 2] = [4, 7];
 /// Of ten seeds, somebody writes on standbys in those that end like this, unless there is a repository. (None of them
 /// had found anything else.)
 const WRITTEN_ON_SEEDS: u64 = 5;
+/// Seeds that end in this digit have planned stops.
+const PLANNED_STOP_SEEDS: u64 = 1;
 /// How long faults go on, ms.
 const STORM_MS: u64 = 25_000;
 
@@ -50,6 +52,8 @@ pub enum Bug {
     FollowUnseen,
     /// A standby that somebody wrote on does not say so.
     HideWriting,
+    /// An agent ends the hold of its lease, and its guard keeps the long deadline.
+    EndHoldWithoutRelease,
     /// A group is formed by whoever has the least.
     FormFromLeast,
     /// A group is formed without waiting for its last members.
@@ -93,6 +97,8 @@ pub struct Scenario {
     pub restores: bool,
     /// Somebody writes on standbys, at times: the databases are not PostgreSQL's.
     pub written_on: bool,
+    /// Agents are stopped by plan, and the cluster enters maintenance mode, at times.
+    pub planned_stops: bool,
     /// The member that has no copy of the data until it is needed.
     pub spare: Option<usize>,
     /// The databases form a group, by these rules.
@@ -145,7 +151,13 @@ impl Scenario {
             spare = (policy.recover_from_backup && last > 0 && apart.chance(600)).then_some(last);
             restores = apart.chance(500) && durability != Durability::Async;
         }
+        let by_seed = kind == Kind::Storm && seed % 10 == PLANNED_STOP_SEEDS;
+        let planned_stops = bug.map_or(by_seed, |bug| bug == Bug::EndHoldWithoutRelease);
+        if planned_stops {
+            policy.agent_restart_ms = 1_000;
+        }
         let usual = Self {
+            planned_stops,
             seed,
             kind,
             members,

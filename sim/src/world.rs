@@ -43,6 +43,8 @@ pub struct Guard {
     pub fenced_below: Generation,
     /// It runs the database as primary of this generation until then (its clock).
     pub armed: Option<(Generation, u64)>,
+    /// The lease is held without renewals until then (its clock).
+    pub held_until: Option<u64>,
     /// It was paused past its deadline: the kill is under way, late.
     pub late: bool,
     /// The database ended unasked, at (its clock).
@@ -424,7 +426,7 @@ impl World {
             Process::Guard => {
                 let now = self.clock(m);
                 let guard = &mut self.members[m].guard;
-                guard.late = guard.armed.is_some_and(|(_, deadline)| now >= deadline);
+                guard.late = guard.deadline().is_some_and(|deadline| now >= deadline);
                 self.on_deadline(m);
             }
             Process::Database => self.members[m].db.hung_since = None,

@@ -54,6 +54,8 @@ impl World {
                 disk.since = now;
                 disk.flush_us = 3 * MS;
             }
+            Mend::AgentExits => self.agent_exits(m),
+            Mend::EndMaintenance => self.ask_any(Change::SetMaintenance(false)),
             Mend::Unpause => self.ask_any(Change::SetPaused(false)),
         }
     }
@@ -81,7 +83,9 @@ impl World {
                 self.announce(m);
             }
         }
-        if self.newest().paused {
+        if self.newest().maintenance.is_some() {
+            self.ask_any(Change::SetMaintenance(false));
+        } else if self.newest().paused {
             self.ask_any(Change::SetPaused(false));
         }
         self.accept_loss();
@@ -95,6 +99,9 @@ impl World {
         else {
             return Err(format!("the cluster is {}", record.phase.name()));
         };
+        if let Some(why) = record.promotion_barrier() {
+            return Err(why.into());
+        }
         let m = self.index_of(primary);
         if self.makes_groups() {
             self.group_recovered(record)?;

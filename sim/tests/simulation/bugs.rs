@@ -81,3 +81,8 @@ fn a_group_that_is_formed_without_waiting_for_its_last_members() {
 fn a_standby_that_follows_without_knowing_that_its_wal_fits() {
     catches(Bug::FollowUnseen, 0, &["fits-before-it-follows"]);
 }
+
+#[test]
+fn hold_that_ends_before_the_guard_has_released_it() {
+    catches(Bug::EndHoldWithoutRelease, 0, &["one-serves"]);
+}

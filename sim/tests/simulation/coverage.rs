@@ -16,6 +16,7 @@ fn every_rule_is_reached() {
     for (rule, _) in leader::RULES {
         assert!(stats.leader_rules.contains_key(rule), "{rule} never fired");
     }
+    assert!(stats.leader_rules.contains_key("end-expired-hold"));
     for (rule, _) in member::RULES {
         assert!(stats.member_rules.contains_key(rule), "{rule} never fired");
     }
