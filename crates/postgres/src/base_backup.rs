@@ -1,7 +1,7 @@
 //! The bracket around a base backup: between its two ends, copying the files of a running server gives
 //! something that recovery makes whole.
 
-use crate::{Error, Result, Session};
+use crate::{Error, Result, Session, session::get};
 use sempre_model::ids::{Lsn, Timeline};
 
 /// PostgreSQL 15 gave the functions new names.
@@ -47,14 +47,13 @@ impl Session {
                 &[],
             )
             .await?;
-        let tablespaces = tablespaces.iter().map(|row| (row.get(0), row.get(1))).collect();
+        let tablespace = |row| Ok((get(row, 0, doing)?, get(row, 1, doing)?));
+        let tablespaces = tablespaces.iter().map(tablespace).collect::<Result<_>>()?;
         let sql = match self.version_num >= NEW_NAMES {
             true => "SELECT pg_backup_start($1, true)::text",
             false => "SELECT pg_start_backup($1, true, false)::text",
         };
-        let rows = self.rows(doing, sql, &[&label]).await?;
-        let start = rows.first().and_then(|row| row.get::<_, String>(0).parse().ok());
-        let start = start.ok_or_else(|| garbled("where the backup begins"))?;
+        let start = get(&self.row(doing, sql, &[&label]).await?, 0, doing)?;
         Ok(BackupBegun {
             start,
             on_standby,
@@ -70,12 +69,9 @@ impl Session {
             true => "SELECT lsn::text, labelfile FROM pg_backup_stop(false)",
             false => "SELECT lsn::text, labelfile FROM pg_stop_backup(false, false)",
         };
-        let rows = self.rows("end a backup", sql, &[]).await?;
-        let (stop, label) = match rows.first() {
-            Some(row) => (row.get::<_, String>(0), row.get::<_, String>(1)),
-            None => return Err(garbled("where the backup ends")),
-        };
-        let stop = stop.parse().map_err(|_| garbled("where the backup ends"))?;
+        let doing = "end a backup";
+        let row = self.row(doing, sql, &[]).await?;
+        let (stop, label): (Lsn, String) = (get(&row, 0, doing)?, get(&row, 1, doing)?);
         let timeline = label.lines().find_map(|line| line.strip_prefix("START TIMELINE: "));
         let timeline = timeline.and_then(|number| number.trim().parse().ok()).map(Timeline);
         let timeline = timeline.ok_or_else(|| garbled("the timeline of the backup"))?;

@@ -23,29 +23,55 @@ const OUTPUT_LINES_KEPT: usize = 12;
 /// How long killed processes may take to be gone (they may wait for a disk).
 const STRAYS_LIMIT: Duration = Duration::from_secs(30);
 
-/// Variables that would change what PostgreSQL's programs do.
-const STRAY: [&str; 12] = [
-    "PGHOST",
-    "PGHOSTADDR",
-    "PGPORT",
-    "PGDATABASE",
-    "PGUSER",
-    "PGPASSWORD",
-    "PGPASSFILE",
-    "PGSERVICE",
-    "PGOPTIONS",
-    "PGDATA",
-    "PGAPPNAME",
-    "PGSSLMODE",
-];
+/// Whether PostgreSQL's client programs may read this environment variable.
+fn is_postgres_variable(name: &str) -> bool {
+    name.starts_with("PG")
+}
+
+/// Whether this variable changes the sessions of a server, or its connection to the upstream.
+/// Others stay, because an `archive_command` may need them.
+fn affects_server(name: &str) -> bool {
+    const PREFIXES: [&str; 6] = ["PGSSL", "PGGSS", "PGKRB", "PGREQUIRE", "PGSERVICE", "PGOAUTH"];
+    const NAMES: [&str; 12] = [
+        "PGHOSTADDR",
+        "PGPASSWORD",
+        "PGOPTIONS",
+        "PGCHANNELBINDING",
+        "PGTARGETSESSIONATTRS",
+        "PGLOADBALANCEHOSTS",
+        "PGMINPROTOCOLVERSION",
+        "PGMAXPROTOCOLVERSION",
+        "PGCLIENTENCODING",
+        "PGDATESTYLE",
+        "PGTZ",
+        "PGGEQO",
+    ];
+    NAMES.contains(&name) || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+fn inherited(wanted: fn(&str) -> bool) -> impl Iterator<Item = String> {
+    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    names.filter(move |name| wanted(name))
+}
+
+/// The variables of this process that a server must not inherit.
+pub(crate) fn unwanted_by_server() -> Vec<String> {
+    inherited(affects_server).collect()
+}
+
+/// Keeps this process's `PG*` variables and its locale from one of PostgreSQL's programs.
+pub fn clean_environment(command: &mut std::process::Command) {
+    for name in inherited(is_postgres_variable) {
+        command.env_remove(name);
+    }
+    command.env("LC_ALL", "C");
+}
 
 /// A command with a clean environment.
 pub(crate) fn command(program: &Path) -> Command {
     let mut command = Command::new(program);
-    for name in STRAY {
-        command.env_remove(name);
-    }
-    command.env("LC_ALL", "C").env("PGCONNECT_TIMEOUT", "5").kill_on_drop(true);
+    clean_environment(command.as_std_mut());
+    command.env("PGCONNECT_TIMEOUT", "5").kill_on_drop(true);
     // `initdb` and `pg_basebackup` have children that would outlive them.
     command.process_group(0);
     // SAFETY: between fork and exec only a system call on numbers is made.

@@ -2,10 +2,13 @@
 
 use crate::{Error, Result};
 use std::{
+    collections::BTreeMap,
     fs::{self, File, OpenOptions},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     io::Write,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
 };
 
 /// A path with something appended to its last part: `/a/b` + `.c` = `/a/b.c`.
@@ -45,7 +48,31 @@ pub(crate) fn write_bytes_atomically(path: &Path, content: &[u8]) -> Result<bool
 /// The same without waiting for the disk. After a crash of the machine the file may be the old one, or empty: only for what
 /// is written anew before anybody reads it then.
 pub(crate) fn write_for_now(path: &Path, content: &str) -> Result<bool> {
-    replace(path, content.as_bytes(), false)
+    let mut written = WRITTEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let changed = replace(path, content.as_bytes(), false)?;
+    written.insert(path.to_owned(), hash(content.as_bytes()));
+    Ok(changed)
+}
+
+/// The hash of what [`write_for_now`] last wrote to each file. The lock also keeps a write from
+/// falling between the read and the write of [`edit_for_now`].
+static WRITTEN: Mutex<BTreeMap<PathBuf, u64>> = Mutex::new(BTreeMap::new());
+
+fn hash(content: &[u8]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(content)
+}
+
+/// Whether a file has changed since this process wrote it with [`write_for_now`].
+pub(crate) fn was_edited(path: &Path) -> bool {
+    let written = WRITTEN.lock().unwrap_or_else(PoisonError::into_inner);
+    written.get(path).is_some_and(|known| hash(&fs::read(path).unwrap_or_default()) != *known)
+}
+
+/// Changes a file that [`write_for_now`] writes. Returns whether anything changed.
+pub(crate) fn edit_for_now(path: &Path, edit: impl FnOnce(&str) -> String) -> Result<bool> {
+    let _written = WRITTEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let text = fs::read_to_string(path).map_err(Error::io("read", path))?;
+    replace(path, edit(&text).as_bytes(), false)
 }
 
 fn replace(path: &Path, content: &[u8], lasting: bool) -> Result<bool> {

@@ -55,6 +55,23 @@ pub(crate) fn render(clients: Option<&str>, encryption: Encryption) -> String {
     text
 }
 
+/// The comment at the end of each rule that the agent adds for one login.
+pub(crate) const TEMPORARY: &str = " # temporary, for the agent's login";
+
+/// The text without such rules.
+pub(crate) fn without_temporary_rules(text: &str) -> String {
+    text.split_inclusive('\n').filter(|line| !line.trim_end().ends_with(TEMPORARY)).collect()
+}
+
+/// Whether the file still begins with the rules for sempre's roles, so that no rule hides them.
+pub(crate) fn begins_with_own_rules(text: &str) -> bool {
+    let text = without_temporary_rules(text);
+    [Encryption::Mutual, Encryption::Own, Encryption::Off].into_iter().any(|encryption| {
+        let heads = [Some(""), None].map(|clients| render(clients, encryption));
+        heads.iter().any(|head| text.starts_with(head.trim_end()))
+    })
+}
+
 /// A `pg_hba.conf` line that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("pg_hba line `{line}`: {why}")]

@@ -1,6 +1,10 @@
 //! One PostgreSQL server of a member: where its files are and how it is started.
 
 use crate::{Encryption, Error, Installation, Result, files};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use sempre_model::ids::MemberId;
 use std::path::PathBuf;
 
@@ -102,6 +106,24 @@ impl Instance {
         self.layout.config_dir.join("pg_hba.conf")
     }
 
+    /// The file that `ALTER SYSTEM` writes.
+    pub(crate) fn auto_conf(&self) -> PathBuf {
+        self.layout.data_dir.join("postgresql.auto.conf")
+    }
+
+    /// The server's private Unix socket.
+    pub(crate) fn socket(&self) -> PathBuf {
+        self.layout.run_dir.join(format!(".s.PGSQL.{}", self.port))
+    }
+
+    /// Has the server reload its configuration, if it runs.
+    pub(crate) fn signal_reload(&self) {
+        if let Some(pid) = self.running_pid().and_then(|pid| i32::try_from(pid).ok()) {
+            // It may have exited just now.
+            let _ = kill(Pid::from_raw(pid), Signal::SIGHUP);
+        }
+    }
+
     /// The password file replication uses. It names the present upstream only, so that not even
     /// a server that has not read its new configuration yet can go back to another one.
     pub fn pass_file(&self) -> PathBuf {
@@ -131,14 +153,24 @@ impl Instance {
 
     /// How the server is started. Write its configuration first.
     pub fn start_command(&self) -> StartCommand {
+        let mut program = self.installation.program("postgres");
+        let mut args = Vec::new();
+        // The guard can only add to the environment, which it has inherited from an agent.
+        let unwanted = crate::command::unwanted_by_server();
+        if !unwanted.is_empty() {
+            args.extend(unwanted.into_iter().flat_map(|name| ["-u".to_owned(), name]));
+            args.push(program.to_string_lossy().into_owned());
+            program = "/usr/bin/env".into();
+        }
+        args.extend([
+            "-D".into(),
+            self.layout.data_dir.to_string_lossy().into_owned(),
+            "-c".into(),
+            format!("config_file={}", self.config_file().display()),
+        ]);
         StartCommand {
-            program: self.installation.program("postgres"),
-            args: vec![
-                "-D".into(),
-                self.layout.data_dir.to_string_lossy().into_owned(),
-                "-c".into(),
-                format!("config_file={}", self.config_file().display()),
-            ],
+            program,
+            args,
             env: vec![
                 ("LC_ALL".into(), "C".into()),
                 // Backends are the kernel's choice when memory runs out, not the postmaster: the
@@ -151,7 +183,7 @@ impl Instance {
 
     /// Makes sempre's own folders of this instance.
     pub fn prepare_dirs(&self) -> Result<()> {
-        let socket = self.layout.run_dir.join(format!(".s.PGSQL.{}", self.port));
+        let socket = self.socket();
         if socket.as_os_str().len() > SOCKET_PATH_MAX {
             return Err(Error::DataDir {
                 doing: "use the socket folder of",
@@ -241,22 +273,21 @@ impl Upstream {
 
     /// The password file's lines for this upstream.
     pub(crate) fn pass_lines(&self) -> String {
+        self.pass_lines_of(crate::REPLICATION_ROLE, &self.password)
+    }
+
+    /// The same for any role.
+    pub(crate) fn pass_lines_of(&self, role: &str, password: &str) -> String {
         let escape = |text: &str| text.replace('\\', "\\\\").replace(':', "\\:");
         let line = |host: &String| {
-            format!(
-                "{}:{}:*:{}:{}\n",
-                escape(host),
-                self.port,
-                crate::REPLICATION_ROLE,
-                escape(&self.password)
-            )
+            format!("{}:{}:*:{role}:{}\n", escape(host), self.port, escape(password))
         };
         self.hosts.iter().map(line).collect()
     }
 }
 
 /// A value of a connection string.
-fn quote_conninfo(value: &str) -> String {
+pub(crate) fn quote_conninfo(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 

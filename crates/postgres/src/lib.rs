@@ -13,6 +13,8 @@
 //! PostgreSQL refuses to run as root.
 
 pub mod adopt;
+mod archiver;
+mod audit;
 mod base_backup;
 mod clone;
 mod command;
@@ -35,7 +37,9 @@ mod lost;
 mod observe;
 mod outside;
 pub mod parameters;
+mod replay;
 mod replication;
+mod retained;
 mod rewind;
 mod roles;
 mod salvage;
@@ -50,8 +54,14 @@ mod wal;
 mod wal_disk;
 
 pub use adopt::ServerFiles;
+pub use archiver::ArchiveBacklog;
+pub use audit::{
+    ArchiverFacts, Facts, FileError, InactiveSlot, RoleDefault, Setting, SettingFacts, Usage,
+    waits_for_standbys,
+};
 pub use base_backup::{BackupBegun, BackupEnded};
 pub use clone::{CloneOptions, Progress};
+pub use command::clean_environment;
 pub use config::Changed;
 pub use control::{ControlData, ControlState};
 pub use encryption::Encryption;
@@ -62,9 +72,10 @@ pub use installation::{Installation, VERSIONS};
 pub use instance::{Base, Instance, Layout, StartCommand, Upstream};
 pub use logical::{LogicalSlot, Xid};
 pub use parameters::{BadParameter, check_parameter, is_managed};
+pub use replay::{ReplayState, ReplayWait};
 pub use replication::{Identified, Replication, Streamed};
-pub use roles::{ADMIN_ROLE, REPLICATION_ROLE};
-pub use session::Session;
+pub use roles::{ADMIN_ROLE, REPLICATION_ROLE, RoleCheck, RoleFacts};
+pub use session::{Session, admin_options};
 pub use settings::{ServerRole, Settings, parse_sync, render_sync};
 pub use slot_copy::SlotCopy;
 pub use slots::Slot;

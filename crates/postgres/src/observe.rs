@@ -1,6 +1,6 @@
 //! What the server says of itself, in one round trip.
 
-use crate::{Error, Result, Session, parse_sync, session::get};
+use crate::{Error, ReplayWait, Result, Session, parse_sync, replay::STARTUP_WAIT};
 use sempre_model::{
     ids::{Lsn, MemberId, Timeline},
     observation::{Database, Downstream, ProcessState, Role},
@@ -17,9 +17,23 @@ use std::{
 /// at its next turn, within milliseconds.
 const SYNC_SETTLES: Duration = Duration::from_millis(100);
 
+/// A walreceiver shows as streaming before the upstream has accepted its request. It counts as
+/// streaming once it has received a message, or has lasted this long, ms.
+const RECEIVER_SETTLES_MS: f64 = 500.0;
+
+/// A standby that does not stream for this long reports the cause. Also the interval between two
+/// reads of the server's log.
+const REPLICATION_ERROR_AFTER: Duration = Duration::from_secs(1);
+
+/// SQLSTATE `object_not_in_prerequisite_state`.
+const RECOVERY_ENDED: &str = "55000";
+
 /// Everything, as one JSON text. Functions that only work in (or out of) recovery stand in a
 /// CASE. Replication connections of copies being made are left out: their names have a colon.
-pub(crate) const OBSERVE: &str = "\
+/// A walsender whose role was dropped or renamed is recognized by its slot.
+fn query() -> String {
+    format!(
+        "\
 SELECT json_build_object(
  'recovery', r.recovery,
  'timeline', CASE WHEN r.recovery THEN NULL ELSE left(pg_walfile_name(pg_current_wal_lsn()), 8) END,
@@ -28,17 +42,27 @@ SELECT json_build_object(
  'replayed', CASE WHEN r.recovery THEN pg_last_wal_replay_lsn() END,
  'redo', (SELECT redo_lsn FROM pg_control_checkpoint()),
  'sync', current_setting('synchronous_standby_names'),
- 'conninfo', current_setting('primary_conninfo'),
+ 'has_upstream', current_setting('primary_conninfo') <> '',
+ 'paused', CASE WHEN r.recovery THEN pg_is_wal_replay_paused() ELSE false END,
+ 'last_commit', CASE WHEN r.recovery
+   THEN greatest(0, extract(epoch FROM pg_last_xact_replay_timestamp()) * 1000)::bigint END,
+ 'wait', CASE WHEN r.recovery AND NOT EXISTS (SELECT FROM pg_stat_wal_receiver)
+   THEN {STARTUP_WAIT} END,
  'receiver', CASE WHEN r.recovery THEN (SELECT json_build_object(
    'status', w.status, 'timeline', w.received_tli, 'host', w.sender_host, 'conninfo', w.conninfo,
+   'heard', w.last_msg_send_time <> w.last_msg_receipt_time,
    'age', extract(epoch FROM clock_timestamp() - w.last_msg_receipt_time) * 1000)
    FROM pg_stat_wal_receiver w) END,
  'downstreams', (SELECT json_agg(json_build_object(
    'name', s.application_name, 'state', s.state, 'flush', s.flush_lsn, 'replay', s.replay_lsn,
    'sync_state', s.sync_state, 'replied', s.reply_time, 'addr', host(s.client_addr)))
    FROM pg_stat_replication s WHERE s.usename = 'sempre_replication'
-   OR s.usename = 'sempre' AND s.application_name LIKE 'archive-%')
-)::text FROM (SELECT pg_is_in_recovery() AS recovery OFFSET 0) r";
+   OR s.usename = 'sempre' AND s.application_name LIKE 'archive-%'
+   OR s.pid IN (SELECT active_pid FROM pg_get_replication_slots()
+     WHERE NOT temporary AND starts_with(slot_name::text, 'sempre_')))
+)::text FROM (SELECT pg_is_in_recovery() AS recovery OFFSET 0) r"
+    )
+}
 
 #[derive(Deserialize)]
 struct Answer {
@@ -49,6 +73,10 @@ struct Answer {
     replayed: Option<String>,
     redo: Option<String>,
     sync: String,
+    has_upstream: bool,
+    paused: bool,
+    last_commit: Option<u64>,
+    wait: Option<String>,
     receiver: Option<Receiver>,
     downstreams: Option<Vec<Sender>>,
 }
@@ -59,7 +87,15 @@ struct Receiver {
     timeline: Option<u32>,
     host: Option<String>,
     conninfo: Option<String>,
+    heard: Option<bool>,
     age: Option<f64>,
+}
+
+impl Receiver {
+    fn streams(&self) -> bool {
+        let lasts = self.age.is_some_and(|age| age >= RECEIVER_SETTLES_MS);
+        self.status.as_deref() == Some("streaming") && (self.heard == Some(true) || lasts)
+    }
 }
 
 #[derive(Deserialize)]
@@ -84,6 +120,8 @@ pub(crate) struct Memory {
     names: Option<(String, Instant)>,
     /// A position and the timeline it was found to be on.
     timeline: Option<(Lsn, Timeline)>,
+    /// While a standby does not stream: the time of the last check, and the cause that was found.
+    replication_error: Option<(Instant, Option<String>)>,
 }
 
 impl Memory {
@@ -122,13 +160,13 @@ impl Session {
     /// is what all of the server enforces for sure: a change shows 100 ms after it was loaded.
     pub async fn observe(&self) -> Result<Database> {
         let doing = "be observed";
-        let row = self.client.query_one(&self.observe, &[]).await;
-        let row = row.map_err(|e| Error::query(doing, &e))?;
-        let text: String = get(&row, 0, doing)?;
-        let answer: Answer = serde_json::from_str(&text).map_err(|e| Error::Format {
-            what: "what the server says of itself".into(),
-            why: e.to_string(),
-        })?;
+        let answer: Answer = match self.prepared_json(doing, "observe", query).await {
+            // A promotion ended while the query ran.
+            Err(Error::Query { code: Some(code), .. }) if code == RECOVERY_ENDED => {
+                self.prepared_json(doing, "observe", query).await?
+            }
+            answer => answer?,
+        };
         let now = Instant::now();
         let mut memory = self.memory();
         let mut database = Database {
@@ -137,6 +175,7 @@ impl Session {
             has_data: true,
             system_identifier: Some(self.system_identifier),
             version_num: Some(self.version_num),
+            standby_limits: self.standby_limits.clone(),
             ..Database::default()
         };
         if answer.recovery {
@@ -146,9 +185,17 @@ impl Session {
             if let Some(receiver) = receiver {
                 database.sender_host = receiver.host.clone();
                 database.receiver_age_ms = receiver.age.map(|age| age.max(0.0) as u64);
-                if receiver.status.as_deref() == Some("streaming") {
+                if receiver.streams() {
                     database.streaming_from = receiver.conninfo.as_deref().and_then(upstream_of);
                 }
+            }
+            database.replay.paused = answer.paused;
+            database.replay.last_commit_unix_ms = answer.last_commit.filter(|ms| *ms > 0);
+            if answer.has_upstream && !receiver.is_some_and(Receiver::streams) {
+                let wait = answer.wait.as_deref().and_then(ReplayWait::of_event);
+                database.replication_error = self.replication_error(&mut memory, wait, now);
+            } else {
+                memory.replication_error = None;
             }
             let received = receiver.and_then(|r| r.timeline).filter(|t| *t > 0).map(Timeline);
             database.timeline = match received {
@@ -185,6 +232,22 @@ impl Session {
         }
         memory.replies.retain(|member, _| database.downstreams.contains_key(member));
         Ok(database)
+    }
+
+    /// Why a standby does not stream.
+    fn replication_error(
+        &self,
+        memory: &mut Memory,
+        wait: Option<ReplayWait>,
+        now: Instant,
+    ) -> Option<String> {
+        let (checked, cause) = memory.replication_error.get_or_insert((now, None));
+        if now.duration_since(*checked) >= REPLICATION_ERROR_AFTER {
+            let blocked = wait.map(|wait| format!("the walreceiver cannot start: {wait}"));
+            let logged = || self.instance.as_ref()?.last_replication_error();
+            (*checked, *cause) = (now, blocked.or_else(logged).or(cause.take()));
+        }
+        cause.clone()
     }
 
     /// The timeline a standby without a receiver is on; looked up once for each position.

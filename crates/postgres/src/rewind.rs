@@ -1,8 +1,8 @@
 //! Brings a data directory that has diverged back to a primary's WAL.
 
 use crate::{
-    ControlData, ControlState, Error, Instance, Result, Settings, Upstream, command, files,
-    init::refuse_root, roles::DATABASE,
+    ADMIN_ROLE, ControlData, ControlState, Error, Instance, Result, Settings, Upstream,
+    admin_options, command, files, init::refuse_root, instance::quote_conninfo, roles::DATABASE,
 };
 use nix::{
     sys::signal::{Signal, kill},
@@ -44,9 +44,14 @@ impl Instance {
         // promoted may have none yet, and would be taken for what it was before.
         self.remote_session(source, admin_password).await?.checkpoint().await?;
 
-        files::write_atomically(&self.tool_pass_file(), &source.pass_lines())?;
+        // A superuser can also log in while clients use all ordinary connections.
+        let passwords = source.pass_lines_of(ADMIN_ROLE, admin_password);
+        files::write_atomically(&self.tool_pass_file(), &passwords)?;
         let name = format!("{}:rewind", self.me);
         let conninfo = source.conninfo(self, &name, &self.tool_pass_file(), Some(DATABASE));
+        // Of two values for a key, libpq uses the last.
+        let options = quote_conninfo(&admin_options(self.installation.major));
+        let conninfo = format!("{conninfo} user={ADMIN_ROLE} options={options}");
         let mut tool = command::command(&self.installation.program("pg_rewind"));
         tool.arg(format!("--target-pgdata={}", self.layout.data_dir.display()));
         tool.arg(format!("--source-server={conninfo}")).arg("--no-ensure-shutdown");

@@ -1,28 +1,24 @@
 //! One connection to a server as role `sempre`.
 
-use crate::{
-    ADMIN_ROLE, Error, History, Instance, Result, error::driver_words, roles::DATABASE,
-    tls::Connector,
-};
-use sempre_model::ids::{Lsn, MemberId, Timeline};
-use std::{
-    path::PathBuf,
-    sync::{Mutex, MutexGuard},
-    time::{Duration, SystemTime},
-};
-use tokio::sync::OnceCell;
-use tokio_postgres::{
-    Client, NoTls, Row, Socket, Statement,
-    config::{ChannelBinding, SslMode},
-    error::SqlState,
-    tls::{MakeTlsConnect, TlsConnect},
-    types::ToSql,
-};
+mod login;
+mod rescue;
+mod text;
+mod walsender;
 
-/// A connection that is not there within this time is given up: the socket is local.
-const CONNECT_LIMIT: Duration = Duration::from_secs(2);
-/// The same for another member's server.
-const REMOTE_CONNECT_LIMIT: Duration = Duration::from_secs(5);
+use crate::{Error, History, Instance, Result};
+pub use login::admin_options;
+pub(crate) use login::unprivileged_options;
+use sempre_model::ids::{Lsn, MemberId, Timeline};
+use serde::de::DeserializeOwned;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+use text::{Parameter, bind, unexpected};
+pub(crate) use text::{Row, get, lsn};
+use tokio_postgres::{Client, SimpleQueryMessage};
 
 /// The server ends a statement of ours after this time, ms, so that a caller that went away
 /// leaves nothing running for long.
@@ -31,61 +27,36 @@ const STATEMENT_LIMIT_MS: u64 = 10_000;
 /// Between two looks at whether a promotion is done.
 const PROMOTION_POLL: Duration = Duration::from_millis(2);
 
-/// One connection to a server as role `sempre`, over the private Unix socket. It does not
-/// reconnect: after an error that is not [`Error::Query`] drop it and make a new one.
+/// Parameters that must not be lower on a standby than on its primary.
+const STANDBY_LIMITS: [&str; 5] = [
+    "max_connections",
+    "max_worker_processes",
+    "max_wal_senders",
+    "max_prepared_transactions",
+    "max_locks_per_transaction",
+];
+
+/// One connection to a server as a superuser. It does not reconnect: after an error that is not
+/// [`Error::Query`] drop it and make a new one.
+///
+/// It uses only the simple query protocol, so it works the same on a walsender connection.
 ///
 /// Calls on the same session queue behind each other; what may take long ([`Session::checkpoint`],
 /// [`Session::promote`]) deserves one of its own. No call waits for synchronous standbys.
 pub struct Session {
-    pub(crate) client: Client,
+    client: Client,
     pub(crate) instance: Option<Instance>,
-    pub(crate) observe: Statement,
-    /// Of [`Session::password_verifier`], which routing calls for each log-in.
-    verifier: OnceCell<Statement>,
+    /// The names of the statements that are prepared.
+    prepared: Mutex<BTreeSet<&'static str>>,
+    fallback: bool,
     pub(crate) memory: Mutex<crate::observe::Memory>,
-    /// System identifier and version, which do not change while a connection lasts.
+    /// System identifier, version and limits, which do not change while a connection lasts.
     pub(crate) system_identifier: u64,
     pub(crate) version_num: u32,
+    pub(crate) standby_limits: BTreeMap<String, u64>,
 }
 
-/// A remote server that is silent for so long is asked whether it is there, so many times.
-const REMOTE_SILENT: Duration = Duration::from_secs(2);
-const REMOTE_TRIES: u32 = 3;
-
 impl Instance {
-    /// Connects to the running server.
-    pub async fn session(&self, admin_password: &str) -> Result<Session> {
-        self.session_of(admin_password, DATABASE).await
-    }
-
-    /// Has the running server read that clients are admitted? A reload is only a signal: it may be
-    /// a while until a busy machine lets the server act on it.
-    pub async fn admits_clients(&self) -> bool {
-        let mut config = tokio_postgres::Config::new();
-        config.user(ADMIN_ROLE).dbname(crate::hba::ADMISSION_PROBE);
-        config.host_path(&self.layout.run_dir).port(self.port);
-        // Refused by us, not by the server, when it asks for a password.
-        match tokio::time::timeout(CONNECT_LIMIT, config.connect(NoTls)).await {
-            Ok(Err(error)) => match error.code() {
-                Some(code) => *code != SqlState::INVALID_AUTHORIZATION_SPECIFICATION,
-                None => driver_words(&error).0.contains("password missing"),
-            },
-            Ok(Ok(_)) => true,
-            Err(_) => false,
-        }
-    }
-
-    /// The same, in another database.
-    pub(crate) async fn session_of(&self, admin_password: &str, database: &str) -> Result<Session> {
-        let mut config = tokio_postgres::Config::new();
-        config.dbname(database);
-        config.host_path(&self.layout.run_dir).port(self.port).password(admin_password);
-        config.connect_timeout(CONNECT_LIMIT);
-        let socket = self.layout.run_dir.join(format!(".s.PGSQL.{}", self.port));
-        let at = socket.display().to_string();
-        Session::connect(config, NoTls, at, Some(self.clone()), CONNECT_LIMIT).await
-    }
-
     /// The history of the timeline another member's server writes. It must be a primary.
     pub async fn history_of(
         &self,
@@ -94,86 +65,39 @@ impl Instance {
     ) -> Result<History> {
         self.remote_session(source, admin_password).await?.history().await
     }
-
-    /// Connects to another member's server, on the first of its addresses that answers.
-    pub async fn remote_session(
-        &self,
-        upstream: &crate::Upstream,
-        admin_password: &str,
-    ) -> Result<Session> {
-        let mut config = tokio_postgres::Config::new();
-        for host in &upstream.hosts {
-            config.host(host);
-        }
-        config.port(upstream.port).password(admin_password).dbname(DATABASE);
-        config.connect_timeout(CONNECT_LIMIT).tcp_user_timeout(REMOTE_CONNECT_LIMIT);
-        // While a statement takes long nothing is sent: one that is cut off would be waited for for hours.
-        config.keepalives_idle(REMOTE_SILENT).keepalives_interval(REMOTE_SILENT);
-        config.keepalives_retries(REMOTE_TRIES);
-        let at = format!("{} port {}", upstream.hosts.join(", "), upstream.port);
-        if !upstream.encryption.is_on() {
-            return Session::connect(config, NoTls, at, None, REMOTE_CONNECT_LIMIT).await;
-        }
-        config.ssl_mode(SslMode::Require).channel_binding(ChannelBinding::Require);
-        let tls = Connector::new(self, upstream.encryption)?;
-        Session::connect(config, tls, at, None, REMOTE_CONNECT_LIMIT).await
-    }
 }
 
 impl Session {
-    async fn connect<T>(
-        mut config: tokio_postgres::Config,
-        tls: T,
-        at: String,
-        instance: Option<Instance>,
-        limit: Duration,
-    ) -> Result<Session>
-    where
-        T: MakeTlsConnect<Socket>,
-        T::Stream: Send + 'static,
-        T::TlsConnect: Send,
-        <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
-    {
-        config.user(ADMIN_ROLE).application_name("sempre");
-        // What we do never waits for a standby, and ends when we are gone.
-        config.options(format!(
-            "-c synchronous_commit=local -c statement_timeout={STATEMENT_LIMIT_MS} \
-             -c lock_timeout={STATEMENT_LIMIT_MS} -c client_connection_check_interval=1000 \
-             -c search_path=pg_catalog -c default_transaction_read_only=off -c jit=off"
-        ));
-        let connected = tokio::time::timeout(limit, async {
-            let (client, connection) = config
-                .connect(tls)
-                .await
-                .map_err(|e| Error::Connect { at: at.clone(), why: driver_words(&e).0 })?;
-            tokio::spawn(async move {
-                // Its end shows in the client's next call.
-                if let Err(error) = connection.await {
-                    tracing::debug!(error = driver_words(&error).0, "the session ended");
-                }
-            });
-            let doing = "tell its identity";
-            let row = client.query_one(IDENTITY, &[]).await.map_err(|e| Error::query(doing, &e))?;
-            let system_identifier: i64 = get(&row, 0, doing)?;
-            let version: String = get(&row, 1, doing)?;
-            let observe = client
-                .prepare(crate::observe::OBSERVE)
-                .await
-                .map_err(|e| Error::query("prepare to be observed", &e))?;
-            Ok(Session {
-                client,
-                instance,
-                observe,
-                verifier: OnceCell::new(),
-                memory: Mutex::default(),
-                // PostgreSQL shows the 64 bits as a signed number.
-                system_identifier: system_identifier as u64,
-                version_num: version.parse().unwrap_or(0),
-            })
-        });
-        connected
-            .await
-            .map_err(|_| Error::TimedOut { what: format!("connecting to {at}"), after: limit })?
+    async fn start(client: Client, instance: Option<Instance>, fallback: bool) -> Result<Session> {
+        let mut session = Session {
+            client,
+            instance,
+            prepared: Mutex::default(),
+            fallback,
+            memory: Mutex::default(),
+            system_identifier: 0,
+            version_num: 0,
+            standby_limits: BTreeMap::new(),
+        };
+        // The first two are not startup options, which would hide the server's values from
+        // `Session::settings`.
+        let limits = STANDBY_LIMITS.map(|name| format!("current_setting('{name}')")).join(", ");
+        let sql = format!(
+            "SET synchronous_commit = local; SET default_transaction_read_only = off; \
+             SET statement_timeout = {STATEMENT_LIMIT_MS}; SET lock_timeout = {STATEMENT_LIMIT_MS}; \
+             SET client_connection_check_interval = 1000; \
+             SELECT system_identifier, current_setting('server_version_num'), {limits} \
+             FROM pg_control_system()"
+        );
+        let doing = "tell its identity";
+        let row = session.row(doing, &sql, &[]).await?;
+        // PostgreSQL shows the 64 bits as a signed number.
+        session.system_identifier = get::<i64>(&row, 0, doing)? as u64;
+        session.version_num = get(&row, 1, doing)?;
+        for (index, name) in STANDBY_LIMITS.into_iter().enumerate() {
+            session.standby_limits.insert(name.to_owned(), get(&row, 2 + index, doing)?);
+        }
+        Ok(session)
     }
 
     pub(crate) fn memory(&self) -> MutexGuard<'_, crate::observe::Memory> {
@@ -184,23 +108,59 @@ impl Session {
         &self,
         doing: &'static str,
         sql: &str,
-        values: &[&(dyn ToSql + Sync)],
+        values: &[&dyn Parameter],
     ) -> Result<Row> {
-        self.client.query_one(sql, values).await.map_err(|e| Error::query(doing, &e))
+        let rows = self.rows(doing, sql, values).await?;
+        let [row] = <[Row; 1]>::try_from(rows)
+            .map_err(|rows| unexpected(doing, format!("{} rows instead of one", rows.len())))?;
+        Ok(row)
     }
 
     pub(crate) async fn rows(
         &self,
         doing: &'static str,
         sql: &str,
-        values: &[&(dyn ToSql + Sync)],
+        values: &[&dyn Parameter],
     ) -> Result<Vec<Row>> {
-        self.client.query(sql, values).await.map_err(|e| Error::query(doing, &e))
+        let messages = self.client.simple_query(&bind(sql, values)).await;
+        let rows = messages.map_err(|e| Error::query(doing, &e))?.into_iter();
+        let row = |message| match message {
+            SimpleQueryMessage::Row(row) => Some(row),
+            _ => None,
+        };
+        Ok(rows.filter_map(row).collect())
+    }
+
+    /// Runs a query whose result is one JSON value.
+    pub(crate) async fn json<T: DeserializeOwned>(
+        &self,
+        doing: &'static str,
+        sql: &str,
+    ) -> Result<T> {
+        let text: String = get(&self.row(doing, sql, &[]).await?, 0, doing)?;
+        serde_json::from_str(&text).map_err(|error| unexpected(doing, error))
+    }
+
+    /// The same for a frequent query, which is planned only once.
+    pub(crate) async fn prepared_json<T: DeserializeOwned>(
+        &self,
+        doing: &'static str,
+        name: &'static str,
+        sql: impl FnOnce() -> String,
+    ) -> Result<T> {
+        let is_new = self.prepared.lock().unwrap_or_else(PoisonError::into_inner).insert(name);
+        let prepare = if is_new { format!("PREPARE {name} AS {}; ", sql()) } else { String::new() };
+        self.json(doing, &format!("{prepare}EXECUTE {name}")).await
     }
 
     /// Runs statements of the caller's, without a result.
     pub async fn execute(&self, sql: &str) -> Result<()> {
         self.client.batch_execute(sql).await.map_err(|e| Error::query("run a statement", &e))
+    }
+
+    /// Whether the ordinary login was refused, and the session uses a fallback.
+    pub fn is_fallback(&self) -> bool {
+        self.fallback
     }
 
     /// Is the connection gone?
@@ -305,7 +265,8 @@ impl Session {
     /// The time by the server's clock.
     pub async fn clock(&self) -> Result<SystemTime> {
         let doing = "tell the time";
-        get(&self.row(doing, "SELECT clock_timestamp()", &[]).await?, 0, doing)
+        let sql = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
+        Ok(UNIX_EPOCH + Duration::from_micros(get(&self.row(doing, sql, &[]).await?, 0, doing)?))
     }
 
     /// Client backends (those of sempre's own roles and of replication do not count), and those of
@@ -317,8 +278,11 @@ impl Session {
         let began = "coalesce(least(xact_start, query_start), '-infinity')";
         let sql = format!(
             "SELECT count(*), count(*) FILTER (WHERE state <> 'idle' \
-               AND ($1::timestamptz IS NULL OR {began} < $1)) {CLIENTS}"
+               AND ($1::bigint IS NULL OR extract(epoch FROM {began}) * 1000000 < $1::bigint)) {CLIENTS}"
         );
+        let micros =
+            |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+        let before = before.map(|time| micros(time).to_string());
         let row = self.row(doing, &sql, &[&before]).await?;
         Ok((get(&row, 0, doing)?, get(&row, 1, doing)?))
     }
@@ -337,11 +301,7 @@ impl Session {
         let doing = "look up how a password is stored";
         let sql = "SELECT (SELECT rolpassword FROM pg_authid WHERE rolname = $1 AND rolcanlogin \
              AND (rolvaliduntil IS NULL OR rolvaliduntil > now()))";
-        let row = async {
-            let statement = self.verifier.get_or_try_init(|| self.client.prepare(sql)).await?;
-            self.client.query_one(statement, &[&role]).await
-        };
-        get(&row.await.map_err(|e| Error::query(doing, &e))?, 0, doing)
+        get(&self.row(doing, sql, &[&role]).await?, 0, doing)
     }
 
     /// Ends all client backends. Returns how many.
@@ -373,29 +333,7 @@ impl Session {
     }
 }
 
-const IDENTITY: &str = "SELECT system_identifier, current_setting('server_version_num') \
-     FROM pg_control_system()";
-
-/// Client backends other than ours.
-const CLIENTS: &str = "FROM pg_stat_activity WHERE backend_type = 'client backend' \
-     AND pid <> pg_backend_pid() AND usename IS NOT NULL \
+/// Client backends other than ours. After a fallback login, ours belong to another role.
+pub(crate) const CLIENTS: &str = "FROM pg_stat_activity WHERE backend_type = 'client backend' \
+     AND pid <> pg_backend_pid() AND usename IS NOT NULL AND application_name <> 'sempre' \
      AND usename NOT IN ('sempre', 'sempre_replication')";
-
-/// A column, or an error that says what it was for.
-pub(crate) fn get<'a, T: tokio_postgres::types::FromSql<'a>>(
-    row: &'a Row,
-    index: usize,
-    doing: &'static str,
-) -> Result<T> {
-    row.try_get(index).map_err(|e| Error::query(doing, &e))
-}
-
-/// A position shown as text; 0 when there is none.
-pub(crate) fn lsn(row: &Row, index: usize, doing: &'static str) -> Result<Lsn> {
-    match get::<Option<String>>(row, index, doing)? {
-        None => Ok(Lsn(0)),
-        Some(text) => text
-            .parse()
-            .map_err(|e| Error::Format { what: "a WAL position".into(), why: format!("{e}") }),
-    }
-}

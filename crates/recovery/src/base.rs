@@ -51,7 +51,7 @@ pub struct BaseBackup<'a> {
 pub async fn back_up(task: &BaseBackup<'_>, progress: Arc<Progress>) -> Result<Backup> {
     let BaseBackup { instance, admin_password, repository, .. } = task;
     let began_unix_ms = unix_ms();
-    let session = instance.session(admin_password).await?;
+    let session = instance.worker_session(admin_password).await?;
     let control = instance.control_data()?;
     repository.expect_cluster(instance.me.as_str(), control.system_identifier)?;
     let mut writer =

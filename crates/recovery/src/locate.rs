@@ -111,6 +111,7 @@ impl Search<'_> {
         let end = Lsn(start.0 + self.segment_bytes + beyond);
         let kind = if matches!(self.goal, Goal::Name(_)) { "XLOG" } else { "Transaction" };
         let mut command = Command::new(&self.program);
+        sempre_postgres::clean_environment(command.as_std_mut());
         command.arg("--path").arg(self.dir).arg(format!("--timeline={}", name.timeline));
         command.arg(format!("--start={start}")).arg(format!("--end={end}"));
         command.arg(format!("--rmgr={kind}")).kill_on_drop(true);

@@ -92,12 +92,20 @@ async fn try_it(
     let amcheck = restore.installation.program("pg_amcheck");
     if amcheck.exists() {
         let mut command = Command::new(&amcheck);
+        sempre_postgres::clean_environment(command.as_std_mut());
+        command.env(
+            "PGOPTIONS",
+            sempre_postgres::admin_options(restore.installation.major)
+                + " -c default_transaction_read_only=off",
+        );
         command.args(["--all", "--install-missing", "--heapallindexed", "--jobs=2"]);
         check(&instance, command, "pg_amcheck").await?;
         done.push("pg_amcheck --all --heapallindexed".to_owned());
     }
     for words in checks {
         let mut command = Command::new("sh");
+        // These would direct the check to another server than the restored one.
+        command.env_remove("PGHOSTADDR").env_remove("PGSERVICE");
         command.arg("-c").arg(words);
         check(&instance, command, words).await?;
         done.push(words.clone());

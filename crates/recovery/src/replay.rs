@@ -24,6 +24,14 @@ const ASK_AGAIN_MS: u64 = 20;
 /// Lines of the server's log that are kept for an error.
 const LOG_LINES: usize = 12;
 
+/// Settings of the original server that would delay recovery, or touch that server's archive.
+const FORCED: [&str; 4] = [
+    "archive_mode=off",
+    "archive_cleanup_command=",
+    "recovery_end_command=",
+    "recovery_min_apply_delay=0",
+];
+
 /// What a server recovers to, and along which timeline.
 #[derive(Clone, Copy)]
 pub(crate) struct Target<'a> {
@@ -184,9 +192,9 @@ impl Replay {
         let write =
             |path: PathBuf, text: &str| fs::write(&path, text).map_err(Error::io("write", &path));
         write(instance.hba_file(), hba)?;
-        let text = configuration(&instance, target, restore_command) + more;
+        let text = configuration(&instance, target) + more;
         write(instance.config_file(), &text)?;
-        let process = spawn(&instance)?;
+        let process = spawn(&instance, restore_command)?;
         Ok(Self { instance, process, work: work.to_owned() })
     }
 
@@ -252,22 +260,23 @@ fn signal(process: &Child, signal: Signal) {
     }
 }
 
-fn spawn(instance: &Instance) -> Result<Child> {
+fn spawn(instance: &Instance, restore_command: &str) -> Result<Child> {
     let start = instance.start_command();
     let file = &instance.layout.log_file;
     let log = File::options().append(true).create(true).open(file);
     let log = log.map_err(Error::io("open", file))?;
     let mut command = Command::new(&start.program);
     command.args(start.args).envs(start.env);
+    // Only the command line takes precedence over the backup's `postgresql.auto.conf`.
+    let restore_command = format!("restore_command={restore_command}");
+    for setting in FORCED.into_iter().chain([restore_command.as_str()]) {
+        command.args(["-c", setting]);
+    }
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     command.spawn().map_err(Error::io("start", &start.program))
 }
 
-fn configuration(
-    instance: &Instance,
-    target: Option<&Target<'_>>,
-    restore_command: &str,
-) -> String {
+fn configuration(instance: &Instance, target: Option<&Target<'_>>) -> String {
     let quoted = |text: &str| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"));
     let at = |path: &Path| quoted(&path.to_string_lossy());
     let mut text = String::new();
@@ -286,13 +295,10 @@ fn configuration(
     set("logging_collector", "off".into());
     set("log_destination", "'stderr'".into());
     set("ssl", "off".into());
-    set("archive_mode", "off".into());
-    set("archive_cleanup_command", "''".into());
     set("synchronous_standby_names", "''".into());
     set("primary_conninfo", "''".into());
     // Nobody reads before it is done; and limits of the old server need not be matched then.
     set("hot_standby", "off".into());
-    set("restore_command", quoted(restore_command));
     let timeline = target.map_or("latest".to_owned(), |target| target.timeline.to_string());
     set("recovery_target_timeline", quoted(&timeline));
     set("recovery_target_action", "'promote'".into());

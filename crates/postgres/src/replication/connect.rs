@@ -2,7 +2,9 @@
 
 use super::{READ_BYTES, Replication, refused};
 use crate::{
-    ADMIN_ROLE, Error, Instance, REPLICATION_ROLE, Result, Upstream, roles::DATABASE,
+    ADMIN_ROLE, Error, Instance, REPLICATION_ROLE, Result, Upstream,
+    roles::DATABASE,
+    session::{admin_options, unprivileged_options},
     tls::Connector,
 };
 use bytes::BytesMut;
@@ -33,7 +35,7 @@ impl Instance {
     /// A replication connection to the running server, over its private socket. `name` is its
     /// `application_name`.
     pub async fn replication(&self, admin_password: &str, name: &str) -> Result<Replication> {
-        let socket = self.layout.run_dir.join(format!(".s.PGSQL.{}", self.port));
+        let socket = self.socket();
         let at = socket.display().to_string();
         let connected = timeout(CONNECT_WITHIN, UnixStream::connect(&socket)).await;
         let stream = match connected {
@@ -41,13 +43,15 @@ impl Instance {
             Ok(Err(error)) => return Err(Error::Connect { at, why: error.to_string() }),
             Err(_) => return Err(Error::TimedOut { what: at, after: CONNECT_WITHIN }),
         };
-        let who = Who { role: ADMIN_ROLE, password: admin_password, name };
+        let options = admin_options(self.installation.major);
+        let who = Who { role: ADMIN_ROLE, password: admin_password, name, options };
         log_in(Box::new(stream), at, &who, None).await
     }
 
     /// The same to another member's server, on the first of its addresses that answers.
     pub async fn remote_replication(&self, upstream: &Upstream, name: &str) -> Result<Replication> {
-        let who = Who { role: REPLICATION_ROLE, password: &upstream.password, name };
+        let options = unprivileged_options(self.installation.major);
+        let who = Who { role: REPLICATION_ROLE, password: &upstream.password, name, options };
         let mut failures = Vec::new();
         for host in &upstream.hosts {
             match self.try_host(upstream, host, &who).await {
@@ -104,6 +108,7 @@ struct Who<'a> {
     role: &'a str,
     password: &'a str,
     name: &'a str,
+    options: String,
 }
 
 async fn log_in(
@@ -124,11 +129,13 @@ impl Replication {
     async fn log_in(&mut self, who: &Who<'_>, end_point: Option<Vec<u8>>) -> Result<()> {
         let mut out = Vec::new();
         // With a database, such a connection takes ordinary questions, too.
-        let parameters: [(&[u8], &[u8]); 4] = [
+        let parameters: [(&[u8], &[u8]); 6] = [
             (b"user", who.role.as_bytes()),
             (b"database", DATABASE.as_bytes()),
             (b"replication", b"database"),
             (b"application_name", who.name.as_bytes()),
+            (b"client_encoding", b"UTF8"),
+            (b"options", who.options.as_bytes()),
         ];
         write::startup(&mut out, 0, parameters);
         self.write(&out).await?;

@@ -2,6 +2,7 @@
 
 mod adopting;
 mod configuring;
+mod controlling;
 mod encrypting;
 mod fencing;
 mod inspecting;

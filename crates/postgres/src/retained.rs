@@ -1,0 +1,68 @@
+//! Compares the WAL that a standby needs with the WAL that its upstream still has.
+
+use crate::{Instance, Result, Session, session::get};
+use sempre_model::ids::Lsn;
+use std::{collections::BTreeSet, fs};
+
+/// The first position of the WAL segment with this file name.
+fn segment_start(name: &str, segment_bytes: u64) -> Option<Lsn> {
+    let number = |hex: Option<&str>| u32::from_str_radix(hex?, 16).ok().map(u64::from);
+    let (high, low) = (number(name.get(8..16))?, number(name.get(16..))?);
+    (name.len() == 24).then(|| Lsn(high << 32 | low.saturating_mul(segment_bytes)))
+}
+
+impl Session {
+    /// The first position that the server can still stream.
+    pub async fn oldest_wal(&self) -> Result<Lsn> {
+        let doing = "list its WAL files";
+        let sql = "SELECT name, pg_size_bytes(current_setting('wal_segment_size')) \
+             FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$' \
+             ORDER BY substr(name, 9) COLLATE \"C\" LIMIT 1";
+        let row = self.row(doing, sql, &[]).await?;
+        let start = segment_start(&get::<String>(&row, 0, doing)?, get(&row, 1, doing)?);
+        Ok(start.unwrap_or_default())
+    }
+
+    /// Whether the server has a `restore_command`, which may supply WAL that its upstream lacks.
+    pub async fn has_restore_command(&self) -> Result<bool> {
+        let doing = "report its restore_command";
+        get(
+            &self.row(doing, "SELECT current_setting('restore_command') <> ''", &[]).await?,
+            0,
+            doing,
+        )
+    }
+}
+
+impl Instance {
+    /// After a rewind: the first position that recovery needs and `pg_wal` does not contain.
+    pub fn first_missing_wal(&self) -> Option<Lsn> {
+        let segment_bytes = self.control_data().ok()?.wal_segment_bytes;
+        let label = fs::read_to_string(self.layout.data_dir.join("backup_label")).ok()?;
+        let start = label.lines().find_map(|line| line.strip_prefix("START WAL LOCATION: "))?;
+        let start: Lsn = start.split(' ').next()?.parse().ok()?;
+        let files = fs::read_dir(self.wal_dir()).ok()?.flatten();
+        let present: BTreeSet<Lsn> = files
+            .filter_map(|file| segment_start(file.file_name().to_str()?, segment_bytes))
+            .collect();
+        let mut position = Lsn(start.0 - start.0 % segment_bytes);
+        while present.contains(&position) {
+            position.0 += segment_bytes;
+        }
+        Some(position)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segment_start_depends_on_the_segment_size() {
+        let name = "000000070000000200000103";
+        assert_eq!(segment_start(name, 4 << 20), "2/40C00000".parse().ok());
+        for other in ["00000002.history", "000000070000000200000103.partial", "archive_status"] {
+            assert_eq!(segment_start(other, 4 << 20), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! The agent's logins, and their fallbacks:
+//!
+//! | refusal | fallback |
+//! |---|---|
+//! | no free connection | a walsender connection |
+//! | database `postgres` is missing or closed | database `template1` |
+//! | role `sempre` was altered or dropped | a temporary `pg_hba.conf` rule (local server only) |
+
+use super::{
+    Session,
+    walsender::{Startup, Tls},
+};
+use crate::{
+    ADMIN_ROLE, Error, Instance, Result, Upstream,
+    error::driver_words,
+    hba::ADMISSION_PROBE,
+    roles::{DATABASE, FALLBACK_DATABASE},
+    tls::Connector,
+};
+use std::time::Duration;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::UnixStream,
+    time::timeout,
+};
+use tokio_postgres::{
+    Client, Config, Connection, NoTls,
+    config::{ChannelBinding, SslMode},
+    error::SqlState,
+};
+
+/// The time limit of a login on the local socket, and of a TCP connection to one address.
+const CONNECT_LIMIT: Duration = Duration::from_secs(2);
+/// The time limit of a login on another member's server.
+const REMOTE_LOGIN_LIMIT: Duration = Duration::from_secs(5);
+/// The idle time before a keepalive to another member's server, and the interval between two.
+const KEEPALIVE: Duration = Duration::from_secs(2);
+const KEEPALIVE_COUNT: u32 = 3;
+
+/// Settings of all of sempre's SQL sessions that any role may choose. As startup options they take
+/// precedence over the configuration files and over role and database settings.
+const OPTIONS: &str = "-c role=none -c search_path=pg_catalog \
+    -c default_transaction_isolation=read\\ committed -c default_transaction_deferrable=off \
+    -c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 \
+    -c idle_in_transaction_session_timeout=0 -c exit_on_error=off -c local_preload_libraries= \
+    -c DateStyle=ISO -c bytea_output=hex -c standard_conforming_strings=on \
+    -c client_min_messages=error -c jit=off -c max_parallel_workers_per_gather=0";
+
+/// The startup options of role `sempre_replication` in a database.
+pub(crate) fn unprivileged_options(major: u32) -> String {
+    let newer = if major >= 17 { " -c transaction_timeout=0" } else { "" };
+    format!("{OPTIONS}{newer}")
+}
+
+/// The startup options of role `sempre`, in the syntax of `PGOPTIONS`. The server refuses them to a
+/// role that is not a superuser.
+pub fn admin_options(major: u32) -> String {
+    let newer = if major >= 17 { " -c event_triggers=off" } else { "" };
+    let common = unprivileged_options(major);
+    format!("{common} -c session_preload_libraries= -c lc_messages=C{newer}")
+}
+
+/// A failed login.
+pub(super) struct Refusal {
+    code: Option<SqlState>,
+    error: Error,
+}
+
+impl Refusal {
+    fn new(at: &str, error: &tokio_postgres::Error) -> Self {
+        let why = driver_words(error).0;
+        Self { code: error.code().cloned(), error: Error::Connect { at: at.to_owned(), why } }
+    }
+
+    fn is_any(&self, codes: &[SqlState]) -> bool {
+        self.code.as_ref().is_some_and(|code| codes.contains(code))
+    }
+
+    fn concerns_role(&self) -> bool {
+        self.is_any(&[
+            SqlState::INVALID_PASSWORD,
+            SqlState::INVALID_AUTHORIZATION_SPECIFICATION,
+            SqlState::INSUFFICIENT_PRIVILEGE,
+        ])
+    }
+
+    fn concerns_database(&self) -> bool {
+        self.is_any(&[SqlState::INVALID_CATALOG_NAME, SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE])
+    }
+}
+
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Self {
+        Self { code: None, error }
+    }
+}
+
+type Attempt<T> = std::result::Result<T, Refusal>;
+
+/// The server to log in to.
+enum Server<'a> {
+    Local(&'a Instance),
+    Remote { at: String, connector: Option<Connector> },
+}
+
+impl Server<'_> {
+    fn address(&self) -> String {
+        match self {
+            Server::Local(instance) => instance.socket().display().to_string(),
+            Server::Remote { at, .. } => at.clone(),
+        }
+    }
+
+    async fn connect_once(&self, config: &Config, walsender: bool) -> Attempt<Client> {
+        let connected = match self {
+            Server::Local(instance) => {
+                let stream = UnixStream::connect(instance.socket()).await;
+                let stream = stream
+                    .map_err(|e| Error::Connect { at: self.address(), why: e.to_string() })?;
+                config.connect_raw(Startup::new(stream, walsender), NoTls).await.map(drive)
+            }
+            Server::Remote { connector: Some(connector), .. } => {
+                config.connect(Tls { connector: connector.clone(), walsender }).await.map(drive)
+            }
+            Server::Remote { connector: None, .. } => config.connect(NoTls).await.map(drive),
+        };
+        connected.map_err(|error| Refusal::new(&self.address(), &error))
+    }
+
+    /// Connects, and says whether the connection is a walsender.
+    async fn connect(&self, config: &Config) -> Attempt<(Client, bool)> {
+        match self.connect_once(config, false).await {
+            Err(refusal) if refusal.is_any(&[SqlState::TOO_MANY_CONNECTIONS]) => {
+                Ok((self.connect_once(config, true).await?, true))
+            }
+            connected => Ok((connected?, false)),
+        }
+    }
+
+    async fn session(&self, mut config: Config) -> Attempt<Session> {
+        let (instance, limit) = match self {
+            Server::Local(instance) => (Some((*instance).clone()), CONNECT_LIMIT),
+            Server::Remote { .. } => (None, REMOTE_LOGIN_LIMIT),
+        };
+        let login = async {
+            let mut fallback = config.get_user() != Some(ADMIN_ROLE);
+            let (client, walsender) = match self.connect(&config).await {
+                Err(first)
+                    if first.concerns_database() && config.get_dbname() == Some(DATABASE) =>
+                {
+                    fallback = true;
+                    self.connect(config.dbname(FALLBACK_DATABASE)).await?
+                }
+                connected => connected?,
+            };
+            Ok(Session::start(client, instance, fallback || walsender).await?)
+        };
+        let late =
+            |_| Error::TimedOut { what: format!("connecting to {}", self.address()), after: limit };
+        timeout(limit, login).await.map_err(late)?
+    }
+}
+
+/// Runs the connection in a task. Its end shows in the client's next call.
+fn drive<S, T>((client, connection): (Client, Connection<S, T>)) -> Client
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    tokio::spawn(async move {
+        if let Err(error) = connection.await {
+            tracing::debug!(error = driver_words(&error).0, "the session ended");
+        }
+    });
+    client
+}
+
+impl Instance {
+    fn login_config(&self, role: &str, password: Option<&str>, database: &str) -> Config {
+        let mut config = Config::new();
+        config.user(role).dbname(database).application_name("sempre");
+        config.options(admin_options(self.installation.major));
+        if let Some(password) = password {
+            config.password(password);
+        }
+        config
+    }
+
+    /// Connects to the running server.
+    pub async fn session(&self, admin_password: &str) -> Result<Session> {
+        self.session_of(admin_password, DATABASE).await
+    }
+
+    /// Connects to one database of the running server.
+    pub(crate) async fn session_of(&self, admin_password: &str, database: &str) -> Result<Session> {
+        match self.login(ADMIN_ROLE, Some(admin_password), database).await {
+            Err(refusal) if refusal.concerns_role() => {
+                self.rescue(database).await.ok_or(refusal.error)
+            }
+            session => session.map_err(|refusal| refusal.error),
+        }
+    }
+
+    /// Connects from another process than the agent, which alone may change `pg_hba.conf`.
+    pub async fn worker_session(&self, admin_password: &str) -> Result<Session> {
+        let session = self.login(ADMIN_ROLE, Some(admin_password), DATABASE).await;
+        session.map_err(|refusal| refusal.error)
+    }
+
+    pub(super) async fn login(
+        &self,
+        role: &str,
+        password: Option<&str>,
+        database: &str,
+    ) -> Attempt<Session> {
+        Server::Local(self).session(self.login_config(role, password, database)).await
+    }
+
+    /// Connects to another member's server, on the first of its addresses that answers.
+    pub async fn remote_session(
+        &self,
+        upstream: &Upstream,
+        admin_password: &str,
+    ) -> Result<Session> {
+        let mut config = self.login_config(ADMIN_ROLE, Some(admin_password), DATABASE);
+        for host in &upstream.hosts {
+            config.host(host);
+        }
+        config.port(upstream.port);
+        config.connect_timeout(CONNECT_LIMIT).tcp_user_timeout(REMOTE_LOGIN_LIMIT);
+        // Nothing is sent during a long statement, so only keepalives detect a lost network.
+        config.keepalives_idle(KEEPALIVE).keepalives_interval(KEEPALIVE);
+        config.keepalives_retries(KEEPALIVE_COUNT);
+        let mut connector = None;
+        if upstream.encryption.is_on() {
+            config.ssl_mode(SslMode::Require).channel_binding(ChannelBinding::Require);
+            connector = Some(Connector::new(self, upstream.encryption)?);
+        }
+        let at = format!("{} port {}", upstream.hosts.join(", "), upstream.port);
+        Server::Remote { at, connector }.session(config).await.map_err(|refusal| refusal.error)
+    }
+
+    /// Whether the running server has loaded a `pg_hba.conf` that admits clients. A reload is only
+    /// a signal, and a busy server may act on it late.
+    pub async fn admits_clients(&self) -> bool {
+        let mut config = Config::new();
+        config.user(ADMIN_ROLE).dbname(ADMISSION_PROBE);
+        match timeout(CONNECT_LIMIT, Server::Local(self).connect(&config)).await {
+            Ok(Err(Refusal { code: Some(code), .. })) => {
+                code != SqlState::INVALID_AUTHORIZATION_SPECIFICATION
+            }
+            // The driver gives up when the server asks for a password.
+            Ok(Err(Refusal { error, .. })) => error.to_string().contains("password missing"),
+            Ok(Ok(_)) => true,
+            Err(_) => false,
+        }
+    }
+
+    /// Why a session cannot load the libraries that the configuration preloads into it.
+    pub async fn preload_error(&self, admin_password: &str) -> Option<String> {
+        let mut config = Config::new();
+        config.user(ADMIN_ROLE).password(admin_password).dbname(DATABASE);
+        let refusal =
+            timeout(CONNECT_LIMIT, Server::Local(self).connect(&config)).await.ok()?.err()?;
+        let is_library = refusal.is_any(&[SqlState::UNDEFINED_FILE, SqlState::INTERNAL_ERROR]);
+        match refusal.error {
+            Error::Connect { why, .. } if is_library => Some(why),
+            _ => None,
+        }
+    }
+}

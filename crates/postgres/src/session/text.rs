@@ -1,0 +1,150 @@
+//! Parameters and results of the simple query protocol, the only protocol that a walsender accepts.
+
+use crate::{Error, Result};
+use sempre_model::ids::Lsn;
+use std::fmt::Display;
+pub(crate) use tokio_postgres::SimpleQueryRow as Row;
+
+/// A parameter of a statement.
+pub(crate) trait Parameter: Sync {
+    /// The value in PostgreSQL's input syntax; none: NULL.
+    fn text(&self) -> Option<String>;
+}
+
+/// A type that a result column can be read as.
+pub(crate) trait Column: Sized {
+    /// Parses PostgreSQL's output syntax.
+    fn parse(text: &str) -> Option<Self>;
+
+    /// The value of NULL, if the type has one.
+    fn null() -> Option<Self> {
+        None
+    }
+}
+
+macro_rules! same_syntax_as_rust {
+    ($($type:ty),*) => {$(
+        impl Parameter for $type {
+            fn text(&self) -> Option<String> {
+                Some(self.to_string())
+            }
+        }
+
+        impl Column for $type {
+            fn parse(text: &str) -> Option<Self> {
+                text.parse().ok()
+            }
+        }
+    )*};
+}
+same_syntax_as_rust!(String, i32, i64, u32, u64);
+
+impl Parameter for &str {
+    fn text(&self) -> Option<String> {
+        Some((*self).to_owned())
+    }
+}
+
+impl Parameter for bool {
+    fn text(&self) -> Option<String> {
+        Some(self.to_string())
+    }
+}
+
+impl<T: Parameter> Parameter for Option<T> {
+    fn text(&self) -> Option<String> {
+        self.as_ref().and_then(T::text)
+    }
+}
+
+impl Column for bool {
+    fn parse(text: &str) -> Option<Self> {
+        matches!(text, "t" | "f").then_some(text == "t")
+    }
+}
+
+impl Column for Vec<u8> {
+    fn parse(text: &str) -> Option<Self> {
+        let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
+        let pairs = text.strip_prefix("\\x")?.as_bytes().chunks(2);
+        pairs.map(|pair| Some(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?)).collect()
+    }
+}
+
+impl Column for Lsn {
+    fn parse(text: &str) -> Option<Self> {
+        text.parse().ok()
+    }
+}
+
+impl<T: Column> Column for Option<T> {
+    fn parse(text: &str) -> Option<Self> {
+        T::parse(text).map(Some)
+    }
+
+    fn null() -> Option<Self> {
+        Some(None)
+    }
+}
+
+/// Replaces `$1` to `$9` by string constants, whose type the server infers. `sql` must not contain
+/// these sequences in any other meaning.
+pub(super) fn bind(sql: &str, parameters: &[&dyn Parameter]) -> String {
+    let mut parts = sql.split('$');
+    let mut bound = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let number = part.chars().next().and_then(|c| c.to_digit(10));
+        match number.and_then(|n| parameters.get((n as usize).checked_sub(1)?)) {
+            Some(parameter) => bound.extend([constant(parameter.text()).as_str(), &part[1..]]),
+            None => bound.extend(["$", part]),
+        }
+    }
+    bound
+}
+
+/// An escape string constant means the same with any `standard_conforming_strings`.
+fn constant(text: Option<String>) -> String {
+    match text {
+        Some(text) => format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''")),
+        None => "NULL".to_owned(),
+    }
+}
+
+/// The error for a result that does not have the expected form.
+pub(crate) fn unexpected(doing: &'static str, why: impl Display) -> Error {
+    Error::Format {
+        what: format!("the server's answer to the request to {doing}"),
+        why: why.to_string(),
+    }
+}
+
+/// Reads a column.
+pub(crate) fn get<T: Column>(row: &Row, index: usize, doing: &'static str) -> Result<T> {
+    let text = row.try_get(index).map_err(|e| Error::query(doing, &e))?;
+    text.map_or_else(T::null, T::parse)
+        .ok_or_else(|| unexpected(doing, format_args!("column {index} has an unexpected value")))
+}
+
+/// Reads a WAL position; NULL is 0.
+pub(crate) fn lsn(row: &Row, index: usize, doing: &'static str) -> Result<Lsn> {
+    Ok(get::<Option<Lsn>>(row, index, doing)?.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_stay_text() {
+        let bound = bind("SELECT $1, $2::int, $1, $$3$$", &[&r"a\'; $2 --", &None::<i32>]);
+        assert_eq!(bound, r"SELECT E'a\\''; $2 --', NULL::int, E'a\\''; $2 --', $$3$$");
+    }
+
+    #[test]
+    fn bytea_is_parsed_or_refused() {
+        assert_eq!(<Vec<u8>>::parse(r"\x00ff1a"), Some(vec![0, 255, 26]));
+        for wrong in [r"\x0", r"\xzz", "00"] {
+            assert_eq!(<Vec<u8>>::parse(wrong), None, "{wrong}");
+        }
+    }
+}
