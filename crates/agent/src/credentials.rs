@@ -90,7 +90,7 @@ impl Databases {
         let place = &self.kept[which as usize];
         let mut kept = place.lock().await;
         let session = match &*kept {
-            Some((known, session)) if known == member => session.clone(),
+            Some((known, session)) if known == member && !session.is_closed() => session.clone(),
             _ => {
                 let session = Arc::new(connect.await?);
                 *kept = Some((member.clone(), session.clone()));

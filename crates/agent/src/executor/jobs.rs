@@ -1,5 +1,8 @@
 //! The steps one by one.
 
+mod replay;
+mod stop;
+
 use super::{Done, GUARD_WITHIN, Job, JobContext};
 use crate::{looper::Event, member_dir::Applied};
 use anyhow::{Context, Result, bail};
@@ -29,13 +32,14 @@ const ADMISSION_WITHIN: Duration = Duration::from_secs(3);
 const PROMOTE_WITHIN: Duration = Duration::from_secs(60);
 /// After a planned promotion the checkpoint waits for so long.
 const CHECKPOINT_AFTER: Duration = Duration::from_millis(500);
-/// A clean shutdown ends within this time, or the database is ended at once.
-const SHUTDOWN_WITHIN: Duration = Duration::from_secs(8);
 
 impl JobContext {
     pub(crate) async fn execute(mut self, job: &Job) -> Result<Done> {
         match job {
-            Job::Step(step) => self.step(step).await,
+            Job::Step(step) => {
+                self.executor.note_overrides();
+                self.step(step).await
+            }
             Job::Bootstrap => self.bootstrap().await,
             Job::ReadFence => self.read_fence().await,
             Job::SampleRecovered => {
@@ -222,6 +226,9 @@ impl JobContext {
                 let member = self.instance().me.clone();
                 let ancestors = self.instance().timeline_history(timeline)?.ancestors;
                 let fenced = Fenced { member, generation, timeline, lsn, ancestors };
+                if session.replay_state().await?.is_some_and(|state| state.lags(lsn)) {
+                    tokio::spawn(self.executor.clone().replay_to(lsn));
+                }
                 self.executor.keep_ready(session);
                 return Ok(Done { fenced: Some(fenced), ..Done::default() });
             }
@@ -242,7 +249,7 @@ impl JobContext {
         // No two promotions may ever give the same number to different timelines.
         self.instance().reserve_timelines(Timeline(u32::try_from(generation.0)?))?;
         let session = self.executor.ready_session().await?;
-        let promoted = timeout(PROMOTE_WITHIN, session.promote()).await;
+        let promoted = timeout(PROMOTE_WITHIN, self.executor.promote_unblocked(&session)).await;
         promoted.context("the promotion takes too long")??;
         self.applied.recovered = Some(session.flush_lsn().await?);
         self.applied.promoted = true;
@@ -270,17 +277,23 @@ impl JobContext {
         Ok(Done { propose, observed, ..self.done() })
     }
 
-    /// The configuration as it is, written and loaded again, with slots for everyone.
+    /// Writes and reloads the configuration. It needs no connection, so it can undo a setting that
+    /// prevents logins.
     async fn rewrite(&mut self) -> Result<Done> {
-        let session = self.executor.session().await?;
-        let role = match session.is_primary().await? {
-            true => ServerRole::Primary,
-            false => ServerRole::Standby,
+        let role = match self.instance().is_standby_prepared() {
+            true => ServerRole::Standby,
+            false => ServerRole::Primary,
         };
         let next = self.applied.clone();
         self.configure(role, next).await?;
         self.reload().await?;
-        session.ensure_slots(&self.others()).await?;
+        let slots = async {
+            anyhow::Ok(self.executor.session().await?.ensure_slots(&self.others()).await?)
+        };
+        if let Err(error) = slots.await {
+            // Housekeeping follows each reload, and tries again.
+            tracing::warn!(error = format!("{error:#}"), "could not check the replication slots");
+        }
         Ok(Done { settings_written: Some(self.settings_change), ..self.done() })
     }
 
@@ -349,37 +362,6 @@ impl JobContext {
         self.executor.guard.fence(generation.next(), GUARD_WITHIN).await?;
         self.applied = closed;
         Ok(Done { data: Some(self.executor.inspect().await), ..self.done() })
-    }
-
-    /// Stops the database, and waits until nothing of it is left.
-    pub(crate) async fn stop(&self, mode: StopMode) -> Result<()> {
-        let mut status = self.executor.guard.status();
-        if status.borrow().nothing_runs() {
-            return Ok(());
-        }
-        self.ask_to_stop(mode).await?;
-        for harder in [Some(StopMode::Immediate), Some(StopMode::Kill), None] {
-            let gone = timeout(SHUTDOWN_WITHIN, status.wait_for(|s| s.nothing_runs()))
-                .await
-                .is_ok_and(|ended| ended.is_ok());
-            if gone {
-                return Ok(());
-            }
-            let Some(harder) = harder else { break };
-            tracing::warn!(?harder, "the database does not stop");
-            self.ask_to_stop(harder).await?;
-        }
-        bail!("the database does not stop, not even when killed; is its disk stuck?")
-    }
-
-    /// One that is ending already is not asked, which the guard would refuse.
-    pub(super) async fn ask_to_stop(&self, mode: StopMode) -> Result<()> {
-        let guard = &self.executor.guard;
-        let ends = guard.status().borrow().postmaster.as_ref().is_some_and(|p| p.dying);
-        if !ends {
-            guard.stop(mode, GUARD_WITHIN).await?;
-        }
-        Ok(())
     }
 
     pub(super) async fn restart(&mut self) -> Result<Done> {
