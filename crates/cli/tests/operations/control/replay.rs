@@ -1,0 +1,105 @@
+//! Standbys that cannot replay, or cannot get their WAL, do not hold up the cluster.
+
+use super::{Client, primary, sql, standbys, start, until_event, until_sql};
+use crate::common::{cluster::Cluster, writer::Writer};
+
+const REPLAY_WAIT: &str = "select wait_event from pg_stat_activity where backend_type = 'startup'";
+
+#[test]
+fn failover_removes_what_holds_up_replay() {
+    // Commits wait for both standbys, so neither may stay blocked.
+    let settings =
+        ["postgresql.max_standby_streaming_delay=-1", "sync_count=2", "on_crash=failover"];
+    let cluster = start(&["m1", "m2", "m3"], &settings);
+    let writer = Writer::start(&cluster.member("m1").read_write(), 0);
+
+    // A report blocks replay on each standby.
+    sql(&cluster, "m1", "create table report as select generate_series(1, 1000) n");
+    let mut reports = ["m2", "m3"].map(|standby| {
+        until_sql(&cluster, standby, "select count(*) from report", "1000");
+        let report =
+            "begin isolation level repeatable read; select count(*), pg_sleep(600) from report";
+        let client = Client::start(&cluster.member(standby).direct(), report);
+        let running = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
+        until_sql(&cluster, standby, running, "1");
+        client
+    });
+    sql(&cluster, "m1", "delete from report");
+    sql(&cluster, "m1", "vacuum (truncate false) report");
+    for standby in ["m2", "m3"] {
+        until_sql(&cluster, standby, REPLAY_WAIT, "RecoveryConflictSnapshot");
+    }
+    crash_primary(&cluster);
+    writer.goes_on();
+    cluster.until("both reports have ended", |_| {
+        reports.iter_mut().all(Client::has_ended).then_some(())
+    });
+    until_event(&cluster, "cancelled the queries that held up replay");
+    cluster.whole();
+
+    // Replay is paused on one standby, and delayed on the other.
+    let [paused, delayed] = <[String; 2]>::try_from(standbys(&cluster)).unwrap();
+    sql(&cluster, &paused, "select pg_wal_replay_pause()");
+    sql(&cluster, &delayed, "alter system set recovery_min_apply_delay = '1h'");
+    sql(&cluster, &delayed, "select pg_reload_conf()");
+    until_sql(&cluster, &delayed, REPLAY_WAIT, "RecoveryApplyDelay");
+    crash_primary(&cluster);
+    writer.goes_on();
+    until_event(&cluster, &format!("{paused}: resumed paused replay"));
+    until_sql(&cluster, &delayed, "show recovery_min_apply_delay", "1h");
+    cluster.has_rows(&writer.stop());
+}
+
+/// Kills the primary's server, and waits for the failover.
+fn crash_primary(cluster: &Cluster) {
+    let old = primary(cluster);
+    cluster.kill_database(&old);
+    cluster.until("another member is primary", |cluster| {
+        cluster.status().filter(|status| status["writable"] == true && status["primary"] != *old)
+    });
+}
+
+#[test]
+fn members_whose_wal_was_removed_are_cloned_again() {
+    let settings = ["slot_max_wal_bytes=16MB", "postgresql.wal_keep_size=0"];
+    let mut cluster = start(&["m1", "m2", "m3"], &settings);
+    let remove_wal = |cluster: &Cluster, member: &str| {
+        let oldest =
+            "select min(substr(name, 9)) > '{}' from pg_ls_waldir() where length(name) = 24";
+        let segment =
+            sql(cluster, member, "select substr(pg_walfile_name(pg_current_wal_lsn()), 9)");
+        cluster.until("the WAL is removed", |cluster| {
+            sql(cluster, member, "select txid_current(), pg_switch_wal(); checkpoint");
+            (sql(cluster, member, &oldest.replace("{}", &segment)) == "t").then_some(())
+        });
+    };
+    sql(&cluster, "m1", "insert into w values (1)");
+
+    // A standby.
+    cluster.stop("m3");
+    sql(&cluster, "m1", "select txid_current(), pg_switch_wal()");
+    remove_wal(&cluster, "m1");
+    cluster.run("m3");
+    until_event(&cluster, "m3 is cloned again");
+    cluster.whole();
+    until_sql(&cluster, "m3", "select id from w", "1");
+
+    // A former primary with WAL that no standby has received.
+    for standby in ["m2", "m3"] {
+        let sender =
+            format!("select pid from pg_stat_replication where application_name = '{standby}'");
+        let sender = nix::unistd::Pid::from_raw(sql(&cluster, "m1", &sender).parse().unwrap());
+        crate::common::cluster::signal(sender, nix::sys::signal::Signal::SIGSTOP);
+    }
+    cluster.write_local("m1", 1);
+    cluster.kill_members(&["m1"]);
+    let next = cluster.until("a standby is promoted", |cluster| {
+        let status = cluster.status().filter(|s| s["writable"] == true && s["primary"] != "m1")?;
+        Some(status["primary"].as_str()?.to_owned())
+    });
+    remove_wal(&cluster, &next);
+    cluster.run("m1");
+    until_event(&cluster, &format!("{next} has removed the WAL at"));
+    cluster.whole();
+    until_sql(&cluster, "m1", "select id from w", "1");
+}
