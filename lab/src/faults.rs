@@ -6,15 +6,22 @@ use crate::{
     process,
     rig::{self, Rig, wait_until},
     sempre,
-    topology::{APP, Net},
+    topology::{APP, Net, Topology},
 };
 use anyhow::{Context, Result};
 use rustix::process::Signal;
 use serde::{Serialize, Serializer};
 use std::{str::FromStr, time::Duration};
+use tokio::time::{Instant, sleep_until};
 
-/// How long the kernel may take to end a killed process.
-const DEATH_DEADLINE: Duration = Duration::from_secs(5);
+/// How long a process may take to end after a signal.
+const EXIT_DEADLINE: Duration = Duration::from_secs(20);
+/// Longer than failure detection and shorter than the lease, with the default policy.
+const HOST_PAUSE: Duration = Duration::from_millis(1_200);
+/// A flapping link is down for this long, then up for this long.
+const FLAP: Duration = Duration::from_millis(700);
+/// How many times a flapping link goes down.
+const FLAPS: u32 = 4;
 
 /// Something that goes wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -55,6 +62,12 @@ pub enum Fault {
     GuardPaused,
     /// The process that watches the primary's guard is killed.
     WardenKilled,
+    /// All processes of the primary's host stop for less than a lease, then continue.
+    HostPaused,
+    /// All links of the primary go down and up repeatedly, each time for less than a lease.
+    LinksFlapping,
+    /// The primary's agent gets SIGTERM and is started again 30 s later.
+    AgentRestarted,
     /// Of the packets from and to the primary 30 % are lost.
     PacketLoss,
     /// All hosts lose their power at once and come back.
@@ -85,7 +98,7 @@ const fn facts(
 }
 
 /// All of them, in the order they are run.
-const FACTS: [Facts; 20] = [
+const FACTS: [Facts; 23] = [
     facts(Fault::Switchover, "switchover", Some(300), 2_000, "planned switchover"),
     facts(Fault::DatabaseKilled, "db-killed", Some(1_000), 3_000, "primary's database killed"),
     facts(Fault::HostLost, "host-lost", Some(3_000), 3_000, "primary's host loses power"),
@@ -97,6 +110,22 @@ const FACTS: [Facts; 20] = [
     facts(Fault::NetworkBLost, "network-b-lost", Some(500), 4_000, "network b fails"),
     facts(Fault::StandbyLost, "standby-lost", Some(1_500), 4_000, "a standby's host loses power"),
     facts(Fault::StandbyCutOff, "standby-cut-off", Some(1_500), 4_000, "a standby cut off"),
+    facts(Fault::HostPaused, "host-paused", Some(1_500), 4_000, "primary's host paused for 1.2 s"),
+    // TCP doubles the pause before each retransmission, so all up to 6.2 s can meet a link that is down.
+    facts(
+        Fault::LinksFlapping,
+        "links-flapping",
+        Some(7_000),
+        7_000,
+        "primary's links down and up every 0.7 s",
+    ),
+    facts(
+        Fault::AgentRestarted,
+        "agent-restarted",
+        Some(300),
+        30_000,
+        "agent stopped (SIGTERM), started 30 s later",
+    ),
     facts(Fault::AgentKilled, "agent-killed", Some(300), 4_000, "agent killed, restarted at once"),
     facts(Fault::AgentGone, "agent-gone", Some(3_000), 6_000, "agent killed for a while"),
     facts(Fault::AgentPaused, "agent-paused", Some(3_000), 6_000, "agent stopped (SIGSTOP)"),
@@ -192,6 +221,11 @@ impl Fault {
         self.facts().no_errors
     }
 
+    /// Whether the primary, its database process and all clients must be unaffected, except for a stall.
+    pub fn is_transient(self) -> bool {
+        matches!(self, Fault::HostPaused | Fault::LinksFlapping | Fault::AgentRestarted)
+    }
+
     /// How long it lasts at least.
     pub fn lasts(self) -> Duration {
         Duration::from_millis(self.facts().lasts_ms)
@@ -236,6 +270,9 @@ impl Fault {
                 kill(rig.agent(primary)?.pid).await?;
                 rig.start_agent(primary).await
             }
+            Fault::HostPaused => pause_host(topology, primary).await,
+            Fault::LinksFlapping => flap_links(topology, primary).await,
+            Fault::AgentRestarted => end(rig.agent(primary)?.pid, Signal::TERM).await,
             Fault::AgentGone => kill(rig.agent(primary)?.pid).await,
             Fault::AgentPaused => process::signal(rig.agent(primary)?.pid, Signal::STOP),
             Fault::GuardKilled => {
@@ -274,6 +311,8 @@ impl Fault {
             | Fault::AgentKilled
             | Fault::GuardKilled
             | Fault::WardenKilled
+            | Fault::HostPaused
+            | Fault::LinksFlapping
             | Fault::PowerCycle => Ok(()),
             Fault::HostLost | Fault::StandbyLost => {
                 let host = if self == Fault::HostLost { primary } else { standby };
@@ -294,7 +333,7 @@ impl Fault {
                 Some(guard) => process::signal(guard.pid, Signal::CONT),
                 None => Ok(()),
             },
-            Fault::AgentGone => rig.start_agent(primary).await,
+            Fault::AgentGone | Fault::AgentRestarted => rig.start_agent(primary).await,
             Fault::AgentPaused => process::signal(rig.agent(primary)?.pid, Signal::CONT),
         }
     }
@@ -306,9 +345,43 @@ fn set_network(rig: &dyn Rig, net: Net, link: Link) -> Result<()> {
     topology.links().set(hosts.map(|host| (host, net, link)))
 }
 
+/// The network stays up, because a hypervisor queues the packets of a paused machine.
+async fn pause_host(topology: &Topology, host: &str) -> Result<()> {
+    let mut running = topology.processes(host);
+    let mut stopped = Vec::new();
+    let resume = Instant::now() + HOST_PAUSE;
+    // A process may fork before it is stopped.
+    while !running.is_empty() {
+        for found in running {
+            process::signal(found.pid, Signal::STOP)?;
+            stopped.push(found.pid);
+        }
+        running = topology.processes(host);
+        running.retain(|found| !stopped.contains(&found.pid));
+    }
+    sleep_until(resume).await;
+    stopped.iter().rev().try_for_each(|pid| process::signal(*pid, Signal::CONT))
+}
+
+async fn flap_links(topology: &Topology, host: &str) -> Result<()> {
+    // A fixed schedule keeps the time that a change takes from adding up.
+    let start = Instant::now();
+    for flap in 0..FLAPS {
+        sleep_until(start + FLAP * (2 * flap)).await;
+        topology.cut(host)?;
+        sleep_until(start + FLAP * (2 * flap + 1)).await;
+        topology.restore(host)?;
+    }
+    Ok(())
+}
+
 async fn kill(pid: u32) -> Result<()> {
-    process::signal(pid, Signal::KILL)?;
-    wait_until("a killed process is gone", DEATH_DEADLINE, async || {
+    end(pid, Signal::KILL).await
+}
+
+async fn end(pid: u32, signal: Signal) -> Result<()> {
+    process::signal(pid, signal)?;
+    wait_until("the signalled process has ended", EXIT_DEADLINE, async || {
         process::describe(pid).is_none()
     })
     .await

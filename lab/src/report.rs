@@ -57,6 +57,13 @@ fn verdict_of(run: &Run) -> &'static str {
     }
 }
 
+/// The median write stall of the runs of one fault, in ms.
+pub fn median_stall_ms(runs: &[Run], fault: Fault) -> Option<u64> {
+    let these: Vec<&Run> = runs.iter().filter(|run| run.fault == fault).collect();
+    let stalls = values(&these, |load| load.stall_ms);
+    (!stalls.is_empty()).then(|| median(stalls))
+}
+
 /// The values of one number over the runs that got so far.
 fn values(runs: &[&Run], value: impl Fn(&load::Report) -> u64) -> Vec<u64> {
     runs.iter().filter_map(|run| run.load.as_ref()).map(value).collect()

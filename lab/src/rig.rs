@@ -418,9 +418,14 @@ pub fn signal_database(base: &Base, host: &str, signal: Signal) -> Result<()> {
     found.iter().try_for_each(|p| process::signal(p.pid, signal))
 }
 
-/// Kills the process that all others of a host's database come from, and it alone.
-pub fn kill_database(base: &Base, host: &str) -> Result<()> {
+/// The main process of a host's database, if it runs.
+pub fn database_pid(base: &Base, host: &str) -> Option<u32> {
     let all = base.database_processes(host);
-    let first = all.iter().find(|p| all.iter().all(|other| other.pid != p.parent));
-    process::signal(first.with_context(|| format!("no database runs on {host}"))?.pid, Signal::KILL)
+    all.iter().find(|p| all.iter().all(|other| other.pid != p.parent)).map(|main| main.pid)
+}
+
+/// Kills only the main process of a host's database.
+pub fn kill_database(base: &Base, host: &str) -> Result<()> {
+    let pid = database_pid(base, host).with_context(|| format!("no database runs on {host}"))?;
+    process::signal(pid, Signal::KILL)
 }

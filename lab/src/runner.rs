@@ -114,6 +114,10 @@ impl Run {
         self.make.starts_with(sempre::MAKE)
     }
 
+    fn is_group(&self) -> bool {
+        self.make == sempre::GROUP_MAKE
+    }
+
     /// Nothing is wrong with it.
     pub fn passed(&self) -> bool {
         self.failures.is_empty()
@@ -147,6 +151,7 @@ async fn attempt(rig: &mut dyn Rig, run: &mut Run, options: Options) -> Result<(
         return Ok(());
     }
     run.primary.0.clone_from(&primary);
+    let database = rig::database_pid(rig.base(), &primary);
     let table = format!("lab_acks_{}", run.number);
     let load_options = load::Options {
         writers: options.writers,
@@ -205,7 +210,40 @@ async fn attempt(rig: &mut dyn Rig, run: &mut Run, options: Options) -> Result<(
         converged(rig, &table).await?;
         run.primary.1 = rig::wait_whole(rig, WHOLE_DEADLINE).await?;
     }
+    // A group and `fast_promotion` replace a silent primary without waiting for its lease.
+    let waits_for_lease = options.acceptance == Acceptance::Local;
+    if run.is_ours() && fault.is_transient() && (waits_for_lease || fault == Fault::AgentRestarted)
+    {
+        let effects = side_effects(run, (database, rig::database_pid(rig.base(), &primary)));
+        run.failures.extend(effects);
+    }
     Ok(())
+}
+
+/// The effects that a transient fault must not have. `database` is the main process on the
+/// original primary before and after the fault.
+fn side_effects(run: &Run, database: (Option<u32>, Option<u32>)) -> Vec<String> {
+    let (before, after) = &run.primary;
+    let mut failures = Vec::new();
+    let changed = !after.is_empty() && after != before;
+    // The probe also sees a primary that changed and changed back.
+    let other_writer = run.writers.iter().any(|span| span.member != *before);
+    if !run.is_group() && other_writer || changed {
+        failures.push(format!("the primary changed from {before}"));
+    }
+    if database.0 != database.1 {
+        let (old, new) = database;
+        failures.push(format!("the database process of {before} changed from {old:?} to {new:?}"));
+    }
+    if let Some(load) = &run.load
+        && load.errors + load.retried + load.sessions_cut > 0
+    {
+        let (errors, retried, cut) = (load.errors, load.retried, load.sessions_cut);
+        failures.push(format!(
+            "clients got {errors} errors, retried {retried} transactions and lost {cut} sessions"
+        ));
+    }
+    failures
 }
 
 /// What routing does not spare clients and has to, whatever the fault: it runs beside them, where none
@@ -306,4 +344,23 @@ async fn count(target: Target, table: String) -> Result<Option<String>> {
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transient_fault_fails_on_new_primary_or_new_database_process() {
+        let mut run = Run::new(sempre::MAKE, Fault::HostPaused, None, 1);
+        run.primary = ("h1".into(), "h1".into());
+        assert!(side_effects(&run, (Some(7), Some(7))).is_empty());
+        assert!(side_effects(&run, (Some(7), Some(8)))[0].contains("database process"));
+        let (member, timeline, at) = ("h2".into(), "2".into(), (0.0, 1.0));
+        run.writers.push(Span { member, timeline, first_ms: at, last_ms: at, writes: 1 });
+        assert_eq!(side_effects(&run, (Some(7), Some(7))), ["the primary changed from h1"]);
+        run.writers.clear();
+        run.primary.1 = "h2".into();
+        assert_eq!(side_effects(&run, (Some(7), Some(7))), ["the primary changed from h1"]);
+    }
 }

@@ -24,6 +24,8 @@ use std::{
 
 /// What all names of this make begin with.
 pub const MAKE: &str = "sempre";
+/// The name of this make when the databases form a group.
+pub const GROUP_MAKE: &str = "sempre-group";
 /// The role by which routing reads password verifiers, and its password.
 const READER: &str = "routing";
 const PASSWORD: &str = "lab";
@@ -275,7 +277,7 @@ pub fn default_binary(target_dir: &Path) -> PathBuf {
 #[async_trait(?Send)]
 impl Rig for Cluster {
     fn make(&self) -> &'static str {
-        if self.base.group { "sempre-group" } else { MAKE }
+        if self.base.group { GROUP_MAKE } else { MAKE }
     }
 
     fn base(&self) -> &Base {

@@ -247,7 +247,7 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
 }
 
 /// All runs, in one cluster as long as it stays whole.
-async fn all(arguments: &Arguments, start: &Start, faults: &[Fault]) -> Result<Vec<Run>> {
+pub async fn all(arguments: &Arguments, start: &Start, faults: &[Fault]) -> Result<Vec<Run>> {
     let options = runner::Options {
         acceptance: match arguments.make {
             Make::Galera | Make::GroupReplication => Acceptance::Anywhere,
@@ -316,6 +316,9 @@ fn replay(arguments: &Arguments, fault: Fault) -> String {
         Make::Patroni => command += " --make patroni",
         Make::Galera => command += " --make galera",
         Make::GroupReplication => command += " --make group-replication",
+    }
+    if let Some(binary) = &arguments.binary {
+        command += &format!(" --binary {}", binary.display());
     }
     if arguments.members != 3 {
         command += &format!(" --members {}", arguments.members);

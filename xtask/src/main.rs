@@ -6,6 +6,7 @@
 
 mod backups;
 mod bench;
+mod compare;
 mod lab;
 mod overhead;
 mod project;
@@ -32,6 +33,8 @@ enum Task {
     Test(suites::Arguments),
     /// Real faults in a real cluster, in network namespaces (needs root)
     Lab(lab::Arguments),
+    /// The lab's faults with two binaries of sempre in turns, and the ratio of their stalls (needs root)
+    Compare(compare::Arguments),
     /// The same faults side by side with Patroni, etcd and HAProxy (needs root)
     Bench(bench::Arguments),
     /// What a client pays on its way through sempre, PgBouncer and HAProxy (needs root)
@@ -48,6 +51,7 @@ fn main() -> ExitCode {
     let done = match Arguments::parse().task {
         Task::Test(arguments) => suites::main(&arguments),
         Task::Lab(arguments) => lab::main(&arguments),
+        Task::Compare(arguments) => compare::main(&arguments),
         Task::Bench(arguments) => bench::main(&arguments),
         Task::Proxies(arguments) => proxies::main(&arguments),
         Task::Backups(arguments) => backups::main(&arguments),
