@@ -5,18 +5,21 @@ export PATH := $(HOME)/.cargo/bin:$(PATH)
 # Passed on to what is run, such as `make demo ARGS="--base-port 9000"`.
 ARGS ?=
 
-.PHONY: help demo test build build-test setup setup-test
+.PHONY: help demo test test-full build build-test setup setup-test
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
 demo: setup ## three real members on this machine; Ctrl-C ends it all
-	@cargo run --quiet --release --package sempre -- demo $(ARGS)
+	@cargo run --release --package sempre -- demo $(ARGS)
 
-test: setup ## every test there is; ends with `N passed, N failed, N skipped`
+test: setup ## tests of every feature, as in CI; ends with `N passed, N failed, N skipped`
 # One waits for the network, the other for the processors.
 	@$(MAKE) --no-print-directory --jobs=2 setup-test build-test
 	@$${CARGO_TARGET_DIR:-target}/debug/xtask test $(ARGS)
+
+test-full: ## the same with the long runs and the upgrade from the previous release
+	@$(MAKE) --no-print-directory test ARGS="--full $(ARGS)"
 
 # As the tests are built, so that nothing is built twice. With all processors, not with make's two jobs.
 build-test:

@@ -123,8 +123,8 @@ from_conda() {
         mkdir -p "$bin" && ln -sf "$folder/bin/$1" "$bin/$1"
 }
 
-# Tools of the tests that no Debian package has. Without them the tests still run: cargo-nextest is
-# replaced by `cargo test`, and the check of the dependencies counts as skipped.
+# Tools of the tests that no Debian package has. cargo-nextest is required. Without cargo-deny, the
+# check of the dependencies counts as skipped.
 cargo_tool() {
     have "cargo-$1" && return
     from_conda "cargo-$1" && return

@@ -1,6 +1,6 @@
 //! What the project does with itself.
 //!
-//! `cargo xtask test` runs every test there is; `lab` causes real faults in real clusters; `bench` does
+//! `cargo xtask test` runs the tests; `lab` causes real faults in real clusters; `bench` does
 //! so side by side with Patroni; `proxies` compares routing with PgBouncer and HAProxy; `backups` backs up
 //! and restores beside pgBackRest; `sim` runs simulated clusters.
 
@@ -8,9 +8,12 @@ mod backups;
 mod bench;
 mod compare;
 mod lab;
+mod needs;
+mod nextest;
 mod overhead;
 mod project;
 mod proxies;
+mod released;
 mod sim;
 mod suites;
 mod tally;
@@ -29,7 +32,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Every test there is; ends with `N passed, N failed, N skipped`
+    /// The tests of `make test`, or of `make test-full`; ends with `N passed, N failed, N skipped`
     Test(suites::Arguments),
     /// Real faults in a real cluster, in network namespaces (needs root)
     Lab(lab::Arguments),

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use std::{
     env,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Stdio},
 };
 
 /// The root of the workspace.
@@ -37,10 +37,16 @@ pub fn sim_cargo() -> Command {
     command
 }
 
+/// Whether a command can be started and exits with 0. Its output is discarded.
+pub fn succeeds(command: &mut Command) -> bool {
+    let quiet = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    quiet.status().is_ok_and(|status| status.success())
+}
+
 /// Builds `sempre` in release mode, and says where it is.
 pub fn build_sempre() -> Result<PathBuf> {
     let status = cargo()
-        .args(["build", "--quiet", "--release", "--package", "sempre"])
+        .args(["build", "--release", "--package", "sempre"])
         .status()
         .context("could not start cargo")?;
     ensure!(status.success(), "sempre does not build; cargo says why above");

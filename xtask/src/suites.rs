@@ -1,72 +1,83 @@
-//! `cargo xtask test`: all suites, whatever becomes of the earlier ones.
+//! `cargo xtask test`: runs all suites of a tier, and continues after a suite has failed.
 //!
-//! Those with real servers wait most of the time: for a database to start, for a fault to be noticed.
-//! Meanwhile the others compute, on whatever the processors have left.
+//! Suites with real servers spend most of their time waiting. Suites that only compute run
+//! concurrently with them, at the lowest priority.
 
 use crate::{
-    project::{self, cargo},
-    sim,
+    needs::{self, Ignored, Machine},
+    nextest::{self, Tier},
+    project::{self, cargo, succeeds},
+    released, sim,
     tally::{Dialect, Tally},
     watch::{Count, Output, watch},
 };
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use comfy_table::{Table, presets};
 use std::{
-    env,
-    path::PathBuf,
-    process::{Command, Stdio},
+    process::Command,
     thread,
     time::{Duration, Instant},
 };
 
-/// For so many simulated clusters one record is simulated: it takes several times as long.
-const RECORD_SHARE: u64 = 8;
-/// Random tests take the same cases in each run, unless another number is in the environment: what
-/// one run finds, the next one finds too.
-const CASES: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
-
-/// Clusters of MySQL take their time. So it is a few of them, unless `SEMPRE_MYSQLD` names a server: one that is killed, a
-/// group that lives through everything, and sessions that do; beside the tests of MySQL's own crate and of routing.
-const FEW_OF_MYSQL: &str = "not test(/_mysql/) or package(sempre-mysql) or package(sempre-route) \
-    or test(/a_killed_mysql_|sessions_outlive_their_mysql|a_group_of_mysql_loses_/)";
-
-/// Where `scripts/setup.sh` puts one of 11.4 or later.
-const NEW_MARIADB_CLIENT: &str = "/var/tmp/sempre-mariadb/usr/bin/mariadb";
+/// A seed of the Raft simulation takes about this many times as long as a seed of a cluster.
+const RAFT_SEED_COST: u64 = 8;
+/// One fault of each kind.
+const MAIN_FAULTS: &str = "switchover db-killed host-lost cut-off hung network-a-lost host-paused \
+                           links-flapping agent-restarted agent-killed guard-killed disk-full";
+/// The faults that MariaDB and MySQL handle differently from PostgreSQL.
+const ENGINE_FAULTS: &str =
+    "switchover db-killed host-lost agent-paused host-paused agent-restarted";
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Only suites whose name contains this; several times if wished
+    /// Also the long runs and the upgrade tests, as `make test-full` does
+    #[arg(long)]
+    full: bool,
+    /// Only suites whose name contains this; may be repeated
     #[arg(long)]
     only: Vec<String>,
-    /// How many simulated clusters
-    #[arg(long, default_value_t = 2000)]
-    seeds: u64,
+    /// How many simulated clusters [default: 400, or 2000 with --full]
+    #[arg(long)]
+    seeds: Option<u64>,
     /// How many times each fault of the lab
     #[arg(long, default_value_t = 1)]
     runs: usize,
 }
 
-struct Suite {
-    name: &'static str,
-    /// Run one after the other, all of them.
-    commands: Vec<Command>,
-    count: Count,
-    /// Why it cannot be run here, if so: it counts as one skipped test.
-    missing: Option<&'static str>,
+impl Arguments {
+    fn wants(&self, suite: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|part| suite.contains(part.as_str()))
+    }
 }
 
-struct Suites {
-    /// They have real servers.
-    servers: Vec<Suite>,
-    /// They only compute.
-    computing: Vec<Suite>,
+/// Commands whose tests are counted together.
+pub struct Suite {
+    name: &'static str,
+    /// All of them run, one after the other.
+    commands: Vec<Command>,
+    count: Count,
+    /// Why it cannot run here. It then counts as one skipped test.
+    missing: Option<&'static str>,
+    /// The tier, if nextest runs it.
+    nextest: Option<Tier>,
 }
 
 impl Suite {
     fn new(name: &'static str, count: Count, commands: impl IntoIterator<Item = Command>) -> Self {
-        Self { name, commands: commands.into_iter().collect(), count, missing: None }
+        Self { name, commands: commands.into_iter().collect(), count, missing: None, nextest: None }
+    }
+
+    /// A suite of one command from [`nextest::command`].
+    pub fn nextest(tier: Tier, command: Command) -> Self {
+        Self { nextest: Some(tier), ..Self::new(TESTS, Count::Lines(Dialect::Nextest), [command]) }
+    }
+
+    fn needs(self, available: bool, otherwise: &'static str) -> Self {
+        Self { missing: self.missing.or((!available).then_some(otherwise)), ..self }
     }
 }
+
+const TESTS: &str = "unit and integration";
 
 fn command(words: &str) -> Command {
     let mut command = cargo();
@@ -74,7 +85,7 @@ fn command(words: &str) -> Command {
     command
 }
 
-/// `words` for the simulation's own workspace. All say `--release`, so that macros and build scripts are built once.
+/// `words` for the simulation's workspace. All use `--release`, so that macros are built once.
 fn in_sim(words: &str) -> Command {
     let mut command = project::sim_cargo();
     command.args(words.split_whitespace());
@@ -88,222 +99,152 @@ fn in_fuzz(words: &str) -> Command {
     command
 }
 
-fn works(command: &mut Command) -> bool {
-    let quiet = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    quiet.status().is_ok_and(|status| status.success())
+fn server_suites(arguments: &Arguments, machine: &Machine, ignored: &[Ignored]) -> Vec<Suite> {
+    let tier = if arguments.full { Tier::Full } else { Tier::Quick };
+    let lab = |name, engine, faults| lab(name, engine, faults, arguments.runs, machine.root);
+    let mut suites = vec![
+        Suite::nextest(tier, nextest::command(tier, machine, ignored, "all()")),
+        lab("faults", "postgresql", if arguments.full { "all" } else { MAIN_FAULTS }),
+    ];
+    if arguments.full {
+        let mariadb = succeeds(Command::new("mariadb-backup").arg("--version"));
+        suites.extend([
+            lab("faults with MariaDB", "mariadb", ENGINE_FAULTS)
+                .needs(mariadb, "mariadb-server and mariadb-backup are not installed"),
+            lab("faults with MySQL", "mysql", ENGINE_FAULTS)
+                .needs(sempre_lab::rig::mysql_bin().is_ok(), "MySQL is not installed"),
+        ]);
+    }
+    suites
 }
 
-fn suites(arguments: &Arguments) -> Suites {
-    let nextest = works(&mut command("nextest --version"));
-    let (unit, dialect) = if nextest {
-        ("nextest run --workspace --no-fail-fast --retries 1", Dialect::Nextest)
-    } else {
-        ("test --workspace --lib --bins --tests --no-fail-fast", Dialect::Libtest)
-    };
-    let mut unit = command(unit);
-    if nextest {
-        // Most of the time they wait for a server.
-        let cores = thread::available_parallelism().map_or(1, |cores| cores.get());
-        unit.args(["--test-threads", &(cores + 1).to_string()]);
-        select(&mut unit);
-    }
-    if env::var_os(CASES.0).is_none() {
-        unit.env(CASES.0, CASES.1);
-    }
-    // What is marked as ignored needs root, and says so: a plain user has it counted as skipped.
-    match (is_root(), nextest) {
-        (true, true) => unit.args(["--run-ignored", "all"]),
-        (true, false) => unit.args(["--", "--include-ignored"]),
-        (false, _) => &mut unit,
-    };
-    // Examples need what tests need, as lints do: without them everything would be read once more, with
-    // other features.
-    let mut docs = [
-        command(
-            "doc --workspace --no-deps --lib --examples --bin sempre --bin sempre-fetch-wal --bin xtask",
-        ),
-        in_sim("doc --release --no-deps --lib --examples"),
+fn computing_suites(arguments: &Arguments) -> Vec<Suite> {
+    let seeds = arguments.seeds.unwrap_or(if arguments.full { 2_000 } else { 400 });
+    let libtest = Count::Lines(Dialect::Libtest);
+    let format = [command("fmt --all --check"), in_sim("fmt --check"), in_fuzz("fmt --check")];
+    let lints = [
+        command("clippy --workspace --all-targets -- -D warnings"),
+        in_sim("clippy --release --all-targets -- -D warnings"),
+        in_fuzz("check --no-default-features"),
     ];
-    for doc in &mut docs {
-        doc.env("RUSTDOCFLAGS", "-D warnings");
+    let deny = command("deny --offline check bans licenses sources");
+    let mut sim_tests = in_sim("test --release --no-fail-fast --test simulation");
+    if !arguments.full {
+        // These test the simulator itself, each with up to 2,000 seeds.
+        sim_tests.args(["--", "--skip", "bugs::"]);
     }
-    let lint = |mut command: Command| {
-        command.args(["--all-targets", "--", "-D", "warnings"]);
-        command
-    };
-    let mut deny = Suite::new(
-        "dependencies",
-        Count::Whole,
-        [command("deny --offline check bans licenses sources")],
-    );
-    if !works(&mut command("deny --version")) {
-        deny.missing = Some("cargo-deny is not installed");
-    }
-    let servers = vec![
-        Suite::new("unit and integration", Count::Lines(dialect), [unit]),
-        lab("faults", &format!("--fault all --runs {}", arguments.runs)),
-        lab_of_mariadb(),
-    ];
-    let computing = vec![
+    let mut suites = vec![
+        Suite::new("format", Count::Whole, format),
+        Suite::new("lints", Count::Whole, lints),
+        Suite::new("dependencies", Count::Whole, [deny])
+            .needs(succeeds(&mut command("deny --version")), "cargo-deny is not installed"),
+        Suite::new("simulation tests", libtest, [sim_tests]),
+        Suite::new("simulated clusters", Count::Whole, [sim::command(seeds, None, false, &[])]),
         Suite::new(
-            "format",
+            "simulated Raft",
             Count::Whole,
-            [command("fmt --all --check"), in_sim("fmt --check"), in_fuzz("fmt --check")],
-        ),
-        Suite::new(
-            "lints",
-            Count::Whole,
-            [
-                lint(command("clippy --workspace")),
-                lint(in_sim("clippy --release")),
-                in_fuzz("check --no-default-features"),
-            ],
-        ),
-        deny,
-        Suite::new("documentation", Count::Whole, docs),
-        Suite::new(
-            "documentation examples",
-            Count::Lines(Dialect::Libtest),
-            [command("test --workspace --doc --no-fail-fast")],
-        ),
-        Suite::new(
-            "simulation's own",
-            Count::Lines(Dialect::Libtest),
-            [in_sim("test --release --no-fail-fast")],
-        ),
-        Suite::new(
-            "simulated clusters",
-            Count::Lines(Dialect::Seeds),
-            [sim::command(arguments.seeds, None, false, &[])],
-        ),
-        Suite::new(
-            "simulated records",
-            Count::Lines(Dialect::Seeds),
-            [sim::command(arguments.seeds / RECORD_SHARE, None, true, &[])],
+            [sim::command(seeds.div_ceil(RAFT_SEED_COST), None, true, &[])],
         ),
     ];
-    Suites { servers, computing }
-}
-
-/// Tells the tests of the programs that were fetched for them, and leaves out those that need one that is missing: so they count
-/// as skipped.
-fn select(nextest: &mut Command) {
-    let of_mysql = match mysqld() {
-        Some(Mysqld::Named) => "all()",
-        Some(Mysqld::Fetched(mysqld)) => {
-            nextest.env("SEMPRE_MYSQLD", mysqld);
-            FEW_OF_MYSQL
+    if arguments.full {
+        // `--examples` selects the same features of the dependencies as the lints do.
+        let mut docs = [
+            command(
+                "doc --workspace --no-deps --lib --examples --bin sempre --bin sempre-fetch-wal --bin xtask",
+            ),
+            in_sim("doc --release --no-deps --lib --examples"),
+        ];
+        for doc in &mut docs {
+            doc.env("RUSTDOCFLAGS", "-D warnings");
         }
-        // Their names say it.
-        None => "not test(/_mysql/)",
-    };
-    let client = env::var_os("SEMPRE_MARIADB").unwrap_or_else(|| NEW_MARIADB_CLIENT.into());
-    let of_client = match works(Command::new(&client).arg("--version")) {
-        true => "all()",
-        false => "not test(/_new_mariadb_/)",
-    };
-    nextest.env("SEMPRE_MARIADB", client);
-    let of_kernel = match io_uring::IoUring::new(1) {
-        Ok(_) => "all()",
-        Err(_) => "not test(/by_io_uring_/)",
-    };
-    nextest.args(["--filterset", &format!("({of_mysql}) and ({of_client}) and ({of_kernel})")]);
-}
-
-/// A MySQL for the tests. Debian 12 has no packages of it.
-enum Mysqld {
-    /// By `SEMPRE_MYSQLD`.
-    Named,
-    /// By `scripts/mysql.sh`.
-    Fetched(PathBuf),
-}
-
-fn mysqld() -> Option<Mysqld> {
-    if let Some(named) = env::var_os("SEMPRE_MYSQLD") {
-        return PathBuf::from(named).is_file().then_some(Mysqld::Named);
+        let examples = command("test --workspace --doc --no-fail-fast");
+        suites.push(Suite::new("documentation", Count::Whole, docs));
+        suites.push(Suite::new("documentation examples", libtest, [examples]));
     }
-    let fetched = PathBuf::from("/var/tmp/sempre-mysql/usr/sbin/mysqld");
-    fetched.is_file().then_some(Mysqld::Fetched(fetched))
+    suites
 }
 
-fn is_root() -> bool {
-    works(Command::new("sh").args(["-c", "[ $(id -u) -eq 0 ]"]))
-}
-
-/// Those that a cluster of MariaDB answers in ways of its own.
-fn lab_of_mariadb() -> Suite {
-    let faults = "--engine mariadb --fault switchover --fault db-killed --fault host-lost --fault agent-paused";
-    let mut suite = lab("faults with MariaDB", faults);
-    if !works(Command::new("mariadb-backup").arg("--version")) {
-        suite.missing = Some("mariadb-server and mariadb-backup are not installed");
-    }
-    suite
-}
-
-/// Faults, as root: by ourselves or through sudo. The program is the one that the tests before were
-/// built with: it checks its own assumptions, and need not be built once more.
-fn lab(name: &'static str, faults: &str) -> Suite {
-    let ourselves = env::current_exe().unwrap_or_else(|_| "cargo-xtask".into());
-    let binary = project::target_dir().join("debug/sempre");
-    let is_root = is_root();
-    let mut run = if is_root { Command::new(&ourselves) } else { Command::new("sudo") };
+/// Faults of the lab, directly as root or through sudo, with the debug binary of the other tests.
+fn lab(name: &'static str, engine: &str, faults: &str, runs: usize, is_root: bool) -> Suite {
+    let built = project::target_dir().join("debug");
+    let xtask = built.join("xtask");
+    let mut run = if is_root { Command::new(&xtask) } else { Command::new("sudo") };
     if !is_root {
-        run.args(["--non-interactive", "--preserve-env=SEMPRE_PG_BIN"]).arg(&ourselves);
+        run.args(["--non-interactive", "--preserve-env=SEMPRE_PG_BIN,SEMPRE_MYSQL_BIN"]).arg(xtask);
     }
-    run.arg("lab").args(faults.split(' ')).arg("--binary").arg(binary);
-    // Any other words would build it with other features of what it depends on, all anew.
-    let build = command("test --workspace --no-run --quiet");
-    let mut suite = Suite::new(name, Count::Lines(Dialect::Plain), [build, run]);
-    if !is_root && !works(Command::new("sudo").args(["--non-interactive", "true"])) {
-        suite.missing = Some("network namespaces need root");
-    }
-    suite
+    run.args(["lab", "--engine", engine, "--runs", &runs.to_string()]);
+    run.args(faults.split_whitespace().flat_map(|fault| ["--fault", fault]));
+    run.arg("--binary").arg(built.join("sempre"));
+    let privileged = is_root || succeeds(Command::new("sudo").args(["--non-interactive", "true"]));
+    Suite::new(name, Count::Lines(Dialect::Plain), [run])
+        .needs(privileged, "network namespaces need root")
 }
 
-struct Outcome {
+/// The result of a suite.
+pub struct Outcome {
     name: &'static str,
-    tally: Tally,
+    pub tally: Tally,
     took: Duration,
     note: String,
 }
 
 pub fn main(arguments: &Arguments) -> Result<bool> {
-    let wanted = |name: &str| {
-        arguments.only.is_empty() || arguments.only.iter().any(|part| name.contains(part.as_str()))
-    };
+    ensure!(
+        succeeds(&mut command("nextest --version")),
+        "cargo-nextest is not installed; `scripts/setup.sh --test` installs it"
+    );
+    let mut machine = Machine { released: released::named()?, ..Machine::examine(None) };
+    if arguments.full && machine.released.is_none() && arguments.wants(TESTS) {
+        machine.released = Some(released::build()?);
+    }
+    let ignored = needs::ignored_tests()?;
+    let mut servers = server_suites(arguments, &machine, &ignored);
+    let mut computing = computing_suites(arguments);
+    servers.retain(|suite| arguments.wants(suite.name));
+    computing.retain(|suite| arguments.wants(suite.name));
+    ensure!(servers.len() + computing.len() > 0, "--only matches no suite");
+    if !servers.is_empty() {
+        // Later, the lints may hold the lock on the target directory.
+        ensure!(command("build").args(nextest::TARGETS).status()?.success(), "the build failed");
+    }
     let run_all = |suites: Vec<Suite>, output: fn() -> Output| {
-        let suites = suites.into_iter().filter(|suite| wanted(suite.name));
-        suites.map(|suite| run(suite, &output())).collect::<Result<Vec<_>>>()
+        suites.into_iter().map(|suite| run(suite, &output())).collect::<Result<Vec<_>>>()
     };
-    let Suites { servers, computing } = suites(arguments);
     let (computed, served) = thread::scope(|scope| {
         let computing = scope.spawn(|| {
-            // Of this thread, and so of what it starts: real servers come first.
+            // Applies to this thread and to the processes that it starts.
             let _ = rustix::process::nice(19);
             run_all(computing, Output::later)
         });
         let served = run_all(servers, || Output::Now);
         (computing.join(), served)
     });
-    let computed = computed.map_err(|_| anyhow!("the suites that compute broke off"))?;
+    let computed = computed.map_err(|_| anyhow!("the thread of the computing suites panicked"))?;
+    if arguments.wants(TESTS) {
+        for test in ignored.iter().filter(|test| !machine.can_run(&test.reason)) {
+            println!("not run: {} ({})", test.name, test.reason);
+        }
+    }
+    Ok(summarize(computed?.into_iter().chain(served?)).failed == 0)
+}
+
+fn summarize(outcomes: impl Iterator<Item = Outcome>) -> Tally {
     let mut total = Tally::default();
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED);
     table.set_header(["suite", "passed", "failed", "skipped", "took s", ""]);
-    for Outcome { name, tally, took, note } in computed?.into_iter().chain(served?) {
+    for Outcome { name, tally, took, note } in outcomes {
         total += tally;
-        let Tally { passed, failed, skipped } = tally;
-        let numbers = [passed, failed, skipped].map(|n| n.to_string());
-        let [passed, failed, skipped] = numbers;
+        let [passed, failed, skipped] = tally.columns();
         let took = format!("{:.1}", took.as_secs_f64());
         table.add_row([name.into(), passed, failed, skipped, took, note]);
     }
-    println!("{table}");
-    println!("{} passed, {} failed, {} skipped", total.passed, total.failed, total.skipped);
-    Ok(total.failed == 0)
+    println!("{table}\n{total}");
+    total
 }
 
-fn run(suite: Suite, output: &Output) -> Result<Outcome> {
+/// Runs a suite and counts its tests.
+pub fn run(suite: Suite, output: &Output) -> Result<Outcome> {
     output.say(&format!("==== {}", suite.name));
     let began = Instant::now();
     let mut tally = Tally::default();
@@ -319,19 +260,62 @@ fn run(suite: Suite, output: &Output) -> Result<Outcome> {
             succeeded &= success;
             tally += counted;
         }
-        match (suite.count, succeeded) {
-            (Count::Whole, true) => tally = Tally { passed: 1, ..Tally::default() },
-            (Count::Whole, false) => tally = Tally { failed: 1, ..Tally::default() },
-            (Count::Lines(_), true) => {}
-            (Count::Lines(_), false) => {
-                if tally.failed == 0 {
-                    // It did not get as far as counting: it did not build, or it died.
-                    tally.failed = 1;
-                    note = "broke off".into();
-                }
+        if let Some(tier) = suite.nextest.filter(|_| tally.passed > 0) {
+            for name in nextest::returned_early(tier)? {
+                output.say(&format!("not run: {name} (returned early)"));
+                tally.passed -= 1;
+                tally.skipped += 1;
             }
+        }
+        if suite.count == Count::Whole {
+            tally = Tally { passed: succeeded.into(), failed: (!succeeded).into(), skipped: 0 };
+        } else if !succeeded && tally.failed == 0 {
+            tally.failed = 1;
+            note = "ended before it counted its tests".into();
         }
     }
     output.show();
     Ok(Outcome { name: suite.name, tally, took: began.elapsed(), note })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sempre_lab::faults::Fault;
+
+    fn tally_of(count: Count, script: &str) -> Tally {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", script]);
+        run(Suite::new("test", count, [shell]), &Output::later()).unwrap().tally
+    }
+
+    #[test]
+    fn batch_of_seeds_counts_as_one_test() {
+        let suites =
+            computing_suites(&Arguments { full: true, only: vec![], seeds: None, runs: 1 });
+        let count = suites.iter().find(|suite| suite.name == "simulated clusters").unwrap().count;
+        let none = Tally::default();
+        assert_eq!(tally_of(count, "echo 2000 seeds passed"), Tally { passed: 1, ..none });
+        assert_eq!(tally_of(count, "echo 1 of 9 seeds FAILED; false"), Tally { failed: 1, ..none });
+    }
+
+    #[test]
+    fn command_that_fails_before_counting_is_one_failure() {
+        let failed = Tally { failed: 1, ..Tally::default() };
+        assert_eq!(tally_of(Count::Lines(Dialect::Plain), "false"), failed);
+    }
+
+    #[test]
+    fn suite_with_missing_requirement_is_skipped() {
+        let suite = Suite::new("test", Count::Whole, [Command::new("true")]).needs(false, "absent");
+        let skipped = Tally { skipped: 1, ..Tally::default() };
+        assert_eq!(run(suite, &Output::later()).unwrap().tally, skipped);
+    }
+
+    #[test]
+    fn listed_faults_exist() {
+        for name in MAIN_FAULTS.split_whitespace().chain(ENGINE_FAULTS.split_whitespace()) {
+            name.parse::<Fault>().unwrap();
+        }
+    }
 }

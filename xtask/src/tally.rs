@@ -1,6 +1,6 @@
 //! Counting tests in what test programs print.
 
-use std::ops::AddAssign;
+use std::{fmt, ops::AddAssign};
 
 /// How many tests came out how.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -8,6 +8,19 @@ pub struct Tally {
     pub passed: u64,
     pub failed: u64,
     pub skipped: u64,
+}
+
+impl Tally {
+    /// The three numbers as cells of a table.
+    pub fn columns(self) -> [String; 3] {
+        [self.passed, self.failed, self.skipped].map(|number| number.to_string())
+    }
+}
+
+impl fmt::Display for Tally {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        write!(f, "{} passed, {} failed, {} skipped", self.passed, self.failed, self.skipped)
+    }
 }
 
 impl AddAssign for Tally {
@@ -35,8 +48,6 @@ pub enum Dialect {
     Nextest,
     /// `7 passed, 0 failed, 2 skipped`, alone on its line
     Plain,
-    /// `2000 seeds passed`, or `3 of 2000 seeds FAILED: ...`
-    Seeds,
 }
 
 /// What a line says of tests, if it is a closing line.
@@ -54,23 +65,13 @@ pub fn closing_line(dialect: Dialect, line: &str) -> Option<Tally> {
             before(line, "failed")?;
             line
         }
-        Dialect::Seeds => return seeds(line),
     };
+    let sum = |words: &[&str]| words.iter().filter_map(|word| before(rest, word)).sum();
     Some(Tally {
         passed: before(rest, "passed")?,
-        failed: before(rest, "failed").unwrap_or(0) + before(rest, "timed").unwrap_or(0),
-        skipped: before(rest, "skipped").or_else(|| before(rest, "ignored")).unwrap_or(0),
+        failed: sum(&["failed", "timed"]),
+        skipped: sum(&["skipped", "ignored", "filtered"]),
     })
-}
-
-fn seeds(line: &str) -> Option<Tally> {
-    let (ran, failed) = match line.split(' ').collect::<Vec<_>>()[..] {
-        [ran, "seeds", "passed"] => (ran, "0"),
-        [failed, "of", ran, "seeds", "FAILED:", ..] => (ran, failed),
-        _ => return None,
-    };
-    let (ran, failed): (u64, u64) = (ran.parse().ok()?, failed.parse().ok()?);
-    Some(Tally { passed: ran.saturating_sub(failed), failed, skipped: 0 })
 }
 
 /// A line without the colours of a terminal.
@@ -98,8 +99,8 @@ mod tests {
 
     #[test]
     fn closing_lines_are_read() {
-        let libtest = "test result: ok. 7 passed; 1 failed; 2 ignored; 0 measured; 0 filtered out";
-        assert_eq!(closing_line(Dialect::Libtest, libtest), tally(7, 1, 2));
+        let libtest = "test result: ok. 7 passed; 1 failed; 2 ignored; 0 measured; 3 filtered out";
+        assert_eq!(closing_line(Dialect::Libtest, libtest), tally(7, 1, 5));
         assert_eq!(closing_line(Dialect::Nextest, libtest), None);
         let nextest = "     Summary [   4.7s] 12 tests run: 9 passed (1 slow), 3 failed, 4 skipped";
         assert_eq!(closing_line(Dialect::Nextest, nextest), tally(9, 3, 4));
@@ -108,9 +109,6 @@ mod tests {
         let plain = "18 passed, 0 failed, 1 skipped";
         assert_eq!(closing_line(Dialect::Plain, plain), tally(18, 0, 1));
         assert_eq!(closing_line(Dialect::Plain, "3 passed by"), None);
-        assert_eq!(closing_line(Dialect::Seeds, "2000 seeds passed"), tally(2000, 0, 0));
-        assert_eq!(closing_line(Dialect::Seeds, "2 of 9 seeds FAILED: [1, 7]"), tally(7, 2, 0));
-        assert_eq!(closing_line(Dialect::Seeds, "seeds passed"), None);
     }
 
     #[test]

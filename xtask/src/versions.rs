@@ -1,73 +1,48 @@
-//! `cargo xtask versions`: what depends on PostgreSQL's version, with one installation after the
-//! other.
+//! `cargo xtask versions`: runs the tests that depend on PostgreSQL's version with each of several
+//! installations.
 
 use crate::{
-    project::cargo,
-    tally::{Dialect, Tally},
-    watch::{Count, Output, watch},
+    needs::{self, Machine},
+    nextest::{self, Tier},
+    suites::{self, Suite},
+    tally::Tally,
+    watch::Output,
 };
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use comfy_table::{Table, presets};
-use std::{
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::path::PathBuf;
 
-/// Servers alone, and their backups; then clusters of real members: a demo, planned and unplanned changes of primary,
-/// logical slots.
-const TESTS: [&[&str]; 4] = [
-    &["--package", "sempre-postgres", "--test", "real"],
-    &["--package", "sempre-recovery", "--test", "real"],
-    &["--package", "sempre", "--test", "demo"],
-    &["--package", "sempre", "--test", "whole", "--", "logical", "hand_over"],
-];
+/// Single servers and their backups, a demo, changes of primary, and logical slots.
+const TESTS: &str = "binary_id(sempre-postgres::real) or binary_id(sempre-recovery::real) \
+    or test(three_members_serve) or (binary_id(sempre::whole) and test(/^(logical|hand_over)::/))";
 
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// The bin folder of an installation; several times for several versions
+    /// The bin directory of an installation; may be repeated
     #[arg(long, required = true)]
     pg_bin: Vec<PathBuf>,
 }
 
 pub fn main(arguments: &Arguments) -> Result<bool> {
+    let ignored = needs::ignored_tests()?;
+    let of_a_version = ignored.iter().filter(|test| test.reason.contains("PostgreSQL "));
+    let wanted = format!("{TESTS} or {}", nextest::named(of_a_version));
     let mut total = Tally::default();
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED);
     table.set_header(["version", "passed", "failed", "skipped"]);
     for bin in &arguments.pg_bin {
-        let version = version(bin)?;
-        println!("==== {version}");
-        let mut tally = Tally::default();
-        for test in TESTS {
-            let mut command = cargo();
-            command.args(["test", "--no-fail-fast"]).args(test).env("SEMPRE_PG_BIN", bin);
-            let (success, counted) =
-                watch(&mut command, Count::Lines(Dialect::Libtest), &Output::Now)?;
-            tally += counted;
-            if !success && counted.failed == 0 {
-                // It broke off before it counted.
-                tally.failed += 1;
-            }
-        }
-        let Tally { passed, failed, skipped } = tally;
-        let numbers = [passed, failed, skipped].map(|n| n.to_string());
-        let [passed, failed, skipped] = numbers;
-        table.add_row([version, passed, failed, skipped]);
+        let machine = Machine::examine(Some(bin));
+        let major = machine.postgres_major;
+        let major = major.with_context(|| format!("no PostgreSQL runs in {}", bin.display()))?;
+        println!("==== PostgreSQL {major}");
+        let mut command = nextest::command(Tier::Quick, &machine, &ignored, &wanted);
+        command.env("SEMPRE_PG_BIN", bin);
+        let tally = suites::run(Suite::nextest(Tier::Quick, command), &Output::Now)?.tally;
+        let [passed, failed, skipped] = tally.columns();
+        table.add_row([major.to_string(), passed, failed, skipped]);
         total += tally;
     }
-    println!("{table}");
-    println!("{} passed, {} failed, {} skipped", total.passed, total.failed, total.skipped);
+    println!("{table}\n{total}");
     Ok(total.failed == 0)
-}
-
-/// What `postgres --version` says.
-fn version(bin: &Path) -> Result<String> {
-    let program = bin.join("postgres");
-    let output = Command::new(&program)
-        .arg("--version")
-        .output()
-        .with_context(|| format!("could not run {}", program.display()))?;
-    let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-    ensure!(output.status.success() && !text.is_empty(), "{} has no version", program.display());
-    Ok(text)
 }

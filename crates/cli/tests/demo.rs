@@ -128,13 +128,10 @@ fn a_demo_of_a_galera_group() {
 }
 
 #[test]
+#[ignore = "needs MySQL"]
 fn a_demo_of_a_group_of_mysql() {
     let named = std::env::var_os("SEMPRE_MYSQLD").map(PathBuf::from);
     let mysqld = named.unwrap_or_else(|| "/var/tmp/sempre-mysql/usr/sbin/mysqld".into());
-    if !mysqld.is_file() {
-        eprintln!("skipped: there is no MySQL here (scripts/mysql.sh brings one)");
-        return;
-    }
     hands_over("mysql", "group", mysqld.parent());
 }
 

@@ -11,7 +11,7 @@ mod user;
 
 /// Started by tests, as a process that can be killed, or as another user.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root: it is a part of other tests"]
+#[ignore = "not a test: other tests start it"]
 async fn serve() -> anyhow::Result<()> {
     common::server::serve_if_asked().await
 }

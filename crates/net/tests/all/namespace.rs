@@ -31,6 +31,8 @@ fn inside(test: &str) -> bool {
     print!("{}", String::from_utf8_lossy(&outcome.stdout));
     eprint!("{}", String::from_utf8_lossy(&outcome.stderr));
     assert!(outcome.status.success(), "inside the namespace: {}", outcome.status);
+    let ran = String::from_utf8_lossy(&outcome.stdout).contains(" 1 passed");
+    assert!(ran, "there is no test named {test}");
     false
 }
 

@@ -77,9 +77,8 @@ async fn the_rest_of_many_incrementals_come_back_whichever_are_forgotten() -> Re
     proved(15, 5, 3).await
 }
 
-/// The same at full length, about two minutes: `cargo nextest run -p sempre-recovery --run-ignored only hundred`.
+/// The same at full length, about two minutes. Only `make test-full` runs it.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes minutes"]
 async fn the_rest_of_a_hundred_incrementals_come_back_whichever_ten_are_forgotten() -> Result<()> {
     proved(100, 10, 8).await
 }

@@ -202,10 +202,7 @@ pub async fn ask(server: &Server, question: &str) -> Result<String> {
 /// Every index has what its table has, in all databases.
 pub async fn amcheck(server: &Server) -> Result<()> {
     let there = "select count(*) from pg_available_extensions where name = 'amcheck'";
-    if ask(server, there).await? == "0" {
-        eprintln!("skipped: this installation of PostgreSQL has no amcheck");
-        return Ok(());
-    }
+    ensure!(ask(server, there).await? != "0", "amcheck is missing; install PostgreSQL's contrib");
     let output = Command::new(server.instance.installation.program("pg_amcheck"))
         .args(["--all", "--install-missing", "--heapallindexed"])
         .env("PGHOST", &server.instance.layout.run_dir)

@@ -1,5 +1,5 @@
 //! Base backups that leave unread what WAL summaries say to be unchanged: what they miss would be wrong data.
-//! They need PostgreSQL 17 or later; with an older one they say that they were skipped.
+//! They need PostgreSQL 17 or later.
 
 use crate::{
     rig::{Keeping, Rig, amcheck, fetch_command},
@@ -9,7 +9,6 @@ use anyhow::{Context, Result, ensure};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use sempre_backup::{Backup, RestoreOptions};
 use sempre_model::backup::{Goal, Moment};
-use sempre_postgres::Installation;
 use sempre_recovery::Restore;
 use std::{fs, sync::Arc};
 
@@ -28,16 +27,6 @@ begin
     end loop;
     return found || (select last_value from s);
 end $$";
-
-fn is_too_old() -> Result<bool> {
-    let major = Installation::find(None, None)?.major;
-    if major < 17 {
-        eprintln!(
-            "skipped: PostgreSQL {major} has no WAL summaries (SEMPRE_PG_BIN names a newer one)"
-        );
-    }
-    Ok(major < 17)
-}
 
 /// A statement, or a question, in a database.
 async fn ask_in(server: &Server, database: &str, sql: &str) -> Result<String> {
@@ -198,10 +187,8 @@ async fn checked(rig: &Rig, backup: &Backup, name: &str, expected: Option<&Strin
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL 17 or later"]
 async fn whatever_happens_between_two_backups_is_in_the_second() -> Result<()> {
-    if is_too_old()? {
-        return Ok(());
-    }
     let root = folder();
     let mut server = Server::new(root.path(), "a").await;
     let seed: u64 =
@@ -280,10 +267,8 @@ async fn whatever_happens_between_two_backups_is_in_the_second() -> Result<()> {
 
 /// Another member's summaries will do, and those of two timelines; and where some are missing, all is compared.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL 17 or later"]
 async fn standbys_and_new_primaries_know_what_changed_as_well() -> Result<()> {
-    if is_too_old()? {
-        return Ok(());
-    }
     let root = folder();
     let mut first = Server::new(root.path(), "m1").await;
     let session = first.start(&first.primary_settings()).await?;

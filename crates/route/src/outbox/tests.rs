@@ -12,14 +12,10 @@ use tokio::{
     task::{JoinSet, yield_now},
 };
 
-/// None: the system has no io_uring, and the test says so. `make test` leaves those with `by_io_uring` in their names out then.
-fn outbox() -> Option<Arc<Outbox>> {
+fn outbox() -> Arc<Outbox> {
     let outbox = Outbox::start(&Handle::current());
-    let works = lock(&outbox.batch).ring.works();
-    if !works {
-        eprintln!("skipped: there is no io_uring here");
-    }
-    works.then_some(outbox)
+    assert!(lock(&outbox.batch).ring.works(), "io_uring is not available");
+    outbox
 }
 
 fn pair() -> (Stream, UnixStream) {
@@ -38,8 +34,9 @@ fn came(mut socket: &UnixStream) -> Vec<u8> {
 }
 
 #[tokio::test]
+#[ignore = "needs io_uring"]
 async fn by_io_uring_messages_leave_together_and_each_has_its_own_fate() {
-    let Some(outbox) = outbox() else { return };
+    let outbox = outbox();
     let ((mut a, at_a), (mut b, _), (mut c, at_c)) = (pair(), pair(), pair());
     let session = async {
         a.write_all(b"a").await.unwrap();
@@ -55,8 +52,9 @@ async fn by_io_uring_messages_leave_together_and_each_has_its_own_fate() {
 }
 
 #[tokio::test]
+#[ignore = "needs io_uring"]
 async fn by_io_uring_nothing_overtakes_a_message_not_even_the_end() {
-    let Some(outbox) = outbox() else { return };
+    let outbox = outbox();
     let ((mut a, at_a), (mut b, at_b)) = (pair(), pair());
     let session = async {
         a.write_all(b"1").await.unwrap();
@@ -74,8 +72,9 @@ async fn by_io_uring_nothing_overtakes_a_message_not_even_the_end() {
 }
 
 #[tokio::test]
+#[ignore = "needs io_uring"]
 async fn by_io_uring_who_does_not_read_holds_its_writer_up_and_gets_all_after_that_is_gone() {
-    let Some(outbox) = outbox() else { return };
+    let outbox = outbox();
     let (mut ours, theirs) = pair();
     let session = async move {
         let mut taken = 0;

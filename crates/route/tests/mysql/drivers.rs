@@ -58,6 +58,7 @@ fn mysql2_works_and_keeps_its_session() {
 
 /// By `caching_sha2_password`: with TLS first, after which the server knows the password, and lets it be proven without.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MySQL"]
 async fn drivers_log_in_to_mysql() {
     const PYTHON: &str = "import os, pymysql
 tls = {'ssl': {'verify_mode': False}} if os.environ['TLS'] else {'ssl_disabled': True}
@@ -76,9 +77,6 @@ conn.query('select @@report_host h', (error, rows) => { console.log(error ?? row
 const conn = require('mysql2').createConnection(options);
 conn.query('kill connection_id()', () => conn.query('do 1', () =>
   conn.query('select @@report_host h', (error, rows) => { console.log(error ?? rows[0].h); conn.end(); })));";
-    if !of_mysql::is_there() {
-        return;
-    }
     let server = MySql::new("only");
     let routed = of_mysql::before([&server]);
     let scripts = [(drivers().join("bin/python"), ["-c", PYTHON]), ("node".into(), ["-e", NODE])];

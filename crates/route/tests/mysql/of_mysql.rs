@@ -20,15 +20,6 @@ use std::{
     time::Instant,
 };
 
-/// Is there one? If not, that is said.
-pub fn is_there() -> bool {
-    let is_there = std::env::var_os("SEMPRE_MYSQLD").is_some();
-    if !is_there {
-        eprintln!("skipped: there is no MySQL here (SEMPRE_MYSQLD names a mysqld)");
-    }
-    is_there
-}
-
 /// Two servers.
 pub async fn two() -> [MySql; 2] {
     let started = tokio::task::spawn_blocking(|| {
@@ -141,10 +132,8 @@ fn encrypting<const N: usize>(servers: [&MySql; N]) -> MySqlSettings {
 const ENCRYPTED: [&str; 3] = ["--ssl", "-uapp", "-psecret"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MySQL"]
 async fn a_transaction_of_mysql_begins_where_its_first_statement_runs() {
-    if !is_there() {
-        return;
-    }
     let servers = two().await;
     let routed = before(servers.each_ref());
     let [old, new] = servers.each_ref().map(|server| server.target.clone());
@@ -162,10 +151,8 @@ async fn a_transaction_of_mysql_begins_where_its_first_statement_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MySQL"]
 async fn a_session_with_a_cached_sha2_password_is_carried() {
-    if !is_there() {
-        return;
-    }
     let [old, new] = two().await;
     let client_tls = ClientTls { config: Arc::new(served().0), always: true, required: false };
     // What a client says in confidence does not go on in clear.
@@ -203,10 +190,8 @@ async fn a_session_with_a_cached_sha2_password_is_carried() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MySQL"]
 async fn the_socket_is_for_who_is_the_same_there_and_need_not_encrypt() {
-    if !is_there() {
-        return;
-    }
     let server = MySql::new("near");
     let socket = server.folder.path().join("socket");
     let near = Some(Near { member: server.target.member.clone(), socket: socket.clone().into() });

@@ -173,11 +173,9 @@ async fn by_a_socket_nobody_has_to_encrypt() {
 /// Clients since 11.4 encrypt by themselves, and want the certificate to be vouched for by who knows
 /// their password, where nobody they trust has signed it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a MariaDB 11.4 client"]
 async fn a_certificate_that_nobody_signed_is_vouched_for_to_a_new_mariadb_client() {
-    let Ok(client) = std::env::var("SEMPRE_MARIADB") else {
-        eprintln!("skipped: needs a client of MariaDB 11.4 or later (SEMPRE_MARIADB names it)");
-        return;
-    };
+    let client = std::env::var("SEMPRE_MARIADB").expect("SEMPRE_MARIADB names the client");
     let pair = pair();
     let tls = ClientTls { config: Arc::new(served().0), always: true, required: true };
     let settings = MySqlSettings {

@@ -3,7 +3,7 @@
 
 use crate::{
     common::{stderr, stdout},
-    of_mysql::{MySql, before, is_there, two},
+    of_mysql::{MySql, before, two},
     servers::{Maria, program, program_fed, routed},
 };
 use std::{
@@ -142,10 +142,8 @@ impl Ways {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MySQL"]
 async fn the_client_says_what_it_says_without_routing() {
-    if !is_there() {
-        return;
-    }
     let server = tokio::task::spawn_blocking(|| MySql::new("old")).await.unwrap();
     let routed = before([&server]);
     let ways = Ways { direct: server.address(), routed: routed.address };
@@ -168,10 +166,8 @@ fn dump(option: &str) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MySQL"]
 async fn a_dump_is_the_same_and_can_be_restored() {
-    if !is_there() {
-        return;
-    }
     let [old, new] = two().await;
     let (from, to) = (before([&old]), before([&new]));
     let (mysql, mysqldump) = (own("bin/mysql"), own("bin/mysqldump"));
@@ -195,10 +191,8 @@ async fn a_dump_is_the_same_and_can_be_restored() {
 
 /// Since version 9 they need a plugin to log in there, which not every installation has.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs MySQL and mysql_native_password"]
 async fn mariadb_answers_them_as_without_routing() {
-    if !is_there() {
-        return;
-    }
     let server = tokio::task::spawn_blocking(|| Maria::new("old")).await.unwrap();
     let routed = routed(&server);
     let direct = ([127, 0, 0, 1], server.port).into();
@@ -206,10 +200,7 @@ async fn mariadb_answers_them_as_without_routing() {
     let plugins = format!("--plugin-dir={}", own("lib/mysql/plugin"));
     let login = [&APP[..], &[plugins.as_str()]].concat();
     let out = ways.same("mysql", &asking(&login, "do 1")).await;
-    if String::from_utf8_lossy(&out.stderr).contains("ERROR 2059") {
-        eprintln!("skipped: this MySQL has no plugin to log in to MariaDB: {out:?}");
-        return;
-    }
+    assert!(out.status.success(), "{out:?}");
     ways.statements(&login).await;
     let dump = ["--single-transaction", "--no-tablespaces", "--skip-dump-date", "app", "t"];
     ways.same("mysqldump", &[&login[..], &dump].concat()).await;
