@@ -1,7 +1,7 @@
 //! A cluster of real members with configs of their own, made as an operator makes one: `init`,
 //! `token`, `join`, `run`. Every address is the process's own below 127.0.0.0/8.
 
-use super::{base_port, processes_below, psql, sempre, told, until};
+use super::{base_port, processes_below, psql, sempre, sempre_at, told, until};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -12,7 +12,7 @@ use std::{
     fs::{self, OpenOptions, Permissions},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    process::{Child, Stdio},
+    process::{Child, Command, Stdio},
     sync::atomic::{AtomicU8, Ordering},
     time::{Duration, Instant},
 };
@@ -38,6 +38,8 @@ pub struct Spec {
     pub route: String,
     /// Lines behind all others.
     pub more: String,
+    /// The binary that it runs, if not the one under test.
+    pub binary: Option<PathBuf>,
 }
 
 /// A data member without tags.
@@ -109,6 +111,13 @@ impl Member {
         let Spec { tags, postgres, route, more, .. } = &self.spec;
         let _ = writeln!(text, "[tags]\n{tags}\n[postgres]\n{postgres}\n[route]\n{route}\n{more}");
         fs::write(&self.config, text).unwrap();
+    }
+
+    /// Its binary with its config file.
+    fn command(&self) -> Command {
+        let mut command = self.spec.binary.as_deref().map_or_else(sempre, sempre_at);
+        command.arg("--config").arg(&self.config);
+        command
     }
 
     /// What its agents logged so far.
@@ -236,8 +245,8 @@ impl Cluster {
 
     /// Puts lines, quoted and separated by commas, in front of the record's pg_hba lines.
     pub fn add_hba(&self, lines: &str) {
-        let edit = sempre()
-            .args(["--config".as_ref(), self.members[0].config.as_os_str()])
+        let edit = self.members[0]
+            .command()
             .args(["config", "edit"])
             .env("EDITOR", format!(r"sed -i 's|^hba = \[|hba = [{lines},|'"))
             .env_remove("VISUAL")
@@ -276,8 +285,8 @@ impl Cluster {
     pub fn run(&mut self, name: &str) {
         let member = self.member_mut(name);
         let log = OpenOptions::new().create(true).append(true).open(&member.log).unwrap();
-        let child = sempre()
-            .args(["--config".as_ref(), member.config.as_os_str()])
+        let child = member
+            .command()
             .args(["run", "--stop-with-input"])
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
@@ -296,8 +305,7 @@ impl Cluster {
 
     /// A command as typed on that member.
     pub fn at(&self, name: &str, arguments: &[&str]) -> (i32, String, String) {
-        let mut command = sempre();
-        command.args(["--config".as_ref(), self.member(name).config.as_os_str()]);
+        let mut command = self.member(name).command();
         told(command.args(arguments).stdin(Stdio::null()).output().unwrap())
     }
 
@@ -418,6 +426,15 @@ impl Cluster {
         let mut agent = self.member_mut(name).agent.take().unwrap();
         agent.kill().unwrap();
         agent.wait().unwrap();
+    }
+
+    /// SIGTERM to the agent, as `systemctl stop` sends it. The database keeps running.
+    pub fn stop_agent(&mut self, name: &str) {
+        signal(self.agent(name), Signal::SIGTERM);
+        let mut agent = self.member_mut(name).agent.take().unwrap();
+        // `wait` would close the agent's input, which stops the database.
+        let _input = agent.stdin.take();
+        assert!(agent.wait().unwrap().success());
     }
 
     /// Everything of these members at once, as when their machines lose power.

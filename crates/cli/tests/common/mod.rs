@@ -24,7 +24,12 @@ use std::{
 
 /// The binary under test.
 pub fn sempre() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_sempre"));
+    sempre_at(env!("CARGO_BIN_EXE_sempre").as_ref())
+}
+
+/// This binary of sempre, unaffected by the caller's environment.
+pub fn sempre_at(binary: &Path) -> Command {
+    let mut command = Command::new(binary);
     command.env_remove("SEMPRE_CONFIG").env_remove("SEMPRE_LOG").env("NO_COLOR", "1");
     command
 }
