@@ -30,7 +30,7 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
     let mut total = Tally::default();
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED);
-    table.set_header(["version", "passed", "failed", "skipped"]);
+    table.set_header(["version", "passed", "failed", "skipped or not selected"]);
     for bin in &arguments.pg_bin {
         let machine = Machine::examine(Some(bin));
         let major = machine.postgres_major;
