@@ -2,7 +2,7 @@
 
 use crate::{
     common::{
-        cluster::{Cluster, data, query},
+        cluster::{Cluster, Spec, data, query},
         writer::Writer,
     },
     released::released,
@@ -12,6 +12,12 @@ use std::{
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt,
 };
+
+fn single_member(member: Spec) -> Cluster {
+    let mut cluster = Cluster::places(vec![member]);
+    cluster.form(&[]);
+    cluster
+}
 
 fn back_up(cluster: &Cluster) -> Value {
     serde_json::from_str(&cluster.ok(&["--json", "backup", "run"])).unwrap()
@@ -36,7 +42,7 @@ fn back_up_and_crash(cluster: &mut Cluster, first_row: i64) -> (Value, Vec<i64>)
 #[test]
 #[ignore = "needs the released binary"]
 fn old_repository_restores_and_takes_incremental_backups() {
-    let mut cluster = Cluster::start(vec![released(data("m1"))], &[]);
+    let mut cluster = single_member(released(data("m1")));
     let shared = cluster.folder.path().join("shared");
     let path = |name: &str| shared.join(name).display().to_string();
     for directory in [&shared, &shared.join("repository")] {
@@ -50,7 +56,7 @@ fn old_repository_restores_and_takes_incremental_backups() {
         let restore = ["restore", "--target", &target, "--folder", &repository, "--key-file", &key];
         cluster.ok_at("m1", &restore);
         let member = data("m1").postgres(&format!("data_dir = \"{target}\""));
-        Cluster::start(vec![member], &[]).has_rows(rows);
+        single_member(member).has_rows(rows);
     };
 
     let (old_backup, mut rows) = back_up_and_crash(&mut cluster, 0);
