@@ -71,7 +71,8 @@ impl Machine {
     pub fn can_run(&self, reason: &str) -> bool {
         let Some(needs) = reason.strip_prefix("needs ") else { return false };
         let needs = needs.split([':', '(', ';']).next().unwrap_or_default();
-        needs.split(" and ").all(|need| self.has(need.trim()))
+        let needs = needs.split(" and ").flat_map(|part| part.split_terminator(','));
+        needs.map(str::trim).all(|need| self.has(need))
     }
 
     fn has(&self, need: &str) -> bool {
@@ -156,7 +157,7 @@ mod tests {
         for (reason, runs) in [
             ("needs root: mounts a file system and more", true),
             ("needs root and PostgreSQL 16 or later", true),
-            ("needs PostgreSQL 16 or earlier", true),
+            ("needs PostgreSQL 16 or earlier, and root", true),
             ("needs PostgreSQL 17", false),
             ("needs root and MySQL", false),
             ("needs the released binary", false),

@@ -5,8 +5,12 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+#[path = "../mariadb/rig.rs"]
+#[allow(dead_code)]
+mod rig;
 
 mod formats;
+mod mariadb;
 mod released;
 mod repository;
 mod rolling;

@@ -5,7 +5,7 @@ use crate::{
         cluster::{Cluster, data, witness},
         writer::Writer,
     },
-    released::{self, released, upgrade, wait_for_level},
+    released::{self, POLICY, released, upgrade, wait_for_level, wait_for_sync_set},
 };
 use std::{
     collections::BTreeMap,
@@ -13,24 +13,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The lease must outlast the restart of an agent on a busy machine.
-const POLICY: [&str; 2] = ["lease_ttl_ms=8s", "detect_ms=4s"];
-
 /// Writes through the router of the first member that answers.
 fn start_writer(cluster: &Cluster) -> Writer {
     let routers: Vec<_> =
         cluster.members.iter().map(|m| format!("{}:{}", m.address, m.port + 1)).collect();
     Writer::start(&format!("postgresql://postgres@{}/postgres", routers.join(",")), 0)
-}
-
-/// Waits until commits wait for a standby, so that a failover is possible.
-fn wait_for_sync_set(cluster: &Cluster, size: usize) {
-    cluster.whole();
-    cluster.until("the sync set is complete", |cluster| {
-        let sync = &cluster.status()?["sync"];
-        let complete = sync["record"]["members"].as_array()?.len() == size;
-        (complete && sync["record"]["k"] == 1 && sync["record"] == sync["database"]).then_some(())
-    });
 }
 
 /// Kills everything on the primary, and starts it again after the failover. Returns the new primary.
