@@ -110,9 +110,9 @@ fn rolling_upgrade_with_failovers_between_versions_loses_no_row() {
     upgrade(&mut cluster, &last_old);
     wait_for_level(&cluster, 2);
     assert_downgrade_is_refused(&mut cluster, &last_old);
-    assert_old_binary_cannot_join(&mut cluster);
     writer.goes_on();
     cluster.has_rows(&writer.stop());
+    assert_old_binary_cannot_join(&mut cluster);
 }
 
 /// The binary of the guard, which is the parent of the database.
