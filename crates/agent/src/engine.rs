@@ -4,6 +4,7 @@
 use crate::config::Route;
 use sempre_api::{Action, ActionError, codes, policy_edit::policy_pairs};
 use sempre_model::{Engine, Policy, Topology, policy::Durability};
+use sempre_postgres::parameters::{Stored, stored, unquote};
 
 /// Why this policy asks for more than the engine can do.
 pub fn policy_obstacle(engine: Engine, policy: &Policy) -> Option<&'static str> {
@@ -128,15 +129,20 @@ pub fn check(engine: Engine, action: &Action) -> Result<(), ActionError> {
     obstacle(engine, action).map_or(Ok(()), |why| Err(refused(why)))
 }
 
-/// May the cluster's configuration set this parameter of its databases?
-pub fn check_parameter(engine: Engine, name: &str, value: &str) -> Result<(), ActionError> {
-    let checked = match engine {
-        Engine::Postgresql => {
-            sempre_postgres::check_parameter(name, value).map_err(|error| error.to_string())
-        }
-        Engine::Mariadb | Engine::Mysql => sempre_mysql::check_parameter(name, value),
+/// The name under which a parameter is stored. All spellings that the server accepts give the same.
+pub fn parameter_name(engine: Engine, name: &str) -> String {
+    let name = name.trim().to_ascii_lowercase();
+    if engine == Engine::Postgresql { name } else { name.replace('-', "_") }
+}
+
+/// The form in which a requested value is stored, if the cluster's configuration may set it.
+pub fn stored_parameter(engine: Engine, name: &str, value: &str) -> Result<Stored, ActionError> {
+    let stored = match engine {
+        Engine::Postgresql => stored(name, &unquote(value)).map_err(|error| error.to_string()),
+        Engine::Mariadb | Engine::Mysql => sempre_mysql::check_parameter(name, value)
+            .map(|()| Stored { value: Some(value.to_owned()), note: None }),
     };
-    checked.map_err(|why| bad_parameter(engine, format!("`{name}` was not changed"), why))
+    stored.map_err(|why| bad_parameter(engine, format!("`{name}` was not changed"), why))
 }
 
 /// The error for one that it may not set.

@@ -5,6 +5,7 @@ use crate::{
     certificate::certificate_addresses,
     clock,
     engine::{policy_obstacle, topology_obstacle},
+    executor::encryption_of,
     member_dir::{MemberDir, Who},
     peers::{JoinAnswer, JoinRequest},
 };
@@ -13,20 +14,97 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use sempre_api::{Code, codes};
 use sempre_consensus::{
-    CallKind, Consensus, ConsensusConfig, RaftConsensus, Transport, TransportError,
+    COMMAND_BYTES_MAX, CallKind, Consensus, ConsensusConfig, RaftConsensus, Transport,
+    TransportError,
 };
 use sempre_model::{
-    Command, Engine, NodeId, Policy, Topology,
+    Command, Engine, NodeId, Policy, Record, Topology,
     command::Change,
     record::{Cluster, Secrets},
 };
 use sempre_net::{
     Authority, Identity, JoinToken, MEMBER_LIFETIME, METHOD_JOIN, call_stranger, create_request,
 };
+use sempre_postgres::{
+    Base, DataDir, Encryption, Installation, Instance, Layout, adopt::Import,
+    parameters::Configuration,
+};
 use std::{sync::Arc, time::Duration};
 
 /// How long one address of a token is tried.
 const JOIN_WITHIN: Duration = Duration::from_secs(10);
+
+/// Checks the PostgreSQL server that `init` would adopt, and describes the import of its
+/// configuration. Empty if there is nothing to adopt. The server and its files are not changed.
+pub async fn preview_adoption(config: &Config, engine: Engine) -> Result<Vec<String>> {
+    let dir = MemberDir::new(config);
+    refuse_twice(&dir)?;
+    // The daemon reports a missing installation and a data directory that it cannot use.
+    let installation = Installation::find(config.postgres.bin_dir.as_deref(), None);
+    let (Engine::Postgresql, Ok(installation)) = (engine, installation) else {
+        return Ok(Vec::new());
+    };
+    let (config_file, hba_file) = (&config.postgres.config_file, &config.postgres.hba_file);
+    let instance = Instance {
+        installation,
+        layout: Layout {
+            data_dir: dir.data(),
+            config_dir: dir.root().join("postgres"),
+            run_dir: dir.run(),
+            salvage_dir: dir.salvage(),
+            log_file: dir.log().join("postgresql.log"),
+            tls_dir: dir.tls(),
+        },
+        base: Base {
+            config_file: config_file.clone(),
+            hba_file: hba_file.clone(),
+            ident_file: None,
+        },
+        port: config.ports.database,
+        listen_addresses: config.addresses.clone(),
+        socket_dirs: Vec::new(),
+        me: config.name.clone(),
+    };
+    if !matches!(instance.inspect(), DataDir::Present(_)) {
+        return Ok(Vec::new());
+    }
+    let checked = async {
+        let import = instance.plan_import().await?;
+        check_import(&instance, &import, &Record::default()).await?;
+        anyhow::Ok(import.describe())
+    };
+    checked.await.map_err(|error| {
+        let refusal =
+            codes::DATABASE_DOES_NOT_START.error("no cluster was made", error.to_string());
+        refusal.next("Correct what is named above, then run `sempre init` again.").into()
+    })
+}
+
+/// Checks that an adopted server starts with its imported configuration. Parameters and lines that
+/// the cluster already has take precedence.
+pub(crate) async fn check_import(
+    instance: &Instance,
+    import: &Import,
+    record: &Record,
+) -> Result<()> {
+    let bytes = serde_json::to_vec(&(&import.parameters, import.shared_hba()))?.len();
+    // The rest of the command describes the import.
+    let limit = COMMAND_BYTES_MAX / 4 * 3;
+    if bytes > limit {
+        bail!("the server's configuration has {bytes} bytes, and at most {limit} can be imported");
+    }
+    let mut parameters = import.parameters.clone();
+    parameters.extend(record.parameters.clone());
+    let merged = Record { parameters, ..Record::default() };
+    let encryption = match encryption_of(&merged, false) {
+        Encryption::Mutual if !instance.member_pem().exists() => Encryption::Off,
+        encryption => encryption,
+    };
+    let rules =
+        instance.client_rules(if record.hba.is_empty() { &import.hba } else { &record.hba })?;
+    let configuration = Configuration { parameters: merged.parameters, rules };
+    Ok(instance.check_adoption(&configuration, encryption).await?)
+}
 
 /// Makes the cluster, with this member as its first one. The database is made (or adopted) when
 /// the daemon runs.

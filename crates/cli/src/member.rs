@@ -5,6 +5,7 @@ use crate::{
     fail::Fail,
     privileges,
 };
+use sempre_agent::setup;
 use sempre_api::{apply_policy_changes, codes};
 use sempre_model::{Engine, MemberKind, Policy, Topology, policy::PolicyError};
 use sempre_net::JoinToken;
@@ -49,13 +50,21 @@ pub fn init(
     let config = scene.read_config()?;
     let policy = policy(set)?;
     privileges::become_member(&config)?;
-    connect::block_on(async {
-        sempre_agent::setup::init(&config, cluster, engine, topology, policy)
-            .await
-            .map(drop)
-            .map_err(|error| Fail::agent("no cluster was made", &error))
+    let adoption = connect::block_on(async {
+        let failed = |error| Fail::agent("no cluster was made", &error);
+        let adoption = setup::preview_adoption(&config, engine).await.map_err(failed)?;
+        setup::init(&config, cluster, engine, topology, policy).await.map_err(failed)?;
+        Ok(adoption)
     })?;
     eprintln!("cluster `{cluster}` is made, with {} as its first member", config.name);
+    if !adoption.is_empty() {
+        eprintln!(
+            "`sempre run` will stop the existing server, adopt it, and start it on port {} of {}:",
+            config.ports.database,
+            config.addresses.join(", ")
+        );
+        adoption.iter().for_each(|line| eprintln!("  {line}"));
+    }
     eprintln!(
         "next: `sempre run` here (or `systemctl start sempre`), then `sempre token` for each further member"
     );
@@ -76,7 +85,7 @@ pub fn join(scene: &Scene, token: &str, from_backup: Option<String>) -> Result<(
     }
     privileges::become_member(&config)?;
     connect::block_on(async {
-        sempre_agent::setup::join(&config, &token, from_backup)
+        setup::join(&config, &token, from_backup)
             .await
             .map(drop)
             .map_err(|error| Fail::agent(format!("{} did not join", config.name), &error))

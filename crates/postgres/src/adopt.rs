@@ -1,77 +1,98 @@
 //! Takes over a stand-alone server that ran without sempre.
 
+mod import;
+mod options;
+mod rules;
+
+pub use import::{Import, ServerFiles};
+
 use crate::{
-    DataDir, Error, Instance, Result, Session, Settings, command, is_managed, roles::statements,
+    DataDir, Encryption, Error, Instance, Result, Session, Settings, command, files,
+    parameters::{Configuration, FLOORED},
+    roles::{DATABASE, statements},
     session::get,
+    settings::quote,
 };
 use sempre_model::record::Secrets;
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::ErrorKind,
+    net::TcpListener,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 /// An orderly stop writes all that is dirty in memory first.
 const STOP_LIMIT: Duration = Duration::from_secs(300);
-
-/// Where a running server has its files.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServerFiles {
-    /// Its data directory.
-    pub data_dir: PathBuf,
-    /// Its `postgresql.conf`.
-    pub config_file: PathBuf,
-    /// Its `pg_hba.conf`.
-    pub hba_file: PathBuf,
-    /// Its `pg_ident.conf`.
-    pub ident_file: PathBuf,
-    /// Parameters set in its configuration files that sempre does not manage. In the record,
-    /// they count for all members.
-    pub parameters: BTreeMap<String, String>,
-}
-
-impl Session {
-    /// Where the server has its files, and what is set in them.
-    pub async fn server_files(&self) -> Result<ServerFiles> {
-        let doing = "tell its files";
-        let sql = "SELECT current_setting('data_directory'), current_setting('config_file'), \
-             current_setting('hba_file'), current_setting('ident_file')";
-        let row = self.row(doing, sql, &[]).await?;
-        let path = |index| get::<String>(&row, index, doing).map(PathBuf::from);
-        let sql = "SELECT name, setting FROM pg_file_settings WHERE applied ORDER BY seqno";
-        let mut parameters = BTreeMap::new();
-        for row in self.rows(doing, sql, &[]).await? {
-            let (name, value): (String, String) = (get(&row, 0, doing)?, get(&row, 1, doing)?);
-            if !is_managed(&name) {
-                parameters.insert(name, value);
-            }
-        }
-        Ok(ServerFiles {
-            data_dir: path(0)?,
-            config_file: path(1)?,
-            hba_file: path(2)?,
-            ident_file: path(3)?,
-            parameters,
-        })
-    }
-}
+/// The suffix of the copy that is kept of each file that adoption changes.
+const ORIGINAL: &str = ".before-sempre";
+/// Keeps the server's and the database's settings from failing the statements of adoption.
+const SESSION_SETTINGS: &str =
+    "SET default_transaction_read_only = off;\nSET statement_timeout = 0;\n";
 
 impl Instance {
-    /// Takes over the data directory of a stand-alone primary as it is: stops its server, if it
-    /// runs, and makes (or corrects) sempre's two roles. Nothing else in it changes.
-    pub async fn adopt(&self, secrets: &Secrets) -> Result<()> {
+    fn cannot_adopt(&self, why: impl Into<String>) -> Error {
+        Error::DataDir { doing: "adopt", data_dir: self.layout.data_dir.clone(), why: why.into() }
+    }
+
+    /// Checks that the server will start as a member with this configuration. Changes nothing.
+    pub async fn check_adoption(
+        &self,
+        configuration: &Configuration,
+        encryption: Encryption,
+    ) -> Result<()> {
         crate::init::refuse_root()?;
-        let refuse = |why: String| Error::DataDir {
-            doing: "adopt",
-            data_dir: self.layout.data_dir.clone(),
-            why,
-        };
         let control = match self.inspect() {
             DataDir::Present(control) => control,
-            DataDir::Foreign(foreign) => return Err(refuse(foreign.to_string())),
-            DataDir::Missing | DataDir::Empty => return Err(refuse("there is nothing".into())),
+            DataDir::Foreign(foreign) => return Err(self.cannot_adopt(foreign.to_string())),
+            DataDir::Missing | DataDir::Empty => return Err(self.cannot_adopt("it is empty")),
         };
         if control.state.is_standby() || self.is_standby_prepared() {
-            return Err(refuse("it is a standby; adopt its primary instead".into()));
+            return Err(self.cannot_adopt("it is a standby; adopt its primary instead"));
         }
+        // The trial server sees only the raised values of these.
+        let mut raised = configuration.parameters.clone();
+        raised.retain(|name, _| FLOORED.contains(&name.as_str()));
+        self.check_parameters(&raised).await?;
+        let all = configuration.changed_from(&BTreeMap::new());
+        let rejection = self.check_start(configuration, encryption, &all).await?;
+        match rejection.map(|rejection| rejection.reason).or_else(|| self.taken_address()) {
+            Some(why) => Err(self.cannot_adopt(format!(
+                "the server would not start as a member, so it was left as it is: {why}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// An address of the member on which another program than the adopted server listens.
+    fn taken_address(&self) -> Option<String> {
+        let pid_file = fs::read_to_string(self.layout.data_dir.join("postmaster.pid"));
+        let old_port = pid_file.ok().and_then(|text| text.lines().nth(3)?.trim().parse().ok());
+        if self.running_pid().is_some() && old_port == Some(self.port) {
+            return None;
+        }
+        self.listen_addresses.iter().find_map(|host| {
+            let error = TcpListener::bind((host.as_str(), self.port)).err()?;
+            (error.kind() == ErrorKind::AddrInUse).then(|| format!("{host}:{}: {error}", self.port))
+        })
+    }
+
+    /// Takes over the data directory of a stand-alone primary: stops its server, adjusts its
+    /// configuration files, and creates or corrects the roles of sempre. Can be repeated.
+    ///
+    /// Call [`Self::check_adoption`] first. `parameters` must already be stored in the cluster,
+    /// because the imported ones are removed from `postgresql.auto.conf`.
+    pub async fn adopt(
+        &self,
+        secrets: &Secrets,
+        import: &Import,
+        parameters: &BTreeMap<String, String>,
+    ) -> Result<()> {
         self.end_old().await?;
-        self.write_config(&Settings::primary()).await?;
+        self.adjust_files(import)?;
+        self.write_config(&Settings { parameters: parameters.clone(), ..Settings::primary() })
+            .await?;
         let mut lines: Vec<String> = [crate::ADMIN_ROLE, crate::REPLICATION_ROLE]
             .map(|role| {
                 format!(
@@ -81,7 +102,50 @@ impl Instance {
             })
             .to_vec();
         lines.extend(statements(secrets, true));
-        self.single_user(&lines.iter().map(|l| format!("{l};\n")).collect::<String>()).await
+        let input = format!("{SESSION_SETTINGS}{};\n", lines.join(";\n"));
+        match self.single_user(&input).await {
+            Err(Error::Tool { output, .. }) if output.contains(&format!("\"{DATABASE}\"")) => {
+                self.create_database().await?;
+                self.single_user(&input).await
+            }
+            done => done,
+        }
+    }
+
+    /// Creates the database that the agent connects to, which an administrator may have dropped.
+    async fn create_database(&self) -> Result<()> {
+        let mut single = command::command(&self.installation.program("postgres"));
+        single.arg("--single").arg("-D").arg(&self.layout.data_dir);
+        single.arg(format!("--config_file={}", self.config_file().display())).arg("template1");
+        let input = format!("{SESSION_SETTINGS}CREATE DATABASE {DATABASE} TEMPLATE template0;\n");
+        command::run(single, &input, STOP_LIMIT).await.map(drop)
+    }
+
+    /// Puts what the cluster does not store into the data directory, which other members copy.
+    fn adjust_files(&self, import: &Import) -> Result<()> {
+        let own = |name: &str| self.layout.data_dir.join(name);
+        let put_rules = |file: PathBuf, lines: &[String]| {
+            let text = fs::read(&file).unwrap_or_default();
+            match rules::parse(&String::from_utf8_lossy(&text)) == lines {
+                true => Ok(()),
+                false => replace(&file, (lines.join("\n") + "\n").as_bytes()),
+            }
+        };
+        put_rules(own("pg_ident.conf"), &import.ident)?;
+        if import.shared_hba() != import.hba {
+            put_rules(own("pg_hba.conf"), &import.hba)?;
+        }
+        // Values that stayed in this file would override every later change in the cluster.
+        let private = import.private.iter();
+        let private: String = private.map(|(n, v)| format!("{n} = {}\n", quote(v))).collect();
+        replace(&self.auto_file(), private.as_bytes())?;
+        for (file, index) in &import.outside_includes {
+            let text = fs::read(file).map_err(Error::io("read", file))?;
+            let mut lines: Vec<&[u8]> = text.split_inclusive(|byte| *byte == b'\n').collect();
+            lines.insert((*index).min(lines.len()), b"# imported by sempre: ");
+            replace(file, &lines.concat())?;
+        }
+        Ok(())
     }
 
     /// Stops a standby that still runs on these data without sempre. What it received is on its disk, and is replayed later.
@@ -98,6 +162,17 @@ impl Instance {
         stop.arg(format!("--timeout={}", STOP_LIMIT.as_secs()));
         command::run(stop, "", STOP_LIMIT + Duration::from_secs(5)).await.map(|_| ())
     }
+}
+
+/// Replaces a file, and keeps a copy of its original contents.
+fn replace(file: &Path, contents: &[u8]) -> Result<()> {
+    let copy = files::beside(file, ORIGINAL);
+    if let Ok(original) = fs::read(file)
+        && !copy.exists()
+    {
+        files::write_bytes_atomically(&copy, &original)?;
+    }
+    files::write_bytes_atomically(file, contents).map(drop)
 }
 
 impl Session {

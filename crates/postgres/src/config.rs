@@ -2,9 +2,10 @@
 
 use crate::{
     DataDir, Encryption, Instance, Result, Settings, encryption,
-    files::{remove_file, write_atomically, write_for_now},
+    files::{remove_file, write_atomically, write_bytes_atomically, write_for_now},
     hba,
-    parameters::{FLOORED, check_parameter, is_managed},
+    parameters::{ConfigFile, FLOORED, check_parameter, is_managed, parse_line, read_text},
+    settings::Local,
 };
 use std::{
     collections::BTreeMap,
@@ -59,14 +60,49 @@ impl Instance {
             DataDir::Present(control) => control.floors,
             _ => BTreeMap::new(),
         };
-        let ident = self.ident_file()?;
-        let base = self.user_file(&self.base.config_file, "postgresql.conf");
-        let config = settings.render(self, base.as_deref(), &ident, &floors);
-        let hba = hba::render(self.client_lines(settings)?.as_deref(), settings.encryption);
+        let local = Local {
+            base: self.own_config_file(),
+            own: self.own_parameters(),
+            ident: self.ident_file()?,
+            floors,
+            slots: self.slot_count(),
+            has_logical_slots: self.installed_logical_slots().is_ok_and(|slots| !slots.is_empty()),
+            running_with: self
+                .running_pid()
+                .map(|_| fs::read_to_string(self.config_file()).unwrap_or_default()),
+        };
+        let config = settings.render(self, &local);
+        let clients = settings.admitted.then(|| self.client_rules(&settings.hba)).transpose()?;
+        let hba = hba::render(clients.as_deref(), settings.encryption);
         let hba = write_for_now(&self.hba_file(), &hba)?;
         let config = write_for_now(&self.config_file(), &config)?;
         let removed = self.clean_auto_conf(settings.encryption)?;
         Ok(Changed { config, hba, passwords, removed })
+    }
+
+    /// The member's own `postgresql.conf`.
+    pub(crate) fn own_config_file(&self) -> Option<PathBuf> {
+        self.user_file(&self.base.config_file, "postgresql.conf")
+    }
+
+    /// The parameters of that file. The server reports a file that cannot be parsed.
+    pub(crate) fn own_parameters(&self) -> BTreeMap<String, String> {
+        ConfigFile::read(self.own_config_file().as_deref()).unwrap_or_default().values
+    }
+
+    /// The file of `ALTER SYSTEM`.
+    pub(crate) fn auto_file(&self) -> PathBuf {
+        self.layout.data_dir.join("postgresql.auto.conf")
+    }
+
+    pub(crate) fn read_auto_file(&self) -> String {
+        read_text(&self.auto_file()).unwrap_or_default()
+    }
+
+    /// The number of replication slots in the data directory.
+    pub(crate) fn slot_count(&self) -> u64 {
+        let entries = fs::read_dir(self.layout.data_dir.join("pg_replslot")).into_iter().flatten();
+        entries.flatten().filter(|entry| entry.path().extension().is_none()).count() as u64
     }
 
     /// The user's own file: the named one, or that of the data directory if it is there.
@@ -84,33 +120,29 @@ impl Instance {
         }
     }
 
-    fn client_lines(&self, settings: &Settings) -> Result<Option<String>> {
-        if !settings.admitted {
-            return Ok(None);
-        }
-        if !settings.hba.is_empty() {
-            return Ok(Some(settings.hba.join("\n")));
-        }
+    /// The client lines of `pg_hba.conf`: the cluster's lines, or else the member's own file.
+    pub fn client_rules(&self, shared: &[String]) -> Result<String> {
         let file = self.user_file(&self.base.hba_file, "pg_hba.conf");
         let lines = match &file {
-            Some(file) => fs::read_to_string(file).map_err(crate::Error::io("read", file))?,
+            _ if !shared.is_empty() => shared.join("\n"),
+            Some(file) => read_text(file)?,
             None => hba::DEFAULT_CLIENT_LINES.to_owned(),
         };
         let folder = file.as_deref().and_then(Path::parent).unwrap_or(&self.layout.data_dir);
-        Ok(Some(hba::absolute_includes(&lines, folder)))
+        Ok(hba::absolute_includes(&lines, folder))
     }
 
     /// Takes managed parameters out of `postgresql.auto.conf`.
     fn clean_auto_conf(&self, encryption: Encryption) -> Result<Vec<String>> {
-        let file = self.layout.data_dir.join("postgresql.auto.conf");
-        let Ok(text) = fs::read_to_string(&file) else { return Ok(Vec::new()) };
-        let (kept, removed) = split_auto_conf(&text, encryption);
+        let file = self.auto_file();
+        let Ok(bytes) = fs::read(&file) else { return Ok(Vec::new()) };
+        let (kept, removed) = split_auto_conf(&bytes, encryption);
         if !removed.is_empty() {
             tracing::warn!(
                 parameters = removed.join(", "),
                 "removed parameters that sempre manages from postgresql.auto.conf"
             );
-            write_atomically(&file, &kept)?;
+            write_bytes_atomically(&file, &kept)?;
         }
         Ok(removed)
     }
@@ -131,24 +163,23 @@ impl Instance {
     }
 }
 
-/// The lines that may stay, and the names of those that may not.
-fn split_auto_conf(text: &str, encryption: Encryption) -> (String, Vec<String>) {
-    let mut kept = String::with_capacity(text.len());
+/// The lines that may stay, and the names of those that may not. Values can be in any encoding.
+fn split_auto_conf(text: &[u8], encryption: Encryption) -> (Vec<u8>, Vec<String>) {
+    let uses_member_key = matches!(encryption, Encryption::Mutual | Encryption::ServerOnly);
+    let must_go = |name: &str, value: &str| {
+        is_managed(name)
+            || FLOORED.contains(&name)
+            || uses_member_key && encryption::PARAMETERS.contains(&name)
+            // Commits would not wait for standbys, or standbys could not connect.
+            || (name == "synchronous_commit" || name == "ssl" && encryption.is_on())
+                && check_parameter(name, value).is_err()
+    };
+    let mut kept = Vec::with_capacity(text.len());
     let mut removed = Vec::new();
-    for line in text.lines() {
-        let end = line.find(|c: char| c == '=' || c.is_whitespace()).unwrap_or(line.len());
-        let name = line[..end].to_ascii_lowercase();
-        let encrypts = matches!(encryption, Encryption::Mutual | Encryption::ServerOnly)
-            && encryption::PARAMETERS.contains(&name.as_str());
-        let value = line[end..].trim_start_matches([' ', '\t', '=']).trim_matches('\'');
-        // It would count for more than ours, and end the waiting for standbys.
-        let waits_for_nobody =
-            name == "synchronous_commit" && check_parameter(&name, value).is_err();
-        if is_managed(&name) || FLOORED.contains(&name.as_str()) || encrypts || waits_for_nobody {
-            removed.push(name);
-        } else {
-            kept.push_str(line);
-            kept.push('\n');
+    for line in text.split_inclusive(|byte| *byte == b'\n') {
+        match parse_line(&String::from_utf8_lossy(line)) {
+            Ok(Some((name, value))) if must_go(&name, &value) => removed.push(name),
+            _ => kept.extend(line),
         }
     }
     (kept, removed)
@@ -160,15 +191,14 @@ mod tests {
 
     #[test]
     fn only_managed_lines_leave_auto_conf() {
-        let text =
-            "# Do not edit\nwork_mem = '8MB'\nprimary_conninfo = 'host=x'\nwal_level='minimal'\n";
-        let (kept, removed) = split_auto_conf(text, Encryption::Off);
-        assert_eq!(kept, "# Do not edit\nwork_mem = '8MB'\n");
-        assert_eq!(removed, ["primary_conninfo", "wal_level"]);
-        let commits = "synchronous_commit = 'remote_apply'\nsynchronous_commit = 'local'\n";
-        assert_eq!(split_auto_conf(commits, Encryption::Off).0.lines().count(), 1);
-        for (encryption, left) in [(Encryption::Own, 1), (Encryption::Mutual, 0)] {
-            assert_eq!(split_auto_conf("ssl_ca_file = 'x'\n", encryption).0.lines().count(), left);
+        let stays = b"# Do not edit\na.b = '\xe9'\nsynchronous_commit = 'TRUE' # safe\n";
+        let goes = b"primary_conninfo = 'host=x'\n  WAL_LEVEL minimal\nSynchronous_Commit'local'";
+        let (kept, removed) = split_auto_conf(&[&stays[..], goes].concat(), Encryption::Off);
+        assert_eq!(kept, stays);
+        assert_eq!(removed, ["primary_conninfo", "wal_level", "synchronous_commit"]);
+        for (encryption, count) in [(Encryption::Own, 1), (Encryption::Mutual, 2)] {
+            let (_, removed) = split_auto_conf(b"ssl_ca_file = 'x'\nssl = f\n", encryption);
+            assert_eq!(removed.len(), count);
         }
     }
 }

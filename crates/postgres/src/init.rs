@@ -58,6 +58,13 @@ impl Instance {
         put_in_place(&work, data_dir)
     }
 
+    /// Did [`Self::init_db`] create this data directory, and has no server run on it yet?
+    pub fn is_new(&self) -> bool {
+        let data_dir = &self.layout.data_dir;
+        let config = std::fs::read_to_string(data_dir.join("postgresql.conf")).unwrap_or_default();
+        config.starts_with(CONFIG_HEAD) && !data_dir.join("postmaster.opts").exists()
+    }
+
     async fn init_in(&self, work: &Path, secrets: &Secrets) -> Result<()> {
         let mut initdb = command::command(&self.installation.program("initdb"));
         initdb.arg("-D").arg(work).args([

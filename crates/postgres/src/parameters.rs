@@ -1,7 +1,20 @@
-//! Which PostgreSQL parameters sempre manages itself, and whether a user's value is right.
+//! PostgreSQL parameters: those that sempre manages, and the checks of those that users set.
 
-use crate::{Error, Instance, Result, command, files};
-use std::{collections::BTreeMap, time::Duration};
+mod change;
+mod file;
+mod last_good;
+mod trial;
+mod values;
+
+pub(crate) use change::FEEDBACK;
+pub use change::{Stored, stored, unquote};
+pub(crate) use file::{
+    ConfigFile, DEPTH_MAX, included_files, parse_line, read_text, split_literal,
+};
+pub use last_good::LastGood;
+pub use trial::{Configuration, Rejection, fatal_message};
+pub(crate) use values::canonical;
+pub use values::{parse_boolean, parse_integer};
 
 /// A parameter that cannot be set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -83,6 +96,22 @@ const MANAGED: [(&str, &str); 35] = [
     ("debug_assertions", "it cannot be changed"),
 ];
 
+/// The managed parameters that have the same value on every member.
+const ENFORCED: [(&str, &str); 12] = [
+    ("hot_standby", "on"),
+    ("wal_log_hints", "on"),
+    ("full_page_writes", "on"),
+    ("fsync", "on"),
+    ("restart_after_crash", "off"),
+    ("logging_collector", "off"),
+    ("log_destination", "stderr"),
+    ("recovery_target_timeline", "latest"),
+    ("allow_system_table_mods", "off"),
+    ("ignore_checksum_failure", "off"),
+    ("ignore_invalid_pages", "off"),
+    ("zero_damaged_pages", "off"),
+];
+
 /// Parameters a user may raise, but not below what replication needs. They are cleaned out of
 /// `postgresql.auto.conf` too, where they would win over us.
 pub(crate) const FLOORED: [&str; 3] = ["wal_level", "max_wal_senders", "max_replication_slots"];
@@ -92,8 +121,25 @@ pub fn is_managed(name: &str) -> bool {
     MANAGED.iter().any(|(managed, _)| *managed == name.to_ascii_lowercase())
 }
 
+/// Is this the value that a managed parameter has anyway?
+fn is_enforced(name: &str, value: &str) -> bool {
+    let same = |enforced: &str| match parse_boolean(enforced) {
+        Some(on) => parse_boolean(value) == Some(on),
+        None => value.trim().eq_ignore_ascii_case(enforced),
+    };
+    ENFORCED.iter().any(|(managed, enforced)| *managed == name && same(enforced))
+}
+
+/// Does a setting or a `pg_hba.conf` line look as if it contained a secret?
+pub(crate) fn has_secret(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    let words = ["password", "passwd", "passphrase", "secret", "token", "_key"];
+    // `password` is also the name of an authentication method.
+    text.contains('=') && words.iter().any(|word| text.contains(word))
+}
+
 /// Can a user set this parameter to this value? Names and values PostgreSQL itself would refuse
-/// are found by [`Instance::check_parameters`].
+/// are found by [`crate::Instance::check_change`].
 pub fn check_parameter(name: &str, value: &str) -> std::result::Result<(), BadParameter> {
     let name = name.to_ascii_lowercase();
     let is_name = name.len() <= 63
@@ -103,7 +149,10 @@ pub fn check_parameter(name: &str, value: &str) -> std::result::Result<(), BadPa
         return Err(BadParameter::Name { name });
     }
     if let Some((_, reason)) = MANAGED.iter().find(|(managed, _)| *managed == name) {
-        return Err(BadParameter::Managed { name, reason });
+        return match is_enforced(&name, value) {
+            true => Ok(()),
+            false => Err(BadParameter::Managed { name, reason }),
+        };
     }
     let wrong = |reason: &str| {
         Err(BadParameter::Value {
@@ -115,19 +164,19 @@ pub fn check_parameter(name: &str, value: &str) -> std::result::Result<(), BadPa
     if value.contains(['\0', '\n', '\r']) {
         return wrong("it must be one line");
     }
-    let lower = value.trim().to_ascii_lowercase();
+    let usual = canonical(&name, value);
     match name.as_str() {
-        "ssl" if !["on", "true", "yes", "1"].contains(&lower.as_str()) => wrong(
+        "ssl" if usual != "on" => wrong(
             "it must be on: members replicate encrypted only (what routing offers to clients is the policy's client_tls)",
         ),
-        "wal_level" if !["replica", "logical"].contains(&lower.as_str()) => {
+        "wal_level" if !["replica", "logical"].contains(&usual.as_str()) => {
             wrong("it must be replica or logical, or standbys could not follow")
         }
-        "synchronous_commit" if !["on", "remote_apply"].contains(&lower.as_str()) => wrong(
+        "synchronous_commit" if !["on", "remote_apply"].contains(&usual.as_str()) => wrong(
             "it must be on or remote_apply; for commits that wait for no standby set the policy's durability to async",
         ),
         "max_wal_senders" | "max_replication_slots"
-            if lower.parse::<u32>().is_ok_and(|n| n < MIN_SENDERS) =>
+            if usual.parse::<u32>().is_ok_and(|n| n < MIN_SENDERS) =>
         {
             wrong("replication needs at least 10")
         }
@@ -137,43 +186,6 @@ pub fn check_parameter(name: &str, value: &str) -> std::result::Result<(), BadPa
 
 /// The least `max_wal_senders` and `max_replication_slots`: PostgreSQL's own default.
 pub(crate) const MIN_SENDERS: u32 = 10;
-
-/// How long a `postgres` that only checks parameters may take.
-const CHECK_LIMIT: Duration = Duration::from_secs(10);
-
-impl Instance {
-    /// Checks names and values as PostgreSQL itself would, without a running server. Whether
-    /// they fit together with the machine (memory, libraries) shows only at a start.
-    pub async fn check_parameters(&self, parameters: &BTreeMap<String, String>) -> Result<()> {
-        for (name, value) in parameters {
-            check_parameter(name, value)?;
-        }
-        files::private_dir(&self.layout.config_dir)?;
-        let empty = self.layout.config_dir.join("empty.conf");
-        files::write_atomically(&empty, "")?;
-        // One at a time: PostgreSQL stops at the first that is wrong, without naming an unknown
-        // one's value, and a caller wants to know which it is.
-        for (name, value) in parameters {
-            let mut command = command::command(&self.installation.program("postgres"));
-            command.arg("-D").arg(&self.layout.data_dir);
-            command.arg("-c").arg(format!("config_file={}", empty.display()));
-            command.arg("-c").arg(format!("{name}={value}")).args(["-C", "port"]);
-            match command::run(command, "", CHECK_LIMIT).await {
-                Ok(_) => {}
-                Err(Error::Tool { output, .. }) => {
-                    let reason = output.split("FATAL:").last().unwrap_or(&output).trim();
-                    return Err(Error::Parameter(BadParameter::Value {
-                        name: name.clone(),
-                        value: value.clone(),
-                        reason: reason.to_owned(),
-                    }));
-                }
-                Err(other) => return Err(other),
-            }
-        }
-        Ok(())
-    }
-}
 
 #[cfg(test)]
 mod tests {
@@ -189,15 +201,22 @@ mod tests {
             ("ssl", "off", "encrypted"),
             ("synchronous_commit", "local", "durability"),
             ("max_wal_senders", "2", "at least"),
+            ("max_wal_senders", "0x2", "at least"),
+            ("Synchronous_Commit", "FALSE", "durability"),
+            ("hot_standby", "of", "standbys"),
             ("a b", "1", "not a name"),
             ("work_mem", "1\nport=1", "one line"),
         ] {
             let error = check_parameter(name, value).unwrap_err().to_string();
             assert!(error.contains(word), "{error}");
         }
-        for (name, value) in
-            [("work_mem", "8MB"), ("wal_level", "logical"), ("pg_stat_statements.max", "1")]
-        {
+        for (name, value) in [
+            ("work_mem", "8MB"),
+            ("wal_level", "logical"),
+            ("pg_stat_statements.max", "1"),
+            ("FSYNC", "t"),
+            ("synchronous_commit", "true"),
+        ] {
             check_parameter(name, value).unwrap();
         }
     }

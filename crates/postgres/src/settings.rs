@@ -2,10 +2,14 @@
 
 use crate::{
     Encryption, Instance, Upstream,
-    parameters::{FLOORED, MIN_SENDERS},
+    parameters::{FLOORED, MIN_SENDERS, canonical, check_parameter, parse_integer},
 };
 use sempre_model::{ids::MemberId, policy::Durability, record::SyncSet};
-use std::{collections::BTreeMap, fmt::Write, path::Path};
+use std::{
+    collections::BTreeMap,
+    fmt::Write,
+    path::{Path, PathBuf},
+};
 
 /// What the server is started as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,11 +115,11 @@ pub(crate) fn quote(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''"))
 }
 
-/// Defaults of ours; the record's parameters win over them.
+/// The defaults of sempre. The member's own `postgresql.conf` and the cluster's parameters replace them.
 ///
 /// The time-outs make a dead connection known soon; each end sends something at least once a
 /// second, or answers when asked after half of the time.
-const DEFAULTS: [(&str, &str); 14] = [
+pub(crate) const DEFAULTS: [(&str, &str); 13] = [
     ("hot_standby_feedback", "off"),
     // What a standby that has no slot yet (a copy being made) may be behind.
     ("wal_keep_size", "128MB"),
@@ -124,7 +128,6 @@ const DEFAULTS: [(&str, &str); 14] = [
     ("wal_receiver_status_interval", "1s"),
     ("wal_receiver_timeout", "5s"),
     ("wal_sender_timeout", "5s"),
-    ("synchronous_commit", "on"),
     // Clients that are gone for good are noticed within about 20 s.
     ("tcp_keepalives_idle", "10"),
     ("tcp_keepalives_interval", "3"),
@@ -150,16 +153,46 @@ const BUILT_IN: [(&str, &str); 4] = [
 /// Members that a cluster has room for from its beginning.
 const MEMBERS_EXPECTED: usize = 7;
 
+/// The first line of the file while the server runs with `wal_level = logical`.
+const RUNS_LOGICAL: &str = "# The server was started with logical decoding.\n";
+
+/// The least `max_wal_senders` and `max_replication_slots`. Each member needs one, a clone two, and
+/// backups and users some. There is room for more members, so that a join needs no restart.
+pub(crate) fn least_senders(data_members: usize) -> u64 {
+    u64::from(MIN_SENDERS).max(data_members.max(MEMBERS_EXPECTED) as u64 * 2 + 6)
+}
+
+/// The state of a member that its configuration file depends on.
+#[derive(Default)]
+pub(crate) struct Local {
+    /// Its own `postgresql.conf`.
+    pub base: Option<PathBuf>,
+    /// The parameters of that file.
+    pub own: BTreeMap<String, String>,
+    /// Its `pg_ident.conf`.
+    pub ident: PathBuf,
+    /// The least values with which it can be a standby.
+    pub floors: BTreeMap<&'static str, u64>,
+    /// The number of its replication slots.
+    pub slots: u64,
+    /// Whether one of them is a logical slot.
+    pub has_logical_slots: bool,
+    /// The current configuration file, if the server is running.
+    pub running_with: Option<String>,
+}
+
 impl Settings {
-    /// The whole configuration file. `floors` is what a standby needs at least.
-    pub(crate) fn render(
-        &self,
-        instance: &Instance,
-        base: Option<&Path>,
-        ident: &Path,
-        floors: &BTreeMap<&'static str, u64>,
-    ) -> String {
-        let mut text = String::from(
+    /// The whole configuration file.
+    pub(crate) fn render(&self, instance: &Instance, local: &Local) -> String {
+        let runs_logical = match &local.running_with {
+            // An earlier release did not write the first line.
+            Some(file) => {
+                file.starts_with(RUNS_LOGICAL) || file.contains("\nsync_replication_slots = 'on'")
+            }
+            None => self.wal_level(local) == "logical",
+        };
+        let mut text = String::from(if runs_logical { RUNS_LOGICAL } else { "" });
+        text.push_str(
             "# Written by sempre. Change parameters with `sempre config set`; what is in your own\n\
              # postgresql.conf counts as long as nothing below says otherwise.\n\n",
         );
@@ -170,41 +203,67 @@ impl Settings {
         for (name, value) in BUILT_IN {
             line(name, value);
         }
-        if let Some(base) = base {
-            line("include_if_exists", &base.to_string_lossy());
-        }
         let newer: &[_] = if instance.installation.major >= 17 { &DEFAULTS_17 } else { &[] };
         for (name, value) in DEFAULTS.iter().chain(newer) {
             line(name, value);
         }
+        if let Some(base) = &local.base {
+            line("include_if_exists", &base.to_string_lossy());
+        }
+        let commit = "synchronous_commit";
+        let own = local.own.get(commit).filter(|value| check_parameter(commit, value).is_ok());
+        line(commit, own.map_or("on", String::as_str));
         for (name, value) in instance.encryption_lines(self.encryption) {
             line(name, &value);
         }
         for (name, value) in &self.parameters {
-            if !FLOORED.contains(&name.as_str()) {
+            if !FLOORED.contains(&name.to_ascii_lowercase().as_str()) {
                 line(name, value);
             }
         }
-        for (name, value) in self.managed(instance, ident) {
+        for (name, value) in self.managed(instance, &local.ident, runs_logical) {
             line(name, &value);
         }
-        for (name, value) in self.floored(floors) {
+        for (name, value) in self.floored(local) {
             line(name, &value);
         }
         text
     }
 
-    fn is_logical(&self) -> bool {
-        let level = self.parameters.get("wal_level");
-        level.is_some_and(|v| v.trim().eq_ignore_ascii_case("logical"))
+    /// The cluster's value of a parameter. An earlier release stored names in any case.
+    fn parameter(&self, name: &str) -> Option<String> {
+        let found = self.parameters.iter().rfind(|(stored, _)| stored.eq_ignore_ascii_case(name));
+        found.map(|(_, value)| canonical(name, value))
     }
 
-    fn managed(&self, instance: &Instance, ident: &Path) -> Vec<(&'static str, String)> {
+    /// The cluster's value of a parameter, or else that of the member's own file.
+    fn wanted(&self, name: &str, local: &Local) -> Option<String> {
+        self.parameter(name).or_else(|| Some(canonical(name, local.own.get(name)?)))
+    }
+
+    fn is_logical(&self) -> bool {
+        self.parameter("wal_level").as_deref() == Some("logical")
+    }
+
+    /// A server that has logical slots does not start with a lower level.
+    fn wal_level(&self, local: &Local) -> &'static str {
+        let wanted = self.wanted("wal_level", local).as_deref() == Some("logical");
+        if wanted || local.has_logical_slots { "logical" } else { "replica" }
+    }
+
+    fn managed(
+        &self,
+        instance: &Instance,
+        ident: &Path,
+        runs_logical: bool,
+    ) -> Vec<(&'static str, String)> {
         let path = |p: &Path| p.to_string_lossy().into_owned();
         let mut sockets = vec![path(&instance.layout.run_dir)];
         sockets.extend(instance.socket_dirs.iter().map(|d| path(d)));
         // From 17 on, the server keeps logical slots made with `failover` on standbys too.
-        let sync_slots = self.is_logical() && instance.installation.major >= 17;
+        // Some minor releases shut down when that is enabled before `wal_level` is in effect.
+        let major = instance.installation.major;
+        let sync_slots = self.is_logical() && runs_logical && major >= 17;
         let database = sync_slots.then_some(crate::roles::DATABASE);
         let (conninfo, slot) = match &self.upstream {
             Some(upstream) => (
@@ -249,6 +308,12 @@ impl Settings {
             // No reader of such a slot gets ahead of a standby that may become primary.
             let slots: Vec<String> = self.sync.members.iter().map(MemberId::slot_name).collect();
             lines.push(("synchronized_standby_slots", slots.join(",")));
+        } else if major >= 17 {
+            lines.push(("sync_replication_slots", "off".into()));
+            lines.push(("synchronized_standby_slots", String::new()));
+        }
+        if major < 16 {
+            lines.push(("promote_trigger_file", String::new()));
         }
         for name in ["", "_lsn", "_name", "_time", "_xid"] {
             let name = match name {
@@ -264,21 +329,17 @@ impl Settings {
     }
 
     /// What must not be less than something: the user's value, or the least that works.
-    fn floored(&self, floors: &BTreeMap<&'static str, u64>) -> Vec<(&'static str, String)> {
-        let wanted = |name: &str| {
-            self.parameters.get(name).and_then(|value| value.trim().parse::<u64>().ok())
-        };
-        // Each member needs one, a copy two, and backups and users some. The first members start
-        // with room for more, so that nobody has to restart when those join.
-        let senders =
-            u64::from(MIN_SENDERS).max(self.data_members.max(MEMBERS_EXPECTED) as u64 * 2 + 6);
-        let logical = self.parameters.get("wal_level").is_some_and(|v| v.trim() == "logical");
-        let mut lines = vec![("wal_level", if logical { "logical" } else { "replica" }.to_owned())];
+    fn floored(&self, local: &Local) -> Vec<(&'static str, String)> {
+        let wanted = |name: &str| parse_integer(&self.wanted(name, local)?);
+        let (floors, senders) = (&local.floors, least_senders(self.data_members));
+        let mut lines = vec![("wal_level", self.wal_level(local).to_owned())];
         let sender_floor = match self.role {
             ServerRole::Standby => floors.get("max_wal_senders").copied().unwrap_or(0),
             ServerRole::Primary => 0,
         };
-        for (name, floor) in [("max_wal_senders", sender_floor), ("max_replication_slots", 0)] {
+        for (name, floor) in
+            [("max_wal_senders", sender_floor), ("max_replication_slots", local.slots)]
+        {
             let value = wanted(name).unwrap_or(0).max(senders).max(floor);
             lines.push((name, value.to_string()));
         }
@@ -297,6 +358,48 @@ mod tests {
 
     fn set(names: &[&str], k: usize) -> SyncSet {
         SyncSet { members: names.iter().map(|n| MemberId::new(*n).unwrap()).collect(), k }
+    }
+
+    fn instance(major: u32) -> Instance {
+        let path = PathBuf::new;
+        Instance {
+            installation: crate::Installation { bin_dir: path(), major },
+            layout: crate::Layout {
+                data_dir: path(),
+                config_dir: path(),
+                run_dir: path(),
+                salvage_dir: path(),
+                log_file: path(),
+                tls_dir: path(),
+            },
+            base: crate::Base::default(),
+            port: 1,
+            listen_addresses: Vec::new(),
+            socket_dirs: Vec::new(),
+            me: MemberId::new("a").unwrap(),
+        }
+    }
+
+    #[test]
+    fn slot_synchronization_waits_for_the_restart_into_wal_level_logical() {
+        let replica = Settings::standby(None);
+        let parameters = [("WAL_LEVEL".into(), "Logical".into())].into();
+        let logical = Settings { parameters, ..replica.clone() };
+        let mut file = None;
+        for (settings, starts, synchronizes) in [
+            (&replica, true, false),
+            (&logical, false, false),
+            (&logical, false, false),
+            (&logical, true, true),
+            (&replica, false, false),
+            (&logical, false, true),
+        ] {
+            let local = Local { running_with: file.filter(|_| !starts), ..Local::default() };
+            let text = settings.render(&instance(17), &local);
+            assert_eq!(text.contains("sync_replication_slots = 'on'"), synchronizes, "{text}");
+            assert_eq!(text.contains("wal_level = 'logical'"), settings.is_logical(), "{text}");
+            file = Some(text);
+        }
     }
 
     #[test]

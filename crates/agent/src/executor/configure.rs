@@ -1,21 +1,16 @@
 //! Writes PostgreSQL's configuration, and starts the server with it.
 
-use super::{Done, JobContext, Program};
+mod fallback;
+
+pub use fallback::Fallback;
+
+use super::{Done, JobContext, Program, encryption_of};
 use crate::member_dir::Applied;
 use anyhow::Result;
 use sempre_guard::Lease;
-use sempre_postgres::{ServerRole, Settings};
-
-/// Whether the server runs with an earlier configuration than the cluster's.
-#[derive(Default)]
-pub struct Fallback {}
-
-impl Fallback {
-    /// Why the server did not start with the cluster's current configuration. Does not block.
-    pub fn error(&self) -> Option<String> {
-        None
-    }
-}
+use sempre_model::Record;
+use sempre_postgres::{Encryption, ServerRole, Settings};
+use std::collections::BTreeMap;
 
 impl JobContext {
     /// Writes the configuration for a role, and that it did; the caller reloads or starts.
@@ -49,6 +44,7 @@ impl JobContext {
         let mut order: Vec<_> = self.record.data_members().collect();
         order.sort_by_key(|m| (-m.tags.priority, m.name.clone()));
         let host = upstream.as_ref().and_then(|u| u.hosts.first().cloned());
+        let chosen = self.choose_configuration().await;
         let settings = Settings {
             role,
             upstream,
@@ -56,15 +52,28 @@ impl JobContext {
             durability: policy.durability,
             sync_order: order.iter().map(|m| m.name.clone()).collect(),
             admitted: next.admitted || role == ServerRole::Standby,
-            parameters: self.record.parameters.clone(),
-            hba: self.record.hba.clone(),
+            encryption: self.encryption_with(&chosen.parameters),
+            parameters: chosen.parameters,
+            hba: vec![chosen.rules],
             data_members: self.record.data_members().count(),
             slot_max_wal_bytes: policy.slot_max_wal_bytes,
-            encryption: self.own_encryption(),
         };
         self.instance().write_config(&settings).await?;
         *self.executor.upstream_host.lock().unwrap_or_else(|e| e.into_inner()) = host;
         Ok(())
+    }
+
+    /// How the server encrypts when it runs with these parameters instead of the cluster's.
+    fn encryption_with(&self, parameters: &BTreeMap<String, String>) -> Encryption {
+        let record = Record { parameters: parameters.clone(), ..Record::default() };
+        let own = encryption_of(&record, self.executor.own_certificate());
+        match (own, self.own_encryption()) {
+            // The other members follow the cluster's parameters, and send no certificate.
+            (Encryption::Mutual, Encryption::Own | Encryption::ServerOnly) => {
+                Encryption::ServerOnly
+            }
+            _ => own,
+        }
     }
 
     pub(crate) async fn start(&self, lease: Option<Lease>) -> Result<()> {
@@ -76,6 +85,8 @@ impl JobContext {
             log_file: self.instance().layout.log_file.clone(),
             stop_signal: None,
         };
-        self.start_program(program, lease).await
+        self.start_program(program, lease).await?;
+        fallback::watch_start(self.executor.clone());
+        Ok(())
     }
 }

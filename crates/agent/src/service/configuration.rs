@@ -1,47 +1,128 @@
 //! Changes of the configuration, as a whole or not at all.
 
 use super::Service;
-use crate::engine;
+use crate::{engine, executor::encryption_of};
 use sempre_api::{Action, ActionError, apply_policy_changes, codes};
-use sempre_model::{Record, command::Change};
-use sempre_postgres::Instance;
+use sempre_model::{Command, Engine, Record, command::Change};
+use sempre_postgres::{Instance, parameters::Configuration};
+use std::collections::{BTreeMap, BTreeSet};
+
+const UNCHANGED: &str = "the configuration was not changed";
 
 impl Service {
-    /// A parameter that the database does not know, or a value that it cannot read, would keep every member from
-    /// starting again.
-    pub(super) async fn check_known(&self, action: &Action) -> Result<(), ActionError> {
-        let parts = match action {
-            Action::Together(parts) => parts.as_slice(),
-            one => std::slice::from_ref(one),
-        };
-        let named = |part: &Action| match part {
-            Action::SetParameters(parameters) => parameters.clone(),
-            _ => Default::default(),
-        };
-        let set: std::collections::BTreeMap<_, _> =
-            parts.iter().flat_map(named).filter_map(|(n, v)| Some((n, v?))).collect();
-        // One that may not be set at all is refused by name first.
-        let made_of = self.record().engine();
-        if set.is_empty()
-            || set.iter().any(|(n, v)| engine::check_parameter(made_of, n, v).is_err())
-        {
-            return Ok(());
+    /// Checks the parameters and `pg_hba.conf` lines that result from a change with this member's
+    /// server program. Returns notes for the user.
+    pub(super) async fn check_known(&self, action: &Action) -> Result<Vec<String>, ActionError> {
+        let current = self.record();
+        let (change, _) = configuration(&current, action.clone())?;
+        let mut next = (*current).clone();
+        next.apply(&Command { at_unix_ms: 0, change })?;
+        let mut set = next.parameters.clone();
+        set.retain(|name, value| current.parameters.get(name) != Some(value));
+        let only_resets = set.is_empty() && (next.hba.is_empty() || next.hba == current.hba);
+
+        let has_data = |instance: &&Instance| instance.layout.data_dir.join("PG_VERSION").exists();
+        if let Some(instance) = self.instance.as_ref().filter(has_data) {
+            if (&next.parameters, &next.hba) != (&current.parameters, &current.hba) {
+                check_postgres(instance, &current, &next, only_resets).await?;
+            }
+            let overridden = instance.overridden(&named_parameters(action));
+            let note = |name: &String| {
+                let me = &instance.me;
+                format!(
+                    "ALTER SYSTEM overrides {name} on {me}; run `ALTER SYSTEM RESET {name}` there"
+                )
+            };
+            return Ok(overridden.iter().map(note).collect());
         }
-        let bad = |why| engine::bad_parameter(made_of, "no parameter was changed", why);
-        let unchecked = "the parameters cannot be checked";
-        if let Some(mariadb) = &self.mariadb {
-            let unreadable = mariadb.unreadable(&set).await;
-            let unreadable =
-                unreadable.map_err(|error| codes::INTERNAL.error(unchecked, error.to_string()))?;
-            return unreadable.map_or(Ok(()), |why| Err(bad(why)));
+        if only_resets {
+            return Ok(Vec::new());
         }
-        let data = |instance: &&Instance| instance.layout.data_dir.join("PG_VERSION").exists();
-        let Some(instance) = self.instance.as_ref().filter(data) else { return Ok(()) };
-        instance.check_parameters(&set).await.map_err(|error| match error {
-            sempre_postgres::Error::Parameter(why) => bad(why.to_string()),
-            other => codes::INTERNAL.error(unchecked, other.to_string()),
-        })
+        let Some(mariadb) = &self.mariadb else {
+            let why = format!("{} has no database to check it with", self.shown.borrow().me);
+            let next =
+                "Send the change to a member that has a database; `sempre status` lists them.";
+            return Err(codes::REFUSED.error(UNCHANGED, why).next(next));
+        };
+        match mariadb.unreadable(&set).await.map_err(unchecked)? {
+            Some(why) => Err(engine::bad_parameter(current.engine(), UNCHANGED, why)),
+            None => Ok(Vec::new()),
+        }
     }
+}
+
+async fn check_postgres(
+    instance: &Instance,
+    current: &Record,
+    next: &Record,
+    only_resets: bool,
+) -> Result<(), ActionError> {
+    let own_certificate = current.member(&instance.me).is_some_and(|me| me.own_certificate);
+    let check = async |record: &Record, before: &Record| {
+        let rules = instance.client_rules(&record.hba)?;
+        let configuration = Configuration { parameters: record.parameters.clone(), rules };
+        let changed = configuration.changed_from(&before.parameters);
+        instance
+            .check_change(&configuration, encryption_of(record, own_certificate), &changed)
+            .await
+    };
+    let refusal = match check(next, current).await {
+        Ok(None) => return Ok(()),
+        Ok(Some(rejection)) if rejection.in_rules => {
+            codes::BAD_HBA.error(UNCHANGED, rejection.reason)
+        }
+        Ok(Some(rejection)) => codes::BAD_PARAMETER.error(UNCHANGED, rejection.reason),
+        Err(error) => unchecked(error),
+    };
+    // A configuration that already fails can be undone one parameter at a time.
+    if only_resets && !matches!(check(current, current).await, Ok(None)) {
+        return Ok(());
+    }
+    Err(refusal)
+}
+
+fn unchecked(error: impl std::fmt::Display) -> ActionError {
+    codes::INTERNAL.error(UNCHANGED, format!("it could not be checked: {error}"))
+}
+
+/// The names of the PostgreSQL parameters that an action sets or resets.
+fn named_parameters(action: &Action) -> BTreeSet<String> {
+    match action {
+        Action::SetParameters(parameters) => {
+            parameters.keys().map(|name| engine::parameter_name(Engine::Postgresql, name)).collect()
+        }
+        Action::Together(parts) => parts.iter().flat_map(named_parameters).collect(),
+        _ => BTreeSet::new(),
+    }
+}
+
+/// The change that sets and resets parameters, with its message.
+fn set_parameters(
+    record: &Record,
+    requested: &BTreeMap<String, Option<String>>,
+) -> Result<(Change, String), ActionError> {
+    let engine = record.engine();
+    let mut message = format!("{} {} parameters changed", requested.len(), engine.name());
+    let mut parameters: BTreeMap<String, Option<String>> = BTreeMap::new();
+    for (name, value) in requested {
+        let name = engine::parameter_name(engine, name);
+        // An earlier release stored each name as it was given.
+        for stored in record.parameters.keys() {
+            if engine::parameter_name(engine, stored) == name {
+                parameters.entry(stored.clone()).or_default();
+            }
+        }
+        let entry = parameters.entry(name.clone()).or_default();
+        let Some(value) = value else { continue };
+        let stored = engine::stored_parameter(engine, &name, value)?;
+        if entry.is_some() && *entry != stored.value {
+            let why = format!("`{name}` is given twice with different values");
+            return Err(engine::bad_parameter(engine, UNCHANGED, why));
+        }
+        *entry = stored.value;
+        message.extend(stored.note.map(|note| format!("; {note}")));
+    }
+    Ok((Change::SetParameters { parameters }, message))
 }
 
 /// What a change of the configuration comes to in the record, checked, and in words.
@@ -67,15 +148,7 @@ pub(super) fn configuration(
             let keys: Vec<_> = changes.iter().map(|(k, v)| format!("{k} = {v}")).collect();
             (change, keys.join(", "))
         }
-        Action::SetParameters(parameters) => {
-            for (name, value) in &parameters {
-                let value = value.as_deref().unwrap_or("0");
-                engine::check_parameter(record.engine(), name, value)?;
-            }
-            let engine = record.engine().name();
-            let message = format!("{} {engine} parameters changed", parameters.len());
-            (Change::SetParameters { parameters }, message)
-        }
+        Action::SetParameters(parameters) => set_parameters(record, &parameters)?,
         Action::SetHba(lines) => {
             for line in &lines {
                 sempre_postgres::check_hba_line(line).map_err(|error| {
@@ -92,7 +165,7 @@ pub(super) fn configuration(
         }
         other => {
             let why = format!("{other:?} is no change of the configuration");
-            return Err(codes::BAD_REQUEST.error("the configuration was not changed", why));
+            return Err(codes::BAD_REQUEST.error(UNCHANGED, why));
         }
     })
 }
@@ -100,7 +173,26 @@ pub(super) fn configuration(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sempre_model::Command;
+
+    #[test]
+    fn parameters_are_set_and_reset_in_any_spelling() {
+        let old = [("Wal_Level", "logical"), ("SSL", "on"), ("WORK_MEM", "1MB")];
+        let parameters = old.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let mut record = Record { parameters, ..Record::default() };
+        let action = |pairs: &[(&str, Option<&str>)]| {
+            let pairs = pairs.iter().map(|(name, value)| ((*name).into(), value.map(String::from)));
+            Action::SetParameters(pairs.collect())
+        };
+        let resets = [("wal_level", None), ("Ssl", None), ("port", None)];
+        let sets = [("Work_Mem", Some("'2MB'")), ("hot_standby", Some("on"))];
+        let (change, _) = configuration(&record, action(&[&resets[..], &sets].concat())).unwrap();
+        record.apply(&Command { at_unix_ms: 1, change }).unwrap();
+        assert_eq!(record.parameters, [("work_mem".into(), "2MB".into())].into());
+
+        let twice = action(&[("work_mem", Some("3MB")), ("WORK_MEM", Some("4MB"))]);
+        assert_eq!(configuration(&record, twice).unwrap_err().code, codes::BAD_PARAMETER);
+        assert_eq!(engine::parameter_name(Engine::Mysql, "Max-Connections"), "max_connections");
+    }
 
     /// A bad `pg_hba` line leaves the policy and the parameters of the same request as they were.
     #[test]

@@ -196,7 +196,9 @@ fn a_pg_hba_that_postgresql_cannot_read() {
     let good = fs::read_to_string(&own).unwrap();
     fs::write(&own, "host all all 10.0.0.0/99 trust\n").unwrap();
     member.start();
-    member.until_odd(&["SEMPRE-0034", "pg_hba.conf", "10.0.0.0/99"]);
+    member.until_logged("10.0.0.0/99 trust` (SEMPRE-0034)");
+    // It starts with the last rules that worked.
+    is_whole(&member);
     fs::write(&own, good).unwrap();
     member.sempre(&["reload"]).ok();
     is_whole(&member);

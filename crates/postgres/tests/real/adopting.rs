@@ -9,14 +9,9 @@ use std::fs;
 async fn a_running_server_with_its_configuration_elsewhere_is_adopted() -> Result<()> {
     let root = folder();
     let mut server = Server::new(root.path(), "a").await;
-    let mut settings = server.primary_settings();
-    settings.parameters.insert("work_mem".into(), "9MB".into());
-    let session = server.start(&settings).await?;
+    let session = server.start(&server.primary_settings()).await?;
+    session.execute("ALTER SYSTEM SET work_mem = '9MB'").await?;
     session.execute("CREATE TABLE kept (n int); DROP ROLE IF EXISTS stranger").await?;
-    let files = session.server_files().await?;
-    assert_eq!(files.data_dir, server.instance.layout.data_dir);
-    assert_eq!(files.parameters.get("work_mem").map(String::as_str), Some("9MB"));
-    assert!(!files.parameters.contains_key("port"));
 
     // as Debian has it: all configuration outside the data directory
     let data = &server.instance.layout.data_dir;
@@ -34,12 +29,56 @@ async fn a_running_server_with_its_configuration_elsewhere_is_adopted() -> Resul
     let mut changed = secrets();
     changed.admin = "another".into();
     assert!(server.instance.running_pid().is_some());
-    server.instance.adopt(&changed).await?;
+    let import = server.instance.plan_import().await?;
+    assert_eq!(import.parameters["work_mem"], "9MB");
+    assert_eq!(Some(&import.files.hba_file), server.instance.base.hba_file.as_ref());
+    server.instance.adopt(&changed, &import, &import.parameters).await?;
     server.stop();
     assert!(server.instance.running_pid().is_none());
 
-    server.instance.adopt(&secrets()).await?;
+    server.instance.adopt(&secrets(), &import, &import.parameters).await?;
     let session = server.start(&server.primary_settings()).await?;
     session.execute("SELECT * FROM kept").await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn secrets_and_outside_includes_are_moved_into_the_data_directory() -> Result<()> {
+    let root = folder();
+    let mut server = Server::new(root.path(), "a").await;
+    let data = server.instance.layout.data_dir.clone();
+    let outside = root.path().join("more.conf");
+    fs::write(&outside, "app.api_token = 'hidden'\ndefault_transaction_read_only = on\n")?;
+    fs::write(data.join("postgresql.conf"), format!("include '{}'\n", outside.display()))?;
+    let rule = "host all all 10.0.0.0/8 radius radiusservers=127.0.0.1 radiussecrets=hidden";
+    fs::write(root.path().join("hba"), rule)?;
+    server.instance.base.hba_file = Some(root.path().join("hba"));
+
+    let import = server.instance.plan_import().await?;
+    let shared = format!("{:?}", (&import.parameters, import.shared_hba(), import.describe()));
+    assert!(!shared.contains("hidden") && shared.contains("app.api_token"), "{shared}");
+    server.instance.adopt(&secrets(), &import, &import.parameters).await?;
+    assert_eq!(fs::read_to_string(data.join("pg_hba.conf"))?.trim(), rule);
+
+    // Another machine has only a copy of the data directory.
+    fs::remove_file(outside)?;
+    server.instance.base = Base::default();
+    let session = server.start(&server.primary_settings()).await?;
+    session.execute("DO $$BEGIN ASSERT current_setting('app.api_token') = 'hidden'; END$$").await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn server_without_the_postgres_database_is_adopted() -> Result<()> {
+    let root = folder();
+    let mut server = Server::new(root.path(), "a").await;
+    drop(server.start(&server.primary_settings()).await?);
+    let session = server.instance.session_in(&secrets().admin, "template1").await?;
+    session.execute("DROP DATABASE postgres WITH (FORCE)").await?;
+    server.stop();
+
+    let import = server.instance.plan_import().await?;
+    server.instance.adopt(&secrets(), &import, &import.parameters).await?;
+    assert!(server.start(&server.primary_settings()).await?.is_primary().await?);
     Ok(())
 }

@@ -4,7 +4,7 @@ use crate::servers::{Server, client, folder, member, until};
 use anyhow::{Context, Result};
 use sempre_folder::renew_log;
 use sempre_model::record::SyncSet;
-use sempre_postgres::{Error, check_parameter};
+use sempre_postgres::{Error, check_parameter, parameters::Configuration};
 use std::{collections::BTreeMap, fs};
 
 #[tokio::test]
@@ -61,7 +61,12 @@ async fn settings_are_in_force_and_nobody_else_s_win() -> Result<()> {
     let mut server = Server::new(root.path(), "a").await;
     let data = server.instance.layout.data_dir.clone();
     let own = fs::read_to_string(data.join("postgresql.conf"))?;
-    fs::write(data.join("postgresql.conf"), format!("{own}\nport = 1\nwork_mem = '7MB'\n"))?;
+    fs::write(
+        data.join("postgresql.conf"),
+        format!(
+            "{own}\nport = 1\nwork_mem = '7MB'\nwal_keep_size = 1GB\nsynchronous_commit = off\n"
+        ),
+    )?;
     fs::write(data.join("postgresql.auto.conf"), "synchronous_standby_names = '*'\nport = 2\n")?;
     let mut settings = server.primary_settings();
     settings.parameters.insert("log_statement".into(), r"ddl".into());
@@ -70,6 +75,7 @@ async fn settings_are_in_force_and_nobody_else_s_win() -> Result<()> {
     for (name, wanted) in [
         ("port", server.instance.port.to_string().as_str()),
         ("work_mem", "7MB"),
+        ("wal_keep_size", "1GB"),
         ("wal_log_hints", "on"),
         ("cluster_name", "a"),
         ("restart_after_crash", "off"),
@@ -82,6 +88,9 @@ async fn settings_are_in_force_and_nobody_else_s_win() -> Result<()> {
         );
         session.execute(&sql).await?;
     }
+    let sql = "DO $$BEGIN ASSERT (SELECT setting FROM pg_file_settings \
+               WHERE name = 'synchronous_commit' ORDER BY seqno DESC LIMIT 1) = 'on'; END$$";
+    session.execute(sql).await?;
     assert!(!fs::read_to_string(data.join("postgresql.auto.conf"))?.contains("port"));
     assert!(!server.instance.write_config(&settings).await?.any(), "nothing changed");
 
@@ -120,6 +129,64 @@ async fn settings_are_in_force_and_nobody_else_s_win() -> Result<()> {
     server.instance.check_parameters(&right).await?;
     settings.parameters.insert("fsync".into(), "off".into());
     assert!(matches!(server.instance.write_config(&settings).await, Err(Error::Parameter(_))));
+    Ok(())
+}
+
+#[tokio::test]
+async fn trial_start_rejects_what_would_stop_the_server_or_its_sessions() -> Result<()> {
+    let root = folder();
+    let mut server = Server::new(root.path(), "a").await;
+    let session = server.start(&server.primary_settings()).await?;
+    // An override on this member must not hide a value that fails on the others.
+    session.execute("ALTER SYSTEM SET shared_preload_libraries = 'auto_explain'").await?;
+    let instance = &server.instance;
+    let check = async |settings: &str, rules: &str| {
+        let pairs = settings.split_whitespace().filter_map(|setting| setting.split_once('='));
+        let parameters = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let next = Configuration { parameters, rules: rules.to_owned() };
+        let changed = next.changed_from(&BTreeMap::new());
+        let overridden = instance.overridden(&changed);
+        assert_eq!(overridden.is_empty(), !settings.contains("shared_preload"), "{settings}");
+        instance.check_change(&next, server.encryption, &changed).await
+    };
+    for (settings, cause) in [
+        ("shared_preload_libraries=auto_explain,missing", "\"missing\""),
+        ("session_preload_libraries=missing", "\"missing\""),
+        ("local_preload_libraries=auto_explain", "plugins/auto_explain"),
+        ("shared_preload_libraries=auto_explain auto_explain.log_format=csv", "log_format"),
+        ("max_connections=3", "superuser_reserved_connections"),
+        ("shared_buffers=7TB", "shared memory"),
+        ("ssl_min_protocol_version=TLSv1.3 ssl_max_protocol_version=TLSv1.2", "protocol version"),
+        ("ssl_key_file=PG_VERSION", "private key"),
+        ("unix_socket_permissions=0400", "agent cannot connect"),
+        ("work_mem=1mb", "Valid units"),
+        ("include=other.conf", "unrecognized"),
+    ] {
+        let rejection = check(settings, "").await?.context(settings)?;
+        assert!(!rejection.in_rules && rejection.reason.contains(cause), "{rejection:?}");
+    }
+    for rule in ["host all all all md5 map=x", "local all all ldap", "host all all all peer"] {
+        let rejection = check("", rule).await?.context(rule)?;
+        assert!(rejection.in_rules && rejection.reason.contains(rule), "{rejection:?}");
+    }
+    let good = "session_preload_libraries=auto_explain wal_level=logical app.name=x";
+    assert_eq!(check(good, "hostssl all all all cert").await?, None);
+    assert_eq!(fs::read_dir(instance.layout.config_dir.join("trial"))?.count(), 0);
+    assert!(session.is_primary().await?);
+    Ok(())
+}
+
+#[tokio::test]
+async fn logical_slot_keeps_wal_level_from_being_lowered() -> Result<()> {
+    let root = folder();
+    let mut server = Server::new(root.path(), "a").await;
+    let mut settings = server.primary_settings();
+    settings.parameters.insert("wal_level".into(), "logical".into());
+    let session = server.start(&settings).await?;
+    session.execute("SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')").await?;
+    server.stop();
+    let session = server.start(&server.primary_settings()).await?;
+    assert_eq!(session.logical_slots().await?.len(), 1);
     Ok(())
 }
 
