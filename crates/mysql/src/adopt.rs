@@ -21,10 +21,7 @@ use std::{
     path::PathBuf,
     time::Duration,
 };
-use tokio::{
-    process::Command,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 /// Recovery after a crash may take long. It ends by itself if it fails.
 const STARTS_WITHIN: Duration = Duration::from_secs(24 * 3_600);
@@ -93,7 +90,7 @@ impl Instance {
         let logged = self.old_log(options)?;
         let socket = self.layout.run_dir.join("old.sock");
         let log = self.layout.log_file.with_file_name("adopt.log");
-        let mut command = Command::new(self.installation.program(self.flavour().server())?);
+        let mut command = self.installation.command(self.flavour().server())?;
         command
             .arg(format!("--defaults-file={}", self.config_file().display()))
             .arg(self.tmp_dir_option())

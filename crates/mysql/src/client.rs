@@ -1,7 +1,7 @@
 //! A connection to a server: enough of the protocol for statements without parameters. Answers are
 //! small and in text. Nothing is encrypted: agents use the server's private socket.
 
-use crate::{Error, Flavour, Result};
+use crate::{Error, Flavour, Repairs, Result, access::session_settings};
 use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 
@@ -9,6 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 const PACKET_MAX: usize = 0x00ff_ffff;
 /// The largest answer, bytes: a stretch of a binary log with the statements of a bulk load.
 const ANSWER_MAX: usize = 64 << 20;
+const COM_QUIT: u8 = 1;
 
 /// The rows of an answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,6 +46,7 @@ pub struct Session {
     pub(crate) flavour: Flavour,
     /// The server's, where it is reached by its socket.
     pub(crate) process: Option<Pid>,
+    pub(crate) repairs: Repairs,
     /// An answer was not read to its end: what comes next does not belong to the next statement.
     is_amiss: bool,
 }
@@ -53,7 +55,15 @@ impl Session {
     /// Nothing has been said yet.
     pub(crate) fn begin(stream: Box<dyn Stream>) -> Self {
         let stream = BufReader::new(stream);
-        Self { stream, sequence: 0, flavour: Flavour::Mariadb, process: None, is_amiss: false }
+        let repairs = Repairs::default();
+        Self {
+            stream,
+            sequence: 0,
+            flavour: Flavour::Mariadb,
+            process: None,
+            repairs,
+            is_amiss: false,
+        }
     }
 
     /// What it goes over. The server says nothing by itself, so nothing of it is left in the buffer.
@@ -71,13 +81,30 @@ impl Session {
         self.flavour.words(text)
     }
 
-    /// Modes of the cluster's own change what a backslash and a quote mean.
-    pub(crate) async fn speak_plainly(&mut self) -> Result<()> {
-        self.run(["SET SESSION sql_mode = ''"]).await
+    /// The list to which repairs made through this session are added.
+    pub fn repairs(&self) -> &Repairs {
+        &self.repairs
+    }
+
+    /// Sets the session variables that the agent's statements rely on.
+    pub(crate) async fn set_up(&mut self) -> Result<()> {
+        self.run([session_settings(self.flavour)]).await
+    }
+
+    /// Closes the connection in a way that the server does not log as aborted.
+    pub async fn close(mut self) {
+        self.sequence = 0;
+        // The connection is closed either way.
+        let _ = self.write(&[COM_QUIT]).await;
     }
 
     /// Runs a statement, and has its rows.
     pub async fn query(&mut self, statement: &str) -> Result<Rows> {
+        self.query_bytes(statement.as_bytes()).await
+    }
+
+    /// The same for a statement in another character set than UTF-8.
+    pub(crate) async fn query_bytes(&mut self, statement: &[u8]) -> Result<Rows> {
         // So it stays if nobody waits for the answer any more.
         if std::mem::replace(&mut self.is_amiss, true) {
             return Err(broken("an earlier answer was not read to its end"));
@@ -87,10 +114,10 @@ impl Session {
         answer
     }
 
-    async fn ask(&mut self, statement: &str) -> Result<Rows> {
+    async fn ask(&mut self, statement: &[u8]) -> Result<Rows> {
         self.sequence = 0;
         let mut packet = vec![3];
-        packet.extend(statement.as_bytes());
+        packet.extend(statement);
         self.write(&packet).await?;
         match self.read_good().await?.first() {
             Some(0) => return Ok(Rows::default()),

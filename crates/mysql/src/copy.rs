@@ -14,7 +14,7 @@ use std::{
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    process::{Child, ChildStdin, ChildStdout, Command},
+    process::{Child, ChildStdin, ChildStdout},
 };
 
 /// Bytes of a piece.
@@ -38,7 +38,9 @@ impl Instance {
     pub fn begin_reading(&self, password: &str) -> Result<Source> {
         let log = self.layout.log_file.with_file_name("mariadb-backup.log");
         let file = fs::File::create(&log).map_err(Error::io("write", &log))?;
-        let mut child = Command::new(self.installation.program("mariadb-backup")?)
+        let mut child = self
+            .installation
+            .command("mariadb-backup")?
             .arg(format!("--defaults-file={}", self.config_file().display()))
             .args(["--backup", "--stream=mbstream", &format!("--user={ADMIN}")])
             .env("MYSQL_PWD", password)
@@ -61,7 +63,9 @@ impl Instance {
         let copy = self.growing(COPY)?;
         let dir = &copy.layout.data_dir;
         make_dir(dir)?;
-        let mut child = Command::new(self.installation.program("mbstream")?)
+        let mut child = self
+            .installation
+            .command("mbstream")?
             .arg("-x")
             .arg("-C")
             .arg(dir)
@@ -174,7 +178,7 @@ impl Target {
             return Err(Error::Program { program: "mbstream", why: status.to_string() });
         }
         let dir = &copy.layout.data_dir;
-        let mut prepare = Command::new(copy.installation.program("mariadb-backup")?);
+        let mut prepare = copy.installation.command("mariadb-backup")?;
         prepare.args(["--no-defaults", "--prepare"]).stdin(Stdio::null());
         prepare.arg(copy.tmp_dir_option());
         prepare.arg(format!("--target-dir={}", dir.display()));
@@ -184,6 +188,14 @@ impl Target {
         let text = fs::read_to_string(&path).map_err(Error::io("read", &path))?;
         // File, offset, GTID.
         let last: History = text.split_whitespace().nth(2).unwrap_or_default().parse()?;
+        // mariadb-backup records `gtid_current_pos`. After a reset of the binary log, that is the
+        // position at which the source stopped being a standby, and replication from there skips rows.
+        let surplus = last.beyond(history);
+        if !surplus.is_empty() {
+            return Err(Error::Unfit(format!(
+                "the clone has the position {surplus}, which is not in the binary log of its source ({history})"
+            )));
+        }
         copy.set_history(&history.until(&last))?;
         copy.replaces(&data_dir, system_identifier)
     }

@@ -162,8 +162,11 @@ impl Instance {
         marks.map_or(Ok(()), |marks| self.write_marks(&Marks { own: Some(last), ..marks }))
     }
 
-    /// Somebody wrote on this standby: it has transactions that its primary lacks, and is none to rely on.
+    /// Whether this standby has errant transactions or a [`fault`](Instance::fault), so that it must not be promoted.
     pub async fn is_astray(&self, session: &mut Session) -> Result<bool> {
+        if self.fault().is_some() {
+            return Ok(true);
+        }
         let known = match self.flavour() {
             // It writes with another number there.
             Flavour::Mariadb => return Ok(session.history().await?.before_standbys().is_some()),
@@ -184,6 +187,12 @@ impl Instance {
         };
         let received = session.status().await?.ok_or_else(unknown)?.received;
         if self.flavour() == Flavour::Mysql {
+            // A reset has removed transactions from the set.
+            if let Some(fault) = self.fault() {
+                return Err(Error::Unfit(format!(
+                    "the position of this standby is not known: {fault}"
+                )));
+            }
             let known = self.marks().and_then(|marks| marks.own).ok_or_else(unknown)?;
             return Ok(received.without_behind(&session.own_name().await?, known));
         }
@@ -249,7 +258,7 @@ pub(crate) fn is_in_use(log: &Path) -> Result<bool> {
     Ok(head[FLAGS_AT] & IN_USE != 0)
 }
 
-fn write_durably(path: &Path, bytes: &[u8]) -> Result<()> {
+pub(crate) fn write_durably(path: &Path, bytes: &[u8]) -> Result<()> {
     let new = path.with_extension("new");
     let written = File::create(&new).and_then(|mut file| {
         file.write_all(bytes)?;

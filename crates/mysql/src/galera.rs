@@ -30,7 +30,6 @@ use std::{
     process::Stdio,
     time::Duration,
 };
-use tokio::process::Command;
 
 /// How far behind its agent's port a member talks to its group.
 const GROUP_PORT: u16 = 1;
@@ -192,7 +191,7 @@ impl Instance {
     async fn recover_stand(&self) -> Result<Option<Stand>> {
         let log = self.layout.config_dir.join("recover.log");
         let _ = fs::remove_file(&log);
-        let mut command = Command::new(self.installation.program("mariadbd")?);
+        let mut command = self.installation.command("mariadbd")?;
         command
             .arg(format!("--defaults-file={}", self.config_file().display()))
             // By this it is found if its agent is killed.

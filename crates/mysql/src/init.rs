@@ -9,7 +9,6 @@ use crate::{
     quoted,
 };
 use std::{io::Write, process::Stdio};
-use tokio::process::Command;
 
 impl Instance {
     /// Makes an empty database with the agent's account. Its other administrators are the system's users `root` and the one
@@ -34,7 +33,7 @@ impl Instance {
         if self.flavour() == Flavour::Mysql {
             return self.initialize(&[], &administrators(user)).await;
         }
-        let mut command = Command::new(self.installation.program("mariadb-install-db")?);
+        let mut command = self.installation.command("mariadb-install-db")?;
         command
             .arg("--no-defaults")
             .arg(format!("--datadir={}", self.layout.data_dir.display()))

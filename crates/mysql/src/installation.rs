@@ -36,6 +36,9 @@ const MYSQL: Needs = Needs {
     packages: "MySQL's own packages have it, and mysql-server-core and mysql-client-core of Ubuntu 25.10 and Debian's unstable release; or name its folder by `bin_dir` in `[mysql]`",
 };
 
+/// The prefixes of the environment variables that the programs read.
+const ENVIRONMENT: [&str; 3] = ["MYSQL", "MARIADB", "LIBMYSQL"];
+
 /// The programs of one release.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Installation {
@@ -82,6 +85,20 @@ impl Installation {
     /// The server's release as it is installed now.
     pub(crate) fn release_now(&self) -> Result<(u32, u32)> {
         release_of(self.flavour, &self.program(self.flavour.server())?)
+    }
+
+    /// A command that runs a program without the environment and the login file from which the
+    /// programs of MariaDB and MySQL take defaults.
+    pub(crate) fn command(&self, name: &str) -> Result<tokio::process::Command> {
+        let mut command = tokio::process::Command::new(self.program(name)?);
+        for (variable, _) in std::env::vars_os() {
+            if ENVIRONMENT.iter().any(|prefix| variable.to_string_lossy().starts_with(prefix)) {
+                command.env_remove(variable);
+            }
+        }
+        // MySQL's programs read `~/.mylogin.cnf` even with `--no-defaults`.
+        command.env("MYSQL_TEST_LOGIN_FILE", "/nonexistent");
+        Ok(command)
     }
 
     /// Where a program is.

@@ -1,6 +1,6 @@
 //! One server: its folders, how it is started.
 
-use crate::{ADMIN, Error, Flavour, Installation, Result, Session, quoted};
+use crate::{ADMIN, Error, Flavour, Installation, Result, Shared, quoted};
 use sempre_folder::end_of_log;
 use sempre_model::{MemberId, NodeId};
 use std::{
@@ -18,6 +18,8 @@ const TAIL_BYTES: u64 = 64 << 10;
 /// What a server says that cannot take transactions back, and how many such lines it ends with.
 const NOT_TAKEN_BACK: &str = "Cannot truncate the binary log";
 const LINES_OF_RECOVERY: usize = 4;
+/// A start that fails with one of these in its log failed because of its data or its group.
+const OTHER_CAUSES: [&str; 3] = [NOT_TAKEN_BACK, "WSREP", "Plugin group_replication reported"];
 /// A server says this when it begins to start.
 const STARTS: &str = " as process ";
 /// Errors that follow from one that was named before them.
@@ -60,6 +62,8 @@ pub struct Instance {
     pub me: MemberId,
     /// Tells the ids of standbys apart.
     pub node: NodeId,
+    /// The state that its clones share.
+    pub shared: Shared,
 }
 
 /// A program with its arguments.
@@ -116,17 +120,10 @@ impl Instance {
         })
     }
 
-    /// The private connection.
-    pub async fn session(&self, password: &str) -> Result<Session> {
-        let mut session = Session::connect(&self.socket(), ADMIN, password).await?;
-        session.speak_plainly().await?;
-        Ok(session)
-    }
-
     /// A server that reads no configuration.
     pub(crate) fn server_alone(&self) -> Result<process::Command> {
         let flavour = self.flavour();
-        let mut command = process::Command::new(self.installation.program(flavour.server())?);
+        let mut command = self.installation.command(flavour.server())?;
         command
             .arg("--no-defaults")
             .arg(format!("--datadir={}", self.layout.data_dir.display()))
@@ -151,6 +148,13 @@ impl Instance {
         self.tail_log(LINES_OF_RECOVERY).iter().any(|line| line.contains(NOT_TAKEN_BACK))
     }
 
+    /// The errors of the last start, unless parameters are not their likely cause.
+    pub fn startup_error(&self) -> Option<String> {
+        let text = self.tail_log(LINES).join(" / ");
+        let has_other_cause = OTHER_CAUSES.iter().any(|cause| text.contains(cause));
+        (text.contains("ERROR") && !has_other_cause).then_some(text)
+    }
+
     /// The last lines of the server's log that say what is wrong; without any, its last ones.
     pub fn tail_log(&self, lines: usize) -> Vec<String> {
         let text = end_of_log(&self.layout.log_file, TAIL_BYTES).unwrap_or_default();
@@ -162,7 +166,7 @@ pub(crate) fn make_dir(dir: &Path) -> Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::io("make", dir))
 }
 
-fn last_words(text: &str, lines: usize) -> Vec<String> {
+pub(crate) fn last_words(text: &str, lines: usize) -> Vec<String> {
     // What was wrong before its last start may be right by now.
     let text = text.rsplit_once(STARTS).map_or(text, |(_, since)| since);
     let says_more = |line: &str| !CONSEQUENCES.iter().any(|known| line.contains(known));

@@ -15,6 +15,14 @@
 //! | `init` | an empty database |
 //! | `settings` | its configuration file |
 //! | `client`, `login` | a connection to it |
+//! | `access` | the agent's connections, and its reserve connection |
+//! | `accounts` | repairs of the agent's and the replication accounts |
+//! | `health` | the state that the periodic audit reads |
+//! | `reset` | detection and repair of a reset binary log |
+//! | `schedule` | scheduled events, which follow the primary |
+//! | `blockers` | locks and delays that hold up a standby |
+//! | `validate` | checks of parameters with the server |
+//! | `effective` | the effective settings of a server before adoption |
 //! | `standby`, `primary` | what is asked of it in either role |
 //! | `stop` | how a standby stops at once |
 //! | `busy` | whether its clients have something under way |
@@ -37,13 +45,17 @@
 //! | `tables` | tables that it cannot keep safe |
 //! | `traces` | what became of a COMMIT that was not answered |
 
+mod access;
+mod accounts;
 mod adopt;
 mod binlog;
+mod blockers;
 mod busy;
 mod client;
 mod clone;
 mod copy;
 mod disk;
+mod effective;
 mod error;
 mod events;
 mod flavour;
@@ -51,6 +63,7 @@ mod galera;
 mod group;
 mod group_replication;
 pub mod gtid;
+mod health;
 mod init;
 mod installation;
 mod instance;
@@ -61,8 +74,10 @@ mod parameters;
 mod primary;
 mod private;
 mod relay;
+mod reset;
 mod running;
 mod salvage;
+mod schedule;
 mod set;
 mod settings;
 mod standby;
@@ -72,7 +87,10 @@ mod strays;
 mod tables;
 mod traces;
 mod unapplied;
+mod validate;
 
+pub use access::{Repairs, Shared};
+pub use accounts::Definitions;
 pub use adopt::Old;
 pub use busy::Busy;
 pub use client::{Rows, Session};
@@ -84,11 +102,13 @@ pub use galera::Stand;
 pub use group::{GroupSettings, GroupWatch, Peer};
 pub use group_replication::Others;
 pub use gtid::History;
+pub use health::{Health, StandbyHealth};
 pub use installation::Installation;
 pub use instance::{Command, Instance, Layout};
 pub use observe::{Watch, flushed};
 pub use options::{Options, filters, outside, shared};
-pub use parameters::check_parameter;
+pub use parameters::{Outcome, check_parameter};
+pub use schedule::{EventPlan, scheduler_wanted};
 pub use set::Set;
 pub use settings::{Recovery, Settings};
 pub use standby::{Link, Upstream};

@@ -36,6 +36,8 @@ fn heartbeats(flavour: Flavour) -> &'static str {
 }
 /// Commits that were acknowledged; those that wait; standbys that may acknowledge.
 const COMMITS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Rpl_semi_sync_master_yes_tx', 'Rpl_semi_sync_master_wait_sessions', 'Rpl_semi_sync_master_clients')";
+/// The commit time on the primary of the last transaction that MySQL applied, ms since 1970.
+const LAST_COMMIT: &str = "SELECT FLOOR(1000 * UNIX_TIMESTAMP(MAX(LAST_APPLIED_TRANSACTION_ORIGINAL_COMMIT_TIMESTAMP))) FROM performance_schema.replication_applier_status_by_worker";
 /// Standbys that receive.
 const RECEIVERS: &str =
     "SELECT USER, HOST FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
@@ -65,6 +67,8 @@ pub struct Watch {
     tables: Tables,
     /// The last transactions outside our domain.
     elsewhere: String,
+    /// The applied position at which the last commit time was read, and that time.
+    last_commit: (Lsn, Option<u64>),
 }
 
 impl Watch {
@@ -87,6 +91,7 @@ impl Watch {
             receivers: BTreeMap::new(),
             tables: Tables::new(instance, password, Topology::Standbys),
             elsewhere: String::new(),
+            last_commit: (Lsn(0), None),
         })
     }
 
@@ -111,6 +116,8 @@ impl Watch {
             tracing::error!(
                 "somebody changed the `server_id` of this standby: it has its own again. A standby leaves out what comes from a server of its own number, so this one may lack rows: give it a fresh copy with `sempre reinit`"
             );
+            let text = "`server_id` of this standby was changed and has been set back; the standby may lack rows, so clone it again with `sempre reinit`";
+            self.session.repairs().report("restore-setting", text.into());
             writes = false;
         }
         self.session.set_back(&own).await?;
@@ -127,11 +134,14 @@ impl Watch {
         database.role = Role::Standby;
         if let Some(status) = self.session.status().await? {
             let heartbeats = self.session.query(heartbeats(self.session.flavour())).await?;
+            database.replication_error = self.instance.fault().or_else(|| status.error());
+            database.replay.paused = status.is_paused() && status.is_receiver_running();
+            database.replay.last_commit_unix_ms = self.last_commit(lsn).await?;
             self.receives(status, heartbeats.get("Value"), &mut database);
             if self.instance.is_astray(&mut self.session).await? {
                 // So nobody counts it, and it gets a fresh copy.
                 database.streaming_from = None;
-                if self.session.flavour() == Flavour::Mysql {
+                if self.session.flavour() == Flavour::Mysql && self.instance.fault().is_none() {
                     // Commits may wait for it until then, and what was written here is none of them.
                     let received = self.instance.received(&mut self.session).await?;
                     (database.timeline, database.lsn) = received.end();
@@ -139,6 +149,18 @@ impl Watch {
             }
         }
         Ok(database)
+    }
+
+    /// The commit time of the last applied transaction. MariaDB does not report it.
+    async fn last_commit(&mut self, applied: Lsn) -> Result<Option<u64>> {
+        let (read_at, time) = self.last_commit;
+        // The position counts a transaction before it commits, so the time is read until it stays.
+        if self.session.flavour() == Flavour::Mysql && read_at != applied {
+            let now =
+                self.session.query(LAST_COMMIT).await?.value().parse().ok().filter(|ms| *ms > 0);
+            self.last_commit = (if now == time { applied } else { read_at }, now);
+        }
+        Ok(self.last_commit.1)
     }
 
     fn receives(&mut self, status: Status, heartbeats: &str, database: &mut Database) {

@@ -2,19 +2,24 @@
 
 use crate::{Error, Flavour, Instance, Result, check_parameter, parameters::is_filter};
 use std::{collections::BTreeMap, path::Path, process::Stdio};
-use tokio::process::Command;
 
 /// What an option file says of a server's places, and of how it is started, is not the cluster's business.
-const OF_ONE_SERVER: [&str; 10] = [
+const OF_ONE_SERVER: [&str; 16] = [
     "basedir",
     "chroot",
     "console",
     "daemonize",
+    "defaults_extra_file",
+    "defaults_file",
+    "defaults_group_suffix",
+    "grant_tables",
     "init_file",
     "log_basename",
     "log_error",
+    "no_defaults",
     "plugin_dir",
     "tc_heuristic_recover",
+    "upgrade",
     "user",
 ];
 /// Where a server has a part of its data, if not in the data directory. A fresh copy has everything there.
@@ -46,7 +51,9 @@ impl Instance {
         };
         let (major, minor) = self.installation.release;
         let of_release = groups.iter().map(|group| format!("{group}-{major}.{minor}"));
-        let output = Command::new(self.installation.program(program)?)
+        let output = self
+            .installation
+            .command(program)?
             .arg(format!("--defaults-file={}", file.display()))
             .args(groups)
             .args(of_release)
@@ -62,7 +69,7 @@ impl Instance {
     }
 }
 
-fn parse(lines: &str) -> Options {
+pub(crate) fn parse(lines: &str) -> Options {
     let mut options = Options::new();
     for (name, value) in lines.lines().filter_map(option) {
         if name != PLUGINS && name != "plugin_load" {

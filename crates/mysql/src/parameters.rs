@@ -1,20 +1,20 @@
 //! Parameters that the cluster's configuration sets: in force at once where the server can do that.
 
 use crate::{
-    Error, Instance, Result, Session,
+    Error, Result, Session,
     options::{PLUGINS, is_place},
     quoted,
-    settings::OWN,
+    schedule::SCHEDULER,
+    settings::{OWN, usual_value},
 };
-use std::{collections::BTreeMap, process::Stdio};
-use tokio::process::Command;
+use std::collections::BTreeMap;
 
 /// The server says: it can only be set at its start.
 const ONLY_AT_START: u16 = 1238;
 /// It says: there is no such parameter.
 const UNKNOWN: u16 = 1193;
-/// Its program says, before it names the value and the parameter: this is none for it.
-const NO_VALUE: &str = "Error while setting value";
+/// MariaDB sets the parameter only while replication is stopped.
+const ONLY_WITHOUT_REPLICATION: u16 = 1198;
 
 /// What begins like this says who is in a group, and how they talk.
 const GROUP: [&str; 25] = [
@@ -95,7 +95,7 @@ pub fn check_parameter(name: &str, value: &str) -> std::result::Result<(), Strin
 }
 
 /// As a value in a statement: numbers, also such as `64M`, are no texts.
-fn literal(value: &str) -> String {
+pub(crate) fn literal(value: &str) -> String {
     let (number, factor) = match value.trim().to_ascii_uppercase() {
         text if text.ends_with('K') => (text[..text.len() - 1].to_owned(), 1u64 << 10),
         text if text.ends_with('M') => (text[..text.len() - 1].to_owned(), 1 << 20),
@@ -109,59 +109,102 @@ fn literal(value: &str) -> String {
     if is_fraction { value.trim().to_owned() } else { quoted(value) }
 }
 
-impl Instance {
-    /// What the server's own program says of the first value that it cannot read, and would not start with. Whether
-    /// values fit the data and the machine shows only at a start.
-    pub async fn unreadable(&self, all: &BTreeMap<String, String>) -> Result<Option<String>> {
-        let program = self.installation.program(self.flavour().server())?;
-        let mut read = Command::new(&program);
-        // It reads its options, shows its help and ends: no data are of use for that.
-        let nowhere = self.layout.config_dir.display();
-        read.arg("--no-defaults")
-            .arg(format!("--datadir={nowhere}"))
-            .arg(format!("--tmpdir={nowhere}"))
-            .args(all.iter().map(|(name, value)| format!("--loose-{name}={value}")))
-            .args(["--verbose", "--help"])
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .kill_on_drop(true);
-        let output = read.output().await.map_err(Error::io("run", &program))?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        Ok(said.lines().find_map(|line| line.find(NO_VALUE).map(|at| line[at..].to_owned())))
-    }
+/// The outcome of setting the cluster's parameters in a running server.
+#[derive(Clone, Debug, Default)]
+pub struct Outcome {
+    /// The parameters that wait for a restart.
+    pub waiting: Vec<String>,
+    /// The parameters that the server refused, with its message.
+    pub refused: Vec<(String, String)>,
+    /// The parameters that were set: the requested value, and the value as the server shows it.
+    values: BTreeMap<String, (String, String)>,
+}
+
+/// Whether `SET GLOBAL` sets it. `init_connect` goes with [`Session::admit`], the scheduler runs only
+/// on the primary, and the list of plugins is no variable.
+fn is_set_directly(name: &str) -> bool {
+    !["init_connect", SCHEDULER, PLUGINS].contains(&name)
 }
 
 impl Session {
-    /// Sets all of them, but for `init_connect`, which goes with [`Session::admit`], and plugins, which are no variable.
-    /// The names of those that wait for a restart.
-    pub async fn set_parameters(&mut self, all: &BTreeMap<String, String>) -> Result<Vec<String>> {
-        let mut waiting = Vec::new();
-        for (name, value) in
-            all.iter().filter(|(name, _)| *name != "init_connect" && *name != PLUGINS)
-        {
-            let set = format!("SET GLOBAL {name} = {}", literal(value));
-            match self.query(&set).await {
-                Ok(_) => {}
-                Err(Error::Server { code: ONLY_AT_START, .. }) => {
-                    let now = self.query(&format!("SELECT @@global.{name}")).await?;
-                    if !is_same(now.value(), value) {
-                        waiting.push(name.clone());
+    /// Sets the parameters that can change while the server runs.
+    pub async fn set_parameters(&mut self, all: &BTreeMap<String, String>) -> Result<Outcome> {
+        let mut outcome = Outcome::default();
+        for (name, value) in all.iter().filter(|(name, _)| is_set_directly(name)) {
+            let variable = if name == "default_time_zone" { "time_zone" } else { name };
+            match self.query(&format!("SET GLOBAL {variable} = {}", literal(value))).await {
+                Ok(_) => {
+                    let shown = self.global(variable).await?;
+                    outcome.values.insert(variable.to_owned(), (value.clone(), shown));
+                }
+                Err(Error::Server { code: ONLY_AT_START | ONLY_WITHOUT_REPLICATION, .. }) => {
+                    if !is_same(&self.global(name).await?, value) {
+                        outcome.waiting.push(name.clone());
                     }
                 }
                 Err(Error::Server { code: UNKNOWN, message }) => {
                     match self.runs_plugin(name).await? {
-                        Some(runs) if runs == is_same(value, "OFF") => waiting.push(name.clone()),
+                        Some(runs) if runs == is_same(value, "OFF") => {
+                            outcome.waiting.push(name.clone());
+                        }
                         Some(_) => {}
-                        None => tracing::warn!(name, message, "a parameter has no effect"),
+                        None => tracing::warn!(name, message, "a parameter is no server variable"),
                     }
                 }
                 Err(Error::Server { message, .. }) => {
-                    tracing::warn!(name, value, message, "a parameter keeps its old value");
+                    // An option file accepts spellings that a statement does not, such as `yes`.
+                    if !self.global(variable).await.is_ok_and(|now| is_same(&now, value)) {
+                        outcome.refused.push((name.clone(), message));
+                    }
                 }
                 Err(other) => return Err(other),
             }
         }
-        Ok(waiting)
+        let is_disabled = |value: &str| value.eq_ignore_ascii_case("DISABLED");
+        let wanted = all.get(SCHEDULER).is_some_and(|value| is_disabled(value));
+        if is_disabled(&self.global(SCHEDULER).await?) != wanted {
+            outcome.waiting.push(SCHEDULER.into());
+        }
+        Ok(outcome)
+    }
+
+    /// Gives a parameter that was removed its default. False if that needs a restart.
+    pub async fn reset_parameter(&mut self, name: &str) -> Result<bool> {
+        if !is_set_directly(name) {
+            return Ok(name != PLUGINS);
+        }
+        let value = usual_value(self.flavour, name).map_or("DEFAULT".into(), literal);
+        let variable = if name == "default_time_zone" { "time_zone" } else { name };
+        match self.query(&format!("SET GLOBAL {variable} = {value}")).await {
+            Ok(_) => Ok(true),
+            Err(Error::Server { .. }) => Ok(false),
+            Err(other) => Err(other),
+        }
+    }
+
+    /// The parameters of `wanted` that were changed since `outcome`, with their present values.
+    pub async fn overridden(
+        &mut self,
+        outcome: &Outcome,
+        wanted: &BTreeMap<String, String>,
+    ) -> Result<Vec<(String, String)>> {
+        let is_current =
+            |(name, (asked, _)): &(&String, &(String, String))| wanted.get(*name) == Some(asked);
+        let set: Vec<_> = outcome.values.iter().filter(is_current).collect();
+        if set.is_empty() {
+            return Ok(Vec::new());
+        }
+        let columns: Vec<_> = set.iter().map(|(name, _)| format!("@@global.{name}")).collect();
+        let row = self.query(&format!("SELECT {}", columns.join(", "))).await?.rows.pop();
+        let now = row.into_iter().flatten().map(Option::unwrap_or_default);
+        let differs = set.into_iter().zip(now).filter_map(|((name, (asked, shown)), now)| {
+            (now != *shown && !is_same(&now, asked)).then(|| (name.clone(), now))
+        });
+        Ok(differs.collect())
+    }
+
+    async fn global(&mut self, name: &str) -> Result<String> {
+        Ok(self.query(&format!("SELECT @@global.{name}")).await?.value().to_owned())
     }
 
     /// Is the plugin of this name at work? An option by its name says so, such as `mysql_native_password` of MySQL 8.4,
@@ -176,8 +219,8 @@ impl Session {
 /// Does a server that says `now` have what was asked for?
 pub(crate) fn is_same(now: &str, asked: &str) -> bool {
     let switch = |text: &str| match text.to_ascii_lowercase().as_str() {
-        "on" | "true" | "1" => "1".to_owned(),
-        "off" | "false" | "0" => "0".to_owned(),
+        "on" | "true" | "yes" | "1" => "1".to_owned(),
+        "off" | "false" | "no" | "0" => "0".to_owned(),
         other => literal(other),
     };
     switch(now) == switch(asked)

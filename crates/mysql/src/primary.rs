@@ -5,8 +5,8 @@
 //! primary locks the one that is not due. Accounts are each server's own: nothing of them is replicated.
 
 use crate::{
-    Error, Flavour, Instance, Result, Session, account, gtid::History, member_of, quoted, set,
-    settings::CLOSED, standby::accounts,
+    Error, Flavour, Instance, Result, Session, account, accounts::replication_account,
+    gtid::History, member_of, quoted, set, settings::CLOSED, standby::accounts,
 };
 use sempre_model::{Generation, MemberId, SyncSet, Timeline};
 use std::{collections::BTreeMap, time::Duration};
@@ -31,21 +31,9 @@ impl Session {
     /// The accounts by which `members` replicate; those of others go.
     pub async fn make_accounts(&mut self, members: &[MemberId], password: &str) -> Result<()> {
         let known = self.accounts().await?;
-        // The second keeps `init_connect` away from them; MySQL's members also copy by them, and talk in a group.
-        let rights = match self.flavour {
-            Flavour::Mariadb => "CONNECTION ADMIN",
-            Flavour::Mysql => "CONNECTION_ADMIN, BACKUP_ADMIN, GROUP_REPLICATION_STREAM",
-        };
         let mut statements = Vec::new();
         for (_, account) in accounts(members).filter(|(_, a)| !known.contains_key(a)) {
-            let who = format!("{}@'%'", quoted(&account));
-            let password = quoted(password);
-            // The certificate is of the cluster's authority.
-            statements.push(format!(
-                "CREATE USER {who} IDENTIFIED BY {password} REQUIRE X509 PASSWORD EXPIRE NEVER"
-            ));
-            statements.push(format!("GRANT REPLICATION SLAVE ON *.* TO {who}"));
-            statements.push(format!("GRANT {rights} ON *.* TO {who}"));
+            statements.extend(replication_account(self.flavour, &account, password));
         }
         for account in known.keys() {
             if member_of(account).is_some_and(|member| !members.contains(&member)) {
@@ -87,7 +75,7 @@ impl Session {
     }
 
     /// The accounts of members, and whether each is locked.
-    async fn accounts(&mut self) -> Result<BTreeMap<String, bool>> {
+    pub(crate) async fn accounts(&mut self) -> Result<BTreeMap<String, bool>> {
         let (locked, table) = match self.flavour {
             Flavour::Mariadb => ("JSON_VALUE(Priv, '$.account_locked')", "global_priv"),
             Flavour::Mysql => ("account_locked = 'Y'", "user"),
@@ -198,7 +186,7 @@ impl Session {
     }
 
     /// Ends the connections of clients: of everybody but members, agents and the server itself.
-    pub(crate) async fn send_clients_away(&mut self) -> Result<()> {
+    pub async fn send_clients_away(&mut self) -> Result<()> {
         let found = self.query(&format!("SELECT ID {OF_CLIENTS}")).await?;
         self.kill(&found.rows).await;
         Ok(())
@@ -254,7 +242,7 @@ fn connections_of(users: &[String]) -> String {
 }
 
 /// Where connections of clients are listed.
-pub(crate) const OF_CLIENTS: &str = "FROM information_schema.PROCESSLIST WHERE USER NOT LIKE 'sempre%' AND USER NOT IN ('system user', 'event_scheduler')";
+pub(crate) const OF_CLIENTS: &str = "FROM information_schema.PROCESSLIST WHERE USER NOT LIKE 'sempre\\_%sync\\_%' AND USER NOT IN ('sempre', 'system user', 'event_scheduler')";
 
 impl Instance {
     /// A standby that has applied all it received becomes the primary of `generation`. Nobody writes

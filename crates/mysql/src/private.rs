@@ -40,7 +40,7 @@ impl Private {
         loop {
             match Session::connect(socket, user, password).await {
                 Ok(mut session) => {
-                    session.speak_plainly().await?;
+                    session.set_up().await?;
                     return Ok(Self { server, session });
                 }
                 Err(error) if Instant::now() >= ends => return Err(error),

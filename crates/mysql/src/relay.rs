@@ -6,6 +6,7 @@
 
 use crate::{
     ADMIN, Error, Instance, Result, Session,
+    access::session_settings,
     instance::{finish, succeeded},
     unapplied,
 };
@@ -15,7 +16,7 @@ use std::{
     path::{Path, PathBuf},
     process::Stdio,
 };
-use tokio::{process, task::spawn_blocking};
+use tokio::task::spawn_blocking;
 
 /// The client names the server's own errors like this, and those of the connection with a 2.
 const REFUSED: &str = "ERROR 1";
@@ -84,17 +85,18 @@ impl Instance {
     /// Runs all that is in a log.
     async fn run_log(&self, log: &Path, password: &str) -> Result<()> {
         let reader = "mariadb-binlog";
-        let mut read = process::Command::new(self.installation.program(reader)?);
+        let mut read = self.installation.command(reader)?;
         read.arg("--no-defaults").arg(log).kill_on_drop(true);
         read.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut read = read.spawn().map_err(Error::io("run", reader))?;
         let output = read.stdout.take().ok_or_else(|| Error::Connection("no output".into()))?;
         let output: Stdio = output.try_into().map_err(Error::io("run", reader))?;
-        let mut apply = process::Command::new(self.installation.program("mariadb")?);
+        let mut apply = self.installation.command("mariadb")?;
         apply
             .args(["--no-defaults", "--batch", "--binary-mode"])
             .arg(format!("--max-allowed-packet={STATEMENT_MAX}"))
             .arg(format!("--socket={}", self.socket().display()))
+            .arg(format!("--init-command={}", session_settings(self.flavour())))
             .arg(format!("--user={ADMIN}"))
             .env("MYSQL_PWD", password)
             .stdin(output);

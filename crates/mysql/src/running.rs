@@ -19,6 +19,12 @@ const APPLIES_WITHIN: Duration = Duration::from_secs(600);
 /// Between two looks at how far it has come.
 const POLL: Duration = Duration::from_millis(50);
 
+/// The accounts that may log in through the socket without a password: this process's user and `root`.
+pub(crate) fn system_users() -> Vec<String> {
+    let me = User::from_uid(geteuid()).ok().flatten().map(|user| user.name);
+    me.into_iter().chain(["root".to_owned()]).collect()
+}
+
 impl Instance {
     /// Waits until the replica that runs on these data has applied all that it has received by now. The transactions that it has
     /// then.
@@ -50,13 +56,12 @@ impl Instance {
 
     /// By its socket, without a password: as the system user that its files belong to, whom MariaDB lets in by itself, or as
     /// `root`.
-    async fn enter_running(&self, options: &Options) -> Result<Session> {
+    pub(crate) async fn enter_running(&self, options: &Options) -> Result<Session> {
         let dir = &self.layout.data_dir;
         let named = options.get("socket").map(String::as_str);
         let sockets = named.into_iter().chain(SOCKETS).map(|socket| dir.join(socket));
         let sockets: Vec<PathBuf> = sockets.filter(|socket| socket.exists()).collect();
-        let me = User::from_uid(geteuid()).ok().flatten().map(|user| user.name);
-        let users: Vec<String> = me.into_iter().chain(["root".to_owned()]).collect();
+        let users = system_users();
         let mut refused = None;
         for socket in &sockets {
             for user in &users {
@@ -86,7 +91,7 @@ impl Instance {
 
 impl Session {
     /// The transactions of a server that may not log what it applies as a replica.
-    async fn applied(&mut self) -> Result<History> {
+    pub(crate) async fn applied(&mut self) -> Result<History> {
         let logged = self.committed().await?;
         if self.flavour == Flavour::Mysql {
             return Ok(logged);

@@ -2,7 +2,7 @@
 
 use crate::{Error, History, Instance, Result, binlog, instance::finish};
 use std::{path::PathBuf, process::Stdio};
-use tokio::{process::Command, task::spawn_blocking};
+use tokio::task::spawn_blocking;
 
 impl Instance {
     /// Saves the transactions that a MariaDB has written behind this one, in whatever domain, as statements that
@@ -36,7 +36,7 @@ impl Instance {
     async fn save(&self, name: &str, only: &str, logs: &[PathBuf]) -> Result<PathBuf> {
         let path = self.layout.salvage_dir.join(format!("{name}.sql"));
         let reader = self.flavour().log_reader();
-        let mut read = Command::new(self.installation.program(reader)?);
+        let mut read = self.installation.command(reader)?;
         read.args(["--no-defaults", "--verbose", only]);
         read.arg(format!("--result-file={}", path.display()));
         read.args(logs).stdin(Stdio::null());

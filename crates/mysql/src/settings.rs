@@ -1,7 +1,7 @@
 //! The server's configuration file. Written before each start; what changes while the server runs is
 //! set in it by statements.
 
-use crate::{Error, Flavour, Instance, Result, gtid, set};
+use crate::{Error, Flavour, Instance, Result, gtid, schedule::SCHEDULER, set};
 use sempre_model::Generation;
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf};
 
@@ -33,7 +33,7 @@ pub struct Settings {
 }
 
 /// Parameters that are sempre's own. Those of semi-synchronous commit and of TLS are, too.
-pub(crate) const OWN: [&str; 41] = [
+pub(crate) const OWN: [&str; 45] = [
     "bind_address",
     "binlog_format",
     "binlog_order_commits",
@@ -46,6 +46,7 @@ pub(crate) const OWN: [&str; 41] = [
     "gtid_strict_mode",
     "init_rpl_role",
     "innodb_flush_log_at_trx_commit",
+    "innodb_read_only",
     "log_bin",
     "log_error",
     "log_replica_updates",
@@ -62,15 +63,18 @@ pub(crate) const OWN: [&str; 41] = [
     "replica_preserve_commit_order",
     "report_host",
     "server_id",
+    "skip_grant_tables",
     "skip_log_bin",
     "skip_networking",
     "skip_replica_start",
     "skip_slave_start",
+    "skip_ssl",
     "slave_net_timeout",
     "slave_parallel_type",
     "slave_preserve_commit_order",
     "socket",
     "sql_log_bin",
+    "ssl",
     "super_read_only",
     "sync_binlog",
     "sync_relay_log",
@@ -103,6 +107,15 @@ pub(crate) const USUAL_IN_MYSQL: [(&str, &str); 5] = [
     ("performance_schema", "0"),
     ("secure_file_priv", "NULL"),
 ];
+
+/// The agent's default for a parameter, if it differs from the server's.
+pub(crate) fn usual_value(flavour: Flavour, name: &str) -> Option<&'static str> {
+    let of_flavour = match flavour {
+        Flavour::Mariadb => &USUAL_IN_MARIADB[..],
+        Flavour::Mysql => &USUAL_IN_MYSQL[..],
+    };
+    USUAL.iter().chain(of_flavour).find(|(known, _)| *known == name).map(|(_, value)| *value)
+}
 
 /// What only MariaDB has to be told.
 const MARIADB: [(&str, &str); 2] = [
@@ -255,6 +268,10 @@ pub(crate) fn written<N: std::fmt::Display>(
     }
     for (name, value) in musts {
         let _ = writeln!(text, "{name} = {value}");
+    }
+    // The agent starts the scheduler on the member that takes writes.
+    if !parameters.get(SCHEDULER).is_some_and(|value| value.eq_ignore_ascii_case("DISABLED")) {
+        let _ = writeln!(text, "{SCHEDULER} = OFF");
     }
     text
 }

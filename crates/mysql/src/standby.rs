@@ -11,6 +11,20 @@ const POLL: Duration = Duration::from_millis(5);
 const HEARTBEAT: &str = "0.25";
 /// Its binary logs do not have what this server has, or do not go back that far: MariaDB's number, MySQL's.
 const NOT_IN_ITS_LOGS: [u32; 2] = [1236, 13114];
+/// The columns of the replication status that list filters.
+const FILTERS: [&str; 9] = [
+    "Replicate_Do_DB",
+    "Replicate_Ignore_DB",
+    "Replicate_Do_Table",
+    "Replicate_Ignore_Table",
+    "Replicate_Wild_Do_Table",
+    "Replicate_Wild_Ignore_Table",
+    "Replicate_Ignore_Server_Ids",
+    "Replicate_Do_Domain_Ids",
+    "Replicate_Ignore_Domain_Ids",
+];
+/// MariaDB received a GTID with a lower number than it has: the primary's binary log was reset.
+const OUT_OF_ORDER: u32 = 1950;
 
 /// From whom a standby receives.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +70,10 @@ pub(crate) struct Status {
     pub(crate) news: String,
     /// All that it received, applied or not.
     pub(crate) received: History,
+    /// The configured replication delay, seconds.
+    pub(crate) delay_s: u64,
+    /// A replication filter is set.
+    pub(crate) is_filtered: bool,
 }
 
 impl Session {
@@ -106,6 +124,8 @@ impl Session {
             has_received: get("Master_Server_Id") != "0" && rows.get("Auto_Position") == "1",
             news: received.clone() + " " + &get("Read_Master_Log_Pos"),
             received: received.parse()?,
+            delay_s: get("SQL_Delay").parse().unwrap_or_default(),
+            is_filtered: FILTERS.iter().any(|column| !rows.get(column).is_empty()),
         }))
     }
 
@@ -143,6 +163,25 @@ pub(crate) fn history_of(flavour: Flavour) -> &'static str {
 }
 
 impl Status {
+    pub(crate) fn is_receiver_running(&self) -> bool {
+        self.receives != "No"
+    }
+
+    /// An operator stopped the applier.
+    pub(crate) fn is_paused(&self) -> bool {
+        !self.applies && self.applying.0 == 0
+    }
+
+    /// Why replication fails, in the server's words.
+    pub(crate) fn error(&self) -> Option<String> {
+        match self.link() {
+            Link::Streams | Link::Off => None,
+            Link::Connects(why) | Link::Diverged(why) | Link::Broken(why) => {
+                Some(why).filter(|why| !why.is_empty())
+            }
+        }
+    }
+
     pub(crate) fn link(&self) -> Link {
         if self.applying.0 != 0 {
             return Link::Broken(self.applying.1.clone());
@@ -167,6 +206,14 @@ impl Instance {
     ) -> Result<()> {
         let ends = Instant::now() + within;
         let mut status = session.status().await?;
+        if status.as_ref().is_some_and(|status| status.delay_s > 0) {
+            session.remove_delay().await?;
+            status = session.status().await?;
+        }
+        if let Some((OUT_OF_ORDER, why)) = status.as_ref().map(|status| &status.applying) {
+            // It may have acknowledged that transaction, and its position does not show it.
+            return Err(Error::NotApplied(why.clone()));
+        }
         if !status.as_ref().is_some_and(|status| status.applies) {
             // It was started again, or applying was stopped.
             match session.flavour {
@@ -210,7 +257,9 @@ impl Instance {
         self.settle(session, password, settle).await?;
         let file = |name: &str| quoted(&self.layout.tls_dir.join(name).display().to_string());
         let (change, position) = match session.flavour {
-            Flavour::Mariadb => ("CHANGE MASTER TO", "MASTER_USE_GTID = slave_pos"),
+            Flavour::Mariadb => {
+                ("CHANGE MASTER TO", "MASTER_USE_GTID = slave_pos, MASTER_DELAY = 0")
+            }
             // It never gives up.
             Flavour::Mysql => (
                 "CHANGE REPLICATION SOURCE TO",

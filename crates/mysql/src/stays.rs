@@ -4,18 +4,24 @@
 use crate::{Flavour, Result, Rows, Session, parameters::is_same, quoted};
 
 /// Those that are the same on every server, in MariaDB's words.
-const STAYS: [(&str, &str); 5] = [
+const STAYS: [(&str, &str); 6] = [
     // Statements may do something else on a standby.
     ("binlog_format", "ROW"),
     // What is acknowledged is on the disk.
     ("sync_binlog", "1"),
+    ("sync_relay_log", "1"),
     ("innodb_flush_log_at_trx_commit", "1"),
     // Nobody sees a transaction that no standby has.
     ("rpl_semi_sync_master_wait_point", "AFTER_SYNC"),
     ("rpl_semi_sync_master_wait_no_slave", "1"),
 ];
-/// Positions count the transactions of one domain; MySQL has none.
-const STAYS_IN_MARIADB: [(&str, &str); 1] = [("gtid_domain_id", "0")];
+/// Positions count the transactions of one domain, in order.
+const STAYS_IN_MARIADB: [(&str, &str); 2] = [("gtid_domain_id", "0"), ("gtid_strict_mode", "1")];
+/// Positions count transactions, so there must be no gaps.
+const STAYS_IN_MYSQL: [(&str, &str); 1] = [("binlog_order_commits", "1")];
+/// The same for a member of a MySQL group. The watcher of a Galera member has its own.
+const STAYS_IN_GROUP: [&str; 4] =
+    ["sync_binlog", "sync_relay_log", "innodb_flush_log_at_trx_commit", "binlog_order_commits"];
 const PATIENCE: &str = "rpl_semi_sync_master_timeout";
 const WAITS: &str = "rpl_semi_sync_master_enabled";
 /// MySQL alone waits for more than one.
@@ -35,7 +41,7 @@ impl Flavour {
 fn all_that_stay(flavour: Flavour) -> impl Iterator<Item = (&'static str, &'static str)> {
     let more = match flavour {
         Flavour::Mariadb => &STAYS_IN_MARIADB[..],
-        Flavour::Mysql => &[],
+        Flavour::Mysql => &STAYS_IN_MYSQL[..],
     };
     STAYS.iter().chain(more).copied()
 }
@@ -74,10 +80,27 @@ impl Session {
         Ok(())
     }
 
-    pub(crate) async fn put_back(&mut self, name: &'static str, due: &str) -> Result<()> {
+    /// Sets back the durability settings of a member of a group.
+    pub async fn set_back_in_group(&mut self) -> Result<()> {
+        let (names, due) = match self.flavour() {
+            Flavour::Mariadb => (&["binlog_format"][..], "ROW"),
+            Flavour::Mysql => (&STAYS_IN_GROUP[..], "1"),
+        };
+        for name in names {
+            if !is_same(self.query(&format!("SELECT @@global.{name}")).await?.value(), due) {
+                self.put_back(name, due).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets a global variable back and reports the repair. `name` is in MariaDB's spelling.
+    pub async fn put_back(&mut self, name: &'static str, due: &str) -> Result<()> {
         let name = self.words(name);
-        tracing::warn!("somebody changed `{name}`: it is {due} again, for new connections");
         let value = if due.parse::<u64>().is_ok() { due.to_owned() } else { quoted(due) };
-        self.run([format!("SET GLOBAL {name} = {value}")]).await
+        self.run([format!("SET GLOBAL {name} = {value}")]).await?;
+        let text = format!("`{name}` was changed and has been set back to {value}");
+        self.repairs.report("restore-setting", text);
+        Ok(())
     }
 }

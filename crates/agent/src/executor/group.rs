@@ -154,6 +154,7 @@ impl JobContext {
             stop_signal: Some(SIGTERM),
         };
         self.start_program(program, None).await?;
+        self.mariadb()?.configuration.starting();
         Ok(self.done())
     }
 
@@ -188,7 +189,7 @@ impl JobContext {
             others: others.iter().map(|m| self.peer(m)).collect(),
             donors: donors.map(|m| m.name.to_string()).collect(),
             password: cluster.secrets.admin.clone(),
-            parameters: self.record.parameters.clone(),
+            parameters: self.file_parameters()?,
         };
         Ok(instance.write_group_config(&settings)?)
     }
@@ -229,6 +230,7 @@ impl JobContext {
     async fn open(&self, open: bool) -> Result<()> {
         let mut session = self.executor.mariadb_session().await?;
         if !open {
+            self.stop_scheduler(&mut session).await?;
             return Ok(session.close_in_group().await?);
         }
         let ahead = self.executor.mariadb_session().await?;
@@ -242,11 +244,13 @@ impl JobContext {
     async fn drain_group(&self) -> Result<()> {
         let mut session = self.executor.mariadb_session().await?;
         self.until_quiet(&mut session, Instant::now()).await?;
+        self.record_events(&mut session).await?;
         self.open(false).await
     }
 
     async fn reload_in_group(&mut self) -> Result<Done> {
         self.keep_belonging()?;
+        self.write_group(self.applied.generation, &self.others_in_group()?)?;
         let mut session = self.executor.mariadb_session().await?;
         // If commits hang, this server is to be ended, which would wait for this.
         session.wait_briefly().await?;
@@ -256,7 +260,7 @@ impl JobContext {
         }
         // An agent that stopped in the middle of it may have told the server, and noted nothing.
         session.open_in_group(self.applied.admitted).await?;
-        let waiting = session.set_parameters(&self.record.parameters).await?;
+        let waiting = self.apply_parameters(&mut session).await?;
         Ok(Done {
             settings_written: Some(self.settings_change),
             pending_restart: Some(waiting),

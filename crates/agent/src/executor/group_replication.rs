@@ -34,8 +34,12 @@ impl JobContext {
         let secrets = &cluster.secrets;
         let members: Vec<_> = self.record.data_members().map(|m| m.name.clone()).collect();
         self.write_group(self.applied.generation, &[])?;
-        let instance = &self.mariadb()?.instance;
-        Ok(instance.settle_alone(&secrets.admin, &secrets.replication, &members).await?)
+        let mariadb = self.mariadb()?;
+        mariadb.configuration.starting();
+        let settled = mariadb.instance.settle_alone(&secrets.admin, &secrets.replication, &members);
+        let history = settled.await?;
+        mariadb.configuration.started();
+        Ok(history)
     }
 
     pub(super) async fn form_group_replication(&mut self, generation: Generation) -> Result<Done> {

@@ -4,9 +4,12 @@
 mod adopt;
 pub mod audit;
 mod cascade;
+mod configuration;
 mod copies;
 mod rejoin;
+mod scheduler;
 mod steps;
+mod unblock;
 
 pub use copies::{COPY, Copies, GROUP, HISTORY};
 pub(super) use rejoin::note;
@@ -15,7 +18,7 @@ use super::{Done, Executor, GUARD_WITHIN, Job, JobContext, LOG_LINES, Program};
 use crate::{Config, member_dir::MemberDir};
 use anyhow::{Context, Result, bail};
 use sempre_api::{Code, codes};
-use sempre_decide::member::DataDir;
+use sempre_decide::member::{DataDir, Step};
 use sempre_model::{Lsn, MemberId, NodeId, Record, Topology, command::Change};
 use sempre_mysql::{
     Data, Flavour, Installation, Instance, Layout, Session, Traces, Upstream, Watch,
@@ -45,12 +48,24 @@ pub struct MariaDb {
     pub peers: Arc<Peers>,
     /// Of clients' transactions, in the binary log.
     pub traces: Traces,
+    pub(super) configuration: configuration::Configuration,
+    scheduler: scheduler::Scheduler,
+    /// Held by a job while it runs, and by the audit while it repairs settings that jobs change.
+    control: tokio::sync::Mutex<()>,
 }
 
 impl MariaDb {
     /// Why the server did not start with the cluster's current configuration. Does not block.
     pub fn configuration_error(&self) -> Option<String> {
-        None
+        self.configuration.error()
+    }
+
+    /// Repairs the position of a primary whose binary log was reset.
+    async fn restore_history(&self, session: &mut Session) -> Result<()> {
+        if self.instance.restore_history(session).await? {
+            self.traces.replaced().await;
+        }
+        Ok(())
     }
 
     /// Finds it, and knows where everything is.
@@ -76,11 +91,21 @@ impl MariaDb {
             listen_addresses: super::listen(config),
             me: config.name.clone(),
             node,
+            shared: Default::default(),
         };
         instance.prepare_dirs()?;
         instance.end_strays();
         let old_options = config.mariadb.config_file.clone();
-        Ok(Self { instance, old_options, peers, traces: Traces::default() })
+        let saved = instance.layout.config_dir.join("parameters.json");
+        Ok(Self {
+            instance,
+            old_options,
+            peers,
+            traces: Traces::default(),
+            configuration: configuration::Configuration::open(saved),
+            scheduler: Default::default(),
+            control: Default::default(),
+        })
     }
 
     /// Its own last words.
@@ -145,16 +170,27 @@ impl Executor {
         Ok(mariadb.instance.session(&cluster.secrets.admin).await?)
     }
 
-    /// Looks whether it still takes connections. How long its log is by now it says later: not while commits
-    /// wait for standbys.
+    /// Whether the guard runs the server as a primary. It never does in a group.
+    fn runs_primary(&self) -> bool {
+        self.guard.status().borrow().postmaster.as_ref().is_some_and(|p| p.generation.is_some())
+    }
+
+    /// Succeeds if the server answers a new connection, even with a refusal. The length of the binary
+    /// log is read in a task, because that statement waits while commits wait for standbys.
     pub async fn knock_at_mariadb(self: &Arc<Self>) -> Result<()> {
-        let mut session = self.mariadb_session().await?;
+        let record = self.record();
+        let cluster = record.cluster.as_ref().context("not initialised")?;
+        let mariadb = self.mariadb.as_ref().context("this member has no MariaDB")?;
+        let Some(mut session) = mariadb.instance.probe(&cluster.secrets.admin).await? else {
+            return Ok(());
+        };
         let executor = self.clone();
         tokio::spawn(async move {
             let Some(mariadb) = &executor.mariadb else { return };
             if let Err(error) = mariadb.traces.note_end(&mut session).await {
                 tracing::debug!(%error, "it is not known how long the binary log is");
             }
+            session.close().await;
         });
         Ok(())
     }
@@ -200,9 +236,12 @@ impl JobContext {
             stop_signal: Some(stop_signal(mariadb.instance.flavour())),
         };
         self.start_program(program, lease).await?;
+        mariadb.configuration.starting();
+        mariadb.scheduler.apply_again();
         let guard = self.executor.guard.status();
         loop {
             if let Ok(session) = self.executor.mariadb_session().await {
+                mariadb.configuration.started();
                 return Ok(Some(session));
             }
             if guard.borrow().postmaster.is_none() {
@@ -213,10 +252,28 @@ impl JobContext {
     }
 
     /// What MariaDB does for a job.
-    pub(crate) async fn execute_on_mariadb(mut self, job: &Job) -> Result<Done> {
+    pub(crate) async fn execute_on_mariadb(self, job: &Job) -> Result<Done> {
+        let executor = self.executor.clone();
+        let mariadb = executor.mariadb.as_ref().context("this member has no MariaDB")?;
+        let _alone = match job {
+            // These change no setting, and a fence must not wait.
+            Job::Step(Step::Fence { .. }) | Job::HouseKeeping { .. } | Job::Inspect => None,
+            _ => Some(mariadb.control.lock().await),
+        };
+        if *job == Job::Step(Step::Restart) {
+            mariadb.configuration.retry();
+        }
         if self.record.topology() == Topology::Group {
             return self.execute_in_group(job).await;
         }
+        let changes_upstream = matches!(job, Job::Step(Step::Follow { .. } | Step::Rejoin { .. }));
+        tokio::select! {
+            done = self.execute_with_standbys(job) => done,
+            never = unblock::run(&executor, changes_upstream) => match never {},
+        }
+    }
+
+    async fn execute_with_standbys(mut self, job: &Job) -> Result<Done> {
         match job {
             Job::Step(step) => self.mariadb_step(step).await,
             Job::Bootstrap => self.make_mariadb().await,

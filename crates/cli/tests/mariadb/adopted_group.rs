@@ -30,8 +30,9 @@ fn a_galera_cluster_goes_on_from_its_last_server() {
 
 /// Its plugin and its settings are in the database itself.
 #[test]
+#[ignore = "needs MySQL"]
 fn a_group_of_mysql_goes_on_from_its_last_server() {
-    let Some(make) = mysql() else { return };
+    let make = mysql();
     let mut cluster = Cluster::places(Vec::new());
     let form = [
         "INSTALL PLUGIN group_replication SONAME 'group_replication.so'",

@@ -13,10 +13,11 @@ fn servers_that_replicate_become_members() {
 }
 
 #[test]
+#[ignore = "needs MySQL"]
 fn servers_of_mysql_that_replicate_become_members() {
     let gtid =
         "gtid_mode = ON\nenforce_gtid_consistency = ON\nlog_bin = old-bin\nsecure_file_priv = NULL";
-    mysql().iter().for_each(|make| adopted(make, gtid));
+    adopted(&mysql(), gtid);
 }
 
 /// A primary and its replica, which run, and a replica that was written to.
@@ -71,6 +72,8 @@ fn adopted(make: &Make, log: &str) {
     c.stop();
     start(&cluster, &mut b, "b", 8);
 
+    a.run("SET GLOBAL net_retry_count = 7").unwrap();
+
     // The primary still runs; the first member takes it over.
     cluster.ok_at("a", &["init", "--engine", make.name]);
     cluster.run("a");
@@ -89,6 +92,7 @@ fn adopted(make: &Make, log: &str) {
     cluster.join("b");
     cluster.whole();
     assert!(b.has_ended());
+    assert_eq!(administer(&cluster, "b", "SELECT @@global.net_retry_count"), "7\n");
     administer(&cluster, "a", "INSERT INTO t.w VALUES (3)");
     cluster.until("b follows", |cluster| {
         (try_to_administer(cluster, "b", "SELECT SUM(id) FROM t.w").ok()? == "6\n").then_some(())

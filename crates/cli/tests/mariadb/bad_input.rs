@@ -15,8 +15,9 @@ fn what_the_cluster_rests_on_stays() {
 }
 
 #[test]
+#[ignore = "needs MySQL"]
 fn what_a_cluster_of_mysql_rests_on_stays() {
-    mysql().iter().for_each(settings_stay);
+    settings_stay(&mysql());
 }
 
 /// How transactions are logged, and by which number servers know each other.

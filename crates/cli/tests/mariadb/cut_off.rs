@@ -45,11 +45,10 @@ fn nobody_is_told_rolled_back_of_what_a_galera_group_has() {
 }
 
 #[test]
-#[ignore = "needs root: makes network namespaces"]
+#[ignore = "needs MySQL, and root: makes network namespaces"]
 fn nobody_is_told_rolled_back_of_what_a_mysql_group_has() {
-    if mysql().is_some() {
-        scope::run(cut_off(Engine::Mysql)).unwrap();
-    }
+    mysql();
+    scope::run(cut_off(Engine::Mysql)).unwrap();
 }
 
 /// What one client was told of its COMMITs.

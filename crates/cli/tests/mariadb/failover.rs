@@ -1,5 +1,6 @@
 use crate::{
     common::{cluster::Cluster, until},
+    operations::LockHolder,
     rig::{MARIADB, Make, Writer, administer, cluster, has_rows, try_to_administer},
 };
 use std::path::PathBuf;
@@ -106,17 +107,15 @@ pub fn lost_and_back(make: &Make) {
     has_rows(&cluster, &second, &written);
 
     // It is not let in at first. What it was as primary must not come back with its next attempt.
-    let lock = |word: &str| {
-        let user = |kind| format!("ALTER USER 'sempre_{kind}_a'@'%' ACCOUNT {word}");
-        format!("SET SESSION sql_log_bin = 0; {}; {}", user("async"), user("sync"))
-    };
-    administer(&cluster, &second, &lock("LOCK"));
+    // The read lock keeps the primary's agent from unlocking the accounts.
+    let lock = "SET SESSION sql_log_bin = 0; ALTER USER sempre_async_a@'%' ACCOUNT LOCK; FLUSH TABLES WITH READ LOCK";
+    let lock = LockHolder::start(&cluster, make, &second, lock);
     cluster.run("a");
     until("a has failed once", || {
         let log = std::fs::read_to_string(&cluster.member("a").log).ok()?;
         log.contains("job=\"rejoin\"").then_some(())
     });
-    administer(&cluster, &second, &lock("UNLOCK"));
+    lock.release(&cluster, &second);
     cluster.whole();
     has_rows(&cluster, "a", &written);
     // Whoever may do anything may write where only `read_only` is set.

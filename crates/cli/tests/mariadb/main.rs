@@ -13,5 +13,6 @@ mod failover;
 mod group;
 mod mysql;
 mod old;
+mod operations;
 mod rig;
 mod routing;

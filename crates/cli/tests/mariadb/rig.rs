@@ -33,17 +33,14 @@ pub struct Make {
 
 pub const MARIADB: Make = Make { name: "mariadb", config: String::new(), programs: None };
 
-/// `SEMPRE_MYSQLD` names a `mysqld`; or `scripts/mysql.sh` has put one where it does. None: the test says so.
-pub fn mysql() -> Option<Make> {
+/// `SEMPRE_MYSQLD` names a `mysqld`; or `scripts/mysql.sh` has put one where it does.
+pub fn mysql() -> Make {
     let named = std::env::var_os("SEMPRE_MYSQLD").map(PathBuf::from);
     let mysqld = named.unwrap_or_else(|| "/var/tmp/sempre-mysql/usr/sbin/mysqld".into());
-    if !mysqld.is_file() {
-        eprintln!("skipped: there is no MySQL here (scripts/mysql.sh brings one)");
-        return None;
-    }
-    let programs = mysqld.parent()?.to_owned();
+    assert!(mysqld.is_file(), "MySQL is not installed; scripts/mysql.sh installs it");
+    let programs = mysqld.parent().unwrap().to_owned();
     let config = format!("[mysql]\nbin_dir = \"{}\"", programs.display());
-    Some(Make { name: "mysql", config, programs: Some(programs) })
+    Make { name: "mysql", config, programs: Some(programs) }
 }
 
 /// These members, all of them streaming; with a table `t.w`.

@@ -4,7 +4,7 @@ use super::APPLIER;
 use crate::{ADMIN, Error, History, Instance, Result, Session, account, private::Private, quoted};
 use sempre_model::MemberId;
 use std::time::Duration;
-use tokio::{process::Command, time::sleep};
+use tokio::time::sleep;
 
 /// Recovery after a crash may take long. It ends by itself if it fails.
 const STARTS_WITHIN: Duration = Duration::from_secs(24 * 3_600);
@@ -33,7 +33,7 @@ impl Instance {
     ) -> Result<History> {
         let socket = self.layout.run_dir.join("alone.sock");
         let log = self.layout.log_file.with_file_name("alone.log");
-        let mut command = Command::new(self.installation.program("mysqld")?);
+        let mut command = self.installation.command("mysqld")?;
         command
             .arg(format!("--defaults-file={}", self.config_file().display()))
             .arg(self.tmp_dir_option())

@@ -37,7 +37,8 @@ async fn a_statement_that_takes_long_does_not_keep_mariadb_open() {
 }
 
 #[tokio::test]
+#[ignore = "needs MySQL"]
 async fn a_statement_that_takes_long_does_not_keep_mysql_open() {
-    let Some(installation) = mysql() else { return };
+    let installation = mysql();
     closes_in_time(installation).await;
 }

@@ -49,8 +49,9 @@ async fn what_somebody_writes_in_another_domain_is_copied_and_followed() {
 /// MySQL fetches its copies itself. Interrupted in the middle, it begins again: where the data directory can be renamed, and
 /// where it cannot.
 #[tokio::test]
+#[ignore = "needs MySQL"]
 async fn a_part_of_a_copy_of_mysql_is_no_database() {
-    let Some(installation) = mysql() else { return };
+    let installation = mysql();
     let root = folder();
     let a = Server::place(root.path(), "a", 1).of(&installation).begin().await;
     a.write(1).await;

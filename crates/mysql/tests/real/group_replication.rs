@@ -5,8 +5,9 @@ use sempre_mysql::Recovery;
 
 /// Commits that wait for ever are found by that. The performance schema is off, as it is in a cluster.
 #[tokio::test]
+#[ignore = "needs MySQL"]
 async fn what_connections_of_mysql_are_at_is_seen() {
-    let Some(installation) = mysql() else { return };
+    let installation = mysql();
     let root = folder();
     let mut server = Server::place(root.path(), "a", 1);
     server.instance.installation = installation;

@@ -26,7 +26,8 @@ async fn the_log_of_mariadb_begins_anew_while_it_runs() {
 }
 
 #[tokio::test]
+#[ignore = "needs MySQL"]
 async fn the_log_of_mysql_begins_anew_while_it_runs() {
-    let Some(installation) = mysql() else { return };
+    let installation = mysql();
     logs_on(&installation).await;
 }

@@ -1,5 +1,6 @@
 //! What this crate says of MariaDB, asked of MariaDB itself.
 
+mod administration;
 mod closing;
 mod copying;
 mod galera;

@@ -31,8 +31,9 @@ async fn a_part_of_mariadb_is_no_database() {
 }
 
 #[tokio::test]
+#[ignore = "needs MySQL"]
 async fn a_part_of_mysql_is_no_database() {
-    let Some(installation) = mysql() else { return };
+    let installation = mysql();
     begins_again(&installation).await;
 }
 

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 async fn waits_for_a_start(server: &Server, plugin: &str) {
     let mut session = server.session().await;
     let parameter = |value: &str| BTreeMap::from([(plugin.to_owned(), value.to_owned())]);
-    assert!(session.set_parameters(&parameter("ON")).await.unwrap().is_empty());
-    assert_eq!(session.set_parameters(&parameter("OFF")).await.unwrap(), [plugin]);
+    assert!(session.set_parameters(&parameter("ON")).await.unwrap().waiting.is_empty());
+    assert_eq!(session.set_parameters(&parameter("OFF")).await.unwrap().waiting, [plugin]);
 }
 
 #[tokio::test]
@@ -18,8 +18,9 @@ async fn a_plugin_of_mariadb_is_switched_at_a_start() {
 }
 
 #[tokio::test]
+#[ignore = "needs MySQL"]
 async fn a_plugin_of_mysql_is_switched_at_a_start() {
-    let Some(installation) = mysql() else { return };
+    let installation = mysql();
     let root = folder();
     let server = Server::place(root.path(), "a", 1).of(&installation).begin().await;
     waits_for_a_start(&server, "ngram").await;

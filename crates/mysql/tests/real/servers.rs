@@ -50,15 +50,12 @@ pub fn folder() -> TempDir {
     tempfile::Builder::new().prefix("sm").tempdir_in("/tmp").unwrap()
 }
 
-/// MySQL's programs: where `SEMPRE_MYSQLD` names a `mysqld`, or where `scripts/mysql.sh` puts one. None: the test says so.
-pub fn mysql() -> Option<Installation> {
+/// MySQL's programs: where `SEMPRE_MYSQLD` names a `mysqld`, or where `scripts/mysql.sh` puts one.
+pub fn mysql() -> Installation {
     let named = std::env::var_os("SEMPRE_MYSQLD").map(PathBuf::from);
     let mysqld = named.unwrap_or_else(|| "/var/tmp/sempre-mysql/usr/sbin/mysqld".into());
-    if !mysqld.is_file() {
-        eprintln!("skipped: there is no MySQL here (scripts/mysql.sh brings one)");
-        return None;
-    }
-    Some(Installation::find(Flavour::Mysql, mysqld.parent()).unwrap())
+    assert!(mysqld.is_file(), "MySQL is not installed; scripts/mysql.sh installs it");
+    Installation::find(Flavour::Mysql, mysqld.parent()).unwrap()
 }
 
 pub fn member(name: &str) -> MemberId {
@@ -102,6 +99,7 @@ impl Server {
             listen_addresses: vec!["127.0.0.1".into()],
             me: member(name),
             node,
+            shared: Default::default(),
         };
         instance.prepare_dirs().unwrap();
         Self { instance, process: None }
@@ -153,6 +151,10 @@ impl Server {
 
     /// Its data become a copy of another one's.
     pub async fn copy(&self, from: &Server) {
+        self.try_to_copy(from).await.unwrap();
+    }
+
+    pub async fn try_to_copy(&self, from: &Server) -> sempre_mysql::Result<()> {
         let mut source = from.instance.begin_reading(ADMIN).unwrap();
         let mut target = self.instance.begin_writing().unwrap();
         loop {
@@ -163,7 +165,7 @@ impl Server {
             target.take(&piece).await.unwrap();
         }
         let history = from.session().await.history().await.unwrap();
-        target.complete(&history, 7).await.unwrap();
+        target.complete(&history, 7).await
     }
 
     /// The same of MySQL, which fetches them itself.

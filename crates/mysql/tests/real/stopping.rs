@@ -36,13 +36,13 @@ async fn way_that_ends(primary: &Server, bytes: u64) -> (Upstream, oneshot::Rece
 }
 
 /// A primary of MySQL, and a standby that runs, and follows nobody yet.
-async fn two_of_mysql(root: &Path) -> Option<(Server, Server)> {
-    let installation = mysql()?;
+async fn two_of_mysql(root: &Path) -> (Server, Server) {
+    let installation = mysql();
     let a = Server::place(root, "a", 1).of(&installation).begin().await;
     let mut b = Server::place(root, "b", 2).of(&installation);
     b.fetch(&a).await.unwrap();
     b.start(None, Recovery::Keep).await;
-    Some((a, b))
+    (a, b)
 }
 
 #[tokio::test]
@@ -69,9 +69,10 @@ async fn a_standby_stops_without_waiting_for_a_primary_that_is_lost() {
 }
 
 #[tokio::test]
+#[ignore = "needs MySQL"]
 async fn a_standby_of_mysql_stops_in_the_middle_of_anything() {
     let root = folder();
-    let Some((a, b)) = two_of_mysql(root.path()).await else { return };
+    let (a, b) = two_of_mysql(root.path()).await;
     while_it_reads_its_relay_logs_again(&a, &b).await;
 
     a.session().await.run(["CREATE TABLE t.noise (id SERIAL, bytes BLOB)"]).await.unwrap();

@@ -11,11 +11,11 @@ use tokio::net::lookup_host;
 impl JobContext {
     /// A server goes on as the first member, with its own options. It is shut down if it still runs. The timeline that it
     /// is on, and the cluster's configuration.
-    pub(super) async fn adopt_first(&self, password: &str) -> Result<(Timeline, Option<Change>)> {
+    pub(super) async fn adopt_first(&self, password: &str) -> Result<(Timeline, Vec<Change>)> {
         let mariadb = self.mariadb()?;
         let instance = &mariadb.instance;
-        // Before its clients lose it.
-        let options = self.old_options().await?;
+        // Everything that can be checked is checked before the server is stopped.
+        let options = instance.effective_options(mariadb.old_options.clone()).await?;
         if let Some(why) = data_elsewhere(&options, &instance.layout.data_dir) {
             bail!("the server cannot go on with sempre yet: {why}");
         }
@@ -40,6 +40,14 @@ impl JobContext {
             );
         }
         let all = self.record.parameters.clone().into_iter().chain(parameters.clone()).collect();
+        if let Some(why) = instance.rejected_options(&all).await? {
+            bail!(
+                "the server would not start with its settings under sempre, so it is left as it is: {why}"
+            );
+        }
+        if let Some((source, history)) = instance.running_state(&options).await {
+            self.first_timeline(source.as_deref(), &history)?;
+        }
         self.write_settings_of_old(all)?;
         instance.end_old().await?;
         if let Some(file) = instance.left_before_others(&options)? {
@@ -49,29 +57,45 @@ impl JobContext {
             );
         }
         let old = instance.open_old(&options).await?;
-        let fit = match &old.source {
-            Some(source) => Err(sempre_mysql::Error::Unfit(format!(
-                "the server replicates from {source}: begin with that one; or promote it first (`{}`), stop it, and try again",
-                match instance.flavour() {
-                    Flavour::Mariadb => "STOP SLAVE; RESET SLAVE ALL",
-                    Flavour::Mysql => "STOP REPLICA; RESET REPLICA ALL",
-                }
-            ))),
-            // A group numbers its transactions itself.
-            None if self.record.topology() == Topology::Group => Ok(Timeline(1)),
-            None => old.history.first_timeline(),
-        };
-        match fit {
+        match self.first_timeline(old.source.as_deref(), &old.history) {
             Ok(timeline) => {
                 old.take(instance, password).await?;
+                if options.is_empty() {
+                    return Ok((timeline, Vec::new()));
+                }
+                let names: Vec<_> = parameters.keys().map(String::as_str).collect();
+                let text = format!(
+                    "{} was adopted. Settings that are now cluster parameters: [{}]. Settings that sempre sets itself or drops: [{}]",
+                    instance.me,
+                    names.join(", "),
+                    own.join(", ")
+                );
                 let parameters = parameters.into_iter().map(|(k, v)| (k, Some(v))).collect();
-                let change = (!options.is_empty()).then_some(Change::SetParameters { parameters });
-                Ok((timeline, change))
+                let note = Change::Note { rule: "adopt".into(), text };
+                Ok((timeline, vec![Change::SetParameters { parameters }, note]))
             }
             Err(error) => {
                 old.leave().await?;
-                Err(error.into())
+                Err(error)
             }
+        }
+    }
+
+    /// The timeline on which a server with this replication source and history starts the cluster.
+    fn first_timeline(&self, source: Option<&str>, history: &History) -> Result<Timeline> {
+        if let Some(source) = source {
+            let promote = match self.mariadb()?.instance.flavour() {
+                Flavour::Mariadb => "STOP SLAVE; RESET SLAVE ALL",
+                Flavour::Mysql => "STOP REPLICA; RESET REPLICA ALL",
+            };
+            bail!(
+                "the server replicates from {source}: begin with that one; or promote it first (`{promote}`), stop it, and try again"
+            );
+        }
+        match self.record.topology() {
+            // A group numbers its transactions itself.
+            Topology::Group => Ok(Timeline(1)),
+            Topology::Standbys => Ok(history.first_timeline()?),
         }
     }
 

@@ -1,15 +1,141 @@
 //! The periodic audit of a running MariaDB or MySQL server.
 
-use crate::{audit::Audit, executor::Executor};
-use anyhow::Result;
+mod events;
+mod repairs;
+mod warnings;
+
+use super::{MariaDb, unblock::Unblocker};
+use crate::{
+    audit::{Audit, Findings},
+    executor::Executor,
+};
+use anyhow::{Context, Result};
+use sempre_model::{Record, Topology, record::Phase};
+use sempre_mysql::{Health, Session};
+use std::{sync::Arc, time::Duration};
+
+/// A standby tries to connect once a second.
+const STANDBY_LOGIN: Duration = Duration::from_millis(1_100);
 
 /// The state that is kept between two audits.
 #[derive(Default)]
-pub struct Auditor {}
+pub struct Auditor {
+    session: Option<Session>,
+    repairs: repairs::Repairer,
+    events: events::EventAuditor,
+    unblocker: Unblocker,
+}
+
+/// The server as one audit sees it.
+struct Server<'a> {
+    executor: &'a Arc<Executor>,
+    mariadb: &'a MariaDb,
+    record: Arc<Record>,
+    health: Health,
+}
 
 impl Auditor {
     /// Checks the server, and repairs what the agent can repair.
-    pub async fn audit(&mut self, _executor: &Executor) -> Result<Audit> {
-        Ok(Audit::default())
+    pub async fn audit(&mut self, executor: &Arc<Executor>) -> Result<Audit> {
+        let mariadb = executor.mariadb.as_ref().context("this member has no MariaDB")?;
+        let instance = &mariadb.instance;
+        instance.check_reserve().await;
+        // Taken out, so that a session whose statement failed or was abandoned is not used again.
+        let mut session = match self.session.take() {
+            Some(session) => session,
+            None => {
+                let mut session = executor.mariadb_session().await?;
+                mariadb.configuration.started();
+                // Jobs wait for repairs, and clients queue behind a statement that waits for a lock.
+                session.run(["SET SESSION lock_wait_timeout = 1"]).await?;
+                session
+            }
+        };
+        let findings = self.check(executor, mariadb, &mut session).await?;
+        self.session = Some(session);
+        let name =
+            |(rule, text): (&'static str, String)| (rule, format!("{}: {text}", instance.me));
+        Ok(Audit {
+            findings,
+            repairs: instance.shared.repairs.take().into_iter().map(name).collect(),
+            rewrite: mariadb.configuration.take_needs_reload(),
+        })
+    }
+
+    async fn check(
+        &mut self,
+        executor: &Arc<Executor>,
+        mariadb: &MariaDb,
+        session: &mut Session,
+    ) -> Result<Findings> {
+        let health = session.health().await?;
+        let server = Server { executor, mariadb, record: executor.record(), health };
+        let me = &mariadb.instance.me;
+        let mut findings = Findings::default();
+        let has_standbys = server.record.topology() == Topology::Standbys;
+        if has_standbys && executor.runs_primary() {
+            server.check_primary(session).await?;
+        } else if has_standbys {
+            self.check_standby(&server, session, &mut findings).await?;
+        }
+        if let Err(error) = self.repairs.run(&server, session).await {
+            findings.warnings.extend(self.repairs.failure(me, &error));
+        }
+        // Read last: a demotion notes that clients are out before it changes any setting.
+        let applied = executor.dir.applied();
+        let is_open = applied.admitted && (executor.runs_primary() || !has_standbys);
+        if is_open && server.record.phase == Phase::Serving {
+            // Clients may have been admitted after the first read.
+            let health = match warnings::not_writable(&server.health) {
+                Some(_) => session.health().await?,
+                None => server.health.clone(),
+            };
+            findings.not_writable = warnings::not_writable(&health);
+            self.events.audit(&server, session, &mut findings.warnings).await?;
+        }
+        findings.warnings.extend(warnings::connections(me, &server.health));
+        findings.warnings.extend(warnings::parameters(&server, session).await?);
+        Ok(findings)
+    }
+
+    async fn check_standby(
+        &mut self,
+        server: &Server<'_>,
+        session: &mut Session,
+        findings: &mut Findings,
+    ) -> Result<()> {
+        let instance = &server.mariadb.instance;
+        // A former primary that only serves reads can become the primary again.
+        if server.executor.dir.applied().upstream.is_none() {
+            return Ok(());
+        }
+        instance.check_standby(session).await?;
+        if matches!(&server.record.phase, Phase::HandingOver { to, .. } if *to == instance.me) {
+            session.resume_applier().await?;
+            self.unblocker.check(server.executor, session).await?;
+        }
+        let delay_s = session.standby_health().await?.delay_s;
+        findings.warnings.extend(warnings::delay(&instance.me, delay_s));
+        Ok(())
+    }
+}
+
+impl Server<'_> {
+    async fn check_primary(&self, session: &mut Session) -> Result<()> {
+        // The first check after a start belongs to the job that starts the primary.
+        if self.executor.dir.applied().recovered.is_some() {
+            self.mariadb.restore_history(session).await?;
+        }
+        if self.health.connections > self.health.max_connections && self.lacks_standbys() {
+            self.mariadb.instance.admit_member(STANDBY_LOGIN).await;
+        }
+        Ok(())
+    }
+
+    /// Whether a standby that should receive from this primary does not.
+    fn lacks_standbys(&self) -> bool {
+        let others = self.record.data_members().filter(|m| m.name != self.mariadb.instance.me);
+        let direct = others.filter(|m| !m.tags.spare && m.tags.replicate_from.is_none());
+        self.health.receivers < direct.count()
     }
 }

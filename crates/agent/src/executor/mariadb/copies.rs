@@ -147,7 +147,7 @@ impl JobContext {
         let mariadb = self.mariadb()?;
         if mariadb.instance.flavour() == Flavour::Mysql {
             let _ = self.events.try_send(Event::Busy(Some(format!("cloning from {from}"))));
-            mariadb.instance.fetch(&upstream, &self.record.parameters, identifier).await?;
+            mariadb.instance.fetch(&upstream, &self.file_parameters()?, identifier).await?;
             return self.copied(discard).await;
         }
         let peers = mariadb.peers.clone();

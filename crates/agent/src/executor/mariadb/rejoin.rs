@@ -10,6 +10,8 @@ use std::path::PathBuf;
 
 /// Why a standby gets a fresh copy whose data are not what they should be.
 const NOT_APPLIED: &str = "cannot apply what it receives";
+/// Why a standby is cloned again whose upstream has purged transactions that it lacks.
+const LOGS_ARE_GONE: &str = "needs binary logs that its upstream no longer has";
 
 /// A standby's data are not what they should be.
 pub(super) fn is_not_applied(error: &anyhow::Error) -> bool {
@@ -42,6 +44,7 @@ impl JobContext {
         }
         let mut session = self.executor.mariadb_session().await?;
         let (why, kind) = match self.follow_with(&mut session, upstream).await? {
+            Link::Diverged(why) if why.contains("purged") => (why, LOGS_ARE_GONE),
             Link::Diverged(why) => (why, "has transactions of its own"),
             Link::Broken(why) => (why, NOT_APPLIED),
             Link::Streams => {
@@ -51,7 +54,11 @@ impl JobContext {
             Link::Connects(why) => bail!("{upstream} does not answer: {why}"),
             Link::Off => bail!("replication does not start"),
         };
-        if self.mariadb()?.instance.flavour() == Flavour::Mysql {
+        let instance = &self.mariadb()?.instance;
+        if instance.flavour() == Flavour::Mysql
+            && kind != LOGS_ARE_GONE
+            && instance.fault().is_none()
+        {
             saved = Some(self.save_surplus(&self.history_of(upstream).await?).await?);
         }
         let own = session.history().await?;

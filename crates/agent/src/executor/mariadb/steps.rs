@@ -54,7 +54,18 @@ impl JobContext {
             }
             Step::SetSync { sync } => {
                 self.forget_sync_since()?;
-                self.executor.mariadb_session().await?.enforce(sync).await?;
+                let mut session = self.executor.mariadb_session().await?;
+                let is_repair = self.applied.sync == *sync
+                    && self.applied.admitted
+                    && session.waits_for().await? != sync.k;
+                session.enforce(sync).await?;
+                if is_repair {
+                    let text = format!(
+                        "semi-synchronous replication was changed and has been set back: commits wait for {} of the standbys",
+                        sync.k
+                    );
+                    session.repairs().report("restore-setting", text);
+                }
                 let next = Applied { sync: sync.clone(), ..self.applied.clone() };
                 self.note(next)
             }
@@ -91,7 +102,7 @@ impl JobContext {
             primary_of,
             waits: self.applied.sync.k > 0,
             recovery,
-            parameters: self.record.parameters.clone(),
+            parameters: self.file_parameters()?,
         };
         Ok(self.mariadb()?.instance.write_config(&settings)?)
     }
@@ -121,6 +132,7 @@ impl JobContext {
     pub(super) async fn sample_recovered_mariadb(&mut self) -> Result<Done> {
         let password = self.password()?;
         let mut session = self.executor.mariadb_session().await?;
+        self.mariadb()?.restore_history(&mut session).await?;
         self.make_member_accounts(&mut session).await?;
         session.enforce(&self.applied.sync).await?;
         let generation = self.applied.generation;
@@ -202,6 +214,12 @@ impl JobContext {
 
     async fn try_to_follow(&mut self, session: &mut Session, upstream: &MemberId) -> Result<Link> {
         let password = self.password()?;
+        let instance = &self.mariadb()?.instance;
+        instance.check_standby(session).await?;
+        if let Some(fault) = instance.fault() {
+            self.note_unfit(upstream)?;
+            return Ok(Link::Broken(fault));
+        }
         self.until_passed_on(session, &password, upstream).await?;
         if let Some(why) = self.surplus(session, &password, upstream).await? {
             self.note_unfit(upstream)?;
@@ -266,6 +284,7 @@ impl JobContext {
     async fn read_fence_with(&self, session: &mut Session) -> Result<Done> {
         let password = self.password()?;
         let instance = &self.mariadb()?.instance;
+        instance.check_standby(session).await?;
         let mut astray = instance.is_astray(session).await?;
         if !astray {
             instance.settle(session, &password, SETTLE_WITHIN).await?;
@@ -324,13 +343,15 @@ impl JobContext {
 
     /// Accounts for every member; whether this one's acknowledgement counts.
     async fn reload_mariadb(&mut self) -> Result<Done> {
+        let postmaster = self.executor.guard.status().borrow().postmaster.clone();
+        let primary_of = postmaster.and_then(|process| process.generation);
+        self.write_settings(primary_of, Recovery::Keep)?;
         let mut session = self.executor.mariadb_session().await?;
         self.make_member_accounts(&mut session).await?;
         let instance = &self.mariadb()?.instance;
         let upstream = self.applied.upstream.clone();
         let due = upstream.as_ref().map(|from| counts_at(&self.record, &instance.me, from));
-        let postmaster = self.executor.guard.status().borrow().postmaster.clone();
-        let is_standby = postmaster.is_none_or(|process| process.generation.is_none());
+        let is_standby = primary_of.is_none();
         if is_standby {
             session.open_accounts().await?;
         }
@@ -344,7 +365,7 @@ impl JobContext {
             self.admit_to_mariadb(true).await?;
         }
         session.load_certificate().await?;
-        let waiting = session.set_parameters(&self.record.parameters).await?;
+        let waiting = self.apply_parameters(&mut session).await?;
         Ok(Done {
             settings_written: Some(self.settings_change),
             pending_restart: Some(waiting),
@@ -393,6 +414,8 @@ impl JobContext {
         // routers hear of the hand-over, so that nobody waits for it.
         self.note_closed();
         self.until_quiet(session, began).await?;
+        self.mariadb()?.restore_history(session).await?;
+        self.record_events(session).await?;
         self.admit_to_mariadb(false).await?;
         session.leave_pages().await?;
         self.mariadb()?.instance.mark_end(&session.history().await?)?;
@@ -406,6 +429,7 @@ impl JobContext {
         began: Instant,
     ) -> Result<()> {
         let limit = Duration::from_millis(self.record.policy.drain_timeout_ms);
+        self.stop_scheduler(session).await?;
         // Until routers have heard of it they send what comes.
         let mostly = (DRAIN_HEARD_MOSTLY - DRAIN_QUIET_FOR).min(limit);
         while began.elapsed() < mostly && !self.all_have_heard() {

@@ -1,0 +1,125 @@
+//! Detects and undoes changes to the accounts of the agent and of replication.
+
+use crate::{ADMIN, Flavour, Result, Session, account, member_of, quoted, standby::accounts};
+use sempre_model::{MemberId, SyncSet};
+use std::collections::BTreeMap;
+
+/// Removes resource limits. A limit on connections of the account's own overrides the global
+/// `max_user_connections`.
+const UNLIMITED: &str = "WITH MAX_QUERIES_PER_HOUR 0 MAX_UPDATES_PER_HOUR 0 \
+    MAX_CONNECTIONS_PER_HOUR 0 MAX_USER_CONNECTIONS 10000";
+/// What `SHOW GRANTS` must list for the agent.
+const GRANTS_OF_MARIADB: [&str; 2] = ["ALL PRIVILEGES ON *.*", "GRANT OPTION"];
+const GRANTS_OF_MYSQL: [&str; 16] = [
+    "SELECT",
+    "INSERT",
+    "DELETE",
+    "CREATE,",
+    "RELOAD",
+    "PROCESS",
+    "REPLICATION SLAVE",
+    "REPLICATION CLIENT",
+    "CREATE USER",
+    "EVENT",
+    "BACKUP_ADMIN",
+    "CONNECTION_ADMIN",
+    "REPLICATION_SLAVE_ADMIN",
+    "SYSTEM_USER",
+    "SYSTEM_VARIABLES_ADMIN",
+    "GRANT OPTION",
+];
+
+/// The definition of each replication account, without its lock. Only equality has a meaning.
+pub type Definitions = BTreeMap<String, Vec<Option<String>>>;
+
+/// The statements that create an account or restore its authentication and limits.
+fn define(flavour: Flavour, who: &str, password: &str, tls: &str) -> [String; 2] {
+    let password = quoted(password);
+    let (identified, limits) = match flavour {
+        Flavour::Mariadb => ("IDENTIFIED", format!("{UNLIMITED} MAX_STATEMENT_TIME 0")),
+        Flavour::Mysql => ("IDENTIFIED WITH caching_sha2_password", UNLIMITED.to_owned()),
+    };
+    let login = format!("{who} {identified} BY {password} REQUIRE {tls}");
+    [
+        format!("CREATE USER IF NOT EXISTS {login}"),
+        format!("ALTER USER {login} {limits} PASSWORD EXPIRE NEVER"),
+    ]
+}
+
+/// The statements that create or restore a replication account. They do not change its lock.
+pub(crate) fn replication_account(flavour: Flavour, name: &str, password: &str) -> Vec<String> {
+    // CONNECTION ADMIN skips `init_connect`. MySQL also clones and forms groups with the account.
+    let privileges = match flavour {
+        Flavour::Mariadb => "CONNECTION ADMIN",
+        Flavour::Mysql => "CONNECTION_ADMIN, BACKUP_ADMIN, GROUP_REPLICATION_STREAM",
+    };
+    let who = format!("{}@'%'", quoted(name));
+    let grant = format!("GRANT REPLICATION SLAVE, {privileges} ON *.* TO {who}");
+    define(flavour, &who, password, "X509").into_iter().chain([grant]).collect()
+}
+
+impl Session {
+    /// Restores the agent's account. The account is not dropped: this session may depend on it.
+    pub(crate) async fn restore_admin(&mut self, password: &str) -> Result<()> {
+        self.wait_briefly().await?;
+        let who = format!("{}@localhost", quoted(ADMIN));
+        let mut statements = define(self.flavour, &who, password, "NONE").to_vec();
+        statements.push(format!("ALTER USER {who} ACCOUNT UNLOCK"));
+        statements.push(format!("GRANT ALL PRIVILEGES ON *.* TO {who} WITH GRANT OPTION"));
+        self.run_here(statements).await
+    }
+
+    /// Whether the agent's account has all privileges that the agent uses.
+    pub async fn has_admin_privileges(&mut self) -> Result<bool> {
+        let required = match self.flavour {
+            Flavour::Mariadb => &GRANTS_OF_MARIADB[..],
+            Flavour::Mysql => &GRANTS_OF_MYSQL[..],
+        };
+        let found = self.query(&format!("SHOW GRANTS FOR {}@localhost", quoted(ADMIN))).await?;
+        let grants: String = found.rows.into_iter().flatten().flatten().collect();
+        Ok(required.iter().all(|privilege| grants.contains(privilege)))
+    }
+
+    /// Reads the definitions of the replication accounts of `members`. A missing account has an
+    /// empty definition.
+    pub async fn replication_accounts(&mut self, members: &[MemberId]) -> Result<Definitions> {
+        let select = match self.flavour {
+            Flavour::Mariadb => {
+                "SELECT User, JSON_COMPACT(JSON_REMOVE(Priv, '$.account_locked', '$.version_id')) \
+                 FROM mysql.global_priv"
+            }
+            Flavour::Mysql => {
+                "SELECT User, plugin, HEX(authentication_string), password_expired, \
+                 password_lifetime, ssl_type, max_questions, max_connections, \
+                 max_user_connections, Repl_slave_priv, \
+                 (SELECT COUNT(*) FROM mysql.global_grants g WHERE g.USER = u.User) \
+                 FROM mysql.user u"
+            }
+        };
+        let statement = format!("{select} WHERE User LIKE 'sempre\\_%' AND Host = '%'");
+        let rows = self.query(&statement).await?.rows;
+        let definition = |name: &str| {
+            let is_it = |row: &&Vec<Option<String>>| row[0].as_deref() == Some(name);
+            rows.iter().find(is_it).cloned().unwrap_or_default()
+        };
+        Ok(accounts(members).map(|(_, name)| (name.clone(), definition(&name))).collect())
+    }
+
+    /// Restores the password, limits and privileges of these replication accounts.
+    pub async fn restore_accounts(&mut self, names: &[String], password: &str) -> Result<()> {
+        let flavour = self.flavour;
+        let each = names.iter().flat_map(|name| replication_account(flavour, name, password));
+        self.run_here(each.collect()).await
+    }
+
+    /// Whether exactly the replication accounts are locked that a primary with this sync set locks.
+    /// A standby (none) locks no account.
+    pub async fn locks_match(&mut self, sync: Option<&SyncSet>) -> Result<bool> {
+        let must_be_locked = |name: &str| {
+            let member = member_of(name)?;
+            Some(sync.is_some_and(|sync| name != account(&member, sync.members.contains(&member))))
+        };
+        let known = self.accounts().await?;
+        Ok(known.iter().all(|(name, is)| must_be_locked(name).is_none_or(|must| must == *is)))
+    }
+}

@@ -1,0 +1,66 @@
+//! The effects of an administrator's statements on single servers.
+
+use crate::servers::{ADMIN, Server, WITHIN, folder, until};
+use sempre_model::Generation;
+use sempre_mysql::{Session, Watch};
+
+#[tokio::test]
+async fn agent_works_despite_global_session_settings_and_reports_read_only() {
+    let root = folder();
+    let server = Server::first(root.path()).await;
+    let mut session = server.session().await;
+    assert_eq!(session.health().await.unwrap().read_only_by, None);
+    let hostile = "SET GLOBAL autocommit = 0, GLOBAL sql_select_limit = 0, GLOBAL tx_read_only = 1";
+    session.run([hostile]).await.unwrap();
+
+    server.write(1).await;
+    assert_eq!(server.rows().await, ["1"]);
+    assert_eq!(session.health().await.unwrap().read_only_by, Some("tx_read_only"));
+    session.run(["SET GLOBAL read_only = 1"]).await.unwrap();
+    assert_eq!(session.health().await.unwrap().read_only_by, Some("read_only"));
+}
+
+#[tokio::test]
+async fn reserve_admits_the_agent_when_privileged_clients_use_every_connection() {
+    let root = folder();
+    let server = Server::first(root.path()).await;
+    server.session().await.run(["SET GLOBAL max_connections = 10"]).await.unwrap();
+    let mut crowd = Vec::new();
+    while let Ok(session) = Session::connect(&server.instance.socket(), "sempre", ADMIN).await {
+        crowd.push(session);
+    }
+
+    server.instance.probe(ADMIN).await.expect("a refusal is an answer");
+    let mut sessions = [server.session().await, server.session().await];
+    assert_eq!(sessions[1].health().await.unwrap().max_connections, 10);
+}
+
+/// The former standby still has its position from that time, which `mariadb-backup` then reports.
+#[tokio::test]
+async fn clone_of_a_reset_primary_is_refused_until_its_history_is_restored() {
+    let root = folder();
+    let a = Server::first(root.path()).await;
+    let b = a.standby_of(root.path(), "b", 2, false).await;
+    let mut session = b.session().await;
+    session.run(["STOP SLAVE SQL_THREAD"]).await.unwrap();
+    let mut watch = Watch::new(&b.instance, ADMIN).await.unwrap();
+    assert!(watch.observe().await.unwrap().replay.paused);
+    session.resume_applier().await.unwrap();
+    a.write(1).await;
+    until("b has the row", async || b.rows().await == ["1"]).await;
+    session.stop_receiving().await.unwrap();
+    b.instance.settle(&mut session, ADMIN, WITHIN).await.unwrap();
+    b.instance.promote(&mut session, ADMIN, Generation(2), &Default::default()).await.unwrap();
+    assert!(!b.instance.restore_history(&mut session).await.unwrap());
+    let before = session.history().await.unwrap().end();
+
+    session.run(["RESET MASTER"]).await.unwrap();
+    b.write(2).await;
+    let c = Server::place(root.path(), "c", 3);
+    let refused = c.try_to_copy(&b).await.unwrap_err().to_string();
+    assert!(refused.contains("not in the binary log of its source"), "{refused}");
+
+    assert!(b.instance.restore_history(&mut session).await.unwrap());
+    assert!(session.history().await.unwrap().end() > before);
+    c.copy(&b).await;
+}
