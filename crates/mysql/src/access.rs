@@ -155,6 +155,10 @@ impl Instance {
     async fn log_in(&self, password: &str) -> Result<Session> {
         let mut session = Session::connect(&self.socket(), ADMIN, password).await?;
         session.set_up().await?;
+        if session.flavour() == Flavour::Mariadb {
+            // With an expired password, MariaDB accepts the login and `SET`, but no query.
+            session.run(["SELECT @@version"]).await?;
+        }
         session.repairs = self.shared.repairs.clone();
         *self.shared.password.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(password.to_owned());

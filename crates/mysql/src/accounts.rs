@@ -32,30 +32,39 @@ const GRANTS_OF_MYSQL: [&str; 16] = [
 /// The definition of each replication account, without its lock. Only equality has a meaning.
 pub type Definitions = BTreeMap<String, Vec<Option<String>>>;
 
-/// The statements that create an account or restore its authentication and limits.
-fn define(flavour: Flavour, who: &str, password: &str, tls: &str) -> [String; 2] {
-    let password = quoted(password);
-    let (identified, limits) = match flavour {
-        Flavour::Mariadb => ("IDENTIFIED", format!("{UNLIMITED} MAX_STATEMENT_TIME 0")),
-        Flavour::Mysql => ("IDENTIFIED WITH caching_sha2_password", UNLIMITED.to_owned()),
-    };
-    let login = format!("{who} {identified} BY {password} REQUIRE {tls}");
-    [
-        format!("CREATE USER IF NOT EXISTS {login}"),
-        format!("ALTER USER {login} {limits} PASSWORD EXPIRE NEVER"),
-    ]
+/// The part of `CREATE USER` and `ALTER USER` that sets the authentication and the limits.
+fn definition(flavour: Flavour, who: &str, password: &str, tls: &str) -> String {
+    let login = format!("BY {} REQUIRE {tls} {UNLIMITED}", quoted(password));
+    match flavour {
+        Flavour::Mariadb => {
+            format!("{who} IDENTIFIED {login} MAX_STATEMENT_TIME 0 PASSWORD EXPIRE NEVER")
+        }
+        Flavour::Mysql => format!(
+            "{who} IDENTIFIED WITH caching_sha2_password {login} PASSWORD EXPIRE NEVER \
+             PASSWORD HISTORY 0 PASSWORD REUSE INTERVAL 0 DAY FAILED_LOGIN_ATTEMPTS 0"
+        ),
+    }
 }
 
-/// The statements that create or restore a replication account. They do not change its lock.
-pub(crate) fn replication_account(flavour: Flavour, name: &str, password: &str) -> Vec<String> {
+/// The statements that create a replication account, or restore one that may exist. They do not
+/// change its lock.
+pub(crate) fn replication_account(
+    flavour: Flavour,
+    name: &str,
+    password: &str,
+    may_exist: bool,
+) -> Vec<String> {
     // CONNECTION ADMIN skips `init_connect`. MySQL also clones and forms groups with the account.
     let privileges = match flavour {
         Flavour::Mariadb => "CONNECTION ADMIN",
         Flavour::Mysql => "CONNECTION_ADMIN, BACKUP_ADMIN, GROUP_REPLICATION_STREAM",
     };
     let who = format!("{}@'%'", quoted(name));
-    let grant = format!("GRANT REPLICATION SLAVE, {privileges} ON *.* TO {who}");
-    define(flavour, &who, password, "X509").into_iter().chain([grant]).collect()
+    let definition = definition(flavour, &who, password, "X509");
+    let mut statements = vec![format!("CREATE USER IF NOT EXISTS {definition}")];
+    statements.extend(may_exist.then(|| format!("ALTER USER {definition}")));
+    statements.push(format!("GRANT REPLICATION SLAVE, {privileges} ON *.* TO {who}"));
+    statements
 }
 
 impl Session {
@@ -63,10 +72,14 @@ impl Session {
     pub(crate) async fn restore_admin(&mut self, password: &str) -> Result<()> {
         self.wait_briefly().await?;
         let who = format!("{}@localhost", quoted(ADMIN));
-        let mut statements = define(self.flavour, &who, password, "NONE").to_vec();
-        statements.push(format!("ALTER USER {who} ACCOUNT UNLOCK"));
-        statements.push(format!("GRANT ALL PRIVILEGES ON *.* TO {who} WITH GRANT OPTION"));
-        self.run_here(statements).await
+        let definition = definition(self.flavour, &who, password, "NONE");
+        self.run_here(vec![
+            format!("CREATE USER IF NOT EXISTS {definition}"),
+            format!("ALTER USER {definition}"),
+            format!("ALTER USER {who} ACCOUNT UNLOCK"),
+            format!("GRANT ALL PRIVILEGES ON *.* TO {who} WITH GRANT OPTION"),
+        ])
+        .await
     }
 
     /// Whether the agent's account has all privileges that the agent uses.
@@ -108,7 +121,7 @@ impl Session {
     /// Restores the password, limits and privileges of these replication accounts.
     pub async fn restore_accounts(&mut self, names: &[String], password: &str) -> Result<()> {
         let flavour = self.flavour;
-        let each = names.iter().flat_map(|name| replication_account(flavour, name, password));
+        let each = names.iter().flat_map(|name| replication_account(flavour, name, password, true));
         self.run_here(each.collect()).await
     }
 

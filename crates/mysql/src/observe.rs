@@ -67,8 +67,6 @@ pub struct Watch {
     tables: Tables,
     /// The last transactions outside our domain.
     elsewhere: String,
-    /// The applied position at which the last commit time was read, and that time.
-    last_commit: (Lsn, Option<u64>),
 }
 
 impl Watch {
@@ -91,7 +89,6 @@ impl Watch {
             receivers: BTreeMap::new(),
             tables: Tables::new(instance, password, Topology::Standbys),
             elsewhere: String::new(),
-            last_commit: (Lsn(0), None),
         })
     }
 
@@ -136,7 +133,7 @@ impl Watch {
             let heartbeats = self.session.query(heartbeats(self.session.flavour())).await?;
             database.replication_error = self.instance.fault().or_else(|| status.error());
             database.replay.paused = status.is_paused() && status.is_receiver_running();
-            database.replay.last_commit_unix_ms = self.last_commit(lsn).await?;
+            database.replay.last_commit_unix_ms = self.last_commit().await?;
             self.receives(status, heartbeats.get("Value"), &mut database);
             if self.instance.is_astray(&mut self.session).await? {
                 // So nobody counts it, and it gets a fresh copy.
@@ -152,15 +149,11 @@ impl Watch {
     }
 
     /// The commit time of the last applied transaction. MariaDB does not report it.
-    async fn last_commit(&mut self, applied: Lsn) -> Result<Option<u64>> {
-        let (read_at, time) = self.last_commit;
-        // The position counts a transaction before it commits, so the time is read until it stays.
-        if self.session.flavour() == Flavour::Mysql && read_at != applied {
-            let now =
-                self.session.query(LAST_COMMIT).await?.value().parse().ok().filter(|ms| *ms > 0);
-            self.last_commit = (if now == time { applied } else { read_at }, now);
+    async fn last_commit(&mut self) -> Result<Option<u64>> {
+        if self.session.flavour() == Flavour::Mariadb {
+            return Ok(None);
         }
-        Ok(self.last_commit.1)
+        Ok(self.session.query(LAST_COMMIT).await?.value().parse().ok().filter(|ms| *ms > 0))
     }
 
     fn receives(&mut self, status: Status, heartbeats: &str, database: &mut Database) {

@@ -33,7 +33,7 @@ impl Session {
         let known = self.accounts().await?;
         let mut statements = Vec::new();
         for (_, account) in accounts(members).filter(|(_, a)| !known.contains_key(a)) {
-            statements.extend(replication_account(self.flavour, &account, password));
+            statements.extend(replication_account(self.flavour, &account, password, false));
         }
         for account in known.keys() {
             if member_of(account).is_some_and(|member| !members.contains(&member)) {

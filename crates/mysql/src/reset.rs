@@ -72,6 +72,13 @@ impl Instance {
         write_durably(&self.layout.data_dir.join(FILE), &bytes)
     }
 
+    /// A failure, such as a full disk, must not stop a failover. The older baseline stays valid.
+    fn advance_baseline(&self, baseline: Baseline) {
+        if let Err(error) = self.write_baseline(baseline) {
+            tracing::debug!(%error, "the state of the binary log was not recorded");
+        }
+    }
+
     /// A baseline for the server's present state. The log is read first: a reset between the two
     /// reads must not pair the new log with the old history.
     async fn present(&self, session: &mut Session) -> Result<(Baseline, History)> {
@@ -97,7 +104,7 @@ impl Instance {
         seen.count = seen.count.max(now.count());
         let Some(baseline) = self.baseline() else {
             if now.count() > 0 {
-                self.write_baseline(present)?;
+                self.advance_baseline(present);
             }
             return Ok(None);
         };
@@ -113,7 +120,7 @@ impl Instance {
             return Ok(Some(recorded));
         }
         if present.log != baseline.log || now.end().0 != recorded.end().0 {
-            self.write_baseline(Baseline { fault: baseline.fault, ..present })?;
+            self.advance_baseline(Baseline { fault: baseline.fault, ..present });
         }
         Ok(None)
     }

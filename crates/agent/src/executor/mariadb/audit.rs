@@ -10,7 +10,7 @@ use crate::{
     executor::Executor,
 };
 use anyhow::{Context, Result};
-use sempre_model::{Record, Topology, record::Phase};
+use sempre_model::{Record, Topology, observation::Warning, record::Phase};
 use sempre_mysql::{Health, Session};
 use std::{sync::Arc, time::Duration};
 
@@ -74,7 +74,7 @@ impl Auditor {
         let mut findings = Findings::default();
         let has_standbys = server.record.topology() == Topology::Standbys;
         if has_standbys && executor.runs_primary() {
-            server.check_primary(session).await?;
+            findings.warnings.extend(server.check_primary(session).await);
         } else if has_standbys {
             self.check_standby(&server, session, &mut findings).await?;
         }
@@ -121,15 +121,19 @@ impl Auditor {
 }
 
 impl Server<'_> {
-    async fn check_primary(&self, session: &mut Session) -> Result<()> {
-        // The first check after a start belongs to the job that starts the primary.
-        if self.executor.dir.applied().recovered.is_some() {
-            self.mariadb.restore_history(session).await?;
-        }
+    async fn check_primary(&self, session: &mut Session) -> Option<Warning> {
+        let instance = &self.mariadb.instance;
         if self.health.connections > self.health.max_connections && self.lacks_standbys() {
-            self.mariadb.instance.admit_member(STANDBY_LOGIN).await;
+            instance.admit_member(STANDBY_LOGIN).await;
         }
-        Ok(())
+        // The first check after a start belongs to the job that starts the primary.
+        self.executor.dir.applied().recovered?;
+        let error = self.mariadb.restore_history(session).await.err()?;
+        Some(Warning::new(
+            format!("{} cannot check or repair the position of its binary log", instance.me),
+            format!("{error:#}"),
+            "If the binary log was reset, stop the writes of privileged accounts until it is repaired.",
+        ))
     }
 
     /// Whether a standby that should receive from this primary does not.
