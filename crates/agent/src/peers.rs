@@ -8,13 +8,14 @@ use crate::{
     hello::{Answer, HELLO, Hello},
     looper::{Event, Shown},
     outcomes::{COMMITTED, Outcomes, WAITING},
+    service::{CHECK, Service},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
 use sempre_backup::serve::Server;
 use sempre_consensus::{CallKind, Consensus, ProposeError, ServeError, Transport, TransportError};
 use sempre_model::{
-    Command, Engine, Generation, Member, MemberId, NodeId, Record, command::Change,
+    Command, Engine, FeatureLevel, Generation, Member, MemberId, NodeId, Record, command::Change,
 };
 use sempre_net::{
     Authority, CallError, Caller, Handler, MEMBER_LIFETIME, METHOD_JOIN, Peers, RpcError, Streamed,
@@ -22,7 +23,7 @@ use sempre_net::{
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, OnceLock, RwLock},
+    sync::{Arc, OnceLock, RwLock, Weak},
     time::Duration,
 };
 use tokio::sync::{mpsc, oneshot, watch};
@@ -103,6 +104,9 @@ pub struct JoinRequest {
     /// Its data come from this repository (empty: the only one), not from another member.
     #[serde(default)]
     pub from_backup: Option<String>,
+    /// The highest feature level that its binary supports.
+    #[serde(default)]
+    pub feature_level: FeatureLevel,
 }
 
 /// What it gets.
@@ -119,6 +123,9 @@ pub struct JoinAnswer {
     /// What the cluster is made of.
     #[serde(default)]
     pub engine: Engine,
+    /// The cluster's feature level.
+    #[serde(default)]
+    pub feature_level: FeatureLevel,
 }
 
 /// A renewal of a certificate.
@@ -146,6 +153,8 @@ pub struct PeerHandler {
     pub copies: OnceLock<Copies>,
     /// Of clients' transactions.
     pub outcomes: OnceLock<Outcomes>,
+    /// Checks configurations for members without a database.
+    pub service: OnceLock<Weak<Service>>,
 }
 
 #[async_trait]
@@ -173,6 +182,11 @@ impl Handler for PeerHandler {
             (COPY, Caller::Member(name)) => self.copies()?.piece(&name, &read(&body)?).await,
             (HISTORY, Caller::Member(_)) => self.copies()?.history().await,
             (GROUP, Caller::Member(_)) => self.copies()?.group().await,
+            (CHECK, Caller::Member(_)) => {
+                let service = self.service.get().and_then(Weak::upgrade);
+                let service = service.ok_or_else(|| RpcError::Busy("starting".into()))?;
+                write(&service.check_here(&read(&body)?).await)
+            }
             (COMMITTED, _) => write(&self.outcomes()?.has_committed(&read(&body)?).await),
             (WAITING, _) => write(&self.outcomes()?.waits_for_standbys(read(&body)?).await),
             (method, _) => {
@@ -228,6 +242,14 @@ impl PeerHandler {
         let record = consensus.read_barrier().await.map_err(refused)?;
         let cluster =
             record.cluster.as_ref().ok_or_else(|| RpcError::Busy("not initialised".into()))?;
+        let feature_level = record.feature_level;
+        if join.feature_level < feature_level {
+            return Err(RpcError::Refused(format!(
+                "the cluster has feature level {feature_level}, and this sempre supports level {}; \
+                 upgrade sempre on this machine",
+                join.feature_level
+            )));
+        }
         if join.from_backup.is_some()
             && let Err(error) = engine::check_backups(cluster.engine)
         {
@@ -248,7 +270,7 @@ impl PeerHandler {
         };
         let command = Command { at_unix_ms: clock::now_unix_ms(), change };
         consensus.propose(command).await.map_err(refused)?;
-        write(&JoinAnswer { node, cluster_id, ca_certificate, certificate, engine })
+        write(&JoinAnswer { node, cluster_id, ca_certificate, certificate, engine, feature_level })
     }
 
     async fn reenter(&self, consensus: &dyn Consensus, name: MemberId) -> Result<Bytes, RpcError> {

@@ -93,6 +93,7 @@ pub async fn run(
         repositories: reached.server.clone(),
         copies: OnceLock::new(),
         outcomes: OnceLock::new(),
+        service: OnceLock::new(),
     });
     let transport =
         Arc::new(PeerTransport { peers: peers.clone(), nodes: RwLock::new(BTreeMap::new()) });
@@ -154,6 +155,7 @@ pub async fn run(
         shown: shown.clone(),
         table: table.clone(),
         identity: identity.clone(),
+        peers: peers.clone(),
         events: events_in.clone(),
         routers: Mutex::new(Vec::new()),
         followers: followers.clone(),
@@ -163,6 +165,7 @@ pub async fn run(
         outcomes: outcomes.clone(),
         config_file: ConfigFile::new(file, config.clone()),
     });
+    let _ = handler.service.set(Arc::downgrade(&service));
     let transport_of_rest = rest_tls::transport(&config.rest, identity.clone())?;
     let listen = addresses(&config, config.ports.rest)?;
     let api = sempre_api::serve_with(listen, service.clone(), transport_of_rest)

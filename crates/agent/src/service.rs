@@ -5,6 +5,7 @@ mod maintenance;
 mod reload;
 mod visibility;
 
+pub use configuration::CHECK;
 pub use reload::{ConfigFile, Reloader};
 
 use crate::{
@@ -31,7 +32,7 @@ use sempre_model::{
     record::{Cause, JoinToken as TokenRecord, Switchover},
     restart::ScheduledRestart,
 };
-use sempre_net::{Identity, JoinToken};
+use sempre_net::{Identity, JoinToken, Peers};
 use sempre_postgres::Instance;
 use sempre_route::{Lost, Router, Table};
 use std::{
@@ -49,6 +50,7 @@ pub struct Service {
     pub shown: watch::Receiver<Arc<Shown>>,
     pub table: watch::Receiver<Arc<Table>>,
     pub identity: Arc<Identity>,
+    pub peers: Arc<Peers>,
     pub events: mpsc::Sender<Event>,
     pub routers: Mutex<Vec<Router>>,
     /// Routers beside applications.
@@ -456,9 +458,9 @@ impl Backend for Service {
             | Action::SetParameters(_)
             | Action::SetHba(_)
             | Action::Together(_)) => {
-                self.check_known(&action).await?;
+                let notes = self.check_known(&action).await?;
                 let (change, message) = configuration(&self.record(), action)?;
-                self.agreed(change, message).await
+                self.agreed(change, [vec![message], notes].concat().join("; ")).await
             }
             Action::IssueToken { ttl_seconds } => self.token(ttl_seconds).await,
         }

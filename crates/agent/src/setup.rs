@@ -154,10 +154,11 @@ pub async fn init(
         policy: Box::new(policy),
         member: Box::new(member),
     };
-    consensus.propose(Command { at_unix_ms: clock::now_unix_ms(), change }).await?;
+    let record = consensus.propose(Command { at_unix_ms: clock::now_unix_ms(), change }).await?;
     consensus.shutdown().await;
     // Last: only now is the member complete.
-    dir.set_who(&Who::new(config.name.clone(), 1, id, true).with(engine))?;
+    let who = Who::new(config.name.clone(), 1, id, true).with(engine);
+    dir.set_who(&Who { format: record.feature_level, ..who })?;
     Ok(secrets)
 }
 
@@ -177,6 +178,7 @@ pub async fn join(
         member: config.member(0),
         request,
         from_backup,
+        feature_level: sempre_model::FeatureLevel::SUPPORTED,
     })?;
     let mut tried = Vec::new();
     for (host, port) in token.hosts() {
@@ -210,7 +212,7 @@ pub async fn join(
         let identity = Identity::new(&key, &answer.certificate, &answer.ca_certificate)?;
         identity.save(&dir.tls())?;
         let who = Who::new(config.name.clone(), answer.node, answer.cluster_id, false);
-        dir.set_who(&who.with(answer.engine))?;
+        dir.set_who(&Who { format: answer.feature_level, ..who.with(answer.engine) })?;
         return Ok(answer.node);
     }
     let what = format!("{} could not join: no address of the token answered", config.name);

@@ -130,6 +130,7 @@ async fn ask(
         return Ok(());
     }
     show::print("changed\n");
+    document["message"].as_str().into_iter().for_each(|message| eprintln!("{message}"));
     // Whether it needs a restart is known once the members have loaded it.
     eprintln!(
         "`sempre config show` shows all of it, and `sempre status` restarts that are pending"

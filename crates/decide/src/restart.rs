@@ -49,15 +49,6 @@ fn configured(view: &LeaderView, parameter: &str) -> Option<u64> {
     parameters.find(|(name, _)| name.eq_ignore_ascii_case(parameter))?.1.trim().parse().ok()
 }
 
-/// A parameter that a restarted standby would have lower than `primary` has it now.
-fn lowered(view: &LeaderView, primary: &MemberId) -> Option<String> {
-    let mut limits = last_database(view, primary)?.standby_limits.iter();
-    limits.find_map(|(parameter, in_effect)| {
-        let configured = configured(view, parameter).filter(|value| value < in_effect)?;
-        Some(format!("{parameter} is lowered to {configured}, but {primary} still has {in_effect}"))
-    })
-}
-
 /// A member other than `except` that did not start with the current configuration, and why.
 fn failed_configuration(view: &LeaderView, except: Option<&MemberId>) -> Option<String> {
     let error = |name: &MemberId| last_database(view, name)?.configuration_error.as_ref();
@@ -76,16 +67,9 @@ pub fn restart_obstacle(view: &LeaderView, member: &MemberId) -> Option<(String,
         return Some((why, "Correct the configuration with `sempre config` first.".into()));
     }
     let first = standbys_first(view, member);
-    if let Some(next) = first.first() {
-        let names: Vec<_> = first.iter().map(|m| m.as_str()).collect();
-        let names = names.join(", ");
-        let why =
-            format!("a parameter that is pending must be in force on standbys first: {names}");
-        return Some((why, format!("`sempre restart {next}` first")));
-    }
-    let primary = view.record.primary.as_ref().filter(|primary| *primary != member)?;
-    let why = format!("{}, so {member} could not replay its WAL", lowered(view, primary)?);
-    Some((why, format!("`sempre restart {primary}` first")))
+    let next = format!("`sempre restart {}` first", first.first()?);
+    let names = first.iter().map(|m| m.as_str()).collect::<Vec<_>>().join(", ");
+    Some((format!("a parameter that is pending must be in force on standbys first: {names}"), next))
 }
 
 /// Why a switchover to `target` would stop another database: the old primary would start with a
@@ -94,18 +78,17 @@ pub fn switchover_obstacle(view: &LeaderView, target: &MemberId) -> Option<Strin
     if let Some(why) = failed_configuration(view, None) {
         return Some(why);
     }
-    if let Some(why) = lowered(view, target) {
-        return Some(format!("{why}, so the old primary could not replay its WAL"));
-    }
     let limits = &view.database(target)?.standby_limits;
     let others = view.record.data_members().map(|member| &member.name);
     let mut standbys = others.filter(|name| view.record.primary.as_ref() != Some(*name));
     standbys.find_map(|name| {
         view.database(name)?.standby_limits.iter().find_map(|(parameter, own)| {
             let needed = limits.get(parameter).filter(|needed| *needed > own)?;
+            let is_raised = configured(view, parameter).is_some_and(|value| value > *own);
+            let late = if is_raised { name } else { target };
             Some(format!(
                 "{name} would pause replay, because its {parameter} is {own} and that of {target} \
-                 is {needed}: restart {name} first"
+                 is {needed}: restart {late} first"
             ))
         })
     })

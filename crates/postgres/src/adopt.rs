@@ -7,10 +7,9 @@ mod rules;
 pub use import::{Import, ServerFiles};
 
 use crate::{
-    DataDir, Encryption, Error, Instance, Result, Session, Settings, command, files,
+    DataDir, Encryption, Error, Instance, Result, Settings, command, files,
     parameters::{Configuration, FLOORED},
     roles::{DATABASE, statements},
-    session::get,
     settings::quote,
 };
 use sempre_model::record::Secrets;
@@ -138,7 +137,7 @@ impl Instance {
         // Values that stayed in this file would override every later change in the cluster.
         let private = import.private.iter();
         let private: String = private.map(|(n, v)| format!("{n} = {}\n", quote(v))).collect();
-        replace(&self.auto_file(), private.as_bytes())?;
+        replace(&self.auto_conf(), private.as_bytes())?;
         for (file, index) in &import.outside_includes {
             let text = fs::read(file).map_err(Error::io("read", file))?;
             let mut lines: Vec<&[u8]> = text.split_inclusive(|byte| *byte == b'\n').collect();
@@ -173,21 +172,4 @@ fn replace(file: &Path, contents: &[u8]) -> Result<()> {
         files::write_bytes_atomically(&copy, &original)?;
     }
     files::write_bytes_atomically(file, contents).map(drop)
-}
-
-impl Session {
-    /// Makes or corrects sempre's two roles on a running primary.
-    pub async fn create_roles_if_missing(&self, secrets: &Secrets) -> Result<()> {
-        let doing = "make the roles";
-        for role in [crate::ADMIN_ROLE, crate::REPLICATION_ROLE] {
-            let sql = "SELECT count(*) FROM pg_roles WHERE rolname = $1";
-            if get::<i64>(&self.row(doing, sql, &[&role]).await?, 0, doing)? == 0 {
-                self.execute(&format!("CREATE ROLE {role}")).await?;
-            }
-        }
-        for statement in statements(secrets, true) {
-            self.execute(&statement).await?;
-        }
-        Ok(())
-    }
 }

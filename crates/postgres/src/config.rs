@@ -90,13 +90,8 @@ impl Instance {
         ConfigFile::read(self.own_config_file().as_deref()).unwrap_or_default().values
     }
 
-    /// The file of `ALTER SYSTEM`.
-    pub(crate) fn auto_file(&self) -> PathBuf {
-        self.layout.data_dir.join("postgresql.auto.conf")
-    }
-
     pub(crate) fn read_auto_file(&self) -> String {
-        read_text(&self.auto_file()).unwrap_or_default()
+        read_text(&self.auto_conf()).unwrap_or_default()
     }
 
     /// The number of replication slots in the data directory.
@@ -134,7 +129,7 @@ impl Instance {
 
     /// Takes managed parameters out of `postgresql.auto.conf`.
     fn clean_auto_conf(&self, encryption: Encryption) -> Result<Vec<String>> {
-        let file = self.auto_file();
+        let file = self.auto_conf();
         let Ok(bytes) = fs::read(&file) else { return Ok(Vec::new()) };
         let (kept, removed) = split_auto_conf(&bytes, encryption);
         if !removed.is_empty() {

@@ -2,52 +2,91 @@
 
 use super::Service;
 use crate::{engine, executor::encryption_of};
+use bytes::Bytes;
 use sempre_api::{Action, ActionError, apply_policy_changes, codes};
 use sempre_model::{Command, Engine, Record, command::Change};
 use sempre_postgres::{Instance, parameters::Configuration};
-use std::collections::{BTreeMap, BTreeSet};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 const UNCHANGED: &str = "the configuration was not changed";
 
+/// The peer call that checks a [`Candidate`].
+pub const CHECK: &str = "config/check";
+/// The longest wait for another member's trial start.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The configuration that would result from a change.
+#[derive(Serialize, Deserialize)]
+pub struct Candidate {
+    parameters: BTreeMap<String, String>,
+    hba: Vec<String>,
+}
+
 impl Service {
-    /// Checks the parameters and `pg_hba.conf` lines that result from a change with this member's
-    /// server program. Returns notes for the user.
+    /// Checks the parameters and `pg_hba.conf` lines that result from a change with a server
+    /// program: this member's, or another's if this one has no database. Returns notes for the user.
     pub(super) async fn check_known(&self, action: &Action) -> Result<Vec<String>, ActionError> {
         let current = self.record();
         let (change, _) = configuration(&current, action.clone())?;
         let mut next = (*current).clone();
         next.apply(&Command { at_unix_ms: 0, change })?;
-        let mut set = next.parameters.clone();
-        set.retain(|name, value| current.parameters.get(name) != Some(value));
-        let only_resets = set.is_empty() && (next.hba.is_empty() || next.hba == current.hba);
+        let is_changed = (&next.parameters, &next.hba) != (&current.parameters, &current.hba);
+        let candidate = Candidate { parameters: next.parameters, hba: next.hba };
+        if is_changed
+            && !self.check_here(&candidate).await?
+            && !self.check_elsewhere(&candidate).await?
+        {
+            let note = "no member could check the change; each one tries it before it applies it";
+            return Ok(vec![note.into()]);
+        }
+        let Some(instance) = &self.instance else { return Ok(Vec::new()) };
+        let me = &instance.me;
+        let note = |name: &String| {
+            format!("ALTER SYSTEM overrides {name} on {me}; run `ALTER SYSTEM RESET {name}` there")
+        };
+        Ok(instance.overridden(&named_parameters(action)).iter().map(note).collect())
+    }
 
+    /// Checks with this member's server program. False: it has none, or no data directory.
+    pub async fn check_here(&self, candidate: &Candidate) -> Result<bool, ActionError> {
+        let current = self.record();
+        let Candidate { parameters, hba } = candidate;
+        let next =
+            Record { parameters: parameters.clone(), hba: hba.clone(), ..(*current).clone() };
+        let mut set = parameters.clone();
+        set.retain(|name, value| current.parameters.get(name) != Some(value));
+        let only_resets = set.is_empty() && (hba.is_empty() || *hba == current.hba);
         let has_data = |instance: &&Instance| instance.layout.data_dir.join("PG_VERSION").exists();
         if let Some(instance) = self.instance.as_ref().filter(has_data) {
-            if (&next.parameters, &next.hba) != (&current.parameters, &current.hba) {
-                check_postgres(instance, &current, &next, only_resets).await?;
-            }
-            let overridden = instance.overridden(&named_parameters(action));
-            let note = |name: &String| {
-                let me = &instance.me;
-                format!(
-                    "ALTER SYSTEM overrides {name} on {me}; run `ALTER SYSTEM RESET {name}` there"
-                )
-            };
-            return Ok(overridden.iter().map(note).collect());
+            return check_postgres(instance, &current, &next, only_resets).await.map(|()| true);
         }
-        if only_resets {
-            return Ok(Vec::new());
-        }
-        let Some(mariadb) = &self.mariadb else {
-            let why = format!("{} has no database to check it with", self.shown.borrow().me);
-            let next =
-                "Send the change to a member that has a database; `sempre status` lists them.";
-            return Err(codes::REFUSED.error(UNCHANGED, why).next(next));
+        let Some(mariadb) = self.mariadb.as_ref().filter(|_| !only_resets) else {
+            return Ok(only_resets);
         };
         match mariadb.unreadable(&set).await.map_err(unchecked)? {
             Some(why) => Err(engine::bad_parameter(current.engine(), UNCHANGED, why)),
-            None => Ok(Vec::new()),
+            None => Ok(true),
         }
+    }
+
+    /// Asks the other members in turn. False: none could check, as a member of feature level 1
+    /// cannot.
+    async fn check_elsewhere(&self, candidate: &Candidate) -> Result<bool, ActionError> {
+        let body = Bytes::from(serde_json::to_vec(candidate).map_err(unchecked)?);
+        let shown = self.shown.borrow().clone();
+        for member in shown.record.data_members().filter(|member| member.name != shown.me) {
+            let answer = self.peers.call(&member.name, CHECK, body.clone(), CHECK_TIMEOUT).await;
+            let checked: Option<Result<bool, ActionError>> =
+                answer.ok().and_then(|answer| serde_json::from_slice(&answer).ok());
+            if checked.transpose()? == Some(true) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 

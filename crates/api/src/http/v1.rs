@@ -115,24 +115,26 @@ async fn change_config(shared: &Shared, headers: &HeaderMap, body: Body) -> Answ
             "the body names no `policy`, `parameters` or `hba`",
         ));
     }
-    do_all(shared, actions).await?;
-    Ok(answer::json(200, &config_document(&shared.backend.snapshot())))
+    let message = do_all(shared, actions).await?;
+    let mut document = config_document(&shared.backend.snapshot());
+    document["message"] = message.into();
+    Ok(answer::json(200, &document))
 }
 
-/// Does several changes of the configuration: all of them, or none.
-pub(crate) async fn do_all(shared: &Shared, actions: Vec<Action>) -> Result<(), ActionError> {
+/// Does several changes of the configuration: all of them, or none. Returns what was done.
+pub(crate) async fn do_all(shared: &Shared, actions: Vec<Action>) -> Result<String, ActionError> {
     let snapshot = shared.backend.snapshot();
     for action in &actions {
         precheck(&snapshot, action)?;
     }
     let all = match <[Action; 1]>::try_from(actions) {
         Ok([only]) => only,
-        Err(none) if none.is_empty() => return Ok(()),
+        Err(none) if none.is_empty() => return Ok(String::new()),
         Err(several) => Action::Together(several),
     };
     let done = do_act(shared, all).await?;
     wait_for_version(shared, done.version).await;
-    Ok(())
+    Ok(done.message)
 }
 
 fn precheck(snapshot: &Snapshot, action: &Action) -> Result<(), ActionError> {

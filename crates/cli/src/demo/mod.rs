@@ -150,11 +150,12 @@ async fn join(first: &Spot, spot: &Spot) -> Result<(), Fail> {
         .map_err(|error| Fail::agent(format!("{} did not join", spot.config.name), &error))
 }
 
-/// Writable, everyone streams, and as many as are wished are in the sync set.
+/// Writable, everyone streams and votes, and as many as are wished are in the sync set.
 fn is_whole(status: &Status, standbys: usize) -> bool {
     let streaming = status.members.iter().filter(|member| member.state == "streaming").count();
     status.writable
         && streaming == standbys
+        && status.raft.voters == standbys + 1
         && status.sync.record.members.len() >= status.sync.wished.min(standbys)
         && status.sync.database.as_ref() == Some(&status.sync.record)
 }

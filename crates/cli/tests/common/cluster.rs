@@ -1,7 +1,7 @@
 //! A cluster of real members with configs of their own, made as an operator makes one: `init`,
 //! `token`, `join`, `run`. Every address is the process's own below 127.0.0.0/8.
 
-use super::{base_port, processes_below, psql, sempre, sempre_at, told, until};
+use super::{base_port, is_calm, processes_below, psql, sempre, sempre_at, told, until};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -379,7 +379,7 @@ impl Cluster {
     pub fn whole(&self) -> Value {
         self.until("nothing is odd", |cluster| {
             let status = cluster.status()?;
-            let calm = status["oddities"].as_array()?.is_empty() && status["writable"] == true;
+            let calm = is_calm(&status) && status["writable"] == true;
             let members = status["members"].as_array()?;
             let at_work = |member: &Value| {
                 member["state"] == "streaming"

@@ -47,6 +47,13 @@ pub fn told(output: Output) -> (i32, String, String) {
     )
 }
 
+/// The status has no warning, except the one that every cluster of two members has.
+pub fn is_calm(status: &serde_json::Value) -> bool {
+    let is_expected =
+        |warning: &serde_json::Value| warning["what"] == "two voters tolerate no failure";
+    status["oddities"].as_array().is_some_and(|warnings| warnings.iter().all(is_expected))
+}
+
 /// Waits until it holds.
 pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + Duration::from_secs(120);

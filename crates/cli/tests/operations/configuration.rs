@@ -66,15 +66,15 @@ fn changes_that_the_server_rejects_are_refused(cluster: &Cluster) {
     let (code, _, error) = told(edit.output().unwrap());
     assert!(code == 2 && error.contains("SEMPRE-0034") && error.contains(line), "{error}");
 
-    let (code, _, error) = set(cluster, "w1", &["work_mem=8MB"]);
-    assert!(code == 3 && error.contains("w1 has no database"), "{error}");
+    let (code, _, error) = set(cluster, "w1", &["work_mem=8 apples"]);
+    assert!(code == 2 && error.contains("work_mem"), "a data member checks it: {error}");
     assert_eq!(shared(cluster), before);
 }
 
 fn names_and_values_are_read_as_the_server_reads_them(cluster: &Cluster) {
     let settings =
         ["Work_Mem='9MB'", "WAL_LEVEL=hot_standby", "hot_standby=t", "max_wal_senders=5", "ssl=y"];
-    set_ok(cluster, "m1", &settings);
+    set_ok(cluster, "w1", &settings);
     assert_eq!(
         shared(cluster)["parameters"],
         json!({"work_mem": "9MB", "wal_level": "replica", "max_wal_senders": "20", "ssl": "on"})

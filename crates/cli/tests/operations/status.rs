@@ -4,6 +4,7 @@ use crate::common::{
     cluster::{Cluster, data, query},
     psql,
 };
+use serde_json::Value;
 use std::process::Stdio;
 
 fn warnings(cluster: &Cluster) -> String {
@@ -29,11 +30,15 @@ fn script_sees_each_result_and_restarts_follow_the_safe_order() {
 
     // A lower value goes to the primary first.
     cluster.ok(&["config", "set", "postgresql.max_connections=120"]);
-    cluster.refused(&["restart", "m2"], "sempre restart m1");
-    cluster.refused(&["switchover", "--yes", "--to", "m2"], "could not replay");
-    for name in ["m1", "m2", "m3"] {
-        cluster.ok(&["restart", name]);
-    }
+    cluster.ok(&["restart", "m1"]);
+    cluster.until("the standbys have replayed the lower value", |cluster| {
+        let status = cluster.status()?;
+        let lags = |member: &Value| member["database"]["replay_lag_bytes"] != 0;
+        (!status["members"].as_array()?[1..].iter().any(lags)).then_some(())
+    });
+    cluster.ok(&["restart", "m2"]);
+    cluster.refused(&["switchover", "--yes", "--to", "m3"], "restart m3 first");
+    cluster.ok(&["restart", "m3"]);
     cluster.whole();
 }
 

@@ -61,16 +61,6 @@ fn standalone_router(cluster: &Cluster) -> (Process, String) {
     (router, address)
 }
 
-/// Sends SIGTERM to an agent, and waits until it has exited.
-fn stop_agent(cluster: &mut Cluster, name: &str) {
-    let pid = cluster.agent(name);
-    signal(pid, Signal::SIGTERM);
-    until("the agent exits", || {
-        fs::read_to_string(format!("/proc/{pid}/stat")).unwrap().contains(") Z ").then_some(())
-    });
-    cluster.kill_agent(name);
-}
-
 fn member<'a>(status: &'a Value, name: &str) -> &'a Value {
     status["members"].as_array().unwrap().iter().find(|member| member["name"] == name).unwrap()
 }
@@ -117,7 +107,7 @@ fn agent_restart_and_maintenance_mode_keep_the_primary_and_its_sessions() {
     let sessions = routes.each_ref().map(|route| Session::open(route));
     sessions[0].run("begin; insert into w values (-1)");
     sessions[1].run("begin; insert into w values (-2)");
-    stop_agent(&mut cluster, "m1");
+    cluster.stop_agent("m1");
     let status = until_long_silent(&cluster, "m1");
     assert_eq!(status["writable"], true, "{status}");
     assert!(status["oddities"].to_string().contains("no failover is possible"), "{status}");
@@ -137,8 +127,8 @@ fn agent_restart_and_maintenance_mode_keep_the_primary_and_its_sessions() {
     cluster.kill_agent("m1");
     until_long_silent(&cluster, "m1");
     cluster.refused(&["maintenance", "off"], "--force");
-    stop_agent(&mut cluster, "m2");
-    stop_agent(&mut cluster, "m3");
+    cluster.stop_agent("m2");
+    cluster.stop_agent("m3");
     sessions[1].run("insert into w values (-3)");
     query(&standalone, "insert into w values (-4)").unwrap();
     for name in ["m1", "m2", "m3"] {
@@ -166,7 +156,7 @@ fn agent_that_does_not_return_ends_in_a_clean_shutdown_and_a_failover() {
     let mut cluster = start(&["m1", "m2", "m3"]);
     cluster.ok(&["config", "set", "agent_restart_ms=3s"]);
     let writer = Writer::start(&cluster.member("m2").read_write(), 0);
-    stop_agent(&mut cluster, "m1");
+    cluster.stop_agent("m1");
     let status = cluster.until("another member serves", |c| {
         c.status().filter(|s| s["primary"] != "m1" && s["writable"] == true)
     });
@@ -192,7 +182,7 @@ fn primary_of_two_voters_outlives_a_restart_of_the_other_agent() {
     let mut cluster = start(&["m1", "m2"]);
     let (server, route) = (cluster.postmaster("m1"), cluster.member("m1").read_write());
     assert!(cluster.ok(&["status"]).contains("two voters tolerate no failure"));
-    stop_agent(&mut cluster, "m2");
+    cluster.stop_agent("m2");
     until_long_silent(&cluster, "m2");
     query(&route, "insert into w values (1)").unwrap();
     cluster.run("m2");
@@ -208,7 +198,7 @@ fn machine_shutdown_switches_over_and_stops_the_database_cleanly() {
     fs::create_dir(&bin).unwrap();
     fs::write(bin.join("systemctl"), "#!/bin/sh\necho stopping\nexit 1\n").unwrap();
     fs::set_permissions(bin.join("systemctl"), fs::Permissions::from_mode(0o755)).unwrap();
-    stop_agent(&mut cluster, "m1");
+    cluster.stop_agent("m1");
     let mut agent = sempre();
     agent.arg("--config").arg(&cluster.member("m1").config).arg("run").stderr(Stdio::null());
     agent.env("PATH", format!("{}:{}", bin.display(), std::env::var("PATH").unwrap()));
@@ -248,7 +238,7 @@ fn server_started_by_hand_is_killed_and_a_hung_standby_is_restarted() {
     cluster.whole();
 
     // Without an agent, the guard kills the server.
-    stop_agent(&mut cluster, standby);
+    cluster.stop_agent(standby);
     pg_ctl(&cluster, standby, &["restart", "--mode=fast", "--no-wait"]);
     let guard_log = cluster.member(standby).dir.join("run/guard.log");
     until("the guard kills the server", || {

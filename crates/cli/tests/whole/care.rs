@@ -277,8 +277,7 @@ fn members_get_fresh_copies_leave_and_come_again() {
     let writer = Writer::start(&cluster.member("m2").read_write(), 1_000_000);
     let status = cluster.until("two are left, and are whole", |cluster| {
         let status = cluster.status_at("m2")?;
-        (status["oddities"].as_array()?.is_empty() && status["raft"]["voters"] == 2)
-            .then_some(status)
+        (crate::common::is_calm(&status) && status["raft"]["voters"] == 2).then_some(status)
     });
     assert_eq!(status["members"].as_array().unwrap().len(), 2);
     cluster.has_rows(&acknowledged);

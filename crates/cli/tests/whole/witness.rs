@@ -50,7 +50,7 @@ fn members_that_move_are_found_again() {
             let status = cluster.status_at(other)?;
             let members = status["members"].as_array()?;
             let moved = members.iter().find(|m| m["name"] == mover)?["paths"][0]["host"] == address;
-            (moved && status["oddities"].as_array()?.is_empty()).then_some(status)
+            (moved && crate::common::is_calm(&status)).then_some(status)
         });
         if mover == "w1" {
             break;

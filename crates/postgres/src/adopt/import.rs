@@ -173,7 +173,7 @@ impl Instance {
             fs::metadata(file).map_err(Error::io("read", file))?;
         }
         let config_file = config_file.unwrap_or_else(|| data_dir.join(CONFIG));
-        let config = ConfigFile::read([config_file.as_path(), &self.auto_file()])?;
+        let config = ConfigFile::read([config_file.as_path(), &self.auto_conf()])?;
         let mut values = config.values;
         values.extend(options.values.clone());
         self.keep_replication_settings(&mut values).await?;

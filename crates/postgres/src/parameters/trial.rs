@@ -133,7 +133,7 @@ impl Instance {
             written => drop(written?),
         }
         // The server reports a file that cannot be parsed.
-        let files = [trial.0.config_file(), trial.0.auto_file()];
+        let files = [trial.0.config_file(), trial.0.auto_conf()];
         let values = ConfigFile::read(files.iter().map(|f| f.as_path())).unwrap_or_default().values;
 
         let mut options = Vec::new();
@@ -206,7 +206,7 @@ impl Trial {
         let is_ignored =
             |line: &str| matches!(parse_line(line), Ok(Some((name, _))) if ignored.contains(&name));
         let kept: Vec<_> = auto.lines().filter(|line| !is_ignored(line)).collect();
-        files::write_for_now(&trial.0.auto_file(), &kept.join("\n"))?;
+        files::write_for_now(&trial.0.auto_conf(), &kept.join("\n"))?;
         Ok(trial)
     }
 
