@@ -22,6 +22,8 @@ use std::collections::BTreeSet;
 /// A standby joins the sync set only when it is this close, bytes: a commit may have to wait for
 /// it from then on.
 const SYNC_JOIN_LAG_BYTES: u64 = 16 << 20;
+/// The sync set changes only while the primary was heard within this many heartbeats.
+const PRIMARY_CURRENT_HEARTBEATS: u64 = 4;
 /// An idle standby replies once a second, so only this much silence towards its primary counts
 /// against it, ms, on top of `sync_timeout_ms`.
 const IDLE_REPLY_MS: u64 = 1_500;
@@ -491,6 +493,10 @@ fn keep_sync_set(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change>
     if !view.hears_majority() {
         // This member is cut off, or was paused. Its proposal would be applied after the
         // disturbance, and would remove standbys that never failed.
+        return None;
+    }
+    if view.age(primary)? >= PRIMARY_CURRENT_HEARTBEATS * record.policy.heartbeat_ms {
+        // The primary may be lost. A failover then needs the set that its commits waited for.
         return None;
     }
     let enforced = database.sync.as_ref()?;

@@ -14,7 +14,7 @@ use sempre_model::{
     Lsn, Member, MemberId, SyncSet, Timeline,
     observation::{DiskState, ProcessState},
     policy::Durability,
-    record::{Fenced, Phase, Record},
+    record::{Cause, Fenced, Phase, Record},
 };
 
 /// How long the asked-for target of a switchover is preferred over one that is ready, ms.
@@ -335,7 +335,9 @@ fn last_serving(view: &LeaderView, why_not: &mut Vec<String>) -> Option<MemberId
         return None;
     }
     let patience_over = view.now.saturating_sub(view.since) >= LAST_SERVING_PATIENCE_MS;
-    let hopeless = fences_needed(&view.record.sync).is_none();
+    // After a clean shutdown, the target of a switchover needs no sync set, only its fence.
+    let is_planned = matches!(view.record.phase, Phase::Fencing { cause: Cause::Switchover, .. });
+    let hopeless = fences_needed(&view.record.sync).is_none() && !is_planned;
     let failing = observation
         .database
         .as_ref()

@@ -93,7 +93,8 @@ impl Instance {
     /// Crash recovery and an orderly end, reachable for nobody.
     async fn recover_as_primary(&self) -> Result<()> {
         self.prepare_role(false)?;
-        self.write_config(&Settings::primary()).await?;
+        let parameters = self.last_good().started.unwrap_or_default();
+        self.write_config(&Settings { parameters, ..Settings::primary() }).await?;
         self.single_user("").await
     }
 
@@ -110,7 +111,8 @@ impl Instance {
     /// private socket is open meanwhile.
     async fn recover_as_standby(&self, admin_password: &str) -> Result<()> {
         self.prepare_role(true)?;
-        self.write_config(&Settings::standby(None)).await?;
+        let parameters = self.last_good().started.unwrap_or_default();
+        self.write_config(&Settings { parameters, ..Settings::standby(None) }).await?;
         let start = self.start_command();
         let log = &self.layout.log_file;
         let log = OpenOptions::new()

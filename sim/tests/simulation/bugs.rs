@@ -3,7 +3,7 @@
 
 use sempre_sim::{Bug, run_many};
 
-/// As many as `make test` runs; each of these is caught much sooner.
+/// As many as `make test-full` runs; each of these is caught much sooner.
 const SEEDS: u64 = 2_000;
 
 /// Some seed from `from` on shows `bug` by one of the invariants that are there for it. (It may

@@ -196,7 +196,7 @@ fn a_pg_hba_that_postgresql_cannot_read() {
     let good = fs::read_to_string(&own).unwrap();
     fs::write(&own, "host all all 10.0.0.0/99 trust\n").unwrap();
     member.start();
-    member.until_logged("10.0.0.0/99 trust` (SEMPRE-0034)");
+    member.until_odd(&["10.0.0.0/99 trust", "SEMPRE-0034"]);
     // It starts with the last rules that worked.
     is_whole(&member);
     fs::write(&own, good).unwrap();

@@ -4,7 +4,7 @@ use crate::common::cluster::{Cluster, Spec};
 use std::path::PathBuf;
 
 /// The lease must outlast the restart of an agent on a busy machine.
-pub const POLICY: [&str; 2] = ["lease_ttl_ms=8s", "detect_ms=4s"];
+pub const POLICY: [&str; 2] = ["lease_ttl_ms=8s", "detect_ms=2s"];
 
 /// The released binary.
 pub fn binary() -> PathBuf {

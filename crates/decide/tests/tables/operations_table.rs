@@ -1,6 +1,6 @@
 //! Decisions about upgrades, planned stops and short disturbances.
 
-use crate::common::{Cluster3, END, G, fenced, name};
+use crate::common::{Cluster3, END, G, fenced, name, primary, set};
 use sempre_decide::{
     hold::{self, Guard, Step},
     leader, promote, restart, upgrade,
@@ -9,6 +9,7 @@ use sempre_model::{
     FeatureLevel, Lsn,
     hold::{Hold, Maintenance},
     observation::Stopping,
+    record::{Cause, Phase},
 };
 
 const MEMBERS: [&str; 3] = ["m0", "m1", "m2"];
@@ -122,4 +123,27 @@ fn configuration_that_failed_on_one_member_is_not_tried_on_another() {
     assert_eq!(restart::restart_obstacle(&view, &name("m1")), None);
     assert!(restart::restart_obstacle(&view, &name("m0")).unwrap().0.contains("no such library"));
     assert!(restart::switchover_obstacle(&view, &name("m2")).unwrap().contains("no such library"));
+}
+
+#[test]
+fn sync_set_does_not_shrink_on_old_heartbeats_of_the_primary() {
+    let mut cluster = Cluster3::serving("m1");
+    cluster.record.policy.detect_ms = 4_000;
+    cluster.word("m2").busy = Some("rejoining".into());
+    assert_eq!(rule(&cluster), Some("keep-sync-set"));
+    cluster.silent_for("m0", 1_000);
+    assert_eq!(rule(&cluster), None);
+}
+
+#[test]
+fn switchover_without_a_sync_set_waits_for_the_fence_of_its_target() {
+    let mut cluster = Cluster3::fencing("m1");
+    (cluster.record.sync, cluster.since) = (set(0, &[]), cluster.view().now);
+    cluster.hear(primary("m0", G, &[]));
+    cluster.word("m0").attests_below = G.next();
+    (cluster.word("m1").fenced, cluster.word("m2").fenced) = (None, None);
+    assert_eq!(rule(&cluster), Some("fill-vacancy"), "after a failure, only m0 can serve");
+    let Phase::Fencing { cause, target, .. } = &mut cluster.record.phase else { unreachable!() };
+    (*cause, *target) = (Cause::Switchover, Some(name("m2")));
+    assert_eq!(rule(&cluster), None);
 }

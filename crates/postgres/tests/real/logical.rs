@@ -88,13 +88,11 @@ fn read_rows(rows: usize) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL 16 or earlier: later servers synchronize slots themselves"]
 async fn what_was_under_way_where_decoding_starts_is_not_missed() -> Result<()> {
     let root = folder();
     let mut a = Server::new(root.path(), "a").await;
     let mut b = Server::empty(root.path(), "b");
-    if b.instance.installation.major >= 17 {
-        return Ok(()); // the server's own duty
-    }
     let mut primary = a.primary_settings();
     primary.parameters.insert("wal_level".into(), "logical".into());
     let mut standby = b.standby_settings(Some(&a));
