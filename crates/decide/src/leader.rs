@@ -3,32 +3,25 @@
 //! Every proposal carries the generation (and, for the sync set, the value) it was made from, so
 //! that one that comes too late is refused when it is applied.
 
+mod sync_set;
+
 use crate::{
     LeaderView, archive, detect, group, hold, in_place,
     promote::{self, Choice, Grounds},
-    restart,
-    sync::{future_commits_safe, hull, past_commits_safe},
-    upgrade,
+    restart, upgrade,
 };
 use sempre_model::{
     Lsn, Member, MemberId, SyncSet, Topology,
     command::Change,
     observation::{Database, DiskState, ProcessState, Role},
-    policy::Durability,
     record::{Cause, Fenced, Phase, Switchover},
 };
 use std::collections::BTreeSet;
+use sync_set::{FIRST_STREAM_MS, keep_sync_set, trim};
 
-/// A standby joins the sync set only when it is this close, bytes: a commit may have to wait for
-/// it from then on.
-const SYNC_JOIN_LAG_BYTES: u64 = 16 << 20;
-/// The sync set changes only while the primary was heard within this many heartbeats.
-const PRIMARY_CURRENT_HEARTBEATS: u64 = 4;
-/// An idle standby replies once a second, so only this much silence towards its primary counts
-/// against it, ms, on top of `sync_timeout_ms`.
-const IDLE_REPLY_MS: u64 = 1_500;
-/// How long the first standbys of a new primary may take to stream from it, ms.
-const FIRST_STREAM_MS: u64 = 3_000;
+pub(crate) use sync_set::show;
+pub use sync_set::wished_sync;
+
 /// How long a hand-over waits for standbys of the sync set besides its target, ms. Those that are
 /// fenced by then are the new primary's first sync set.
 const FENCED_TOGETHER_MS: u64 = 100;
@@ -478,146 +471,4 @@ fn hand_over_obstacle(view: &LeaderView, primary: &Database, member: &Member) ->
     (lag > limit).then(|| {
         format!("{name} is {lag} bytes behind, more than switchover_max_lag_bytes ({limit})")
     })
-}
-
-fn keep_sync_set(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
-    let record = view.record;
-    if record.phase != Phase::Serving {
-        return None;
-    }
-    let primary = record.primary.as_ref()?;
-    let database = view.database(primary)?;
-    if database.role != Role::Primary || database.generation != record.generation {
-        return None;
-    }
-    if !view.hears_majority() {
-        // This member is cut off, or was paused. Its proposal would be applied after the
-        // disturbance, and would remove standbys that never failed.
-        return None;
-    }
-    if view.age(primary)? >= PRIMARY_CURRENT_HEARTBEATS * record.policy.heartbeat_ms {
-        // The primary may be lost. A failover then needs the set that its commits waited for.
-        return None;
-    }
-    let enforced = database.sync.as_ref()?;
-    let target = wished_sync(view, primary, database);
-    let (relied, wanted) = (&record.sync, &record.sync_wanted);
-    if *relied == target && *wanted == target {
-        return None;
-    }
-    let set = |sync: SyncSet, wanted: SyncSet| {
-        Some(Change::SetSync {
-            generation: record.generation,
-            expect: relied.clone(),
-            why: format!("relied on {}, enforcing {}", show(&sync), show(&wanted)),
-            sync,
-            wanted,
-        })
-    };
-    if *wanted == target && *enforced == target {
-        let flushed = flushed(database, &target, database.sync_since_lsn);
-        let known = !outdated(view, primary) && flushed >= target.k;
-        if past_commits_safe(relied, &target) || known {
-            return set(target.clone(), target);
-        }
-        why_not.push(format!(
-            "sync set {}: {flushed} of {} have flushed {}",
-            show(&target),
-            target.k,
-            database.sync_since_lsn
-        ));
-        return None;
-    }
-    let hull = hull(relied, &[enforced, wanted], &target);
-    debug_assert!(past_commits_safe(relied, &hull) && future_commits_safe(&hull, enforced));
-    if hull == *relied && target == *wanted {
-        why_not.push(format!("waiting for {primary} to enforce {}", show(&target)));
-        return None;
-    }
-    set(hull, target)
-}
-
-pub(crate) fn show(sync: &SyncSet) -> String {
-    let names: Vec<_> = sync.members.iter().map(|m| m.as_str()).collect();
-    format!("{} of {{{}}}", sync.k, names.join(", "))
-}
-
-/// The sync set to aim for with what is seen.
-pub fn wished_sync(view: &LeaderView, primary: &MemberId, database: &Database) -> SyncSet {
-    if view.record.policy.durability == Durability::Async {
-        return SyncSet::default();
-    }
-    // It is about to replace its data.
-    let restoring = view.record.backups.in_place.as_ref().map(|order| &order.member);
-    let standbys = view
-        .record
-        .data_members()
-        .filter(|m| m.name != *primary && m.can_sync())
-        .filter(|m| match view.record.sync.members.contains(&m.name) {
-            true => may_be_alive(view, &m.name),
-            false => alive(view, &m.name),
-        })
-        .filter(|m| restoring != Some(&m.name))
-        .map(|m| m.name.clone());
-    let waited = view.now.saturating_sub(view.since);
-    let able = standbys
-        .chain(archive::eligible(view))
-        .filter(|m| {
-            let present = view.record.sync.members.contains(m);
-            // It was confirmed by its fence, and takes a moment to stream.
-            let first = present && database.promoted && waited < FIRST_STREAM_MS;
-            let Some(downstream) = database.downstreams.get(m) else {
-                // Its archiver is being replaced, or it would not be eligible.
-                return first || present && view.record.archive(m).is_some();
-            };
-            if first && downstream.state != "streaming" {
-                return true;
-            }
-            // What one that went another way says to have flushed is not what the primary has.
-            let fits = view.database(m).is_none_or(|d| d.fits == view.record.generation);
-            let near = database.lsn.bytes_since(downstream.flush_lsn) < SYNC_JOIN_LAG_BYTES;
-            downstream.state == "streaming"
-                && downstream.reply_age_ms < view.record.policy.sync_timeout_ms + IDLE_REPLY_MS
-                && (present || fits && near)
-        })
-        .collect();
-    trim(view, primary, able)
-}
-
-/// Picks k + spares of `able`: present members first, so that the set is steady; then other
-/// zones than the primary's, then priority. With durability sync the operator has named who is
-/// to be waited for, so priority comes before all. One outside the primary's zone is always
-/// among them if there is one. Repositories only stand in for standbys that are missing: a
-/// failover then needs them, and somebody has to take over what they have.
-fn trim(view: &LeaderView, primary: &MemberId, able: BTreeSet<MemberId>) -> SyncSet {
-    let record = view.record;
-    let policy = &record.policy;
-    if policy.durability == Durability::Async {
-        return SyncSet::default();
-    }
-    let zone = |m: &MemberId| record.member(m).and_then(|m| m.zone.clone());
-    let home = zone(primary);
-    let elsewhere = |m: &MemberId| home.is_some() && zone(m).is_some_and(|z| Some(z) != home);
-    let priority = |m: &MemberId| record.member(m).map_or(0, |m| m.tags.priority);
-    let named = |m: &MemberId| match policy.durability {
-        Durability::Sync => -priority(m),
-        _ => 0,
-    };
-    let mut ranked: Vec<MemberId> = able.into_iter().collect();
-    ranked.sort_by_key(|m| {
-        let present = record.sync.members.contains(m);
-        let archive = record.archive(m).is_some();
-        (archive, named(m), !present, !elsewhere(m), -priority(m), m.clone())
-    });
-    if let Some(first) = ranked.iter().position(elsewhere) {
-        let member = ranked.remove(first);
-        ranked.insert(0, member);
-    }
-    let standbys = ranked.iter().filter(|m| record.archive(m).is_none()).count();
-    ranked.truncate(match standbys < policy.sync_count {
-        true => policy.sync_count,
-        false => standbys.min(policy.sync_count + policy.sync_spares),
-    });
-    let k = if policy.strict { policy.sync_count } else { policy.sync_count.min(ranked.len()) };
-    SyncSet { members: ranked.into_iter().collect(), k }
 }

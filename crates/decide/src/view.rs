@@ -26,7 +26,7 @@ pub struct LeaderView<'a> {
     pub now_unix_ms: u64,
     /// When my agent started, my clock.
     pub started: Millis,
-    /// When my agent first saw the record's present generation, phase and hold, my clock.
+    /// When this agent first saw the current generation, phase and hold, on its own clock.
     pub since: Millis,
     /// The present generation and phase are older than my agent.
     pub since_before_start: bool,

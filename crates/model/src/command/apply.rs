@@ -1,0 +1,412 @@
+//! Applies a command to the cluster state.
+
+use super::{Change, Command, Refusal, Rejected};
+use crate::{
+    Topology,
+    ids::{Generation, Lsn, MemberId, NodeId, Timeline},
+    member::Member,
+    record::{
+        Cause, EVENTS_MAX, Event, HISTORY_MAX, HistoryEntry, Phase, Record, SyncSet, TOKENS_MAX,
+    },
+    refusal::{refused, refused_as, stale},
+};
+
+impl Record {
+    /// Applies one command. On `Err` nothing changed.
+    pub fn apply(&mut self, command: &Command) -> Result<(), Rejected> {
+        let mut next = self.clone();
+        let event = next.change(command.at_unix_ms, &command.change)?;
+        next.settle_in_place(&command.change, &self.phase);
+        next.version += 1;
+        if let Some((rule, text)) = event {
+            next.push_event(command.at_unix_ms, rule, text);
+        }
+        *self = next;
+        Ok(())
+    }
+
+    fn push_event(&mut self, at_unix_ms: u64, rule: String, text: String) {
+        let seq = self.events.last().map_or(1, |e| e.seq + 1);
+        self.events.push(Event { seq, at_unix_ms, rule, text });
+        if self.events.len() > EVENTS_MAX {
+            self.events.remove(0);
+        }
+    }
+
+    fn expect_generation(&self, expect: Generation) -> Result<(), Rejected> {
+        if self.generation == expect {
+            Ok(())
+        } else {
+            Err(stale(format!("generation is {}, not {expect}", self.generation)))
+        }
+    }
+
+    pub(crate) fn known(&self, name: &MemberId) -> Result<&Member, Rejected> {
+        self.members.get(name).ok_or_else(|| {
+            refused_as(Refusal::UnknownMember, format!("there is no member `{name}`"))
+        })
+    }
+
+    fn change(&mut self, at: u64, change: &Change) -> Result<Option<(String, String)>, Rejected> {
+        let event = |rule: &str, text: String| Ok(Some((rule.to_owned(), text)));
+        self.check_barrier(change)?;
+        match change {
+            Change::Init { cluster, policy, member } => {
+                if self.cluster.is_some() {
+                    return Err(refused("the cluster is initialised already"));
+                }
+                policy.validate()?;
+                self.feature_level = policy.feature_level();
+                self.last_node = member.node;
+                self.cluster = Some((**cluster).clone());
+                self.policy = (**policy).clone();
+                self.members.insert(member.name.clone(), (**member).clone());
+                event("init", format!("cluster `{}` made by {}", cluster.name, member.name))
+            }
+            Change::Identify { system_identifier, major_version } => {
+                let cluster = self.cluster.as_mut().ok_or_else(|| refused("not initialised"))?;
+                match cluster.system_identifier {
+                    Some(known) if known != *system_identifier => {
+                        Err(refused(format!("this is cluster {known}, not {system_identifier}")))
+                    }
+                    _ => {
+                        cluster.system_identifier = Some(*system_identifier);
+                        cluster.major_version = Some(*major_version);
+                        Ok(None)
+                    }
+                }
+            }
+            Change::Bootstrap { primary, timeline } => {
+                if self.phase != Phase::Forming {
+                    return Err(stale("there has been a primary already"));
+                }
+                if !self.known(primary)?.can_lead() {
+                    return Err(refused_as(
+                        Refusal::NotEligible,
+                        format!("{primary} may not be primary"),
+                    ));
+                }
+                let first = Generation(u64::from(timeline.0));
+                self.generation = self.generation.next().max(first);
+                self.primary = Some(primary.clone());
+                self.phase = Phase::Serving;
+                self.sync = SyncSet::default();
+                self.push_history(HistoryEntry {
+                    generation: self.generation,
+                    primary: primary.clone(),
+                    from: None,
+                    cause: Cause::Bootstrap,
+                    timeline: (*timeline).max(Timeline(1)),
+                    lsn: Lsn(0),
+                    at_unix_ms: at,
+                    stall_ms: 0,
+                    evidence: vec![],
+                });
+                event("bootstrap", format!("{primary} is the first primary"))
+            }
+            Change::PutMember { member, token_hash } => self.put_member(at, member, token_hash),
+            Change::RemoveMember { name, force } => {
+                self.known(name)?;
+                if self.primary.as_ref() == Some(name) && !force {
+                    return Err(refused_as(
+                        Refusal::IsPrimary,
+                        format!("{name} is the primary; switch over first, or force it"),
+                    ));
+                }
+                self.members.remove(name);
+                self.restarts.remove(name);
+                self.scheduled_restarts.remove(name);
+                self.reinits.remove(name);
+                self.backups.fills.remove(name);
+                self.backups.forget_orders_of(name);
+                event("remove", format!("{name} removed"))
+            }
+            Change::SetPolicy { policy, expect_version } => {
+                if expect_version.is_some_and(|v| v != self.version) {
+                    return Err(stale("the policy was changed meanwhile"));
+                }
+                policy.validate()?;
+                self.policy = (**policy).clone();
+                event("config", "policy changed".into())
+            }
+            Change::SetParameters { parameters } => {
+                for (name, value) in parameters {
+                    match value {
+                        Some(value) => self.parameters.insert(name.clone(), value.clone()),
+                        None => self.parameters.remove(name),
+                    };
+                }
+                let names: Vec<_> = parameters.keys().cloned().collect();
+                event("config", format!("PostgreSQL parameters changed: {}", names.join(", ")))
+            }
+            Change::SetHba { lines } => {
+                self.hba = lines.clone();
+                event("config", "pg_hba lines changed".into())
+            }
+            Change::Together(changes) => {
+                for change in changes {
+                    if matches!(change, Change::Together(_)) {
+                        return Err(refused("changes at once are not nested"));
+                    }
+                    // What is done so far is dropped with the first refusal.
+                    if let Some((rule, text)) = self.change(at, change)? {
+                        self.push_event(at, rule, text);
+                    }
+                }
+                Ok(None)
+            }
+            Change::BeginFailover {
+                expect,
+                cause,
+                target,
+                allow_data_loss,
+                served_until_unix_ms,
+                evidence,
+            } => {
+                self.expect_generation(*expect)?;
+                if self.phase == Phase::Forming {
+                    return Err(refused("there is no primary to replace yet"));
+                }
+                if let Some(target) = target {
+                    self.known(target)?;
+                }
+                if *cause == Cause::RestoredInPlace && self.backups.in_place.is_none() {
+                    return Err(stale("the restore in place was given up meanwhile"));
+                }
+                let from = match &self.phase {
+                    Phase::Promoting { from, .. } | Phase::Fencing { from, .. } => {
+                        self.primary.clone().or_else(|| from.clone())
+                    }
+                    _ => self.primary.clone(),
+                };
+                self.generation = self.generation.next();
+                self.primary = None;
+                self.switchover = None;
+                let text = format!(
+                    "generation {}: replacing {} ({})",
+                    self.generation,
+                    from.as_ref().map_or("nobody", |m| m.as_str()),
+                    evidence.join("; ")
+                );
+                self.phase = Phase::Fencing {
+                    from,
+                    cause: cause.clone(),
+                    target: target.clone(),
+                    allow_data_loss: *allow_data_loss,
+                    began_unix_ms: at,
+                    served_until_unix_ms: *served_until_unix_ms,
+                    evidence: evidence.clone(),
+                };
+                event("begin-failover", text)
+            }
+            Change::Promote { generation, to, fenced, sync, evidence } => {
+                self.expect_generation(*generation)?;
+                let Phase::Fencing {
+                    from,
+                    cause,
+                    began_unix_ms,
+                    served_until_unix_ms,
+                    evidence: seen,
+                    ..
+                } = self.phase.clone()
+                else {
+                    return Err(stale(format!("the cluster is {}", self.phase.name())));
+                };
+                // A group is formed by who has the newest commits, whoever that is.
+                let may = match self.topology() {
+                    Topology::Standbys => self.known(to)?.can_lead(),
+                    Topology::Group => !self.known(to)?.database_less(),
+                };
+                if !may {
+                    return Err(refused_as(
+                        Refusal::NotEligible,
+                        format!("{to} may not be primary"),
+                    ));
+                }
+                self.primary = Some(to.clone());
+                self.sync_wanted = sync.clone();
+                let seen = seen.into_iter().chain(evidence.iter().cloned()).collect();
+                self.phase = Phase::Promoting {
+                    from,
+                    cause,
+                    fenced: fenced.clone(),
+                    sync: sync.clone(),
+                    began_unix_ms,
+                    served_until_unix_ms,
+                    evidence: seen,
+                };
+                event("promote", format!("generation {generation}: {to} ({})", evidence.join("; ")))
+            }
+            Change::ConfirmServing { generation, timeline, lsn } => {
+                self.expect_generation(*generation)?;
+                let Phase::Promoting { from, cause, sync, served_until_unix_ms, evidence, .. } =
+                    self.phase.clone()
+                else {
+                    return Err(stale(format!("the cluster is {}", self.phase.name())));
+                };
+                let Some(primary) = self.primary.clone() else {
+                    return Err(stale("nobody is primary"));
+                };
+                let stall_ms = at.saturating_sub(served_until_unix_ms);
+                if cause == Cause::RestoredInPlace {
+                    // The newest backups may lead to what was discarded: others are due.
+                    self.backups.newest_unix_ms.values_mut().for_each(|newest| *newest = 0);
+                }
+                self.phase = Phase::Serving;
+                self.sync = sync;
+                self.push_history(HistoryEntry {
+                    generation: *generation,
+                    primary: primary.clone(),
+                    from,
+                    cause,
+                    timeline: *timeline,
+                    lsn: *lsn,
+                    at_unix_ms: at,
+                    stall_ms,
+                    evidence,
+                });
+                event(
+                    "serving",
+                    format!(
+                        "generation {generation}: {primary} serves, timeline {timeline} from {lsn}, after {stall_ms} ms"
+                    ),
+                )
+            }
+            Change::SetSync { generation, expect, sync, wanted, why } => {
+                self.expect_generation(*generation)?;
+                if self.sync != *expect {
+                    return Err(stale("the sync set was changed meanwhile"));
+                }
+                let restoring = self.backups.in_place.as_ref().filter(|order| order.has_begun());
+                if let Some(order) = restoring.filter(|o| wanted.members.contains(&o.member)) {
+                    return Err(stale(format!("{} replaces its data", order.member)));
+                }
+                match &mut self.phase {
+                    Phase::Serving | Phase::HandingOver { .. } => self.sync = sync.clone(),
+                    // Nobody is let in yet, so nothing relies on the new primary's set yet.
+                    Phase::Promoting { sync: first, .. } => *first = wanted.clone(),
+                    other => {
+                        return Err(stale(format!("the cluster is {}", other.name())));
+                    }
+                }
+                self.sync_wanted = wanted.clone();
+                event("sync-set", why.clone())
+            }
+            Change::BeginHandOver { expect, to } => {
+                self.expect_generation(*expect)?;
+                if self.phase != Phase::Serving {
+                    return Err(stale(format!("the cluster is {}", self.phase.name())));
+                }
+                if !self.known(to)?.can_lead() {
+                    return Err(refused_as(
+                        Refusal::NotEligible,
+                        format!("{to} may not be primary"),
+                    ));
+                }
+                self.switchover = None;
+                self.phase = Phase::HandingOver { to: to.clone(), began_unix_ms: at };
+                event("hand-over", format!("handing over to {to}"))
+            }
+            Change::AbortHandOver { expect, why } => {
+                self.expect_generation(*expect)?;
+                if !matches!(self.phase, Phase::HandingOver { .. }) {
+                    return Err(stale(format!("the cluster is {}", self.phase.name())));
+                }
+                self.phase = Phase::Serving;
+                event("hand-over-aborted", why.clone())
+            }
+            Change::RequestSwitchover(wish) => {
+                if let Some(to) = &wish.to {
+                    if !self.known(to)?.can_lead() {
+                        return Err(refused_as(
+                            Refusal::NotEligible,
+                            format!("{to} may not be primary (never_primary or witness)"),
+                        ));
+                    }
+                    if self.primary.as_ref() == Some(to) {
+                        return Err(refused_as(
+                            Refusal::AlreadyPrimary,
+                            format!("{to} is the primary already"),
+                        ));
+                    }
+                }
+                self.switchover = Some(wish.clone());
+                let to = wish.to.as_ref().map_or("the best standby", |m| m.as_str());
+                event("switchover", format!("switchover to {to} requested"))
+            }
+            Change::CancelSwitchover => {
+                if self.switchover.take().is_none() {
+                    return Err(refused_as(
+                        Refusal::NothingToCancel,
+                        "there is no switchover to cancel",
+                    ));
+                }
+                event("switchover", "switchover cancelled".into())
+            }
+            Change::SetPaused(paused) => {
+                self.paused = *paused;
+                let text = if *paused { "paused: nothing automatic happens" } else { "resumed" };
+                event("pause", text.into())
+            }
+            Change::RequestRestart(name) => {
+                self.has_database(name)?;
+                self.restarts.insert(name.clone(), self.version + 1);
+                event("restart", format!("restart of {name} requested"))
+            }
+            Change::RestartDone(name) => self.restart_done(name),
+            Change::ScheduleRestart { member, wish } => self.schedule_restart(member, wish),
+            Change::CancelRestart(name) => self.cancel_restart(name),
+            Change::EndScheduledRestart { member, at_unix_ms, dropped } => {
+                self.end_schedule(member, *at_unix_ms, dropped.as_deref())
+            }
+            Change::RequestReinit(name) => {
+                self.known(name)?;
+                if self.primary.as_ref() == Some(name) {
+                    return Err(refused_as(
+                        Refusal::IsPrimary,
+                        format!("{name} is the primary; switch over first"),
+                    ));
+                }
+                self.reinits.insert(name.clone(), self.version + 1);
+                event("reinit", format!("fresh copy for {name} requested"))
+            }
+            Change::ReinitDone(name) => {
+                self.reinits.remove(name).ok_or_else(|| stale("no fresh copy was requested"))?;
+                event("reinit", format!("{name} has a fresh copy"))
+            }
+            Change::IssueToken(token) => {
+                self.tokens.retain(|t| t.expires_unix_ms > at);
+                if self.tokens.len() >= TOKENS_MAX {
+                    return Err(refused_as(
+                        Refusal::TooManyTokens,
+                        format!("{TOKENS_MAX} join tokens are open already"),
+                    ));
+                }
+                self.tokens.push(token.clone());
+                event("token", "join token issued".into())
+            }
+            Change::RaiseFeatureLevel { level, expect_version } => {
+                event("feature-level", self.raise_feature_level(*level, *expect_version)?)
+            }
+            Change::SetMaintenance(on) => event("maintenance", self.set_maintenance(*on)?),
+            Change::BeginHold { generation, limit_ms } => {
+                event("lease-hold", self.begin_hold(*generation, *limit_ms)?)
+            }
+            Change::EndHold { version, why } => event("lease-hold", self.end_hold(*version, why)?),
+            Change::Backup(change) => self.change_backups(at, change),
+            Change::Note { rule, text } => event(rule, text.clone()),
+        }
+    }
+
+    fn push_history(&mut self, entry: HistoryEntry) {
+        self.history.push(entry);
+        if self.history.len() > HISTORY_MAX {
+            self.history.remove(0);
+        }
+    }
+
+    /// The node id the next new member gets.
+    pub fn next_node(&self) -> NodeId {
+        self.last_node + 1
+    }
+}
