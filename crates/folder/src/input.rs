@@ -18,8 +18,10 @@ use std::{
 
 /// The largest input file. A bundle of all public certificate authorities takes a quarter of it.
 pub const INPUT_MAX_BYTES: u64 = 1 << 20;
-/// How long a pipe or a device may take to deliver its whole content.
-const INPUT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a FIFO may stay without a writer.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a pipe or a device may take to deliver its content. The writer may ask for a passphrase.
+const INPUT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Reads a text file of at most [`INPUT_MAX_BYTES`], and removes its byte order mark.
 pub fn read_input(path: &Path) -> io::Result<String> {
@@ -41,17 +43,23 @@ fn read_limited(path: &Path, flags: OFlags, timeout: Duration) -> io::Result<Vec
     // Without NONBLOCK, opening a FIFO waits for a writer indefinitely.
     let flags = flags | OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let file = File::from(open(path, flags, Mode::empty())?);
-    // A FIFO without a writer reads as empty, although the writer may be about to open it.
-    if file.metadata()?.file_type().is_fifo() {
-        wait_readable(&file, deadline)?;
-    }
     let mut limited = (&file).take(INPUT_MAX_BYTES + 1);
     let mut bytes = Vec::new();
+    // A FIFO without a writer reads as empty, although the writer may be about to open it.
+    let silent = file.metadata()?.file_type().is_fifo()
+        && !becomes_readable(&file, deadline.min(Instant::now() + WRITER_TIMEOUT))?;
+    let mut has_writer = !silent;
     while let Err(error) = limited.read_to_end(&mut bytes) {
         if error.kind() != ErrorKind::WouldBlock {
             return Err(error);
         }
-        wait_readable(&file, deadline)?;
+        has_writer = true;
+        if !becomes_readable(&file, deadline)? {
+            return Err(timed_out("the pipe or device did not end", INPUT_TIMEOUT));
+        }
+    }
+    if !has_writer && bytes.is_empty() {
+        return Err(timed_out("no program opened the pipe for writing", WRITER_TIMEOUT));
     }
     if limited.limit() == 0 {
         let why = format!("the file is larger than the limit of {} MiB", INPUT_MAX_BYTES >> 20);
@@ -60,18 +68,20 @@ fn read_limited(path: &Path, flags: OFlags, timeout: Duration) -> io::Result<Vec
     Ok(bytes)
 }
 
-fn wait_readable(file: &File, deadline: Instant) -> io::Result<()> {
+fn becomes_readable(file: &File, deadline: Instant) -> io::Result<bool> {
     while let Some(left) = deadline.checked_duration_since(Instant::now()) {
         let left = Timespec::try_from(left).map_err(io::Error::other)?;
         match poll(&mut [PollFd::new(file, PollFlags::IN)], Some(&left)) {
             Ok(0) | Err(Errno::INTR) => {}
-            Ok(_) => return Ok(()),
+            Ok(_) => return Ok(true),
             Err(error) => return Err(error.into()),
         }
     }
-    let seconds = INPUT_TIMEOUT.as_secs();
-    let why = format!("the pipe or device did not end within the limit of {seconds} s");
-    Err(io::Error::new(ErrorKind::TimedOut, why))
+    Ok(false)
+}
+
+fn timed_out(what: &str, limit: Duration) -> io::Error {
+    io::Error::new(ErrorKind::TimedOut, format!("{what} within the limit of {} s", limit.as_secs()))
 }
 
 /// Windows programs write a byte order mark, and PowerShell's `>` writes UTF-16.
@@ -126,6 +136,19 @@ mod tests {
         let mut writer = File::options().read(true).write(true).open(&fifo).unwrap();
         writer.write_all(b"half a key").unwrap();
         assert_eq!(briefly().unwrap_err().kind(), ErrorKind::TimedOut, "the writer stays");
+    }
+
+    #[test]
+    fn writer_may_take_longer_than_a_pipe_may_stay_without_one() {
+        let (reader, mut writer) = io::pipe().unwrap();
+        let path = format!("/dev/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&reader));
+        thread::scope(|scope| {
+            scope.spawn(move || {
+                thread::sleep(WRITER_TIMEOUT + Duration::from_millis(300));
+                writer.write_all(b"key").unwrap();
+            });
+            assert_eq!(read_input(Path::new(&path)).unwrap(), "key");
+        });
     }
 
     #[test]
