@@ -419,8 +419,10 @@ mod tests {
     #[test]
     fn every_key_is_described_in_order() {
         let described: Vec<_> = KEYS.iter().map(|key| key.name).collect();
-        // The struct's own order, which a map would lose.
-        let toml_order: Vec<String> = serde_json::to_string(&Policy::default())
+        // The struct's own order, which a map would lose. A key of feature level 2 is serialized
+        // only when it differs from its default.
+        let policy = Policy { agent_restart_ms: 0, ..Policy::default() };
+        let toml_order: Vec<String> = serde_json::to_string(&policy)
             .unwrap()
             .trim_matches(['{', '}'])
             .split(',')

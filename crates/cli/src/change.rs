@@ -28,8 +28,7 @@ pub async fn ask_and_wait(
     loop {
         if let Ok(status) = client.status().await {
             progress.note(format!("{title}: {}", status.phase));
-            if status.generation > before.generation && status.phase == "serving" && status.writable
-            {
+            if status.generation > before.generation && status.has_serving_primary() {
                 drop(progress);
                 return tell(scene, client, &status).await;
             }
@@ -68,6 +67,7 @@ async fn tell(scene: &Scene, client: &Client, status: &Status) -> Result<(), Fai
             "primary": status.primary,
             "generation": status.generation,
             "stall_ms": stall_ms,
+            "writable": status.writable,
         }));
         return Ok(());
     }
@@ -77,5 +77,8 @@ async fn tell(scene: &Scene, client: &Client, status: &Status) -> Result<(), Fai
         status.generation,
         stall.unwrap_or_default()
     ));
+    if !status.writable {
+        show::print(&format!("clients cannot write to {primary}; `sempre status` says why\n"));
+    }
     Ok(())
 }

@@ -89,7 +89,7 @@ async fn wait(
             drop(progress);
             return Err(Fail::coded(codes::NOT_RESTORED, "the cluster was not restored", why));
         }
-        if status.generation > before.generation && status.writable {
+        if status.generation > before.generation && status.has_serving_primary() {
             drop(progress);
             return told(scene, client, &status).await;
         }

@@ -221,7 +221,8 @@ pub fn choose<'a>(
             ),
             Some(first) => format!(
                 "that is before the first backup: what can be restored begins at {} ({})",
-                show_time(first.ended_unix_ms),
+                // Rounded up, so that the printed time is a valid target.
+                show_time(first.ended_unix_ms.next_multiple_of(1000)),
                 first.stop
             ),
         }));

@@ -49,7 +49,7 @@ pub enum Event {
     Busy(Option<String>),
     /// What this member does for backups.
     Backups(Box<BackupView>),
-    /// The config file or the record asks for the configuration to be written again.
+    /// The config file or the cluster state changed, so the configuration is written again.
     Rewrite,
 }
 

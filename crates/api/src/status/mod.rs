@@ -80,6 +80,16 @@ pub struct Status {
     pub oddities: Vec<Oddity>,
 }
 
+impl Status {
+    /// Whether the primary has taken up its role. Unlike [`Status::writable`], this also holds
+    /// when the database itself refuses clients, for example because no connection is free.
+    pub fn has_serving_primary(&self) -> bool {
+        let primary = self.members.iter().find(|m| Some(&m.name) == self.primary.as_ref());
+        let admitted = primary.and_then(|m| m.database.as_ref()).is_some_and(|d| d.admitted);
+        self.phase == "serving" && (self.writable || (self.lease.is_some() && admitted))
+    }
+}
+
 /// The primary's lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseStatus {

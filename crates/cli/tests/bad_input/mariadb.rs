@@ -32,7 +32,7 @@ fn the_database_port_is_in_use() {
 
 /// A value that cannot be read is refused. One that does not fit the data shows only at a start.
 #[test]
-fn mariadb_does_not_start() {
+fn mariadb_that_does_not_start_falls_back_to_its_last_parameters() {
     let folder = rig::folder();
     let mut member = with_a_row_in(Mariadb, folder.path(), "m1");
     for name in ["max_connections", "innodb_buffer_pool_size"] {
@@ -43,11 +43,9 @@ fn mariadb_does_not_start() {
     member.stop();
     member.start();
     member.until_odd(&[
-        "SEMPRE-0054",
-        "m1 does not start",
+        "m1 did not start with the current configuration",
         "uses page size 16384, but the innodb_page_size",
-        "what MariaDB names",
-        "sempre restart m1",
+        "correct it with `sempre config`",
     ]);
     member.sempre(&["config", "set", "postgresql.innodb_page_size="]).ok();
     is_whole(&member);

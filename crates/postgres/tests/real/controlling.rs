@@ -1,4 +1,4 @@
-//! What a session reports about replay, and its work on a server without a free connection.
+//! Tests of replay reports, and of control of a server without a free connection.
 
 use crate::servers::{Server, caught_up, client, folder, member, secrets, until};
 use anyhow::Result;

@@ -42,7 +42,7 @@ async fn put_of_a_patroni_configuration_names_ignored_keys_and_keeps_durability(
 
     let config = rig.get("/v1/config").await;
     let policy = Policy { lease_ttl_ms: 30_000, strict: true, ..Policy::default() };
-    assert_eq!(config["policy"], json!(policy));
+    assert_eq!(serde_json::from_value::<Policy>(config["policy"].clone()).unwrap(), policy);
     let kept = json!({"datestyle": "German", "max_wal_senders": "40", "wal_level": "replica"});
     assert_eq!(config["parameters"], kept);
 
