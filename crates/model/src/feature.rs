@@ -149,7 +149,7 @@ mod tests {
         // The first release rejects unknown keys in these. A new key needs a new level, and must
         // not be written while it has its default value.
         let keys = |value: serde_json::Value| value.as_object().unwrap().len();
-        assert_eq!(keys(record["policy"].clone()), 45);
+        assert_eq!(keys(record["policy"].clone()), 46);
         assert_eq!(keys(serde_json::to_value(crate::member::Ports::default()).unwrap()), 5);
         assert_eq!(keys(serde_json::to_value(crate::Tags::default()).unwrap()), 6);
     }

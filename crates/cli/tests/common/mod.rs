@@ -8,17 +8,9 @@ pub mod writer;
 use sempre_postgres::Installation;
 use std::{
     fs,
-    net::TcpListener,
-    os::{
-        linux::net::SocketAddrExt,
-        unix::{
-            ffi::OsStrExt,
-            net::{SocketAddr, UnixDatagram},
-        },
-    },
+    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
     process::{Command, Output},
-    sync::atomic::{AtomicU16, Ordering},
     time::{Duration, Instant},
 };
 
@@ -68,23 +60,9 @@ pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// The first of a hundred ports that are free on every address. They are reserved for this process.
+/// The first of 100 ports that are reserved for this process.
 pub fn base_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let own = u16::try_from(std::process::id() % 300).unwrap() * 100;
-    loop {
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let base = 2_000 + (own + number % 300 * 100) % 30_000;
-        let free = |port| TcpListener::bind(("0.0.0.0", port)).is_ok();
-        // The ports stay free until the servers start, so another test could take the same ones.
-        let name = SocketAddr::from_abstract_name(format!("sempre-test-ports-{base}")).unwrap();
-        if let Ok(reservation) = UnixDatagram::bind_addr(&name)
-            && (base..base + 100).all(free)
-        {
-            std::mem::forget(reservation);
-            return base;
-        }
-    }
+    sempre_test_ports::base_port()
 }
 
 /// One of PostgreSQL's programs, from where members have theirs.

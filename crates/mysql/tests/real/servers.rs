@@ -13,7 +13,6 @@ use sempre_net::{Authority, Identity, MEMBER_LIFETIME};
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    net::TcpListener,
     os::unix::fs::symlink,
     path::{Path, PathBuf},
     process::{Child, Command},
@@ -91,7 +90,7 @@ impl Server {
         let identity =
             Identity::issue_for(&AUTHORITY, &member(name), &addresses, MEMBER_LIFETIME).unwrap();
         identity.save(&layout.tls_dir).unwrap();
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = sempre_test_ports::free_port();
         let instance = Instance {
             installation: Installation::find(Flavour::Mariadb, None).unwrap(),
             layout,

@@ -10,7 +10,7 @@ use sempre_net::{
 };
 use std::{
     collections::BTreeSet,
-    net::{IpAddr, SocketAddr, TcpListener},
+    net::{IpAddr, SocketAddr},
     sync::{
         Arc, Mutex,
         atomic::{AtomicU8, AtomicUsize, Ordering},
@@ -23,7 +23,6 @@ use tokio::sync::Notify;
 pub const PATIENCE: Duration = Duration::from_secs(10);
 
 static NEXT_HOST: AtomicU8 = AtomicU8::new(1);
-static NEXT_PORT: AtomicUsize = AtomicUsize::new(0);
 
 pub fn id(name: &str) -> MemberId {
     MemberId::new(name).unwrap()
@@ -36,18 +35,6 @@ pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
         assert!(began.elapsed() < PATIENCE, "waited too long for: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-}
-
-/// A port that is free on all these addresses, below the range the kernel gives out by itself.
-pub fn free_port(hosts: &[IpAddr]) -> u16 {
-    for _ in 0..5000 {
-        let turn = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
-        let port = 20_000 + ((turn + std::process::id() as usize) % 10_000) as u16;
-        if hosts.iter().all(|host| TcpListener::bind((*host, port)).is_ok()) {
-            return port;
-        }
-    }
-    panic!("no free port");
 }
 
 /// Says what it is asked, by method.
@@ -103,7 +90,7 @@ impl Cluster {
             node: u64::from(host),
             kind: MemberKind::Data,
             paths: hosts.iter().map(|h| Path { host: h.to_string() }).collect(),
-            ports: Ports { peer: free_port(&hosts), ..Ports::default() },
+            ports: Ports { peer: sempre_test_ports::free_port(), ..Ports::default() },
             zone: None,
             tags: Tags::default(),
             own_certificate: false,

@@ -9,7 +9,6 @@ use sempre_postgres::{
 };
 use std::{
     fs::{self, File},
-    net::TcpListener,
     path::Path,
     process::{Child, Command, Stdio},
     sync::{LazyLock, Once, OnceLock},
@@ -63,10 +62,6 @@ pub fn identity(authority: &Authority, name: &str, lifetime: Duration) -> Identi
     Identity::issue_for(authority, &member(name), &addresses, lifetime).unwrap()
 }
 
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
-}
-
 /// An instance below `root`, without any files yet.
 pub fn instance(root: &Path, name: &str) -> Instance {
     become_ordinary();
@@ -83,7 +78,7 @@ pub fn instance(root: &Path, name: &str) -> Instance {
             tls_dir: root.join("tls"),
         },
         base: Base::default(),
-        port: free_port(),
+        port: sempre_test_ports::free_port(),
         listen_addresses: vec!["127.0.0.1".into()],
         socket_dirs: Vec::new(),
         me: member(name),

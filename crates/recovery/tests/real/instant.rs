@@ -41,7 +41,7 @@ async fn a_server_runs_on_its_backup_with_all_wal_and_goes_on_on_its_own_files()
 
     let target = rig.dir.path().join("again");
     let restore = rig.latest(&server, &target);
-    let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+    let port = sempre_test_ports::free_port();
     let listen = Listen { addresses: "127.0.0.1".into(), port };
     // Stopped half way, it goes on where it was.
     let first = restore.run_instantly(&listen).await?;

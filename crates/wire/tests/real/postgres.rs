@@ -1,6 +1,5 @@
 //! A PostgreSQL server of our own.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -71,7 +70,7 @@ impl Postgres {
         // Someone else may take the port before PostgreSQL does: then another one.
         let start = Instant::now();
         loop {
-            let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+            let port = sempre_test_ports::free_port();
             let mut process = command("postgres")
                 .arg("-D")
                 .arg(&data)
