@@ -6,7 +6,7 @@ use crate::common::{
     *,
 };
 use sempre_route::{Mode, Style};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 
@@ -45,6 +45,9 @@ async fn never_reads(pair: &Pair, encrypted: bool, sql: &str) {
     client.write_all(&startup()).await.unwrap();
     let before = resident_bytes();
     client.write_all(&query(sql)).await.unwrap();
+    // A TLS stream can accept bytes without sending them.
+    client.flush().await.unwrap();
+    let began = Instant::now();
     // Until nothing moves any more: the kernel's buffers are full.
     let (mut seen, mut still) = (0, 0);
     while still < 5 {
@@ -52,6 +55,7 @@ async fn never_reads(pair: &Pair, encrypted: bool, sql: &str) {
         let now = routed.stats().bytes_to_client;
         still = if now == seen && now > 100_000 { still + 1 } else { 0 };
         seen = now;
+        assert!(began.elapsed() < PATIENCE, "{sql}, encrypted: {encrypted}: {now} bytes arrived");
     }
     let growth = resident_bytes().saturating_sub(before);
     assert!(growth < GROWTH_MAX, "{sql}, encrypted: {encrypted}: {growth} bytes");
@@ -85,6 +89,7 @@ async fn who_asks_and_never_reads_is_not_read_either() {
 async fn never_listens(pair: &Pair, routed: &Routed, mut client: Box<dyn Wire>, lost: bool) {
     let flood = query("select 1").repeat(10_000);
     client.write_all(&[startup(), query("begin; select 1")].concat()).await.unwrap();
+    client.flush().await.unwrap();
     let mut heard = Vec::new();
     while !heard.ends_with(b"Z\0\0\0\x05T") {
         assert!(client.read_buf(&mut heard).await.unwrap() > 0);
