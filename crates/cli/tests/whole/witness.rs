@@ -80,12 +80,15 @@ fn members_that_move_are_found_again() {
         cluster.kill_agent(name);
         cluster.readdress(name);
         cluster.run(name);
-        let status = cluster.until("a restart is asked for", |cluster| {
+        let address = cluster.member(name).address.clone();
+        // The member has no majority until its new address is committed.
+        cluster.until("the address is known and a restart is asked for", |cluster| {
             let status = cluster.status()?;
-            let odd = status["oddities"].to_string();
-            odd.contains("listen_addresses").then_some(status)
+            let member = status["members"].as_array()?.iter().find(|m| m["name"] == name)?;
+            let known = member["paths"][0]["host"] == address && status["raft"]["quorum"] == true;
+            let asked = status["oddities"].to_string().contains("listen_addresses");
+            (known && asked && status["writable"] == true).then_some(())
         });
-        assert_eq!(status["writable"], true);
         cluster.ok(&["restart", name]);
         cluster.whole();
         let direct = cluster.member(name).direct();
