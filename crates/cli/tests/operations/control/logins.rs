@@ -2,7 +2,7 @@
 
 use super::{Client, primary, sql, start, until_event, until_sql, until_warning};
 use crate::common::{
-    cluster::{Cluster, query},
+    cluster::{Cluster, query, witness},
     demo::Demo,
     sempre,
     writer::Writer,
@@ -14,6 +14,10 @@ const END_SESSIONS: &str = "select count(pg_terminate_backend(pid)) from pg_stat
 #[test]
 fn agent_repairs_its_roles_and_logs_in_despite_settings_and_exhausted_connections() {
     let mut cluster = start(&["m1", "m2"], &["postgresql.max_connections=20"]);
+    // The third voter renews the lease of m2 for as long as the agent of m1 is down.
+    cluster.place(witness("w"));
+    cluster.join("w");
+    cluster.until_healthy();
     roles_are_repaired(&cluster);
     role_and_server_settings_do_not_reach_the_agent(&cluster);
     switchover_succeeds_without_a_free_connection(&mut cluster);
