@@ -337,6 +337,7 @@ impl ControlLoop {
         if self.state_changed && now >= self.last_heartbeat + CHANGE_PAUSE_MS {
             self.send_heartbeats();
         }
+        self.state_changed |= self.state.track_vacancy(now);
         self.store_promise();
         self.store_longest_grant(now);
         self.reconnect_guard();

@@ -238,7 +238,7 @@ async fn initial_state(
     for warning in &state.config_warnings {
         tracing::warn!(warning.why, "{}", warning.what);
     }
-    if host.has_database() {
+    if host.runs_server(driver.engine()) {
         instance.initialize().await;
         (state.data, state.system_identifier, state.clean_end) = instance.inspect().await;
     }
@@ -295,7 +295,7 @@ fn start_tasks(
         instance.has_own_certificate(),
         consensus.clone(),
     ));
-    if host.has_database() {
+    if host.runs_server(service.driver.engine()) {
         let (hang_in, hang) = watch::channel(host.record().policy.hang_ms);
         tasks.spawn(store::track_hang_ms(consensus.record(), hang_in));
         let data_file = service.driver.engine().capabilities().data_file;

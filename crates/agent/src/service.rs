@@ -131,11 +131,17 @@ impl Service {
             && record.primary.as_ref().is_some_and(|primary| {
                 snapshot.with_view(|view| leader::target(view, primary, &request)).is_ok()
             });
-        if orderly && !allow_data_loss {
+        if orderly && (!allow_data_loss || record.is_replica_set()) {
             // The primary is reachable, so a switchover is possible and loses no data.
             let message =
                 format!("the primary is reachable, so a switchover to {to} was requested instead");
             return self.commit(Change::RequestSwitchover(request), message).await;
+        }
+        if record.is_replica_set() {
+            let why = "a replica set elects its primary by a majority of its own votes";
+            let next = "`sempre status` shows why it has none. If a majority is permanently lost, \
+                        run `sempre recover`.";
+            return Err(codes::ENGINE_CANNOT.error(what, why).next(next));
         }
         if !allow_data_loss {
             let next = "Bring back the unreachable members, choose the most advanced standby, or \

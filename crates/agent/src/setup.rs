@@ -79,6 +79,7 @@ pub async fn init_with(
     {
         return Err(codes::ENGINE_CANNOT.error("no cluster was created", why).into());
     }
+    let topology = if engine.capabilities().replica_set { Topology::ReplicaSet } else { topology };
     dir.create()?;
     let authority = Authority::new(cluster, &id)?;
     let member = config.member(1);

@@ -8,6 +8,7 @@ mod health;
 pub mod heartbeat;
 mod networks;
 mod replay_delay;
+mod replica_set;
 mod reports;
 
 pub use reports::{BackupView, Report, WarmUpStatus};
@@ -20,6 +21,7 @@ use sempre_decide::{
     LastHeartbeat, LeaderView, Millis,
     lease::{Holder, Voter},
     member::{DataDir, Local},
+    replica_set::member::Timers,
 };
 use sempre_engine::{AgentSnapshot, Findings};
 use sempre_guard::GuardStatus;
@@ -114,6 +116,10 @@ pub struct State {
     pub notes: Vec<String>,
     /// This member's backup status.
     pub backups: BackupView,
+    /// The times that the rules of a replica set need.
+    pub timers: Timers,
+    /// The newest generation of a replica set, according to the observations.
+    newest_elected: Generation,
     phase_key: PhaseKey,
 }
 
@@ -178,6 +184,8 @@ impl State {
             replay_delay: ReplayDelay::default(),
             notes: Vec::new(),
             backups: BackupView::default(),
+            timers: Timers::default(),
+            newest_elected: Generation(0),
             phase_key: key(&record),
             record,
         }
@@ -337,12 +345,19 @@ impl State {
             database.streaming_from = None;
             database.downstreams.clear();
         }
-        if self.record.topology() == Topology::Group {
-            group::complete(self, &mut database, now);
-            return database;
+        match self.record.topology() {
+            Topology::Standbys => self.complete(&mut database, now),
+            Topology::Group => group::complete(self, &mut database, now),
+            Topology::ReplicaSet => replica_set::complete(self, &mut database),
         }
+        database
+    }
+
+    /// Adds what only the agent knows about a primary or a standby.
+    fn complete(&self, database: &mut Database, now: Millis) {
+        let running = self.guard.postmaster.as_ref();
         if database.role == Role::Primary {
-            self.add_standby_positions(&mut database);
+            self.add_standby_positions(database);
             database.sync = Some(self.applied.sync.clone());
             database.sync_since_lsn = self.applied.sync_since.unwrap_or(Lsn(u64::MAX));
             database.promoted = self.applied.promoted;
@@ -357,7 +372,6 @@ impl State {
                 database.streaming_from = self.applied.upstream.clone();
             }
         }
-        database
     }
 
     /// Adds the positions that standbys report, which a MariaDB or MySQL primary does not know.
@@ -431,7 +445,7 @@ impl State {
             guard_outdated: self.guard.connected && !self.guard.can_hold,
             generation,
             raft_leader: self.standing.leader,
-            database: (!witness).then(|| self.database(now)),
+            database: (!witness || self.record.is_replica_set()).then(|| self.database(now)),
             disk: self.disk.clone(),
             fenced: fenced.clone().filter(|_| !self.has_errant_transactions),
             fenced_astray: fenced.filter(|_| self.has_errant_transactions),
@@ -440,8 +454,8 @@ impl State {
             promised: self.voter.promised(),
             old_grant_ms: self.voter.old_grant_ms(now),
             grant_ms: self.voter.grant_ms(generation, now),
-            // A group needs no preparation for a demotion.
-            hand_over_ready: self.hand_over_ready || self.record.topology() == Topology::Group,
+            // Only a primary with standbys needs a preparation for a demotion.
+            hand_over_ready: self.hand_over_ready || self.record.topology() != Topology::Standbys,
             warming: self.warming.in_progress,
             lease: self
                 .serves_until(now)
@@ -556,6 +570,7 @@ impl State {
             settings_differ: self.settings_differ,
             resting: self.applied.resting,
             restored: self.applied.restored,
+            timers: self.timers,
         }
     }
 }

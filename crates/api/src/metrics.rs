@@ -127,7 +127,7 @@ fn patroni(snapshot: &Snapshot, page: &mut Page) {
     );
     page.gauge(
         "patroni_primary",
-        "1 if this member is the primary and holds the lease.",
+        "1 if this member is the primary and holds the lease, which a replica set does not need.",
         flag(is(Role::Primary) && snapshot.is_leader()),
     );
     page.counter(
@@ -185,8 +185,8 @@ fn patroni(snapshot: &Snapshot, page: &mut Page) {
     );
     page.gauge(
         "patroni_cluster_unlocked",
-        "1 if no member is known to hold the lease.",
-        flag(snapshot.lease_holder().is_none()),
+        "1 if no member is known to hold the lease, or to be the elected primary of a replica set.",
+        flag(!snapshot.has_leader()),
     );
     page.gauge("patroni_failsafe_mode_is_active", "Always 0: sempre has no failsafe mode.", 0);
     page.gauge("patroni_failsafe_mode_enabled", "Always 0: sempre has no failsafe mode.", 0);
@@ -245,7 +245,7 @@ fn cluster(snapshot: &Snapshot, status: &Status, page: &mut Page) {
     page.gauge(
         "sempre_lease_held",
         "1 if this member holds the lease.",
-        flag(snapshot.is_leader()),
+        flag(snapshot.lease_remaining_ms(&snapshot.me).is_some()),
     );
     page.gauge(
         "sempre_sync_set_size",

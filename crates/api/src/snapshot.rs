@@ -180,9 +180,29 @@ impl Snapshot {
         self.lease_remaining_ms(primary).map(|left| (primary, left))
     }
 
-    /// Whether this member holds the lease of the current generation.
+    /// Whether `member` is entitled to serve: it holds the lease of the current generation, or a
+    /// replica set has elected it. A standby's report stands in for an agent that is down.
+    pub fn is_entitled(&self, member: &MemberId) -> bool {
+        if !self.record.is_replica_set() {
+            return self.lease_remaining_ms(member).is_some();
+        }
+        self.database(member).is_some_and(|database| database.admitted)
+            && (!self.is_silent(member) || self.is_streamed_from(member))
+    }
+
+    /// Whether the primary of the cluster state is known to be entitled to serve.
+    pub fn has_leader(&self) -> bool {
+        self.record.primary.as_ref().is_some_and(|primary| self.is_entitled(primary))
+    }
+
+    /// Whether this member is entitled to serve.
     pub fn is_leader(&self) -> bool {
-        self.lease_remaining_ms(&self.me).is_some()
+        self.is_entitled(&self.me)
+    }
+
+    /// How far `own` is behind `ahead`, as the limits in bytes count it.
+    pub fn lag_bytes(&self, ahead: Lsn, own: Lsn) -> Option<u64> {
+        self.record.engine().lag_bytes(ahead, own)
     }
 
     /// Whether this member is the primary and accepts clients. `/primary` requires this.
@@ -192,7 +212,8 @@ impl Snapshot {
                 database.process == ProcessState::Running
                     && database.role == Role::Primary
                     && database.admitted
-                    && database.generation == self.record.generation
+                    && (database.generation == self.record.generation
+                        || self.record.is_replica_set())
             })
     }
 

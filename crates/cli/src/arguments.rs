@@ -17,7 +17,7 @@ use clap::{Args, Parser, Subcommand};
 use sempre_model::{Engine, MemberId, Topology};
 use std::{net::SocketAddr, path::PathBuf};
 
-/// High availability for PostgreSQL, MariaDB and MySQL: failover, client routing and backups
+/// High availability for PostgreSQL, MariaDB, MySQL and MongoDB: failover, client routing and backups
 #[derive(Debug, Parser)]
 #[command(name = "sempre", version, propagate_version = true, max_term_width = 100)]
 #[command(
@@ -51,7 +51,7 @@ pub enum Task {
         /// Cluster name [default: `main`, or the name in the backup]
         #[arg(long, value_name = "NAME")]
         cluster: Option<String>,
-        /// Database engine: `postgresql`, `mariadb` or `mysql` (see docs/engines/README.md)
+        /// Database engine: `postgresql`, `mariadb`, `mysql` or `mongodb` (see docs/engines/README.md)
         #[arg(long, default_value = "postgresql", value_name = "ENGINE", value_parser = engine)]
         engine: Engine,
         /// Replication topology: `standbys` (one primary with standbys) or `group` (Galera for
@@ -243,7 +243,7 @@ pub enum ConfigTask {
     Set {
         /// A policy key (`lease_ttl_ms=3s`) or a database parameter
         /// (`parameters.max_connections=200`). An empty value resets a parameter. The prefixes
-        /// `postgresql.`, `postgresql.parameters.`, `mariadb.` and `mysql.` are also accepted
+        /// `postgresql.`, `postgresql.parameters.`, `mariadb.`, `mysql.` and `mongodb.` are also accepted
         #[arg(required = true, value_name = "KEY=VALUE")]
         changes: Vec<String>,
     },
@@ -292,7 +292,7 @@ pub struct RouteArgs {
     /// REST addresses of one or more members. The router discovers the other members from them
     #[arg(long, value_delimiter = ',', required = true, value_name = "HOST:PORT,...")]
     pub members: Vec<String>,
-    /// Database engine of the cluster: `postgresql`, `mariadb` or `mysql`
+    /// Database engine of the cluster: `postgresql`, `mariadb`, `mysql` or `mongodb`
     #[arg(long, default_value = "postgresql", value_name = "ENGINE", value_parser = engine)]
     pub engine: Engine,
     /// Require TLS for the members' REST API and verify them with this CA certificate (`tls/ca.pem`
@@ -306,7 +306,7 @@ pub struct RouteArgs {
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:6433")]
     pub read_only: SocketAddr,
     /// Also listen on Unix-domain sockets in this directory: `.s.PGSQL.PORT` for PostgreSQL,
-    /// `sempre-PORT.sock` for MariaDB and MySQL
+    /// `sempre-PORT.sock` for MariaDB and MySQL, `mongodb-PORT.sock` for MongoDB
     #[arg(long, value_name = "DIR")]
     pub unix_socket_dir: Option<PathBuf>,
     /// Addresses or CIDR networks of load balancers that start each connection with a PROXY
@@ -447,7 +447,7 @@ pub struct DemoArgs {
     /// First port. Routing uses this port and the next; the ports of member i start at PORT + 10*i
     #[arg(long, default_value_t = 7400, value_name = "PORT")]
     pub base_port: u16,
-    /// Database engine: `postgresql`, `mariadb` or `mysql`
+    /// Database engine: `postgresql`, `mariadb`, `mysql` or `mongodb`
     #[arg(long, default_value = "postgresql", value_name = "ENGINE", value_parser = engine)]
     pub engine: Engine,
     /// Replication topology: `standbys` (one primary with standbys) or `group` (Galera for MariaDB,

@@ -146,7 +146,7 @@ struct Edited {
     hba: Vec<String>,
     #[serde(default)]
     policy: BTreeMap<String, toml::Value>,
-    #[serde(default, alias = "postgresql", alias = "mariadb", alias = "mysql")]
+    #[serde(default, alias = "postgresql", alias = "mariadb", alias = "mysql", alias = "mongodb")]
     parameters: toml::Table,
 }
 

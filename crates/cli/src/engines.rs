@@ -12,5 +12,6 @@ pub fn driver(engine: Engine) -> &'static dyn Driver {
         Engine::Postgresql => &sempre_engine_postgres::POSTGRESQL,
         Engine::Mariadb => &sempre_engine_mysql::MARIADB,
         Engine::Mysql => &sempre_engine_mysql::MYSQL,
+        Engine::Mongodb => &sempre_engine_mongodb::MONGODB,
     }
 }

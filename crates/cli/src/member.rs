@@ -68,6 +68,9 @@ pub fn init(
         );
         adoption.iter().for_each(|line| eprintln!("  {line}"));
     }
+    if let Some(advice) = driver.login_advice(&config) {
+        eprintln!("{advice}");
+    }
     eprintln!(
         "next: `sempre run` here (or `systemctl start sempre`), then `sempre token` for each further member"
     );

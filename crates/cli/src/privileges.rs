@@ -25,7 +25,7 @@ pub fn become_member(config: &Config) -> Result<(), Fail> {
     let user = find(&config.user)?;
     make(&config.dir, &user)?;
     refuse_foreign(&config.dir, &user)?;
-    for data in [&config.postgres.data_dir, &config.mariadb.data_dir].into_iter().flatten() {
+    if let Some(data) = config.data_dir() {
         make(data, &user)?;
     }
     // A directory below /run disappears at each boot. An existing one may be /tmp, so it is left

@@ -43,7 +43,7 @@ pub fn load(how: &RouteArgs) -> Result<RouteOptions, Fail> {
 fn check_flags(how: &RouteArgs) -> Result<(), Fail> {
     let passes = how.style == RouteStyle::Pass;
     let flags = [
-        ("--auth-user", how.auth_user.is_some(), None),
+        ("--auth-user", how.auth_user.is_some(), Some(RouteOption::Reader)),
         ("--pool-mode", how.pool_mode.is_some(), Some(RouteOption::Pool)),
         ("--pool-size", how.pool_size.is_some(), Some(RouteOption::Pool)),
         ("--pool-setting", !how.pool_setting.is_empty(), Some(RouteOption::Pool)),
@@ -52,7 +52,7 @@ fn check_flags(how: &RouteArgs) -> Result<(), Fail> {
         ("--resolve-autocommit", how.resolve_autocommit, Some(RouteOption::ResolveAutocommit)),
         ("--prepare-threshold", how.prepare_threshold > 0, Some(RouteOption::PrepareThreshold)),
         ("--ask-passwords", how.ask_passwords, Some(RouteOption::AskPasswords)),
-        ("--cert", how.cert.is_some(), None),
+        ("--cert", how.cert.is_some(), Some(RouteOption::Tls)),
     ];
     let mut given = flags.into_iter().filter(|(_, is_given, _)| *is_given);
     if passes && let Some((flag, ..)) = given.next() {

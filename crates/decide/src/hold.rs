@@ -44,6 +44,9 @@ pub fn agent_is_stopped(view: &LeaderView, member: &MemberId) -> bool {
 /// A planned stop of an agent prevents renewals of the lease: the primary's own agent stops, or
 /// the remaining voters are no majority.
 pub fn stop_prevents_renewal(view: &LeaderView) -> bool {
+    if view.record.is_replica_set() {
+        return false;
+    }
     let stopped = |member: &&MemberId| agent_is_stopped(view, member);
     let remaining = view.voters.iter().filter(|m| view.fresh(m) && !stopped(m)).count();
     view.record.primary.iter().any(|primary| stopped(&primary))

@@ -8,7 +8,7 @@ mod sync_set;
 use crate::{
     LeaderView, archive, detect, group, hold, in_place,
     promote::{self, Choice, Grounds},
-    restart, upgrade,
+    replica_set, restart, upgrade,
 };
 use sempre_model::{
     Lsn, Member, MemberId, SyncSet, Topology,
@@ -51,7 +51,8 @@ pub struct Decision {
     pub why_not: Vec<String>,
 }
 
-type Rule = fn(&LeaderView, &mut Vec<String>) -> Option<Change>;
+/// A rule. It may add reasons why it did not fire.
+pub type Rule = fn(&LeaderView, &mut Vec<String>) -> Option<Change>;
 
 /// The rule table. The order matters: safety of the current phase, then requests, then maintenance.
 pub const RULES: [(&str, Rule); 11] = [
@@ -76,6 +77,7 @@ const COMMON_RULES: [(&str, Rule); 2] =
 pub fn decide(view: &LeaderView) -> Decision {
     let mut decision = match view.record.topology() {
         Topology::Group => group::leader::decide(view),
+        Topology::ReplicaSet => first_proposal(view, &replica_set::leader::RULES),
         Topology::Standbys => first_proposal(view, &RULES),
     };
     if let Some(Err(why)) = decision.proposal.as_ref().map(|p| view.record.check_barrier(&p.change))
@@ -368,7 +370,7 @@ pub(crate) fn abort_hand_over(view: &LeaderView, _: &mut Vec<String>) -> Option<
 }
 
 /// Switches over from a primary whose disk is full, while it still responds.
-fn leave_full_disk(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+pub(crate) fn leave_full_disk(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
     if view.record.phase != Phase::Serving || view.record.paused {
         return None;
     }
@@ -443,7 +445,7 @@ pub fn target(
                 let lag = database
                     .downstreams
                     .get(name)
-                    .map_or(u64::MAX, |d| database.lsn.bytes_since(d.flush_lsn));
+                    .map_or(u64::MAX, |d| lag_bytes(view, database, d.flush_lsn));
                 able.push((lag >> 20, -member.tags.priority, name));
             }
             Some(why) => reasons.push(why),
@@ -455,6 +457,10 @@ pub fn target(
         None if reasons.is_empty() => Err("there is no other member with a database".into()),
         None => Err(reasons.join("; ")),
     }
+}
+
+fn lag_bytes(view: &LeaderView, primary: &Database, flushed: Lsn) -> u64 {
+    view.record.engine().lag_bytes(primary.lsn, flushed).unwrap_or(0)
 }
 
 fn target_rejection(view: &LeaderView, primary: &Database, member: &Member) -> Option<String> {
@@ -471,13 +477,20 @@ fn target_rejection(view: &LeaderView, primary: &Database, member: &Member) -> O
     if let Some(why) = restart::switchover_refusal(view, name) {
         return Some(why);
     }
+    if view.record.is_replica_set() {
+        let is_stale = view.database(name).is_some_and(|database| database.replay.is_stale());
+        let lags = is_stale.then(|| format!("{name} is more than 10 s behind"));
+        if let Some(why) = replica_set::rejection(view, name).or(lags) {
+            return Some(why);
+        }
+    }
     let Some(downstream) = primary.downstreams.get(name).filter(|d| d.state == "streaming") else {
         return Some(format!("{name} is not streaming from the primary"));
     };
     if downstream.flush_lsn == Lsn(0) {
         return Some(format!("{name} has just connected and has not reported its position yet"));
     }
-    let lag = primary.lsn.bytes_since(downstream.flush_lsn);
+    let lag = lag_bytes(view, primary, downstream.flush_lsn);
     let limit = view.record.policy.switchover_max_lag_bytes;
     (lag > limit).then(|| {
         let lag = view.record.lag_text(lag);

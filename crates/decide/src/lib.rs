@@ -11,6 +11,7 @@
 //! * [`leader`]: the rule table of the Raft leader;
 //! * [`member`]: the rule table of a member for its own database;
 //! * [`group`]: both rule tables for the group topology;
+//! * [`replica_set`]: both rule tables for the replica set topology;
 //! * [`hold`]: lease holds while agents are stopped;
 //! * [`upgrade`]: raising the feature level;
 //! * [`restart`]: the order and schedule of restarts;
@@ -31,6 +32,7 @@ pub mod leader;
 pub mod lease;
 pub mod member;
 pub mod promote;
+pub mod replica_set;
 pub mod restart;
 pub mod sync;
 pub mod upgrade;

@@ -8,7 +8,7 @@
 mod standby;
 mod takeover;
 
-use crate::{LeaderView, Millis, detect, group, in_place, leader, sync::enforced};
+use crate::{LeaderView, Millis, detect, group, in_place, leader, replica_set, sync::enforced};
 use sempre_model::{
     ClusterState, Generation, Lsn, MemberId, MemberKind, SyncSet, Timeline, Topology,
     backup::{InPlace, Restored},
@@ -85,6 +85,8 @@ pub struct Local<'a> {
     pub resting: bool,
     /// The data was restored in place and has not changed since.
     pub restored: Option<Restored>,
+    /// The times that the rules of a replica set need.
+    pub timers: replica_set::member::Timers,
 }
 
 /// One action on the local database.
@@ -183,6 +185,8 @@ pub enum Step {
     EndRest,
     /// A step of the group topology.
     Group(group::member::Step),
+    /// A step of the replica set topology.
+    ReplicaSet(replica_set::member::Step),
 }
 
 /// The next step, with the rule that produced it.
@@ -219,8 +223,10 @@ pub const RULES_RESTORING: [(&str, Rule); 2] =
 /// Decides the next step, if there is one.
 pub fn next(local: &Local) -> Option<Next> {
     let record = local.view.record;
-    if record.topology() == Topology::Group {
-        return group::member::next(local);
+    match record.topology() {
+        Topology::Group => return group::member::next(local),
+        Topology::ReplicaSet => return replica_set::member::next(local),
+        Topology::Standbys => {}
     }
     let me = record.member(local.view.me)?;
     if me.kind == MemberKind::Witness || record.cluster.is_none() {
@@ -455,6 +461,9 @@ pub(crate) fn reload(local: &Local) -> Option<Step> {
 /// step, which may hang on the same server. A restart does not help against a stalled disk.
 pub fn must_kill_hung_standby(local: &Local) -> bool {
     let (record, view) = (record(local), &local.view);
+    if record.is_replica_set() {
+        return replica_set::member::must_kill(local);
+    }
     let wait_ms = HUNG_STANDBY_PERIODS * record.policy.hang_ms;
     record.topology() == Topology::Standbys
         && !record.paused

@@ -52,7 +52,7 @@ impl Driver for MysqlDriver {
 
     fn unsupported_route_option(&self, option: RouteOption) -> Option<&'static str> {
         Some(match option {
-            RouteOption::AskPasswords => return None,
+            RouteOption::AskPasswords | RouteOption::Tls | RouteOption::Reader => return None,
             RouteOption::PassThrough => "routing always migrates the sessions of this engine",
             RouteOption::Pool => "each session of this engine has its own server connection",
             RouteOption::Split => "read-only clients of this engine use the read-only port",

@@ -46,9 +46,11 @@ impl Instance for MysqlServer {
         }
     }
 
-    async fn observer(&self, _hang_ms: u64) -> Result<Box<dyn Observer>> {
+    async fn observer(self: Arc<Self>, _hang_ms: u64) -> Result<Box<dyn Observer>> {
         Ok(match self.record().topology() {
-            Topology::Standbys => Box::new(StandbysObserver(self.watch().await?)),
+            Topology::Standbys | Topology::ReplicaSet => {
+                Box::new(StandbysObserver(self.watch().await?))
+            }
             Topology::Group => {
                 let watch = GroupWatch::new(&self.instance, &self.secrets()?.admin).await?;
                 Box::new(GroupObserver(watch))

@@ -88,7 +88,9 @@ impl MysqlJob {
             Step::Rejoin { upstream } => self.rejoin(upstream).await,
             Step::Clone { from, discard } => self.clone_data(from, *discard).await,
             Step::Restart => self.restart().await,
-            Step::Group(_) => bail!("a group step does not apply to a cluster with standbys"),
+            Step::Group(_) | Step::ReplicaSet(_) => {
+                bail!("the step does not apply to a cluster with standbys")
+            }
             Step::Fill { .. }
             | Step::TakeArchived { .. }
             | Step::Recover { .. }

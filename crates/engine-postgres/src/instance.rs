@@ -51,8 +51,8 @@ impl Instance for PostgresServer {
         SlotSynchronizer::new(self, cluster).run().await;
     }
 
-    async fn observer(&self, hang_ms: u64) -> Result<Box<dyn Observer>> {
-        Ok(Box::new(SessionObserver::connect(self, hang_ms).await?))
+    async fn observer(self: Arc<Self>, hang_ms: u64) -> Result<Box<dyn Observer>> {
+        Ok(Box::new(SessionObserver::connect(&self, hang_ms).await?))
     }
 
     async fn probe(self: Arc<Self>) -> Result<()> {

@@ -157,7 +157,7 @@ impl PostgresJob {
             Step::Recover { repository, timeline, .. } => self.recover(repository, *timeline).await,
             Step::RestoreInPlace(order) => self.restore_in_place(order).await,
             Step::Restart => self.restart().await,
-            Step::Group(_) => bail!("PostgreSQL does not support the group topology"),
+            Step::Group(_) | Step::ReplicaSet(_) => bail!("PostgreSQL supports only standbys"),
             Step::Rest => self.start_read_only().await,
             Step::EndRest => {
                 self.applied.checked_for = Generation(0);

@@ -163,7 +163,8 @@ impl JobContext {
             program: server.program,
             args: server.args,
             env: server.env.into_iter().collect(),
-            cwd: None,
+            // The other servers change to their data directory themselves.
+            cwd: self.record.is_replica_set().then(|| self.host.dir.data()),
             log_file: self.instance.log_file().to_owned(),
             data_dir: self.host.dir.data(),
             lease,

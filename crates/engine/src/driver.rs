@@ -29,13 +29,19 @@ pub trait Driver: Send + Sync {
     fn engine(&self) -> Engine;
 
     /// Opens the database of a member, without starting it. A witness has no server and may lack
-    /// the binaries; its instance only connects to other members.
+    /// the binaries; its instance only connects to other members. The witness of a replica set is
+    /// the exception: it runs an arbiter.
     fn open(&self, host: Arc<Host>) -> Result<Arc<dyn Instance>>;
 
     /// Checks the server that `init` would adopt, and describes the import of its configuration.
     /// The result is empty if there is nothing to report. The server and its files are not changed.
     async fn preview_adoption(&self, _config: &Config) -> Result<Vec<String>> {
         Ok(Vec::new())
+    }
+
+    /// How the operator of a new cluster logs in as its administrator, if that takes a password.
+    fn login_advice(&self, _config: &Config) -> Option<String> {
+        None
     }
 
     /// The policy of a new cluster. `names_client_tls` is true if the operator sets `client_tls`.

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail};
 use sempre_api::codes;
 use sempre_guard::{GuardClient, GuardError, StopMode};
 use sempre_member::{Config, MemberDir};
-use sempre_model::{ClusterState, MemberKind, NodeId, cluster_state::Secrets};
+use sempre_model::{ClusterState, Engine, MemberKind, NodeId, cluster_state::Secrets};
 use sempre_net::Peers;
 use sempre_route::Table;
 use std::{
@@ -65,6 +65,11 @@ impl Host {
     /// False on a witness.
     pub fn has_database(&self) -> bool {
         self.config.kind == MemberKind::Data
+    }
+
+    /// Whether the member runs a server. The witness of a replica set runs an arbiter.
+    pub fn runs_server(&self, engine: Engine) -> bool {
+        self.has_database() || engine.capabilities().replica_set
     }
 
     /// The latest cluster state.

@@ -42,11 +42,12 @@ pub trait Instance: Send + Sync {
     /// Reacts to an event for which no job exists.
     async fn notify(&self, hint: Hint);
 
-    /// Runs the engine's own periodic work until the agent stops. It is not called on a witness.
+    /// Runs the engine's own periodic work until the agent stops. It is not called on a witness
+    /// without a server.
     async fn run_background(self: Arc<Self>, _cluster: ClusterHandle) {}
 
     /// Opens a connection for observations. The server counts as hung after `hang_ms`.
-    async fn observer(&self, hang_ms: u64) -> Result<Box<dyn Observer>>;
+    async fn observer(self: Arc<Self>, hang_ms: u64) -> Result<Box<dyn Observer>>;
 
     /// Succeeds if the server answers a new connection, even with a refusal.
     async fn probe(self: Arc<Self>) -> Result<()>;

@@ -3,6 +3,7 @@
 use sempre_decide::{
     group::member as group,
     member::{DataDir, Step},
+    replica_set::member as set,
 };
 use sempre_member::Applied;
 use sempre_model::{
@@ -100,6 +101,16 @@ impl Job {
                 group::Step::Open(_) => "set write access",
                 group::Step::HandOver => "demote",
             },
+            Job::Step(Step::ReplicaSet(step)) => match step {
+                set::Step::Start => "start the server",
+                set::Step::Stop => "stop the server",
+                set::Step::Discard => "discard the data",
+                set::Step::Disconnect(_) => "close connections to a lost server",
+                set::Step::StepUp => "call an election",
+                set::Step::HandOver(_) => "demote",
+                set::Step::Reconfigure(..) => "reconfigure the replica set",
+                set::Step::Reform => "re-form the replica set",
+            },
             Job::Bootstrap => "bootstrap",
             Job::ReadFence => "read fenced position",
             Job::SampleRecovered => "sample recovered position",
@@ -134,6 +145,8 @@ impl Job {
                     | Step::RestoreInPlace(_)
                     // The cluster state would not learn of the restart, and would request it again.
                     | Step::Restart
+                    // No step of a replica set depends on the cluster state's primary.
+                    | Step::ReplicaSet(_)
                     // The join is needed whichever member is the primary.
                     | Step::Group(group::Step::Join { .. })
                     // The server is already stopping. Left alone it may take minutes, and the
@@ -164,6 +177,7 @@ impl Job {
                     | Step::Recover { .. }
                     | Step::RestoreInPlace(_)
                     | Step::Promote { .. }
+                    | Step::ReplicaSet(set::Step::Start)
                     | Step::Group(
                         group::Step::Stand | group::Step::Form { .. } | group::Step::Join { .. }
                     )

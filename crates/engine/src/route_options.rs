@@ -69,6 +69,10 @@ pub enum RouteOption {
     ClientCertificates,
     /// `ask_passwords`.
     AskPasswords,
+    /// `cert_file`, `require_tls` and `database_ca_file`.
+    Tls,
+    /// `--auth-user` of a standalone router.
+    Reader,
 }
 
 impl RouteOption {
@@ -87,6 +91,9 @@ impl RouteOption {
             (Self::AdminUsers, "admin_users", !route.admin_users.is_empty()),
             (Self::ClientCertificates, "client_ca_file", route.client_ca_file.is_some()),
             (Self::AskPasswords, "ask_passwords", route.ask_passwords),
+            (Self::Tls, "cert_file", route.cert_file.is_some()),
+            (Self::Tls, "require_tls", route.require_tls),
+            (Self::Tls, "database_ca_file", route.database_ca_file.is_some()),
         ]
         .into_iter()
         .filter_map(|(option, key, is_used)| is_used.then_some((option, key)))

@@ -1,7 +1,10 @@
 //! The snapshot of the control loop's state, which REST and routing read without waiting for the
 //! loop.
 
-use sempre_decide::{LeaderView, Millis};
+use sempre_decide::{
+    LeaderView, Millis,
+    replica_set::{self, Verdict},
+};
 use sempre_guard::GuardStatus;
 use sempre_member::clock;
 use sempre_model::{ClusterState, Generation, MemberId};
@@ -57,11 +60,21 @@ impl AgentSnapshot {
 
     /// Whether this member is the primary of `generation`, holds the lease and accepts clients.
     pub fn serves(&self, generation: Generation) -> bool {
+        if self.record.is_replica_set() {
+            return self.sees_elected(&self.me, generation);
+        }
         let Some(me) = self.heard.get(&self.me) else { return false };
         let database = me.observation.database.as_ref();
         self.record.generation == generation
             && self.lease_until.is_some_and(|until| until > clock::now_ms())
             && database.is_some_and(|d| d.admitted && d.generation == generation)
+    }
+
+    /// Whether the observations show `member` as the replica set's primary of `generation`.
+    pub fn sees_elected(&self, member: &MemberId, generation: Generation) -> bool {
+        self.record.is_replica_set()
+            && self
+                .with_view(|view| replica_set::judge(view) == Verdict::Serving(member, generation))
     }
 
     /// Whether a majority of the voters sent a heartbeat within the detection time.

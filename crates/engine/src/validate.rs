@@ -11,6 +11,24 @@ use std::collections::BTreeMap;
 /// The summary of an error that refuses a change of the configuration.
 pub const UNCHANGED: &str = "the configuration was not changed";
 
+/// The policy keys that have no effect on a replica set, with the reason.
+const NOT_IN_REPLICA_SET: [(&[&str], &str); 5] = [
+    (
+        &["durability", "sync_count", "sync_spares"],
+        "a write waits for a majority of the replica set, unless its client asks for less",
+    ),
+    (
+        &["fast_promotion", "on_crash", "write_anywhere", "agent_restart_ms"],
+        "a replica set elects its one primary by its own votes, without a lease",
+    ),
+    (
+        &["max_lag_bytes", "switchover_max_lag_bytes", "route_max_lag_bytes"],
+        "the lag of a replica set is measured in time, and its limit is 10 s",
+    ),
+    (&["slot_max_wal_bytes"], "the size of the oplog is a parameter of the database"),
+    (&["client_tls", "route_tls"], "the servers always offer TLS, and routing passes it through"),
+];
+
 /// The first setting of a policy that the engine does not support.
 pub fn unsupported_policy(driver: &dyn Driver, policy: &Policy) -> Option<String> {
     unsupported_settings(driver, policy).next()
@@ -52,7 +70,14 @@ fn changes_backup_keys(policy: &Policy, default: &Policy) -> bool {
 /// Why the engine cannot run in this topology with this policy.
 pub fn unsupported_topology(engine: Engine, topology: Topology, policy: &Policy) -> Option<String> {
     let default = Policy::default();
-    if topology == Topology::Standbys {
+    if topology != Topology::Group && engine.capabilities().replica_set {
+        let changed = policy_pairs(policy).into_iter().zip(policy_pairs(&default));
+        let mut changed = changed.filter(|(set, default)| set != default).map(|(set, _)| set.0);
+        changed.find_map(|key| {
+            let (_, why) = NOT_IN_REPLICA_SET.iter().find(|(keys, _)| keys.contains(&key))?;
+            Some(format!("`{key}`: {why}"))
+        })
+    } else if topology == Topology::Standbys {
         let why = "`write_anywhere`: only the members of a group can all accept writes";
         policy.write_anywhere.then(|| why.into())
     } else if !engine.capabilities().group {
@@ -77,7 +102,7 @@ pub fn check_action(driver: &dyn Driver, action: &Action) -> Result<(), ActionEr
     let engine = driver.engine().capabilities();
     match action {
         Action::SetHba(_) if !engine.hba => Err(refused(format!(
-            "{} has no host-based access rules; control access with `CREATE USER`",
+            "{} has no host-based access rules; control access with database users",
             engine.name
         ))),
         Action::Reinit { from_backup: Some(_), .. } => backup_engine(driver).map(drop),

@@ -11,6 +11,7 @@ use crate::{
     orphans::{kill_orphans_once, orphaned_processes, unreaped_postmaster},
     processes::kill_descendants,
     protocol::{GuardStatus, LastExit, Refusal, RefusalCode, Request, StartRequest, StopMode},
+    sockets,
     state::State,
     supervisor::SharedDeadline,
 };
@@ -334,6 +335,11 @@ impl Guard {
             Request::Release(lease) => self.release(lease),
             Request::Disarm => self.disarm(),
             Request::Reload => self.running().map(|db| db.signal(Signal::SIGHUP)),
+            Request::Disconnect(peers) => self.running().and_then(|db| {
+                sockets::disconnect(db.pid.as_raw(), &peers).or_else(|error| {
+                    refuse(RefusalCode::Unsupported, format!("cannot access its sockets: {error}"))
+                })
+            }),
             Request::Stop { mode } => self.running().map(|_| ()).map(|()| self.stop(mode)),
             Request::Quit { kill } => self.quit(kill),
             Request::Fence { below } => {

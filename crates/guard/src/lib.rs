@@ -45,6 +45,7 @@ mod processes;
 mod protocol;
 mod run;
 mod server;
+mod sockets;
 mod spawn;
 mod state;
 mod supervisor;

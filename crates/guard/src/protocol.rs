@@ -7,7 +7,7 @@
 use crate::boot::BootTime;
 use sempre_model::Generation;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
 /// The protocol version. Only a change that an older peer cannot ignore increases it.
 pub const PROTOCOL: u32 = 1;
@@ -117,6 +117,8 @@ pub enum Request {
     Disarm,
     /// Sends SIGHUP to the server process.
     Reload,
+    /// Closes the server's connections to these addresses.
+    Disconnect(Vec<SocketAddr>),
     /// Stops the database. The response is immediate; the status shows when it has exited.
     Stop {
         /// The shutdown mode.
@@ -148,6 +150,7 @@ impl Request {
             Request::Release(_) => "release",
             Request::Disarm => "disarm",
             Request::Reload => "reload",
+            Request::Disconnect(_) => "disconnect",
             Request::Stop { .. } => "stop",
             Request::Fence { .. } => "fence",
             Request::Status => "status",

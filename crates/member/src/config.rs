@@ -55,6 +55,10 @@ pub struct Config {
     /// together with those of `[postgres]`.
     #[serde(default, alias = "mysql")]
     pub mariadb: Mariadb,
+    /// The locations of MongoDB's files. These keys are not allowed together with those of another
+    /// engine. A witness runs an arbiter, so it needs MongoDB too.
+    #[serde(default)]
+    pub mongodb: Mongodb,
     /// The router, which serves the read-write and read-only ports. Some keys do not apply to every
     /// [engine](../engines/README.md).
     #[serde(default)]
@@ -106,6 +110,18 @@ pub struct Mariadb {
     /// The data directory. If it is not set, it is `data` in the member directory.
     pub data_dir: Option<PathBuf>,
     /// The option file (`my.cnf`) of an adopted server.
+    pub config_file: Option<PathBuf>,
+}
+
+/// The `[mongodb]` table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Mongodb {
+    /// The directory of `mongod`. If it is not set, sempre uses `SEMPRE_MONGODB_BIN` or `PATH`.
+    pub bin_dir: Option<PathBuf>,
+    /// The data directory. If it is not set, it is `data` in the member directory.
+    pub data_dir: Option<PathBuf>,
+    /// A `mongod.conf` with settings for this member, such as that of an adopted server.
     pub config_file: Option<PathBuf>,
 }
 
@@ -279,6 +295,7 @@ const KEYS: &[&str] = &[
     "postgresql",
     "mariadb",
     "mysql",
+    "mongodb",
     "route",
     "unix_socket_dir",
     "proxy_protocol_from",
@@ -343,8 +360,8 @@ const KEYS: &[&str] = &[
 ];
 
 /// The subdirectories of the member directory that must not contain the data directory.
-const RESERVED_DIRS: [&str; 8] =
-    ["tls", "record", "run", "log", "salvage", "postgres", "mariadb", "mysql"];
+const RESERVED_DIRS: [&str; 9] =
+    ["tls", "record", "run", "log", "salvage", "postgres", "mariadb", "mysql", "mongodb"];
 
 impl Config {
     /// Reads and validates a config file.
@@ -419,6 +436,9 @@ impl Config {
             ("bin_dir", &self.mariadb.bin_dir),
             ("data_dir", &self.mariadb.data_dir),
             ("config_file", &self.postgres.config_file),
+            ("bin_dir", &self.mongodb.bin_dir),
+            ("data_dir", &self.mongodb.data_dir),
+            ("config_file", &self.mongodb.config_file),
             ("hba_file", &self.postgres.hba_file),
             ("cert_file", &self.rest.cert_file),
             ("key_file", &self.rest.key_file),
@@ -440,8 +460,14 @@ impl Config {
                     .into(),
             );
         }
-        let data = self.postgres.data_dir.as_ref().or(self.mariadb.data_dir.as_ref());
-        let Some(data) = data else { return Ok(()) };
+        let has_other = self.postgres != Postgres::default() || self.mariadb != Mariadb::default();
+        if has_other && self.mongodb != Mongodb::default() {
+            return Err(
+                "`[mongodb]` and the table of another engine are both set; remove one of them"
+                    .into(),
+            );
+        }
+        let Some(data) = self.data_dir() else { return Ok(()) };
         let shown = data.display();
         if self.dir.starts_with(data) {
             return Err(format!(
@@ -474,7 +500,12 @@ impl Config {
                     "`[[repository]]`: {shown} overlaps another repository or is listed twice"
                 ));
             }
-            if overlap(&self.dir) || self.postgres.data_dir.as_ref().is_some_and(|d| overlap(d)) {
+            if overlap(&self.dir)
+                || [&self.postgres.data_dir, &self.mongodb.data_dir]
+                    .into_iter()
+                    .flatten()
+                    .any(|d| overlap(d))
+            {
                 return Err(format!(
                     "`[[repository]]`: {shown} must not overlap the member directory or the data directory"
                 ));
@@ -513,6 +544,12 @@ impl Config {
             )),
             None => Ok(()),
         }
+    }
+
+    /// The `data_dir` of whichever engine's table sets one.
+    pub fn data_dir(&self) -> Option<&Path> {
+        let all = [&self.postgres.data_dir, &self.mariadb.data_dir, &self.mongodb.data_dir];
+        all.into_iter().find_map(|dir| dir.as_deref())
     }
 
     /// The member's entry in the cluster state.

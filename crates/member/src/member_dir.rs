@@ -13,7 +13,7 @@
 //! | `logical-slots.json` | which copies of the primary's logical slots are usable |
 //! | `log/` | the database's log, and the previous one (`.1`) |
 //! | `served/` | the clock state of each directory that is served as a repository |
-//! | `salvage/` | diverged WAL, saved before a rewind |
+//! | `salvage/` | diverged WAL that was saved before a rewind, and documents that MongoDB rolled back |
 
 mod format;
 
@@ -157,7 +157,7 @@ impl MemberDir {
     /// The member directory that `config` names.
     pub fn new(config: &Config) -> Self {
         let root = config.dir.clone();
-        let configured = config.postgres.data_dir.clone().or(config.mariadb.data_dir.clone());
+        let configured = config.data_dir();
         // Remove the trailing slash that MySQL prints. With it, a sibling path that is formed by
         // appending a suffix would be inside the data directory.
         let data = configured.map_or_else(|| root.join("data"), |dir| dir.components().collect());
@@ -290,7 +290,7 @@ pub fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), DirError> 
 }
 
 /// Replaces a file atomically and durably.
-fn write_file(path: &Path, bytes: &[u8]) -> Result<(), DirError> {
+pub fn write_file(path: &Path, bytes: &[u8]) -> Result<(), DirError> {
     let io = |operation| move |source| DirError::Io { operation, path: path.to_owned(), source };
     let temporary = path.with_extension("new");
     let mut file = OpenOptions::new()

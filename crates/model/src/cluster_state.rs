@@ -9,6 +9,7 @@ use crate::{
     ids::{Generation, Lsn, MemberId, NodeId, Timeline},
     member::{Member, MemberKind},
     policy::Policy,
+    replica_set::ReplicaSet,
     restart::ScheduledRestart,
 };
 use serde::{Deserialize, Serialize};
@@ -60,6 +61,9 @@ pub enum Cause {
     Recover,
     /// The cluster was restored in place to an earlier point in time.
     RestoredInPlace,
+    /// The replica set held an election for which sempre saw no failure, as after a manual
+    /// step-down.
+    Election,
 }
 
 /// The position of a standby that has stopped replicating from the old primary.
@@ -309,6 +313,9 @@ pub struct ClusterState {
     /// Backup repositories, jobs and results.
     #[serde(default)]
     pub backups: Backups,
+    /// The replica set, in that topology.
+    #[serde(default, skip_serializing_if = "ReplicaSet::is_default")]
+    pub replica_set: ReplicaSet,
     /// Unused and used join tokens.
     pub tokens: Vec<JoinToken>,
     /// Changes of primary, oldest first.
@@ -363,6 +370,7 @@ impl ClusterState {
     /// Whether `id` is the primary and may hold the lease of the current generation.
     pub fn may_hold_lease(&self, id: &MemberId) -> bool {
         self.primary.as_ref() == Some(id)
+            && !self.is_replica_set()
             && matches!(
                 self.phase,
                 Phase::Serving | Phase::HandingOver { .. } | Phase::Promoting { .. }

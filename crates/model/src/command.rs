@@ -12,6 +12,7 @@ use crate::{
     ids::{Generation, Lsn, MemberId, Timeline},
     member::Member,
     policy::Policy,
+    replica_set::SetChange,
     restart::ScheduledRestart,
 };
 use serde::{Deserialize, Serialize};
@@ -214,6 +215,8 @@ pub enum Change {
         /// How that is known.
         why: String,
     },
+    /// Follows the replica set.
+    ReplicaSet(SetChange),
     /// Adds an event to the log.
     Note {
         /// The rule that fired.

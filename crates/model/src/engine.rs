@@ -20,6 +20,8 @@ pub enum Engine {
     Mariadb,
     /// MySQL, with GTID replication and semi-synchronous commit.
     Mysql,
+    /// MongoDB, as a replica set.
+    Mongodb,
 }
 
 /// The facts about an engine on which decisions and validation depend.
@@ -44,6 +46,9 @@ pub struct Capabilities {
     pub positions: Positions,
     /// The engine supports the group topology.
     pub group: bool,
+    /// The databases elect the primary, and a witness runs an arbiter. The topology is then always
+    /// [`Topology::ReplicaSet`](crate::Topology).
+    pub replica_set: bool,
     /// A commit can wait for the first standbys by priority (`durability = sync`).
     pub sync_by_priority: bool,
     /// The largest `sync_count`, if there is a limit.
@@ -79,6 +84,9 @@ pub enum Positions {
     Bytes,
     /// Transaction counts, multiplied by [`BYTES_PER_TRANSACTION`].
     Transactions,
+    /// Oplog timestamps: seconds in the upper half, and a counter in the lower. They are ordered,
+    /// but their difference is no amount of data.
+    Timestamps,
 }
 
 /// The part of its log that a standby sends to a cascading standby.
@@ -100,6 +108,7 @@ const POSTGRESQL: Capabilities = Capabilities {
     data_file: "PG_VERSION",
     positions: Positions::Bytes,
     group: false,
+    replica_set: false,
     sync_by_priority: true,
     max_sync_count: None,
     hba: true,
@@ -124,6 +133,7 @@ const MYSQL: Capabilities = Capabilities {
     data_file: "ibdata1",
     positions: Positions::Transactions,
     group: true,
+    replica_set: false,
     sync_by_priority: false,
     max_sync_count: None,
     hba: false,
@@ -149,9 +159,35 @@ const MARIADB: Capabilities = Capabilities {
     ..MYSQL
 };
 
+const MONGODB: Capabilities = Capabilities {
+    name: "MongoDB",
+    key: "mongodb",
+    parameter_prefixes: &["postgresql", "mongodb"],
+    replication_user: None,
+    apply_threads_parameter: None,
+    process_names: &["mongod"],
+    data_file: "WiredTiger",
+    positions: Positions::Timestamps,
+    group: false,
+    replica_set: true,
+    sync_by_priority: false,
+    max_sync_count: None,
+    hba: false,
+    logical_slots: false,
+    sync_set_by_name: false,
+    sync_membership_needs_reload: false,
+    standbys_report_position: false,
+    spread_standbys_over_networks: false,
+    start_needs_free_space: true,
+    probe_during_shutdown: false,
+    cascade_position: CascadePosition::Applied,
+    join_one_at_a_time: false,
+};
+
 impl Engine {
     /// All engines.
-    pub const ALL: [Engine; 3] = [Engine::Postgresql, Engine::Mariadb, Engine::Mysql];
+    pub const ALL: [Engine; 4] =
+        [Engine::Postgresql, Engine::Mariadb, Engine::Mysql, Engine::Mongodb];
 
     /// What the engine can do.
     pub fn capabilities(self) -> &'static Capabilities {
@@ -159,6 +195,7 @@ impl Engine {
             Engine::Postgresql => &POSTGRESQL,
             Engine::Mariadb => &MARIADB,
             Engine::Mysql => &MYSQL,
+            Engine::Mongodb => &MONGODB,
         }
     }
 
@@ -172,19 +209,29 @@ impl Engine {
         self.capabilities().name
     }
 
-    /// The number of transactions in a distance between positions. `None` if positions are bytes.
+    /// The number of transactions in a distance between positions. `None` if positions do not
+    /// count them.
     pub fn transactions(self, distance: u64) -> Option<u64> {
         match self.capabilities().positions {
-            Positions::Bytes => None,
+            Positions::Bytes | Positions::Timestamps => None,
             Positions::Transactions => Some(distance / BYTES_PER_TRANSACTION),
         }
     }
 
-    /// A position for messages: an LSN, or the number of a transaction.
+    /// How far `own` is behind `ahead`, as the limits in bytes count it. `None` for timestamps,
+    /// whose lag is measured in time.
+    pub fn lag_bytes(self, ahead: Lsn, own: Lsn) -> Option<u64> {
+        (self.capabilities().positions != Positions::Timestamps).then(|| ahead.bytes_since(own))
+    }
+
+    /// A position for messages: an LSN, the number of a transaction, or an oplog timestamp.
     pub fn position_text(self, position: Lsn) -> String {
-        match self.transactions(position.0) {
-            Some(number) => format!("transaction {number}"),
-            None => position.to_string(),
+        match self.capabilities().positions {
+            Positions::Bytes => position.to_string(),
+            Positions::Transactions => {
+                format!("transaction {}", position.0 / BYTES_PER_TRANSACTION)
+            }
+            Positions::Timestamps => format!("{}:{}", position.0 >> 32, position.0 as u32),
         }
     }
 

@@ -101,6 +101,8 @@ impl Change {
             Change::Init { .. }
             // It is proposed only when every member can read it.
             | Change::RaiseFeatureLevel { .. }
+            // Every member of a replica set can read it.
+            | Change::ReplicaSet(_)
             | Change::Identify { .. }
             | Change::Bootstrap { .. }
             | Change::PutMember { .. }

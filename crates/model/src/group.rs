@@ -15,6 +15,9 @@ pub enum Topology {
     Standbys,
     /// A replication group. The primary is the member that clients write to.
     Group,
+    /// A replica set, whose databases elect the primary.
+    #[serde(rename = "replica_set")]
+    ReplicaSet,
 }
 
 /// The state of a group, as one of its databases reports it.

@@ -67,6 +67,7 @@ impl ClusterState {
             Some(_) => format!("member {} changed", member.name),
         };
         self.last_node = self.last_node.max(member.node);
+        self.retire_hosts(&member.name, Some(member));
         self.members.insert(member.name.clone(), member.clone());
         Ok(Some(("member".into(), text)))
     }

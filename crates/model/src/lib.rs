@@ -9,6 +9,7 @@
 //! * [`engine`]: the database engines and their capabilities;
 //! * [`feature`] and [`hold`]: the feature level, lease holds and maintenance mode;
 //! * [`group`]: the group topology (Galera, Group Replication);
+//! * [`replica_set`]: the replica set topology (MongoDB);
 //! * [`observation`]: the contents of a heartbeat;
 //! * [`backup`]: repositories, backup jobs and their results;
 //! * [`path_timeout`]: the adaptive timeout for declaring a network path down.
@@ -27,6 +28,7 @@ pub mod observation;
 pub mod path_timeout;
 pub mod policy;
 mod refusal;
+pub mod replica_set;
 pub mod repository_maintenance;
 pub mod restart;
 

@@ -6,6 +6,7 @@ use crate::{
     cluster_state::{Fenced, SyncSet},
     feature::Features,
     ids::{Generation, Lsn, MemberId, NodeId, Timeline},
+    replica_set::ReplicaSetView,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -136,6 +137,9 @@ pub struct Database {
     /// Group: the database's view of its group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<GroupView>,
+    /// Replica set: the server's view of its set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica_set: Option<ReplicaSetView>,
     /// MariaDB or MySQL primary: a sample of the tables that cannot be replicated safely. They do
     /// not use InnoDB or, in a group, have no primary key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -267,7 +271,7 @@ pub struct Observation {
     pub generation: Generation,
     /// The Raft leader that the member follows.
     pub raft_leader: Option<NodeId>,
-    /// The state of the database. Absent on a witness.
+    /// The state of the database. Absent on a witness, unless it runs an arbiter.
     pub database: Option<Database>,
     /// The health of the disk.
     pub disk: DiskState,

@@ -43,6 +43,6 @@ pub use rpc::{BODY_MAX, Caller, Handler, METHOD_JOIN, RpcError, STREAMED, Stream
 pub use server::{IsMember, PeerServer, ServerError};
 pub use tls::{
     FOREIGN_AUTHORITY, TrustError, https_client, https_client_by, https_server, https_server_with,
-    provider, self_signed, server_for,
+    private_socket_client, provider, self_signed, server_for,
 };
 pub use token::{BadToken, JoinToken, hash_secret};

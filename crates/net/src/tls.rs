@@ -19,7 +19,7 @@ use rustls::{
         ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert,
         WebPkiClientVerifier,
     },
-    sign::CertifiedKey,
+    sign::{CertifiedKey, SingleCertAndKey},
     version::TLS13,
 };
 use std::{
@@ -287,6 +287,17 @@ pub(crate) fn certified(chain: &str, key: &str) -> Result<CertifiedKey, TrustErr
     let key =
         PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|e| unusable(format!("key: {e}")))?;
     CertifiedKey::from_der(chain, key, &provider()).map_err(|e| unusable(e.to_string()))
+}
+
+/// The configuration for a database's socket in the member directory. Only the member's user can
+/// create that socket, so the server's certificate is not checked. `pem` holds the client's
+/// certificate and key.
+pub fn private_socket_client(pem: &str) -> Result<ClientConfig, TrustError> {
+    let verifier = CustomVerifier::new(|_, _, _, _| Ok(()));
+    let mut config = config_of(verifier, rustls::DEFAULT_VERSIONS)
+        .map_err(|error| TrustError::Unusable { what: "TLS", why: error.to_string() })?;
+    config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certified(pem, pem)?));
+    Ok(config)
 }
 
 fn config_of(

@@ -19,6 +19,7 @@ pub mod access;
 pub mod clients;
 pub mod coalescer;
 pub mod connect;
+pub mod copy;
 pub mod final_message;
 mod frontend;
 pub mod hold;

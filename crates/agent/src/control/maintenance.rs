@@ -26,10 +26,12 @@ impl ControlLoop {
         let answers = state.process_answers();
         let generation = state.record.generation;
         if state.record.phase == Phase::Forming {
-            let first = state.member_identity.first && state.record.cluster.is_some();
+            let first = state.member_identity.first
+                && state.record.cluster.is_some()
+                && state.record.replica_set.name.is_empty();
             return (first && now >= state.retry_at).then_some(Job::Bootstrap);
         }
-        if !answers || state.record.topology() == Topology::Group {
+        if !answers || state.record.topology() != Topology::Standbys {
             return None;
         }
         if state.applied.resting && state.report.database.role == Role::Standby {

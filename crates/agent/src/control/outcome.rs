@@ -9,6 +9,7 @@ use sempre_api::codes;
 use sempre_decide::{
     Millis, group,
     member::{self, DataDir},
+    replica_set::member::Step as SetStep,
 };
 use sempre_engine::{Job, Outcome};
 use sempre_model::{cluster_state::Phase, observation::Role};
@@ -27,6 +28,7 @@ impl ControlLoop {
         self.state_changed |= old.answers != report.answers
             || old.hung != report.hung
             || old.database.role != report.database.role
+            || self.state.is_urgent_for_set(&report)
             || in_group(old) != in_group(&report)
             || (self.state.record.phase != Phase::Serving
                 && (old.database.downstreams != report.database.downstreams
@@ -90,6 +92,17 @@ impl ControlLoop {
         {
             // The reinit looks pending until the cluster state records its completion.
             self.state.retry_at = now + REINIT_VISIBLE_MS;
+        }
+        match &job {
+            Job::Step(member::Step::ReplicaSet(SetStep::Disconnect(_))) => {
+                self.state.timers.disconnected_at = Some(now);
+            }
+            Job::Step(member::Step::ReplicaSet(SetStep::Discard))
+                if self.state.record.reinits.contains_key(&self.state.me) =>
+            {
+                self.state.retry_at = now + REINIT_VISIBLE_MS;
+            }
+            _ => {}
         }
         if matches!(job, Job::Step(member::Step::Restart)) {
             // The restart was requested, so the database starts even in a paused cluster.

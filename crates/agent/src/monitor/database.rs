@@ -8,7 +8,10 @@ use anyhow::Result;
 use sempre_engine::{Hint, Host, Instance, Observer};
 use sempre_guard::GuardStatus;
 use sempre_member::clock;
-use sempre_model::observation::{Database, Role};
+use sempre_model::{
+    observation::{Database, Role},
+    replica_set::{ServerState, SetMember},
+};
 use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, watch},
@@ -104,7 +107,13 @@ impl Watcher {
 
     fn expects_change(&self) -> bool {
         let record = self.host.record();
+        // A failover begins as soon as no server has heard from the primary for `detect_ms`.
+        let is_overdue = |member: &SetMember| {
+            member.state == ServerState::Primary && 2 * member.silent_ms > record.policy.detect_ms
+        };
+        let set = self.report.database.replica_set.as_ref();
         !self.report.answers
+            || set.is_some_and(|set| set.members.iter().any(is_overdue))
             || record.phase != sempre_model::Phase::Serving
             || (self.report.database.role == Role::Standby
                 && self.report.database.streaming_from.is_none())
@@ -207,7 +216,7 @@ async fn ask(
 ) -> (Option<Box<dyn Observer>>, Result<Database>) {
     let observer = match observer {
         Some(observer) => Ok(observer),
-        None => instance.observer(hang_ms).await,
+        None => instance.clone().observer(hang_ms).await,
     };
     let mut observer = match observer {
         Ok(observer) => observer,

@@ -37,6 +37,10 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
         },
         ..Table::default()
     };
+    if record.is_replica_set() {
+        super::replica_set::fill(&mut table, &state.view(now, &state.voters()), target);
+        return table;
+    }
     table.warm = state.warming.target.as_ref().and_then(|to| record.member(to)).map(target);
     table.held = record.promotion_barrier().is_some();
     let primary = record.primary.as_ref().and_then(|p| record.member(p));

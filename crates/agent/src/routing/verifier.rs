@@ -55,8 +55,10 @@ impl Verifier for PeerVerifier {
         let answer = self.ask(member, VERIFY, &generation, VERIFY_WITHIN).await;
         // The agent may be in a planned stop. No other member can be the primary then.
         answer.unwrap_or_else(|| {
-            let record = &self.snapshot.borrow().record;
+            let snapshot = self.snapshot.borrow();
+            let record = &snapshot.record;
             record.generation == generation && record.promotion_barrier().is_some()
+                || snapshot.sees_elected(member, generation)
         })
     }
 

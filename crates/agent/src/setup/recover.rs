@@ -1,13 +1,14 @@
 //! `sempre recover`: re-forms the cluster from this member alone after a permanent loss of quorum.
 
 use super::NoPeers;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use sempre_consensus::{Consensus, ConsensusConfig, RaftConsensus};
 use sempre_member::{Config, MemberDir, MemberIdentity, clock};
 use sempre_model::{
-    ClusterState, Command, Generation, MemberId,
+    ClusterState, Command, Generation, MemberId, MemberKind,
     cluster_state::{Cause, Phase},
     command::Change,
+    replica_set::SetChange,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -44,6 +45,15 @@ pub fn preview(config: &Config) -> Result<RecoveryPreview> {
         warnings.push(format!(
             "the lease of {primary} is held, so its database may run without an agent: stop it first"
         ));
+    }
+    if record.is_replica_set() {
+        ensure!(
+            config.kind == MemberKind::Data,
+            "a witness has no data; run `sempre recover` on a member with a database"
+        );
+        warnings.push(
+            "the removed servers can still elect a second primary among themselves, even without agents: stop them first".into(),
+        );
     }
     Ok(RecoveryPreview { record, dropped, warnings })
 }
@@ -84,7 +94,10 @@ pub async fn recover(config: &Config) -> Result<Generation> {
         propose(Change::SetPaused(false)).await?;
     }
     let mut generation = before.generation;
-    if before.phase != Phase::Forming {
+    if before.is_replica_set() && !before.replica_set.name.is_empty() {
+        // The agent forces the configuration once its server runs.
+        propose(Change::ReplicaSet(SetChange::Reform(member_identity.name.clone()))).await?;
+    } else if before.phase != Phase::Forming {
         // A new generation promotes this member and fences every earlier primary.
         let record = propose(Change::BeginFailover {
             expect: before.generation,

@@ -83,7 +83,7 @@ fn is_good_standby(snapshot: &Snapshot, query: &Query) -> bool {
     routed
         && database.process == ProcessState::Running
         && database.role == Role::Standby
-        && leader_lsn.bytes_since(database.replay_lsn) <= max_lag
+        && snapshot.lag_bytes(leader_lsn, database.replay_lsn) <= Some(max_lag)
         && !database.replay.is_stale()
         && state_matches
 }
@@ -114,7 +114,7 @@ fn is_ready(snapshot: &Snapshot, query: &Query) -> bool {
         query.get("lag").and_then(parse_bytes).unwrap_or(snapshot.record.policy.max_lag_bytes);
     database.process == ProcessState::Running
         && replication_state(database) == Some("streaming")
-        && leader_lsn.bytes_since(position) <= max_lag
+        && snapshot.lag_bytes(leader_lsn, position) <= Some(max_lag)
 }
 
 /// The value of a tag, under Patroni's or sempre's name for it.

@@ -68,7 +68,7 @@ pub(crate) fn document(snapshot: &Snapshot) -> Value {
     if snapshot.record.paused {
         map.insert("pause".into(), true.into());
     }
-    if snapshot.lease_holder().is_none() {
+    if !snapshot.has_leader() {
         map.insert("cluster_unlocked".into(), true.into());
     }
     map.insert("dcs_last_seen".into(), dcs_last_seen(snapshot).into());
@@ -213,8 +213,8 @@ fn member_document(snapshot: &Snapshot, member: &MemberStatus) -> Value {
     let database = snapshot.database(&member.name);
     let is_silent = snapshot.is_silent(&member.name);
     // Patroni's leader is the holder of the lease. A silent primary is listed with state `unknown`.
-    let is_leader = record.primary.as_ref() == Some(&member.name)
-        && (is_silent || snapshot.lease_holder().is_some());
+    let is_leader =
+        record.primary.as_ref() == Some(&member.name) && (is_silent || snapshot.has_leader());
     let role = match record.policy.durability {
         _ if is_leader => "leader",
         Durability::Quorum if member.in_sync_set => "quorum_standby",
@@ -269,8 +269,10 @@ fn lag_fields(snapshot: &Snapshot, database: Option<&Database>, map: &mut Map<St
         let lsn = lsn.filter(|lsn| lsn.0 > 0);
         let unknown = || Value::from("unknown");
         let shown = lsn.map_or_else(unknown, |lsn| lsn.to_string().into());
-        let lag =
-            leader.zip(lsn).map_or_else(unknown, |(leader, lsn)| leader.bytes_since(lsn).into());
+        let lag = leader
+            .zip(lsn)
+            .and_then(|(leader, lsn)| snapshot.lag_bytes(leader, lsn))
+            .map_or_else(unknown, Value::from);
         map.insert(format!("{prefix}lsn"), shown);
         map.insert(format!("{prefix}lag"), lag);
     };

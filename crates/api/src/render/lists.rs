@@ -31,6 +31,7 @@ pub(crate) fn cause_text(cause: &Cause) -> &'static str {
         Cause::DataLost => "data lost",
         Cause::Switchover => "switchover",
         Cause::Manual => "manual failover",
+        Cause::Election => "election",
         Cause::Recover => "manual recovery",
         Cause::RestoredInPlace => "restored in place",
     }

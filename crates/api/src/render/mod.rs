@@ -66,6 +66,9 @@ fn headline(status: &Status, paint: Paint, width: u16) -> Vec<String> {
             show_ms(lease.remaining_ms),
             show_ms(lease.ttl_ms)
         ),
+        (Some(primary), None) if status.engine.capabilities().replica_set => {
+            format!("primary {primary}")
+        }
         (Some(primary), None) => format!("primary {primary}, no confirmed lease"),
         (None, _) => "no primary".into(),
     });

@@ -28,12 +28,13 @@ const MIDDLE: u16 = 80;
 /// The lines of the table.
 pub(super) fn table(status: &Status, colours: bool, width: u16) -> Vec<String> {
     let mut table = new_table(colours, width);
-    let mut header = vec!["member", "role", "state", "TL"];
+    let mut header = vec!["member", "role", "state"];
+    header.push(if status.engine.capabilities().replica_set { "term" } else { "TL" });
     if width >= WIDE {
         header.push("position");
     }
     let lag = match status.engine.capabilities().positions {
-        Positions::Bytes => "lag",
+        Positions::Bytes | Positions::Timestamps => "lag",
         Positions::Transactions => "lag (txns)",
     };
     header.extend([lag, "paths", "details"]);
@@ -157,12 +158,16 @@ fn tone(member: &MemberStatus) -> Tone {
         "starting" | "stopping" | "fenced" | "not streaming" | "closed to clients" | "no data" => {
             Tone::Warn
         }
+        "cloning" | "recovering" | "rolling back" | "not in the set" => Tone::Warn,
         _ => Tone::Bad,
     }
 }
 
 /// The receive lag, followed by the replay lag if that is larger.
 fn lag(engine: Engine, member: &MemberStatus) -> Cell {
+    if let Some(ms) = member.database.as_ref().and_then(|database| database.lag_ms) {
+        return Cell::new(format!("{:.1} s", ms as f64 / 1_000.0));
+    }
     let show = |lag| engine.transactions(lag).map_or_else(|| show_bytes(lag), |n| n.to_string());
     let lags = member.database.as_ref().map(|d| (d.receive_lag_bytes, d.replay_lag_bytes));
     Cell::new(match lags {

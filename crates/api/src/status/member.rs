@@ -70,7 +70,8 @@ pub struct PathStatus {
 }
 
 /// The status of a member's database. For MariaDB and MySQL, positions and lags count each
-/// transaction as 4096 bytes.
+/// transaction as 4096 bytes. For MongoDB, the timeline is the term, and positions are oplog
+/// timestamps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DatabaseStatus {
     /// The server version, in the format of `server_version_num`.
@@ -85,6 +86,10 @@ pub struct DatabaseStatus {
     pub receive_lag_bytes: Option<u64>,
     /// The amount of the primary's log that the standby has not replayed, if known.
     pub replay_lag_bytes: Option<u64>,
+    /// For MongoDB, which has no lag in bytes: the age of the oldest change that the standby has not
+    /// applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lag_ms: Option<u64>,
     /// The upstream member.
     pub streaming_from: Option<MemberId>,
     /// The address in use for the upstream member.
@@ -217,12 +222,17 @@ fn state(snapshot: &Snapshot, member: &Member, database: Option<&Database>) -> S
     if snapshot.is_silent(&member.name) {
         return "silent".into();
     }
-    if member.kind == MemberKind::Witness {
+    // The witness of a replica set reports its arbiter.
+    if member.kind == MemberKind::Witness
+        && database.is_none_or(|d| d.process == ProcessState::Running)
+    {
         return "voting".into();
     }
     let Some(database) = database else { return "no database".into() };
     match &database.process {
-        ProcessState::Stopped if !database.has_data => "no data".into(),
+        ProcessState::Stopped if !database.has_data && member.kind == MemberKind::Data => {
+            "no data".into()
+        }
         ProcessState::Stopped => "stopped".into(),
         ProcessState::Crashed => "crashed".into(),
         ProcessState::Starting => "starting".into(),
@@ -232,10 +242,12 @@ fn state(snapshot: &Snapshot, member: &Member, database: Option<&Database>) -> S
         ProcessState::Running if snapshot.is_left_out(&member.name) => "out of the group".into(),
         ProcessState::Running => match (database.role, &snapshot.record.phase) {
             (Role::Standby, _) if database.streaming_from.is_some() => "streaming".into(),
-            (Role::Standby, Phase::Fencing { .. }) => "fenced".into(),
+            (Role::Standby, Phase::Fencing { .. }) if !snapshot.record.is_replica_set() => {
+                "fenced".into()
+            }
             (Role::Standby, _) => "not streaming".into(),
             (Role::Primary, _) if !database.admitted => "closed to clients".into(),
-            _ => "running".into(),
+            _ => super::replica_set::state(database).unwrap_or("running").into(),
         },
     }
 }
@@ -258,8 +270,11 @@ fn database_status(snapshot: &Snapshot, name: &MemberId, database: &Database) ->
         timeline: database.timeline.0,
         lsn: database.lsn.to_string(),
         replay_lsn: standby.then(|| database.replay_lsn.to_string()),
-        receive_lag_bytes: ahead.map(|lsn| lsn.bytes_since(database.lsn)),
-        replay_lag_bytes: ahead.map(|lsn| lsn.bytes_since(database.replay_lsn)),
+        receive_lag_bytes: ahead.and_then(|lsn| snapshot.lag_bytes(lsn, database.lsn)),
+        replay_lag_bytes: ahead.and_then(|lsn| snapshot.lag_bytes(lsn, database.replay_lsn)),
+        lag_ms: ahead
+            .filter(|_| snapshot.record.is_replica_set())
+            .map(|_| database.replay.delay_ms),
         streaming_from: database.streaming_from.clone(),
         sender_host: database.sender_host.clone(),
         downstreams: database.downstreams.keys().cloned().collect(),

@@ -7,6 +7,7 @@ mod files;
 mod group;
 mod health;
 mod member;
+mod replica_set;
 mod repositories;
 mod warnings;
 
@@ -102,7 +103,8 @@ impl Status {
     pub fn has_serving_primary(&self) -> bool {
         let primary = self.members.iter().find(|m| Some(&m.name) == self.primary.as_ref());
         let admitted = primary.and_then(|m| m.database.as_ref()).is_some_and(|d| d.admitted);
-        self.phase == "serving" && (self.writable || (self.lease.is_some() && admitted))
+        let is_entitled = self.lease.is_some() || self.engine.capabilities().replica_set;
+        self.phase == "serving" && (self.writable || (is_entitled && admitted))
     }
 }
 
@@ -173,7 +175,7 @@ pub fn status(snapshot: &Snapshot) -> Status {
         phase: record.phase.name().to_owned(),
         primary: record.primary.clone(),
         // A replication group enforces its own quorum and needs no lease.
-        writable: (lease.is_some() || record.topology() == Topology::Group)
+        writable: (snapshot.has_leader() || record.topology() == Topology::Group)
             && matches!(record.phase, Phase::Serving | Phase::HandingOver { .. })
             && primary_database.is_some_and(member::accepts_writes),
         lease,

@@ -1,6 +1,8 @@
 //! Warnings in the cluster status, each with its cause and the recommended action.
 
-use super::{MemberRole, MemberStatus, PathState, Status, group, health, repositories};
+use super::{
+    MemberRole, MemberStatus, PathState, Status, group, health, replica_set, repositories,
+};
 use crate::{
     codes::{self, Code},
     render::cause_text,
@@ -49,7 +51,10 @@ pub(super) fn warning(
 pub(super) fn warnings(snapshot: &Snapshot, status: &Status) -> Vec<Warning> {
     let mut found = Vec::new();
     cluster(snapshot, status, &mut found);
-    sync_set(status, &mut found);
+    match snapshot.record.is_replica_set() {
+        true => replica_set::warnings(snapshot, status, &mut found),
+        false => sync_set(status, &mut found),
+    }
     health::cluster(snapshot, &mut found);
     for member in &status.members {
         scheduled_restart(snapshot, member, &mut found);
@@ -106,7 +111,10 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
         Phase::Fencing { cause, evidence, began_unix_ms, .. } => found.push(warning(
             format!("no primary: {} is being replaced ({})", former_primary(&record.phase), cause_text(cause)),
             evidence.join("; "),
-            since(snapshot, *began_unix_ms, "wait; a standby is promoted once enough members of the sync set are fenced"),
+            since(snapshot, *began_unix_ms, match record.is_replica_set() {
+                true => "wait; an election needs a majority of the servers, connected over their first addresses",
+                false => "wait; a standby is promoted once enough members of the sync set are fenced",
+            }),
         )),
         Phase::Promoting { evidence, began_unix_ms, .. } => found.push(warning(
             "writes are unavailable: the new primary is being promoted",
@@ -118,6 +126,12 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
             "an operator requested it",
             since(snapshot, *began_unix_ms, "wait; new transactions are held until it ends"),
         )),
+        Phase::Serving if record.is_replica_set() && !snapshot.has_leader() => found.push(warning(
+            "the primary is not known to serve",
+            "it is unreachable, has stepped down, or does not hear a majority of the replica set",
+            "wait for an election; if this persists, check the warnings about each member",
+        )),
+        Phase::Serving if record.is_replica_set() => {}
         Phase::Serving if status.lease.is_none() && record.hold.is_none() => found.push(warning(
             "the primary has no confirmed lease",
             match &record.primary {
@@ -272,6 +286,7 @@ fn members(snapshot: &Snapshot, status: &Status, member: &MemberStatus, found: &
                             "WAL retained for an unreachable member is the usual cause"
                         }
                         Positions::Transactions => "check the size of the binary logs",
+                        Positions::Timestamps => "check the size of the oplog",
                     };
                     format!("free disk space on {name}; {hint} ({})", codes::DISK_FULL)
                 }
@@ -281,7 +296,7 @@ fn members(snapshot: &Snapshot, status: &Status, member: &MemberStatus, found: &
     }
     if let Some(database) = snapshot.database(name) {
         let kind = snapshot.record.member(name).map(|m| m.kind);
-        if kind == Some(MemberKind::Data) {
+        if kind == Some(MemberKind::Data) || snapshot.record.is_replica_set() {
             database_warnings(snapshot, status, member, database, found);
         }
     }
@@ -383,7 +398,7 @@ fn database_warnings(
         found.push(warning(
             format!("{name} is a former primary that has not rejoined yet"),
             format!("the primary is {}", status.primary.as_ref().map_or("none", |p| p.as_str())),
-            "no action is needed; it holds no lease, accepts no clients and rejoins automatically",
+            "no action is needed; it receives no routed clients, cannot commit, and rejoins automatically",
         ));
     }
     if database.role == Role::Standby
@@ -457,7 +472,7 @@ fn retained_log(snapshot: &Snapshot, member: &MemberStatus, found: &mut Vec<Warn
     else {
         return;
     };
-    let kept = primary.bytes_since(own.lsn);
+    let kept = snapshot.lag_bytes(primary, own.lsn).unwrap_or(0);
     let limit = snapshot.record.policy.slot_max_wal_bytes;
     let threshold = if limit == 0 { RETAINED_LOG_WARNING_BYTES } else { limit / 2 };
     if kept <= threshold {
@@ -476,6 +491,7 @@ fn retained_log(snapshot: &Snapshot, member: &MemberStatus, found: &mut Vec<Warn
                 ),
             },
         ),
+        Positions::Timestamps => return,
         Positions::Transactions => (
             format!("{name} still needs {kept} from the primary's binary log"),
             format!("if the primary purges them, {name} must be reinitialized"),

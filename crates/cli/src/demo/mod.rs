@@ -24,7 +24,7 @@ use agents::Agents;
 use client::Login;
 use directory::Directory;
 use plan::{DemoMember, Plan};
-use sempre_api::{Action, Client, Status};
+use sempre_api::{Action, Client, Status, status::Warning};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -157,10 +157,13 @@ async fn join(first: &DemoMember, member: &DemoMember) -> Result<(), Fail> {
 /// Whether the cluster is writable, all standbys stream and vote, and the sync set is complete.
 fn is_ready(status: &Status, standbys: usize) -> bool {
     let streaming = status.members.iter().filter(|member| member.state == "streaming").count();
+    // A secondary becomes electable some time after it has begun to stream.
+    let is_expected = |warning: &Warning| !warning.what.ends_with("cannot be elected yet");
     status.writable
         && streaming == standbys
         && status.raft.voters == standbys + 1
         && status.sync.record.members.len() >= status.sync.wished.min(standbys)
+        && (!status.engine.capabilities().replica_set || status.oddities.iter().all(is_expected))
         && status.sync.database.as_ref() == Some(&status.sync.record)
 }
 

@@ -327,6 +327,7 @@ pub fn local<'a>(cluster: &'a Cluster3, database: &'a Database, data: DataDir) -
         retry_at: 0,
         settings_differ: false,
         resting: false,
+        timers: Default::default(),
         restored: None,
     }
 }

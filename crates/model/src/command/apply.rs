@@ -117,6 +117,7 @@ impl ClusterState {
                         format!("{name} is the primary; switch over first, or use --force"),
                     ));
                 }
+                self.retire_hosts(name, None);
                 self.members.remove(name);
                 self.restarts.remove(name);
                 self.scheduled_restarts.remove(name);
@@ -219,7 +220,7 @@ impl ClusterState {
                 };
                 // The member with the newest commits bootstraps a group, whatever its tags.
                 let may = match self.topology() {
-                    Topology::Standbys => self.known(to)?.can_lead(),
+                    Topology::Standbys | Topology::ReplicaSet => self.known(to)?.can_lead(),
                     Topology::Group => !self.known(to)?.database_less(),
                 };
                 if !may {
@@ -409,11 +410,15 @@ impl ClusterState {
             }
             Change::EndHold { version, why } => event("lease-hold", self.end_hold(*version, why)?),
             Change::Backup(change) => self.change_backups(at, change),
+            Change::ReplicaSet(change) => {
+                let (rule, text) = self.change_replica_set(at, change)?;
+                event(rule, text)
+            }
             Change::Note { rule, text } => event(rule, text.clone()),
         }
     }
 
-    fn push_history(&mut self, entry: HistoryEntry) {
+    pub(crate) fn push_history(&mut self, entry: HistoryEntry) {
         self.history.push(entry);
         if self.history.len() > HISTORY_MAX {
             self.history.remove(0);

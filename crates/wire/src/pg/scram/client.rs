@@ -48,16 +48,21 @@ pub struct Client {
 }
 
 impl Client {
-    /// Begins an exchange.
+    /// Begins an exchange without a user name. PostgreSQL uses the one in the start-up message.
     pub fn new(random: [u8; NONCE_BYTES], binding: ClientBinding) -> Self {
+        Self::for_user("", random, binding)
+    }
+
+    /// Begins an exchange that names the user.
+    pub fn for_user(user: &str, random: [u8; NONCE_BYTES], binding: ClientBinding) -> Self {
         let (mechanism, header, hash) = match binding {
             ClientBinding::None => (MECHANISM, "n,,", &[][..]),
             ClientBinding::NotOffered => (MECHANISM, "y,,", &[][..]),
             ClientBinding::EndPoint(hash) => (MECHANISM_PLUS, BOUND_HEADER, hash),
         };
         let nonce = STANDARD.encode(random);
-        // The user name is empty, because PostgreSQL uses the one in the start-up message.
-        let first = format!("{header}n=,r={nonce}");
+        let user = user.replace('=', "=3D").replace(',', "=2C");
+        let first = format!("{header}n={user},r={nonce}");
         Self {
             mechanism,
             binding: [header.as_bytes(), hash].concat(),

@@ -1,0 +1,272 @@
+//! The rule table of a member for its own database in a replica set.
+
+use super::{
+    Verdict, candidates,
+    config::{self, Reconfig},
+    judge,
+    leader::planned_target,
+    primary_view, reports, running,
+};
+use crate::{
+    Millis,
+    member::{self, DataDir, Local, Next},
+};
+use sempre_model::{
+    MemberId, Phase,
+    cluster_state::Cause,
+    observation::{DiskState, ProcessState, Role},
+    replica_set::ServerState,
+};
+
+/// How long one candidate tries before the next has its turn, ms.
+const TURN_MS: u64 = 400;
+/// How long the first candidate waits for the final positions of the others, ms.
+const POSITIONS_MS: u64 = 150;
+/// How long the candidates leave the election to MongoDB after a primary has stepped down by
+/// itself, ms. That primary has already asked a secondary to stand.
+const HANDOFF_MS: u64 = 700;
+/// The interval at which connections to a lost server are closed again, ms. MongoDB reconnects
+/// until it notices the loss itself.
+const DISCONNECT_EVERY_MS: u64 = 100;
+/// A server that has been silent for longer is marked as down by MongoDB itself, ms.
+const NOTICED_MS: u64 = 15_000;
+/// How long a crashed member leaves the CPU and the votes to an election before it restarts, ms.
+const ELECTION_FIRST_MS: u64 = 1_000;
+/// A hung database that blocks nobody is restarted after this time at the earliest, ms.
+const HUNG_RESTART_MS: u64 = 8_000;
+
+/// The times that the agent keeps for these rules.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Timers {
+    /// See [`super::vacant_since`].
+    pub vacant_since: Option<Millis>,
+    /// When [`Step::Disconnect`] last ended.
+    pub disconnected_at: Option<Millis>,
+}
+
+/// One action on the local database.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Start the server. It takes the role that the set gives it.
+    Start,
+    /// Stop the server.
+    Stop,
+    /// Stop the server and delete its data. It clones another member after its next start.
+    Discard,
+    /// Close the server's connections to these hosts, and observe its position.
+    Disconnect(Vec<String>),
+    /// Call an election.
+    StepUp,
+    /// Wait until the routers hold their clients and this member has caught up, then step down.
+    HandOver(MemberId),
+    /// Change the configuration, if it still has this version.
+    Reconfigure(i64, Reconfig),
+    /// Force a configuration in which this member is the only one.
+    Reform,
+}
+
+type Rule = fn(&Local) -> Option<member::Step>;
+
+/// The rule table. The first rule that fires gives the next step.
+pub const RULES: [(&str, Rule); 9] = [
+    ("reform-set", reform),
+    ("step-up", step_up),
+    ("disconnect", disconnect),
+    ("hand-over", hand_over),
+    ("discard-data", discard),
+    ("start", start),
+    ("restart-on-request", restart_on_request),
+    ("reload", member::reload),
+    ("reconfigure", reconfigure),
+];
+
+/// Decides the next step, if there is one.
+pub fn next(local: &Local) -> Option<Next> {
+    let record = local.view.record;
+    if record.replica_set.name.is_empty() {
+        return None;
+    }
+    if record.member(local.view.me).is_none() {
+        let step = member::Step::ReplicaSet(Step::Stop);
+        return local.running.then_some(Next { rule: "leave-set", step });
+    }
+    RULES.iter().find_map(|(rule, fires)| fires(local).map(|step| Next { rule, step }))
+}
+
+fn step(step: Step) -> Option<member::Step> {
+    Some(member::Step::ReplicaSet(step))
+}
+
+fn reform(local: &Local) -> Option<member::Step> {
+    let view = &local.view;
+    let (_, set) = running(view, view.me)?;
+    let is_due = view.record.replica_set.reform.as_ref() == Some(view.me)
+        && (set.members.len() != 1 || set.own().is_none_or(|own| own.priority == 0));
+    if is_due { step(Step::Reform) } else { None }
+}
+
+/// The hosts of servers that are hung or unreachable, and on which this server may still wait.
+fn lost_hosts(local: &Local) -> Vec<String> {
+    let view = &local.view;
+    let Some((_, set)) = running(view, view.me) else { return Vec::new() };
+    let failed = match judge(view) {
+        Verdict::Vacant(primary, failure) if failure.cause != Cause::Election => primary,
+        _ => None,
+    };
+    let is_lost = |member: &MemberId, silent_ms| match view.database(member) {
+        Some(database) => database.process == ProcessState::Hung,
+        None => silent_ms >= view.record.policy.detect_ms,
+    };
+    let hosts = set.members.iter().filter(|entry| {
+        let member = view.record.member_at(&entry.host).map(|member| &member.name);
+        let is_recent = !entry.is_self && entry.silent_ms < NOTICED_MS;
+        is_recent && member.is_some_and(|m| failed == Some(m) || is_lost(m, entry.silent_ms))
+    });
+    hosts.map(|entry| entry.host.clone()).collect()
+}
+
+/// A secondary keeps waiting for the oplog of a silent primary, even after another has been
+/// elected, and majority writes wait with it. An arbiter refuses its vote while it believes in a
+/// primary. Closing the connections ends both waits.
+fn disconnect(local: &Local) -> Option<member::Step> {
+    let view = &local.view;
+    let Timers { vacant_since, disconnected_at } = local.timers;
+    let is_due = disconnected_at.is_none_or(|at| {
+        view.now >= at + DISCONNECT_EVERY_MS || vacant_since.is_some_and(|since| at < since)
+    });
+    let is_waiting = match judge(view) {
+        Verdict::Vacant(..) => true,
+        Verdict::Serving(primary, _) => {
+            local.database.role == Role::Standby
+                && local.database.streaming_from.as_ref() != Some(primary)
+        }
+        Verdict::Unmanaged(_) | Verdict::Unknown => false,
+    };
+    if view.record.paused || !is_due || !is_waiting {
+        return None;
+    }
+    let hosts = lost_hosts(local);
+    if hosts.is_empty() { None } else { step(Step::Disconnect(hosts)) }
+}
+
+/// The candidates take turns, so that they do not split the votes. If all fail, MongoDB's own
+/// election timeout applies.
+fn step_up(local: &Local) -> Option<member::Step> {
+    let view = &local.view;
+    let Verdict::Vacant(previous, failure) = judge(view) else { return None };
+    let is_switchover = matches!(view.record.phase, Phase::HandingOver { .. });
+    let (_, set) = running(view, view.me)?;
+    let since = local.timers.vacant_since?;
+    let must_disconnect =
+        local.timers.disconnected_at.is_none_or(|at| at < since) && !lost_hosts(local).is_empty();
+    if view.record.paused && !is_switchover
+        || must_disconnect && !is_switchover
+        || !set.hears_majority(u64::MAX)
+    {
+        return None;
+    }
+    let delay_ms = if failure.cause == Cause::Election && !is_switchover { HANDOFF_MS } else { 0 };
+    let waited_ms = view.now.saturating_sub(since).checked_sub(delay_ms)?;
+    let candidates = candidates(view, previous);
+    let is_final = |member: &&MemberId| running(view, member).is_some_and(|r| r.1.after_failure);
+    let knows_positions =
+        is_switchover || waited_ms >= POSITIONS_MS || candidates.iter().all(is_final);
+    // The first candidate has every second turn, because it is the most likely to win.
+    let turn = usize::try_from(waited_ms / TURN_MS).ok()?;
+    let index = if turn % 2 == 0 { 0 } else { (turn / 2).checked_rem(candidates.len())? };
+    if knows_positions && candidates.get(index) == Some(&view.me) {
+        step(Step::StepUp)
+    } else {
+        None
+    }
+}
+
+fn hand_over(local: &Local) -> Option<member::Step> {
+    let view = &local.view;
+    let Phase::HandingOver { to, .. } = &view.record.phase else { return None };
+    let is_mine = judge(view) == Verdict::Serving(view.me, view.record.generation)
+        && local.database.role == Role::Primary;
+    if is_mine { step(Step::HandOver(to.clone())) } else { None }
+}
+
+/// Whether this member may run without its data. An empty server would vote for any candidate,
+/// including one that lacks the majority writes which only it and the primary had.
+fn may_be_empty(local: &Local) -> bool {
+    let view = &local.view;
+    let Some(me) = view.record.member(view.me) else { return false };
+    if me.database_less() {
+        return true;
+    }
+    let primary = primary_view(view).map(|(_, set)| set);
+    let has_no_vote = primary.is_some_and(|set| set.entry(me).is_none_or(|own| !own.votes));
+    // The only other voter with data has every majority write.
+    let newest = reports(view).max_by_key(|set| (set.term, set.config_version));
+    let has_one_peer = primary.or(newest).is_some_and(|set| {
+        let others = set.data_voters().filter(|voter| !me.has_database_host(&voter.host));
+        others.count() == 1
+    });
+    has_no_vote || has_one_peer
+}
+
+fn discard(local: &Local) -> Option<member::Step> {
+    let view = &local.view;
+    let is_stale = local.database.replica_set.as_ref().is_some_and(|set| set.too_stale);
+    let is_wanted = view.record.reinits.contains_key(view.me) || is_stale && !view.record.paused;
+    let has_source = || primary_view(view).is_some_and(|(primary, _)| primary != view.me);
+    let is_due = is_wanted && view.now >= local.retry_at && has_source() && may_be_empty(local);
+    if is_due { step(Step::Discard) } else { None }
+}
+
+fn start(local: &Local) -> Option<member::Step> {
+    let view = &local.view;
+    let has_disk = view.observation(view.me).is_none_or(|own| own.disk == DiskState::Healthy);
+    let usable = match local.data {
+        DataDir::Present { .. } => true,
+        DataDir::Missing => may_be_empty(local),
+        DataDir::Unusable(_) => false,
+    };
+    let waits = local.crashed_at.is_some_and(|at| {
+        let elects = local.timers.vacant_since.is_some() && !candidates(view, None).is_empty();
+        view.record.paused || elects && view.now.saturating_sub(at) < ELECTION_FIRST_MS
+    });
+    let is_due = !local.running && has_disk && usable && !waits && view.now >= local.retry_at;
+    if is_due { step(Step::Start) } else { None }
+}
+
+fn restart_on_request(local: &Local) -> Option<member::Step> {
+    let view = &local.view;
+    // The Raft leader switches over first.
+    let hands_over =
+        view.record.primary.as_ref() == Some(view.me) && planned_target(view).is_some();
+    member::restart_on_request(local).filter(|_| !hands_over)
+}
+
+fn reconfigure(local: &Local) -> Option<member::Step> {
+    let view = &local.view;
+    let set = local.database.replica_set.as_ref()?;
+    let may = !view.record.paused
+        && view.record.phase == Phase::Serving
+        && local.database.process == ProcessState::Running
+        && judge(view) == Verdict::Serving(view.me, view.record.generation)
+        // Without a quorum, the list of members may be out of date.
+        && view.hears_majority();
+    let change = if may { config::next(view, set) } else { None };
+    step(Step::Reconfigure(set.config_version, change?))
+}
+
+/// Whether a database that does not respond must be killed. A replaced primary is killed at once,
+/// which frees the clients that still wait for it.
+pub fn must_kill(local: &Local) -> bool {
+    let view = &local.view;
+    let Some(since) = local.hangs_since.filter(|_| !view.record.paused) else { return false };
+    let is_stalled = view.observation(view.me).is_some_and(|own| own.disk == DiskState::Stalled);
+    let was_primary =
+        local.database.replica_set.as_ref().is_some_and(|set| set.state == ServerState::Primary);
+    let is_replaced =
+        was_primary && matches!(judge(view), Verdict::Serving(primary, _) if primary != view.me);
+    let limit_ms = HUNG_RESTART_MS.max(4 * view.record.policy.hang_ms);
+    // A restart does not help against a stalled disk.
+    let is_overdue = !is_stalled && view.now.saturating_sub(since) >= limit_ms;
+    matches!(local.database.process, ProcessState::Hung | ProcessState::Running)
+        && (is_replaced || is_overdue)
+}

@@ -1,0 +1,197 @@
+//! A minimal MongoDB client: commands over OP_MSG, and SCRAM-SHA-256.
+
+use anyhow::{Context, Result, ensure};
+use bson::{Binary, Bson, Document, doc, spec::BinarySubtype};
+use sempre_wire::pg::scram::{self, ClientBinding, ClientKey, Secret, ServerKey};
+use std::time::Duration;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
+    time::timeout,
+};
+
+const OP_MSG: i32 = 2013;
+/// The header, the flags and the kind of the only section.
+const PREFIX_BYTES: usize = 21;
+/// MongoDB's limit on the size of a message.
+const MESSAGE_MAX: usize = 48_000_000;
+/// The timeout of a command, unless the caller gives one.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An error that the server returned.
+#[derive(Debug, thiserror::Error)]
+#[error("{message} (MongoDB error {code})")]
+pub struct ServerError {
+    pub code: i64,
+    pub message: String,
+}
+
+/// The code of the server's error, if it is one.
+pub fn error_code(error: &anyhow::Error) -> Option<i64> {
+    error.downcast_ref::<ServerError>().map(|error| error.code)
+}
+
+/// The keys of the last login, with the salt for which they were derived. The derivation takes
+/// several milliseconds, which a failover should not wait for.
+#[derive(Clone, Default)]
+pub struct KeyCache(Option<(String, ClientKey, ServerKey)>);
+
+trait Transport: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Transport for T {}
+
+/// A connection to one server. It is unusable after an error that the server did not return.
+pub struct Connection(BufReader<Box<dyn Transport>>);
+
+impl Connection {
+    /// Uses an open stream.
+    pub fn over(stream: impl AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static) -> Self {
+        Self(BufReader::new(Box::new(stream)))
+    }
+
+    /// Runs a command in the database `admin`.
+    pub async fn admin(&mut self, command: Document) -> Result<Document> {
+        self.run("admin", command).await
+    }
+
+    /// Runs a command. An error of the command or of its write concern is returned as an error.
+    pub async fn run(&mut self, database: &str, mut command: Document) -> Result<Document> {
+        let name = command.keys().next().cloned().unwrap_or_default();
+        command.insert("$db", database);
+        command.insert("$readPreference", doc! { "mode": "primaryPreferred" });
+        let reply = timeout(COMMAND_TIMEOUT, self.exchange(&command))
+            .await
+            .with_context(|| format!("MongoDB did not answer `{name}` in time"))??;
+        let failed = (number(&reply, "ok") != Some(1)).then_some(&reply);
+        let write = reply.get_array("writeErrors").ok().and_then(|all| all.first()?.as_document());
+        match failed.or(write).or(reply.get_document("writeConcernError").ok()) {
+            Some(error) => Err(ServerError {
+                code: number(error, "code").unwrap_or_default(),
+                message: format!("`{name}` failed: {}", text(error, "errmsg")),
+            }
+            .into()),
+            None => Ok(reply),
+        }
+    }
+
+    async fn exchange(&mut self, command: &Document) -> Result<Document> {
+        let body = command.to_vec()?;
+        let header = [i32::try_from(PREFIX_BYTES + body.len())?, 1, 0, OP_MSG, 0];
+        let message: Vec<u8> =
+            header.iter().flat_map(|field| field.to_le_bytes()).chain([0]).chain(body).collect();
+        self.0.write_all(&message).await?;
+        self.0.flush().await?;
+        let length = self.0.read_u32_le().await.context("MongoDB closed the connection")? as usize;
+        ensure!((PREFIX_BYTES..=MESSAGE_MAX).contains(&length), "the server is not MongoDB");
+        let mut reply = vec![0; length];
+        self.0.read_exact(&mut reply[4..]).await?;
+        ensure!(reply[12..16] == OP_MSG.to_le_bytes(), "the server is not MongoDB");
+        Ok(Document::from_reader(&reply[PREFIX_BYTES..])?)
+    }
+
+    /// The first document of a collection that matches `filter`, in natural order.
+    pub async fn find_one(
+        &mut self,
+        database: &str,
+        collection: &str,
+        filter: Document,
+    ) -> Result<Option<Document>> {
+        let find = doc! { "find": collection, "filter": filter, "limit": 1, "singleBatch": true };
+        let reply = self.run(database, find).await?;
+        Ok(documents(reply.get_document("cursor")?, "firstBatch").next().cloned())
+    }
+
+    /// Logs in as a user of `database`.
+    pub async fn log_in(&mut self, database: &str, user: &str, password: &str) -> Result<()> {
+        self.log_in_cached(database, user, password, &mut KeyCache::default()).await
+    }
+
+    /// Like [`Self::log_in`]. `cache` must belong to this password.
+    pub(crate) async fn log_in_cached(
+        &mut self,
+        database: &str,
+        user: &str,
+        password: &str,
+        cache: &mut KeyCache,
+    ) -> Result<()> {
+        let binary = |bytes: Vec<u8>| Binary { subtype: BinarySubtype::Generic, bytes };
+        let mut client = scram::Client::for_user(user, rand::random(), ClientBinding::None);
+        let start = doc! {
+            "saslStart": 1,
+            "mechanism": scram::MECHANISM,
+            "payload": binary(client.first().to_vec()),
+            "options": { "skipEmptyExchange": true },
+        };
+        let reply = self.run(database, start).await?;
+        let challenge = reply.get_binary_generic("payload")?;
+        let salt = String::from_utf8_lossy(challenge);
+        let salt = salt.split_once(",s=").map_or("", |(_, salt)| salt);
+        let secret = match &cache.0 {
+            Some((known, client, server)) if known == salt => {
+                Secret::Keys { client, server: Some(server) }
+            }
+            _ => Secret::Password(password.as_bytes()),
+        };
+        let proof = client.answer(challenge, secret)?;
+        let id = reply.get_i32("conversationId")?;
+        let next = doc! { "saslContinue": 1, "conversationId": id, "payload": binary(proof) };
+        client.finish(self.run(database, next).await?.get_binary_generic("payload")?)?;
+        if let Some((client, server)) = client.keys().cloned() {
+            cache.0 = Some((salt.to_owned(), client, server));
+        }
+        Ok(())
+    }
+}
+
+/// A numeric field of any type.
+pub fn float(document: &Document, key: &str) -> Option<f64> {
+    match document.get(key)? {
+        Bson::Double(value) => Some(*value),
+        Bson::Int32(value) => Some(f64::from(*value)),
+        Bson::Int64(value) => Some(*value as f64),
+        _ => None,
+    }
+}
+
+/// A numeric field of any type, without its fraction.
+pub fn number(document: &Document, key: &str) -> Option<i64> {
+    float(document, key).map(|value| value as i64)
+}
+
+/// A text field, or the empty string.
+pub fn text<'a>(document: &'a Document, key: &str) -> &'a str {
+    document.get_str(key).unwrap_or_default()
+}
+
+/// A Boolean field, or false.
+pub fn flag(document: &Document, key: &str) -> bool {
+    document.get_bool(key).unwrap_or_default()
+}
+
+/// The documents of an array field.
+pub fn documents<'a>(
+    document: &'a Document,
+    key: &str,
+) -> impl Iterator<Item = &'a Document> + use<'a> {
+    document.get_array(key).ok().into_iter().flatten().filter_map(Bson::as_document)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn answer(bytes: &[u8]) -> Result<Document> {
+        let (client, mut server) = tokio::io::duplex(4096);
+        server.write_all(bytes).await.unwrap();
+        Connection::over(client).admin(doc! { "ping": 1 }).await
+    }
+
+    #[tokio::test]
+    async fn foreign_protocol_and_write_concern_error_are_errors() {
+        let error = answer(b"HTTP/1.1 400 Bad Request\r\n").await.unwrap_err();
+        assert_eq!(error.to_string(), "the server is not MongoDB");
+        let body = doc! { "ok": 1.0, "writeConcernError": { "code": 64, "errmsg": "timed out" } };
+        let body = body.to_vec().unwrap();
+        let header = [(PREFIX_BYTES + body.len()) as i32, 2, 1, OP_MSG, 0].map(i32::to_le_bytes);
+        let error = answer(&[&header.concat()[..], &[0], &body].concat()).await.unwrap_err();
+        assert_eq!(error_code(&error), Some(64));
+    }
+}

@@ -1,0 +1,139 @@
+//! The data directory: the marker that ties it to a cluster, and the files of rollbacks.
+
+use anyhow::{Context, Result};
+use sempre_api::codes;
+use sempre_decide::member::DataDir;
+use sempre_member::{
+    MemberDir, clock,
+    member_dir::{read_json, write_json},
+};
+use sempre_model::Engine;
+use serde::{Deserialize, Serialize};
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
+
+const MARKER_FILE: &str = "sempre.json";
+
+/// The content of the marker file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Marker {
+    /// The cluster that owns the data.
+    pub cluster_id: String,
+    /// The name of the replica set.
+    pub set_name: String,
+    /// The set was adopted, and may still have servers that sempre does not run.
+    #[serde(default)]
+    pub is_adopting: bool,
+}
+
+impl Marker {
+    pub fn read(data: &Path) -> Result<Option<Self>> {
+        Ok(read_json(&data.join(MARKER_FILE))?)
+    }
+
+    /// Writes the marker, and creates the directory if it is missing.
+    pub fn write(&self, data: &Path) -> Result<()> {
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(data);
+        created.with_context(|| format!("cannot create {}", data.display()))?;
+        Ok(write_json(&data.join(MARKER_FILE), self)?)
+    }
+}
+
+/// Whether the directory holds a MongoDB database.
+pub fn has_database(data: &Path) -> bool {
+    data.join(Engine::Mongodb.capabilities().data_file).exists()
+        && !sempre_fs_util::is_vacant(data).unwrap_or(false)
+}
+
+/// The message for data that the member must not use.
+pub fn foreign(data: &Path, why: &str) -> String {
+    format!("{} {why}; nothing was changed ({})", data.display(), codes::FOREIGN_DATA)
+}
+
+/// Classifies the directory. A database without a marker is examined before its first start.
+pub fn inspect(data: &Path, cluster_id: &str) -> DataDir {
+    let marker = match sempre_fs_util::is_vacant(data) {
+        Ok(true) => return DataDir::Missing,
+        Ok(false) => Marker::read(data),
+        Err(error) => Err(error.into()),
+    };
+    match marker {
+        Err(error) => DataDir::Unusable(format!(
+            "cannot read {}: {error:#} ({})",
+            data.display(),
+            codes::WRONG_OWNER
+        )),
+        Ok(Some(marker)) if marker.cluster_id != cluster_id => DataDir::Unusable(foreign(
+            data,
+            &format!("belongs to another cluster, with the replica set {}", marker.set_name),
+        )),
+        Ok(_) if has_database(data) => DataDir::Present { was_primary: false },
+        Ok(Some(_)) => DataDir::Missing,
+        Ok(None) => DataDir::Unusable(foreign(data, "is not empty, and holds no MongoDB database")),
+    }
+}
+
+/// Moves the documents that MongoDB has rolled back to `salvage/`. Returns the text of the event,
+/// if there were any. No rollback may be in progress.
+pub fn salvage(dir: &MemberDir) -> Result<Option<String>> {
+    let source = dir.data().join("rollback");
+    let target = dir.salvage().join(format!("rollback-{}", clock::now_unix_ms()));
+    let files = files_below(&source)?;
+    for file in &files {
+        let to = target.join(file.strip_prefix(&source)?);
+        let parent = to.parent().unwrap_or(&target);
+        fs::create_dir_all(parent)?;
+        // The data directory may be on another file system.
+        fs::copy(file, &to).with_context(|| format!("cannot copy {}", file.display()))?;
+        for path in [&to, parent, &target, &dir.salvage()] {
+            File::open(path)?.sync_all()?;
+        }
+        fs::remove_file(file)?;
+    }
+    Ok((!files.is_empty()).then(|| {
+        format!(
+            "writes that no majority had were rolled back; the affected documents are in {} (read them with bsondump)",
+            target.display()
+        )
+    }))
+}
+
+fn files_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut files = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        match entry.file_type()?.is_dir() {
+            true => files.extend(files_below(&entry.path())?),
+            false => files.push(entry.path()),
+        }
+    }
+    Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_empty_directory_or_a_database_of_this_cluster_is_usable() {
+        let dir = tempfile::tempdir().unwrap();
+        let is_foreign = |id| matches!(inspect(dir.path(), id), DataDir::Unusable(_));
+        assert_eq!(inspect(dir.path(), "a"), DataDir::Missing);
+        fs::write(dir.path().join("PG_VERSION"), "15").unwrap();
+        assert!(is_foreign("a"));
+        let marker = Marker { cluster_id: "a".into(), set_name: "s".into(), is_adopting: false };
+        marker.write(dir.path()).unwrap();
+        assert_eq!(inspect(dir.path(), "a"), DataDir::Missing);
+        fs::write(dir.path().join("WiredTiger"), "").unwrap();
+        assert_eq!(inspect(dir.path(), "a"), DataDir::Present { was_primary: false });
+        assert!(is_foreign("b"));
+    }
+}

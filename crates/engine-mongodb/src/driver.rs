@@ -1,0 +1,104 @@
+//! The [`Driver`] implementation for MongoDB.
+
+use crate::{
+    Server, adopt,
+    relay::Relay,
+    server::{ADMIN, PASSWORD_FILE, own_dir},
+    settings,
+};
+use anyhow::Result;
+use async_trait::async_trait;
+use sempre_api::{ActionError, codes};
+use sempre_engine::{
+    BackupEngine, Driver, Host, Instance, Reader, RouteOption, RouteOptions, StoredParameter,
+    demo::Demo,
+};
+use sempre_member::{Config, MemberDir};
+use sempre_model::{Engine, Policy};
+use sempre_route::Frontend;
+use std::sync::Arc;
+
+/// The driver for MongoDB.
+pub static MONGODB: MongoDriver = MongoDriver;
+
+/// The `hang_ms` of a new cluster. It is shorter than for other engines, because a primary that
+/// was wrongly suspected needs no restart and drivers retry their writes.
+const HANG_MS: u64 = 800;
+
+/// The type of [`MONGODB`].
+pub struct MongoDriver;
+
+#[async_trait]
+impl Driver for MongoDriver {
+    fn engine(&self) -> Engine {
+        Engine::Mongodb
+    }
+
+    fn open(&self, host: Arc<Host>) -> Result<Arc<dyn Instance>> {
+        Ok(Arc::new(Server::open(host)?))
+    }
+
+    async fn preview_adoption(&self, config: &Config) -> Result<Vec<String>> {
+        adopt::preview(config).await
+    }
+
+    fn login_advice(&self, config: &Config) -> Option<String> {
+        let host = config.member(0).database_hosts().next()?;
+        Some(format!(
+            "once the member runs, log in as the administrator with `mongosh --host {host} -u {ADMIN} --authenticationDatabase admin`; the password is in {}",
+            own_dir(&MemberDir::new(config)).join(PASSWORD_FILE).display()
+        ))
+    }
+
+    fn initial_policy(&self, _names_client_tls: bool) -> Policy {
+        Policy { hang_ms: HANG_MS, ..Policy::default() }
+    }
+
+    fn parameter_name(&self, name: &str) -> String {
+        name.trim().to_owned()
+    }
+
+    fn stored_parameter(&self, name: &str, value: &str) -> Result<StoredParameter, String> {
+        settings::check_parameter(name, value)?;
+        Ok(StoredParameter { value: Some(value.to_owned()), note: None })
+    }
+
+    fn bad_parameter(&self, what: &str, why: String) -> ActionError {
+        bad_parameter(what, why)
+    }
+
+    fn unsupported_route_option(&self, option: RouteOption) -> Option<&'static str> {
+        match option {
+            RouteOption::PassThrough => None,
+            RouteOption::Tls | RouteOption::ClientCertificates => {
+                Some("TLS passes through to MongoDB; set its parameters under `mongodb.net.tls`")
+            }
+            RouteOption::Pool
+            | RouteOption::Split
+            | RouteOption::ResolveAutocommit
+            | RouteOption::PrepareThreshold
+            | RouteOption::AdminUsers
+            | RouteOption::AskPasswords
+            | RouteOption::Reader => Some("routing relays the traffic of this engine unchanged"),
+        }
+    }
+
+    fn frontend(&self, _options: RouteOptions, _reader: Option<Reader>) -> Arc<dyn Frontend> {
+        Arc::new(Relay)
+    }
+
+    fn backup(&self) -> Option<&'static dyn BackupEngine> {
+        None
+    }
+
+    fn demo(&self) -> &dyn Demo {
+        self
+    }
+}
+
+/// The error for a parameter that was refused.
+pub fn bad_parameter(what: &str, why: String) -> ActionError {
+    codes::BAD_PARAMETER.error(what, why).next(
+        "Check the path, its case and the value in the reference of MongoDB's configuration file.",
+    )
+}

@@ -1,0 +1,30 @@
+//! The driver for MongoDB.
+//!
+//! [`MONGODB`] opens a `Server`, which executes each job as a `MongoJob` in `steps`. The rule tables
+//! are in `sempre_decide::replica_set`.
+//!
+//! The agent connects through a socket in the member directory, and logs in with the replica set's
+//! key. So it needs no user in the database, and it works on an arbiter, which stores none.
+
+mod adopt;
+mod audit;
+mod client;
+mod data_dir;
+mod demo;
+mod driver;
+mod installation;
+mod instance;
+mod observe;
+mod private;
+mod relay;
+mod server;
+mod set_config;
+mod settings;
+mod start;
+mod steps;
+
+pub use client::Connection;
+pub use driver::MONGODB;
+
+use server::Server;
+use steps::MongoJob;

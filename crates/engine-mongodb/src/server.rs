@@ -1,0 +1,238 @@
+//! The MongoDB server of one member: its files, and the agent's connections to it.
+
+use crate::{
+    Connection,
+    client::KeyCache,
+    data_dir::Marker,
+    installation::Installation,
+    settings::{self, CERTIFICATE, Place, Settings, TLS_MODE},
+};
+use anyhow::{Context, Result};
+use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
+use sempre_engine::{Host, LOG_LINES};
+use sempre_member::{
+    MemberDir,
+    member_dir::{read_json, write_file},
+};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use std::{
+    collections::BTreeMap,
+    fs,
+    ops::Deref,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::SystemTime,
+};
+use tokio::net::UnixStream;
+use tokio_rustls::TlsConnector;
+
+/// The administrator that sempre creates in the database `admin`.
+pub const ADMIN: &str = "sempre";
+/// The file with the administrator's password.
+pub const PASSWORD_FILE: &str = "admin.password";
+/// The file with the settings of the running server.
+pub const RUNNING_FILE: &str = "running.json";
+/// How much of the log is searched for the cause of an exit, bytes.
+const LOG_TAIL_BYTES: u64 = 256 << 10;
+/// The longest excerpt of one log entry, in characters.
+const LOG_ENTRY_MAX: usize = 400;
+
+/// The server of this member. It dereferences to the member's host.
+pub struct Server {
+    host: Arc<Host>,
+    pub installation: Installation,
+    pub log_file: PathBuf,
+    /// Held while a private server runs.
+    pub private: tokio::sync::Mutex<()>,
+    memory: Mutex<Memory>,
+}
+
+/// What the agent remembers between jobs.
+#[derive(Default)]
+pub struct Memory {
+    keys: KeyCache,
+    /// When the last connection probe began, ms.
+    pub probed_at: u64,
+    /// Why the server does not start with the cluster's parameters, and those parameters.
+    pub configuration_error: Option<(BTreeMap<String, String>, String)>,
+    /// Why the guard could not close the server's connections.
+    pub disconnect_error: Option<String>,
+    /// Why the data directory cannot be adopted, and its modification time at that point.
+    pub refusal: Option<(Option<SystemTime>, String)>,
+    /// The settings have changed for a reason that the cluster state does not show.
+    pub must_reload: bool,
+}
+
+impl Deref for Server {
+    type Target = Host;
+
+    fn deref(&self) -> &Host {
+        &self.host
+    }
+}
+
+/// The directory of the generated files.
+pub fn own_dir(dir: &MemberDir) -> PathBuf {
+    dir.root().join("mongodb")
+}
+
+/// The socket through which the agent connects.
+pub fn socket(dir: &MemberDir) -> PathBuf {
+    dir.run().join("mongodb.sock")
+}
+
+impl Server {
+    pub fn open(host: Arc<Host>) -> Result<Self> {
+        Ok(Self {
+            installation: Installation::find(&host.config)?,
+            log_file: host.dir.log().join("mongodb.log"),
+            private: Default::default(),
+            memory: Mutex::default(),
+            host,
+        })
+    }
+
+    pub fn memory(&self) -> MutexGuard<'_, Memory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The path of a generated file.
+    pub fn file(&self, name: &str) -> PathBuf {
+        own_dir(&self.dir).join(name)
+    }
+
+    pub fn create_dir(&self) -> Result<()> {
+        Ok(fs::DirBuilder::new().recursive(true).mode(0o700).create(own_dir(&self.dir))?)
+    }
+
+    /// The ID of the cluster. It is known before the cluster state has arrived.
+    pub fn cluster_id(&self) -> Result<String> {
+        Ok(self.dir.identity()?.context("the member is not initialized")?.cluster_id)
+    }
+
+    /// The key of the replica set. MongoDB allows only the Base64 alphabet in it.
+    fn key(&self) -> Result<String> {
+        Ok(STANDARD_NO_PAD.encode(Sha256::digest(self.secrets()?.replication)))
+    }
+
+    /// The settings in the member's own `config_file`.
+    pub async fn own_settings(&self) -> Result<Settings> {
+        let file = self.config.mongodb.config_file.as_deref();
+        settings::read_file(&self.installation.program, file).await
+    }
+
+    /// All settings of the server, with these cluster parameters.
+    pub fn settings(&self, own: &Settings, parameters: &BTreeMap<String, String>) -> Settings {
+        let marker = Marker::read(&self.dir.data()).ok().flatten();
+        let place = Place {
+            data_dir: &self.dir.data(),
+            socket: &socket(&self.dir),
+            key_file: &self.file("keyfile"),
+            tls_dir: &self.dir.tls(),
+            addresses: self.listen_addresses(),
+            port: self.config.ports.database,
+            set_name: marker.as_ref().map_or("", |marker| &marker.set_name),
+            is_adopting: marker.as_ref().is_some_and(|marker| marker.is_adopting),
+        };
+        settings::effective(&place, own, parameters)
+    }
+
+    /// The settings that the running server has.
+    pub fn running_settings(&self) -> Settings {
+        read_json(&self.file(RUNNING_FILE)).ok().flatten().unwrap_or_default()
+    }
+
+    /// Writes the key file and the administrator's password. The key of an adopted set stays valid,
+    /// because servers that are not adopted yet know no other.
+    pub fn write_secrets(&self, own: &Settings) -> Result<()> {
+        self.create_dir()?;
+        let mut keys = format!("- {}\n", self.key()?);
+        if let Some(file) = own.get(settings::KEY_FILE).and_then(Value::as_str) {
+            let text = sempre_fs_util::read_input(file.as_ref());
+            let text = text.with_context(|| format!("cannot read the key file {file}"))?;
+            // The file holds one key, or a list of keys. White space is not part of a key.
+            let first = text.split('-').find(|key| !key.trim().is_empty()).unwrap_or_default();
+            let is_key = |c: &char| c.is_ascii_alphanumeric() || "+/=".contains(*c);
+            keys = format!("- {}\n{keys}", first.chars().filter(is_key).collect::<String>());
+        }
+        write_file(&self.file("keyfile"), keys.as_bytes())?;
+        Ok(write_file(&self.file(PASSWORD_FILE), self.secrets()?.admin.as_bytes())?)
+    }
+
+    /// Connects without a login. `requireTLS` also applies to the socket.
+    pub async fn connect(&self) -> Result<Connection> {
+        let path = socket(&self.dir);
+        let stream = UnixStream::connect(&path).await;
+        let stream = stream.with_context(|| format!("cannot connect to {}", path.display()))?;
+        let running = self.running_settings();
+        let certificate = running.get(CERTIFICATE).and_then(Value::as_str);
+        match certificate.filter(|_| running.get(TLS_MODE).is_some_and(|m| m == "requireTLS")) {
+            None => Ok(Connection::over(stream)),
+            Some(file) => {
+                let pem = sempre_fs_util::read_input(file.as_ref());
+                let pem = pem.with_context(|| format!("cannot read {file}"))?;
+                let tls = sempre_net::private_socket_client(&pem)?;
+                let connector = TlsConnector::from(Arc::new(tls));
+                Ok(Connection::over(connector.connect("localhost".try_into()?, stream).await?))
+            }
+        }
+    }
+
+    /// Connects with all privileges.
+    pub async fn session(&self) -> Result<Connection> {
+        let mut connection = self.connect().await?;
+        let mut keys = self.memory().keys.clone();
+        connection.log_in_cached("local", "__system", &self.key()?, &mut keys).await?;
+        self.memory().keys = keys;
+        Ok(connection)
+    }
+}
+
+/// The last errors in a log since the server's start, or else its last entries, as one line.
+pub fn log_summary(log: &Path) -> String {
+    let tail = sempre_fs_util::log_tail(log, LOG_TAIL_BYTES).unwrap_or_default();
+    summarize(&String::from_utf8_lossy(&tail))
+}
+
+fn summarize(log: &str) -> String {
+    let (mut errors, mut all) = (Vec::new(), Vec::new());
+    for line in log.lines().filter(|line| !line.trim().is_empty()) {
+        let entry: Value = serde_json::from_str(line).unwrap_or_default();
+        if entry["msg"] == "MongoDB starting" {
+            errors.clear();
+        }
+        let text = match (entry["msg"].as_str(), entry.get("attr")) {
+            (Some(message), Some(attributes)) => format!("{message} {attributes}"),
+            (Some(message), None) => message.to_owned(),
+            // The excerpt may begin in the middle of an entry.
+            (None, _) if line.ends_with('}') => continue,
+            (None, _) => line.to_owned(),
+        };
+        let text: String = text.trim().chars().take(LOG_ENTRY_MAX).collect();
+        let is_noise = ["BACKTRACE", "Frame", "try '"].iter().any(|start| text.starts_with(start));
+        if !is_noise && (entry.is_null() || entry["s"] == "E" || entry["s"] == "F") {
+            errors.push(text.clone());
+        }
+        all.push(text);
+    }
+    let lines = if errors.is_empty() { all } else { errors };
+    lines[lines.len().saturating_sub(LOG_LINES)..].join(" / ")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn summary_has_the_errors_of_the_last_start() {
+        let log = r#"{"s":"F","msg":"old"}
+{"s":"I","msg":"MongoDB starting"}
+{"s":"E","msg":"Failed","attr":{"error":"no space"}}
+{"s":"I","msg":"Now exiting"}"#;
+        assert_eq!(super::summarize(log), r#"Failed {"error":"no space"}"#);
+        assert_eq!(
+            super::summarize("Unrecognized option: a.b\ntry 'x --help'"),
+            "Unrecognized option: a.b"
+        );
+    }
+}

@@ -1,0 +1,128 @@
+//! The configuration document of the replica set, and sempre's changes to it.
+
+use crate::client::{documents, flag, number, text};
+use anyhow::{Context, Result};
+use bson::{Document, doc};
+use sempre_decide::replica_set::config::Reconfig;
+use sha2::{Digest, Sha256};
+
+/// The settings that sempre maintains.
+const SETTINGS: [(&str, i32); 4] = [
+    // Failure detection and routing rely on the servers' own heartbeats while an agent is down.
+    ("heartbeatIntervalMillis", 200),
+    // An arbiter votes only after its heartbeat to the old primary has failed.
+    ("heartbeatTimeoutSecs", 2),
+    // It applies when no agent calls the election, and ends the term of an isolated primary.
+    ("electionTimeoutMillis", 5_000),
+    // A new primary would wait for the old one, which does not answer. The most advanced secondary
+    // is elected instead.
+    ("catchUpTimeoutMillis", 0),
+];
+/// A majority write is acknowledged only when it is in the journals.
+const JOURNALED: &str = "writeConcernMajorityJournalDefault";
+
+/// The configuration of a new set.
+pub fn first(name: &str, host: &str) -> Document {
+    let mut config = doc! { "_id": name, "members": [{ "_id": 0, "host": host }] };
+    put_settings(&mut config, false);
+    config
+}
+
+fn put_settings(config: &mut Document, chaining: bool) {
+    let mut settings = config.get_document("settings").cloned().unwrap_or_default();
+    settings.extend(SETTINGS.map(|(name, value)| (name.to_owned(), value.into())));
+    settings.insert("chainingAllowed", chaining);
+    config.insert("settings", settings);
+    config.insert(JOURNALED, true);
+}
+
+/// Whether the configuration has sempre's settings.
+pub fn has_settings(config: &Document) -> bool {
+    let Ok(settings) = config.get_document("settings") else { return false };
+    flag(config, JOURNALED)
+        && SETTINGS.iter().all(|(name, value)| number(settings, name) == Some((*value).into()))
+}
+
+/// The cluster's system identifier, which is derived from the ID of the set.
+pub fn identifier(config: &Document) -> Option<u64> {
+    let id = config.get_document("settings").ok()?.get_object_id("replicaSetId").ok()?;
+    Some(u64::from_be_bytes(Sha256::digest(id.bytes())[..8].try_into().ok()?) >> 1)
+}
+
+fn successor(mut config: Document, members: Vec<Document>) -> Document {
+    config.insert("version", number(&config, "version").unwrap_or_default() + 1);
+    config.insert("members", members);
+    config.remove("term");
+    config
+}
+
+/// The configuration after a change, and the text of its event.
+pub fn changed(mut config: Document, change: &Reconfig) -> Result<(Document, String)> {
+    let mut members: Vec<Document> = documents(&config, "members").cloned().collect();
+    let event = match change {
+        Reconfig::Settings { chaining } => {
+            put_settings(&mut config, *chaining);
+            "the replica set got sempre's settings".into()
+        }
+        Reconfig::Add { host, arbiter } => {
+            let id = members.iter().filter_map(|m| number(m, "_id")).max().unwrap_or_default() + 1;
+            let votes = i32::from(*arbiter);
+            members.push(
+                doc! { "_id": id, "host": host, "arbiterOnly": arbiter, "votes": votes, "priority": 0 },
+            );
+            let role = if *arbiter { "as an arbiter" } else { "without a vote" };
+            format!("{host} was added to the replica set {role}")
+        }
+        Reconfig::Remove(host) => {
+            members.retain(|member| text(member, "host") != host);
+            format!("{host} was removed from the replica set")
+        }
+        Reconfig::Rights { host, votes, electable, why } => {
+            let member = members.iter_mut().find(|member| text(member, "host") == host);
+            let member = member.with_context(|| format!("{host} is not in the replica set"))?;
+            member.insert("votes", i32::from(*votes));
+            member.insert("priority", i32::from(*electable));
+            let rights = match (votes, electable) {
+                (false, _) => "no vote",
+                (true, false) => "a vote and priority 0",
+                (true, true) => "a vote and priority 1",
+            };
+            format!("{host} now has {rights}: {why}")
+        }
+    };
+    Ok((successor(config, members), event))
+}
+
+/// The configuration in which `host` is the only member.
+pub fn alone(config: Document, is_own: impl Fn(&str) -> bool, host: &str) -> Document {
+    let members: Vec<&Document> = documents(&config, "members").collect();
+    let own = members.iter().find(|member| is_own(text(member, "host")));
+    let unused = members.iter().filter_map(|m| number(m, "_id")).max().unwrap_or_default() + 1;
+    let id = own.and_then(|own| number(own, "_id")).unwrap_or(unused);
+    let member = doc! { "_id": id, "host": own.map_or(host, |own| text(own, "host")) };
+    successor(config, vec![member])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_keep_the_fields_of_an_administrator() {
+        let config = doc! {
+            "_id": "s", "version": 4, "term": 2,
+            "members": [{ "_id": 7, "host": "a:1", "tags": { "dc": "x" } }],
+            "settings": { "getLastErrorModes": { "both": { "dc": 2 } } },
+        };
+        assert!(!has_settings(&config));
+        let (config, _) = changed(config, &Reconfig::Settings { chaining: false }).unwrap();
+        let add = Reconfig::Add { host: "b:1".into(), arbiter: false };
+        let (config, _) = changed(config, &add).unwrap();
+        assert!(has_settings(&config) && !config.contains_key("term"));
+        assert!(config.get_document("settings").unwrap().contains_key("getLastErrorModes"));
+        let members: Vec<_> = documents(&config, "members").collect();
+        assert!(members[0].contains_key("tags"));
+        assert_eq!((number(members[1], "_id"), number(members[1], "votes")), (Some(8), Some(0)));
+        assert_eq!(number(&config, "version"), Some(6));
+    }
+}
