@@ -1,0 +1,96 @@
+"""PyMongo with default settings, for the tests of MongoDB clusters.
+
+client.py eval URI EXPRESSION   prints the value as JSON
+client.py load URI              writes until its input ends, then prints what it saw as JSON
+"""
+
+import sys
+import threading
+import time
+import uuid
+
+import pymongo
+from bson import json_util
+
+
+def load(client):
+    run = uuid.uuid4().hex
+    rows, counters = client.app.rows, client.app.counters
+    counters.insert_many([{"_id": f"{run}-{name}", "n": 0} for name in ("plain", "in_transaction")])
+    stop = threading.Event()
+    acknowledged, streamed, errors, stalls = [], [], [], [0.0]
+    counts = {"plain": 0, "in_transaction": 0}
+
+    def insert(key):
+        rows.insert_one({"_id": key, "run": run})
+        acknowledged.append(key)
+
+    def increment(_key):
+        counters.update_one({"_id": f"{run}-plain"}, {"$inc": {"n": 1}})
+        counts["plain"] += 1
+
+    def transact(key):
+        def body(session):
+            rows.insert_one({"_id": key, "run": run}, session=session)
+            counters.update_one({"_id": f"{run}-in_transaction"}, {"$inc": {"n": 1}}, session=session)
+
+        with client.start_session() as session:
+            session.with_transaction(body)
+        acknowledged.append(key)
+        counts["in_transaction"] += 1
+
+    def repeat(operation):
+        while not stop.wait(0.02):
+            began = time.monotonic()
+            try:
+                operation(uuid.uuid4().hex)
+            except pymongo.errors.PyMongoError as error:
+                errors.append(f"{operation.__name__}: {error!r}")
+            stalls.append(time.monotonic() - began)
+
+    def watch(stream):
+        try:
+            for change in stream:
+                if change["documentKey"]["_id"] == run:
+                    return
+                streamed.append(change["documentKey"]["_id"])
+        except pymongo.errors.PyMongoError as error:
+            errors.append(f"watch: {error!r}")
+
+    # The collection must exist before a transaction writes to it.
+    rows.insert_one({})
+    stream = rows.watch([{"$match": {"fullDocument.run": run}}])
+    watcher = threading.Thread(target=watch, args=(stream,), daemon=True)
+    writers = [threading.Thread(target=repeat, args=(op,)) for op in (insert, increment, transact)]
+    for thread in [watcher, *writers]:
+        thread.start()
+    while not acknowledged and not errors:
+        time.sleep(0.01)
+    print("writing", flush=True)
+    sys.stdin.read()
+    stop.set()
+    for thread in writers:
+        thread.join()
+    rows.insert_one({"_id": run, "run": run})
+    watcher.join(60)
+    stored = {row["_id"] for row in rows.find({"run": run})}
+    excess = {name: counters.find_one(f"{run}-{name}")["n"] - n for name, n in counts.items()}
+    return {
+        "acknowledged": len(acknowledged),
+        "errors": errors,
+        "lost": len(set(acknowledged) - stored),
+        "counter_excess": list(excess.values()),
+        "stream_is_exact": sorted(streamed) == sorted(acknowledged),
+        "stall_ms": round(max(stalls) * 1000),
+    }
+
+
+def main():
+    with pymongo.MongoClient(sys.argv[2]) as client:
+        names = {"client": client, "admin": client.admin, "app": client.app, "pymongo": pymongo}
+        result = load(client) if sys.argv[1] == "load" else eval(sys.argv[3], names)
+        print(json_util.dumps(result))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,10 @@
+//! Clusters of real MongoDB servers, with real clients. `make test` sets `SEMPRE_MONGODB_BIN`,
+//! `SEMPRE_PYMONGO_PYTHON` and `SEMPRE_MONGODB_NODE`.
+
+mod administration;
+mod adoption;
+#[path = "../common/mod.rs"]
+mod common;
+mod failover;
+mod repairs;
+mod rig;
