@@ -11,7 +11,10 @@ help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
 demo: setup ## three real members on this machine; Ctrl-C ends it all
-	@cargo run --release --package sempre -- demo $(ARGS)
+	@if [ -n "$(filter mongodb --engine=mongodb,$(ARGS))" ] && [ -z "$$SEMPRE_MONGODB_BIN" ] && ! command -v mongod >/dev/null; then \
+		SEMPRE_MONGODB_BIN=$$(scripts/mongodb.sh) || exit; export SEMPRE_MONGODB_BIN; \
+	fi; \
+	exec cargo run --release --package sempre -- demo $(ARGS)
 
 test: setup ## tests of every feature, as in CI; ends with `N passed, N failed, N skipped`
 # One waits for the network, the other for the processors.

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Installs the client drivers of other languages that are tested against the routed port: psycopg 3,
-# asyncpg and PyMySQL (PyPI) in a virtual environment, node-postgres and mysql2 (npm) where Node.js is or can be had.
+# asyncpg, PyMySQL and PyMongo (PyPI) in a virtual environment, node-postgres, mysql2, mongodb and mongosh (npm)
+# where Node.js is or can be had.
 # Prints the folder. Does nothing that is done already.
 set -eu
 
@@ -33,5 +34,12 @@ if [ ! -e "$where/mysql-ready" ]; then
     "$where/bin/pip" install --quiet 'PyMySQL>=1.1,<1.3' >&2
     npm install --silent --no-audit --no-fund --prefix "$where" mysql2@3 >&2
     touch "$where/mysql-ready"
+fi
+if [ ! -e "$where/mongodb-ready" ]; then
+    "$where/bin/pip" install --quiet 'pymongo>=4.10,<5' >&2
+    # npm takes the newest version that supports the installed Node.js.
+    npm install --silent --no-audit --no-fund --prefix "$where" 'mongodb@6 || 7' mongosh@2 >&2
+    chmod -R go+rX "$where"
+    touch "$where/mongodb-ready"
 fi
 echo "$where"

@@ -61,6 +61,7 @@ if [ "$for_test" = true ]; then
     have restic || missing+=(restic)
     have mariadbd || { missing+=(mariadb-server); new_mariadb=true; }
     have mariadb-backup || missing+=(mariadb-backup)
+    have shellcheck || missing+=(shellcheck)
     have socat || missing+=(socat)
     [ -e /usr/lib/galera/libgalera_smm.so ] || missing+=(galera-4)
 fi
@@ -156,8 +157,11 @@ if [ "$for_test" = true ]; then
     # Since 11.4 MariaDB's client checks certificates in a way of its own.
     timeout 120 "$(dirname "$0")/unstable.sh" /var/tmp/sempre-mariadb mariadb-client-core usr/bin/mariadb >/dev/null ||
         say "MariaDB's newest client could not be fetched; its test is skipped"
+    [ -n "${SEMPRE_MONGODB_BIN:-}" ] || timeout 300 "$(dirname "$0")/mongodb.sh" >/dev/null ||
+        say "MongoDB could not be fetched; its tests are skipped"
     # Clients of other languages, for the tests of what they see.
     "$(dirname "$0")/drivers.sh" >/dev/null || say "client drivers could not be installed; their test will fail"
+    "$(dirname "$0")/linters.sh" >/dev/null || say "ruff and mypy could not be installed; their checks are skipped"
 fi
 if [ "$for_full" = true ]; then
     have weed || from_conda seaweedfs weed || say "SeaweedFS could not be fetched; its test is skipped"

@@ -1,0 +1,14 @@
+#!/bin/sh
+# Installs ruff and mypy (PyPI) in a virtual environment, and prints the directory of the programs.
+# An existing installation is reused.
+set -eu
+
+where=${SEMPRE_LINTERS:-/var/tmp/sempre-linters}
+
+if [ ! -e "$where/ready" ]; then
+    /usr/bin/python3 -m venv "$where" >&2
+    # A new minor release can add rules, and would then fail unchanged files.
+    "$where/bin/pip" install --quiet 'ruff>=0.17,<0.18' 'mypy>=2.5,<2.6' >&2
+    touch "$where/ready"
+fi
+echo "$where/bin"
