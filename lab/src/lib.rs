@@ -25,6 +25,7 @@ pub mod http;
 pub mod links;
 pub mod load;
 pub mod loopback;
+pub mod mongodb;
 pub mod patroni;
 pub mod plain;
 pub mod probe;

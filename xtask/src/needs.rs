@@ -5,6 +5,7 @@
 
 use crate::project;
 use anyhow::{Context, Result};
+use sempre_lab::mongodb::installed;
 use std::{
     env, fs,
     path::{Path, PathBuf},
@@ -32,6 +33,12 @@ pub struct Machine {
     pub mysqld: Option<PathBuf>,
     pub mysql_native_password: bool,
     pub new_mariadb_client: Option<PathBuf>,
+    /// The directory of `mongod` and `mongodump`.
+    pub mongodb_bin: Option<PathBuf>,
+    /// A Python that has PyMongo.
+    pub pymongo_python: Option<PathBuf>,
+    /// The directory whose `node_modules` has the MongoDB driver and mongosh.
+    pub mongodb_node: Option<PathBuf>,
     /// SeaweedFS, an S3 server.
     pub weed: Option<PathBuf>,
     /// The binary of the previous release.
@@ -55,6 +62,9 @@ impl Machine {
             mysql_native_password: mysqld.iter().any(|path| path.with_file_name(plugin).exists()),
             mysqld,
             new_mariadb_client: named("SEMPRE_MARIADB", NEW_MARIADB_CLIENT),
+            mongodb_bin: installed::bin().ok(),
+            pymongo_python: installed::python().ok(),
+            mongodb_node: installed::node(),
             weed: Some(PathBuf::from(env::var_os("SEMPRE_WEED").unwrap_or_else(|| "weed".into())))
                 .filter(|path| project::succeeds(Command::new(path).arg("version"))),
             released: None,
@@ -66,6 +76,9 @@ impl Machine {
         let programs = [
             ("SEMPRE_MYSQLD", &self.mysqld),
             ("SEMPRE_MARIADB", &self.new_mariadb_client),
+            ("SEMPRE_MONGODB_BIN", &self.mongodb_bin),
+            ("SEMPRE_PYMONGO_PYTHON", &self.pymongo_python),
+            ("SEMPRE_MONGODB_NODE", &self.mongodb_node),
             ("SEMPRE_WEED", &self.weed),
             (crate::released::VARIABLE, &self.released),
         ];
@@ -87,6 +100,7 @@ impl Machine {
             ["root"] => self.root,
             ["io_uring"] => self.io_uring,
             ["MySQL"] => self.mysqld.is_some(),
+            ["MongoDB"] => self.mongodb_bin.is_some(),
             ["SeaweedFS"] => self.weed.is_some(),
             ["mysql_native_password"] => self.mysql_native_password,
             ["a", "MariaDB", "11.4", "client"] => self.new_mariadb_client.is_some(),
@@ -166,6 +180,7 @@ mod tests {
             ("needs PostgreSQL 16 or earlier, and root", true),
             ("needs PostgreSQL 17", false),
             ("needs root and MySQL", false),
+            ("needs MongoDB", false),
             ("needs the released binary", false),
             ("needs a teapot", false),
             ("takes minutes", false),
