@@ -1,7 +1,7 @@
 //! Client connections through each database's standard driver, as an application opens them.
 
 use crate::engine::Engine;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use mysql_async::{Conn, OptsBuilder, Row, prelude::Queryable};
 use std::{net::SocketAddr, time::Duration};
 use tokio::{task::JoinHandle, time::timeout};
@@ -58,6 +58,7 @@ impl Target {
             match self.engine {
                 Engine::Postgresql => self.to_postgresql(application, deadline).await,
                 Engine::Mariadb | Engine::Mysql => self.to_mariadb(application).await,
+                Engine::Mongodb => bail!("MongoDB has no SQL sessions"),
             }
         };
         let driver = timeout(deadline, open)

@@ -1,9 +1,10 @@
-//! A small loop-mounted file system for disk-full faults.
+//! A small loop-mounted file system that can be filled or frozen.
 
 use crate::{shell, topology};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use std::{
     fs::{self, File},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -54,6 +55,19 @@ impl Disk {
         Ok(())
     }
 
+    /// Blocks all writes until [`Disk::thaw`]. A blocked process cannot even be killed.
+    pub fn freeze(&self) -> Result<()> {
+        // fsfreeze acts on the file system that contains the path, which must not be the machine's.
+        let device = |path: &Path| fs::metadata(path).map(|found| found.dev());
+        ensure!(device(&self.mount)? != device(&self.image)?, "the disk is not mounted");
+        shell::run(Command::new("fsfreeze").arg("--freeze").arg(&self.mount)).map(drop)
+    }
+
+    /// Lets writes continue, if they are blocked.
+    pub fn thaw(&self) {
+        thaw(&self.mount);
+    }
+
     /// Frees the space again.
     pub fn empty(&self) -> Result<()> {
         match fs::remove_file(self.mount.join(BALLAST)) {
@@ -74,7 +88,13 @@ impl Drop for Disk {
     }
 }
 
+fn thaw(mount: &Path) {
+    // The command fails for a file system that is not frozen.
+    let _ = shell::run(Command::new("fsfreeze").arg("--unfreeze").arg(mount));
+}
+
 fn unmount(mount: &Path) {
+    thaw(mount);
     // A lazy unmount, because a process that is being killed may still hold a file open.
     if let Err(error) = shell::run(Command::new("umount").arg("--lazy").arg(mount)) {
         eprintln!("lab: {error}");

@@ -12,9 +12,13 @@ pub enum Engine {
     Mariadb,
     /// MySQL.
     Mysql,
+    /// MongoDB.
+    Mongodb,
 }
 
-const ALL: [Engine; 3] = [Engine::Postgresql, Engine::Mariadb, Engine::Mysql];
+const ALL: [Engine; 4] = [Engine::Postgresql, Engine::Mariadb, Engine::Mysql, Engine::Mongodb];
+/// Stands for the statements of MongoDB, to which no SQL session can be opened.
+const NO_SQL: &str = "";
 
 impl Engine {
     /// The value of `sempre init --engine`.
@@ -23,6 +27,7 @@ impl Engine {
             Engine::Postgresql => "postgresql",
             Engine::Mariadb => "mariadb",
             Engine::Mysql => "mysql",
+            Engine::Mongodb => "mongodb",
         }
     }
 
@@ -32,13 +37,15 @@ impl Engine {
             Engine::Postgresql => "postgres",
             Engine::Mariadb => "mariadbd",
             Engine::Mysql => "mysqld",
+            Engine::Mongodb => "mongod",
         }
     }
 
     /// The system user that it runs as.
     pub fn user(self) -> &'static str {
         match self {
-            Engine::Postgresql => "postgres",
+            // The MongoDB of `scripts/mongodb.sh` comes without a system user.
+            Engine::Postgresql | Engine::Mongodb => "postgres",
             Engine::Mariadb | Engine::Mysql => "mysql",
         }
     }
@@ -47,7 +54,7 @@ impl Engine {
     pub fn database(self) -> &'static str {
         match self {
             Engine::Postgresql => "postgres",
-            Engine::Mariadb | Engine::Mysql => "lab",
+            Engine::Mariadb | Engine::Mysql | Engine::Mongodb => "lab",
         }
     }
 
@@ -55,7 +62,7 @@ impl Engine {
     /// no password or is fully encrypted.
     pub fn password(self) -> &'static str {
         match self {
-            Engine::Postgresql | Engine::Mariadb => "lab",
+            Engine::Postgresql | Engine::Mariadb | Engine::Mongodb => "lab",
             Engine::Mysql => "",
         }
     }
@@ -66,6 +73,7 @@ impl Engine {
             Engine::Postgresql => "set synchronous_commit = local",
             // Standbys do not acknowledge transactions that bypass the binary log.
             Engine::Mariadb | Engine::Mysql => "set session sql_log_bin = 0",
+            Engine::Mongodb => NO_SQL,
         }
     }
 
@@ -74,6 +82,7 @@ impl Engine {
         match self {
             Engine::Postgresql => "",
             Engine::Mariadb | Engine::Mysql => ", id bigint auto_increment primary key",
+            Engine::Mongodb => NO_SQL,
         }
     }
 
@@ -88,6 +97,7 @@ impl Engine {
             Engine::Mariadb | Engine::Mysql => {
                 "select case when not @@global.read_only then @@global.server_id end"
             }
+            Engine::Mongodb => NO_SQL,
         }
     }
 
@@ -96,6 +106,7 @@ impl Engine {
         match self {
             Engine::Postgresql => "select current_setting('application_name')",
             Engine::Mariadb | Engine::Mysql => "select @application",
+            Engine::Mongodb => NO_SQL,
         }
     }
 }

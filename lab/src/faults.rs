@@ -2,6 +2,7 @@
 //! target.
 
 use crate::{
+    disk::Disk,
     engine::Engine,
     links::{Flow, Link},
     process,
@@ -43,6 +44,8 @@ pub enum Fault {
     Hung,
     /// The primary's disk is full.
     DiskFull,
+    /// All writes to the primary's disk block.
+    DiskFrozen,
     /// Network a fails for all hosts.
     NetworkALost,
     /// Network b fails for all hosts.
@@ -99,7 +102,7 @@ const fn facts(
 }
 
 /// All faults in execution order.
-const FACTS: [Facts; 23] = [
+const FACTS: [Facts; 24] = [
     facts(Fault::Switchover, "switchover", Some(300), 2_000, "planned switchover"),
     facts(Fault::DatabaseKilled, "db-killed", Some(1_000), 3_000, "primary's database killed"),
     facts(Fault::HostLost, "host-lost", Some(3_000), 3_000, "primary's host loses power"),
@@ -150,8 +153,9 @@ const FACTS: [Facts; 23] = [
         "30 % of the primary's packets lost",
     ),
     facts(Fault::PowerCycle, "power-cycle", None, 3_000, "all hosts lose power and come back"),
-    // This is last, because it needs a cluster with dedicated disks.
+    // These are last, because they need a cluster with dedicated disks.
     facts(Fault::DiskFull, "disk-full", Some(1_000), 4_000, "primary's disk full"),
+    facts(Fault::DiskFrozen, "disk-frozen", Some(3_000), 4_000, "primary's disk frozen (MongoDB)"),
 ];
 
 /// The targets of the group topology, where they differ from those with standbys.
@@ -185,10 +189,33 @@ const IN_GROUPS: [InGroup; 3] = [
     },
 ];
 
+/// The write stall targets of MongoDB, where they differ. No lease has to end before a failover, and
+/// none ends when an agent stops.
+const WITH_MONGODB_MS: [(Fault, u64); 8] = [
+    (Fault::Switchover, 500),
+    (Fault::HostLost, 1_300),
+    (Fault::CutOff, 1_300),
+    (Fault::OneWayIn, 1_300),
+    (Fault::OneWayOut, 1_300),
+    (Fault::Hung, 1_300),
+    (Fault::AgentGone, 300),
+    (Fault::AgentPaused, 300),
+];
+
 impl Fault {
     /// All faults in execution order.
     pub fn all() -> impl Iterator<Item = Fault> {
         FACTS.iter().map(|facts| facts.fault)
+    }
+
+    /// Whether the fault is defined for this engine.
+    pub fn applies_to(self, engine: Engine) -> bool {
+        self != Fault::DiskFrozen || engine == Engine::Mongodb
+    }
+
+    /// Whether the members need dedicated disks.
+    pub fn needs_disks(self) -> bool {
+        matches!(self, Fault::DiskFull | Fault::DiskFrozen)
     }
 
     fn facts(self) -> &'static Facts {
@@ -210,11 +237,13 @@ impl Fault {
         IN_GROUPS.iter().find(|other| other.fault == self)
     }
 
-    /// The write stall target. `group` is the engine if the cluster uses the group topology.
-    pub fn stall_target_ms(self, group: Option<Engine>) -> Option<u64> {
-        match (group, self.in_group()) {
-            (Some(Engine::Mysql), Some(other)) => Some(other.group_replication_ms),
-            (Some(_), Some(other)) => Some(other.galera_ms),
+    /// The write stall target. `group` says whether the cluster uses the group topology.
+    pub fn stall_target_ms(self, engine: Engine, group: bool) -> Option<u64> {
+        let with_mongodb = WITH_MONGODB_MS.iter().find(|(fault, _)| *fault == self);
+        match (engine, self.in_group().filter(|_| group), with_mongodb) {
+            (Engine::Mongodb, _, Some((_, ms))) => Some(*ms),
+            (Engine::Mysql, Some(other), _) => Some(other.group_replication_ms),
+            (_, Some(other), _) => Some(other.galera_ms),
             _ => self.facts().stall_ms,
         }
     }
@@ -234,6 +263,21 @@ impl Fault {
         matches!(self, Fault::HostPaused | Fault::LinksFlapping | Fault::AgentRestarted)
     }
 
+    /// The counterpart of [`Fault::is_transient`] for MongoDB. Its primary does not depend on an
+    /// agent, but is replaced when it falls silent, without the wait for a lease.
+    pub fn spares_mongodb_primary(self) -> bool {
+        matches!(
+            self,
+            Fault::AgentRestarted
+                | Fault::AgentKilled
+                | Fault::AgentGone
+                | Fault::AgentPaused
+                | Fault::NetworkBLost
+                | Fault::StandbyLost
+                | Fault::StandbyCutOff
+        )
+    }
+
     /// The minimum duration.
     pub fn lasts(self) -> Duration {
         Duration::from_millis(self.facts().lasts_ms)
@@ -241,14 +285,18 @@ impl Fault {
 
     /// Why the fault cannot be injected in this rig, if it cannot.
     pub fn unsuitable(self, rig: &dyn Rig, primary: &str) -> Option<&'static str> {
+        let engine = rig.base().engine;
         match self {
+            _ if !self.applies_to(engine) => Some("not defined for this engine"),
+            Fault::NetworkALost if engine == Engine::Mongodb => {
+                Some("MongoDB replicates only over each member's first address")
+            }
             Fault::GuardKilled if rig.guard(primary).is_none() => Some("there is no guard"),
             Fault::GuardPaused if rig.guard(primary).is_none() => Some("there is no guard"),
             Fault::WardenKilled if rig.warden(primary).is_none() => {
                 Some("there is no guard supervisor")
             }
-            Fault::DiskFull if rig.fill_disk_possible() => None,
-            Fault::DiskFull => Some("no dedicated disks"),
+            _ if self.needs_disks() && rig.disk(primary).is_none() => Some("no dedicated disks"),
             Fault::NetworkALost | Fault::NetworkBLost if !rig.make().starts_with(sempre::MAKE) => {
                 Some("uses one network only")
             }
@@ -273,7 +321,8 @@ impl Fault {
                 both(primary, Link { sent: Flow::Lose(30), received: Flow::Lose(30) })
             }
             Fault::Hung => rig::signal_database(rig.base(), primary, Signal::STOP),
-            Fault::DiskFull => rig.fill_disk(primary),
+            Fault::DiskFull => disk(rig, primary)?.fill(),
+            Fault::DiskFrozen => disk(rig, primary)?.freeze(),
             Fault::NetworkALost => set_network(rig, Net::A, Link::CUT),
             Fault::NetworkBLost => set_network(rig, Net::B, Link::CUT),
             Fault::AgentKilled => {
@@ -337,7 +386,8 @@ impl Fault {
             | Fault::NetworkALost
             | Fault::NetworkBLost => rig.base().topology.links().restore(),
             Fault::Hung => rig::signal_database(rig.base(), primary, Signal::CONT),
-            Fault::DiskFull => rig.empty_disk(primary),
+            Fault::DiskFull => disk(rig, primary)?.empty(),
+            Fault::DiskFrozen => disk(rig, primary).map(Disk::thaw),
             // Its supervisor may have killed the guard meanwhile.
             Fault::GuardPaused => match rig.guard(primary) {
                 Some(guard) => process::signal(guard.pid, Signal::CONT),
@@ -347,6 +397,10 @@ impl Fault {
             Fault::AgentPaused => process::signal(rig.agent(primary)?.pid, Signal::CONT),
         }
     }
+}
+
+fn disk<'a>(rig: &'a dyn Rig, host: &str) -> Result<&'a Disk> {
+    rig.disk(host).context("this cluster was started without dedicated disks")
 }
 
 fn set_network(rig: &dyn Rig, net: Net, link: Link) -> Result<()> {

@@ -5,8 +5,8 @@
 //! - [`loopback`]: a namespace without a network, for third-party test suites
 //! - [`engine`], [`client`]: the database engines and their client drivers
 //! - [`load`]: the write workload; [`probe`]: the split-brain check
-//! - [`rig`]: a running cluster, implemented by [`sempre`], [`patroni`], [`galera`] and
-//!   [`group_replication`]
+//! - [`rig`]: a running cluster, implemented by [`sempre`], [`patroni`], [`galera`],
+//!   [`group_replication`] and [`mongodb`]
 //! - [`plain`]: unmanaged PostgreSQL; [`cost`]: management overhead
 //! - [`faults`]: the catalogue of faults; [`runner`]: one fault under load; [`report`]: result
 //!   tables

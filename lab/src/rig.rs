@@ -3,6 +3,7 @@
 
 use crate::{
     client::Target,
+    disk::Disk,
     engine::Engine,
     http,
     process::{self, Process},
@@ -233,6 +234,10 @@ pub trait Rig {
         let base = self.base();
         base.target((base.topology.address(host, Net::A), DATABASE_PORT).into())
     }
+    /// The application's MongoDB connection string, or that for a direct connection to `member`.
+    fn mongodb_uri(&self, _member: Option<&str>) -> Result<String> {
+        bail!("{} does not run MongoDB", self.make())
+    }
     /// Starts all processes of a host after a power loss.
     async fn start_host(&mut self, host: &str) -> Result<()>;
     /// Restarts the process that manages a host's database.
@@ -251,17 +256,9 @@ pub trait Rig {
     fn warden(&self, _host: &str) -> Option<Process> {
         None
     }
-    /// Whether the members have dedicated disks that can be filled.
-    fn fill_disk_possible(&self) -> bool {
-        false
-    }
-    /// Fills a member's disk. Fails without dedicated disks.
-    fn fill_disk(&self, _host: &str) -> Result<()> {
-        bail!("the members of {} have no dedicated disks", self.make())
-    }
-    /// Frees the space again.
-    fn empty_disk(&self, _host: &str) -> Result<()> {
-        Ok(())
+    /// The disk of a member's data, if it has a dedicated one.
+    fn disk(&self, _host: &str) -> Option<&Disk> {
+        None
     }
     /// Each member's view of the cluster; `None` for a member that does not answer.
     async fn views(&self) -> Views {

@@ -6,6 +6,7 @@ use crate::{
     engine::Engine,
     faults::Fault,
     load::{self, Load},
+    mongodb,
     probe::{self, Acceptance, Probe, Span},
     rig::{self, Rig, wait_until},
     sempre,
@@ -21,6 +22,8 @@ const WARM_ACKS: usize = 50;
 const WARM_DEADLINE: Duration = Duration::from_secs(60);
 const WRITES_DEADLINE: Duration = Duration::from_secs(120);
 const WHOLE_DEADLINE: Duration = Duration::from_secs(120);
+/// The time in which a MongoDB primary with a full or frozen disk must be replaced.
+const REPLACED_DEADLINE: Duration = Duration::from_secs(20);
 const CONVERGED_DEADLINE: Duration = Duration::from_secs(60);
 /// A stall above this multiple of the target plus [`STALL_LIMIT_EXTRA_MS`] fails the run, because a slow
 /// machine cannot explain it. A shorter overrun is reported as slow.
@@ -85,11 +88,11 @@ pub struct Run {
 }
 
 impl Run {
-    fn new(make: &'static str, fault: Fault, group: Option<Engine>, number: usize) -> Self {
+    fn new(make: &'static str, fault: Fault, aim_ms: Option<u64>, number: usize) -> Self {
         Self {
             make,
             fault,
-            aim_ms: fault.stall_target_ms(group),
+            aim_ms,
             number,
             load: None,
             fault_at_ms: 0,
@@ -133,8 +136,8 @@ impl Run {
 
 /// Runs `fault` once. Failures are recorded in the result, so that later runs can continue.
 pub async fn run(rig: &mut dyn Rig, fault: Fault, number: usize, options: Options) -> Run {
-    let mut run =
-        Run::new(rig.make(), fault, rig.base().group.then_some(rig.base().engine), number);
+    let aim_ms = fault.stall_target_ms(rig.base().engine, rig.base().group);
+    let mut run = Run::new(rig.make(), fault, aim_ms, number);
     if let Err(error) = attempt(rig, &mut run, options).await {
         run.failures.push(format!("{error:#}"));
     }
@@ -160,7 +163,11 @@ async fn attempt(rig: &mut dyn Rig, run: &mut Run, options: Options) -> Result<(
         transactions: options.transactions,
         ..load::Options::new(rig.endpoint(), &table)
     };
-    let load = Load::start(&rig.base().app, load_options).await?;
+    let is_mongodb = rig.base().engine == Engine::Mongodb;
+    let load = match is_mongodb {
+        true => Load::start_pymongo(rig.base(), &rig.mongodb_uri(None)?, &load_options)?,
+        false => Load::start(&rig.base().app, load_options).await?,
+    };
     let probe = start_probe(rig, options.acceptance);
     let outcome = under_load(rig, run, &load, (&primary, &standby)).await;
     let report = load.finish().await;
@@ -201,20 +208,29 @@ async fn attempt(rig: &mut dyn Rig, run: &mut Run, options: Options) -> Result<(
         run.failures.push(format!(
             "clients noticed a planned switchover: {errors} errors, {cut} sessions cut: {first:?}"
         ));
+    } else if is_mongodb && run.is_ours() && report.errors > 0 {
+        run.failures.push(format!("clients with retryable writes got {} errors", report.errors));
     } else if run.is_ours() && !rig.base().group {
         run.failures.extend(migration_failures(rig.base().engine, options.transactions, &report));
     }
     run.failures.extend(excessive_stall(run.aim_ms, report.stall_ms).filter(|_| run.is_ours()));
     run.load = Some(report);
     if run.passed() {
-        converged(rig, &table).await?;
+        match is_mongodb {
+            true => mongodb::converged(rig, &table, CONVERGED_DEADLINE).await?,
+            false => converged(rig, &table).await?,
+        }
         run.primary.1 = rig::wait_whole(rig, WHOLE_DEADLINE).await?;
     }
     // A group and `fast_promotion` replace a silent primary without waiting for its lease.
     let waits_for_lease = options.acceptance == Acceptance::Local;
     // A group has no lease to hold, so its primary switches over when its agent stops.
     let holds_lease = fault == Fault::AgentRestarted && !rig.base().group;
-    if run.is_ours() && fault.is_transient() && (waits_for_lease || holds_lease) {
+    let spares_primary = match is_mongodb {
+        true => fault.spares_mongodb_primary(),
+        false => fault.is_transient() && (waits_for_lease || holds_lease),
+    };
+    if run.is_ours() && spares_primary {
         let effects = side_effects(run, (database, rig::database_pid(rig.base(), &primary)));
         run.failures.extend(effects);
     }
@@ -294,7 +310,8 @@ async fn under_load(
     let injected = Instant::now();
     run.fault_at_ms = millis(injected - load.began());
     fault.inject(rig, primary, standby).await.context("could not inject the fault")?;
-    let lasted = injected + fault.lasts();
+    let replaced = replaced_if_needed(rig, fault, primary).await;
+    let lasted = Instant::now().max(injected + fault.lasts());
     // The fault is still active, unless it heals by itself.
     let gone_on = wait_until("writes resumed during the fault", WRITES_DEADLINE, async || {
         load.all_written_since(lasted)
@@ -303,7 +320,7 @@ async fn under_load(
     .with_context(|| last_error(load));
     let healed = Instant::now();
     fault.heal(rig, primary, standby).await.context("could not heal the fault")?;
-    gone_on?;
+    replaced.and(gone_on)?;
     rig::wait_whole(rig, WHOLE_DEADLINE).await.context("after the fault")?;
     run.whole_after_ms = millis(healed.elapsed());
     sleep(AFTERWARDS).await;
@@ -313,6 +330,18 @@ async fn under_load(
     })
     .await
     .with_context(|| last_error(load))
+}
+
+/// Waits for a failover that the writers would not miss. MongoDB's secondaries form a majority that
+/// acknowledges writes while the primary's disk takes none.
+async fn replaced_if_needed(rig: &dyn Rig, fault: Fault, primary: &str) -> Result<()> {
+    if rig.base().engine != Engine::Mongodb || !fault.needs_disks() {
+        return Ok(());
+    }
+    wait_until("another member is the primary", REPLACED_DEADLINE, async || {
+        rig::leader(rig).await.is_some_and(|leader| leader != primary)
+    })
+    .await
 }
 
 fn last_error(load: &Load) -> String {

@@ -5,18 +5,23 @@ use crate::{
     client::Target,
     disk::Disk,
     engine::Engine,
+    mongodb::{
+        self,
+        client::{Client, Request},
+    },
     probe::TABLE,
     process::{self, Process},
     rig::{self, Base, DATABASE_PORT, REST_PORT, ROLE, Rig},
     shell,
     topology::{APP, Net},
 };
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use async_trait::async_trait;
+use serde_json::json;
 use std::{
     collections::BTreeMap,
     fs,
-    net::Ipv4Addr,
+    net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     process::Command,
     time::Duration,
@@ -36,8 +41,8 @@ const DISK_BYTES: u64 = 4 << 30;
 /// From `init` to the first primary, and from all `run` to all streaming.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
-/// The prefix of database parameters.
-const DATABASE_SETTING: &str = "postgresql.";
+/// The prefixes of database parameters.
+const DATABASE_SETTINGS: [&str; 2] = ["postgresql.", "mongodb."];
 /// The prefix of settings for the application's router.
 const ROUTE_SETTING: &str = "route.";
 
@@ -52,8 +57,8 @@ pub struct Options {
     pub binary: PathBuf,
     /// The number of members.
     pub members: usize,
-    /// Settings: `key=value` for the policy, `postgresql.key=value` for the database, and
-    /// `route.flag=value` for `route run`.
+    /// Settings: `key=value` for the policy, `postgresql.key=value` or `mongodb.key=value` for the
+    /// database, and `route.flag=value` for `route run`.
     pub settings: Vec<String>,
     /// Give each member a small file system of its own for its data.
     pub disks: bool,
@@ -71,6 +76,7 @@ pub struct Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        self.disks.values().for_each(Disk::thaw);
         // No process may use the disks when they are unmounted.
         self.base.topology.kill_all();
         for disk in self.disks.values_mut() {
@@ -108,7 +114,9 @@ impl Cluster {
             .settings
             .iter()
             .filter(|setting| !setting.starts_with(ROUTE_SETTING))
-            .partition(|setting| setting.starts_with(DATABASE_SETTING));
+            .partition(|setting| {
+                DATABASE_SETTINGS.iter().any(|prefix| setting.starts_with(prefix))
+            });
         init.extend(policy.iter().flat_map(|s| ["--set", s.as_str()]));
         self.sempre(first, &init)?;
         self.start_agent(first).await?;
@@ -130,9 +138,40 @@ impl Cluster {
             self.start_agent(host).await?;
         }
         rig::wait_whole(self, START_DEADLINE).await?;
+        if options.engine == Engine::Mongodb {
+            return self.admit_mongodb_application(&options.settings).await;
+        }
         self.make_role(first)?;
         self.start_route(&options.settings)?;
         rig::wait_reachable(&self.base, self.endpoint(), START_DEADLINE).await
+    }
+
+    /// Creates the application's user, starts the router, and waits until the user can log in.
+    async fn admit_mongodb_application(&mut self, settings: &[String]) -> Result<()> {
+        let primary = rig::wait_whole(self, START_DEADLINE).await?;
+        let path = self.base.root.join(&primary).join("mongodb/admin.password");
+        let password = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
+        let server = mongodb::address(&self.base, &primary);
+        let admin = self.uri_with_tls(("sempre", password.trim()), server, "admin");
+        let (engine, client) = (self.base.engine, Client::start(&self.base)?);
+        let create = Request::new(engine.database(), "createUser", json!(ROLE))
+            .with(json!({"pwd": engine.password(), "roles": ["readWrite"]}));
+        client.run(&admin, &create)?;
+        self.start_route(settings)?;
+        let routed = self.mongodb_uri(None)?;
+        rig::wait_until("the application can log in through routing", START_DEADLINE, async || {
+            client.run(&routed, &Request::admin("ping")).is_ok()
+        })
+        .await
+    }
+
+    /// A MongoDB connection string that verifies the server's certificate.
+    fn uri_with_tls(&self, login: (&str, &str), server: SocketAddr, database: &str) -> String {
+        let escape = |text: &str| text.bytes().map(|b| format!("%{b:02X}")).collect::<String>();
+        let (user, password) = (login.0, escape(login.1));
+        let authority = self.base.root.join(&self.base.topology.hosts()[0]).join("tls/ca.pem");
+        let options = format!("directConnection=true&tls=true&tlsCAFile={}", authority.display());
+        format!("mongodb://{user}:{password}@{server}/{database}?{options}")
     }
 
     /// Creates the directory and the configuration of one member.
@@ -150,9 +189,15 @@ impl Cluster {
             Engine::Postgresql => "[postgres]\n",
             Engine::Mariadb => "[mariadb]\n",
             Engine::Mysql => "[mysql]\n",
+            Engine::Mongodb => "[mongodb]\n",
         };
-        if engine == Engine::Mysql {
-            config += &format!("bin_dir = \"{}\"\n", rig::mysql_bin()?.display());
+        let bin_dir = match engine {
+            Engine::Postgresql | Engine::Mariadb => None,
+            Engine::Mysql => Some(rig::mysql_bin()?),
+            Engine::Mongodb => Some(mongodb::installed::bin()?),
+        };
+        if let Some(bin_dir) = bin_dir {
+            config += &format!("bin_dir = \"{}\"\n", bin_dir.display());
         }
         if disk {
             let disk = Disk::new(&self.base.root.join(format!("{host}-disk")), DISK_BYTES)?;
@@ -223,6 +268,7 @@ impl Cluster {
                 ));
                 mariadb
             }
+            Engine::Mongodb => bail!("MongoDB has no SQL roles"),
         };
         shell::run(&mut client).context("could not create the application's role").map(drop)
     }
@@ -247,7 +293,7 @@ impl Cluster {
         command.args(["--members", &members.join(",")]);
         command.args(["--read-write", &format!("127.0.0.1:{ROUTE_PORT}")]);
         command.args(["--read-only", &format!("127.0.0.1:{}", ROUTE_PORT + 1)]);
-        if self.base.engine != Engine::Mysql {
+        if matches!(self.base.engine, Engine::Postgresql | Engine::Mariadb) {
             let password = self.base.root.join("routing.password");
             fs::write(&password, PASSWORD).context("could not write the router's password")?;
             command.args(["--auth-user", READER, "--auth-password-file"]).arg(password);
@@ -294,6 +340,12 @@ impl Rig for Cluster {
         self.base.target((Ipv4Addr::LOCALHOST, ROUTE_PORT).into())
     }
 
+    fn mongodb_uri(&self, member: Option<&str>) -> Result<String> {
+        let target = member.map_or_else(|| self.endpoint(), |host| self.direct(host));
+        let login = (target.user.as_str(), target.password.as_str());
+        Ok(self.uri_with_tls(login, target.address, target.engine.database()))
+    }
+
     async fn start_host(&mut self, host: &str) -> Result<()> {
         self.start_agent(host).await
     }
@@ -320,16 +372,8 @@ impl Rig for Cluster {
         both.iter().find(|warden| both.iter().any(|p| p.parent == warden.pid)).cloned()
     }
 
-    fn fill_disk_possible(&self) -> bool {
-        !self.disks.is_empty()
-    }
-
-    fn fill_disk(&self, host: &str) -> Result<()> {
-        self.disks.get(host).context("this cluster was started without disks")?.fill()
-    }
-
-    fn empty_disk(&self, host: &str) -> Result<()> {
-        self.disks.get(host).context("this cluster was started without disks")?.empty()
+    fn disk(&self, host: &str) -> Option<&Disk> {
+        self.disks.get(host)
     }
 
     fn status(&self) -> String {

@@ -222,6 +222,8 @@ pub(crate) fn leftover(name: &str) -> bool {
 
 /// Removes the namespaces and disks of killed labs.
 fn sweep() {
+    // The disks come first, because a process cannot exit while it waits for a frozen one.
+    crate::disk::sweep();
     let Ok(entries) = fs::read_dir(NAMESPACES) else { return };
     for entry in entries.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -230,5 +232,4 @@ fn sweep() {
             let _ = ip(&format!("netns del {name}"));
         }
     }
-    crate::disk::sweep();
 }

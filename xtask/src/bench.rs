@@ -1,21 +1,22 @@
 //! `cargo xtask bench`: runs the same faults under the same load against sempre and a comparison
-//! product (Patroni, Galera or Group Replication).
+//! product (Patroni, Galera, Group Replication or plain MongoDB).
 
 use crate::{
     lab::{self, Start, Topology},
-    overhead,
+    mongodb, overhead,
 };
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use sempre_lab::{
     engine::Engine,
     faults::Fault,
+    mongodb::replica_set,
     patroni::Profile,
     probe::Acceptance,
     report,
     runner::{self, Run},
     scope,
 };
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 /// The faults that all products support.
 const FAULTS: [Fault; 5] =
@@ -27,7 +28,8 @@ const NOT_IN_GROUPS: [&str; 4] = ["durability", "strict", "fast_promotion", "on_
 #[derive(clap::Args)]
 pub struct Arguments {
     /// Engine: `postgresql` (compared with Patroni), `mariadb` (with Galera) or `mysql` (with Group
-    /// Replication). The last two run both with standbys and as a group
+    /// Replication). The last two run both with standbys and as a group. `mongodb` is compared
+    /// with a plain replica set, with default and with tuned settings
     #[arg(long, default_value = "postgresql")]
     engine: Engine,
     /// A fault by name; may be repeated
@@ -54,8 +56,9 @@ pub struct Arguments {
     /// Measure the resource use of an idle cluster instead of injecting faults
     #[arg(long)]
     idle: bool,
-    /// Compare commits per second with plain PostgreSQL instead of injecting faults
-    #[arg(long, conflicts_with_all = ["idle", "engine"])]
+    /// Compare commits per second with plain PostgreSQL instead of injecting faults. With MongoDB,
+    /// measure only the command rate of routing and the memory of a member
+    #[arg(long, conflicts_with = "idle")]
     throughput: bool,
     /// Print one JSON line per run instead of the tables
     #[arg(long)]
@@ -63,22 +66,38 @@ pub struct Arguments {
 }
 
 pub fn main(arguments: &Arguments) -> Result<bool> {
-    let faults =
-        if arguments.faults.is_empty() { FAULTS.to_vec() } else { lab::parse(&arguments.faults)? };
+    let is_mongodb = arguments.engine == Engine::Mongodb;
+    ensure!(
+        !arguments.throughput || is_mongodb || arguments.engine == Engine::Postgresql,
+        "--throughput is available for PostgreSQL and MongoDB only"
+    );
+    let faults = match arguments.faults.as_slice() {
+        [] if is_mongodb => mongodb::FAULTS.to_vec(),
+        [] => FAULTS.to_vec(),
+        names => lab::parse(names, arguments.engine)?,
+    };
     let makes = makes(arguments)?;
     if arguments.idle {
         let starts: Vec<Start> = makes.into_iter().map(|(start, _)| start).collect();
         return overhead::idle(&starts, arguments.json);
     }
+    let sempre = makes.iter().map(|(start, _)| start).find(|s| matches!(s, Start::Sempre(_)));
+    if arguments.throughput && is_mongodb {
+        let sempre = sempre.context("--throughput measures sempre, which --only leaves out")?;
+        return mongodb::overhead(sempre, arguments.runs, arguments.json).map(|()| true);
+    }
     if arguments.throughput {
         let starts: Vec<Start> = makes.into_iter().map(|(start, _)| start).collect();
         return overhead::throughput(&starts, arguments.runs, arguments.json);
     }
-    let runs = scope::run(all(&makes, &faults, arguments.runs))?;
+    let rest = if is_mongodb { mongodb::REST } else { Duration::ZERO };
+    let runs = scope::run(all(&makes, &faults, arguments.runs, rest))?;
     if arguments.json {
         for run in &runs {
             println!("{}", serde_json::to_string(run)?);
         }
+    } else if is_mongodb {
+        println!("{}\n{}", report::table(&runs), mongodb::ratios(&runs));
     } else {
         println!("{}", report::table(&runs));
         let ours = runs.iter().filter(|run| run.is_ours()).map(|run| run.make);
@@ -88,6 +107,9 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
                 println!("{}", report::ratios(&runs, ours, theirs));
             }
         }
+    }
+    if let Some(sempre) = sempre.filter(|_| is_mongodb && arguments.faults.is_empty()) {
+        mongodb::overhead(sempre, arguments.runs, arguments.json)?;
     }
     // Failures of a comparison product do not fail the command.
     Ok(runs.iter().filter(|run| run.is_ours()).all(Run::passed))
@@ -99,7 +121,7 @@ fn makes(arguments: &Arguments) -> Result<Vec<(Start, Acceptance)>> {
     let mut makes = Vec::new();
     let wanted = |make| arguments.only.is_none_or(|only| only == make);
     let topologies = match engine {
-        Engine::Postgresql => &[Topology::Standbys][..],
+        Engine::Postgresql | Engine::Mongodb => &[Topology::Standbys][..],
         Engine::Mariadb | Engine::Mysql => &[Topology::Standbys, Topology::Group],
     };
     for topology in topologies.iter().filter(|_| wanted(lab::Make::Sempre)) {
@@ -111,7 +133,7 @@ fn makes(arguments: &Arguments) -> Result<Vec<(Start, Acceptance)>> {
         }
         let (binary, settings) = (arguments.binary.clone(), &arguments.settings);
         let start = lab::sempre(engine, *topology, binary, settings, 3)?;
-        makes.push((start, lab::acceptance(*topology, settings)));
+        makes.push((start, lab::acceptance(engine, *topology, settings)));
     }
     match engine {
         Engine::Postgresql if wanted(lab::Make::Patroni) => {
@@ -125,6 +147,15 @@ fn makes(arguments: &Arguments) -> Result<Vec<(Start, Acceptance)>> {
         Engine::Mysql if wanted(lab::Make::GroupReplication) => {
             makes.push((lab::group_replication()?, Acceptance::Anywhere));
         }
+        Engine::Mongodb => {
+            let plain = [
+                (lab::Make::Mongodb, replica_set::Profile::Default),
+                (lab::Make::MongodbTuned, replica_set::Profile::Tuned),
+            ];
+            for (_, profile) in plain.into_iter().filter(|(make, _)| wanted(*make)) {
+                makes.push((lab::mongodb(profile)?, Acceptance::Anywhere));
+            }
+        }
         _ => {}
     }
     Ok(makes)
@@ -136,8 +167,13 @@ fn not_in_groups(setting: &str) -> bool {
 }
 
 /// In each round, a new cluster of each product runs all faults. The products alternate, so that a
-/// drift in the machine's speed affects all alike.
-async fn all(makes: &[(Start, Acceptance)], faults: &[Fault], rounds: usize) -> Result<Vec<Run>> {
+/// drift in the machine's speed affects all alike. Each fault follows a pause of `rest`.
+async fn all(
+    makes: &[(Start, Acceptance)],
+    faults: &[Fault],
+    rounds: usize,
+    rest: Duration,
+) -> Result<Vec<Run>> {
     let mut runs = Vec::new();
     for _ in 0..rounds {
         for (start, acceptance) in makes {
@@ -147,6 +183,7 @@ async fn all(makes: &[(Start, Acceptance)], faults: &[Fault], rounds: usize) -> 
                     Some(rig) => rig,
                     None => cluster.insert(start.start(false).await?),
                 };
+                tokio::time::sleep(rest).await;
                 let options = runner::Options::new(*acceptance);
                 let run = runner::run(rig.as_mut(), *fault, runs.len() + 1, options).await;
                 eprintln!("{}", report::line(&run));

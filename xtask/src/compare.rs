@@ -52,7 +52,7 @@ impl Verdict {
 pub fn main(Arguments { baseline, lab }: &Arguments) -> Result<bool> {
     ensure!(lab.make == Make::Sempre, "`compare` takes no --make; `cargo xtask bench` runs peers");
     ensure!(baseline.is_file(), "there is no binary at {}", baseline.display());
-    let mut faults = lab::parse(&lab.faults)?;
+    let mut faults = lab::parse(&lab.faults, lab.engine)?;
     if lab.faults.iter().any(|name| name == "all") {
         // Older binaries fail over on these.
         faults.retain(|fault| !fault.is_transient());

@@ -8,6 +8,10 @@ use sempre_lab::{
     faults::Fault,
     galera::Galera,
     group_replication::GroupReplication,
+    mongodb::{
+        installed,
+        replica_set::{self, ReplicaSet},
+    },
     patroni::{self, Patroni, Profile},
     probe::Acceptance,
     report,
@@ -29,8 +33,8 @@ pub struct Arguments {
     /// Number of runs per fault
     #[arg(long, default_value_t = 1)]
     pub runs: usize,
-    /// A setting: key=value for the policy, postgresql.key=value for the database, route.flag=value
-    /// for the application's router
+    /// A setting: key=value for the policy, postgresql.key=value or mongodb.key=value for the
+    /// database, route.flag=value for the application's router
     #[arg(long = "set")]
     pub settings: Vec<String>,
     /// Number of members
@@ -58,7 +62,7 @@ pub struct Arguments {
     /// Use this sempre binary instead of building one
     #[arg(long)]
     pub binary: Option<PathBuf>,
-    /// Engine: `postgresql`, `mariadb` or `mysql`
+    /// Engine: `postgresql`, `mariadb`, `mysql` or `mongodb`
     #[arg(long, default_value = "postgresql")]
     pub engine: Engine,
     /// Replication topology
@@ -89,12 +93,16 @@ pub enum Make {
     Galera,
     /// MySQL Group Replication with its defaults, and MySQL Router.
     GroupReplication,
+    /// A MongoDB replica set and its driver, both with their defaults.
+    Mongodb,
+    /// A MongoDB replica set and its driver, both with short timeouts.
+    MongodbTuned,
 }
 
 /// Parses the fault names of the command line.
-pub fn parse(names: &[String]) -> Result<Vec<Fault>> {
+pub fn parse(names: &[String], engine: Engine) -> Result<Vec<Fault>> {
     if names.iter().any(|name| name == "all") {
-        return Ok(Fault::all().collect());
+        return Ok(Fault::all().filter(|fault| fault.applies_to(engine)).collect());
     }
     names.iter().map(|name| name.parse().map_err(anyhow::Error::msg)).collect()
 }
@@ -106,6 +114,7 @@ pub enum Start {
     Galera,
     /// With this MySQL Router binary.
     GroupReplication(PathBuf),
+    Mongodb(replica_set::Profile),
 }
 
 impl Start {
@@ -121,6 +130,7 @@ impl Start {
             Start::GroupReplication(router) => {
                 Box::new(GroupReplication::start(router.clone()).await?)
             }
+            Start::Mongodb(profile) => Box::new(ReplicaSet::start(*profile).await?),
         })
     }
 }
@@ -133,6 +143,9 @@ pub fn sempre(
     settings: &[String],
     members: usize,
 ) -> Result<Start> {
+    if engine == Engine::Mongodb {
+        install_mongodb()?;
+    }
     let binary = match binary {
         Some(given) => given,
         None => project::build_sempre()?,
@@ -152,6 +165,23 @@ fn install_peers() -> Result<PathBuf> {
     install("peers.sh", &[])
 }
 
+/// Installs MongoDB and PyMongo if they are missing.
+fn install_mongodb() -> Result<()> {
+    if installed::bin().is_err() {
+        install("mongodb.sh", &[])?;
+    }
+    if installed::python().is_err() {
+        install("drivers.sh", &[])?;
+    }
+    installed::bin().and(installed::python()).map(drop)
+}
+
+/// The recipe for MongoDB without sempre, which is installed if it is missing.
+pub fn mongodb(profile: replica_set::Profile) -> Result<Start> {
+    install_mongodb()?;
+    Ok(Start::Mongodb(profile))
+}
+
 /// Runs an installation script, and returns the path that it prints.
 fn install(script: &str, arguments: &[&str]) -> Result<PathBuf> {
     let said = std::process::Command::new(project::root().join("scripts").join(script))
@@ -160,7 +190,7 @@ fn install(script: &str, arguments: &[&str]) -> Result<PathBuf> {
         .output()
         .with_context(|| format!("could not start scripts/{script}"))?;
     if !said.status.success() {
-        bail!("scripts/{script} could not install the comparison software");
+        bail!("scripts/{script} could not install the required software");
     }
     Ok(PathBuf::from(String::from_utf8_lossy(&said.stdout).trim()))
 }
@@ -198,7 +228,10 @@ pub fn patroni(profile: Profile, synchronous: bool) -> Result<Start> {
 }
 
 /// The probe's definition of an accepted write under these settings.
-pub fn acceptance(topology: Topology, settings: &[String]) -> Acceptance {
+pub fn acceptance(engine: Engine, topology: Topology, settings: &[String]) -> Acceptance {
+    if engine == Engine::Mongodb {
+        return Acceptance::Anywhere;
+    }
     if topology == Topology::Group {
         return Acceptance::Group;
     }
@@ -208,16 +241,17 @@ pub fn acceptance(topology: Topology, settings: &[String]) -> Acceptance {
 
 pub fn main(arguments: &Arguments) -> Result<bool> {
     if arguments.faults.iter().any(|name| name == "list") {
-        for fault in Fault::all() {
-            let group = (arguments.topology == Topology::Group).then_some(arguments.engine);
-            let aim = fault.stall_target_ms(group).map_or("-".into(), |ms| format!("{ms} ms"));
-            let why = group.and_then(|_| fault.why_other_in_group());
+        let (engine, group) = (arguments.engine, arguments.topology == Topology::Group);
+        for fault in Fault::all().filter(|fault| fault.applies_to(engine)) {
+            let aim =
+                fault.stall_target_ms(engine, group).map_or("-".into(), |ms| format!("{ms} ms"));
+            let why = fault.why_other_in_group().filter(|_| group);
             let why = why.map(|why| format!(" ({why})")).unwrap_or_default();
             println!("{:16} {aim:>9}  {}{why}", fault.name(), fault.what());
         }
         return Ok(true);
     }
-    let faults = parse(&arguments.faults)?;
+    let faults = parse(&arguments.faults, arguments.engine)?;
     let start = match arguments.make {
         Make::Sempre => sempre(
             arguments.engine,
@@ -229,6 +263,8 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
         Make::Galera => galera()?,
         Make::GroupReplication => group_replication()?,
         Make::Patroni => patroni(Profile::Tuned, true)?,
+        Make::Mongodb => mongodb(replica_set::Profile::Default)?,
+        Make::MongodbTuned => mongodb(replica_set::Profile::Tuned)?,
     };
     let runs = scope::run(all(arguments, &start, &faults))?;
     if arguments.json {
@@ -251,8 +287,11 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
 pub async fn all(arguments: &Arguments, start: &Start, faults: &[Fault]) -> Result<Vec<Run>> {
     let options = runner::Options {
         acceptance: match arguments.make {
-            Make::Galera | Make::GroupReplication => Acceptance::Anywhere,
-            _ => acceptance(arguments.topology, &arguments.settings),
+            Make::Sempre => acceptance(arguments.engine, arguments.topology, &arguments.settings),
+            Make::Patroni => {
+                acceptance(Engine::Postgresql, arguments.topology, &arguments.settings)
+            }
+            _ => Acceptance::Anywhere,
         },
         writers: arguments.writers,
         period: Duration::from_millis(arguments.period_ms),
@@ -264,10 +303,10 @@ pub async fn all(arguments: &Arguments, start: &Start, faults: &[Fault]) -> Resu
     let mut cluster: Option<Box<dyn Rig>> = None;
     let times = faults.iter().flat_map(|fault| (0..arguments.runs).map(move |_| *fault));
     for (index, fault) in times.enumerate() {
-        let disks = fault == Fault::DiskFull;
+        let disks = fault.needs_disks();
         // The guard's supervisor returns only with a new guard.
         let no_warden = fault == Fault::WardenKilled && index % arguments.runs > 0;
-        if no_warden || disks && cluster.as_ref().is_some_and(|rig| !rig.fill_disk_possible()) {
+        if no_warden || disks && cluster.as_ref().is_some_and(|rig| rig.disk("h1").is_none()) {
             cluster = None;
         }
         let rig = match &mut cluster {
@@ -317,6 +356,8 @@ fn replay(arguments: &Arguments, fault: Fault) -> String {
         Make::Patroni => command += " --make patroni",
         Make::Galera => command += " --make galera",
         Make::GroupReplication => command += " --make group-replication",
+        Make::Mongodb => command += " --make mongodb",
+        Make::MongodbTuned => command += " --make mongodb-tuned",
     }
     if let Some(binary) = &arguments.binary {
         command += &format!(" --binary {}", binary.display());

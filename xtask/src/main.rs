@@ -7,6 +7,7 @@ mod compare;
 mod conformance;
 mod fuzz;
 mod lab;
+mod mongodb;
 mod needs;
 mod nextest;
 mod overhead;
@@ -37,7 +38,7 @@ enum Task {
     Lab(lab::Arguments),
     /// Compare the write stalls of two sempre binaries under the lab's faults (needs root)
     Compare(compare::Arguments),
-    /// Compare failover with Patroni, Galera or Group Replication (needs root)
+    /// Compare failover with Patroni, Galera, Group Replication or plain MongoDB (needs root)
     Bench(bench::Arguments),
     /// Compare the router's overhead with PgBouncer and HAProxy (needs root)
     Proxies(proxies::Arguments),

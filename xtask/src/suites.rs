@@ -14,8 +14,10 @@ use crate::{
 };
 use anyhow::{Result, anyhow, ensure};
 use comfy_table::{Table, presets};
+use sempre_lab::mongodb::installed;
 use std::{
     env,
+    path::PathBuf,
     process::Command,
     thread,
     time::{Duration, Instant},
@@ -29,6 +31,17 @@ const MAIN_FAULTS: &str = "switchover db-killed host-lost cut-off hung network-a
 /// The faults that MariaDB and MySQL handle differently from PostgreSQL.
 const ENGINE_FAULTS: &str =
     "switchover db-killed host-lost agent-paused host-paused agent-restarted";
+/// The faults that `make test` runs with MongoDB.
+const MONGODB_FAULTS: &str = "switchover db-killed cut-off hung";
+
+/// The scripts that shellcheck checks.
+const SHELL_SCRIPTS: [&str; 2] = ["scripts/mongodb.sh", "scripts/linters.sh"];
+/// The Python programs that ruff and mypy check.
+const PYTHON_PROGRAMS: [&str; 1] = ["lab/src/mongodb/client.py"];
+/// The Python tests, which only ruff checks.
+const PYTHON_TESTS: [&str; 1] = ["crates/cli/tests/mongodb/client.py"];
+/// Where `scripts/linters.sh` puts ruff and mypy, unless `SEMPRE_LINTERS` is set.
+const LINTERS: &str = "/var/tmp/sempre-linters";
 
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -107,6 +120,9 @@ fn server_suites(arguments: &Arguments, machine: &Machine, ignored: &[Ignored]) 
     let mut suites = vec![
         Suite::nextest(tier, nextest::command(tier, machine, ignored, "all()")),
         lab("faults", "postgresql", if arguments.full { "all" } else { MAIN_FAULTS }),
+        lab("faults with MongoDB", "mongodb", if arguments.full { "all" } else { MONGODB_FAULTS })
+            .needs(machine.mongodb_bin.is_some(), "MongoDB is not installed")
+            .needs(machine.pymongo_python.is_some(), "PyMongo is not installed"),
     ];
     if arguments.full {
         let mariadb = succeeds(Command::new("mariadb-backup").arg("--version"));
@@ -138,6 +154,8 @@ fn computing_suites(arguments: &Arguments) -> Vec<Suite> {
     let mut suites = vec![
         Suite::new("format", Count::Whole, format),
         Suite::new("lints", Count::Whole, lints),
+        shell_lints(),
+        python_lints(),
         Suite::new("dependencies", Count::Whole, [deny])
             .needs(succeeds(&mut command("deny --version")), "cargo-deny is not installed"),
         Suite::new("simulation tests", libtest, [sim_tests]),
@@ -167,6 +185,30 @@ fn computing_suites(arguments: &Arguments) -> Vec<Suite> {
     suites
 }
 
+fn shell_lints() -> Suite {
+    let mut shellcheck = Command::new("shellcheck");
+    shellcheck.args(SHELL_SCRIPTS).current_dir(project::root());
+    Suite::new("shell lints", Count::Whole, [shellcheck])
+        .needs(succeeds(Command::new("shellcheck").arg("--version")), "shellcheck is not installed")
+}
+
+fn python_lints() -> Suite {
+    let linters = PathBuf::from(env::var_os("SEMPRE_LINTERS").unwrap_or_else(|| LINTERS.into()));
+    let [mut ruff, mut mypy] = ["ruff", "mypy"].map(|name| {
+        let mut command = Command::new(linters.join("bin").join(name));
+        command.current_dir(project::root());
+        command
+    });
+    ruff.args(["check", "--no-cache"]).args(PYTHON_PROGRAMS).args(PYTHON_TESTS);
+    mypy.arg("--strict").arg("--cache-dir").arg(project::target_dir().join("mypy"));
+    // mypy reads PyMongo's types from the environment of this interpreter.
+    let python = installed::python().ok();
+    mypy.arg("--python-executable").args(&python).args(PYTHON_PROGRAMS);
+    Suite::new("Python lints", Count::Whole, [ruff, mypy])
+        .needs(linters.join("ready").exists(), "ruff and mypy are not installed")
+        .needs(python.is_some(), "PyMongo is not installed")
+}
+
 /// Runs each fuzz target for its default time. Each target counts as one test.
 fn fuzzing() -> Suite {
     let xtask = env::current_exe().unwrap_or_else(|_| project::target_dir().join("debug/xtask"));
@@ -182,7 +224,8 @@ fn lab(name: &'static str, engine: &str, faults: &str, runs: usize, is_root: boo
     let xtask = built.join("xtask");
     let mut run = if is_root { Command::new(&xtask) } else { Command::new("sudo") };
     if !is_root {
-        run.args(["--non-interactive", "--preserve-env=SEMPRE_PG_BIN,SEMPRE_MYSQL_BIN"]).arg(xtask);
+        let kept = "SEMPRE_PG_BIN,SEMPRE_MYSQL_BIN,SEMPRE_MONGODB_BIN,SEMPRE_PYMONGO_PYTHON,SEMPRE_DRIVERS";
+        run.args(["--non-interactive", &format!("--preserve-env={kept}")]).arg(xtask);
     }
     run.args(["lab", "--engine", engine, "--runs", &runs.to_string()]);
     run.args(faults.split_whitespace().flat_map(|fault| ["--fault", fault]));
@@ -334,7 +377,7 @@ mod tests {
 
     #[test]
     fn listed_faults_exist() {
-        for name in MAIN_FAULTS.split_whitespace().chain(ENGINE_FAULTS.split_whitespace()) {
+        for name in [MAIN_FAULTS, ENGINE_FAULTS, MONGODB_FAULTS].join(" ").split_whitespace() {
             name.parse::<Fault>().unwrap();
         }
     }

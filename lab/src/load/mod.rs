@@ -5,6 +5,8 @@
 //! an error that leaves the session usable, they roll back and insert the *same* row again. A
 //! commit that succeeded despite an error then shows as a duplicate.
 
+mod pymongo;
+
 use crate::{
     client::{self, CONNECT_TIMEOUT, OUTCOME_UNKNOWN, Session, TRY_AGAIN, Target, one_line},
     station::{Station, Task},
