@@ -2,4 +2,5 @@
 
 mod checkers;
 mod disk;
+mod mongodb;
 mod network;
