@@ -480,7 +480,9 @@ fn target_rejection(view: &LeaderView, primary: &Database, member: &Member) -> O
     if view.record.is_replica_set() {
         let is_stale = view.database(name).is_some_and(|database| database.replay.is_stale());
         let lags = is_stale.then(|| format!("{name} is more than 10 s behind"));
-        if let Some(why) = replica_set::rejection(view, name).or(lags) {
+        let is_discarded = view.record.reinits.contains_key(name);
+        let reinit = is_discarded.then(|| format!("{name} is about to be reinitialized"));
+        if let Some(why) = replica_set::rejection(view, name).or(lags).or(reinit) {
             return Some(why);
         }
     }

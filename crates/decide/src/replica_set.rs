@@ -67,7 +67,7 @@ fn heard_primaries<'a>(view: &'a LeaderView) -> impl Iterator<Item = &'a SetMemb
 }
 
 /// The winner of the latest election that this agent knows of.
-fn last_elected<'a>(view: &'a LeaderView) -> Option<(&'a MemberId, Generation)> {
+pub fn last_elected<'a>(view: &'a LeaderView) -> Option<(&'a MemberId, Generation)> {
     let record = view.record;
     let stored = record.last_serving().map(|member| (member, record.generation.0));
     let reported = record.members.keys().filter_map(|member| {
@@ -140,7 +140,7 @@ pub fn judge<'a>(view: &'a LeaderView) -> Verdict<'a> {
         (ProcessState::Hung, _) => serving(),
         (ProcessState::Running, _) if state != Some((ServerState::Primary, term.0)) => {
             // The heartbeats of the databases can overtake those of the agents.
-            match is_heard && state.is_some_and(|(_, own)| own < term.0) {
+            match is_heard && u64::from(database.timeline.0) < term.0 {
                 true => Verdict::Unknown,
                 false => failed(Cause::Election, "the database has stepped down"),
             }

@@ -106,11 +106,14 @@ async fn check(config: &Config, own: &Settings) -> Result<Option<String>> {
 pub async fn preview(config: &Config) -> Result<Vec<String>> {
     let program = Installation::find(config)?.program;
     let own = settings::read_file(&program, config.mongodb.config_file.as_deref()).await?;
+    let set_name = check(config, &own).await?;
     if !data_dir::has_database(&MemberDir::new(config).data()) {
         return Ok(Vec::new());
     }
-    let kind = match check(config, &own).await? {
-        Some(name) => format!("it stays in the replica set {name}; join its other servers next"),
+    let kind = match set_name {
+        Some(name) => format!(
+            "it stays in the replica set {name}; join its other servers next, with the tag never_primary or no_sync where they have no priority or no vote"
+        ),
         None => "it becomes the first member of a replica set".into(),
     };
     Ok(vec![kind, "authentication is on: existing users stay, and clients must log in".into()])

@@ -24,7 +24,6 @@ const AUTHENTICATION_FAILED: i64 = 18;
 /// The state of the audit.
 pub struct Auditor {
     server: Arc<Server>,
-    connection: Option<Connection>,
     /// The administrator's stored credentials, when they last matched the cluster's password.
     verified: Option<Document>,
 }
@@ -63,19 +62,16 @@ pub async fn create_admin(server: &Server, connection: &mut Connection) -> Resul
 #[async_trait]
 impl sempre_engine::Auditor for Auditor {
     async fn audit(&mut self) -> Result<Audit> {
-        let mut connection = match self.connection.take() {
-            Some(connection) => connection,
-            None => self.server.session().await?,
-        };
+        let mut connection = self.server.spare_session().await?;
         let audit = self.check(&mut connection).await?;
-        self.connection = Some(connection);
+        self.server.keep(connection);
         Ok(audit)
     }
 }
 
 impl Auditor {
     pub fn new(server: Arc<Server>) -> Self {
-        Self { server, connection: None, verified: None }
+        Self { server, verified: None }
     }
 
     async fn check(&mut self, connection: &mut Connection) -> Result<Audit> {

@@ -54,8 +54,10 @@ impl Driver for MongoDriver {
         Policy { hang_ms: HANG_MS, ..Policy::default() }
     }
 
+    /// A name without a section is a server parameter.
     fn parameter_name(&self, name: &str) -> String {
-        name.trim().to_owned()
+        let section = if name.contains('.') { "" } else { settings::SET_PARAMETER };
+        format!("{section}{}", name.trim())
     }
 
     fn stored_parameter(&self, name: &str, value: &str) -> Result<StoredParameter, String> {

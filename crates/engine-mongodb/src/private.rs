@@ -40,7 +40,9 @@ impl Private {
             ("setParameter.ttlMonitorEnabled", "false"),
             ("setParameter.disableLogicalSessionCacheRefresh", "true"),
         ]));
-        server.create_dir()?;
+        if !server.is_running() {
+            server.write_certificate()?;
+        }
         write_json(&file, &settings::document(&settings)?)?;
         let output = File::create(&log)?;
         let mut command = Command::new(&server.installation.program);

@@ -9,18 +9,18 @@ use crate::{
 };
 use anyhow::{Context, Result};
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
+use bson::doc;
 use sempre_engine::{Host, LOG_LINES};
 use sempre_member::{
     MemberDir,
     member_dir::{read_json, write_file},
 };
+use sempre_net::{Authority, Identity, MEMBER_LIFETIME};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::{
     collections::BTreeMap,
-    fs,
     ops::Deref,
-    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::SystemTime,
@@ -34,6 +34,8 @@ pub const ADMIN: &str = "sempre";
 pub const PASSWORD_FILE: &str = "admin.password";
 /// The file with the settings of the running server.
 pub const RUNNING_FILE: &str = "running.json";
+/// The directory of the server's certificate.
+const TLS_DIR: &str = "tls";
 /// How much of the log is searched for the cause of an exit, bytes.
 const LOG_TAIL_BYTES: u64 = 256 << 10;
 /// The longest excerpt of one log entry, in characters.
@@ -53,6 +55,8 @@ pub struct Server {
 #[derive(Default)]
 pub struct Memory {
     keys: KeyCache,
+    /// An idle session, and the process ID of its server.
+    spare: Option<(i32, Connection)>,
     /// When the last connection probe began, ms.
     pub probed_at: u64,
     /// Why the server does not start with the cluster's parameters, and those parameters.
@@ -103,10 +107,6 @@ impl Server {
         own_dir(&self.dir).join(name)
     }
 
-    pub fn create_dir(&self) -> Result<()> {
-        Ok(fs::DirBuilder::new().recursive(true).mode(0o700).create(own_dir(&self.dir))?)
-    }
-
     /// The ID of the cluster. It is known before the cluster state has arrived.
     pub fn cluster_id(&self) -> Result<String> {
         Ok(self.dir.identity()?.context("the member is not initialized")?.cluster_id)
@@ -130,7 +130,7 @@ impl Server {
             data_dir: &self.dir.data(),
             socket: &socket(&self.dir),
             key_file: &self.file("keyfile"),
-            tls_dir: &self.dir.tls(),
+            tls_dir: &self.file(TLS_DIR),
             addresses: self.listen_addresses(),
             port: self.config.ports.database,
             set_name: marker.as_ref().map_or("", |marker| &marker.set_name),
@@ -144,10 +144,26 @@ impl Server {
         read_json(&self.file(RUNNING_FILE)).ok().flatten().unwrap_or_default()
     }
 
-    /// Writes the key file and the administrator's password. The key of an adopted set stays valid,
-    /// because servers that are not adopted yet know no other.
+    /// Issues the server's certificate. It names every member, because TLS passes through the
+    /// router of whichever member a client has reached.
+    pub fn write_certificate(&self) -> Result<()> {
+        let record = self.record();
+        let cluster = record.cluster.as_ref().context("the cluster is not initialized")?;
+        let authority = Authority::from_pem(&cluster.ca_certificate, &cluster.ca_key)?;
+        let members = record.members.values().flat_map(|member| &member.paths);
+        let mut names: Vec<_> = members.map(|path| path.host.clone()).collect();
+        names.extend(self.config.addresses.iter().cloned());
+        names.extend(["localhost", "127.0.0.1", "::1"].map(String::from));
+        names.sort();
+        names.dedup();
+        let identity = Identity::issue_for(&authority, &self.config.name, &names, MEMBER_LIFETIME)?;
+        Ok(identity.save(&self.file(TLS_DIR))?)
+    }
+
+    /// Writes the certificate, the key file and the administrator's password. The key of an
+    /// adopted set stays valid, because servers that are not adopted yet know no other.
     pub fn write_secrets(&self, own: &Settings) -> Result<()> {
-        self.create_dir()?;
+        self.write_certificate()?;
         let mut keys = format!("- {}\n", self.key()?);
         if let Some(file) = own.get(settings::KEY_FILE).and_then(Value::as_str) {
             let text = sempre_fs_util::read_input(file.as_ref());
@@ -178,6 +194,28 @@ impl Server {
                 Ok(Connection::over(connector.connect("localhost".try_into()?, stream).await?))
             }
         }
+    }
+
+    fn pid(&self) -> Option<i32> {
+        self.guard.status().borrow().postmaster.as_ref().map(|process| process.pid)
+    }
+
+    /// Takes the idle session, or opens one. A failover should not wait for a login.
+    pub async fn spare_session(&self) -> Result<Connection> {
+        let pid = self.pid();
+        let spare = self.memory().spare.take().filter(|(of, _)| Some(*of) == pid);
+        if let Some((_, mut connection)) = spare
+            && connection.admin(doc! { "ping": 1 }).await.is_ok()
+        {
+            return Ok(connection);
+        }
+        self.session().await
+    }
+
+    /// Keeps a session for the next call of [`Self::spare_session`].
+    pub fn keep(&self, connection: Connection) {
+        let pid = self.pid();
+        self.memory().spare = pid.map(|pid| (pid, connection));
     }
 
     /// Connects with all privileges.

@@ -144,6 +144,8 @@ impl MongoJob {
         // An interrupted switchover may have left it off.
         connection.admin(doc! { "setParameter": 1, "enableElectionHandoff": true }).await?;
         if running.get(TLS_MODE).is_some_and(|mode| mode != "disabled") {
+            // The renewal of the member's own certificate also leads here.
+            server.write_certificate()?;
             connection.admin(doc! { "rotateCertificates": 1 }).await?;
         }
         Ok(Outcome {

@@ -66,8 +66,9 @@ impl MongoJob {
     }
 
     /// The outcome of a step after which the rules need the server's new state.
-    async fn observed(&self, connection: &mut Connection, propose: Vec<Change>) -> Result<Outcome> {
-        let observed = Some(observe(&self.server, connection).await?);
+    async fn observed(&self, mut connection: Connection, propose: Vec<Change>) -> Result<Outcome> {
+        let observed = Some(observe(&self.server, &mut connection).await?);
+        self.server.keep(connection);
         Ok(Outcome { observed, propose, ..Outcome::default() })
     }
 
@@ -84,16 +85,16 @@ impl MongoJob {
             Ok(_) | Err(sempre_guard::GuardError::NoAnswer { .. }) => None,
             Err(error) => Some(error.to_string()),
         };
-        let mut connection = self.server.session().await?;
+        let mut connection = self.server.spare_session().await?;
         // This also fails the requests that still wait for a connection.
         for _ in 0..HEARTBEAT_ATTEMPTS {
             connection.admin(doc! { "dropConnections": 1, "hostAndPort": hosts }).await?;
         }
-        self.observed(&mut connection, Vec::new()).await
+        self.observed(connection, Vec::new()).await
     }
 
     async fn step_up(&self) -> Result<Outcome> {
-        let mut connection = self.server.session().await?;
+        let mut connection = self.server.spare_session().await?;
         let elected = async {
             // The dry run keeps a candidate that cannot win from raising the term.
             connection.admin(doc! { "replSetStepUp": 1, "skipDryRun": false }).await?;
@@ -115,7 +116,7 @@ impl MongoJob {
         let record = &self.context.record;
         let target = record.member(to).with_context(|| format!("{to} is not a member"))?;
         let limit = Duration::from_millis(record.policy.drain_timeout_ms);
-        let mut connection = self.server.session().await?;
+        let mut connection = self.server.spare_session().await?;
         let drained = async {
             while !self.context.routers_acknowledged() {
                 sleep(POLL).await;
@@ -153,31 +154,30 @@ impl MongoJob {
                 vec![Change::AbortHandOver { expect: record.generation, why }]
             }
         };
-        self.observed(&mut connection, propose).await
+        self.observed(connection, propose).await
     }
 
     async fn reconfigure(&self, version: i64, change: &Reconfig) -> Result<Outcome> {
-        let mut connection = self.server.session().await?;
+        let mut connection = self.server.spare_session().await?;
         let config = configuration(&mut connection).await?.unwrap_or_default();
         if number(&config, "version") != Some(version) {
-            return self.observed(&mut connection, Vec::new()).await;
+            return self.observed(connection, Vec::new()).await;
         }
         // MongoDB refuses a change that would alter the implicit default write concern.
         audit::require_majority(&mut connection).await?;
         let (config, text) = set_config::changed(config, change)?;
         connection.admin(doc! { "replSetReconfig": config, "maxTimeMS": RECONFIG_MS }).await?;
-        self.observed(&mut connection, vec![Change::Note { rule: "reconfigure".into(), text }])
-            .await
+        self.observed(connection, vec![Change::Note { rule: "reconfigure".into(), text }]).await
     }
 
     async fn reform(&self) -> Result<Outcome> {
-        let mut connection = self.server.session().await?;
+        let mut connection = self.server.spare_session().await?;
         let config = configuration(&mut connection).await?;
         let config = config.context("this member has no data from which to re-form the set")?;
         let me = self.server.config.member(0);
         let host = me.database_hosts().next().unwrap_or_default();
         let config = set_config::alone(config, |host| me.has_database_host(host), &host);
         connection.admin(doc! { "replSetReconfig": config, "force": true }).await?;
-        self.observed(&mut connection, Vec::new()).await
+        self.observed(connection, Vec::new()).await
     }
 }

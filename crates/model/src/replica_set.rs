@@ -82,6 +82,10 @@ impl SetMember {
     /// The priority of every electable member. Unequal priorities would undo a switchover.
     pub const ELECTABLE: u32 = 100;
 
+    /// A member that lags more acknowledges no write in useful time, ms. An idle primary writes only
+    /// every 10 s, so a healthy member briefly lags that much.
+    const LAG_MAX_MS: u64 = 15_000;
+
     /// Whether the reporting server has heard from it within this time.
     pub fn is_heard(&self, within_ms: u64) -> bool {
         self.state != ServerState::Down && self.silent_ms < within_ms
@@ -90,6 +94,7 @@ impl SetMember {
     /// Whether it can acknowledge writes, as far as the last `within_ms` show.
     pub fn replicates(&self, within_ms: u64) -> bool {
         self.is_heard(within_ms)
+            && self.lag_ms < Self::LAG_MAX_MS
             && matches!(self.state, ServerState::Primary | ServerState::Secondary)
     }
 }

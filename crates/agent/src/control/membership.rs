@@ -71,8 +71,10 @@ fn next(state: &State, now: Millis) -> Option<Next> {
         return None;
     }
     // The primary counts grants among the voters that it knows. It must know the last change before
-    // the next one starts, or its majority might not overlap with the leader's.
-    if let Some(primary) = &state.record.primary {
+    // the next one starts, or its majority might not overlap with the leader's. A replica set has
+    // no lease.
+    if let Some(primary) = state.record.primary.as_ref().filter(|_| !state.record.is_replica_set())
+    {
         let heard = state.heard.get(primary)?;
         let fresh = now.saturating_sub(heard.at) < state.record.policy.detect_ms;
         if !fresh || heard.observation.voters != standing.voters {

@@ -28,7 +28,9 @@ pub fn fill(table: &mut Table, view: &LeaderView, target: impl Fn(&Member) -> Ta
         }
         Verdict::Serving(primary, _) => table.primary = record.member(primary).map(&target),
         Verdict::Vacant(_, failure) => {
-            table.primary_stopped = true;
+            // A standby can report a write of the next primary before that primary's agent reports.
+            table.primary_stopped =
+                replica_set::last_elected(view).is_none_or(|(_, last)| last == table.generation);
             table.why_no_primary = failure.evidence.join("; ");
         }
         Verdict::Unmanaged(host) => {
@@ -49,7 +51,9 @@ pub fn fill(table: &mut Table, view: &LeaderView, target: impl Fn(&Member) -> Ta
                     true => !database.replay.is_stale(),
                     false => record.policy.route_stale_reads,
                 };
-                if is_fresh && !member.tags.no_route && database.control_error.is_none() {
+                let own = database.replica_set.as_ref().and_then(|set| set.own());
+                let is_offered = !member.tags.no_route && own.is_some_and(|own| !own.hidden);
+                if is_fresh && is_offered && database.control_error.is_none() {
                     let follows = database.streaming_from.is_some();
                     table.standbys.push(Standby { target: target(member), lag_bytes: 0, follows });
                 }

@@ -177,6 +177,8 @@ The policy is validated as a whole, so change keys that depend on each other in 
 - A size is a number of bytes, or has a unit: `512kB`, `16MB`, `1GB`. Units are powers of 1024.
 - A boolean is `true` or `false`. `on`, `off`, `yes` and `no` are also accepted.
 - On MariaDB and MySQL, one transaction counts as 4 kB of replication lag.
+- [MongoDB](../engines/mongodb.md#parameters) has no lease and no lag in bytes, and refuses the keys
+  that have no effect on it.
 
 The [glossary](../concepts/glossary.md) defines sync set, lease and network path.
 [Engines](../engines/README.md) lists the features that each database supports. The settings of a

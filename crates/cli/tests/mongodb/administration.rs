@@ -16,7 +16,10 @@ fn manual_changes_are_healed_or_reported() {
     let never = data("m3").tags("never_primary = true");
     let mut cluster = rig::start(vec![data("m1"), data("m2"), never]);
     let [m1, m2, m3] = ["m1", "m2", "m3"].map(|name| rig::host(&cluster, name));
-    assert_eq!(on(&cluster, "m1", RIGHTS), json!({ &m1: [1, true], &m2: [1, true], &m3: [1, false] }));
+    assert_eq!(
+        on(&cluster, "m1", RIGHTS),
+        json!({ &m1: [1, true], &m2: [1, true], &m3: [1, false] })
+    );
     on(&cluster, "m1", "app.rows.insert_one({'_id': 'kept'}).acknowledged");
     settings_are_repaired(&cluster);
     manual_step_down_and_shutdown_are_followed(&cluster);
@@ -40,7 +43,8 @@ fn settings_are_repaired(cluster: &Cluster) {
         for c in [admin.command('replSetGetConfig')['config']]]";
     on(cluster, "m1", reconfig);
     until_event(cluster, "its priority was changed outside sempre");
-    let timeout = "admin.command('replSetGetConfig')['config']['settings']['electionTimeoutMillis']";
+    let timeout =
+        "admin.command('replSetGetConfig')['config']['settings']['electionTimeoutMillis']";
     until_on(cluster, "m1", timeout, 5_000);
     for port in [0, READ_WRITE] {
         let member = cluster.member("m1");
@@ -100,7 +104,7 @@ fn parameters_are_checked_applied_and_survive_exhausted_connections() {
         assert!(code != 0 && err.contains(cause), "{setting}: {err}");
     }
     let settings = [
-        "mongodb.setParameter.cursorTimeoutMillis=70000",
+        "mongodb.cursorTimeoutMillis=70000",
         "mongodb.net.tls.mode=requireTLS",
         "mongodb.net.maxIncomingConnections=40",
     ];
@@ -113,10 +117,12 @@ fn parameters_are_checked_applied_and_survive_exhausted_connections() {
     assert_eq!(eval(&encrypted, value).unwrap(), 70_000);
     cluster.ok(&["restart", "m1"]);
     primary(&cluster);
-    eval(&(uri(&cluster, "m1", 0) + "&serverSelectionTimeoutMS=1000"), "admin.command('ping')").unwrap_err();
+    eval(&(uri(&cluster, "m1", 0) + "&serverSelectionTimeoutMS=1000"), "admin.command('ping')")
+        .unwrap_err();
 
     cluster.kill_agent("m1");
-    let clients: Vec<_> = (0..50).map(|_| TcpStream::connect(rig::host(&cluster, "m1")).unwrap()).collect();
+    let clients: Vec<_> =
+        (0..50).map(|_| TcpStream::connect(rig::host(&cluster, "m1")).unwrap()).collect();
     cluster.run("m1");
     let status = until_warning(&cluster, "connections are nearly exhausted on m1");
     assert_eq!(status["members"][0]["state"], "running");

@@ -11,7 +11,10 @@ use nix::unistd::{Uid, User};
 use serde_json::{Value, json};
 use std::{
     fs,
-    os::unix::{fs::{PermissionsExt, chown}, process::CommandExt},
+    os::unix::{
+        fs::{PermissionsExt, chown},
+        process::CommandExt,
+    },
     path::Path,
     process::{Child, Command, Stdio},
 };
@@ -67,7 +70,12 @@ fn existing(cluster: &mut Cluster, name: &str, mut settings: Value) -> Existing 
 #[ignore = "needs MongoDB"]
 fn stand_alone_server_is_adopted_and_foreign_data_is_left_alone() {
     let mut cluster = Cluster::configure(vec![data("m1"), data("m2")]);
-    rig::set_own_file(&mut cluster, "m1", &json!({ "sharding": { "clusterRole": "shardsvr" } }), "");
+    rig::set_own_file(
+        &mut cluster,
+        "m1",
+        &json!({ "sharding": { "clusterRole": "shardsvr" } }),
+        "",
+    );
     let (code, _, err) = cluster.at("m1", &["init", "--cluster", "test", "--engine", "mongodb"]);
     assert!(code != 0 && err.contains("sharded cluster"), "{err}");
 
@@ -102,18 +110,25 @@ fn running_replica_set_is_adopted_one_server_at_a_time() {
     fs::write(&key, "theOldKey\nOfTheSet\n").unwrap();
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
     own(&key);
-    let settings = json!({ "replication": { "replSetName": "shop" }, "security": { "keyFile": key } });
+    let settings =
+        json!({ "replication": { "replSetName": "shop" }, "security": { "keyFile": key } });
     let _servers = names.map(|name| existing(&mut cluster, name, settings.clone()));
     let hosts = names.map(|name| rig::host(&cluster, name));
     // The last server to be adopted is the primary.
-    let members: Vec<_> = (0..3).map(|i| json!({ "_id": i, "host": hosts[i], "priority": 1 + i / 2 })).collect();
+    let members: Vec<_> =
+        (0..3).map(|i| json!({ "_id": i, "host": hosts[i], "priority": 1 + i / 2 })).collect();
     let system = |hosts: &str, options: &str| {
         format!("mongodb://__system:theOldKeyOfTheSet@{hosts}/?authSource=local&{options}")
     };
-    let initiate = format!("admin.command('replSetInitiate', {})", json!({ "_id": "shop", "members": members }));
+    let initiate = format!(
+        "admin.command('replSetInitiate', {})",
+        json!({ "_id": "shop", "members": members })
+    );
     let third = system(&hosts[2], "directConnection=true");
     eval(&third, &initiate).unwrap();
-    until("the third server is the primary", || eval(&third, "admin.command('replSetStepUp')").ok());
+    until("the third server is the primary", || {
+        eval(&third, "admin.command('replSetStepUp')").ok()
+    });
     let create = "admin.command('createUser', 'shop', pwd='secret', roles=['root'])";
     eval(&system(&hosts.join(","), "replicaSet=shop"), create).unwrap();
     let set = format!("mongodb://shop:secret@{}/?replicaSet=shop", hosts.join(","));
@@ -122,7 +137,10 @@ fn running_replica_set_is_adopted_one_server_at_a_time() {
     assert!(rig::init(&mut cluster).contains("stays in the replica set shop"));
     for (index, name) in names.into_iter().enumerate() {
         if index > 0 {
-            until_warning(&cluster, &format!("{} is in the replica set, but is not a member", hosts[index]));
+            until_warning(
+                &cluster,
+                &format!("{} is in the replica set, but is not a member", hosts[index]),
+            );
             cluster.join(name);
         }
         cluster.until(&format!("{name} is adopted"), |cluster| {
@@ -133,11 +151,17 @@ fn running_replica_set_is_adopted_one_server_at_a_time() {
     cluster.until_healthy();
     load.finish();
     for name in names {
-        until_on(&cluster, name, "admin.command('getParameter', tlsMode=1)['tlsMode']", "preferTLS");
+        until_on(
+            &cluster,
+            name,
+            "admin.command('getParameter', tlsMode=1)['tlsMode']",
+            "preferTLS",
+        );
     }
 
     // A new member knows only the cluster's key.
     cluster.place(data("m4"));
     cluster.join("m4");
-    cluster.until("m4 streams", |c| (c.status()?["members"][3]["state"] == "streaming").then_some(()));
+    cluster
+        .until("m4 streams", |c| (c.status()?["members"][3]["state"] == "streaming").then_some(()));
 }

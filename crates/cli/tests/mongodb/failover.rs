@@ -42,7 +42,9 @@ fn clients_see_no_error_in_a_switchover_a_crash_a_hang_and_a_restart() {
     cluster.switchover(&["--to", "m3"]);
     assert_eq!(primary(&cluster), "m3");
     replaced(&cluster, "m1", "switchover");
-    for (fault, cause) in [(Signal::SIGKILL, "database_crashed"), (Signal::SIGSTOP, "database_hung")] {
+    for (fault, cause) in
+        [(Signal::SIGKILL, "database_crashed"), (Signal::SIGSTOP, "database_hung")]
+    {
         let old = primary(&cluster);
         signal(server(&cluster, &old), fault);
         replaced(&cluster, &old, cause);
@@ -76,7 +78,9 @@ fn set_is_secure_and_routed(cluster: &Cluster) {
     assert!(get(cluster, "m1", "/metrics").contains("sempre_replay_delay_seconds{"));
     let status = cluster.status().unwrap();
     assert!(status["members"][1]["database"]["lag_ms"].is_u64(), "{status}");
-    assert!(status["lease"].is_null() && status["members"][1]["database"]["replay_lag_bytes"].is_null());
+    assert!(
+        status["lease"].is_null() && status["members"][1]["database"]["replay_lag_bytes"].is_null()
+    );
 }
 
 fn set_elects_without_agents(cluster: &mut Cluster) {
@@ -86,7 +90,10 @@ fn set_elects_without_agents(cluster: &mut Cluster) {
     for name in ["m1", "m2", "m3"] {
         cluster.stop_agent(name);
     }
-    assert_eq!(eval(&set, "admin.command('replSetGetStatus')['term']").unwrap().to_string(), generation.to_string());
+    assert_eq!(
+        eval(&set, "admin.command('replSetGetStatus')['term']").unwrap().to_string(),
+        generation.to_string()
+    );
     signal(server(cluster, &old), Signal::SIGKILL);
     eval(&set, "app.rows.insert_one({'_id': 'alone'}).acknowledged").unwrap();
     for name in ["m1", "m2", "m3"] {
@@ -106,7 +113,8 @@ fn demo_serves_nodejs_mongosh_and_mongodump_through_a_switchover_and_a_crash() {
     assert_eq!(run(&["config", "set", "detect_ms=3s", "hang_ms=5s", "sync_timeout_ms=3s"]).0, 0);
     let healthy = |after: u64| {
         crate::common::until("the demo is healthy", || {
-            let status: serde_json::Value = serde_json::from_str(&run(&["status", "--json"]).1).ok()?;
+            let status: serde_json::Value =
+                serde_json::from_str(&run(&["status", "--json"]).1).ok()?;
             let is_new = status["generation"].as_u64()? > after;
             (is_new && crate::common::has_no_warnings(&status)).then_some(status)
         })

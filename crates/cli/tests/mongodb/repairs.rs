@@ -32,7 +32,11 @@ fn rolled_back_emptied_and_stale_members_are_repaired() {
 fn rolled_back_write_is_salvaged(cluster: &mut Cluster) {
     let stop_replication = |cluster: &Cluster, mode: &str| {
         for name in ["m2", "m3"] {
-            on(cluster, name, &format!("admin.command('configureFailPoint', 'stopReplProducer', mode='{mode}')"));
+            on(
+                cluster,
+                name,
+                &format!("admin.command('configureFailPoint', 'stopReplProducer', mode='{mode}')"),
+            );
         }
     };
     stop_replication(cluster, "alwaysOn");

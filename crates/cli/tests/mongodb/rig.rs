@@ -103,7 +103,8 @@ pub fn on(cluster: &Cluster, name: &str, expression: &str) -> Value {
 }
 
 pub fn until_on(cluster: &Cluster, name: &str, expression: &str, expected: impl Into<Value>) {
-    let (uri, expected) = (uri(cluster, name, 0) + "&serverSelectionTimeoutMS=2000", expected.into());
+    let (uri, expected) =
+        (uri(cluster, name, 0) + "&serverSelectionTimeoutMS=2000", expected.into());
     cluster.until(&format!("`{expression}` gives {expected} on {name}"), |_| {
         (eval(&uri, expression).ok()? == expected).then_some(())
     });

@@ -117,6 +117,11 @@ fn withdraw_vote(
         return None;
     }
     let copies = set.data_voters().filter(|voter| acknowledges(view, voter)).count();
+    let needed_without = (others().count() / 2 + 1).min(set.data_voters().count() - 1);
+    if acknowledges(view, entry) && copies <= needed_without {
+        // Majority writes would stop, and MongoDB would accept no further change.
+        return None;
+    }
     let blocks = copies < set.write_majority()
         && !acknowledges(view, entry)
         && set.primary_for_ms >= policy.sync_timeout_ms;

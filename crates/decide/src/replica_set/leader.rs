@@ -92,7 +92,9 @@ fn unnoticed_vacancy(view: &LeaderView, from: &MemberId, elected_unix_ms: u64) -
         _ => (Cause::DatabaseCrashed, "the database is not running", None),
     };
     let served_until_unix_ms = ago_ms.map_or(elected_unix_ms, |ago_ms| unix_ms(view, ago_ms));
-    Vacancy { cause, served_until_unix_ms, evidence: vec![format!("{from}: {text}")] }
+    let unmeasured = ago_ms.is_none().then(|| "the stall was not measured".to_owned());
+    let evidence = [format!("{from}: {text}")].into_iter().chain(unmeasured).collect();
+    Vacancy { cause, served_until_unix_ms, evidence }
 }
 
 fn note_vacancy(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
@@ -116,12 +118,14 @@ fn note_vacancy(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
     Some(Change::ReplicaSet(SetChange::Vacant { expect: record.generation, vacancy }))
 }
 
-/// The member that takes over from a primary which is to be restarted, or which has a tag that
-/// forbids its role.
+/// The member that takes over from a primary which is to be restarted or reinitialized, or which
+/// has a tag that forbids its role.
 pub(super) fn planned_target(view: &LeaderView) -> Option<MemberId> {
     let record = view.record;
     let primary = record.member(record.primary.as_ref()?)?;
-    let must_leave = record.restarts.contains_key(&primary.name) || !primary.can_sync();
+    let must_leave = record.restarts.contains_key(&primary.name)
+        || record.reinits.contains_key(&primary.name)
+        || !primary.can_sync();
     if !must_leave || record.paused || record.phase != Phase::Serving {
         return None;
     }

@@ -15,7 +15,7 @@ use sempre_model::{
     MemberId, Phase,
     cluster_state::Cause,
     observation::{DiskState, ProcessState, Role},
-    replica_set::ServerState,
+    replica_set::{ReplicaSetView, ServerState},
 };
 
 /// How long one candidate tries before the next has its turn, ms.
@@ -88,7 +88,10 @@ pub fn next(local: &Local) -> Option<Next> {
     }
     if record.member(local.view.me).is_none() {
         let step = member::Step::ReplicaSet(Step::Stop);
-        return local.running.then_some(Next { rule: "leave-set", step });
+        // The primary may need this server's vote and data to remove it from the set.
+        let state = local.database.replica_set.as_ref().map(|set| set.state);
+        let may = matches!(state, Some(ServerState::Outside | ServerState::Primary));
+        return (local.running && may).then_some(Next { rule: "leave-set", step });
     }
     RULES.iter().find_map(|(rule, fires)| fires(local).map(|step| Next { rule, step }))
 }
@@ -105,7 +108,7 @@ fn reform(local: &Local) -> Option<member::Step> {
     if is_due { step(Step::Reform) } else { None }
 }
 
-/// The hosts of servers that are hung or unreachable, and on which this server may still wait.
+/// The hosts of servers that are hung, crashed or unreachable, and on which this server may still wait.
 fn lost_hosts(local: &Local) -> Vec<String> {
     let view = &local.view;
     let Some((_, set)) = running(view, view.me) else { return Vec::new() };
@@ -113,8 +116,14 @@ fn lost_hosts(local: &Local) -> Vec<String> {
         Verdict::Vacant(primary, failure) if failure.cause != Cause::Election => primary,
         _ => None,
     };
-    let is_lost = |member: &MemberId, silent_ms| match view.database(member) {
-        Some(database) => database.process == ProcessState::Hung,
+    let is_lost = |member: &MemberId, silent_ms| match view.observation(member) {
+        // A killed server keeps its sockets for as long as it waits for its disk.
+        Some(observation) => {
+            observation.disk == DiskState::Stalled
+                || view.database(member).is_some_and(|d| {
+                    matches!(d.process, ProcessState::Hung | ProcessState::Crashed)
+                })
+        }
         None => silent_ms >= view.record.policy.detect_ms,
     };
     let hosts = set.members.iter().filter(|entry| {
@@ -198,7 +207,16 @@ fn may_be_empty(local: &Local) -> bool {
         return true;
     }
     let primary = primary_view(view).map(|(_, set)| set);
-    let has_no_vote = primary.is_some_and(|set| set.entry(me).is_none_or(|own| !own.votes));
+    let lacks_vote = |set: &ReplicaSetView| set.entry(me).is_none_or(|own| !own.votes);
+    // Until a majority has that configuration, the others can elect with the previous one.
+    let has_no_vote = primary.filter(|set| lacks_vote(set)).is_some_and(|set| {
+        let informed = set.voters().filter(|voter| {
+            let Some(member) = view.record.member_at(&voter.host) else { return true };
+            running(view, &member.name)
+                .is_some_and(|(_, own)| own.config_version >= set.config_version && lacks_vote(own))
+        });
+        informed.count() >= set.majority()
+    });
     // The only other voter with data has every majority write.
     let newest = reports(view).max_by_key(|set| (set.term, set.config_version));
     let has_one_peer = primary.or(newest).is_some_and(|set| {
