@@ -11,6 +11,7 @@
 //! | [`world::Guard`] | the guard | can be paused or killed on its own |
 //! | [`database`], [`engine`] | PostgreSQL | a reload reaches each walsender at a different time; power failures lose unflushed data; two members can choose the same timeline; some runs have errant transactions, as on MariaDB |
 //! | [`group`] | Galera and Group Replication | servers detect changes late, and stopping agents record nothing |
+//! | [`replica_set`] | MongoDB, in a simulation of its own | the oplog can be truncated up to the commit point at any time |
 //! | [`archive`] | a repository and its archiver | the archiver outlives its agent and runs as long as it can |
 //! | [`net`] | two networks | each direction of each path is cut, delayed or duplicated independently |
 //! | [`clients`] | routing and clients | some clients bypass routing |
@@ -51,6 +52,7 @@ pub mod observe;
 pub mod oracle;
 pub mod raft;
 pub mod record;
+pub mod replica_set;
 pub mod rng;
 pub mod run;
 pub mod scenario;

@@ -2,7 +2,7 @@
 
 use clap::Parser;
 use sempre_decide::{group, leader, member};
-use sempre_sim::{Bug, Outcome, Scenario, record, run, run_these, stats::Stats};
+use sempre_sim::{Bug, Outcome, Scenario, record, replica_set, run, run_these, stats::Stats};
 use std::{process::ExitCode, time::Instant};
 
 /// Simulates whole clusters and checks the safety and availability invariants continuously.
@@ -35,6 +35,9 @@ struct Args {
     /// Simulate only consensus, with the real Raft implementation and store.
     #[arg(long)]
     raft: bool,
+    /// Simulate only MongoDB replica sets.
+    #[arg(long, conflicts_with_all = ["raft", "groups", "bug"])]
+    replica_sets: bool,
 }
 
 fn main() -> ExitCode {
@@ -42,6 +45,7 @@ fn main() -> ExitCode {
     if let Some(seed) = args.seed {
         let seen = match args.raft {
             true => Seen::from(record::run(seed, None, args.trace)),
+            false if args.replica_sets => Seen::from(replica_set::run(seed, args.trace)),
             false => Seen::from(run(seed, args.bug, args.trace)),
         };
         println!("seed {seed}: trace {:016x}", seen.hash);
@@ -54,7 +58,7 @@ fn main() -> ExitCode {
     many(&args)
 }
 
-/// The outcome of a seed in either simulation.
+/// The outcome of a seed in any simulation.
 struct Seen {
     seed: u64,
     hash: u64,
@@ -101,13 +105,20 @@ fn many(args: &Args) -> ExitCode {
     };
     match args.raft {
         true => record::run_many(args.from, args.seeds, threads, None, |o| done(o.into())),
+        false if args.replica_sets => {
+            replica_set::run_many(args.from, args.seeds, threads, |o| done(o.into()));
+        }
         false => {
             let seeds = (args.from..).filter(|seed| !args.groups || Scenario::has_group(*seed));
             run_these(seeds.take(args.seeds as usize), threads, args.bug, |o| done(o.into()));
         }
     }
     summary(&stats, ran, began.elapsed().as_secs_f64());
-    let unreached = if args.raft { Vec::new() } else { unreached(&stats, args.groups) };
+    let unreached = match args.raft {
+        true => Vec::new(),
+        false if args.replica_sets => replica_set::unreached(&stats),
+        false => unreached(&stats, args.groups),
+    };
     if args.seeds >= 500 && !unreached.is_empty() && failed.is_empty() {
         println!("rules never reached: {}", unreached.join(", "));
         return ExitCode::FAILURE;
@@ -132,14 +143,19 @@ fn show_failure(args: &Args, seen: &Seen, lines: bool) {
     let seed = seen.seed;
     match args.raft {
         true => println!("{:?}", record::Shape::new(seed, None)),
+        false if args.replica_sets => println!("{:?}", replica_set::Scenario::new(seed)),
         false => println!("{:?}", Scenario::new(seed, args.bug)),
     }
     if lines {
         seen.newest.iter().for_each(|line| println!("  {line}"));
     }
     show_short(seen);
-    let raft = if args.raft { " --raft" } else { "" };
-    println!("replay: cd sim && cargo run --release --{raft} --seed {seed} --trace");
+    let kind = match args.raft {
+        true => " --raft",
+        false if args.replica_sets => " --replica-sets",
+        false => "",
+    };
+    println!("replay: cd sim && cargo run --release --{kind} --seed {seed} --trace");
 }
 
 /// The rules that no seed reached. With `groups`, the rules for standbys are ignored.

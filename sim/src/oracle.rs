@@ -326,5 +326,6 @@ fn cause_name(cause: &Cause) -> &'static str {
         Cause::Manual => "cause: manual",
         Cause::Recover => "cause: recover",
         Cause::RestoredInPlace => "cause: restored in place",
+        Cause::Election => "cause: election",
     }
 }

@@ -157,6 +157,7 @@ impl World {
             }
             Step::Rest => self.started(m),
             Step::Group(step) => self.group_stage(m, step, stage, began),
+            Step::ReplicaSet(_) => unreachable!("replica sets have a simulation of their own"),
             Step::EndRest => self.shut_down(m, stage, db_life, began, None),
             Step::Rejoin { upstream } => {
                 let upstream = self.index_of(upstream);

@@ -7,3 +7,4 @@ mod clock;
 mod coverage;
 mod record;
 mod replay;
+mod replica_set;
