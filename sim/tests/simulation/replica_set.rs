@@ -11,9 +11,10 @@ const SEEDS: u64 = 300;
 
 /// Regression seeds, with the bug that each found. The meaning of a seed changes whenever the
 /// scenarios change.
-const FOUND: [(u64, &str); 2] = [
+const FOUND: [(u64, &str); 3] = [
     (55, "an empty server started when only the primary knew that it had no vote"),
     (159, "a member with a pending reinit was elected, and stayed the primary"),
+    (5776, "a vote was withdrawn although that could not unblock majority writes"),
 ];
 
 #[test]

@@ -122,7 +122,8 @@ fn withdraw_vote(
         // Majority writes would stop, and MongoDB would accept no further change.
         return None;
     }
-    let blocks = copies < set.write_majority()
+    // Removing the vote must be enough to let majority writes continue.
+    let blocks = (needed_without..set.write_majority()).contains(&copies)
         && !acknowledges(view, entry)
         && set.primary_for_ms >= policy.sync_timeout_ms;
     let why = if member.tags.no_sync {

@@ -168,10 +168,7 @@ fn step_up(local: &Local) -> Option<member::Step> {
     let since = local.timers.vacant_since?;
     let must_disconnect =
         local.timers.disconnected_at.is_none_or(|at| at < since) && !lost_hosts(local).is_empty();
-    if view.record.paused && !is_switchover
-        || must_disconnect && !is_switchover
-        || !set.hears_majority(u64::MAX)
-    {
+    if (view.record.paused || must_disconnect) && !is_switchover || !set.hears_majority(u64::MAX) {
         return None;
     }
     let delay_ms = if failure.cause == Cause::Election && !is_switchover { HANDOFF_MS } else { 0 };

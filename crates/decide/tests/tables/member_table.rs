@@ -85,6 +85,7 @@ impl Situation {
             retry_at: 0,
             settings_differ: self.settings_differ,
             resting: self.resting,
+            timers: Default::default(),
             restored: None,
         };
         next(&local).map(|n| (n.rule, n.step))
