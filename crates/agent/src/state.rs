@@ -120,6 +120,8 @@ pub struct State {
     pub timers: Timers,
     /// The newest generation of a replica set, according to the observations.
     newest_elected: Generation,
+    /// When the database last returned an observation.
+    pub observed_at: Millis,
     phase_key: PhaseKey,
 }
 
@@ -186,6 +188,7 @@ impl State {
             backups: BackupView::default(),
             timers: Timers::default(),
             newest_elected: Generation(0),
+            observed_at: 0,
             phase_key: key(&record),
             record,
         }
@@ -348,7 +351,7 @@ impl State {
         match self.record.topology() {
             Topology::Standbys => self.complete(&mut database, now),
             Topology::Group => group::complete(self, &mut database, now),
-            Topology::ReplicaSet => replica_set::complete(self, &mut database),
+            Topology::ReplicaSet => replica_set::complete(self, &mut database, now),
         }
         database
     }

@@ -18,7 +18,7 @@ use crate::{
     detect::{self, Failure},
 };
 use sempre_model::{
-    Generation, MemberId, Phase,
+    Generation, Member, MemberId, Phase,
     cluster_state::Cause,
     observation::{Database, DiskState, ProcessState, Role},
     replica_set::{ReplicaSetView, ServerState, SetMember},
@@ -52,6 +52,13 @@ fn reports<'a>(view: &'a LeaderView) -> impl Iterator<Item = &'a ReplicaSetView>
     view.record.members.keys().filter_map(|member| Some(running(view, member)?.1))
 }
 
+/// Whether the member's agent has had no answer from its database for `detect_ms`.
+fn is_unanswered(view: &LeaderView, member: &MemberId) -> bool {
+    let age_ms = view.age(member).unwrap_or(0);
+    running(view, member)
+        .is_some_and(|(_, set)| set.age_ms + age_ms >= view.record.policy.detect_ms)
+}
+
 /// The primaries that other servers hear. The newest entry of a primary has the term of its
 /// election, so the two terms differ only during an election.
 fn heard_primaries<'a>(view: &'a LeaderView) -> impl Iterator<Item = &'a SetMember> {
@@ -64,6 +71,12 @@ fn heard_primaries<'a>(view: &'a LeaderView) -> impl Iterator<Item = &'a SetMemb
                 && entry.last_term == set.term
         })
     })
+}
+
+/// Whether no other server has heard from the member's server for `detect_ms`.
+fn is_missed(view: &LeaderView, member: &Member) -> bool {
+    let mut entries = reports(view).filter_map(|set| set.entry(member));
+    entries.all(|entry| entry.is_self || entry.silent_ms >= view.record.policy.detect_ms)
 }
 
 /// The winner of the latest election that this agent knows of.
@@ -145,6 +158,12 @@ pub fn judge<'a>(view: &'a LeaderView) -> Verdict<'a> {
                 false => failed(Cause::Election, "the database has stepped down"),
             }
         }
+        // Two independent signs justify a shorter wait than `hang_ms`.
+        (ProcessState::Running, _)
+            if is_unanswered(view, primary) && is_missed(view, member) && is_replaceable() =>
+        {
+            failed(Cause::DatabaseHung, "the database answers neither its agent nor other servers")
+        }
         (ProcessState::Running, DiskState::Stalled) if is_replaceable() => {
             failed(Cause::DiskFailed, "the disk is not responding")
         }
@@ -169,7 +188,9 @@ pub(crate) fn rejection(view: &LeaderView, member: &MemberId) -> Option<String> 
     let Some((_, set)) = running(view, member) else {
         return Some(format!("{member} is not running"));
     };
-    if set.state != ServerState::Secondary {
+    if is_unanswered(view, member) {
+        Some(format!("the database of {member} is not responding"))
+    } else if set.state != ServerState::Secondary {
         Some(format!("{member} is not a secondary"))
     } else if set.own().is_none_or(|own| own.priority == 0) {
         Some(format!("{member} has priority 0 in the replica set"))

@@ -14,16 +14,12 @@ use sempre_engine::{
     demo::Demo,
 };
 use sempre_member::{Config, MemberDir};
-use sempre_model::{Engine, Policy};
+use sempre_model::Engine;
 use sempre_route::Frontend;
 use std::sync::Arc;
 
 /// The driver for MongoDB.
 pub static MONGODB: MongoDriver = MongoDriver;
-
-/// The `hang_ms` of a new cluster. It is shorter than for other engines, because a primary that
-/// was wrongly suspected needs no restart and drivers retry their writes.
-const HANG_MS: u64 = 800;
 
 /// The type of [`MONGODB`].
 pub struct MongoDriver;
@@ -48,10 +44,6 @@ impl Driver for MongoDriver {
             "once the member runs, log in as the administrator with `mongosh --host {host} -u {ADMIN} --authenticationDatabase admin`; the password is in {}",
             own_dir(&MemberDir::new(config)).join(PASSWORD_FILE).display()
         ))
-    }
-
-    fn initial_policy(&self, _names_client_tls: bool) -> Policy {
-        Policy { hang_ms: HANG_MS, ..Policy::default() }
     }
 
     /// A name without a section is a server parameter.

@@ -135,7 +135,7 @@ fn database(
         too_stale: flag(status, "tooStale"),
         term_committed: optime(optimes, "lastCommittedOpTime").0 == term,
         primary_for_ms: elapsed_ms((election, "newTermStartDate"), (status, "date")).unwrap_or(0),
-        after_failure: false,
+        ..ReplicaSetView::default()
     };
     let within_ms = record.policy.sync_timeout_ms;
     let name = |entry: &SetMember| Some(record.member_at(&entry.host)?.name.clone());

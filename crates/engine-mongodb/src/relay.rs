@@ -19,7 +19,7 @@ use std::{cell::Cell, future::poll_fn, sync::Arc, task::Poll, time::Duration};
 use tokio::{task::JoinSet, time::timeout};
 
 /// How long a request in flight may take to finish before a switchover closes its connection.
-pub const DRAIN_GRACE: Duration = Duration::from_millis(40);
+pub const DRAIN_GRACE: Duration = Duration::from_millis(25);
 
 /// The frontend for MongoDB.
 pub struct Relay;

@@ -7,7 +7,6 @@ use crate::{
     server::{RUNNING_FILE, log_summary},
     set_config,
     settings::{self, SET_PARAMETER, Settings, TLS_MODE},
-    steps::POLL,
 };
 use anyhow::{Context, Result, bail};
 use bson::{Bson, doc};
@@ -17,11 +16,12 @@ use sempre_engine::{Instance, Outcome, Program};
 use sempre_member::member_dir::{read_json, write_json};
 use sempre_model::{command::Change, observation::Role, replica_set::SetChange};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::sleep;
 
 /// The file with the cluster parameters with which the server last started.
 const WORKING_FILE: &str = "working.json";
+const POLL: Duration = Duration::from_millis(25);
 const OPLOG_SIZE: &str = "replication.oplogSizeMB";
 
 impl MongoJob {

@@ -22,7 +22,7 @@ use tokio::{
 };
 
 /// The polling interval for short waits.
-pub const POLL: Duration = Duration::from_millis(10);
+const POLL: Duration = Duration::from_millis(5);
 /// How long a step waits for its election. A candidate that is refused waits for the vote of the
 /// failed primary, and its agent must not wait with it.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);

@@ -122,6 +122,8 @@ pub struct ReplicaSetView {
     pub primary_for_ms: u64,
     /// The agent knew that the primary had failed when it took this observation.
     pub after_failure: bool,
+    /// The time since the agent took this observation, ms.
+    pub age_ms: u64,
 }
 
 impl ReplicaSetView {

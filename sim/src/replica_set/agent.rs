@@ -115,6 +115,7 @@ impl World {
             term_committed: server.is_term_committed(),
             primary_for_ms: if server.is_primary() { self.now - process.elected_at } else { 0 },
             after_failure: vacant_since.is_some(),
+            age_ms: 0,
         };
         let is_heard = |other: &usize| {
             set.entry(&self.members[*other]).is_some_and(|e| e.replicates(policy.sync_timeout_ms))

@@ -47,6 +47,9 @@ impl ControlLoop {
             }
             _ => None,
         };
+        if report.answers && !report.is_old {
+            self.state.observed_at = now;
+        }
         self.state.report = report;
     }
 

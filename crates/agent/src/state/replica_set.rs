@@ -9,7 +9,7 @@ use sempre_model::{
 };
 
 /// Adds what only the agent knows.
-pub fn complete(state: &State, database: &mut Database) {
+pub fn complete(state: &State, database: &mut Database, now: Millis) {
     let (record, report) = (&state.record, &state.report);
     let is_witness = record.member(&state.me).is_some_and(|member| member.database_less());
     database.has_data &= !is_witness;
@@ -18,6 +18,7 @@ pub fn complete(state: &State, database: &mut Database) {
         database.replica_set = None;
     }
     let Some(set) = database.replica_set.as_mut() else { return };
+    set.age_ms = now.saturating_sub(state.observed_at);
     set.after_failure = state.timers.vacant_since.is_some_and(|since| report.asked_at >= since);
     if database.role != Role::Primary || database.process != ProcessState::Running {
         return;

@@ -1,6 +1,6 @@
 //! The rule table of the Raft leader for a replica set. No election waits for these rules.
 
-use super::{Verdict, config::acknowledges, judge, primary_view, running};
+use super::{Verdict, config::acknowledges, is_unanswered, judge, primary_view, running};
 use crate::{
     LeaderView,
     detect::Failure,
@@ -78,11 +78,9 @@ fn unnoticed_vacancy(view: &LeaderView, from: &MemberId, elected_unix_ms: u64) -
     let process = view.database(from).map(|database| &database.process);
     let (cause, text, ago_ms) = match (process, observation.map(|o| &o.disk)) {
         (None, _) => (Cause::MemberLost, "it is unreachable", view.age(from)),
-        (Some(ProcessState::Hung), _) => (
-            Cause::DatabaseHung,
-            "the database is not responding",
-            Some(view.record.policy.hang_ms),
-        ),
+        _ if hung_for_ms(view, from).is_some() => {
+            (Cause::DatabaseHung, "the database is not responding", hung_for_ms(view, from))
+        }
         (_, Some(disk)) if *disk != DiskState::Healthy => {
             (Cause::DiskFailed, "the disk failed its health check", None)
         }
@@ -97,9 +95,16 @@ fn unnoticed_vacancy(view: &LeaderView, from: &MemberId, elected_unix_ms: u64) -
     Vacancy { cause, served_until_unix_ms, evidence }
 }
 
+/// How long the member's database has not answered, if it is hung.
+fn hung_for_ms(view: &LeaderView, member: &MemberId) -> Option<u64> {
+    let database = view.database(member)?;
+    let is_hung = database.process == ProcessState::Hung || is_unanswered(view, member);
+    database.replica_set.as_ref().filter(|_| is_hung).map(|set| set.age_ms)
+}
+
 fn note_vacancy(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
     let record = view.record;
-    record.primary.as_ref()?;
+    let from = record.primary.as_ref()?;
     let Failure { cause, evidence, served_until } = match judge(view) {
         Verdict::Vacant(_, failure) => failure,
         Verdict::Unmanaged(host) => {
@@ -111,8 +116,7 @@ fn note_vacancy(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
     if cause == Cause::Election && matches!(record.phase, Phase::HandingOver { .. }) {
         return None;
     }
-    // A hung database stopped serving before its agent could tell.
-    let unnoticed_ms = if cause == Cause::DatabaseHung { record.policy.hang_ms } else { 0 };
+    let unnoticed_ms = hung_for_ms(view, from).unwrap_or(0);
     let served_until_unix_ms = unix_ms(view, view.now.saturating_sub(served_until) + unnoticed_ms);
     let vacancy = Vacancy { cause, served_until_unix_ms, evidence };
     Some(Change::ReplicaSet(SetChange::Vacant { expect: record.generation, vacancy }))

@@ -3,7 +3,7 @@
 use super::{
     Verdict, candidates,
     config::{self, Reconfig},
-    judge,
+    is_unanswered, judge,
     leader::planned_target,
     primary_view, reports, running,
 };
@@ -120,6 +120,7 @@ fn lost_hosts(local: &Local) -> Vec<String> {
         // A killed server keeps its sockets for as long as it waits for its disk.
         Some(observation) => {
             observation.disk == DiskState::Stalled
+                || is_unanswered(view, member) && silent_ms >= view.record.policy.detect_ms
                 || view.database(member).is_some_and(|d| {
                     matches!(d.process, ProcessState::Hung | ProcessState::Crashed)
                 })

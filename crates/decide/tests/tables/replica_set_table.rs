@@ -211,6 +211,19 @@ fn primary_serves_without_its_agent() {
 }
 
 #[test]
+fn primary_is_hung_early_only_if_its_agent_and_every_other_server_miss_it() {
+    let mut all = serving("m1");
+    view(&mut all, "m0").age_ms = 600;
+    assert!(serves(&all, "m0", 3));
+    view(&mut all, "m1").members[0].silent_ms = 600;
+    assert!(serves(&all, "m0", 3));
+    view(&mut all, "m2").members[0].silent_ms = 600;
+    assert_eq!(vacancy_cause(&all), Some(Cause::DatabaseHung));
+    view(&mut all, "m0").age_ms = 0;
+    assert!(serves(&all, "m0", 3));
+}
+
+#[test]
 fn hung_primary_is_kept_during_a_pause_or_without_a_candidate() {
     let mut all = serving("m1");
     all.database("m0").process = ProcessState::Hung;
