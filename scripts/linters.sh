@@ -1,6 +1,6 @@
 #!/bin/sh
-# Installs ruff and mypy (PyPI) in a virtual environment, and prints the directory of the programs.
-# An existing installation is reused.
+# Installs ruff and mypy (PyPI) in a virtual environment and ESLint (npm) next to them, and prints
+# the directory of the Python programs. An existing installation is reused.
 set -eu
 
 where=${SEMPRE_LINTERS:-/var/tmp/sempre-linters}
@@ -10,5 +10,9 @@ if [ ! -e "$where/ready" ]; then
     # A new minor release can add rules, and would then fail unchanged files.
     "$where/bin/pip" install --quiet 'ruff>=0.17,<0.18' 'mypy>=2.5,<2.6' >&2
     touch "$where/ready"
+fi
+if [ ! -e "$where/eslint-ready" ]; then
+    npm install --silent --no-audit --no-fund --prefix "$where" eslint@9 @eslint/js@9 >&2
+    touch "$where/eslint-ready"
 fi
 echo "$where/bin"

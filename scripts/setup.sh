@@ -161,7 +161,7 @@ if [ "$for_test" = true ]; then
         say "MongoDB could not be fetched; its tests are skipped"
     # Clients of other languages, for the tests of what they see.
     "$(dirname "$0")/drivers.sh" >/dev/null || say "client drivers could not be installed; their test will fail"
-    "$(dirname "$0")/linters.sh" >/dev/null || say "ruff and mypy could not be installed; their checks are skipped"
+    "$(dirname "$0")/linters.sh" >/dev/null || say "the script linters could not be installed; their checks are skipped"
 fi
 if [ "$for_full" = true ]; then
     have weed || from_conda seaweedfs weed || say "SeaweedFS could not be fetched; its test is skipped"

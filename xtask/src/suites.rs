@@ -40,7 +40,10 @@ const SHELL_SCRIPTS: [&str; 2] = ["scripts/mongodb.sh", "scripts/linters.sh"];
 const PYTHON_PROGRAMS: [&str; 1] = ["lab/src/mongodb/client.py"];
 /// The Python tests, which only ruff checks.
 const PYTHON_TESTS: [&str; 1] = ["crates/cli/tests/mongodb/client.py"];
-/// Where `scripts/linters.sh` puts ruff and mypy, unless `SEMPRE_LINTERS` is set.
+/// The scripts that ESLint checks. The first is its configuration.
+const NODE_SCRIPTS: [&str; 2] =
+    ["scripts/eslint.config.cjs", "crates/cli/tests/mongodb/client.cjs"];
+/// Where `scripts/linters.sh` puts the linters, unless `SEMPRE_LINTERS` is set.
 const LINTERS: &str = "/var/tmp/sempre-linters";
 
 #[derive(clap::Args)]
@@ -156,6 +159,7 @@ fn computing_suites(arguments: &Arguments) -> Vec<Suite> {
         Suite::new("lints", Count::Whole, lints),
         shell_lints(),
         python_lints(),
+        javascript_lints(),
         Suite::new("dependencies", Count::Whole, [deny])
             .needs(succeeds(&mut command("deny --version")), "cargo-deny is not installed"),
         Suite::new("simulation tests", libtest, [sim_tests]),
@@ -192,8 +196,21 @@ fn shell_lints() -> Suite {
         .needs(succeeds(Command::new("shellcheck").arg("--version")), "shellcheck is not installed")
 }
 
+fn linters() -> PathBuf {
+    env::var_os("SEMPRE_LINTERS").unwrap_or_else(|| LINTERS.into()).into()
+}
+
+fn javascript_lints() -> Suite {
+    let modules = linters().join("node_modules");
+    let mut eslint = Command::new(modules.join(".bin/eslint"));
+    eslint.env("NODE_PATH", modules).current_dir(project::root());
+    eslint.args(["--config", NODE_SCRIPTS[0]]).args(NODE_SCRIPTS);
+    Suite::new("JavaScript lints", Count::Whole, [eslint])
+        .needs(linters().join("eslint-ready").exists(), "ESLint is not installed")
+}
+
 fn python_lints() -> Suite {
-    let linters = PathBuf::from(env::var_os("SEMPRE_LINTERS").unwrap_or_else(|| LINTERS.into()));
+    let linters = linters();
     let [mut ruff, mut mypy] = ["ruff", "mypy"].map(|name| {
         let mut command = Command::new(linters.join("bin").join(name));
         command.current_dir(project::root());
