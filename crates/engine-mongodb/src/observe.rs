@@ -70,7 +70,7 @@ fn state(code: Option<i64>) -> ServerState {
 }
 
 /// The term and the timestamp of an oplog position.
-pub fn optime(parent: &Document, key: &str) -> (u64, Lsn) {
+fn optime(parent: &Document, key: &str) -> (u64, Lsn) {
     let Ok(optime) = parent.get_document(key) else { return (0, Lsn(0)) };
     let term = number(optime, "t").and_then(|term| u64::try_from(term).ok());
     let stamp =

@@ -2,8 +2,8 @@
 
 use crate::{
     Connection, Server, audit,
-    client::{documents, flag, number, text},
-    observe::{configuration, observe, optime},
+    client::number,
+    observe::{configuration, observe},
     set_config,
 };
 use anyhow::{Context, Result, bail};
@@ -18,7 +18,7 @@ use sempre_model::{MemberId, command::Change, observation::Role, replica_set::Se
 use std::{sync::Arc, time::Duration};
 use tokio::{
     net::lookup_host,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 /// The polling interval for short waits.
@@ -30,6 +30,9 @@ const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// MongoDB marks a server as down after this many failed heartbeats in a row.
 const HEARTBEAT_ATTEMPTS: usize = 3;
+/// The target of a switchover counts as caught up with this lag, ms. Its position arrives with the
+/// heartbeats, so it always seems to lag by up to their interval.
+const CAUGHT_UP_MS: u64 = 250;
 /// How long the primary blocks writes while it waits for a secondary to catch up, s.
 const CATCH_UP_SECONDS: i32 = 5;
 /// How long a reconfiguration waits for a majority to have the configuration, ms.
@@ -124,15 +127,10 @@ impl MongoJob {
         };
         let _ = timeout(limit, drained).await;
         sleep(crate::relay::DRAIN_GRACE).await;
-        // Clients that bypass the routers keep writing, so the target chases a fixed position.
-        let (began, mut end) = (tokio::time::Instant::now(), None);
+        let began = Instant::now();
         while began.elapsed() < limit {
-            let status = connection.admin(doc! { "replSetGetStatus": 1 }).await?;
-            let position = |is: &dyn Fn(&bson::Document) -> bool| {
-                documents(&status, "members").find(|m| is(m)).map(|m| optime(m, "optime"))
-            };
-            end = end.or(position(&|member| flag(member, "self")));
-            if position(&|member| target.has_database_host(text(member, "name"))) >= end {
+            let set = observe(&self.server, &mut connection).await?.replica_set.unwrap_or_default();
+            if set.entry(target).is_some_and(|entry| entry.lag_ms <= CAUGHT_UP_MS) {
                 break;
             }
             sleep(POLL).await;
