@@ -80,13 +80,13 @@ fn stale_member_is_cloned(cluster: &mut Cluster) {
     let newest = "client.local['oplog.rs'].find_one(sort=[('$natural', -1)])['ts'].time";
     cluster.stop(&standbys[1]);
     let stopped_at = on(cluster, &primary, newest).as_u64();
-    cluster.until("no oplog reaches back to the stopped member", |cluster| {
+    cluster.until("the oplogs are short, and do not reach back to the stopped member", |cluster| {
         let filler = "[app.filler.replace_one({}, {'x': str(i) * 500000}, True).acknowledged for i in range(4)]";
         on(cluster, &primary, filler);
         let is_past = |name: &String| on(cluster, name, oldest).as_u64() > stopped_at;
-        [&primary, &standbys[0]].into_iter().all(is_past).then_some(())
+        let warns = cluster.status()?["oddities"].to_string().contains("covers less than");
+        (warns && [&primary, &standbys[0]].into_iter().all(is_past)).then_some(())
     });
-    until_warning(cluster, "covers less than");
     cluster.run(&standbys[1]);
     until_event(cluster, "cloning it again");
     until_on(cluster, &standbys[1], "app.filler.count_documents({})", 1);

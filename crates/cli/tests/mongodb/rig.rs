@@ -136,6 +136,8 @@ pub fn server(cluster: &Cluster, name: &str) -> Pid {
 
 pub fn until_event(cluster: &Cluster, text: &str) -> String {
     cluster.until(&format!("an event says `{text}`"), |cluster| {
+        // An agent that has just started does not respond yet.
+        cluster.status()?;
         let texts = cluster.events().into_iter().map(|e| e["text"].as_str().unwrap().to_owned());
         texts.rev().find(|event| event.contains(text))
     })
