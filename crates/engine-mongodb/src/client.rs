@@ -9,9 +9,10 @@ use tokio::{
     time::timeout,
 };
 
-const OP_MSG: i32 = 2013;
+/// The operation of a command and of its reply.
+pub const OP_MSG: i32 = 2013;
 /// The header, the flags and the kind of the only section.
-const PREFIX_BYTES: usize = 21;
+pub const PREFIX_BYTES: usize = 21;
 /// MongoDB's limit on the size of a message.
 const MESSAGE_MAX: usize = 48_000_000;
 /// The timeout of a command, unless the caller gives one.
@@ -73,11 +74,7 @@ impl Connection {
     }
 
     async fn exchange(&mut self, command: &Document) -> Result<Document> {
-        let body = command.to_vec()?;
-        let header = [i32::try_from(PREFIX_BYTES + body.len())?, 1, 0, OP_MSG, 0];
-        let message: Vec<u8> =
-            header.iter().flat_map(|field| field.to_le_bytes()).chain([0]).chain(body).collect();
-        self.0.write_all(&message).await?;
+        self.0.write_all(&message(command, 0)?).await?;
         self.0.flush().await?;
         let length = self.0.read_u32_le().await.context("MongoDB closed the connection")? as usize;
         ensure!((PREFIX_BYTES..=MESSAGE_MAX).contains(&length), "the server is not MongoDB");
@@ -139,6 +136,13 @@ impl Connection {
         }
         Ok(())
     }
+}
+
+/// Encodes a command, or the reply to the request with the ID `response_to`.
+pub fn message(body: &Document, response_to: i32) -> Result<Vec<u8>> {
+    let body = body.to_vec()?;
+    let header = [i32::try_from(PREFIX_BYTES + body.len())?, 1, response_to, OP_MSG, 0];
+    Ok(header.iter().flat_map(|field| field.to_le_bytes()).chain([0]).chain(body).collect())
 }
 
 /// A numeric field of any type.

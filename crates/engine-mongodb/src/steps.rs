@@ -14,7 +14,12 @@ use sempre_decide::{
 };
 use sempre_engine::{Job, JobContext, Outcome};
 use sempre_guard::{Request, StopMode};
-use sempre_model::{MemberId, command::Change, observation::Role, replica_set::ServerState};
+use sempre_model::{
+    MemberId,
+    command::Change,
+    observation::Role,
+    replica_set::{ServerState, SetMember},
+};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     net::lookup_host,
@@ -98,6 +103,18 @@ impl MongoJob {
 
     async fn step_up(&self) -> Result<Outcome> {
         let mut connection = self.server.spare_session().await?;
+        // On a busy machine, the server may know of the next primary before its agent does.
+        let record = &self.context.record;
+        let set = observe(&self.server, &mut connection).await?.replica_set.unwrap_or_default();
+        let is_winner = |entry: &SetMember| {
+            entry.state == ServerState::Primary
+                && set.term > record.generation.0
+                && entry.is_heard(record.policy.heartbeat_ms * 2)
+        };
+        if set.members.iter().any(is_winner) {
+            sleep(POLL).await;
+            return self.observed(connection, Vec::new()).await;
+        }
         let elected = async {
             // The dry run keeps a candidate that cannot win from raising the term.
             connection.admin(doc! { "replSetStepUp": 1, "skipDryRun": false }).await?;

@@ -86,7 +86,9 @@ impl Direction {
                 }
                 budget.passed(bytes.len());
                 let written = match Pin::new(&mut sink).poll_write(context, bytes) {
-                    Poll::Ready(written) => wrote(written)?,
+                    Poll::Ready(written) => wrote(written).inspect_err(|_| {
+                        (self.kept, self.at) = (bytes.to_vec(), 0);
+                    })?,
                     Poll::Pending => 0,
                 };
                 passed(&bytes[..written]);
