@@ -31,6 +31,7 @@ fn replaced(cluster: &Cluster, old: &str, cause: &str) {
     let change = cluster.last_change();
     assert_eq!((&change["from"], &change["cause"]), (&json!(old), &json!(cause)), "{change}");
     cluster.until_healthy();
+    rig::until_loads_progress(&uri(cluster, "m1", READ_WRITE));
 }
 
 #[test]
@@ -145,6 +146,7 @@ fn demo_serves_nodejs_mongosh_and_mongodump_through_a_switchover_and_a_crash() {
         let (code, _, err) = told(dump.arg("--out").arg(home.path()).output().unwrap());
         assert!(code == 0 && err.contains("(2 documents)"), "{err}");
         status = healthy(status["generation"].as_u64().unwrap());
+        rig::until_loads_progress(uri);
     }
     loads.into_iter().for_each(Load::finish);
     assert_eq!(eval(demo.text("read_only"), "admin.command('hello')['secondary']").unwrap(), true);

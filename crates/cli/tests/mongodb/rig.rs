@@ -2,7 +2,7 @@
 
 use crate::common::{
     cluster::{Cluster, Spec},
-    told,
+    told, until,
 };
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -147,6 +147,19 @@ pub fn until_warning(cluster: &Cluster, text: &str) -> Value {
     cluster.until(&format!("a warning says `{text}`"), |cluster| {
         cluster.status().filter(|status| status["oddities"].to_string().contains(text))
     })
+}
+
+/// Waits until every load has written for a while. A driver retries only once, so the next fault
+/// must not meet an operation that is still recovering from the last one.
+pub fn until_loads_progress(uri: &str) {
+    let counts = || -> Option<Vec<u64>> {
+        let counts = eval(uri, "[counter['n'] for counter in app.counters.find()]").ok()?;
+        serde_json::from_value(counts).ok()
+    };
+    let before = until("the counters are read", counts);
+    until("every load has written", || {
+        counts()?.iter().zip(&before).all(|(now, before)| *now >= before + 10).then_some(())
+    });
 }
 
 /// A client that writes until it is finished, and then prints a report.
