@@ -34,6 +34,9 @@ const PROBE_WITHIN: Duration = Duration::from_millis(500);
 /// Initial silence after which an address is dead, provided that another address of its member
 /// responds.
 const DEAD_AFTER: Duration = Duration::from_millis(300);
+/// An address counts as responding only if its last response is this much newer than that of the
+/// silent one. A member that stops altogether may have answered one more probe on one address.
+const NEWER_BY: Duration = Duration::from_millis(150);
 /// Host and REST port.
 pub(crate) type Endpoint = (String, u16);
 
@@ -86,10 +89,14 @@ impl PathMonitor {
             let known: Vec<_> =
                 endpoints.iter().filter_map(|e| Some((e, self.answers.get(e)?))).collect();
             let is_dead = |(endpoint, silent): &&(&Endpoint, &PathTimeout)| {
+                let is_newer = |other: &PathTimeout| {
+                    other.silent_ms(now_ms).map(|ms| ms + millis(NEWER_BY))
+                        < silent.silent_ms(now_ms)
+                };
                 silent.over(limit_ms, now_ms)
-                    && known
-                        .iter()
-                        .any(|(e, other)| e != endpoint && other.outlives(silent, limit_ms, now_ms))
+                    && known.iter().any(|(e, other)| {
+                        e != endpoint && is_newer(other) && other.outlives(silent, limit_ms, now_ms)
+                    })
             };
             dead.extend(known.iter().filter(is_dead).map(|((host, _), _)| host.clone()));
         }
@@ -153,6 +160,22 @@ mod tests {
         assert_eq!(monitor.dead_hosts(&members, at(301)), ["10.0.0.1"]);
         monitor.record_response(a, &members, at(301));
         assert!(monitor.dead_hosts(&members, at(301)).is_empty());
+    }
+
+    #[test]
+    fn member_that_stops_between_two_probes_has_no_dead_address() {
+        let (a, b, members) = two();
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let mut monitor = PathMonitor::new(start);
+        for ms in (0..=1_000).step_by(100) {
+            monitor.record_response(a.clone(), &members, at(ms));
+            monitor.record_response(b.clone(), &members, at(ms));
+        }
+        monitor.record_response(b, &members, at(1_100));
+        for ms in (1_100..2_000).step_by(10) {
+            assert!(monitor.dead_hosts(&members, at(ms)).is_empty(), "at {ms} ms");
+        }
     }
 
     /// On a busy machine, one address responds again before the other.
