@@ -130,7 +130,7 @@ impl Auditor {
             Warning::new(
                 format!("{me} cannot close its server's connections to a lost primary"),
                 why,
-                "allow the system call pidfd_getfd (Linux 5.6); without it, a failover can stall writes for 4 s",
+                "allow the system call pidfd_getfd (Linux 5.6); without it, a failover waits for MongoDB's own timeout",
             )
         });
         unused.chain(sockets).collect()
