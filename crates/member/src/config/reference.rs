@@ -10,8 +10,9 @@ use std::{collections::BTreeSet, fs};
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/config-file.md");
 
 /// The files that define the types of the config file.
-const SOURCES: [&str; 5] = [
+const SOURCES: &[&str] = &[
     include_str!("../config.rs"),
+    include_str!("route.rs"),
     include_str!("../../../model/src/member.rs"),
     include_str!("../../../route/src/pooling.rs"),
     include_str!("../../../route/src/splitting.rs"),
