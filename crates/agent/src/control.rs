@@ -265,6 +265,7 @@ impl ControlLoop {
                 self.state_changed |= findings != self.state.findings;
                 self.state.findings = findings;
             }
+            Event::HookFailures(warnings) => self.state.hook_warnings = warnings,
             Event::Disk(disk) => {
                 self.state_changed |= disk != self.state.disk;
                 self.state.disk = disk;

@@ -11,6 +11,7 @@ pub use stop::Stop;
 use crate::{
     backups::{BackupSupervisor, RepositoryAccess},
     control::{ControlLoop, EVENTS_MAX, Parts},
+    hooks::{self, HookRunner},
     monitor::{audit, database::Watcher, database_log, disk, unmanaged},
     peer::{
         certificate::{Renewal, certificate_addresses},
@@ -22,6 +23,7 @@ use crate::{
     },
     service::{ConfigFile, PeerHandler, Reloader, Service},
     state::State,
+    webhooks::Notifier,
 };
 use anyhow::{Context, Result, bail};
 use listen::{addresses, loopback_warnings};
@@ -62,6 +64,7 @@ pub async fn run(
     sempre_route::raise_file_limit();
     let dir = MemberDir::new(&config);
     let mut member_identity = read_member(&config, &dir)?;
+    hooks::check(&config.hooks)?;
     let driver = drivers(member_identity.engine);
     dir.create()?;
     let identity = Identity::load(&dir.tls());
@@ -129,6 +132,13 @@ pub async fn run(
 
     let mut tasks = start_tasks(&service, transport, reload);
     tracing::info!(member = %config.name, node = host.node, "running");
+    let hook_task = HookRunner {
+        hooks: service.config_file.hooks.subscribe(),
+        snapshot: snapshot.clone(),
+        consensus: consensus.clone(),
+        events: events_in.clone(),
+    }
+    .start(&dir);
     let preparation = Preparation {
         snapshot: snapshot.clone(),
         consensus: consensus.clone(),
@@ -181,10 +191,12 @@ pub async fn run(
     server.shutdown().await;
     // The supervisor may have ended during a stop of the agent alone.
     let how = *stop.borrow();
-    if matches!(how, Some(Stop::Member | Stop::Cluster)) {
+    let stops_database = matches!(how, Some(Stop::Member | Stop::Cluster));
+    if stops_database {
         host.shut_down().await;
     }
     consensus.shutdown().await;
+    hook_task.finish(stops_database).await;
     Ok(())
 }
 
@@ -290,6 +302,7 @@ fn start_tasks(
     };
     tasks.spawn(renewal.run(events.clone()));
     tasks.spawn(service.clone().reload_at(reload));
+    tasks.spawn(Notifier { backend: service.clone(), consensus: consensus.clone() }.run());
     tasks.spawn(store::announce(
         host.config.clone(),
         instance.has_own_certificate(),

@@ -8,7 +8,7 @@ use sempre_decide::Millis;
 use sempre_engine::{Findings, Job, Outcome};
 use sempre_model::{
     FeatureLevel, Generation, MemberId,
-    observation::{DiskState, Stopping},
+    observation::{DiskState, Stopping, Warning},
 };
 use tokio::sync::oneshot;
 
@@ -22,6 +22,8 @@ pub enum Event {
     Report(Box<Report>),
     /// The periodic audit of the database.
     Audited(Findings),
+    /// The hooks whose last run failed.
+    HookFailures(Vec<Warning>),
     /// A planned stop begins.
     Stopping(Stopping),
     /// An attempt to begin or end the hold of the lease ended.

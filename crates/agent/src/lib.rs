@@ -14,6 +14,7 @@
 //! |---|---|
 //! | `state`, `event` | the control loop's state and input |
 //! | `proposal` | proposals on behalf of an operator |
+//! | `hooks`, `webhooks` | the commands and HTTP requests that report events |
 //! | `peer` | the calls between members, and the member's certificate |
 //! | `monitor` | tasks that watch the database and its disk |
 //! | [`routing`] | the routing table, and the lookups that routers need |
@@ -27,6 +28,7 @@ pub mod backups;
 mod control;
 pub mod daemon;
 mod event;
+mod hooks;
 mod monitor;
 mod peer;
 mod proposal;
@@ -34,3 +36,4 @@ pub mod routing;
 mod service;
 pub mod setup;
 mod state;
+mod webhooks;

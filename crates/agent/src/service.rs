@@ -6,6 +6,7 @@ mod maintenance;
 mod peer_calls;
 mod reload;
 mod visibility;
+mod webhooks;
 
 use configuration::CHECK;
 pub use peer_calls::PeerHandler;
@@ -332,6 +333,7 @@ impl Backend for Service {
             }
             Action::Maintenance { on: true, .. } => self.begin_maintenance().await,
             Action::Maintenance { on: false, force } => self.end_maintenance(force).await,
+            Action::Webhook(request) => self.webhook(request).await,
             Action::Reload => self.reload().await,
             Action::Reinit { member, from_backup } => {
                 let what = format!("{member} was not reinitialised");

@@ -56,6 +56,7 @@ pub fn new_cluster_id() -> String {
 /// Refuses a member that cannot be the first of a new cluster.
 pub fn check_first(config: &Config) -> Result<()> {
     refuse_existing_member(&MemberDir::new(config))?;
+    crate::hooks::check(&config.hooks)?;
     if config.kind == sempre_model::MemberKind::Witness {
         bail!("the first member needs a database; add a witness later with `sempre join`");
     }
@@ -124,6 +125,7 @@ pub async fn join(
 ) -> Result<NodeId> {
     let dir = MemberDir::new(config);
     refuse_existing_member(&dir)?;
+    crate::hooks::check(&config.hooks)?;
     dir.create()?;
     let (key, request) = create_request(&config.name)?;
     let body = serde_json::to_vec(&JoinRequest {

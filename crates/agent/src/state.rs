@@ -106,6 +106,8 @@ pub struct State {
     pub crash_log: Option<String>,
     /// Warnings about the config file.
     pub config_warnings: Vec<Warning>,
+    /// Warnings about failed hooks.
+    pub hook_warnings: Vec<Warning>,
     /// The planned stop that is in progress.
     pub stopping: Option<Stopping>,
     /// Jobs that failed.
@@ -180,6 +182,7 @@ impl State {
             configuring: false,
             crash_log: None,
             config_warnings: Vec::new(),
+            hook_warnings: Vec::new(),
             stopping: None,
             backoff: Backoff::default(),
             rejected: Backoff::default(),

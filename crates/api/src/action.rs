@@ -1,6 +1,9 @@
 //! Operator actions and their encoding as HTTP requests.
 
-use crate::codes::{self, ActionError};
+use crate::{
+    codes::{self, ActionError},
+    webhook::WebhookRequest,
+};
 use sempre_model::{
     MemberId,
     restart::{RestartConditions, ScheduledRestart},
@@ -79,6 +82,8 @@ pub enum Action {
         /// Remove it even if it is the primary or the quorum is at risk.
         force: bool,
     },
+    /// Manages the webhooks.
+    Webhook(WebhookRequest),
     /// Changes policy keys. [`crate::apply_policy_changes`] parses the values.
     SetPolicy(Vec<(String, String)>),
     /// Changes database parameters. `None` resets one to the server's default.
@@ -288,7 +293,7 @@ fn plain(key: &str, value: &Value) -> Result<String, ActionError> {
 impl Action {
     /// The action names that `POST /v1/NAME` accepts. `switchover` and `restart` also accept
     /// `DELETE`. The configuration is changed with `PATCH /v1/config`.
-    pub const NAMES: [&str; 10] = [
+    pub const NAMES: [&str; 11] = [
         "switchover",
         "failover",
         "pause",
@@ -296,6 +301,7 @@ impl Action {
         "maintenance",
         "restart",
         "reload",
+        "webhooks",
         "reinit",
         "remove",
         "token",
@@ -337,6 +343,7 @@ impl Action {
             Action::Remove { member, force } => {
                 ("POST", "/v1/remove", json!({"member": member, "force": force}))
             }
+            Action::Webhook(request) => ("POST", "/v1/webhooks", json!(request)),
             Action::SetPolicy(changes) => {
                 let policy: BTreeMap<_, _> = changes.iter().cloned().collect();
                 ("PATCH", "/v1/config", json!({"policy": policy}))
@@ -382,6 +389,7 @@ impl Action {
                 let MaintenanceBody { on, force } = read(name, body)?;
                 Action::Maintenance { on, force }
             }
+            "webhooks" => Action::Webhook(read(name, body)?),
             "restart" => read::<RestartBody>(name, body)?.action(),
             "reinit" => {
                 let ReinitBody { member, from_backup } = read(name, body)?;

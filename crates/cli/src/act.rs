@@ -2,17 +2,20 @@
 //! result.
 
 use crate::{
-    arguments::Task,
+    arguments::{Task, WebhookTask},
     change,
     connect::GlobalOptions,
     fail::Fail,
     show,
     terminal::{self, Progress},
 };
-use sempre_api::{Action, Client, Done, codes, status::MemberStatus, units};
+use sempre_api::{
+    Action, Client, Done, codes, status::MemberStatus, units, webhook::WebhookRequest,
+};
 use sempre_model::{
     MemberId,
     restart::{RestartConditions, ScheduledRestart},
+    webhook::Url,
 };
 use std::time::Duration;
 use tokio::time::Instant;
@@ -61,6 +64,7 @@ pub async fn run(global: &GlobalOptions, task: Task) -> Result<(), Fail> {
             simple(global, &client, Action::ScheduleRestart { member, wish: request }).await
         }
         Task::Restart { member, .. } => restart(global, &client, member).await,
+        Task::Webhook { task } => simple(global, &client, Action::Webhook(webhook(task)?)).await,
         Task::Reload => simple(global, &client, Action::Reload).await,
         Task::Reinit { member, from_backup, yes } => {
             let question = format!("Discard the data of {member} and clone it again?");
@@ -91,6 +95,23 @@ pub fn say(global: &GlobalOptions, done: &Done) {
     } else {
         show::print(&format!("{}\n", done.message));
     }
+}
+
+fn webhook(task: WebhookTask) -> Result<WebhookRequest, Fail> {
+    Ok(match task {
+        WebhookTask::Add { name, mut url } => {
+            if url == "-" {
+                url.clear();
+                std::io::stdin().read_line(&mut url).map_err(|error| {
+                    Fail::usage("the URL cannot be read from standard input", error.to_string(), "")
+                })?;
+            }
+            WebhookRequest::Add { name, url: Url(url.trim().to_owned()) }
+        }
+        WebhookTask::List => WebhookRequest::List,
+        WebhookTask::Test { name } => WebhookRequest::Test { name },
+        WebhookTask::Remove { name } => WebhookRequest::Remove { name },
+    })
 }
 
 async fn token(global: &GlobalOptions, client: &Client, ttl: &str) -> Result<(), Fail> {

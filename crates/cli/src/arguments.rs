@@ -8,12 +8,14 @@ mod reference;
 mod repository;
 mod restore;
 mod route;
+mod webhook;
 
 pub use backup::BackupTask;
 pub use files::FilesTask;
 pub use repository::{BucketOptions, CredentialOptions, Location};
 pub use restore::{FromBackup, RestoreArgs, TargetArgs};
 pub use route::{RouteArgs, RoutePool, RouteSplit, RouteStyle, RouteTask};
+pub use webhook::WebhookTask;
 
 use clap::{Args, Parser, Subcommand};
 use sempre_model::{Engine, MemberId, Topology};
@@ -178,6 +180,12 @@ pub enum Task {
         /// The subcommand.
         #[command(subcommand)]
         task: ConfigTask,
+    },
+    /// Manage the webhooks that are told of failovers, warnings and failed backups
+    Webhook {
+        /// The subcommand.
+        #[command(subcommand)]
+        task: WebhookTask,
     },
     /// List the clients of every member's routing ports, with their addresses and backends
     Clients,

@@ -4,6 +4,7 @@
 //! docs/reference/config-file.md is generated from the doc comments of the keys, so they are
 //! written for an administrator.
 
+mod hooks;
 mod keys;
 #[cfg(test)]
 mod reference;
@@ -11,6 +12,7 @@ mod route;
 #[cfg(test)]
 mod tests;
 
+pub use hooks::Hooks;
 pub use route::{Route, RouteStyle};
 
 use keys::KEYS;
@@ -70,6 +72,10 @@ pub struct Config {
     /// Encryption of the REST API.
     #[serde(default)]
     pub rest: Rest,
+    /// [Commands](../guides/notifications.md#hooks) that run when this member's database starts,
+    /// stops or changes its role. They are not allowed on a witness.
+    #[serde(default)]
+    pub hooks: Hooks,
     /// Scheduled restore drills on this member.
     #[serde(default)]
     pub drill: Drill,
@@ -246,6 +252,7 @@ impl Config {
                 ));
             }
         }
+        config.hooks.check()?;
         config.check_witness()?;
         config.check_repositories()?;
         Ok(config)
@@ -355,6 +362,7 @@ impl Config {
         let set = [
             ("`[postgres]`", self.postgres != Postgres::default()),
             ("`[mariadb]` or `[mysql]`", self.mariadb != Mariadb::default()),
+            ("`[hooks]`", self.hooks != Hooks::default()),
             ("`priority`", *priority != 0),
             ("`no_sync`", *no_sync),
             ("`no_route`", *no_route),

@@ -11,6 +11,7 @@ use crate::{
     policy::Policy,
     replica_set::ReplicaSet,
     restart::ScheduledRestart,
+    webhook::Webhooks,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -316,6 +317,9 @@ pub struct ClusterState {
     /// The replica set, in that topology.
     #[serde(default, skip_serializing_if = "ReplicaSet::is_default")]
     pub replica_set: ReplicaSet,
+    /// The webhooks and their pending notifications.
+    #[serde(default, skip_serializing_if = "Webhooks::is_default")]
+    pub webhooks: Webhooks,
     /// Unused and used join tokens.
     pub tokens: Vec<JoinToken>,
     /// Changes of primary, oldest first.

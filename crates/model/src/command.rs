@@ -14,6 +14,7 @@ use crate::{
     policy::Policy,
     replica_set::SetChange,
     restart::ScheduledRestart,
+    webhook::WebhookChange,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -190,6 +191,8 @@ pub enum Change {
     ReinitDone(MemberId),
     /// Adds a join token.
     IssueToken(JoinToken),
+    /// Changes the webhooks or their queue.
+    Webhook(WebhookChange),
     /// Changes the backup state.
     Backup(Box<BackupChange>),
     /// Every member has prepared for a higher feature level.

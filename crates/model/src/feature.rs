@@ -30,6 +30,8 @@ impl FeatureLevel {
     pub const FIRST: Self = Self(1);
     /// The level that adds maintenance mode and lease holds.
     pub const LEASE_HOLD: Self = Self(2);
+    /// The level that adds webhooks.
+    pub const WEBHOOKS: Self = Self(2);
     /// The level that adds S3 credential providers, and fences that seal open WAL segments.
     pub const S3_EXTENSIONS: Self = Self(2);
     /// The highest level that this binary supports.
@@ -94,6 +96,7 @@ impl Change {
                 }
                 _ => FeatureLevel::FIRST,
             },
+            Change::Webhook(_) => FeatureLevel::WEBHOOKS,
             Change::Together(changes) => {
                 changes.iter().map(Change::feature_level).max().unwrap_or_default()
             }

@@ -12,6 +12,7 @@
 //! * [`replica_set`]: the replica set topology (MongoDB);
 //! * [`observation`]: the contents of a heartbeat;
 //! * [`backup`]: repositories, backup jobs and their results;
+//! * [`webhook`]: webhooks and their queue of notifications;
 //! * [`path_timeout`]: the adaptive timeout for declaring a network path down.
 
 pub mod backup;
@@ -31,6 +32,7 @@ mod refusal;
 pub mod replica_set;
 pub mod repository_maintenance;
 pub mod restart;
+pub mod webhook;
 
 pub use cluster_state::{ClusterState, Phase, SyncSet};
 pub use command::{Command, Rejected};

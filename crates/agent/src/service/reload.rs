@@ -1,5 +1,5 @@
-//! Reloads the config file on `sempre reload`, SIGHUP, or RELOAD in the admin database. Routing
-//! applies the reloadable settings. All other settings take effect at the next start.
+//! Reloads the config file on `sempre reload`, SIGHUP, or RELOAD in the admin database. The hooks
+//! and some settings of routing are reloadable. All other settings take effect at the next start.
 
 use super::Service;
 use crate::event::Event;
@@ -8,7 +8,7 @@ use sempre_api::{ActionError, action::Done, codes};
 use sempre_engine::validate;
 use sempre_member::{
     Config,
-    config::{ConfigError, Route},
+    config::{ConfigError, Hooks, Route},
 };
 use sempre_route::{Mode, Reload, ReloadableSettings};
 use std::{
@@ -17,7 +17,7 @@ use std::{
     sync::{Arc, Weak},
 };
 use tokio::{
-    sync::{Mutex, Notify},
+    sync::{Mutex, Notify, watch},
     task,
 };
 
@@ -28,11 +28,14 @@ pub struct ConfigFile {
     started: Config,
     /// Serializes reloads. Otherwise an older version of the file could be applied last.
     lock: Mutex<()>,
+    /// The current `[hooks]` table.
+    pub hooks: watch::Sender<Hooks>,
 }
 
 impl ConfigFile {
     pub fn new(path: PathBuf, started: Config) -> Self {
-        Self { path, started, lock: Mutex::default() }
+        let hooks = watch::Sender::new(started.hooks.clone());
+        Self { path, started, lock: Mutex::default(), hooks }
     }
 }
 
@@ -68,7 +71,7 @@ impl Service {
     /// Reloads the config file, and returns the changed settings that need a restart. On an error,
     /// which names the problem and its location, no setting changes.
     async fn reload_file(&self) -> Result<Vec<&'static str>, String> {
-        let ConfigFile { path, started, lock } = &self.config_file;
+        let ConfigFile { path, started, lock, hooks } = &self.config_file;
         let _lock = lock.lock().await;
         let file = path.clone();
         let read = task::spawn_blocking(move || Config::read(&file)).await;
@@ -79,6 +82,8 @@ impl Service {
         {
             return Err(format!("`[route]` in {}: {why}", path.display()));
         }
+        config.hooks.check_programs()?;
+        hooks.send_replace(config.hooks.clone());
         self.change_routing(&reloadable(&config.route));
         let needs_restart = needs_restart(started, &config);
         tracing::info!(needs_restart = needs_restart.join(", "), "reloaded the config file");
@@ -140,6 +145,7 @@ fn needs_restart(started: &Config, read: &Config) -> Vec<&'static str> {
         mongodb,
         route,
         rest,
+        hooks: _,
         drill,
         repository,
     } = read;

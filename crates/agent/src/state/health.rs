@@ -20,7 +20,8 @@ impl State {
             let what = format!("{} repeatedly fails at: {job}", self.me);
             Warning::new(what, error, "remove the cause; the agent keeps trying")
         });
-        self.config_warnings.iter().chain(&self.findings.warnings).cloned().chain(failing).collect()
+        let own = self.config_warnings.iter().chain(&self.hook_warnings);
+        own.chain(&self.findings.warnings).cloned().chain(failing).collect()
     }
 
     /// Whether the running database has yet to load the configuration, or its effect is not known

@@ -173,6 +173,8 @@ routes! {
     delete "/v1/restart" => v1::cancel_restart, action().body::<MemberBody>();
     /// Reloads this member's config file and its database's configuration.
     post "/v1/reload" => v1::act, action().body::<EmptyBody>();
+    /// Runs the operation on webhooks that `do` selects.
+    post "/v1/webhooks" => v1::act, action().body::<crate::webhook::WebhookRequest>();
     /// Replaces a member's data with a clone or a restored backup.
     post "/v1/reinit" => v1::act, action().body::<ReinitBody>();
     /// Removes a member from the cluster.

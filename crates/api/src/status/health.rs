@@ -77,6 +77,16 @@ pub(super) fn database(name: &MemberId, database: &Database, found: &mut Vec<War
     }
 }
 
+/// Adds a warning for each webhook that does not accept notifications.
+pub(super) fn webhooks(snapshot: &Snapshot, found: &mut Vec<Warning>) {
+    for (name, webhook) in &snapshot.record.webhooks.receivers {
+        found.extend(webhook.error.as_ref().map(|why| {
+            let advice = format!("repair the receiver, or correct the URL with `sempre webhook add {name} URL`; delivery is retried");
+            warning(format!("webhook {name} does not accept notifications"), why, advice)
+        }));
+    }
+}
+
 /// The warning for a standby that streams but whose replay is delayed.
 pub(super) fn late_replay(name: &MemberId, database: &Database) -> Option<Warning> {
     (database.replay.is_stale() && !database.replay.paused).then(|| {

@@ -61,6 +61,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status) -> Vec<Warning> {
         members(snapshot, status, member, &mut found);
     }
     group::warnings(snapshot, &mut found);
+    health::webhooks(snapshot, &mut found);
     certificate(snapshot, &mut found);
     repositories::warnings(snapshot, &status.repositories, &mut found);
     found

@@ -6,6 +6,7 @@ mod common;
 mod adoption;
 mod configuration;
 mod control;
+mod notifications;
 mod patroni;
 mod routing;
 mod status;

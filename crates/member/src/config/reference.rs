@@ -12,6 +12,7 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/co
 /// The files that define the types of the config file.
 const SOURCES: &[&str] = &[
     include_str!("../config.rs"),
+    include_str!("hooks.rs"),
     include_str!("route.rs"),
     include_str!("../../../model/src/member.rs"),
     include_str!("../../../route/src/pooling.rs"),

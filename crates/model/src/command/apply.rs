@@ -18,6 +18,7 @@ impl ClusterState {
         let mut next = self.clone();
         let event = next.change(command.at_unix_ms, &command.change)?;
         next.settle_in_place(&command.change, &self.phase);
+        next.queue_notifications(self, command.at_unix_ms);
         next.version += 1;
         if let Some((rule, text)) = event {
             next.push_event(command.at_unix_ms, rule, text);
@@ -409,6 +410,9 @@ impl ClusterState {
                 event("lease-hold", self.begin_hold(*generation, *limit_ms)?)
             }
             Change::EndHold { version, why } => event("lease-hold", self.end_hold(*version, why)?),
+            Change::Webhook(change) => {
+                Ok(self.webhooks.change(at, change)?.map(|text| ("webhook".into(), text)))
+            }
             Change::Backup(change) => self.change_backups(at, change),
             Change::ReplicaSet(change) => {
                 let (rule, text) = self.change_replica_set(at, change)?;

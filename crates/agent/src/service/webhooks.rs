@@ -1,0 +1,82 @@
+//! The requests of `sempre webhook`.
+
+use super::Service;
+use crate::webhooks::http;
+use sempre_api::{ActionError, Backend, Done, codes, webhook::WebhookRequest};
+use sempre_model::{
+    command::Change,
+    webhook::{Subject, Webhook, WebhookChange, Webhooks},
+};
+use serde_json::json;
+
+/// The maximum length of a webhook's name.
+const NAME_MAX: usize = 40;
+
+impl Service {
+    pub(super) async fn webhook(&self, request: WebhookRequest) -> Result<Done, ActionError> {
+        let snapshot = Backend::snapshot(self);
+        let webhooks = &snapshot.record.webhooks;
+        match request {
+            WebhookRequest::Add { name, url } => {
+                let site = check_name(&name).and_then(|()| http::site(&url));
+                let site =
+                    site.map_err(|why| codes::BAD_REQUEST.error("no webhook was added", why))?;
+                let message = format!(
+                    "webhook {name} posts to {site}; `sempre webhook test {name}` sends a test"
+                );
+                self.commit(Change::Webhook(WebhookChange::Put { name, url }), message).await
+            }
+            WebhookRequest::Remove { name } => {
+                known(webhooks, &name, "no webhook was removed")?;
+                let message = format!("webhook {name} removed");
+                self.commit(Change::Webhook(WebhookChange::Remove(name)), message).await
+            }
+            WebhookRequest::Test { name } => {
+                let what = "the test notification was not delivered";
+                let (webhook, now) = (known(webhooks, &name, what)?, snapshot.now_unix_ms);
+                let id = format!("test-{now}");
+                http::post(&webhook.url, &snapshot, (&id, now), &Subject::Test).await.map_err(|why| {
+                    let next = format!("Check the receiver, or correct the URL with `sempre webhook add {name} URL`.");
+                    codes::REFUSED.error(what, why).next(next)
+                })?;
+                Ok(Done::said(format!("webhook {name} accepted a test from {}", snapshot.me)))
+            }
+            WebhookRequest::List => Ok(list(webhooks)),
+        }
+    }
+}
+
+fn check_name(name: &str) -> Result<(), String> {
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "_-".contains(c);
+    match (1..=NAME_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
+        true => Ok(()),
+        // The name is not repeated, because it may be a URL in the wrong position.
+        false => Err(format!(
+            "the name must consist of 1 to {NAME_MAX} lower-case letters, digits, `_` and `-`"
+        )),
+    }
+}
+
+fn known<'a>(webhooks: &'a Webhooks, name: &str, what: &str) -> Result<&'a Webhook, ActionError> {
+    webhooks.receivers.get(name).ok_or_else(|| {
+        codes::BAD_REQUEST
+            .error(what, format!("there is no webhook `{name}`"))
+            .next("`sempre webhook list` shows the names.")
+    })
+}
+
+fn list(webhooks: &Webhooks) -> Done {
+    let (mut lines, mut data) = (Vec::new(), Vec::new());
+    for (name, webhook) in &webhooks.receivers {
+        let site = http::site(&webhook.url).unwrap_or_default();
+        let pending = webhooks.pending(webhook).len();
+        let error = webhook.error.as_ref().map(|why| format!("; {why}")).unwrap_or_default();
+        lines.push(format!("{name}: {site}, {pending} pending{error}"));
+        data.push(json!({"name": name, "site": site, "pending": pending, "error": webhook.error}));
+    }
+    let message = match lines.is_empty() {
+        true => "the cluster has no webhooks".to_owned(),
+        false => lines.join("\n"),
+    };
+    Done { data: data.into(), ..Done::said(message) }
+}

@@ -1,0 +1,119 @@
+//! The requests that manage webhooks, and the body that a webhook receives.
+
+use crate::{render::cause_text, units::show_ms};
+use sempre_model::{
+    MemberId,
+    cluster_state::Cause,
+    webhook::{Subject, Url},
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use utoipa::ToSchema;
+
+/// The maximum number of characters in `text`. Slack truncates longer messages.
+const TEXT_MAX: usize = 4_000;
+
+/// An operation on the cluster's webhooks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]
+pub enum WebhookRequest {
+    /// Adds a webhook, or replaces its URL.
+    Add {
+        /// The webhook's name.
+        name: String,
+        /// The `http` or `https` URL that receives the notifications.
+        url: Url,
+    },
+    /// Removes a webhook.
+    Remove {
+        /// The webhook's name.
+        name: String,
+    },
+    /// Posts a test notification from the responding member.
+    Test {
+        /// The webhook's name.
+        name: String,
+    },
+    /// Lists the webhooks in `data`, without the secret parts of their URLs.
+    List,
+}
+
+/// The origin of a notification.
+#[derive(Clone, Debug)]
+pub struct Origin<'a> {
+    /// An identifier that stays the same when the notification is sent again.
+    pub id: String,
+    /// The cluster's name.
+    pub cluster: &'a str,
+    /// The member that sends the notification.
+    pub sender: &'a MemberId,
+    /// The time of the event.
+    pub at_unix_ms: u64,
+}
+
+/// The JSON body of a notification. Slack and compatible services display its `text`.
+pub fn body(origin: &Origin, subject: &Subject) -> Value {
+    let (event, text, details) = describe(subject);
+    let text: String = format!("[{}] {text}", origin.cluster).chars().take(TEXT_MAX).collect();
+    json!({
+        "id": origin.id,
+        "event": event,
+        "cluster": origin.cluster,
+        "sender": origin.sender,
+        "at_unix_ms": origin.at_unix_ms,
+        // Slack reads these three characters as markup, as in `<!channel>`.
+        "text": text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
+        "details": details,
+    })
+}
+
+fn describe(subject: &Subject) -> (&'static str, String, Value) {
+    match subject {
+        Subject::PrimaryChanged(entry) => {
+            let (event, title) = match entry.cause {
+                Cause::Switchover => ("switchover", "Switchover".to_owned()),
+                _ => ("failover", format!("Failover ({})", cause_text(&entry.cause))),
+            };
+            let from = entry.from.as_ref().map(|from| format!(" from {from}")).unwrap_or_default();
+            let (to, stall) = (&entry.primary, show_ms(entry.stall_ms));
+            (event, format!("{title}{from} to {to}. Writes stalled for {stall}."), json!(entry))
+        }
+        Subject::Warning(warning) => {
+            let (what, why, next) = (&warning.what, &warning.why, &warning.what_to_do);
+            ("warning", format!("Warning: {what}\nCause: {why}\nNext: {next}"), json!(warning))
+        }
+        Subject::WarningCleared(what) => {
+            ("warning_cleared", format!("Cleared: {what}"), json!({"what": what}))
+        }
+        Subject::BackupFailed { repository, files, member, why } => {
+            let of = files.as_ref().map(|name| format!(" of file set {name}")).unwrap_or_default();
+            (
+                "backup_failed",
+                format!("The backup{of} to {repository} failed on {member}: {why}"),
+                json!({"repository": repository, "files": files, "member": member, "why": why}),
+            )
+        }
+        Subject::DrillFailed { repository, why } => (
+            "drill_failed",
+            format!("The restore drill from {repository} failed: {why}"),
+            json!({"repository": repository, "why": why}),
+        ),
+        Subject::Test => ("test", "This is a test notification from sempre.".into(), json!({})),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_text_cannot_become_slack_markup() {
+        let sender = MemberId::new("a").unwrap();
+        let origin = Origin { id: "1".into(), cluster: "main", sender: &sender, at_unix_ms: 0 };
+        let why = "<!channel> & <https://x|y>";
+        let body = body(&origin, &Subject::DrillFailed { repository: "r".into(), why: why.into() });
+        let text =
+            "[main] The restore drill from r failed: &lt;!channel&gt; &amp; &lt;https://x|y&gt;";
+        assert_eq!((&body["text"], &body["details"]["why"]), (&json!(text), &json!(why)));
+    }
+}
