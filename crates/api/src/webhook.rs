@@ -8,13 +8,14 @@ use sempre_model::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::fmt;
 use utoipa::ToSchema;
 
 /// The maximum number of characters in `text`. Slack truncates longer messages.
 const TEXT_MAX: usize = 4_000;
 
 /// An operation on the cluster's webhooks.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]
 pub enum WebhookRequest {
     /// Adds a webhook, or replaces its URL.
@@ -36,6 +37,18 @@ pub enum WebhookRequest {
     },
     /// Lists the webhooks in `data`, without the secret parts of their URLs.
     List,
+}
+
+/// Requests are logged before they are validated, and a name may be a URL in the wrong position.
+impl fmt::Debug for WebhookRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Add { .. } => "Add",
+            Self::Remove { .. } => "Remove",
+            Self::Test { .. } => "Test",
+            Self::List => "List",
+        })
+    }
 }
 
 /// The origin of a notification.

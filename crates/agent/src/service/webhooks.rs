@@ -60,7 +60,7 @@ fn check_name(name: &str) -> Result<(), String> {
 fn known<'a>(webhooks: &'a Webhooks, name: &str, what: &str) -> Result<&'a Webhook, ActionError> {
     webhooks.receivers.get(name).ok_or_else(|| {
         codes::BAD_REQUEST
-            .error(what, format!("there is no webhook `{name}`"))
+            .error(what, "there is no webhook of that name")
             .next("`sempre webhook list` shows the names.")
     })
 }
