@@ -1,6 +1,6 @@
 //! The daemon: assembles the parts, runs the control loop, and stops them in order.
 
-mod listen;
+pub mod listen;
 mod notify;
 mod rest_tls;
 mod stop;

@@ -150,6 +150,12 @@ impl Client {
         self.get("/v1/status", READ_TIME).await
     }
 
+    /// The status of the member with these REST addresses.
+    pub async fn status_at(&self, addresses: &[String]) -> Result<Status, ClientError> {
+        let endpoints = addresses.iter().map(|url| endpoint(url)).collect::<Result<_, _>>()?;
+        Self { endpoints, missing_members: None, ..self.clone() }.status().await
+    }
+
     /// `/v1/history`, oldest first.
     pub async fn history(&self) -> Result<Vec<HistoryEntry>, ClientError> {
         Ok(self.get::<History>("/v1/history", READ_TIME).await?.history)

@@ -234,6 +234,35 @@ pub enum Task {
         #[command(subcommand)]
         task: RouteTask,
     },
+    /// Check this member and its machine, and say what to fix
+    ///
+    /// Works before and after the member joins, and changes nothing. The exit code is 1 if there
+    /// is a problem.
+    Doctor {
+        /// Before `init` or `join`: the database engine to check for [default: that of the cluster,
+        /// or the one that the config file implies]
+        #[arg(long, value_name = "ENGINE", value_parser = engine)]
+        engine: Option<Engine>,
+        /// Before `join`: also check the members that this join token names. The token stays valid
+        #[arg(long, value_name = "TOKEN")]
+        token: Option<String>,
+    },
+    /// Explain an error code, or list all codes
+    Explain {
+        /// The error code, such as `SEMPRE-0026` or `26`
+        code: Option<String>,
+    },
+    /// Print the completion script for a shell
+    Completions {
+        /// The shell: `bash`, `zsh`, `fish`, `elvish` or `powershell`
+        shell: clap_complete::Shell,
+    },
+    /// Write the man pages (used by `make package`)
+    #[command(hide = true)]
+    ManPages {
+        /// Destination directory
+        dir: PathBuf,
+    },
 }
 
 /// `sempre config ...`.

@@ -95,7 +95,7 @@ impl Fail {
             text += &format!(" ({code})");
         }
         text.push('\n');
-        let see = self.code.map(|code| format!("docs/errors/{code}.md")).unwrap_or_default();
+        let see = self.code.map(|code| format!("sempre explain {code}")).unwrap_or_default();
         for (label, lines) in [("why:", &self.why), ("do:", &self.next), ("see:", &see)] {
             for (index, line) in lines.trim_end().lines().enumerate() {
                 let label = if index == 0 { label } else { "" };
@@ -246,7 +246,7 @@ mod tests {
             Fail::coded(codes::PAUSED, "no switchover", "it is paused\nsince noon").text(false);
         assert_eq!(
             text,
-            "error: no switchover (SEMPRE-0035)\n  why: it is paused\n       since noon\n  do:  Run `sempre resume` first.\n  see: docs/errors/SEMPRE-0035.md\n"
+            "error: no switchover (SEMPRE-0035)\n  why: it is paused\n       since noon\n  do:  Run `sempre resume` first.\n  see: sempre explain SEMPRE-0035\n"
         );
     }
 

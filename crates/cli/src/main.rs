@@ -15,6 +15,7 @@ mod config;
 mod connect;
 mod daemon;
 mod demo;
+mod doctor;
 mod drill;
 mod engines;
 mod fail;
@@ -24,6 +25,7 @@ mod in_place;
 mod location;
 mod logs;
 mod maintenance;
+mod manual;
 mod member;
 mod privileges;
 mod recover;
@@ -103,6 +105,13 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
         }
         Task::Drill { task } => drill::run(&global, task),
         Task::Restore(how) => restore::run(&global, &how),
+        Task::Doctor { engine, token } => doctor::run(&global, engine, token.as_deref()),
+        Task::Explain { code } => manual::explain(&global, code.as_deref()),
+        Task::Completions { shell } => {
+            manual::completions(shell);
+            Ok(())
+        }
+        Task::ManPages { dir } => manual::man_pages(&dir),
         Task::Worker => worker::run(),
         Task::RestoreWal { spool, file, target } => restore::serve(&spool, &file, &target),
         Task::Demo(how) => demo::run(&global, &how),

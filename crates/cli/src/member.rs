@@ -77,14 +77,19 @@ pub fn init(
     Ok(())
 }
 
-/// `sempre join`.
-pub fn join(global: &GlobalOptions, token: &str, from_backup: Option<String>) -> Result<(), Fail> {
-    let config = global.read_config()?;
-    let token: JoinToken = token.trim().parse().map_err(|error: sempre_net::BadToken| {
+/// Parses a join token from the command line.
+pub fn join_token(text: &str) -> Result<JoinToken, Fail> {
+    text.trim().parse().map_err(|error: sempre_net::BadToken| {
         Fail::coded(codes::TOKEN_UNKNOWN, "the token cannot be used", error.to_string())
             .next("`sempre token` on a member prints one. Copy all of it.")
             .typed()
-    })?;
+    })
+}
+
+/// `sempre join`.
+pub fn join(global: &GlobalOptions, token: &str, from_backup: Option<String>) -> Result<(), Fail> {
+    let config = global.read_config()?;
+    let token = join_token(token)?;
     if from_backup.is_some() && config.kind == MemberKind::Witness {
         let why = "a witness has no data";
         return Err(Fail::usage(

@@ -34,6 +34,12 @@ impl Driver for MongoDriver {
         Ok(Arc::new(Server::open(host)?))
     }
 
+    fn installation(&self, config: &Config, _: Option<u32>) -> Result<String> {
+        let found = crate::installation::Installation::find(config)?;
+        let (major, minor, patch) = found.version;
+        Ok(format!("MongoDB {major}.{minor}.{patch} at {}", found.program.display()))
+    }
+
     async fn preview_adoption(&self, config: &Config) -> Result<Vec<String>> {
         adopt::preview(config).await
     }

@@ -32,6 +32,12 @@ impl Driver for MysqlDriver {
         Ok(Arc::new(MysqlServer::open(self.0, host)?))
     }
 
+    fn installation(&self, config: &sempre_member::Config, _: Option<u32>) -> Result<String> {
+        let found = sempre_mysql::Installation::find(self.0, config.mariadb.bin_dir.as_deref())?;
+        let (major, minor) = found.release;
+        Ok(format!("{} {major}.{minor}", self.engine().name()))
+    }
+
     fn parameter_name(&self, name: &str) -> String {
         name.trim().to_ascii_lowercase().replace('-', "_")
     }

@@ -30,6 +30,11 @@ impl Driver for PostgresDriver {
         Ok(Arc::new(PostgresServer::open(host)?))
     }
 
+    fn installation(&self, config: &Config, major: Option<u32>) -> Result<String> {
+        let found = sempre_postgres::Installation::find(config.postgres.bin_dir.as_deref(), major)?;
+        Ok(format!("PostgreSQL {} in {}", found.major, found.bin_dir.display()))
+    }
+
     async fn preview_adoption(&self, config: &Config) -> Result<Vec<String>> {
         configuration::preview_adoption(config).await
     }

@@ -33,6 +33,10 @@ pub trait Driver: Send + Sync {
     /// the exception: it runs an arbiter.
     fn open(&self, host: Arc<Host>) -> Result<Arc<dyn Instance>>;
 
+    /// Finds the server's binaries, and describes their version and location. `major` is the major
+    /// version of the cluster, if it is known.
+    fn installation(&self, config: &Config, major: Option<u32>) -> Result<String>;
+
     /// Checks the server that `init` would adopt, and describes the import of its configuration.
     /// The result is empty if there is nothing to report. The server and its files are not changed.
     async fn preview_adoption(&self, _config: &Config) -> Result<Vec<String>> {

@@ -81,9 +81,11 @@ pub(crate) fn spawn_detached(binary: &SpawnBinary) -> io::Result<OwnedFd> {
 
 fn detach(identity: Option<&Identity>) -> io::Result<()> {
     // Rust's file descriptors close on exec, but those of C libraries may not.
+    // The call bypasses glibc, which has a wrapper only from 2.34.
     // SAFETY: the system call takes only integers.
     unsafe {
-        nix::libc::close_range(3, u32::MAX, nix::libc::CLOSE_RANGE_CLOEXEC as i32);
+        use nix::libc::{CLOSE_RANGE_CLOEXEC, SYS_close_range, syscall};
+        syscall(SYS_close_range, 3, u32::MAX, CLOSE_RANGE_CLOEXEC);
     }
     let _ = write_oom_score(GUARD_OOM_SCORE.as_bytes());
     nix::unistd::setsid()?;

@@ -3,6 +3,7 @@
 
 pub mod cluster;
 pub mod demo;
+pub mod doctor;
 pub mod writer;
 
 use sempre_postgres::Installation;

@@ -9,6 +9,7 @@ mod bad_input;
 mod cascade;
 mod commits;
 mod cut_off;
+mod doctor;
 mod failover;
 mod group;
 mod mysql;

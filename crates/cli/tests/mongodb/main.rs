@@ -5,6 +5,7 @@ mod administration;
 mod adoption;
 #[path = "../common/mod.rs"]
 mod common;
+mod doctor;
 mod failover;
 mod repairs;
 mod rig;

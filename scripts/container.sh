@@ -1,0 +1,22 @@
+#!/bin/sh
+# Makes the root directory of a Debian container with systemd and PostgreSQL, for the test of the
+# package, and prints its path. It needs root and debootstrap. An existing directory is reused.
+set -eu
+
+where=${SEMPRE_CONTAINER:-/var/tmp/sempre-container}
+
+if [ ! -d "$where" ]; then
+    # The same release as this machine, whose glibc the binary was linked with.
+    # shellcheck source=/dev/null
+    suite=$(. /etc/os-release && echo "$VERSION_CODENAME")
+    echo "$0: installing $suite into $where" >&2
+    rm -rf --one-file-system "$where.new"
+    # systemd-nspawn is taken from the container, because its package would upgrade the machine's
+    # systemd. The mount namespace takes the mounts of an interrupted debootstrap with it.
+    unshare --mount debootstrap --variant=minbase \
+        --include=systemd,systemd-sysv,systemd-container,dbus,postgresql \
+        "$suite" "$where.new" </dev/null >&2
+    rm -f "$where.new"/var/cache/apt/archives/*.deb
+    mv "$where.new" "$where"
+fi
+echo "$where"
