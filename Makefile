@@ -4,8 +4,10 @@ SHELL := /bin/bash
 export PATH := $(HOME)/.cargo/bin:$(PATH)
 # Passed on to what is run, such as `make demo ARGS="--base-port 9000"`.
 ARGS ?=
+# A finished binary for `make package`, which then builds none.
+BINARY ?=
 
-.PHONY: help demo test test-full build build-test setup setup-test setup-full
+.PHONY: help demo test test-full build build-test package setup setup-test setup-full
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
@@ -30,6 +32,10 @@ build-test:
 
 build: ## target/release/sempre
 	@cargo build --release --package sempre
+
+package: ## a .deb and a tarball in target/package/
+	@[ -n "$(BINARY)" ] || cargo build --locked --profile dist --package sempre
+	@target=$${CARGO_TARGET_DIR:-target}; scripts/package.sh "$(or $(BINARY),$$target/dist/sempre)" "$$target/package"
 
 setup: ## install what the demo needs and this machine lacks
 	@scripts/setup.sh

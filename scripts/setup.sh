@@ -68,6 +68,7 @@ fi
 if [ "$for_full" = true ]; then
     have c++ || missing+=(g++)
     have bzip2 || missing+=(bzip2)
+    have debootstrap || missing+=(debootstrap)
 fi
 
 root=()
@@ -162,7 +163,9 @@ if [ "$for_test" = true ]; then
     # Clients of other languages, for the tests of what they see.
     "$(dirname "$0")/drivers.sh" >/dev/null || say "client drivers could not be installed; their test will fail"
     "$(dirname "$0")/linters.sh" >/dev/null || say "the script linters could not be installed; their checks are skipped"
+    "$(dirname "$0")/prometheus.sh" >/dev/null || say "Prometheus could not be fetched; its tests are skipped"
 fi
 if [ "$for_full" = true ]; then
     have weed || from_conda seaweedfs weed || say "SeaweedFS could not be fetched; its test is skipped"
+    "$(dirname "$0")/container.sh" >/dev/null || say "no container could be made; the package's systemd test is skipped"
 fi

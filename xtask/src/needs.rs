@@ -102,6 +102,9 @@ impl Machine {
             ["MySQL"] => self.mysqld.is_some(),
             ["MongoDB"] => self.mongodb_bin.is_some(),
             ["SeaweedFS"] => self.weed.is_some(),
+            ["Prometheus"] => is_directory("SEMPRE_PROMETHEUS_BIN", "/var/tmp/sempre-prometheus"),
+            ["a", "container"] => is_directory("SEMPRE_CONTAINER", "/var/tmp/sempre-container"),
+            ["dpkg-deb"] => project::succeeds(Command::new("dpkg-deb").arg("--version")),
             ["mysql_native_password"] => self.mysql_native_password,
             ["a", "MariaDB", "11.4", "client"] => self.new_mariadb_client.is_some(),
             ["the", "released", "binary"] => self.released.is_some(),
@@ -114,6 +117,11 @@ impl Machine {
             _ => false,
         }
     }
+}
+
+/// Whether the directory exists that the variable names, or else the default one.
+fn is_directory(variable: &str, default: &str) -> bool {
+    PathBuf::from(env::var_os(variable).unwrap_or_else(|| default.into())).is_dir()
 }
 
 /// The major version of the PostgreSQL installation in this directory.
