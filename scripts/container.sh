@@ -14,7 +14,7 @@ if [ ! -d "$where" ]; then
     # systemd-nspawn is taken from the container, because its package would upgrade the machine's
     # systemd. The mount namespace takes the mounts of an interrupted debootstrap with it.
     unshare --mount debootstrap --variant=minbase \
-        --include=systemd,systemd-sysv,systemd-container,dbus,postgresql \
+        --include=systemd,systemd-sysv,systemd-container,dbus,man-db,postgresql \
         "$suite" "$where.new" </dev/null >&2
     rm -f "$where.new"/var/cache/apt/archives/*.deb
     mv "$where.new" "$where"

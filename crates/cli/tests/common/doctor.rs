@@ -57,8 +57,10 @@ pub fn passes_before_and_after_init(
     assert!(!dir.exists(), "the check creates nothing");
 
     form(cluster);
-    let report = cluster.until("the report has no problem", |cluster| {
-        Some(Report::at(cluster, &name, &[])).filter(|report| report.problems().is_empty())
+    // The status warns about a cluster without standbys.
+    let report = cluster.until("the machine has no problem", |cluster| {
+        let report = Report::at(cluster, &name, &[]);
+        report.problems().iter().all(|check| *check == "cluster").then_some(report)
     });
     report.has("database", "ok", product).has("agent", "ok", "runs").has("ports", "ok", "open");
 }
