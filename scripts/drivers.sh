@@ -42,4 +42,9 @@ if [ ! -e "$where/mongodb-ready" ]; then
     chmod -R go+rX "$where"
     touch "$where/mongodb-ready"
 fi
+# The tests of the web console drive Debian's Chromium. This package downloads no browser.
+if [ ! -e "$where/browser-ready" ]; then
+    npm install --silent --no-audit --no-fund --prefix "$where" playwright-core@1 >&2
+    touch "$where/browser-ready"
+fi
 echo "$where"

@@ -62,6 +62,8 @@ if [ "$for_test" = true ]; then
     have mariadbd || { missing+=(mariadb-server); new_mariadb=true; }
     have mariadb-backup || missing+=(mariadb-backup)
     have shellcheck || missing+=(shellcheck)
+    # Ubuntu has Chromium only as a snap. The browser test is skipped there.
+    have chromium || ! grep -qs '^ID=debian' /etc/os-release || missing+=(chromium)
     have socat || missing+=(socat)
     [ -e /usr/lib/galera/libgalera_smm.so ] || missing+=(galera-4)
 fi

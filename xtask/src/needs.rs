@@ -101,6 +101,7 @@ impl Machine {
             ["io_uring"] => self.io_uring,
             ["MySQL"] => self.mysqld.is_some(),
             ["MongoDB"] => self.mongodb_bin.is_some(),
+            ["Chromium"] => Path::new("/usr/bin/chromium").exists(),
             ["SeaweedFS"] => self.weed.is_some(),
             ["mysql_native_password"] => self.mysql_native_password,
             ["a", "MariaDB", "11.4", "client"] => self.new_mariadb_client.is_some(),

@@ -41,8 +41,12 @@ const PYTHON_PROGRAMS: [&str; 1] = ["lab/src/mongodb/client.py"];
 /// The Python tests, which only ruff checks.
 const PYTHON_TESTS: [&str; 1] = ["crates/cli/tests/mongodb/client.py"];
 /// The scripts that ESLint checks. The first is its configuration.
-const NODE_SCRIPTS: [&str; 2] =
-    ["scripts/eslint.config.cjs", "crates/cli/tests/mongodb/client.cjs"];
+const NODE_SCRIPTS: [&str; 4] = [
+    "scripts/eslint.config.cjs",
+    "crates/cli/tests/mongodb/client.cjs",
+    "crates/cli/tests/operations/console.cjs",
+    "crates/console/assets/console.js",
+];
 /// Where `scripts/linters.sh` puts the linters, unless `SEMPRE_LINTERS` is set.
 const LINTERS: &str = "/var/tmp/sempre-linters";
 

@@ -9,11 +9,12 @@ use std::{
 };
 
 /// The crates that work for every engine.
-const SHARED: [&str; 10] = [
+const SHARED: [&str; 11] = [
     "agent",
     "api",
     "backup",
     "backup-jobs",
+    "console",
     "decide",
     "engine",
     "guard",

@@ -118,7 +118,8 @@ pub async fn run(
     let _ = handler.service.set(Arc::downgrade(&service));
     let rest_transport = rest_tls::transport(&config.rest, identity)?;
     let listen = addresses(&config, config.ports.rest)?;
-    let api = sempre_api::serve_with(listen, service.clone(), rest_transport)
+    let console = sempre_console::router;
+    let api = sempre_api::http::serve_with_pages(listen, service.clone(), rest_transport, console)
         .context("could not open the REST port")?;
     let threads = config.route.enabled.then(Threads::start).transpose();
     let threads = threads.context("could not start the routing threads")?;

@@ -91,6 +91,8 @@ fn three_members_serve_switch_over_and_stop() {
     demo.sql("read_write", "insert into t values (2)");
     let (code, out, _) = demo.sempre(&["history"]);
     assert!(code == 0 && out.contains("m1 → m2") && out.contains("switchover"), "{out}");
+    demo.console_shows("", "Accepting writes on m2");
+    demo.console_shows("/backups", "has no backup repository");
     let (code, _, err) = demo.sempre(&["switchover", "--to", "m9", "--yes"]);
     assert!(code == 3 && err.contains("SEMPRE-0020"), "{err}");
     let (code, _, err) = demo.sempre(&["config", "set", "postgresql.work_mem=7MB"]);
@@ -156,6 +158,10 @@ fn switches_over(engine: &str, topology: &str, mysql: Option<&Path>) {
         assert!(code == 0 || err.contains("has just connected"), "{err}");
         (code == 0).then_some(())
     });
+    demo.console_shows("", "Accepting writes on m2");
+    demo.console_shows("", "lag 0 txns");
+    demo.console_shows("/history", "m1 → m2");
+    demo.console_shows("/backups", "sempre does not back up");
     demo.signal(nix::sys::signal::Signal::SIGINT);
     assert!(demo.child.wait().unwrap().success());
     assert_eq!(processes_below(demo.folder.path()), Vec::<String>::new());

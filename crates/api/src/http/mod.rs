@@ -8,6 +8,7 @@
 mod actions;
 mod auth;
 mod backups;
+mod gateway;
 mod health;
 mod metrics;
 #[cfg(test)]
@@ -21,9 +22,11 @@ mod server;
 mod transport;
 mod v1;
 
+pub use gateway::{Connection, Gateway};
 pub use metrics::serve_metrics;
+pub use response::{error as error_response, read_json};
 pub use routes::ROUTES;
-pub use server::{ApiError, ApiServer, serve, serve_with};
+pub use server::{ApiError, ApiServer, serve, serve_with, serve_with_pages};
 pub use transport::{Clear, Transport};
 
 use crate::{

@@ -46,7 +46,7 @@ pub(crate) fn code(status: u16) -> Response {
 }
 
 /// An `{"error": {...}}` response with the HTTP status of the error's code.
-pub(crate) fn error(error: &ActionError) -> Response {
+pub fn error(error: &ActionError) -> Response {
     let status = error.code.entry().http;
     let mut response = json(status, &serde_json::json!({ "error": error }));
     if status == 401 {
@@ -72,7 +72,7 @@ fn status_code(status: u16) -> StatusCode {
 }
 
 /// Parses the body as JSON, regardless of its content type. An empty body is null.
-pub(crate) async fn read_json(body: Body) -> Result<Value, ActionError> {
+pub async fn read_json(body: Body) -> Result<Value, ActionError> {
     let limited = Limited::new(body, BODY_MAX).collect();
     let bytes = match tokio::time::timeout(BODY_TIME, limited).await {
         Err(_) => {

@@ -1,7 +1,8 @@
 //! The REST server's listeners, connections and connection limits.
 
 use super::{
-    ACTIONS_MAX, Context, POLLS_MAX, REQUEST_TIME, Shared, Transport, response, router,
+    ACTIONS_MAX, Connection, Context, Gateway, POLLS_MAX, REQUEST_TIME, Shared, Transport,
+    response, router,
     transport::{Opened, Origin, open},
 };
 use crate::{backend::Backend, codes};
@@ -100,12 +101,24 @@ pub fn serve_with(
     backend: Arc<dyn Backend>,
     transport: Transport,
 ) -> Result<ApiServer, ApiError> {
+    serve_with_pages(listen, backend, transport, |_| Router::new())
+}
+
+/// Like [`serve_with`], and also serves the routes that `pages` returns. Their requests have a
+/// [`Connection`] as an extension.
+pub fn serve_with_pages(
+    listen: Vec<SocketAddr>,
+    backend: Arc<dyn Backend>,
+    transport: Transport,
+    pages: impl FnOnce(Gateway) -> Router,
+) -> Result<ApiServer, ApiError> {
     let shared: Context = Arc::new(Shared {
         backend,
         polls: Semaphore::new(POLLS_MAX),
         actions: Semaphore::new(ACTIONS_MAX),
     });
-    serve_router(listen, router(shared), transport)
+    let pages = pages(Gateway(shared.clone()));
+    serve_router(listen, router(shared).merge(pages), transport)
 }
 
 /// Serves `router` on every address.
@@ -219,8 +232,16 @@ async fn connection(
     site: Site,
     mut stop: watch::Receiver<bool>,
 ) {
-    let service =
-        hyper::service::service_fn(move |request| handle_request(site.clone(), origin, request));
+    let connection = Connection {
+        from: origin.from,
+        encrypted: origin.encrypted,
+        may_write: site.transport.clear.check(origin, &http::Method::POST).is_ok(),
+        stopping: stop.clone(),
+    };
+    let service = hyper::service::service_fn(move |mut request: hyper::Request<_>| {
+        request.extensions_mut().insert(connection.clone());
+        handle_request(site.clone(), origin, request)
+    });
     let serving = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIME)

@@ -20,7 +20,7 @@ fn header(titles: &[&str]) -> Vec<Cell> {
 }
 
 /// The display name of a cause.
-pub(crate) fn cause_text(cause: &Cause) -> &'static str {
+pub fn cause_text(cause: &Cause) -> &'static str {
     match cause {
         Cause::Bootstrap => "first primary",
         Cause::DatabaseCrashed => "database crashed",

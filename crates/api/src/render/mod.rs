@@ -8,14 +8,16 @@ mod paint;
 mod topology;
 
 pub use backups::render_backups;
-pub(crate) use lists::cause_text;
+pub use lists::cause_text;
 pub use lists::{render_clients, render_config, render_events, render_history};
+pub use paint::Tone;
+pub use topology::{details as member_details, tone as member_tone};
 
 use crate::{
     status::Status,
     units::{show_ms, show_time_short},
 };
-use paint::{Paint, Tone, clean, wrap};
+use paint::{Paint, clean, wrap};
 
 /// The minimum output width, in columns.
 pub const WIDTH_MIN: u16 = 40;
@@ -98,7 +100,8 @@ fn headline(status: &Status, paint: Paint, width: u16) -> Vec<String> {
     lines
 }
 
-fn waits_for(status: &Status) -> String {
+/// The standbys that commits wait for, as a phrase.
+pub fn waits_for(status: &Status) -> String {
     use sempre_model::policy::Durability;
     let names: Vec<_> = status.sync.record.members.iter().map(|name| name.as_str()).collect();
     match (status.sync.durability, names.is_empty()) {

@@ -2,9 +2,12 @@
 
 /// The severity that a colour indicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Tone {
+pub enum Tone {
+    /// Normal.
     Good,
+    /// Degraded, or in transition.
     Warn,
+    /// Failed.
     Bad,
 }
 

@@ -152,7 +152,8 @@ fn row(status: &Status, prefix: &str, member: &MemberStatus, width: u16) -> Vec<
     cells
 }
 
-fn tone(member: &MemberStatus) -> Tone {
+/// The severity of a member's state.
+pub fn tone(member: &MemberStatus) -> Tone {
     match member.state.as_str() {
         "running" | "streaming" | "voting" => Tone::Good,
         "starting" | "stopping" | "fenced" | "not streaming" | "closed to clients" | "no data" => {
@@ -214,7 +215,7 @@ fn paths(member: &MemberStatus, width: u16) -> Cell {
 }
 
 /// The current job, zone, tags and pending operations.
-fn details(member: &MemberStatus, width: u16) -> String {
+pub fn details(member: &MemberStatus, width: u16) -> String {
     let tags = &member.tags;
     let mut details = Vec::new();
     if let Some(busy) = &member.busy {

@@ -25,8 +25,15 @@ pub async fn ready(plan: &Plan, agents: &Agents, login: &Login) -> Value {
         "read_write": login.dsn(read_write),
         "read_only": login.dsn(read_only),
         "config": plan.members[0].file,
+        "console": console_url(plan),
         "members": members,
     })
+}
+
+/// The web console of the last member, which stays up when a user crashes the first primary.
+fn console_url(plan: &Plan) -> String {
+    let config = &plan.members[plan.members.len() - 1].config;
+    format!("http://{}/ui", connect::authority(&config.addresses[0], config.ports.rest))
 }
 
 async fn guard_pid(rest: &str) -> Option<u32> {
@@ -56,6 +63,12 @@ pub fn instructions(plan: &Plan, status: &Status, login: &Login, agents: &Agents
         login.command(read_write),
         bold("Connect to a standby"),
         login.command(read_only),
+    );
+    text += &format!(
+        "\n{}\n  {}\n  cat {}   # the token for \"Log in\"; only actions and the client list need it\n",
+        bold("Open the web console"),
+        console_url(plan),
+        plan.members[0].config.dir.join(connect::TOKEN_FILE).display(),
     );
     text += &format!("\n{}\n  {}\n", bold("Watch the cluster"), command("status --watch"));
     text += &format!("\n{}\n", bold("Test a switchover or a failure"));

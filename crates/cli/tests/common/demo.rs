@@ -4,7 +4,8 @@ use super::{base_port, processes_below, sempre, told, until};
 use serde_json::Value;
 use std::{
     fs,
-    io::{BufRead, BufReader},
+    io::{BufRead, BufReader, Read, Write},
+    net::TcpStream,
     path::Path,
     process::{Child, Command, Stdio},
 };
@@ -52,6 +53,18 @@ impl Demo {
     pub fn home(&self) -> &Path {
         let config = self.ready["config"].as_str().map(Path::new);
         config.and_then(Path::parent).unwrap_or(self.folder.path())
+    }
+
+    /// Waits until a page of the web console, such as `/history`, contains `text`.
+    pub fn console_shows(&self, page: &str, text: &str) {
+        let (address, path) = self.text("console")["http://".len()..].split_once('/').unwrap();
+        until(&format!("/{path}{page} shows {text}"), || {
+            let mut stream = TcpStream::connect(address).unwrap();
+            write!(stream, "GET /{path}{page} HTTP/1.0\r\n\r\n").unwrap();
+            let mut response = String::new();
+            stream.read_to_string(&mut response).unwrap();
+            response.contains(text).then_some(())
+        });
     }
 
     /// Runs a command against the demo. Returns exit code, standard output and standard error.

@@ -5,6 +5,7 @@ mod common;
 
 mod adoption;
 mod configuration;
+mod console;
 mod control;
 mod patroni;
 mod routing;

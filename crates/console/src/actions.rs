@@ -1,0 +1,151 @@
+//! Handlers of the `POST` requests: login, logout and the confirmed actions.
+
+use crate::Console;
+use axum::{
+    Extension, Json,
+    body::Body,
+    extract::State,
+    http::{HeaderMap, header},
+    response::{IntoResponse, Response},
+};
+use sempre_api::{
+    Action, ActionError, BackupRequest, codes,
+    http::{Connection, error_response, read_json},
+};
+use sempre_model::MemberId;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::json;
+use std::{sync::Arc, time::Instant};
+
+/// The header with the session's CSRF key.
+const CSRF_HEADER: &str = "x-sempre-csrf";
+const REJECTED: &str = "the request was rejected";
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Login {
+    token: String,
+}
+
+/// The fields of a confirmation form. `generation` is the one that the dialog described.
+#[derive(Debug, Deserialize)]
+#[serde(tag = "action", rename_all = "snake_case", deny_unknown_fields)]
+enum Confirmed {
+    Switchover { generation: String, to: Option<MemberId> },
+    Restart { generation: String, member: MemberId },
+    Pause {},
+    Resume {},
+    Backup { repository: String, full: Option<String> },
+}
+
+pub async fn log_in(
+    State(console): State<Arc<Console>>,
+    Extension(connection): Extension<Connection>,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
+    let result = async {
+        check_origin(&headers)?;
+        let token = read::<Login>(body).await?.token.trim().to_owned();
+        console.gateway.check_token(&token).map_err(|error| match error.code {
+            codes::UNAUTHORISED => codes::UNAUTHORISED
+                .error("the login failed", "the token is not valid for this cluster")
+                .next("Paste the contents of `rest.token` from a member directory."),
+            _ => error,
+        })?;
+        let session = console.sessions.open(token, Instant::now());
+        tracing::info!(from = %connection.from, "opened a console session");
+        let cookie = [(header::SET_COOKIE, console.cookie(&connection, Some(&session)))];
+        Ok((cookie, Json(json!({"message": "logged in", "csrf_key": session.csrf_key}))))
+    };
+    finish(result.await)
+}
+
+pub async fn log_out(
+    State(console): State<Arc<Console>>,
+    Extension(connection): Extension<Connection>,
+    headers: HeaderMap,
+) -> Response {
+    finish(check_origin(&headers).map(|_| {
+        if let Some(session) = console.session(&connection, &headers) {
+            console.sessions.close(&session.id);
+        }
+        let cookie = [(header::SET_COOKIE, console.cookie(&connection, None))];
+        (cookie, Json(json!({"message": "logged out"})))
+    }))
+}
+
+pub async fn act(
+    State(console): State<Arc<Console>>,
+    Extension(connection): Extension<Connection>,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
+    let result = async {
+        let key = check_origin(&headers)?;
+        if !console.session(&connection, &headers).is_some_and(|s| s.has_csrf_key(key)) {
+            let error = codes::UNAUTHORISED.error(REJECTED, "it has no valid console session");
+            return Err(error.next("Log in again."));
+        }
+        let confirmed = read(body).await?;
+        tracing::info!(from = %connection.from, ?confirmed, "received a console action");
+        Ok(Json(json!({"message": execute(&console, confirmed).await?})))
+    };
+    finish(result.await)
+}
+
+async fn execute(console: &Console, confirmed: Confirmed) -> Result<String, ActionError> {
+    let action = match confirmed {
+        Confirmed::Switchover { generation, to } => {
+            check_generation(console, &generation)?;
+            Action::Switchover { to, at_unix_ms: None }
+        }
+        Confirmed::Restart { generation, member } => {
+            check_generation(console, &generation)?;
+            Action::Restart { member }
+        }
+        Confirmed::Pause {} => Action::Pause,
+        Confirmed::Resume {} => Action::Resume,
+        Confirmed::Backup { repository, full } => {
+            let message = format!("backup to repository {repository} requested");
+            let (repository, full) = (Some(repository), full.is_some());
+            console.gateway.backups(BackupRequest::Run { repository, member: None, full }).await?;
+            return Ok(message);
+        }
+    };
+    console.gateway.act(action).await
+}
+
+/// A dialog can stay open during a failover. The standby that it offers to restart may then be the
+/// primary.
+fn check_generation(console: &Console, confirmed: &str) -> Result<(), ActionError> {
+    if console.gateway.backend().snapshot().generation().to_string() == confirmed {
+        return Ok(());
+    }
+    Err(codes::OUT_OF_DATE
+        .error("nothing was changed", "the primary has changed since this dialog was opened")
+        .next("Close the dialog, check the cluster, and repeat the action if it still applies."))
+}
+
+/// Rejects a request that another site may have caused, and returns its CSRF key.
+///
+/// A page of another origin can set the header only after a CORS preflight, which always fails
+/// here. Its presence therefore protects login and logout, which have no key.
+fn check_origin(headers: &HeaderMap) -> Result<&[u8], ActionError> {
+    let is_foreign = headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin");
+    match headers.get(CSRF_HEADER) {
+        Some(key) if !is_foreign => Ok(key.as_bytes()),
+        _ => Err(codes::BAD_REQUEST
+            .error(REJECTED, "it did not come from a page of this console")
+            .next("Use the console in a browser, or send the token to the endpoints under /v1.")),
+    }
+}
+
+async fn read<T: DeserializeOwned>(body: Body) -> Result<T, ActionError> {
+    serde_json::from_value(read_json(body).await?)
+        .map_err(|why| codes::BAD_REQUEST.error(REJECTED, format!("invalid request body: {why}")))
+}
+
+fn finish(result: Result<impl IntoResponse, ActionError>) -> Response {
+    result.map_or_else(|error| error_response(&error), IntoResponse::into_response)
+}

@@ -1,0 +1,74 @@
+//! The web console, which every member serves under `/ui` on its REST port.
+//!
+//! The member renders each page as HTML. An open page receives the same HTML again as server-sent
+//! events, and a small script applies the differences. `maud` escapes every value, and the content
+//! security policy forbids inline scripts and styles, and all other origins.
+//!
+//! The rules are those of REST. Reading needs no token, except for the client list. An action needs
+//! a session, which the token opens, and a connection on which REST accepts write requests.
+
+mod actions;
+mod listings;
+mod live;
+mod pages;
+mod sessions;
+mod view;
+
+use axum::{
+    Router,
+    http::{HeaderValue, header},
+    middleware::map_response,
+    response::Response,
+    routing::{get, post},
+};
+use sempre_api::http::Gateway;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+pub use live::STREAMS_MAX;
+
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
+    frame-ancestors 'none'";
+
+/// The state that all handlers share.
+struct Console {
+    gateway: Gateway,
+    sessions: sessions::Sessions,
+    listings: Arc<listings::Listings>,
+    streams: Arc<Semaphore>,
+}
+
+/// The console's routes, for [`sempre_api::http::serve_with_pages`].
+pub fn router(gateway: Gateway) -> Router {
+    let console = Console {
+        gateway,
+        sessions: Default::default(),
+        listings: Default::default(),
+        streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+    };
+    Router::new()
+        .route("/ui", get(pages::overview))
+        .route("/ui/", get(pages::overview))
+        .route("/ui/{page}", get(pages::page))
+        .route("/ui/assets/{name}", get(pages::asset))
+        .route("/ui/dialog/{name}", get(pages::dialog))
+        .route("/ui/live/{page}", get(live::stream))
+        .route("/ui/login", post(actions::log_in))
+        .route("/ui/logout", post(actions::log_out))
+        .route("/ui/action", post(actions::act))
+        .route_layer(map_response(add_security_headers))
+        .with_state(Arc::new(console))
+}
+
+async fn add_security_headers(mut response: Response) -> Response {
+    for (name, value) in [
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        (header::CACHE_CONTROL, "no-store"),
+    ] {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}

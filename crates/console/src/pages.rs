@@ -1,0 +1,114 @@
+//! Handlers of the pages, the dialogs and the static files.
+
+use crate::{
+    Console,
+    view::{self, Page, View, dialogs},
+};
+use axum::{
+    Extension,
+    extract::{Path, Query, State},
+    http::{HeaderMap, header},
+    response::{Html, IntoResponse, Response},
+};
+use maud::Markup;
+use sempre_api::{
+    codes,
+    http::{Connection, error_response},
+    status::status,
+};
+use serde::Deserialize;
+use std::sync::Arc;
+
+impl Console {
+    fn view(&self, connection: &Connection, headers: &HeaderMap) -> View {
+        let snapshot = self.gateway.backend().snapshot();
+        let logged_in = self.session(connection, headers).is_some();
+        View { status: status(&snapshot), snapshot, logged_in }
+    }
+
+    /// Renders the part of a page that changes.
+    pub(crate) async fn render(
+        &self,
+        page: Page,
+        connection: &Connection,
+        headers: &HeaderMap,
+    ) -> (View, Markup) {
+        let view = self.view(connection, headers);
+        let backend = self.gateway.backend();
+        let content = match page {
+            Page::Overview => view::overview::render(&view),
+            Page::History => view::history::render(&view),
+            Page::Backups => {
+                let listings = self.listings.get(&self.gateway, &view).await;
+                view::backups::render(&view, &listings)
+            }
+            Page::Routing => {
+                let clients = view.logged_in.then(|| backend.clients());
+                view::routing::render(&view, &backend.pools(), clients.as_deref())
+            }
+        };
+        let markup = view::frame(&view, page, content);
+        (view, markup)
+    }
+}
+
+pub async fn overview(
+    console: State<Arc<Console>>,
+    connection: Extension<Connection>,
+    headers: HeaderMap,
+) -> Response {
+    page(console, connection, Path(Page::Overview.name().to_owned()), headers).await
+}
+
+pub async fn page(
+    State(console): State<Arc<Console>>,
+    Extension(connection): Extension<Connection>,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+) -> Response {
+    let Some(page) = Page::named(&name) else { return not_found() };
+    let (view, frame) = console.render(page, &connection, &headers).await;
+    Html(view::document(&view, page, frame).into_string()).into_response()
+}
+
+/// The member or repository that a dialog is about.
+#[derive(Deserialize)]
+pub struct Subject {
+    #[serde(default)]
+    of: String,
+}
+
+/// Returns the contents of a confirmation dialog, or the login form if there is no session.
+pub async fn dialog(
+    State(console): State<Arc<Console>>,
+    Extension(connection): Extension<Connection>,
+    Path(name): Path<String>,
+    Query(subject): Query<Subject>,
+    headers: HeaderMap,
+) -> Response {
+    let view = console.view(&connection, &headers);
+    let markup = if !connection.may_write {
+        let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+        Some(dialogs::needs_https(host))
+    } else if !view.logged_in || name == "login" {
+        Some(dialogs::login(&view))
+    } else {
+        dialogs::confirmation(&view, &name, &subject.of)
+    };
+    markup.map_or_else(not_found, |markup| Html(markup.into_string()).into_response())
+}
+
+pub async fn asset(Path(name): Path<String>) -> Response {
+    let (content_type, text) = match name.as_str() {
+        "console.css" => ("text/css; charset=utf-8", include_str!("../assets/console.css")),
+        "console.js" => ("text/javascript; charset=utf-8", include_str!("../assets/console.js")),
+        "icon.svg" => ("image/svg+xml", include_str!("../assets/icon.svg")),
+        _ => return not_found(),
+    };
+    ([(header::CONTENT_TYPE, content_type)], text).into_response()
+}
+
+pub fn not_found() -> Response {
+    let why = "the console has no page, member or repository of this name";
+    error_response(&codes::NO_SUCH_PAGE.error("nothing was found", why).next("Open /ui."))
+}
