@@ -101,7 +101,12 @@ pub fn document(view: &View, page: Page, frame: Markup) -> Markup {
             body {
                 a.skip href="#main" { "Skip to the content" }
                 div #app { (frame) }
-                noscript { p { "Without JavaScript, this page stays as of " (time) " UTC and has no actions." } }
+                noscript {
+                    p {
+                        "Without JavaScript, this page stays as of " (time)
+                            " UTC and has no actions."
+                    }
+                }
                 dialog #dialog aria-labelledby="dialog-title" {}
                 div #toast role="status" {}
             }
@@ -147,7 +152,8 @@ pub fn frame(view: &View, page: Page, content: Markup) -> Markup {
                 div {
                     strong { "This page has lost its connection to " (me) }
                     p {
-                        "It shows the state of " span #updated {} " UTC and keeps trying to reconnect. "
+                        "It shows the state of " span #updated {}
+                            " UTC and keeps trying to reconnect. "
                         (other_consoles(view, page))
                     }
                 }
@@ -156,7 +162,9 @@ pub fn frame(view: &View, page: Page, content: Markup) -> Markup {
                 div #cut-off .banner.bad {
                     (icon(Tone::Bad))
                     div {
-                        strong { (me) " has lost contact with " (names(view.silent().map(|m| &m.name))) }
+                        strong {
+                            (me) " has lost contact with " (names(view.silent().map(|m| &m.name)))
+                        }
                         p {
                             "It has no quorum, so this page may be out of date. "
                             (other_consoles(view, page))

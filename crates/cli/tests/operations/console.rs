@@ -22,9 +22,7 @@ fn console_follows_a_failover_and_acts_by_keyboard() {
     fs::set_permissions(&shared, fs::Permissions::from_mode(0o777)).unwrap();
     let path = |name: &str| shared.join(name).to_str().unwrap().to_owned();
     cluster.ok(&["backup", "init", "main", "--dir", &path("repository")]);
-    cluster.until("the first backup is made", |c| {
-        c.status()?["repositories"][0]["newest_unix_ms"].as_u64()
-    });
+    cluster.ok(&["backup", "run"]);
     query(&cluster.member("db1").direct(), r#"create database "<b>shop""#).unwrap();
     let member = cluster.member("db3");
     let settings = json!({

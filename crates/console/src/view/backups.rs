@@ -79,7 +79,8 @@ fn job(view: &View, status: &RepositoryStatus) -> Markup {
                 span {
                     "Backing up " (order.member)
                     @if let Some(progress) = status.progress {
-                        ": " (show_bytes(progress.done_bytes)) " at " (show_bytes(progress.bytes_per_s)) "/s"
+                        ": " (show_bytes(progress.done_bytes)) " at "
+                            (show_bytes(progress.bytes_per_s)) "/s"
                         @if let Some(ms) = progress.left_ms { ", " (show_ms(ms)) " left" }
                     }
                 }
@@ -90,7 +91,8 @@ fn job(view: &View, status: &RepositoryStatus) -> Markup {
         }
         @if let Some(ended) = &status.ended {
             @if let Err(why) = &ended.outcome {
-                @let what = format!("The last backup failed on {}, {}", ended.member, ago(view, ended.at_unix_ms));
+                @let what = format!("The last backup failed on {}, {}", ended.member,
+                    ago(view, ended.at_unix_ms));
                 (problem(Tone::Bad, &what, why, ""))
             }
         }
@@ -118,10 +120,12 @@ fn facts(view: &View, status: &RepositoryStatus, listing: Option<&Listing>) -> M
     let stored = listing.map_or("Unknown".into(), |listing| show_bytes(listing.stored_bytes));
     html! {
         dl.facts {
-            (fact("Newest backup", newest.map_or("None".into(), |at| ago(view, at)), newest.map(show_time_short).unwrap_or_default()))
+            (fact("Newest backup", newest.map_or("None".into(), |at| ago(view, at)),
+                newest.map(show_time_short).unwrap_or_default()))
             (fact("WAL archive", archive, archiver))
             (fact("Repository size", stored, "Compressed and encrypted"))
-            (fact("Restore drill", drill, drilled.map(|at| capitalized(&ago(view, *at))).unwrap_or_default()))
+            (fact("Restore drill", drill,
+                drilled.map(|at| capitalized(&ago(view, *at))).unwrap_or_default()))
         }
     }
 }
@@ -142,7 +146,9 @@ fn windows(view: &View, status: &RepositoryStatus, listing: &Listing) -> Markup 
             @for window in &listing.windows {
                 p.window {
                     // The start is rounded up, so that the time that is shown can be restored.
-                    "Restorable from " strong { (show_time_short(window.from_unix_ms.next_multiple_of(1_000))) }
+                    "Restorable from " strong {
+                        (show_time_short(window.from_unix_ms.next_multiple_of(1_000)))
+                    }
                     @if window.open && now.saturating_sub(end(window)) < CURRENT_MS {
                         " to " strong { "now" }
                     } @else {
@@ -153,8 +159,10 @@ fn windows(view: &View, status: &RepositoryStatus, listing: &Listing) -> Markup 
             svg.lane aria-hidden="true" {
                 rect.track y="8" width="100%" height="12" rx="6" {}
                 @for window in &listing.windows {
-                    rect.restorable x=(percent(window.from_unix_ms, from, now)) y="8" height="12" rx="6"
-                        width=(percent(end(window).saturating_sub(window.from_unix_ms), 0, now.saturating_sub(from))) {}
+                    rect.restorable x=(percent(window.from_unix_ms, from, now)) y="8" height="12"
+                        rx="6"
+                        width=(percent(end(window).saturating_sub(window.from_unix_ms), 0,
+                            now.saturating_sub(from))) {}
                 }
                 @for backup in &listing.backups {
                     circle.planned cx=(percent(backup.ended_unix_ms, from, now)) cy="14" r="7" {
@@ -165,7 +173,8 @@ fn windows(view: &View, status: &RepositoryStatus, listing: &Listing) -> Markup 
             (axis(from))
             p.legend { span.dot.good { "restorable" } span.dot.planned { "base backup" } }
         } @else {
-            (problem(Tone::Bad, "Nothing can be restored", "the repository has no base backup with all its WAL", "make a backup"))
+            (problem(Tone::Bad, "Nothing can be restored",
+                "the repository has no base backup with all its WAL", "make a backup"))
         }
         @for (from, to) in &listing.gaps {
             (problem(Tone::Bad, &format!("WAL is missing from {from} to {to}"), "", ""))
@@ -232,16 +241,26 @@ fn drill(view: &View, status: &RepositoryStatus) -> Markup {
         @match &status.proved {
             Some(Ok(report)) => {
                 p {
-                    "Backup " code { (report.backup) } " (" (show_bytes(report.bytes)) ") was restored in "
-                    strong { (show_ms(report.rto_ms)) } " on " (show_time_short(report.at_unix_ms)) "."
-                    @if let Some(bytes) = report.lost_bytes {
-                        " It lacked " (show_bytes(bytes)) " of the primary's WAL."
+                    "Backup " code { (report.backup) } " (" (show_bytes(report.bytes))
+                        ") was restored in "
+                    strong { (show_ms(report.rto_ms)) } " on " (show_time_short(report.at_unix_ms))
+                        "."
+                    @match report.lost_bytes {
+                        Some(0) => { " It had all of the primary's WAL." }
+                        Some(bytes) => {
+                            " It lacked " (show_bytes(bytes)) " of the primary's WAL."
+                        }
+                        None => {}
                     }
                 }
                 ul.checks { @for check in &report.checks { li { (prose(check)) } } }
             }
             Some(Err(why)) => { (problem(Tone::Bad, "The restore drill failed", why, "")) }
-            None => { p.empty { "No restore has been tested. " code { "sempre drill restore" } " tests one." } }
+            None => {
+                p.empty {
+                    "No restore has been tested. " code { "sempre drill restore" } " tests one."
+                }
+            }
         }
     }
 }

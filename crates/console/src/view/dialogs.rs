@@ -15,7 +15,8 @@ pub fn login(view: &View) -> Markup {
             }
             label.field {
                 "REST token"
-                input type="password" name="token" required autofocus autocomplete="current-password";
+                input type="password" name="token" required autofocus
+                    autocomplete="current-password";
             }
             p.error role="alert" {}
             div.actions {
@@ -32,12 +33,16 @@ pub fn needs_https(host: Option<&str>) -> Markup {
         h2 #dialog-title { "Logging in needs HTTPS" }
         p {
             "This connection is not encrypted, so it must not carry the REST token. The same port serves HTTPS. "
-            "Unless the member has a certificate of your own, the browser must trust " code { "tls/ca.pem" }
+            "Unless the member has a certificate of your own, the browser must trust " code {
+                "tls/ca.pem"
+            }
             " from a member directory."
         }
         div.actions {
             button type="button" data-close { "Cancel" }
-            @if let Some(host) = host { a.button.main href={ "https://" (host) "/ui" } { "Continue with HTTPS" } }
+            @if let Some(host) = host {
+                a.button.main href={ "https://" (host) "/ui" } { "Continue with HTTPS" }
+            }
         }
     }
 }
@@ -60,16 +65,22 @@ pub fn confirmation(view: &View, action: &str, subject: &str) -> Option<Markup> 
         }
         "pause" => {
             let content = html! {
-                p { "Until you resume, sempre replaces no primary that fails. Scheduled restarts, backups and drills wait." }
+                p {
+                    "Until you resume, sempre replaces no primary that fails. Scheduled restarts, backups and drills wait."
+                }
                 @if status.engine.capabilities().replica_set {
-                    p { "The replica set still elects a primary by itself, but no crashed server is restarted." }
+                    p {
+                        "The replica set still elects a primary by itself, but no crashed server is restarted."
+                    }
                 }
             };
             ("Pause automatic failover?".into(), "Pause", content)
         }
         "resume" => {
             let content = html! {
-                p { "Scheduled jobs run again. If the primary has failed, it is replaced immediately." }
+                p {
+                    "Scheduled jobs run again. If the primary has failed, it is replaced immediately."
+                }
             };
             ("Resume automatic failover?".into(), "Resume", content)
         }
@@ -77,7 +88,10 @@ pub fn confirmation(view: &View, action: &str, subject: &str) -> Option<Markup> 
             let repository = status.repositories.iter().find(|known| known.name == subject)?;
             let content = html! {
                 (hidden("repository", subject))
-                p { "The backup is read from a standby if there is one, and written to " code { (repository.place) } "." }
+                p {
+                    "The backup is read from a standby if there is one, and written to "
+                        code { (repository.place) } "."
+                }
                 label.choice {
                     input type="checkbox" name="full";
                     span { "Full backup" span.note { "Do not build on the previous backup" } }
@@ -121,7 +135,8 @@ fn switchover(view: &View) -> Markup {
             }
             @for member in view.status.members.iter().filter(can_lead) {
                 label.choice {
-                    input type="radio" name="to" value=(member.name) disabled[view.is_silent(member)];
+                    input type="radio" name="to" value=(member.name)
+                        disabled[view.is_silent(member)];
                     span {
                         (member.name)
                         span.note {

@@ -9,7 +9,10 @@ use sempre_api::{
     render::cause_text,
     units::{show_ms, show_time_short},
 };
-use sempre_model::cluster_state::{Cause, HistoryEntry};
+use sempre_model::{
+    Phase,
+    cluster_state::{Cause, HistoryEntry},
+};
 use std::collections::BTreeSet;
 
 /// The number of events that the page shows.
@@ -29,7 +32,9 @@ pub fn render(view: &View) -> Markup {
         }
         section.card {
             h2 { "Changes of primary" }
-            ol.changes { @for entry in record.history.iter().rev() { (change(view, entry, longest)) } }
+            ol.changes {
+                @for entry in record.history.iter().rev() { (change(view, entry, longest)) }
+            }
         }
         section.card {
             h2 { "Events" }
@@ -58,8 +63,8 @@ fn lanes(view: &View, from: u64) -> Markup {
     let (history, now) = (&view.snapshot.record.history, view.now());
     let members: BTreeSet<_> = history.iter().map(|entry| &entry.primary).collect();
     let last_end = match &view.snapshot.record.phase {
-        sempre_model::Phase::Fencing { served_until_unix_ms, .. }
-        | sempre_model::Phase::Promoting { served_until_unix_ms, .. } => *served_until_unix_ms,
+        Phase::Fencing { served_until_unix_ms, .. }
+        | Phase::Promoting { served_until_unix_ms, .. } => *served_until_unix_ms,
         _ => now,
     };
     let ends = history.iter().skip(1).map(|next| next.at_unix_ms.saturating_sub(next.stall_ms));
@@ -68,14 +73,19 @@ fn lanes(view: &View, from: u64) -> Markup {
         div.lanes {
             @for member in members {
                 span { (member) }
-                svg.lane role="img" aria-label={ "The periods in which " (member) " was the primary" } {
+                svg.lane role="img"
+                    aria-label={ "The periods in which " (member) " was the primary" } {
                     rect.track y="10" width="100%" height="8" rx="4" {}
-                    @for (entry, end) in terms.iter().filter(|(entry, _)| entry.primary == *member) {
+                    @for (entry, end) in
+                        terms.iter().filter(|(entry, _)| entry.primary == *member) {
                         @let x = percent(entry.at_unix_ms, from, now);
                         rect.term x=(x) y="10" height="8" rx="4"
-                            width=(percent(end.saturating_sub(entry.at_unix_ms), 0, now.saturating_sub(from))) {}
+                            width=(percent(end.saturating_sub(entry.at_unix_ms), 0,
+                                now.saturating_sub(from))) {}
                         circle class=(class(entry)) cx=(x) cy="14" r="7" {
-                            title { (show_time_short(entry.at_unix_ms)) ": " (cause_text(&entry.cause)) }
+                            title {
+                                (show_time_short(entry.at_unix_ms)) ": " (cause_text(&entry.cause))
+                            }
                         }
                     }
                 }
@@ -89,12 +99,15 @@ fn lanes(view: &View, from: u64) -> Markup {
 fn change(view: &View, entry: &HistoryEntry, longest_ms: u64) -> Markup {
     html! {
         li class=(class(entry)) {
-            div.when { time { (show_time_short(entry.at_unix_ms)) } span { (ago(view, entry.at_unix_ms)) } }
+            div.when {
+                time { (show_time_short(entry.at_unix_ms)) } span { (ago(view, entry.at_unix_ms)) }
+            }
             div.what {
                 h3 {
                     (capitalized(cause_text(&entry.cause)))
                     span.tag {
-                        @if let Some(from) = entry.from.as_ref().filter(|from| **from != entry.primary) {
+                        @if let Some(from)
+                            = entry.from.as_ref().filter(|from| **from != entry.primary) {
                             (from) " → "
                         }
                         (entry.primary)
@@ -102,8 +115,11 @@ fn change(view: &View, entry: &HistoryEntry, longest_ms: u64) -> Markup {
                 }
                 @for line in &entry.evidence { p { (prose(line)) } }
                 p.note {
-                    "Generation " (entry.generation) " began at "
-                    (view.status.engine.position_text(entry.lsn))
+                    "Generation " (entry.generation)
+                    // The two extremes stand for a position that was not recorded.
+                    @if ![0, u64::MAX].contains(&entry.lsn.0) {
+                        " began at " (view.status.engine.position_text(entry.lsn))
+                    }
                 }
             }
             div.stall {

@@ -35,7 +35,8 @@ pub fn render(view: &View) -> Markup {
                 }
             }
         }
-        div.columns.many[status.members.len() > picture::NARROW_MAX].calm[status.oddities.is_empty()] {
+        div.columns.many[status.members.len() >
+            picture::NARROW_MAX].calm[status.oddities.is_empty()] {
             section.card.topology { h2 { "Topology" } (picture::render(view)) }
             section #warnings .card {
                 h2 { "Warnings" }
@@ -116,7 +117,8 @@ fn facts(view: &View) -> Markup {
     let change = view.snapshot.record.history.last().filter(|entry| entry.from.is_some());
     let (changed, cause) = change.map_or(("None".into(), String::new()), |entry| {
         let cause = capitalized(cause_text(&entry.cause));
-        (ago(view, entry.at_unix_ms), format!("{cause}, stall of {}", show_ms(entry.stall_ms)))
+        let stall = show_ms(entry.stall_ms).replace(' ', "\u{a0}");
+        (ago(view, entry.at_unix_ms), format!("{cause}, stall of {stall}"))
     });
     let route = &view.snapshot.route;
     let clients = format!("Clients through {}", status.answered_by);
@@ -126,7 +128,8 @@ fn facts(view: &View) -> Markup {
         dl.facts.card {
             (fact("Members in contact", format!("{reachable} of {}", status.members.len()), raft))
             (fact("Last change of primary", changed, cause))
-            (fact(&clients, route.read_write_now + route.read_only_now, format!("{} held", route.held_now)))
+            (fact(&clients, route.read_write_now + route.read_only_now,
+                format!("{} held", route.held_now)))
             @if let Some((at, name)) = backup {
                 (fact("Newest backup", ago(view, at), format!("In repository {name}")))
             }
@@ -139,7 +142,8 @@ fn members(view: &View) -> Markup {
         [
             html! { strong { (member.name) } },
             html! { (parts::role(view, member)) },
-            html! { span class={ "dot " (class(member_tone(member))) } { (parts::state(view, member)) } },
+            html! { span
+            class={ "dot " (class(member_tone(member))) } { (parts::state(view, member)) } },
             html! { @if let Some(lag) = parts::lag(view, member) { (lag) } },
             paths(member),
             html! {

@@ -106,7 +106,9 @@ pub fn table<const N: usize>(
     });
     html! {
         div.scroll { table {
-            thead { tr { @for (label, class) in columns { th scope="col" class=[class] { (label) } } } }
+            thead {
+                tr { @for (label, class) in columns { th scope="col" class=[class] { (label) } } }
+            }
             tbody {
                 @for row in rows {
                     tr {

@@ -124,10 +124,19 @@ impl<'a> Layout<'a> {
         html! {
             svg class=(if self.is_row { "row" } else { "column" }) role="img"
                 aria-label="The topology. The table of members has the same facts."
-                viewBox={ "-1 -1 " (width + 2) " " (height + 2) } width=(width + 2) height=(height + 2) {
-                g { @for zone in self.members.chunk_by(|a, b| a.0.zone == b.0.zone) { (self.zone(zone)) } }
+                viewBox={ "-1 -1 " (width + 2) " " (height + 2) } width=(width + 2)
+                    height=(height + 2) {
+                g {
+                    @for zone in self.members.chunk_by(|a, b| a.0.zone == b.0.zone) {
+                        (self.zone(zone))
+                    }
+                }
                 g { @for network in 0..networks { (self.network(network, networks)) } }
-                g { @for (lane, from) in self.upstreams().enumerate() { (self.replication(lane, from)) } }
+                g {
+                    @for (lane, from) in self.upstreams().enumerate() {
+                        (self.replication(lane, from))
+                    }
+                }
                 g { @for placed in &self.members { (self.card(placed)) } }
             }
         }
@@ -173,7 +182,9 @@ impl<'a> Layout<'a> {
                     @if self.is_row {
                         text x=(x + 9) y=(y - 8) {
                             @match (path.state, path.rtt_us) {
-                                (PathState::Up, Some(us)) => { (format!("{:.1} ms", us as f64 / 1e3)) }
+                                (PathState::Up, Some(us)) => {
+                                    (format!("{:.1} ms", us as f64 / 1e3))
+                                }
                                 (PathState::Up, None) => { "up" }
                                 (PathState::Own, _) => { "this member" }
                                 (PathState::Lost, _) => { "lost" }
@@ -203,7 +214,8 @@ impl<'a> Layout<'a> {
                         "Q" (p(from, lane)) " " (p(from + bend, lane)) "L" (p(to - bend, lane))
                         "Q" (p(to, lane)) " " (p(to, lane + 8)) "L" (p(to, near - 8))
                     } {}
-                    path.head d={ "M" (p(to - 5, near - 10)) "L" (p(to + 5, near - 10)) "L" (p(to, near - 1)) "z" } {}
+                    path.head d={ "M" (p(to - 5, near - 10)) "L" (p(to + 5, near - 10)) "L"
+                        (p(to, near - 1)) "z" } {}
                 }
             }
         }
@@ -214,7 +226,8 @@ impl<'a> Layout<'a> {
         let lag = parts::lag(view, member).map(|lag| lag.replace("transaction", "txn"));
         html! {
             g.member.primary[view.is_primary(member)].silent[view.is_silent(member)]
-                data-member=(member.name) transform={ "translate(" (self.point(*at, self.near)) ")" } {
+                data-member=(member.name)
+                    transform={ "translate(" (self.point(*at, self.near)) ")" } {
                 title { (member.name) }
                 rect width=(CARD_WIDTH) height=(CARD_HEIGHT) rx="10" {}
                 path.symbol d=(match member.address {

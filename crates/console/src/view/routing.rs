@@ -31,14 +31,19 @@ pub fn render(view: &View, pools: &[PoolView], clients: Option<&[ClientView]>) -
         dl.facts.card {
             (fact("Read-write clients", route.read_write_now, format!("Port {}", ports.read_write)))
             (fact("Read-only clients", route.read_only_now, format!("Port {}", ports.read_only)))
-            (fact("Held clients", html! { span.warn[route.held_now > 0] { (route.held_now) } }, "Waiting for a server"))
+            (fact("Held clients", html! { span.warn[route.held_now > 0] { (route.held_now) } },
+                "Waiting for a server"))
             (fact("Connections so far", route.accepted_total, totals))
             (fact("Sent to clients", show_bytes(route.bytes_to_client_total), traffic))
         }
         section #pools .card {
             h2 { "Pools" }
-            @if pools.is_empty() { p.empty { "This member has no pools." } } @else { (pool_table(&pools)) }
-            @if pools.len() > ROWS_MAX { p.empty { "The metrics have all " (pools.len()) " pools." } }
+            @if pools.is_empty() { p.empty { "This member has no pools." } } @else {
+                (pool_table(&pools))
+            }
+            @if pools.len() > ROWS_MAX {
+                p.empty { "The metrics have all " (pools.len()) " pools." }
+            }
         }
         section #clients .card {
             h2 { "Clients" }
@@ -51,7 +56,9 @@ pub fn render(view: &View, pools: &[PoolView], clients: Option<&[ClientView]>) -
                 Some(clients) => {
                     (client_table(view, clients))
                     @if clients.len() > ROWS_MAX {
-                        p.empty { code { "sempre clients" } " lists all " (clients.len()) " clients." }
+                        p.empty {
+                            code { "sempre clients" } " lists all " (clients.len()) " clients."
+                        }
                     }
                 }
             }
@@ -81,7 +88,8 @@ fn pool_table(pools: &[&PoolView]) -> Markup {
             port(pool.port),
             count("pools_client_active_connections"),
             html! {
-                @if waiting > 0 { span.warn { (waiting) ", for up to " (show_ms(wait_ms)) } } @else { "0" }
+                @if waiting > 0 { span.warn { (waiting) ", for up to " (show_ms(wait_ms)) } }
+                    @else { "0" }
             },
             count("pools_server_active_connections"),
             count("pools_server_idle_connections"),
