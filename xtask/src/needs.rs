@@ -101,6 +101,7 @@ impl Machine {
             ["io_uring"] => self.io_uring,
             ["MySQL"] => self.mysqld.is_some(),
             ["MongoDB"] => self.mongodb_bin.is_some(),
+            ["Chromium"] => Path::new("/usr/bin/chromium").exists(),
             ["SeaweedFS"] => self.weed.is_some(),
             ["Prometheus"] => is_directory("SEMPRE_PROMETHEUS_BIN", "/var/tmp/sempre-prometheus"),
             ["a", "container"] => is_directory("SEMPRE_CONTAINER", "/var/tmp/sempre-container"),
