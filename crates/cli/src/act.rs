@@ -51,16 +51,20 @@ pub async fn run(global: &GlobalOptions, task: Task) -> Result<(), Fail> {
         Task::Maintenance { mode, force } => {
             simple(global, &client, Action::Maintenance { on: mode == "on", force }).await
         }
-        Task::Restart { member, cancel: true, .. } => {
+        Task::Restart { member: None, pending, .. } => crate::rolling::run(global, &client, pending).await,
+        Task::Restart { member: Some(member), cancel: true, .. } => {
             simple(global, &client, Action::CancelRestart { member }).await
         }
-        Task::Restart { member, at: Some(at), .. } => {
+        Task::Restart { member: Some(member), at: Some(at), .. } => {
             let (only_if, timeout_seconds) = (RestartConditions::default(), None);
             let request =
                 ScheduledRestart { at_unix_ms: moment(&at, "--at")?, only_if, timeout_seconds };
             simple(global, &client, Action::ScheduleRestart { member, wish: request }).await
         }
-        Task::Restart { member, .. } => restart(global, &client, member).await,
+        Task::Restart { member: Some(member), .. } => {
+ say(global, &restart(&client, member).await?);
+ Ok(())
+}
         Task::Reload => simple(global, &client, Action::Reload).await,
         Task::Reinit { member, from_backup, yes } => {
             let question = format!("Discard the data of {member} and clone it again?");
@@ -150,7 +154,8 @@ fn not_started(member: &MemberId, notes: &[String]) -> Fail {
     Fail::coded(codes::DATABASE_DOES_NOT_START, what, why)
 }
 
-async fn restart(global: &GlobalOptions, client: &Client, member: MemberId) -> Result<(), Fail> {
+/// Restarts the database of a member, and waits until it runs again.
+pub async fn restart(client: &Client, member: MemberId) -> Result<Done, Fail> {
     let pid = |m: &MemberStatus| m.database.as_ref().and_then(|database| database.pid);
     let before = client.status().await?.members.into_iter().find(|m| m.name == member);
     let before = before.as_ref().and_then(pid);
@@ -176,6 +181,5 @@ async fn restart(global: &GlobalOptions, client: &Client, member: MemberId) -> R
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     drop(progress);
-    say(global, &Done { message: format!("the database of {member} was restarted"), ..done });
-    Ok(())
+    Ok(Done { message: format!("the database of {member} was restarted"), ..done })
 }

@@ -137,10 +137,18 @@ pub enum Task {
         #[arg(long)]
         force: bool,
     },
-    /// Restart the database of a member
+    /// Restart the database of a member, or of all members in turn
     Restart {
         /// The member whose database is restarted
-        member: MemberId,
+        #[arg(required_unless_present = "rolling")]
+        member: Option<MemberId>,
+        /// Restart the standbys one at a time, switch over, and restart the former primary. Stops
+        /// at the first failure
+        #[arg(long, conflicts_with_all = ["member", "at", "cancel"])]
+        rolling: bool,
+        /// With --rolling: restart only the members on which a changed parameter requires it
+        #[arg(long, requires = "rolling", conflicts_with = "member")]
+        pending: bool,
         /// Schedule the restart for this time, such as `2026-01-31T03:00:00Z`
         #[arg(long, value_name = "TIME", conflicts_with = "cancel")]
         at: Option<String>,

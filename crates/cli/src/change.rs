@@ -21,6 +21,12 @@ pub async fn ask_and_wait(
     action: Action,
     title: &str,
 ) -> Result<(), Fail> {
+    let status = request(client, before, action, title).await?;
+    print_result(global, client, &status).await
+}
+
+/// Like [`ask_and_wait`], but returns the status with the new primary instead of printing it.
+pub async fn request(client: &Client, before: &Status, action: Action, title: &str) -> Result<Status, Fail> {
     let seen = client.events(u64::MAX, Duration::ZERO).await.map_or(0, |events| events.last);
     let done = client.act(&action).await?;
     let progress = Progress::start(title);
@@ -29,8 +35,7 @@ pub async fn ask_and_wait(
         if let Ok(status) = client.status().await {
             progress.note(format!("{title}: {}", status.phase));
             if status.generation > before.generation && status.has_serving_primary() {
-                drop(progress);
-                return print_result(global, client, &status).await;
+                return Ok(status);
             }
             let unchanged = status.generation == before.generation
                 && status.phase == "serving"

@@ -56,6 +56,13 @@ impl Fail {
         self
     }
 
+    /// Names the operation that the error stopped, and adds advice for it.
+    pub fn within(mut self, operation: &str, next: &str) -> Self {
+        self.what = format!("{operation}: {}", self.what);
+        self.next = format!("{}\n{next}", self.next).trim().to_owned();
+        self
+    }
+
     /// Converts an error of the agent, and derives the error code from its causes.
     pub fn agent(what: impl Into<String>, error: &anyhow::Error) -> Self {
         // An `ActionError` already has a summary, a reason and advice.

@@ -28,6 +28,7 @@ mod member;
 mod privileges;
 mod recover;
 mod restore;
+mod rolling;
 mod route;
 mod route_options;
 mod show;

@@ -42,6 +42,7 @@ impl MysqlJob {
             Job::Step(Step::Group(step)) => self.group_step(step).await,
             Job::Step(Step::Reload) => self.reload_in_group().await,
             Job::Step(Step::Restart) => {
+                self.drain_for_restart().await;
                 self.stop_in_group(false).await?;
                 self.restart().await
             }

@@ -182,6 +182,7 @@ impl JobContext {
 
     /// Stops the server for a requested restart. The rule table starts it again.
     pub async fn restart(&mut self) -> Result<Outcome> {
+        self.drain_for_restart().await;
         self.update(|applied| applied.admitted = false)?;
         self.stop(StopMode::Fast).await?;
         let data = Some(self.instance.inspect().await);

@@ -129,7 +129,7 @@ impl Job {
             Job::Step(Step::Fill { .. }) => Some("restoring from a repository"),
             Job::Step(Step::Recover { .. }) => Some("restoring from backup"),
             Job::Step(Step::RestoreInPlace(_)) => Some("restoring to a point in time"),
-            Job::Step(Step::Restart) => Some("restarting"),
+            Job::Step(Step::Restart) => Some(crate::RESTARTING),
             Job::Bootstrap => Some("initializing the database"),
             _ => None,
         }

@@ -33,3 +33,6 @@ pub use job::{DataState, Job, Outcome};
 pub use route_options::{Reader, RouteOption, RouteOptions, RouteTls};
 pub use sempre_backup_jobs::BackupEngine;
 pub use snapshot::AgentSnapshot;
+
+/// The activity that a member reports while it stops its database for a requested restart.
+pub const RESTARTING: &str = "restarting";

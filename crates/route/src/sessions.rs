@@ -267,7 +267,7 @@ impl Sessions {
         let id = inner.next;
         inner.next += 1;
         let cut = Arc::new(Cut::default());
-        cut.drain(role == Role::Primary && inner.table.draining);
+        cut.drain(inner.table.drains(member, role));
         inner.begins(member);
         let entry = Entry {
             member: member.clone(),
@@ -293,9 +293,7 @@ impl Sessions {
             if let Some(reason) = entry.cut_by(&table) {
                 entry.cut.now(reason);
             }
-            if entry.role == Role::Primary {
-                entry.cut.drain(table.draining);
-            }
+            entry.cut.drain(table.drains(&entry.member, entry.role));
         }
         inner.table = table;
     }

@@ -97,7 +97,7 @@ pub struct Table {
     /// clients even if that agent does not respond.
     #[serde(default)]
     pub held: bool,
-    /// The primary is about to be demoted in a switchover. No new session is routed to it. Sessions
+    /// The primary is about to be demoted or restarted. No new session is routed to it. Sessions
     /// that can migrate begin no new transaction there, and leave when they are idle.
     #[serde(default)]
     pub draining: bool,
@@ -122,6 +122,10 @@ pub struct Table {
     /// `standbys`, for example because it lags, keeps its sessions but gets no new ones.
     #[serde(default)]
     pub lost: Vec<MemberId>,
+    /// Standbys that are about to be restarted. Their sessions leave as those of a draining primary
+    /// do.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restarting: Vec<MemberId>,
     /// Addresses that are currently unreachable from this host while their member is alive.
     /// Connections to them are terminated, so that clients reconnect over another network path
     /// instead of waiting for a TCP timeout. The list is only valid locally and is never sent.
@@ -169,6 +173,15 @@ pub enum CutReason {
 }
 
 impl Table {
+    /// Whether sessions must leave `member` in `role` when their transactions end.
+    pub fn drains(&self, member: &MemberId, role: Role) -> bool {
+        match role {
+            Role::Primary => self.draining,
+            Role::Standby => self.restarting.contains(member),
+            Role::Warm => false,
+        }
+    }
+
     /// Why this table terminates a connection to `member` in `role` at `generation`, if it does.
     pub fn cuts(&self, member: &MemberId, role: Role, generation: Generation) -> Option<CutReason> {
         match role {

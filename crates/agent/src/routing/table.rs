@@ -49,7 +49,13 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
         (Phase::Serving, Some(primary), Some(database))
             if database.admitted && database.generation == record.generation =>
         {
-            table.primary = Some(target(primary));
+            // The request alone must not hold clients, because it may never be carried out.
+            let busy = state.heard.get(&primary.name).and_then(|h| h.observation.busy.as_deref());
+            table.draining = busy == Some(sempre_engine::RESTARTING);
+            match table.draining {
+                true => table.why_no_primary = format!("{} is restarting", primary.name),
+                false => table.primary = Some(target(primary)),
+            }
         }
         (Phase::Serving, Some(primary), Some(database)) => {
             table.primary_stopped = matches!(
@@ -101,6 +107,12 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
         let is_out = |d: &Database| d.group.as_ref().is_some_and(|group| !group.ready);
         match heard {
             Some(d) if d.process == ProcessState::Starting || is_out(d) => {}
+            Some(d)
+                if d.process == ProcessState::Running
+                    && record.restarts.contains_key(&member.name) =>
+            {
+                table.restarting.push(member.name.clone());
+            }
             Some(d) if d.process == ProcessState::Running && d.role == Role::Standby => {
                 let lag_fits = lsn.is_some() || record.policy.route_stale_reads;
                 // Without a primary, WAL that is not replayed may be an incomplete WAL record.

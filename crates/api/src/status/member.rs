@@ -7,7 +7,7 @@ use sempre_model::{
     restart::ScheduledRestart,
 };
 use serde::{Deserialize, Serialize};
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 use utoipa::ToSchema;
 
 /// The role of a member.
@@ -107,6 +107,14 @@ pub struct DatabaseStatus {
     /// The database's view of its replication group, if it is in one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<GroupView>,
+    /// The values in effect of the parameters that may not be lower on a standby than on the
+    /// primary.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub standby_limits: BTreeMap<String, u64>,
+    /// Whether a changed configuration is still being loaded, so `pending_restart` may be
+    /// incomplete.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub configuring: bool,
 }
 
 /// The status of a member.
@@ -283,6 +291,8 @@ fn database_status(snapshot: &Snapshot, name: &MemberId, database: &Database) ->
         pending_restart: database.pending_restart.clone(),
         pid: database.pid,
         group: database.group.clone(),
+        standby_limits: database.standby_limits.clone(),
+        configuring: snapshot.seen.get(name).is_some_and(|seen| seen.observation.configuring),
     }
 }
 

@@ -7,6 +7,7 @@ mod adoption;
 mod configuration;
 mod control;
 mod patroni;
+mod rolling;
 mod routing;
 mod status;
 mod stops;

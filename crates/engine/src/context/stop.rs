@@ -3,15 +3,32 @@
 use crate::{GUARD_TIMEOUT, JobContext};
 use anyhow::{Result, bail};
 use sempre_guard::StopMode;
+use sempre_model::Phase;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 /// The timeout for a clean shutdown. An immediate shutdown follows.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 /// The time that a stalled server gets to exit after an immediate stop.
 const STALLED_EXIT_TIMEOUT: Duration = Duration::from_millis(250);
+/// How soon the drain before a restart notices a change of primary.
+const DRAIN_POLL: Duration = Duration::from_millis(10);
 
 impl JobContext {
+    /// Gives routed sessions `drain_timeout_ms` to leave a server that is about to be restarted. A
+    /// change of primary ends the wait, because it may need this member. The clients of a replica
+    /// set retry on their own.
+    pub async fn drain_for_restart(&self) {
+        let until = Instant::now() + Duration::from_millis(self.record.policy.drain_timeout_ms);
+        while !self.record.is_replica_set()
+            && Instant::now() < until
+            && self.host.record().phase == Phase::Serving
+            && !self.host.guard.status().borrow().nothing_runs()
+        {
+            sleep(DRAIN_POLL).await;
+        }
+    }
+
     /// Stops the database, and waits until all its processes have exited.
     pub async fn stop(&self, mode: StopMode) -> Result<()> {
         if self.host.guard.status().borrow().nothing_runs() {

@@ -1,0 +1,133 @@
+//! `sempre restart --rolling`: restarts the standbys one at a time, then the primary.
+//!
+//! The command sends ordinary restart and switchover requests. If it is interrupted, the current
+//! request completes and no further one is made.
+
+mod plan;
+
+use crate::{act, change, connect::GlobalOptions, fail::Fail, show};
+use plan::{Plan, Step};
+use sempre_api::{Action, Client, Status, codes};
+use sempre_model::MemberId;
+use serde_json::json;
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::{Instant, sleep};
+
+/// How long the command waits at its start for the effects of an earlier command to end.
+const START_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a restarted member may take to catch up and to return to the sync set.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a standby may take to replay a lowered limit. A delayed standby takes longer.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval between status polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs the command.
+pub async fn run(global: &GlobalOptions, client: &Client, pending: bool) -> Result<(), Fail> {
+    let refused = |fail: Fail| fail.within("no member was restarted", "");
+    let first = client.status().await?;
+    if first.paused {
+        let why = "no standby would take over if a restarted primary failed";
+        return Err(refused(Fail::coded(codes::PAUSED, "the cluster is paused", why)));
+    }
+    let first = settle(client, &first, START_TIMEOUT).await.map_err(refused)?;
+    let mut plan = Plan::new(&first, pending);
+    let last = roll(client, &first, &mut plan).await.map_err(|fail| {
+        let next = format!(
+            "Restarted so far: {}. Run the command again when `sempre status` has no warning.",
+            names(&plan.restarted)
+        );
+        fail.within("the rolling restart was stopped", &next)
+    })?;
+    let warnings = plan::warnings(&last);
+    if global.json {
+        let restarted = &plan.restarted;
+        show::print_json(&json!({
+            "restarted": restarted, "primary": last.primary, "warnings": warnings,
+        }));
+        return Ok(());
+    }
+    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    let primary = names(last.primary.as_slice());
+    show::print(&format!("restarted: {}; {primary} is the primary\n", names(&plan.restarted)));
+    Ok(())
+}
+
+fn names(members: &[MemberId]) -> String {
+    let names: Vec<_> = members.iter().map(MemberId::as_str).collect();
+    if names.is_empty() { "none".into() } else { names.join(", ") }
+}
+
+/// Executes the plan, and returns the final status.
+async fn roll(client: &Client, first: &Status, plan: &mut Plan) -> Result<Status, Fail> {
+    let mut status = first.clone();
+    let mut expected = first.clone();
+    while let Some(step) = plan.next(&status) {
+        match step {
+            Step::Restart(member) => restart(client, plan, member).await?,
+            Step::Switchover(from) => {
+                let action = Action::Switchover { to: None, at_unix_ms: None };
+                let title = format!("switchover from {from}");
+                let after = change::request(client, &status, action, &title).await?;
+                (expected.generation, expected.primary) = (after.generation, after.primary);
+            }
+            Step::RestartPrimary(primary, why) => {
+                eprintln!("the primary {primary} is restarted without a switchover: {why}");
+                restart(client, plan, primary).await?;
+            }
+            Step::ApplyLimits(standby) => {
+                if has_replayed(client, &status, &standby).await? {
+                    restart(client, plan, standby).await?;
+                }
+            }
+        }
+        status = settle(client, &expected, SETTLE_TIMEOUT).await?;
+        // A group or a replica set of one member begins a generation when it restarts.
+        expected.generation = status.generation;
+    }
+    Ok(status)
+}
+
+async fn restart(client: &Client, plan: &mut Plan, member: MemberId) -> Result<(), Fail> {
+    act::restart(client, member.clone()).await?;
+    plan.note_restart(member);
+    Ok(())
+}
+
+/// Waits until `standby` knows the primary's limits. Until then, it would start with the old ones.
+async fn has_replayed(client: &Client, status: &Status, standby: &MemberId) -> Result<bool, Fail> {
+    let until = Instant::now() + REPLAY_TIMEOUT;
+    while !plan::has_replayed(status, &client.status().await?, standby) {
+        if Instant::now() > until {
+            eprintln!("warning: {standby} keeps its higher limits, because its replay is behind");
+            return Ok(false);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(true)
+}
+
+/// Waits until the cluster has the primary and the redundancy of `expected`.
+async fn settle(client: &Client, expected: &Status, limit: Duration) -> Result<Status, Fail> {
+    let until = Instant::now() + limit;
+    let config = client.config().await?;
+    let max_lag_bytes = config["policy"]["switchover_max_lag_bytes"].as_u64().unwrap_or(u64::MAX);
+    let mut reported = BTreeSet::new();
+    loop {
+        let status = client.status().await?;
+        let refusal = |why: String| {
+            Fail::coded(codes::REFUSED, "the cluster cannot spare a member", why)
+                .next("`sempre status` shows the cause.")
+        };
+        if let Some(why) = plan::failure(expected, &status) {
+            return Err(refusal(why));
+        }
+        match plan::obstacle(expected, &status, max_lag_bytes) {
+            None => return Ok(status),
+            Some(why) if Instant::now() > until => return Err(refusal(why)),
+            Some(why) if reported.insert(why.clone()) => eprintln!("waiting: {why}"),
+            Some(_) => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

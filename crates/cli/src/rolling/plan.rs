@@ -1,0 +1,192 @@
+//! The decisions of a rolling restart: the next step, and whether the cluster is ready for it.
+
+use sempre_api::{
+    Status,
+    status::{DatabaseStatus, MemberRole, MemberStatus},
+};
+use sempre_model::{Lsn, MemberId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// One step of a rolling restart.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Restart a standby.
+    Restart(MemberId),
+    /// Switch over from this primary.
+    Switchover(MemberId),
+    /// Restart the primary in place, for this reason.
+    RestartPrimary(MemberId, String),
+    /// Restart a standby whose limits differ from those of the restarted primary.
+    ApplyLimits(MemberId),
+}
+
+/// The progress of a rolling restart.
+#[derive(Debug)]
+pub struct Plan {
+    /// The members that still need a restart, each with its process at the start.
+    due: BTreeMap<MemberId, Option<u32>>,
+    /// The limits that only a restart of the primary could change.
+    lowered: Vec<String>,
+    /// The standbys that were given those limits.
+    limited: BTreeSet<MemberId>,
+    /// The restarted members, in order.
+    pub restarted: Vec<MemberId>,
+}
+
+/// The members that run a database. A spare has none until it restores a backup.
+fn servers(status: &Status) -> impl Iterator<Item = &MemberStatus> {
+    let is_idle = |m: &MemberStatus| m.tags.spare && m.state == "no data";
+    status.members.iter().filter(move |m| m.role != MemberRole::Witness && !is_idle(m))
+}
+
+fn standbys(status: &Status) -> impl Iterator<Item = (&MemberStatus, &DatabaseStatus)> {
+    let others = servers(status).filter(|m| Some(&m.name) != status.primary.as_ref());
+    others.filter_map(|m| Some((m, m.database.as_ref()?)))
+}
+
+fn database<'a>(status: &'a Status, name: &MemberId) -> Option<&'a DatabaseStatus> {
+    status.members.iter().find(|m| m.name == *name)?.database.as_ref()
+}
+
+impl Plan {
+    /// With `pending`, only members on which a parameter waits for a restart are due.
+    pub fn new(status: &Status, pending: bool) -> Self {
+        let due = servers(status).filter_map(|m| {
+            let database = m.database.as_ref()?;
+            let is_due = !pending || !database.pending_restart.is_empty();
+            is_due.then(|| (m.name.clone(), database.pid))
+        });
+        let (lowered, limited, restarted) = Default::default();
+        Self { due: due.collect(), lowered, limited, restarted }
+    }
+
+    /// Records that the database of `member` was restarted.
+    pub fn note_restart(&mut self, member: MemberId) {
+        self.due.remove(&member);
+        if !self.restarted.contains(&member) {
+            self.restarted.push(member);
+        }
+    }
+
+    /// The next step in a cluster that has no [`obstacle`].
+    pub fn next(&mut self, status: &Status) -> Option<Step> {
+        // The switchover of some engines restarts the former primary.
+        for (member, database) in standbys(status) {
+            let has_new_process = self.due.get(&member.name).is_some_and(|p| *p != database.pid);
+            if has_new_process && database.pending_restart.is_empty() {
+                self.note_restart(member.name.clone());
+            }
+        }
+        if let Some((member, _)) = standbys(status).find(|(m, _)| self.due.contains_key(&m.name)) {
+            return Some(Step::Restart(member.name.clone()));
+        }
+        let name = status.primary.clone()?;
+        let primary = database(status, &name)?;
+        if !self.due.contains_key(&name) {
+            let differs = |standby: &DatabaseStatus| {
+                let mut lowered = self.lowered.iter();
+                lowered.any(|p| standby.standby_limits.get(p) != primary.standby_limits.get(p))
+            };
+            let (member, _) =
+                standbys(status).find(|(m, d)| differs(d) && !self.limited.contains(&m.name))?;
+            self.limited.insert(member.name.clone());
+            return Some(Step::ApplyLimits(member.name.clone()));
+        }
+        // A standby cannot run below the primary's limit, so no switchover can lower one.
+        let is_lowered = |parameter: &&String| {
+            primary.standby_limits.get(*parameter).is_some_and(|own| {
+                standbys(status).any(|(_, d)| d.standby_limits.get(*parameter) <= Some(own))
+            })
+        };
+        self.lowered = primary.pending_restart.iter().filter(is_lowered).cloned().collect();
+        if !self.lowered.is_empty() {
+            let why = format!("{} must change on the primary first", self.lowered.join(", "));
+            return Some(Step::RestartPrimary(name, why));
+        }
+        let can_take_over = |(member, database): (&MemberStatus, &DatabaseStatus)| {
+            let upstream = database.streaming_from.as_ref();
+            let is_cascaded = member.tags.replicate_from.is_some() && upstream != Some(&name);
+            !member.tags.never_primary && !is_cascaded
+        };
+        Some(match standbys(status).any(can_take_over) {
+            true => Step::Switchover(name),
+            false => Step::RestartPrimary(name, "no standby may be promoted".into()),
+        })
+    }
+}
+
+/// Why the rolling restart must stop without further waiting.
+pub fn failure(expected: &Status, status: &Status) -> Option<String> {
+    if let Some(member) = servers(status).find(|m| m.state == "does not start") {
+        let why = member.notes.join("; ");
+        return Some(format!("the database of {} does not start: {why}", member.name));
+    }
+    if status.paused {
+        return Some("the cluster was paused".into());
+    }
+    let primary = status.primary.as_ref().filter(|_| status.generation > expected.generation)?;
+    (Some(primary) != expected.primary.as_ref())
+        .then(|| format!("{primary} became the primary unexpectedly"))
+}
+
+/// Why no further member may be restarted yet. `expected` has the sync set to be restored.
+pub fn obstacle(expected: &Status, status: &Status, max_lag_bytes: u64) -> Option<String> {
+    if status.generation < expected.generation || !status.has_serving_primary() {
+        return Some("no primary is serving".into());
+    }
+    if status.switchover.as_ref().is_some_and(|request| request.at_unix_ms.is_none()) {
+        return Some("a switchover is in progress".into());
+    }
+    // The arbiter of a replica set has a vote that the set needs while a database is down.
+    let is_missed = |m: &&MemberStatus| m.role == MemberRole::Witness && m.state != "voting";
+    let arbiter = status.members.iter().find(is_missed);
+    if let Some(witness) = arbiter.filter(|_| status.engine.capabilities().replica_set) {
+        return Some(format!("the state of {} is `{}`", witness.name, witness.state));
+    }
+    for member in servers(status) {
+        let (name, database) = (&member.name, member.database.as_ref());
+        let wanted = if Some(name) == status.primary.as_ref() { "running" } else { "streaming" };
+        if member.state != wanted {
+            return Some(format!("the state of {name} is `{}`", member.state));
+        }
+        if member.restart_requested || member.reinit_requested {
+            return Some(format!("{name} is being restarted or reinitialized"));
+        }
+        if database.is_some_and(|d| d.configuring) {
+            return Some(format!("{name} is loading its configuration"));
+        }
+        if database.and_then(|d| d.receive_lag_bytes).is_some_and(|lag| lag > max_lag_bytes) {
+            return Some(format!("{name} lags by more than switchover_max_lag_bytes"));
+        }
+    }
+    let (before, sync) = (&expected.sync.record, &status.sync);
+    let size = before.members.len().min(sync.wished);
+    let is_restored = sync.record.members.len() >= size && sync.record.k >= before.k.min(size);
+    (!is_restored).then(|| "the sync set is smaller than before".into())
+}
+
+/// Whether `standby` has `now` replayed what the primary had written `then`. A standby whose limit
+/// is too low cannot, and needs the restart to continue.
+pub fn has_replayed(then: &Status, now: &Status, standby: &MemberId) -> bool {
+    let primary = then.primary.as_ref().and_then(|primary| database(then, primary));
+    let Some((primary, standby)) = primary.zip(database(now, standby)) else { return false };
+    let position = |text: &String| text.parse::<Lsn>().ok();
+    let is_too_low = |(name, own): (&String, &u64)| primary.standby_limits.get(name) > Some(own);
+    standby.standby_limits.iter().any(is_too_low)
+        || standby.replay_lsn.as_ref().and_then(position) >= position(&primary.lsn)
+}
+
+/// What a complete rolling restart has left undone.
+pub fn warnings(status: &Status) -> Vec<String> {
+    let databases = || servers(status).filter_map(|m| Some((&m.name, m.database.as_ref()?)));
+    let mut warnings: Vec<_> = databases()
+        .filter(|(_, d)| !d.pending_restart.is_empty())
+        .map(|(name, d)| format!("{name} still needs a restart for {}", d.pending_restart.join(", ")))
+        .collect();
+    let versions: Vec<_> = databases().filter_map(|(m, d)| Some((m, d.version_num?))).collect();
+    if versions.windows(2).any(|pair| pair[0].1 != pair[1].1) {
+        let versions: Vec<_> = versions.iter().map(|(m, number)| format!("{m} {number}")).collect();
+        warnings.push(format!("the members run different versions: {}", versions.join(", ")));
+    }
+    warnings
+}
