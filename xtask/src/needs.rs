@@ -101,6 +101,10 @@ impl Machine {
             ["io_uring"] => self.io_uring,
             ["MySQL"] => self.mysqld.is_some(),
             ["MongoDB"] => self.mongodb_bin.is_some(),
+            ["Patroni"] => {
+                let peers = env::var_os("SEMPRE_PEERS").unwrap_or("/var/tmp/sempre-peers".into());
+                Path::new(&peers).join("bin/patroni").exists()
+            }
             ["SeaweedFS"] => self.weed.is_some(),
             ["mysql_native_password"] => self.mysql_native_password,
             ["a", "MariaDB", "11.4", "client"] => self.new_mariadb_client.is_some(),

@@ -51,7 +51,9 @@ pub async fn run(global: &GlobalOptions, task: Task) -> Result<(), Fail> {
         Task::Maintenance { mode, force } => {
             simple(global, &client, Action::Maintenance { on: mode == "on", force }).await
         }
-        Task::Restart { member: None, pending, .. } => crate::rolling::run(global, &client, pending).await,
+        Task::Restart { member: None, pending, .. } => {
+            crate::rolling::run(global, &client, pending).await
+        }
         Task::Restart { member: Some(member), cancel: true, .. } => {
             simple(global, &client, Action::CancelRestart { member }).await
         }
@@ -62,9 +64,9 @@ pub async fn run(global: &GlobalOptions, task: Task) -> Result<(), Fail> {
             simple(global, &client, Action::ScheduleRestart { member, wish: request }).await
         }
         Task::Restart { member: Some(member), .. } => {
- say(global, &restart(&client, member).await?);
- Ok(())
-}
+            say(global, &restart(&client, member).await?);
+            Ok(())
+        }
         Task::Reload => simple(global, &client, Action::Reload).await,
         Task::Reinit { member, from_backup, yes } => {
             let question = format!("Discard the data of {member} and clone it again?");

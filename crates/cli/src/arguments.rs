@@ -82,6 +82,12 @@ pub enum Task {
         #[arg(long, value_name = "REPOSITORY", num_args = 0..=1, default_missing_value = "")]
         from_backup: Option<String>,
     },
+    /// Translate the configuration of another failover manager
+    Import {
+        /// The subcommand.
+        #[command(subcommand)]
+        from: crate::import::Source,
+    },
     /// Run the daemon of this member
     Run(RunArgs),
     /// Supervise the database process and enforce its lease (started by `run`)

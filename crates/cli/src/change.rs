@@ -26,7 +26,12 @@ pub async fn ask_and_wait(
 }
 
 /// Like [`ask_and_wait`], but returns the status with the new primary instead of printing it.
-pub async fn request(client: &Client, before: &Status, action: Action, title: &str) -> Result<Status, Fail> {
+pub async fn request(
+    client: &Client,
+    before: &Status,
+    action: Action,
+    title: &str,
+) -> Result<Status, Fail> {
     let seen = client.events(u64::MAX, Duration::ZERO).await.map_or(0, |events| events.last);
     let done = client.act(&action).await?;
     let progress = Progress::start(title);

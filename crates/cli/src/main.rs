@@ -20,6 +20,7 @@ mod engines;
 mod fail;
 mod files;
 mod from_backup;
+mod import;
 mod in_place;
 mod location;
 mod logs;
@@ -95,6 +96,7 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
             code if code == ExitCode::SUCCESS => Ok(()),
             _ => Err(Fail::new("the guard failed", "its error is printed above", "")),
         },
+        Task::Import { from } => import::run(&global, &from),
         Task::Recover { yes } => recover::run(&global, yes),
         Task::Backup { task: arguments::BackupTask::Verify { backup, repository, location } } => {
             maintenance::verify(&global, backup.as_deref(), repository, &location)

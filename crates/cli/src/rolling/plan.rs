@@ -181,7 +181,9 @@ pub fn warnings(status: &Status) -> Vec<String> {
     let databases = || servers(status).filter_map(|m| Some((&m.name, m.database.as_ref()?)));
     let mut warnings: Vec<_> = databases()
         .filter(|(_, d)| !d.pending_restart.is_empty())
-        .map(|(name, d)| format!("{name} still needs a restart for {}", d.pending_restart.join(", ")))
+        .map(|(name, d)| {
+            format!("{name} still needs a restart for {}", d.pending_restart.join(", "))
+        })
         .collect();
     let versions: Vec<_> = databases().filter_map(|(m, d)| Some((m, d.version_num?))).collect();
     if versions.windows(2).any(|pair| pair[0].1 != pair[1].1) {

@@ -6,6 +6,7 @@ mod common;
 mod adoption;
 mod configuration;
 mod control;
+mod import;
 mod patroni;
 mod rolling;
 mod routing;

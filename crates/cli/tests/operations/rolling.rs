@@ -32,7 +32,8 @@ fn roll(cluster: &Cluster, flags: &[&str]) -> Value {
     };
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| tokio::runtime::Runtime::new().unwrap().block_on(write));
-        let (code, out, err) = cluster.at("m1", &[&["--json", "restart", "--rolling"], flags].concat());
+        let (code, out, err) =
+            cluster.at("m1", &[&["--json", "restart", "--rolling"], flags].concat());
         stop.store(true, Ordering::Relaxed);
         assert_eq!(code, 0, "{err}");
         cluster.has_rows(&writer.join().unwrap());
@@ -99,7 +100,8 @@ fn rolling_restart_runs_replaced_binaries_when_no_standby_may_be_promoted() {
     }
     cluster.form(&PATIENT);
     cluster.join("m2");
-    cluster.until("m2 streams", |c| (c.status()?["members"][1]["state"] == "streaming").then_some(()));
+    cluster
+        .until("m2 streams", |c| (c.status()?["members"][1]["state"] == "streaming").then_some(()));
     install("new");
     let result = roll(&cluster, &[]);
     assert_eq!((&result["restarted"], &result["primary"]), (&json!(["m2", "m1"]), &json!("m1")));

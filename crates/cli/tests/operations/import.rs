@@ -1,0 +1,3 @@
+//! Migration from Patroni.
+
+mod full;
