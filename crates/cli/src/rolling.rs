@@ -107,13 +107,16 @@ async fn has_replayed(client: &Client, status: &Status, standby: &MemberId) -> R
     Ok(true)
 }
 
-/// Waits until the cluster has the primary and the redundancy of `expected`.
+/// Waits until the cluster has the primary and the redundancy of `expected`. A member that has
+/// just failed still looks healthy, so each must confirm its state with a newer heartbeat.
 async fn settle(client: &Client, expected: &Status, limit: Duration) -> Result<Status, Fail> {
     let until = Instant::now() + limit;
     let config = client.config().await?;
     let max_lag_bytes = config["policy"]["switchover_max_lag_bytes"].as_u64().unwrap_or(u64::MAX);
     let mut reported = BTreeSet::new();
+    let mut ready_since: Option<Instant> = None;
     loop {
+        let ready_for = ready_since.map(|since| since.elapsed());
         let status = client.status().await?;
         let refusal = |why: String| {
             Fail::coded(codes::REFUSED, "the cluster cannot spare a member", why)
@@ -123,10 +126,17 @@ async fn settle(client: &Client, expected: &Status, limit: Duration) -> Result<S
             return Err(refusal(why));
         }
         match plan::obstacle(expected, &status, max_lag_bytes) {
-            None => return Ok(status),
+            None if ready_for.is_some_and(|time| plan::all_reported_within(&status, time)) => {
+                return Ok(status);
+            }
+            None => ready_since = ready_since.or(Some(Instant::now())),
             Some(why) if Instant::now() > until => return Err(refusal(why)),
-            Some(why) if reported.insert(why.clone()) => eprintln!("waiting: {why}"),
-            Some(_) => {}
+            Some(why) => {
+                ready_since = None;
+                if reported.insert(why.clone()) {
+                    eprintln!("waiting: {why}");
+                }
+            }
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -99,7 +99,7 @@ fn steps(
         ),
         (
             "every member",
-            "drop the slots of Patroni's members, which would retain WAL.",
+            "drop the slots of Patroni's members, which would retain WAL. Any connection as a superuser will do.",
             vec![drop_slots(&slots)],
         ),
     ];

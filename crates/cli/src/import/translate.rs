@@ -341,8 +341,11 @@ impl Import {
     }
 
     fn cluster_policy(&mut self, dynamic: &mut Value) -> Result<(), String> {
-        let by_hand = !dynamic["postgresql"]["parameters"]["synchronous_standby_names"].is_null();
-        if dynamic["synchronous_mode"].is_null() {
+        // Without `synchronous_mode`, the parameter can still make replication synchronous.
+        let names = text(&dynamic["postgresql"]["parameters"]["synchronous_standby_names"]);
+        let by_hand = names.is_some_and(|names| !names.is_empty());
+        if text(&dynamic["synchronous_mode"]).is_none_or(|mode| parse_boolean(&mode) == Some(false))
+        {
             dynamic["synchronous_mode"] = if by_hand { "quorum" } else { "off" }.into();
         }
         for (key, _) in patroni::EQUIVALENTS.into_iter().filter(|(key, _)| *key != "ttl") {

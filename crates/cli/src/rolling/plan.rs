@@ -5,7 +5,10 @@ use sempre_api::{
     status::{DatabaseStatus, MemberRole, MemberStatus},
 };
 use sempre_model::{Lsn, MemberId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// One step of a rolling restart.
 #[derive(Debug, PartialEq, Eq)]
@@ -163,6 +166,11 @@ pub fn obstacle(expected: &Status, status: &Status, max_lag_bytes: u64) -> Optio
     let size = before.members.len().min(sync.wished);
     let is_restored = sync.record.members.len() >= size && sync.record.k >= before.k.min(size);
     (!is_restored).then(|| "the sync set is smaller than before".into())
+}
+
+/// Whether every member with a database has sent a heartbeat within `time`.
+pub fn all_reported_within(status: &Status, time: Duration) -> bool {
+    servers(status).all(|m| m.age_ms.is_some_and(|age| Duration::from_millis(age) < time))
 }
 
 /// Whether `standby` has `now` replayed what the primary had written `then`. A standby whose limit

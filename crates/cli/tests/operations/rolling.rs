@@ -12,6 +12,9 @@ use std::{
 };
 use tokio_postgres::NoTls;
 
+/// The routers of a busy machine need more than the default to learn of a restart.
+const DRAIN: &str = "drain_timeout_ms=3s";
+
 /// Runs a rolling restart while one session writes, and returns the command's result.
 fn roll(cluster: &Cluster, flags: &[&str]) -> Value {
     let (address, stop) = (cluster.member("m1").read_write(), AtomicBool::new(false));
@@ -51,7 +54,10 @@ fn set_max_connections(cluster: &Cluster, value: &str) {
 
 #[test]
 fn rolling_restart_raises_and_lowers_a_limit_without_client_errors() {
-    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &PATIENT);
+    let mut cluster = Cluster::start(
+        vec![data("m1"), data("m2"), witness("w1")],
+        &[&PATIENT[..], &[DRAIN]].concat(),
+    );
     let idle = cluster.ok(&["restart", "--rolling", "--pending"]);
     assert_eq!(idle, "restarted: none; m1 is the primary\n");
     set_max_connections(&cluster, "120");
@@ -98,12 +104,28 @@ fn rolling_restart_runs_replaced_binaries_when_no_standby_may_be_promoted() {
         (spec.postgres, spec.binary) = (format!("bin_dir = {bin:?}"), Some(bin.join("sempre")));
         cluster.rewrite_config(name);
     }
-    cluster.form(&PATIENT);
+    cluster.form(&[&PATIENT[..], &[DRAIN]].concat());
     cluster.join("m2");
     cluster
         .until("m2 streams", |c| (c.status()?["members"][1]["state"] == "streaming").then_some(()));
     install("new");
-    let result = roll(&cluster, &[]);
+    // A session of the read-only port leaves each server between two transactions.
+    let (address, stop) = (cluster.member("m1").read_only(), AtomicBool::new(false));
+    let read = async {
+        let (client, connection) = tokio_postgres::connect(&address, NoTls).await.unwrap();
+        tokio::spawn(connection);
+        while !stop.load(Ordering::Relaxed) {
+            for statement in ["begin", "select pg_sleep(0.02)", "commit"] {
+                client.batch_execute(statement).await.unwrap();
+            }
+        }
+    };
+    let result = std::thread::scope(|scope| {
+        scope.spawn(|| tokio::runtime::Runtime::new().unwrap().block_on(read));
+        let result = scope.spawn(|| roll(&cluster, &[])).join();
+        stop.store(true, Ordering::Relaxed);
+        result.unwrap()
+    });
     assert_eq!((&result["restarted"], &result["primary"]), (&json!(["m2", "m1"]), &json!("m1")));
     for name in ["m1", "m2"] {
         let line = format!("new {}.", cluster.postmaster(name).unwrap());
