@@ -102,6 +102,10 @@ impl Machine {
             ["MySQL"] => self.mysqld.is_some(),
             ["MongoDB"] => self.mongodb_bin.is_some(),
             ["Chromium"] => Path::new("/usr/bin/chromium").exists(),
+            ["Patroni"] => {
+                let peers = env::var_os("SEMPRE_PEERS").unwrap_or("/var/tmp/sempre-peers".into());
+                Path::new(&peers).join("bin/patroni").exists()
+            }
             ["SeaweedFS"] => self.weed.is_some(),
             ["Prometheus"] => is_directory("SEMPRE_PROMETHEUS_BIN", "/var/tmp/sempre-prometheus"),
             ["a", "container"] => is_directory("SEMPRE_CONTAINER", "/var/tmp/sempre-container"),

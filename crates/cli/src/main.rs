@@ -21,6 +21,7 @@ mod engines;
 mod fail;
 mod files;
 mod from_backup;
+mod import;
 mod in_place;
 mod location;
 mod logs;
@@ -30,6 +31,7 @@ mod member;
 mod privileges;
 mod recover;
 mod restore;
+mod rolling;
 mod route;
 mod route_options;
 mod show;
@@ -96,6 +98,7 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
             code if code == ExitCode::SUCCESS => Ok(()),
             _ => Err(Fail::new("the guard failed", "its error is printed above", "")),
         },
+        Task::Import { from } => import::run(&global, &from),
         Task::Recover { yes } => recover::run(&global, yes),
         Task::Backup { task: arguments::BackupTask::Verify { backup, repository, location } } => {
             maintenance::verify(&global, backup.as_deref(), repository, &location)

@@ -16,4 +16,5 @@ mod mysql;
 mod old;
 mod operations;
 mod rig;
+mod rolling;
 mod routing;

@@ -9,3 +9,4 @@ mod doctor;
 mod failover;
 mod repairs;
 mod rig;
+mod rolling;
