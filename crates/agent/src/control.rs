@@ -321,6 +321,7 @@ impl ControlLoop {
             }
             Event::Busy(busy) => self.state.busy = busy,
             Event::Rewrite => {
+                self.state.member_parameters = self.host.member_parameters().into_keys().collect();
                 self.settings_change += 1;
                 self.state.settings_differ = true;
             }

@@ -29,7 +29,7 @@ use notify::Manager;
 use sempre_api::codes;
 use sempre_backup::serve::Server;
 use sempre_consensus::Consensus;
-use sempre_engine::{ClusterHandle, Driver, Host, Instance, Registry};
+use sempre_engine::{ClusterHandle, Driver, Host, Instance, Registry, member_settings};
 use sempre_guard::{GuardClient, SpawnBinary};
 use sempre_member::{Config, MemberDir, MemberIdentity, clock};
 use sempre_model::MemberId;
@@ -63,6 +63,10 @@ pub async fn run(
     let dir = MemberDir::new(&config);
     let mut member_identity = read_member(&config, &dir)?;
     let driver = drivers(member_identity.engine);
+    let parameters =
+        member_settings::check(driver, &config.tags, &config.parameters).map_err(|why| {
+            codes::CONFIG_FILE.error(format!("{} cannot be used", file.display()), why)
+        })?;
     dir.create()?;
     let identity = Identity::load(&dir.tls());
     let identity =
@@ -96,6 +100,7 @@ pub async fn run(
     let (table_in, table) = watch::channel(Arc::new(Table::default()));
     let host =
         Arc::new(Host::new(&config, member_identity.node, guard, peers, table.clone(), record));
+    host.set_member_parameters(parameters);
     let instance = driver.open(host.clone())?;
     let state = initial_state(driver, &host, &*instance, &*consensus, member_identity).await;
     let (snapshot_in, snapshot) = watch::channel(Arc::new(state.snapshot(clock::now_ms())));
@@ -234,6 +239,7 @@ async fn initial_state(
     let mut state = State::new(member_identity, host.record(), voter, host.dir.applied(), position);
     // An older agent may have configured the running server.
     state.settings_differ = true;
+    state.member_parameters = host.member_parameters().into_keys().collect();
     state.config_warnings = loopback_warnings(&host.config);
     for warning in &state.config_warnings {
         tracing::warn!(warning.why, "{}", warning.what);

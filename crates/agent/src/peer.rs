@@ -32,6 +32,9 @@ pub struct JoinRequest {
     /// The repository to seed the database from, instead of another member. Empty: the only one.
     #[serde(default)]
     pub from_backup: Option<String>,
+    /// Its `[parameters]`, which are only checked. The joining node does not know the engine yet.
+    #[serde(default)]
+    pub parameters: std::collections::BTreeMap<String, String>,
     /// The highest feature level that its binary supports.
     #[serde(default)]
     pub feature_level: FeatureLevel,

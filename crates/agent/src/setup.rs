@@ -11,7 +11,7 @@ use sempre_consensus::{
     CallKind, Consensus, ConsensusConfig, RaftConsensus, Transport, TransportError,
 };
 use sempre_engine::{
-    Driver,
+    Driver, member_settings,
     validate::{unsupported_policy, unsupported_topology},
 };
 use sempre_member::{Config, MemberDir, MemberIdentity, clock};
@@ -59,6 +59,11 @@ pub fn check_first(config: &Config) -> Result<()> {
     if config.kind == sempre_model::MemberKind::Witness {
         bail!("the first member needs a database; add a witness later with `sempre join`");
     }
+    if config.tags.is_delayed() {
+        bail!(
+            "the first member becomes the primary; add a delayed standby later with `sempre join`"
+        );
+    }
     Ok(())
 }
 
@@ -79,6 +84,8 @@ pub async fn init_with(
     {
         return Err(codes::ENGINE_CANNOT.error("no cluster was created", why).into());
     }
+    member_settings::check(driver, &config.tags, &config.parameters)
+        .map_err(|why| codes::CONFIG_FILE.error("no cluster was created", why))?;
     let topology = if engine.capabilities().replica_set { Topology::ReplicaSet } else { topology };
     dir.create()?;
     let authority = Authority::new(cluster, &id)?;
@@ -131,6 +138,7 @@ pub async fn join(
         member: config.member(0),
         request,
         from_backup,
+        parameters: config.parameters.clone(),
         feature_level: sempre_model::FeatureLevel::SUPPORTED,
     })?;
     let mut tried = Vec::new();

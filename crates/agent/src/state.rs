@@ -100,6 +100,8 @@ pub struct State {
     pub findings: Findings,
     /// Why the server did not start with the cluster's current configuration.
     pub configuration_error: Option<String>,
+    /// The names in `[parameters]` of the config file.
+    pub member_parameters: Vec<String>,
     /// The configuration changed, and `pending_restart` was not read since.
     pub configuring: bool,
     /// How the database last crashed, with the last lines of its log.
@@ -177,6 +179,7 @@ impl State {
             hba_error: None,
             findings: Default::default(),
             configuration_error: None,
+            member_parameters: Vec::new(),
             configuring: false,
             crash_log: None,
             config_warnings: Vec::new(),
@@ -343,6 +346,7 @@ impl State {
         database.pending_restart = self.pending_restart.clone();
         database.not_writable = self.findings.not_writable.clone();
         database.configuration_error = self.configuration_error.clone();
+        database.member_parameters = self.member_parameters.clone();
         if !self.report.answers {
             database.role = Role::Unknown;
             database.streaming_from = None;

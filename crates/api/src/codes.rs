@@ -68,7 +68,7 @@ codes! {
     20 UNKNOWN_MEMBER 404 "Unknown member"
         "Use a member name that `sempre status` lists."
     21 NOT_ELIGIBLE 412 "Member cannot become primary"
-        "Choose another member. If this one has a database, you can remove its `never_primary` tag instead."
+        "Choose another member. If this one has a database, you can remove its `never_primary` or `replay_delay_ms` tag instead."
     22 ALREADY_PRIMARY 412 "Member is already the primary"
         "No action is needed. To move the primary, choose another target."
     23 TARGET_LAGS 412 "Switchover target is not caught up"

@@ -71,6 +71,7 @@ pub(crate) fn as_map(policy: &Policy) -> Map<String, Value> {
         Ok(Value::Object(mut map)) => {
             map.insert("agent_restart_ms".into(), policy.agent_restart_ms.into());
             map.insert("archive_flush_interval_ms".into(), policy.archive_flush_interval_ms.into());
+            map.insert("physical_slots".into(), policy.physical_slots.as_str().into());
             map.insert("route_tls".into(), policy.route_tls.into());
             map
         }
@@ -190,6 +191,7 @@ mod tests {
         let policy = Policy {
             agent_restart_ms: 0,
             route_tls: true,
+            physical_slots: "a".into(),
             archive_flush_interval_ms: 0,
             ..Policy::default()
         };

@@ -38,6 +38,9 @@ pub(crate) struct Config {
     pub hba: Vec<String>,
     /// The parameters that require a restart, by member.
     pub pending_restart: BTreeMap<MemberId, Vec<String>>,
+    /// The parameters that a member's config file overrides, by member.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub member_parameters: BTreeMap<MemberId, Vec<String>>,
     /// A description of the change. Only the response to `PATCH` has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,

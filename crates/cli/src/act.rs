@@ -22,6 +22,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
 /// Member states as the status reports them.
 const RUNNING: &str = "running";
 const STREAMING: &str = "streaming";
+const DELAYED: &str = "delayed";
 const DOES_NOT_START: &str = "does not start";
 /// Interval between status polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -163,7 +164,7 @@ async fn restart(global: &GlobalOptions, client: &Client, member: MemberId) -> R
         if let Some(seen) = seen.filter(|seen| !seen.restart_requested) {
             match seen.state.as_str() {
                 // The reported state may predate the restart, so compare the process ids.
-                RUNNING | STREAMING if before.is_none() || pid(&seen) != before => break,
+                RUNNING | STREAMING | DELAYED if before.is_none() || pid(&seen) != before => break,
                 DOES_NOT_START => return Err(not_started(&member, &seen.notes)),
                 _ => {}
             }

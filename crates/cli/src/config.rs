@@ -24,6 +24,8 @@ struct ClusterConfig {
     parameters: BTreeMap<String, String>,
     hba: Vec<String>,
     pending_restart: BTreeMap<String, Vec<String>>,
+    #[serde(default)]
+    member_parameters: BTreeMap<String, Vec<String>>,
 }
 
 /// Runs the command.
@@ -62,6 +64,9 @@ fn print_config(global: &GlobalOptions, document: &Value) -> Result<(), Fail> {
         ..ClusterState::default()
     };
     let mut text = render::render_config(&record, terminal::colours(), terminal::width());
+    for (name, parameters) in &current.member_parameters {
+        text += &format!("{name} overrides {} in its config file\n", parameters.join(", "));
+    }
     for (name, parameters) in &current.pending_restart {
         text += &format!(
             "{name} needs a restart to apply {} (`sempre restart {name}`)\n",
@@ -262,6 +267,7 @@ mod tests {
             parameters: [("work_mem".to_owned(), "64MB".to_owned())].into(),
             hba: vec!["host all \"a b\" all scram-sha-256".into()],
             pending_restart: BTreeMap::new(),
+            member_parameters: BTreeMap::new(),
         }
     }
 

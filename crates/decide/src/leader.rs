@@ -465,6 +465,9 @@ fn lag_bytes(view: &LeaderView, primary: &Database, flushed: Lsn) -> u64 {
 
 fn target_rejection(view: &LeaderView, primary: &Database, member: &Member) -> Option<String> {
     let name = &member.name;
+    if member.tags.is_delayed() {
+        return Some(format!("{name} is a delayed standby (tag replay_delay_ms)"));
+    }
     if !member.can_lead() {
         return Some(format!("{name} has the tag never_primary"));
     }

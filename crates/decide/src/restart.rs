@@ -20,7 +20,7 @@ pub const STANDBYS_FIRST_ON_INCREASE: [&str; 5] = [
 pub const LATE_MAX_MS: u64 = 300_000;
 
 /// The standbys that must restart before `member`, because a pending parameter must take effect on
-/// them first. Empty unless `member` is the primary.
+/// them first. Empty unless `member` is the primary. A delayed standby is not waited for.
 pub fn standbys_first(view: &LeaderView, member: &MemberId) -> Vec<MemberId> {
     if view.record.primary.as_ref() != Some(member) {
         return Vec::new();
@@ -35,7 +35,7 @@ pub fn standbys_first(view: &LeaderView, member: &MemberId) -> Vec<MemberId> {
             })
         })
     };
-    let others = view.record.data_members().filter(|m| m.name != *member);
+    let others = view.record.data_members().filter(|m| m.name != *member && !m.tags.is_delayed());
     others.filter(|m| waits(&m.name)).map(|m| m.name.clone()).collect()
 }
 
@@ -56,7 +56,7 @@ fn failed_configuration(view: &LeaderView, except: Option<&MemberId>) -> Option<
         // That member runs with its last working configuration, and falls back to it again.
         return None;
     }
-    view.record.members.keys().find_map(|name| {
+    view.record.members.keys().filter(|name| !view.record.is_delayed(name)).find_map(|name| {
         Some(format!("{name} did not start with the current configuration: {}", error(name)?))
     })
 }
@@ -79,7 +79,7 @@ pub fn switchover_refusal(view: &LeaderView, target: &MemberId) -> Option<String
         return Some(why);
     }
     let limits = &view.database(target)?.standby_limits;
-    let others = view.record.data_members().map(|member| &member.name);
+    let others = view.record.data_members().filter(|m| !m.tags.is_delayed()).map(|m| &m.name);
     let mut standbys = others.filter(|name| view.record.primary.as_ref() != Some(*name));
     standbys.find_map(|name| {
         view.database(name)?.standby_limits.iter().find_map(|(parameter, own)| {

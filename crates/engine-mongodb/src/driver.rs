@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use sempre_api::{ActionError, codes};
 use sempre_engine::{
     BackupEngine, Driver, Host, Instance, Reader, RouteOption, RouteOptions, StoredParameter,
-    demo::Demo,
+    demo::Demo, member_settings::must_be_equal,
 };
 use sempre_member::{Config, MemberDir};
 use sempre_model::Engine;
@@ -20,6 +20,13 @@ use std::sync::Arc;
 
 /// The driver for MongoDB.
 pub static MONGODB: MongoDriver = MongoDriver;
+
+/// The settings on which the members must agree to replicate.
+const SAME_ON_ALL_MEMBERS: [&str; 3] = [
+    settings::TLS_MODE,
+    "replication.enableMajorityReadConcern",
+    "setParameter.authenticationMechanisms",
+];
 
 /// The type of [`MONGODB`].
 pub struct MongoDriver;
@@ -55,6 +62,13 @@ impl Driver for MongoDriver {
     fn stored_parameter(&self, name: &str, value: &str) -> Result<StoredParameter, String> {
         settings::check_parameter(name, value)?;
         Ok(StoredParameter { value: Some(value.to_owned()), note: None })
+    }
+
+    fn member_parameter(&self, name: &str, value: &str) -> Result<Option<String>, String> {
+        if SAME_ON_ALL_MEMBERS.contains(&name) {
+            return Err(must_be_equal(name));
+        }
+        Ok(self.stored_parameter(name, value)?.value)
     }
 
     fn bad_parameter(&self, what: &str, why: String) -> ActionError {

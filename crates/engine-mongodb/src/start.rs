@@ -86,7 +86,7 @@ impl MongoJob {
 
     /// The cluster's parameters, or the last that worked if the server did not start with them.
     fn parameters(&self) -> BTreeMap<String, String> {
-        let wanted = &self.context.record.parameters;
+        let wanted = &self.server.parameters(&self.context.record);
         let mut memory = self.server.memory();
         memory.configuration_error.take_if(|(failed, _)| failed != wanted);
         let working = read_json(&self.server.file(WORKING_FILE)).ok().flatten();

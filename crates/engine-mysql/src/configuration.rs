@@ -144,7 +144,7 @@ impl MysqlJob {
             if let Some(error) = failure {
                 state.start_failed(error);
             }
-            state.choose(&self.record.parameters)
+            state.choose(&server.parameters(&self.record))
         });
         if server.instance.flavour() == Flavour::Mariadb {
             // The audit adds the members that have host names.
@@ -159,7 +159,7 @@ impl MysqlJob {
     /// names that wait for a restart.
     pub(crate) async fn apply_parameters(&self, session: &mut Session) -> Result<Vec<String>> {
         let server = &self.server;
-        let wanted = &self.record.parameters;
+        let wanted = &server.parameters(&self.record);
         server.configuration.started();
         let Saved { started, set, .. } = server.configuration.update(|state| {
             state.saved.set.extend(wanted.keys().cloned());

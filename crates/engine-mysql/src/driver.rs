@@ -5,7 +5,7 @@ use anyhow::Result;
 use sempre_api::{ActionError, codes};
 use sempre_engine::{
     BackupEngine, Driver, Host, Instance, Reader, RouteOption, RouteOptions, StoredParameter,
-    demo::Demo,
+    demo::Demo, member_settings::must_be_equal,
 };
 use sempre_model::{Engine, Lsn, Timeline, observation::Database};
 use sempre_mysql::Flavour;
@@ -16,6 +16,20 @@ use std::sync::Arc;
 pub static MARIADB: MysqlDriver = MysqlDriver(Flavour::Mariadb);
 /// The driver for MySQL.
 pub static MYSQL: MysqlDriver = MysqlDriver(Flavour::Mysql);
+
+/// The parameters on which replication or a clone depends, or which the agent applies by role.
+const SAME_ON_ALL_MEMBERS: [&str; 10] = [
+    "default_table_encryption",
+    "event_scheduler",
+    "group_replication_enforce_update_everywhere_checks",
+    "group_replication_gtid_assignment_block_size",
+    "group_replication_paxos_single_leader",
+    "group_replication_view_change_uuid",
+    "init_connect",
+    "innodb_page_size",
+    "lower_case_table_names",
+    sempre_mysql::PROXY_NETWORKS,
+];
 
 /// The type of [`MARIADB`] and [`MYSQL`].
 pub struct MysqlDriver(pub(crate) Flavour);
@@ -39,6 +53,19 @@ impl Driver for MysqlDriver {
     fn stored_parameter(&self, name: &str, value: &str) -> Result<StoredParameter, String> {
         sempre_mysql::check_parameter(name, value)?;
         Ok(StoredParameter { value: Some(value.to_owned()), note: None })
+    }
+
+    fn member_parameter(&self, name: &str, value: &str) -> Result<Option<String>, String> {
+        if SAME_ON_ALL_MEMBERS.contains(&name) {
+            return Err(must_be_equal(name));
+        }
+        // `SET GLOBAL` does not accept TOML's booleans as strings.
+        let value = match value {
+            "true" => "ON",
+            "false" => "OFF",
+            other => other,
+        };
+        Ok(self.stored_parameter(name, value)?.value)
     }
 
     fn bad_parameter(&self, what: &str, why: String) -> ActionError {

@@ -1,11 +1,13 @@
 //! The periodic audit of a running PostgreSQL server.
 
 mod drift;
+mod physical_slots;
 mod warnings;
 
 use crate::PostgresServer;
 use anyhow::{Context, Result};
 use drift::Drift;
+use physical_slots::PhysicalSlots;
 use sempre_decide::sync::{enforced, others_acknowledge};
 use sempre_engine::Audit;
 use sempre_model::{ClusterState, cluster_state::Secrets, observation::Warning};
@@ -32,6 +34,7 @@ pub struct Auditor {
     files: Option<Files>,
     roles: RoleCheck,
     drift: Drift,
+    slots: PhysicalSlots,
     /// Since when this standby holds up the primary.
     needed_since: Option<Instant>,
 }
@@ -71,10 +74,16 @@ impl Auditor {
         }
         self.unblock_replay(server, &session, &facts, &record).await?;
 
+        audit
+            .findings
+            .warnings
+            .extend(self.slots.maintain(server, &session, &record, facts.standby).await);
+
         let files = self.read_files(server, &session, &facts, secrets).await?;
         let audited = Server {
             me,
             record: &record,
+            parameters: server.parameters(&record),
             facts: &facts,
             settings: &files.settings,
             archiver: files.archiver,
@@ -87,7 +96,10 @@ impl Auditor {
         }
 
         let edited = instance.edited_file();
-        let overrides = drift::overrides(&files.settings, &instance.config_file(), edited);
+        let mut overrides = drift::overrides(&files.settings, &instance.config_file(), edited);
+        if server.replay_delay_ms(&record) > 0 {
+            overrides.extend(drift::delay_override(&files.settings));
+        }
         let unreported = std::mem::take(&mut *server.between_jobs.unreported());
         audit.repairs = unreported.repairs;
         self.drift.update(me, overrides, unreported.overrides, Instant::now(), &mut audit);
@@ -193,10 +205,12 @@ impl Auditor {
 async fn is_needed(server: &PostgresServer, record: &ClusterState) -> Option<bool> {
     let me = record.member(&server.instance.me)?;
     let primary = record.member(record.primary.as_ref()?).filter(|p| p.name != me.name)?;
+    if server.replay_delay_ms(record) > 0 {
+        return Some(false);
+    }
     let sync = enforced(record);
     if !sync.members.contains(&me.name) {
-        let is_eligible = !me.tags.never_primary && !me.tags.no_sync;
-        return Some(is_eligible && sync.members.len() < sync.k);
+        return Some(me.can_sync() && sync.members.len() < sync.k);
     }
     let database = server.session_at(&primary.name, None).await.ok()?.observe().await.ok()?;
     Some(!others_acknowledge(sync, &me.name, &database))

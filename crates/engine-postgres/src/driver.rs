@@ -5,8 +5,10 @@ use anyhow::Result;
 use async_trait::async_trait;
 use sempre_api::{ActionError, codes};
 use sempre_backup_jobs::BackupEngine;
+use sempre_decide::restart::STANDBYS_FIRST_ON_INCREASE;
 use sempre_engine::{
     Driver, Host, Instance, Reader, RouteOption, RouteOptions, StoredParameter, demo::Demo,
+    member_settings::must_be_equal,
 };
 use sempre_member::Config;
 use sempre_model::{Engine, Policy};
@@ -16,6 +18,21 @@ use std::sync::Arc;
 
 /// The driver for PostgreSQL.
 pub static POSTGRESQL: PostgresDriver = PostgresDriver;
+
+/// The parameters on which replication, durability or the members' view of each other depends,
+/// besides [`STANDBYS_FIRST_ON_INCREASE`].
+const SAME_ON_ALL_MEMBERS: [&str; 10] = [
+    "max_replication_slots",
+    "ssl",
+    "ssl_ca_file",
+    "ssl_cert_file",
+    "ssl_crl_dir",
+    "ssl_crl_file",
+    "ssl_key_file",
+    "synchronous_commit",
+    "track_commit_timestamp",
+    "wal_level",
+];
 
 /// The type of [`POSTGRESQL`].
 pub struct PostgresDriver;
@@ -46,6 +63,18 @@ impl Driver for PostgresDriver {
         let stored = parameters::stored(name, &parameters::unquote(value));
         let Stored { value, note } = stored.map_err(|error| error.to_string())?;
         Ok(StoredParameter { value, note })
+    }
+
+    fn member_parameter(&self, name: &str, value: &str) -> Result<Option<String>, String> {
+        if name == sempre_postgres::APPLY_DELAY {
+            return Err(format!(
+                "`{name}` would delay commits and failovers; use the tag `replay_delay_ms`"
+            ));
+        }
+        if SAME_ON_ALL_MEMBERS.contains(&name) || STANDBYS_FIRST_ON_INCREASE.contains(&name) {
+            return Err(must_be_equal(name));
+        }
+        Ok(self.stored_parameter(name, value)?.value)
     }
 
     fn patroni_parameter(&self, name: &str, value: &str) -> Result<String, String> {

@@ -196,7 +196,7 @@ impl SlotSynchronizer {
         // one.
         let mut ours = self.own().await?.logical_slots().await?;
         let (mut held, mut theirs) = (None, Vec::new());
-        if is_logical(record) && record.policy.logical_slots {
+        if is_logical(record) && record.policy.logical_slots && !record.is_delayed(&snapshot.me) {
             let primary = self.primary(record).await?;
             held = primary.held_catalog_xmin(&snapshot.me.slot_name()).await?;
             theirs = primary.logical_slots().await?;
@@ -353,6 +353,7 @@ impl SlotSynchronizer {
             .data_members()
             .map(|m| &m.name)
             .filter(|m| **m != snapshot.me && record.primary.as_ref() != Some(*m))
+            .filter(|m| !record.is_delayed(m))
             .all(streams);
         if !all_stream || record.paused || !record.restarts.is_empty() {
             return Ok(());

@@ -365,6 +365,12 @@ impl PostgresJob {
         let began = Instant::now();
         if let Ok(session) = self.server.spare_session().await {
             self.drain(&session, began).await;
+            // A shutdown waits until every connected standby has all WAL.
+            for member in self.record.data_members().filter(|m| m.tags.is_delayed()) {
+                if let Err(error) = session.terminate_walsender(&member.name, None).await {
+                    tracing::warn!(%error, "could not disconnect a delayed standby");
+                }
+            }
         }
         let closed = Applied { admitted: false, ..self.applied.clone() };
         // The state is written during the shutdown, so it delays no client. On this thread, the

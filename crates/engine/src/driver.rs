@@ -56,6 +56,9 @@ pub trait Driver: Send + Sync {
     /// The stored form of a parameter, or the reason why the cluster may not set it.
     fn stored_parameter(&self, name: &str, value: &str) -> Result<StoredParameter, String>;
 
+    /// Like [`Self::stored_parameter`], for a value that applies to one member only.
+    fn member_parameter(&self, name: &str, value: &str) -> Result<Option<String>, String>;
+
     /// The value to store for a parameter from Patroni's configuration, or the reason to ignore it.
     fn patroni_parameter(&self, _name: &str, value: &str) -> Result<String, String> {
         Ok(value.to_owned())

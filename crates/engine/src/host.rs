@@ -1,5 +1,6 @@
 //! The member on which an instance runs: its config, its guard and the latest cluster state.
 
+use crate::member_settings::{Parameters, merge};
 use anyhow::{Context, Result, bail};
 use sempre_api::codes;
 use sempre_guard::{GuardClient, GuardError, StopMode};
@@ -35,6 +36,7 @@ pub struct Host {
     /// The routing table.
     pub table: watch::Receiver<Arc<Table>>,
     record: RwLock<Arc<ClusterState>>,
+    member_parameters: Mutex<Parameters>,
     upstream_host: Mutex<Option<String>>,
     running: AtomicBool,
 }
@@ -57,6 +59,7 @@ impl Host {
             peers,
             table,
             record: RwLock::new(record),
+            member_parameters: Mutex::default(),
             upstream_host: Mutex::default(),
             running: false.into(),
         }
@@ -80,6 +83,28 @@ impl Host {
     /// Publishes a newer cluster state.
     pub fn set_record(&self, record: Arc<ClusterState>) {
         *self.record.write().unwrap_or_else(PoisonError::into_inner) = record;
+    }
+
+    /// The `[parameters]` of the config file, as of the last reload.
+    pub fn member_parameters(&self) -> Parameters {
+        self.member_parameters.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Replaces the member's own parameters with checked ones.
+    pub fn set_member_parameters(&self, parameters: Parameters) {
+        *self.member_parameters.lock().unwrap_or_else(PoisonError::into_inner) = parameters;
+    }
+
+    /// The parameters of this member's server: the cluster's, overridden by the member's own.
+    pub fn parameters(&self, record: &ClusterState) -> Parameters {
+        merge(&record.parameters, &self.member_parameters())
+    }
+
+    /// The replay delay of this member, ms. The config file and the cluster state differ briefly
+    /// after a change. The longer delay applies then, because replay cannot be undone.
+    pub fn replay_delay_ms(&self, record: &ClusterState) -> u64 {
+        let stored = record.member(&self.config.name).map_or(0, |me| me.tags.replay_delay_ms);
+        stored.max(self.config.tags.replay_delay_ms)
     }
 
     /// The passwords of sempre's own database users.

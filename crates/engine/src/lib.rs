@@ -16,6 +16,7 @@ mod driver;
 mod host;
 mod instance;
 mod job;
+pub mod member_settings;
 pub mod peer_call;
 mod route_options;
 mod snapshot;

@@ -51,6 +51,8 @@ fn unsupported_settings(driver: &dyn Driver, policy: &Policy) -> impl Iterator<I
         too_many.map(|max| format!("`sync_count`: a {name} commit waits for at most {max} standby")),
         (!engine.logical_slots && policy.logical_slots != default.logical_slots)
             .then(|| format!("`logical_slots`: {name} has no logical replication slots")),
+        (!engine.physical_slots && !policy.physical_slots.is_empty())
+            .then(|| format!("`physical_slots`: {name} has no replication slots")),
         (no_backups && policy.archive_in_sync_set)
             .then(|| format!("`archive_in_sync_set`: sempre does not archive the log of {name}")),
         (no_backups && changes_backup_keys(policy, &default)).then(|| {

@@ -37,6 +37,9 @@ const SAVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 const EXIT_SAVE_DELAY: Duration = Duration::from_millis(100);
 /// How long a start waits for the state to be written.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// After PostgreSQL has exited with an error, its logging collector gets this long to write the
+/// cause. The collector exits as soon as it has.
+const LOGGER_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a new guard waits for a dead server process to be reaped. PostgreSQL does not start
 /// while the process in its `postmaster.pid` exists, even as a zombie. Init may be slow, and an
 /// init that never reaps must not block the guard forever.
@@ -170,6 +173,7 @@ impl Guard {
         let dying = self.database.as_ref().is_some_and(|db| db.kill.is_some());
         if dying && now >= self.kill_next {
             kill_descendants();
+            self.shared.set(None);
             self.kill_next = now.after(KILL_INTERVAL);
             self.reap();
         }
@@ -227,6 +231,7 @@ impl Guard {
                 self.save_next = boot_now().after(EXIT_SAVE_DELAY);
             }
             self.database = None;
+            self.shared.set(None);
             self.state.database = None;
             self.disk.log("all database processes have exited");
         }
@@ -247,7 +252,15 @@ impl Guard {
         };
         self.disk.log(format!("the server process exited: {exit:?}"));
         self.last_exit = Some(exit);
-        self.kill(KillReason::Remains);
+        let until = boot_now().after(LOGGER_TIMEOUT);
+        let has_failed = code.is_some_and(|code| code != 0) && db.kill.is_none();
+        if has_failed && db.stop_signal.is_none() && db.deadline().is_none_or(|at| until < at) {
+            // The supervisor keeps the deadline meanwhile, and a fence still kills immediately.
+            db.kill = Some(KillReason::Remains);
+            self.kill_next = until;
+        } else {
+            self.kill(KillReason::Remains);
+        }
     }
 
     fn save_if_due(&mut self) {

@@ -5,6 +5,7 @@
 //! written for an administrator.
 
 mod keys;
+mod parameters;
 #[cfg(test)]
 mod reference;
 mod route;
@@ -19,7 +20,10 @@ use sempre_model::{
     Member, MemberId, MemberKind, NodeId, Path as NetPath, Tags, member::Ports, policy::nearest,
 };
 use serde::Deserialize;
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 /// The maximum number of addresses of a member. A longer list is taken for a mistake.
 const ADDRESSES_MAX: usize = 8;
@@ -52,6 +56,11 @@ pub struct Config {
     /// Settings that affect this member's role in failover, replication and routing.
     #[serde(default)]
     pub tags: Tags,
+    /// Database parameters that override the cluster's
+    /// [on this member](../guides/configuration.md#parameters-for-one-member). Values are strings,
+    /// numbers or booleans. `sempre reload` applies them.
+    #[serde(default, deserialize_with = "parameters::deserialize")]
+    pub parameters: BTreeMap<String, String>,
     /// The locations of PostgreSQL's files. These keys are not allowed on a witness.
     #[serde(default, alias = "postgresql")]
     pub postgres: Postgres,
@@ -247,6 +256,7 @@ impl Config {
             }
         }
         config.check_witness()?;
+        config.check_delay()?;
         config.check_repositories()?;
         Ok(config)
     }
@@ -338,6 +348,21 @@ impl Config {
         Ok(())
     }
 
+    /// Checks the limit of the replay delay, and the tags that contradict a delay.
+    fn check_delay(&self) -> Result<(), String> {
+        let (tags, max) = (&self.tags, Tags::REPLAY_DELAY_MAX_MS);
+        if tags.replay_delay_ms > max {
+            return Err(format!("`replay_delay_ms` must be at most {max} (24 days)"));
+        }
+        if tags.is_delayed() && (tags.clone_from || tags.spare) {
+            return Err(
+                "`replay_delay_ms` cannot be combined with `clone_from` or `spare`, because a delayed standby has old data; remove one of the tags"
+                    .into(),
+            );
+        }
+        Ok(())
+    }
+
     /// Rejects database settings on a witness, which has no database.
     fn check_witness(&self) -> Result<(), String> {
         if self.kind != MemberKind::Witness {
@@ -351,6 +376,7 @@ impl Config {
             replicate_from,
             clone_from,
             spare,
+            replay_delay_ms,
         } = &self.tags;
         let set = [
             ("`[postgres]`", self.postgres != Postgres::default()),
@@ -361,6 +387,8 @@ impl Config {
             ("`replicate_from`", replicate_from.is_some()),
             ("`clone_from`", *clone_from),
             ("`spare`", *spare),
+            ("`replay_delay_ms`", *replay_delay_ms != 0),
+            ("`[parameters]`", !self.parameters.is_empty()),
         ];
         match set.iter().find(|(_, is_set)| *is_set) {
             Some((key, _)) => Err(format!(

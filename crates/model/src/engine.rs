@@ -57,6 +57,10 @@ pub struct Capabilities {
     pub hba: bool,
     /// The server has logical replication slots.
     pub logical_slots: bool,
+    /// The server has physical replication slots.
+    pub physical_slots: bool,
+    /// A standby can keep a replay delay through failovers and restarts.
+    pub delayed_standby: bool,
     /// The primary reports the names of its synchronous standbys, not only their number.
     pub sync_set_by_name: bool,
     /// A standby logs in differently while commits wait for it, so it reloads when that changes.
@@ -113,6 +117,8 @@ const POSTGRESQL: Capabilities = Capabilities {
     max_sync_count: None,
     hba: true,
     logical_slots: true,
+    physical_slots: true,
+    delayed_standby: true,
     sync_set_by_name: true,
     sync_membership_needs_reload: false,
     standbys_report_position: false,
@@ -138,6 +144,8 @@ const MYSQL: Capabilities = Capabilities {
     max_sync_count: None,
     hba: false,
     logical_slots: false,
+    physical_slots: false,
+    delayed_standby: false,
     sync_set_by_name: false,
     sync_membership_needs_reload: true,
     standbys_report_position: false,
@@ -174,6 +182,8 @@ const MONGODB: Capabilities = Capabilities {
     max_sync_count: None,
     hba: false,
     logical_slots: false,
+    physical_slots: false,
+    delayed_standby: false,
     sync_set_by_name: false,
     sync_membership_needs_reload: false,
     standbys_report_position: false,

@@ -26,6 +26,7 @@ mod joining;
 pub mod member;
 pub mod observation;
 pub mod path_timeout;
+mod physical_slots;
 pub mod policy;
 mod refusal;
 pub mod replica_set;

@@ -70,6 +70,30 @@ pub struct Tags {
     /// The member has no copy of the database until it must restore one (policy key
     /// `recover_from_backup`).
     pub spare: bool,
+    /// Replay each commit this long after the primary made it, ms. Such a
+    /// [delayed standby](../guides/delayed-standby.md) is never promoted or waited for, and serves
+    /// no routed clients. 0: no delay. PostgreSQL only.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub replay_delay_ms: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+impl Tags {
+    /// The longest replay delay, 24 days. PostgreSQL's limit is slightly higher.
+    pub const REPLAY_DELAY_MAX_MS: u64 = 24 * 86_400_000;
+
+    /// Whether the member is a delayed standby.
+    pub fn is_delayed(&self) -> bool {
+        self.replay_delay_ms > 0
+    }
+
+    /// Whether the member may receive routed clients while it is a standby.
+    pub fn serves_reads(&self) -> bool {
+        !self.no_route && !self.is_delayed()
+    }
 }
 
 /// A member, as stored in the cluster state.
@@ -104,7 +128,7 @@ impl Member {
 
     /// Whether the member is eligible for promotion.
     pub fn can_lead(&self) -> bool {
-        self.kind == MemberKind::Data && !self.tags.never_primary
+        self.kind == MemberKind::Data && !self.tags.never_primary && !self.tags.is_delayed()
     }
 
     /// Whether the member may be a synchronous standby.
@@ -113,6 +137,13 @@ impl Member {
     /// failure, and then no member could be promoted.
     pub fn can_sync(&self) -> bool {
         self.can_lead() && !self.tags.no_sync
+    }
+}
+
+impl crate::ClusterState {
+    /// Whether a member is a delayed standby.
+    pub fn is_delayed(&self, member: &MemberId) -> bool {
+        self.member(member).is_some_and(|member| member.tags.is_delayed())
     }
 }
 

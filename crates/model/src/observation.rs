@@ -164,6 +164,12 @@ pub struct Database {
     /// the last configuration that worked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub configuration_error: Option<String>,
+    /// The names in `[parameters]` of the member's config file. The values may be secret.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub member_parameters: Vec<String>,
+    /// Standby: it does not stream, because it first replays the log that it has, with a delay.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replays_backlog: bool,
 }
 
 /// The state of replay on a standby.

@@ -112,6 +112,10 @@ pub struct Policy {
     /// Standbys keep copies of the primary's logical replication slots. PostgreSQL 17 and later do
     /// this themselves for failover slots.
     pub logical_slots: bool,
+    /// The physical replication slots of users that survive a change of primary, separated by
+    /// commas.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub physical_slots: String,
     /// When fewer than k standbys are available, commits wait for repositories in their place.
     /// Those commits survive the loss of every database.
     pub archive_in_sync_set: bool,
@@ -186,6 +190,7 @@ impl Default for Policy {
             route_tls: false,
             slot_max_wal_bytes: 16 << 30,
             logical_slots: true,
+            physical_slots: String::new(),
             archive_in_sync_set: false,
             archive_flush_interval_ms: ARCHIVE_FLUSH_INTERVAL_MS,
             recover_from_backup: false,
@@ -294,7 +299,7 @@ impl Policy {
             ),
         ];
         match rules.into_iter().find(|(holds, _)| !holds) {
-            None => Ok(()),
+            None => self.check_physical_slots(),
             Some((_, why)) => Err(PolicyError::Contradiction(why)),
         }
     }

@@ -77,7 +77,7 @@ impl Instance {
         let hba = hba::render(clients.as_deref(), settings.encryption);
         let hba = write_unsynced(&self.hba_file(), &hba)?;
         let config = write_unsynced(&self.config_file(), &config)?;
-        let removed = self.clean_auto_conf(settings.encryption)?;
+        let removed = self.clean_auto_conf(settings)?;
         Ok(Changed { config, hba, passwords, removed })
     }
 
@@ -129,10 +129,11 @@ impl Instance {
     }
 
     /// Removes managed parameters from `postgresql.auto.conf`.
-    fn clean_auto_conf(&self, encryption: Encryption) -> Result<Vec<String>> {
+    fn clean_auto_conf(&self, settings: &Settings) -> Result<Vec<String>> {
         let file = self.auto_conf();
         let Ok(bytes) = fs::read(&file) else { return Ok(Vec::new()) };
-        let (kept, removed) = split_auto_conf(&bytes, encryption);
+        let (kept, removed) =
+            split_auto_conf(&bytes, settings.encryption, settings.replay_delay_ms > 0);
         if !removed.is_empty() {
             tracing::warn!(
                 parameters = removed.join(", "),
@@ -160,11 +161,16 @@ impl Instance {
 }
 
 /// Returns the lines to keep and the names of removed parameters. Values can be in any encoding.
-fn split_auto_conf(text: &[u8], encryption: Encryption) -> (Vec<u8>, Vec<String>) {
+fn split_auto_conf(
+    text: &[u8],
+    encryption: Encryption,
+    is_delayed: bool,
+) -> (Vec<u8>, Vec<String>) {
     let uses_member_key = matches!(encryption, Encryption::Mutual | Encryption::ServerOnly);
     let must_go = |name: &str, value: &str| {
         is_managed(name)
             || FLOORED.contains(&name)
+            || is_delayed && name == crate::APPLY_DELAY
             || uses_member_key && encryption::PARAMETERS.contains(&name)
             // Commits would not wait for standbys, or standbys could not connect.
             || (name == "synchronous_commit" || name == "ssl" && encryption.is_on())
@@ -189,11 +195,11 @@ mod tests {
     fn only_managed_lines_leave_auto_conf() {
         let stays = b"# Do not edit\na.b = '\xe9'\nsynchronous_commit = 'TRUE' # safe\n";
         let goes = b"primary_conninfo = 'host=x'\n  WAL_LEVEL minimal\nSynchronous_Commit'local'";
-        let (kept, removed) = split_auto_conf(&[&stays[..], goes].concat(), Encryption::Off);
+        let (kept, removed) = split_auto_conf(&[&stays[..], goes].concat(), Encryption::Off, false);
         assert_eq!(kept, stays);
         assert_eq!(removed, ["primary_conninfo", "wal_level", "synchronous_commit"]);
         for (encryption, count) in [(Encryption::Own, 1), (Encryption::Mutual, 2)] {
-            let (_, removed) = split_auto_conf(b"ssl_ca_file = 'x'\nssl = f\n", encryption);
+            let (_, removed) = split_auto_conf(b"ssl_ca_file = 'x'\nssl = f\n", encryption, false);
             assert_eq!(removed.len(), count);
         }
     }

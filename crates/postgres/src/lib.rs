@@ -56,6 +56,7 @@ mod timeline;
 mod tls;
 mod wal;
 mod wal_disk;
+mod wal_tail;
 
 pub use access::{Access, HbaRule, Login};
 pub use adopt::ServerFiles;
@@ -79,7 +80,7 @@ pub use instance::{Base, Instance, Layout, StartCommand, Upstream};
 pub use logical::{LogicalSlot, Xid};
 pub use parameters::{BadParameter, check_parameter, is_managed};
 pub use records::{TablespaceCreation, WalPages, WalRecord};
-pub use replay::{ReplayState, ReplayWait};
+pub use replay::{APPLY_DELAY, ReplayState, ReplayWait};
 pub use replication::{Identified, Replication, Streamed};
 pub use roles::{ADMIN_ROLE, REPLICATION_ROLE, RoleCheck, RoleFacts};
 pub use saved_config::{ISOLATION_FILE, SavedConfiguration, write_rules};

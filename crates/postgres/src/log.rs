@@ -1,7 +1,15 @@
-//! Reads the end of the server log.
+//! Reads the end of the server log: its standard error, or the file of its logging collector.
 
-use crate::Instance;
+mod formats;
+
+use crate::{Instance, parameters::parse_boolean};
+use rustix::fs::{Access, access};
 use sempre_fs_util::log_tail;
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
 
 /// The maximum length of the log tail that is read.
 const TAIL_BYTES: u64 = 64 << 10;
@@ -36,7 +44,50 @@ fn replication_error(lines: &[String]) -> Option<String> {
         .map(str::to_owned)
 }
 
+/// The destinations that sempre can read, in the order of preference.
+const READABLE: [&str; 3] = ["stderr", "jsonlog", "csvlog"];
+
+/// A `log_destination` with `stderr` added, if sempre could read none of its destinations.
+pub(crate) fn with_readable_destination(list: &str) -> Option<String> {
+    let lower = list.to_ascii_lowercase();
+    match lower.trim() {
+        "" => Some("stderr".into()),
+        _ if READABLE.iter().any(|readable| lower.contains(readable)) => None,
+        _ => Some(format!("{list},stderr")),
+    }
+}
+
 impl Instance {
+    /// Why the logging collector could not write with these parameters. It creates only the last
+    /// component of its directory.
+    pub(crate) fn unusable_log_directory(
+        &self,
+        values: &BTreeMap<String, String>,
+    ) -> Option<String> {
+        parse_boolean(values.get("logging_collector")?)?.then_some(())?;
+        let dir = self.layout.data_dir.join(values.get("log_directory")?);
+        let existing = if dir.exists() { &dir } else { dir.parent()? };
+        let is_usable =
+            existing.is_dir() && access(existing, Access::WRITE_OK | Access::EXEC_OK).is_ok();
+        (!is_usable).then(|| {
+            format!("log_directory {} is not a directory in which the server can write; create it for the server's system user", dir.display())
+        })
+    }
+
+    /// The format and the file of the logging collector, unless standard error is newer. A server
+    /// that fails early starts no collector.
+    fn collected_log(&self) -> Option<(&'static str, PathBuf)> {
+        let data_dir = &self.layout.data_dir;
+        let current = fs::read_to_string(data_dir.join("current_logfiles")).ok()?;
+        let modified =
+            |file: &Path| fs::metadata(file).ok().filter(|m| m.len() > 0)?.modified().ok();
+        READABLE.into_iter().find_map(|format| {
+            let named = current.lines().find_map(|line| line.strip_prefix(format))?;
+            let file = data_dir.join(named.strip_prefix(' ')?);
+            (Some(modified(&file)?) >= modified(&self.layout.log_file)).then_some((format, file))
+        })
+    }
+
     /// The server's own message for the latest failure of replication.
     pub(crate) fn last_replication_error(&self) -> Option<String> {
         replication_error(&self.tail_log(SEARCHED_LINES))
@@ -45,8 +96,15 @@ impl Instance {
     /// The last lines of the server log, oldest first; empty if there is no log. Errors quote them
     /// to explain a failed start.
     pub fn tail_log(&self, lines: usize) -> Vec<String> {
-        let bytes = log_tail(&self.layout.log_file, TAIL_BYTES).unwrap_or_default();
+        let standard_error = || ("stderr", self.layout.log_file.clone());
+        let (format, file) = self.collected_log().unwrap_or_else(standard_error);
+        let bytes = log_tail(&file, TAIL_BYTES).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
+        let text = match format {
+            "jsonlog" => formats::from_json(&text).into(),
+            "csvlog" => formats::from_csv(&text).into(),
+            _ => text,
+        };
         let all: Vec<&str> = text.lines().filter(|l| !l.trim().is_empty()).collect();
         all[all.len().saturating_sub(lines)..].iter().map(|l| (*l).to_owned()).collect()
     }

@@ -25,6 +25,10 @@ const RECEIVER_SETTLES_MS: f64 = 500.0;
 /// reads of the server's log.
 const REPLICATION_ERROR_AFTER: Duration = Duration::from_secs(1);
 
+/// A standby counts as delayed for this long after replay last waited for the delay. It applies WAL
+/// between two waits.
+const DELAY_LASTS: Duration = Duration::from_secs(2);
+
 /// SQLSTATE `object_not_in_prerequisite_state`.
 const RECOVERY_ENDED: &str = "55000";
 
@@ -122,6 +126,8 @@ pub(crate) struct ObserverState {
     timeline: Option<(Lsn, Timeline)>,
     /// While a standby does not stream: the time of the last check, and the cause that was found.
     replication_error: Option<(Instant, Option<String>)>,
+    /// While a standby does not stream: when replay last waited for the apply delay.
+    delayed_at: Option<Instant>,
 }
 
 impl ObserverState {
@@ -193,9 +199,13 @@ impl Session {
             database.replay.last_commit_unix_ms = answer.last_commit.filter(|ms| *ms > 0);
             if answer.has_upstream && !receiver.is_some_and(Receiver::streams) {
                 let wait = answer.wait.as_deref().and_then(ReplayWait::of_event);
+                state.delayed_at =
+                    (wait == Some(ReplayWait::Delay)).then_some(now).or(state.delayed_at);
+                database.replays_backlog =
+                    state.delayed_at.is_some_and(|at| now - at < DELAY_LASTS);
                 database.replication_error = self.replication_error(&mut state, wait, now);
             } else {
-                state.replication_error = None;
+                (state.replication_error, state.delayed_at) = (None, None);
             }
             let received = receiver.and_then(|r| r.timeline).filter(|t| *t > 0).map(Timeline);
             database.timeline = match received {

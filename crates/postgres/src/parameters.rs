@@ -55,7 +55,7 @@ const RECOVERY: &str = "restores are done by `sempre restore`";
 const HBA: &str = "client lines of pg_hba.conf are set with `sempre config`";
 
 /// Parameters a user cannot set, with the reason.
-const MANAGED: [(&str, &str); 35] = [
+const MANAGED: [(&str, &str); 33] = [
     ("config_file", MEMBER),
     ("data_directory", MEMBER),
     ("hba_file", HBA),
@@ -79,8 +79,6 @@ const MANAGED: [(&str, &str); 35] = [
         "restart_after_crash",
         "after a crash, clients may connect only once the standbys have all of the recovered WAL",
     ),
-    ("logging_collector", "the guard writes the server's log"),
-    ("log_destination", "the guard writes the server's log"),
     ("recovery_target", RECOVERY),
     ("recovery_target_action", RECOVERY),
     ("recovery_target_inclusive", RECOVERY),
@@ -97,14 +95,12 @@ const MANAGED: [(&str, &str); 35] = [
 ];
 
 /// The managed parameters that have the same value on every member.
-const ENFORCED: [(&str, &str); 12] = [
+const ENFORCED: [(&str, &str); 10] = [
     ("hot_standby", "on"),
     ("wal_log_hints", "on"),
     ("full_page_writes", "on"),
     ("fsync", "on"),
     ("restart_after_crash", "off"),
-    ("logging_collector", "off"),
-    ("log_destination", "stderr"),
     ("recovery_target_timeline", "latest"),
     ("allow_system_table_mods", "off"),
     ("ignore_checksum_failure", "off"),

@@ -14,6 +14,9 @@ use std::{fmt, fs};
 pub(crate) const STARTUP_WAIT: &str = "(SELECT wait_event_type || ':' || wait_event \
     FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup')";
 
+/// The parameter that delays replay.
+pub const APPLY_DELAY: &str = "recovery_min_apply_delay";
+
 /// The last line of `postgresql.auto.conf` while the apply delay is suspended.
 const NO_DELAY: &str = "recovery_min_apply_delay = 0 # by sempre, until this standby streams\n";
 

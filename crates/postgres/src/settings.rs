@@ -44,6 +44,8 @@ pub struct Settings {
     pub data_members: usize,
     /// The most WAL that a slot may retain; 0 means no limit.
     pub slot_max_wal_bytes: u64,
+    /// The delay of a delayed standby, ms; 0 on other members.
+    pub replay_delay_ms: u64,
     /// The TLS mode between members.
     pub encryption: Encryption,
 }
@@ -62,6 +64,7 @@ impl Settings {
             hba: Vec::new(),
             data_members: 3,
             slot_max_wal_bytes: 0,
+            replay_delay_ms: 0,
             encryption: Encryption::Off,
         }
     }
@@ -206,6 +209,8 @@ impl Settings {
         for (name, value) in BUILT_IN {
             line(name, value);
         }
+        // An earlier release wrote this line, and the same applies to its removal.
+        line("logging_collector", "off");
         let newer: &[_] = if instance.installation.major >= 17 { &DEFAULTS_17 } else { &[] };
         for (name, value) in DEFAULTS.iter().chain(newer) {
             line(name, value);
@@ -226,6 +231,12 @@ impl Settings {
         }
         for (name, value) in self.managed(instance, &local.ident, runs_logical) {
             line(name, &value);
+        }
+        let destination = self.wanted("log_destination", local);
+        if let Some(readable) =
+            destination.as_deref().and_then(crate::log::with_readable_destination)
+        {
+            line("log_destination", &readable);
         }
         for (name, value) in self.floored(local) {
             line(name, &value);
@@ -266,7 +277,8 @@ impl Settings {
         // From 17 on, the server keeps logical slots made with `failover` on standbys too.
         // Some minor releases shut down when that is enabled before `wal_level` is in effect.
         let major = instance.installation.major;
-        let sync_slots = self.is_logical() && runs_logical && major >= 17;
+        let sync_slots =
+            self.is_logical() && runs_logical && major >= 17 && self.replay_delay_ms == 0;
         let database = sync_slots.then_some(crate::roles::DATABASE);
         let (conninfo, slot) = match &self.upstream {
             Some(upstream) => (
@@ -299,11 +311,13 @@ impl Settings {
             ("full_page_writes", "on".into()),
             ("fsync", "on".into()),
             ("restart_after_crash", "off".into()),
-            ("logging_collector", "off".into()),
-            ("log_destination", "stderr".into()),
             ("recovery_target_timeline", "latest".into()),
         ];
-        if self.is_logical() {
+        if self.replay_delay_ms > 0 {
+            lines.push((crate::APPLY_DELAY, format!("{}ms", self.replay_delay_ms)));
+            // Feedback would hold back vacuum on the primary by the whole delay.
+            lines.push(("hot_standby_feedback", "off".into()));
+        } else if self.is_logical() {
             lines.push(("hot_standby_feedback", "on".into()));
         }
         if sync_slots {

@@ -16,10 +16,10 @@ use std::{
 const FREE_TRIES: usize = 50;
 const FREE_POLL: Duration = Duration::from_millis(10);
 
-/// A physical slot that sempre manages.
+/// A permanent physical slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slot {
-    /// Its name, `sempre_<member>`.
+    /// Its name. That of a member's slot is `sempre_<member>`.
     pub name: String,
     /// The process that uses it.
     pub active_pid: Option<i32>,
@@ -32,12 +32,21 @@ pub struct Slot {
 impl Session {
     /// The slots whose names begin with `sempre_`.
     pub async fn slots(&self) -> Result<Vec<Slot>> {
+        self.physical_slots(true).await
+    }
+
+    /// The other physical slots.
+    pub async fn user_slots(&self) -> Result<Vec<Slot>> {
+        self.physical_slots(false).await
+    }
+
+    async fn physical_slots(&self, managed: bool) -> Result<Vec<Slot>> {
         let doing = "report its replication slots";
         let sql = "SELECT slot_name::text, active_pid, restart_lsn::text, \
              coalesce(wal_status = 'lost', false) FROM pg_replication_slots \
-             WHERE slot_type = 'physical' AND NOT temporary AND starts_with(slot_name::text, 'sempre_') \
+             WHERE slot_type = 'physical' AND NOT temporary AND starts_with(slot_name::text, 'sempre_') = $1 \
              ORDER BY slot_name";
-        let rows = self.rows(doing, sql, &[]).await?;
+        let rows = self.rows(doing, sql, &[&managed]).await?;
         rows.iter()
             .map(|row| {
                 Ok(Slot {
@@ -68,8 +77,7 @@ impl Session {
             if slot.active_pid.is_some() && (keep || !self.free_slot(slot).await?) {
                 continue;
             }
-            let sql = "SELECT pg_drop_replication_slot($1::text::name)";
-            self.row("drop a replication slot", sql, &[&slot.name]).await?;
+            self.drop_slot(&slot.name).await?;
             changed.push(slot.name.clone());
         }
         let dropped: BTreeSet<String> = changed.iter().cloned().collect();
@@ -77,11 +85,30 @@ impl Session {
             if present.iter().any(|s| s.name == *name) && !dropped.contains(name) {
                 continue;
             }
-            let sql = "SELECT pg_create_physical_replication_slot($1::text::name, true)";
-            self.row("create a replication slot", sql, &[name]).await?;
+            self.create_slot(name).await?;
             changed.push(name.clone());
         }
         Ok(changed)
+    }
+
+    /// Creates a physical slot that reserves WAL immediately.
+    pub async fn create_slot(&self, name: &str) -> Result<()> {
+        let sql = "SELECT pg_create_physical_replication_slot($1::text::name, true)";
+        self.row("create a replication slot", sql, &[&name]).await.map(drop)
+    }
+
+    /// Drops an inactive slot.
+    pub async fn drop_slot(&self, name: &str) -> Result<()> {
+        let sql = "SELECT pg_drop_replication_slot($1::text::name)";
+        self.row("drop a replication slot", sql, &[&name]).await.map(drop)
+    }
+
+    /// Advances an inactive slot of a standby to `to`, but not past the replay position.
+    pub async fn advance_copy(&self, name: &str, to: Lsn) -> Result<()> {
+        let sql = "SELECT pg_replication_slot_advance(slot_name, target) FROM pg_replication_slots, \
+             least($2::text::pg_lsn, pg_last_wal_replay_lsn()) target \
+             WHERE slot_name = $1::text::name AND NOT active AND restart_lsn < target";
+        self.rows("advance a replication slot", sql, &[&name, &to.to_string()]).await.map(drop)
     }
 
     /// Terminates the connection that uses a slot. Returns whether the slot exists and is free.

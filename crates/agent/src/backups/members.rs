@@ -22,7 +22,7 @@ pub(super) fn live_members(snapshot: &AgentSnapshot, repository: &str) -> BTreeM
 }
 
 /// The default source of a base backup: an idle streaming standby with the highest position,
-/// otherwise the primary.
+/// otherwise the primary. A delayed standby is never the source.
 pub(super) fn backup_source(snapshot: &AgentSnapshot, repository: &str) -> Option<MemberId> {
     let record = &snapshot.record;
     let stored = record.backups.repositories.get(repository)?;
@@ -32,6 +32,7 @@ pub(super) fn backup_source(snapshot: &AgentSnapshot, repository: &str) -> Optio
         let runs = database.is_some_and(|d| d.process == ProcessState::Running);
         runs && stored.is_reached_by(name)
             && record.members.contains_key(*name)
+            && !record.is_delayed(name)
             && now.saturating_sub(heard.at) < record.policy.detect_ms * SILENT
     });
     let rank = |(name, heard): &(&MemberId, &sempre_decide::LastHeartbeat)| {

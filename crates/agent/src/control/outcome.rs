@@ -38,7 +38,10 @@ impl ControlLoop {
             self.state.configuring = true;
             self.schedule_housekeeping(now);
         }
-        let streams = report.database.streaming_from.is_some();
+        // A delayed standby connects only when it has replayed the log that it has.
+        let is_delayed =
+            report.database.replays_backlog && self.state.record.is_delayed(&self.state.me);
+        let streams = report.database.streaming_from.is_some() || is_delayed;
         self.state.not_streaming_since = match (report.answers, report.database.role) {
             (true, Role::Standby)
                 if !streams && !report.is_old && self.state.applied.upstream.is_some() =>

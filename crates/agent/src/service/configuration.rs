@@ -5,9 +5,10 @@ use bytes::Bytes;
 use sempre_api::{Action, ActionError};
 use sempre_engine::{
     Candidate,
+    member_settings::{Parameters, merge},
     validate::{configuration, unchecked},
 };
-use sempre_model::Command;
+use sempre_model::{ClusterState, Command};
 use std::time::Duration;
 
 /// The peer call that checks a [`Candidate`].
@@ -32,15 +33,60 @@ impl Service {
             let note = "no member could check the change; each member tests it before applying it";
             return Ok(vec![note.into()]);
         }
-        Ok(if self.host.has_database() { self.instance.override_notes(action) } else { Vec::new() })
+        let mut notes = self.member_notes(&candidate.changed_parameters(&current));
+        if self.host.has_database() {
+            notes.extend(self.instance.override_notes(action));
+        }
+        Ok(notes)
+    }
+
+    /// Notes about the members on which a changed parameter has no effect.
+    fn member_notes(&self, changed: &Parameters) -> Vec<String> {
+        let snapshot = self.snapshot.borrow().clone();
+        let mut notes = Vec::new();
+        for (member, heard) in &snapshot.heard {
+            let own = heard.observation.database.iter().flat_map(|d| &d.member_parameters);
+            let hidden = own.filter(|name| changed.contains_key(*name));
+            notes
+                .extend(hidden.map(|name| format!("{member} overrides {name} in its config file")));
+        }
+        notes
+    }
+
+    /// Checks new `[parameters]` with this member's server binary, if it has data.
+    pub(super) async fn check_member_parameters(
+        &self,
+        own: &Parameters,
+    ) -> Result<(), ActionError> {
+        let current = self.record();
+        self.check_merged(&current, merge(&current.parameters, own), current.hba.clone())
+            .await
+            .map(drop)
+    }
+
+    /// Checks a configuration against the one that this member's server has now.
+    async fn check_merged(
+        &self,
+        record: &ClusterState,
+        parameters: Parameters,
+        hba: Vec<String>,
+    ) -> Result<bool, ActionError> {
+        let current = ClusterState { parameters: self.host.parameters(record), ..record.clone() };
+        let candidate = Candidate { parameters, hba };
+        Ok(self.host.has_database()
+            && self.instance.check_configuration(&current, &candidate).await?)
     }
 
     /// Checks with this member's server binary. Returns false if the member has no binary or no
     /// data.
     pub async fn check_here(&self, candidate: &Candidate) -> Result<bool, ActionError> {
         let current = self.record();
-        let is_checked = self.host.has_database()
-            && self.instance.check_configuration(&current, candidate).await?;
+        // The member's own value must not hide a bad value from the check.
+        let (changed, mut own) =
+            (candidate.changed_parameters(&current), self.host.member_parameters());
+        own.retain(|name, _| !changed.contains_key(name));
+        let parameters = merge(&candidate.parameters, &own);
+        let is_checked = self.check_merged(&current, parameters, candidate.hba.clone()).await?;
         Ok(is_checked || candidate.only_resets(&current))
     }
 

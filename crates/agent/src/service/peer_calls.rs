@@ -126,6 +126,10 @@ impl PeerHandler {
         {
             return Err(RpcError::Refused(format!("{} ({})", error.why, error.code)));
         }
+        sempre_engine::member_settings::check(self.driver, &join.member.tags, &join.parameters)
+            .map_err(|why| {
+                RpcError::Refused(format!("{why} ({})", sempre_api::codes::CONFIG_FILE))
+            })?;
         let mut member = join.member;
         member.node = record.next_node();
         let certificate = sign(&record, &member, &join.request)?;

@@ -1,11 +1,12 @@
 //! Reloads the config file on `sempre reload`, SIGHUP, or RELOAD in the admin database. Routing
-//! applies the reloadable settings. All other settings take effect at the next start.
+//! applies the reloadable settings, and the database applies `[parameters]`. All other settings take
+//! effect at the next start.
 
 use super::Service;
 use crate::event::Event;
 use async_trait::async_trait;
 use sempre_api::{ActionError, action::Done, codes};
-use sempre_engine::validate;
+use sempre_engine::{member_settings, validate};
 use sempre_member::{
     Config,
     config::{ConfigError, Route},
@@ -40,6 +41,7 @@ impl Service {
     /// Reloads the configuration of the member and of its database.
     pub async fn reload(&self) -> Result<Done, ActionError> {
         let _ = self.events.send(Event::Rewrite).await;
+        let parameters = self.host.member_parameters();
         let needs_restart = self.reload_file().await.map_err(|why| {
             let what =
                 "the config file was not reloaded; only the database reloads its configuration";
@@ -48,6 +50,9 @@ impl Service {
                 .next("Correct the file or its permissions, then run `sempre reload` again.")
         })?;
         let mut message = "configuration reloaded".to_owned();
+        if parameters != self.host.member_parameters() {
+            message += "; `[parameters]` changed, and `sempre status` shows pending restarts";
+        }
         if !needs_restart.is_empty() {
             message += "; these settings take effect at the next start of the member: ";
             message += &needs_restart.join(", ");
@@ -78,6 +83,15 @@ impl Service {
             && let Some(why) = validate::unsupported_route(self.driver, &config.route)
         {
             return Err(format!("`[route]` in {}: {why}", path.display()));
+        }
+        let invalid = |why| format!("config file {}: {why}", path.display());
+        let parameters = member_settings::check(self.driver, &config.tags, &config.parameters)
+            .map_err(invalid)?;
+        if parameters != self.host.member_parameters() {
+            let checked = self.check_member_parameters(&parameters).await;
+            checked.map_err(|error| invalid(format!("`[parameters]`: {}", error.why)))?;
+            self.host.set_member_parameters(parameters);
+            let _ = self.events.send(Event::Rewrite).await;
         }
         self.change_routing(&reloadable(&config.route));
         let needs_restart = needs_restart(started, &config);
@@ -135,6 +149,7 @@ fn needs_restart(started: &Config, read: &Config) -> Vec<&'static str> {
         zone,
         ports,
         tags,
+        parameters: _,
         postgres,
         mariadb,
         mongodb,

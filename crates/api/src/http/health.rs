@@ -71,7 +71,7 @@ pub(crate) fn code_for(snapshot: &Snapshot, path: &str, query: &Query) -> u16 {
 
 fn is_good_standby(snapshot: &Snapshot, query: &Query) -> bool {
     let Some(database) = snapshot.database(&snapshot.me) else { return false };
-    let routed = snapshot.own_member().is_some_and(|member| !member.tags.no_route);
+    let routed = snapshot.own_member().is_some_and(|member| member.tags.serves_reads());
     // As in Patroni, an invalid limit means no limit.
     let max_lag = query.get("lag").and_then(parse_bytes).unwrap_or(u64::MAX);
     // Without a primary, the received WAL still shows how far replay is behind.
@@ -120,10 +120,10 @@ fn is_ready(snapshot: &Snapshot, query: &Query) -> bool {
 /// The value of a tag, under Patroni's or sempre's name for it.
 fn tag(tags: &Tags, zone: Option<&str>, key: &str) -> Option<String> {
     Some(match key {
-        "never_primary" | "nofailover" => tags.never_primary.to_string(),
+        "never_primary" | "nofailover" => (tags.never_primary || tags.is_delayed()).to_string(),
         "priority" | "failover_priority" => tags.priority.to_string(),
         "no_sync" | "nosync" => tags.no_sync.to_string(),
-        "no_route" | "noloadbalance" => tags.no_route.to_string(),
+        "no_route" | "noloadbalance" => (!tags.serves_reads()).to_string(),
         "clone_from" | "clonefrom" => tags.clone_from.to_string(),
         "replicate_from" | "replicatefrom" => tags.replicate_from.as_ref()?.to_string(),
         "zone" => zone?.to_owned(),

@@ -38,8 +38,8 @@ fn tags_document(tags: &Tags) -> Map<String, Value> {
     let mut map = Map::new();
     for (name, set) in [
         ("clonefrom", tags.clone_from),
-        ("nofailover", tags.never_primary),
-        ("noloadbalance", tags.no_route),
+        ("nofailover", tags.never_primary || tags.is_delayed()),
+        ("noloadbalance", !tags.serves_reads()),
         ("nosync", tags.no_sync),
     ] {
         if set {
@@ -169,7 +169,8 @@ fn pending_reason(snapshot: &Snapshot, database: Option<&Database>) -> Value {
     names
         .iter()
         .map(|name| {
-            let new = snapshot.record.parameters.get(name);
+            let is_own = database.is_some_and(|d| d.member_parameters.contains(name));
+            let new = snapshot.record.parameters.get(name).filter(|_| !is_own);
             let old = database.and_then(|d| d.standby_limits.get(name)).map(u64::to_string);
             (name.clone(), json!({"old_value": old, "new_value": new}))
         })

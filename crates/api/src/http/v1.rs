@@ -72,20 +72,21 @@ pub(crate) async fn get_config(State(shared): State<Context>) -> Response {
 /// The cluster configuration and the pending restarts.
 fn config_document(snapshot: &Snapshot) -> Config {
     let record = &snapshot.record;
-    let pending_restart = snapshot
-        .seen
-        .iter()
-        .filter_map(|(name, seen)| {
-            Some((name.clone(), seen.observation.database.as_ref()?.pending_restart.clone()))
+    let by_member = |names: fn(&sempre_model::observation::Database) -> &Vec<String>| {
+        let seen = snapshot.seen.iter();
+        seen.filter_map(|(name, seen)| {
+            Some((name.clone(), names(seen.observation.database.as_ref()?).clone()))
         })
         .filter(|(_, names)| !names.is_empty())
-        .collect();
+        .collect()
+    };
     Config {
         record_version: record.version,
         policy: crate::policy_edit::as_map(&record.policy).into_iter().collect(),
         parameters: record.parameters.clone(),
         hba: record.hba.clone(),
-        pending_restart,
+        pending_restart: by_member(|database| &database.pending_restart),
+        member_parameters: by_member(|database| &database.member_parameters),
         message: None,
     }
 }

@@ -20,4 +20,10 @@ pub(super) fn write(snapshot: &Snapshot, page: &mut Page) {
         "Age of the oldest change that the standby has received but not replayed.",
         |replay| seconds(replay.delay_ms),
     );
+    let name = "sempre_replay_intended_delay_seconds";
+    page.head(name, "gauge", "The tag replay_delay_ms of the member; 0 without the tag.");
+    for member in snapshot.record.data_members() {
+        let labels = [("member", member.name.as_str())];
+        page.sample(name, &labels, seconds(member.tags.replay_delay_ms));
+    }
 }

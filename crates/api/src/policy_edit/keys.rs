@@ -13,6 +13,8 @@ pub enum Unit {
     PartsPerMillion,
     /// `true` or `false` (also `on`, `off`, `yes`, `no`).
     Flag,
+    /// Names, separated by commas.
+    Names,
     /// One of these words.
     Choice(&'static [&'static str]),
 }
@@ -118,6 +120,8 @@ keys! {
         "The maximum amount of WAL that a replication slot may retain. 0 means no limit."
     logical_slots SLOTS Flag,
         "With `wal_level = logical`, standbys keep copies of the primary's logical replication slots, so that consumers continue after a failover or switchover. PostgreSQL 17 and later synchronize slots created with `failover` regardless of this key."
+    physical_slots SLOTS Names,
+        "PostgreSQL only. The physical replication slots of your own consumers, such as `pg_receivewal`, that [survive a failover or switchover](../guides/physical-slots.md). At most 10. Needs feature level 2."
     archive_in_sync_set ARCHIVING Flag,
         "When fewer than `sync_count` standbys are available, commits wait for backup repositories in their place. Those commits survive the loss of every database."
     archive_flush_interval_ms ARCHIVING Milliseconds,
@@ -200,12 +204,14 @@ single member are in its [config file](config-file.md).
             Unit::Bytes => ("size".into(), with_unit(value, &[(1 << 30, "GB"), (1 << 20, "MB")])),
             Unit::Count => ("integer".into(), value.into()),
             Unit::PartsPerMillion => ("parts per million".into(), value.into()),
+            Unit::Names => ("list".into(), value.into()),
             Unit::Flag => ("boolean".into(), value.into()),
             Unit::Choice(words) => (format!("`{}`", words.join("`, `")), value.into()),
         };
         let typed = apply_policy_changes(&Policy::default(), &[(key.name.into(), default.clone())]);
         assert_eq!(typed, Ok(Policy::default()), "{}={default}", key.name);
-        format!("| `{}` | {kind} | `{default}` | {} |\n", key.name, key.meaning)
+        let default = if default.is_empty() { "empty".into() } else { format!("`{default}`") };
+        format!("| `{}` | {kind} | {default} | {} |\n", key.name, key.meaning)
     }
 
     /// One section per topic, in the order in which the topics first appear.

@@ -37,7 +37,7 @@ const IGNORED: [(&[&str], &str); 12] = [
     (&["standby_cluster"], "standby clusters are not supported; this cluster accepts writes"),
     (
         &["slots", "ignore_slots"],
-        "create replication slots with SQL; see docs/guides/logical-replication.md",
+        "declare physical slots with physical_slots, and create logical slots with SQL; see docs/guides/logical-replication.md",
     ),
     (
         &["member_slots_ttl", "postgresql.use_slots"],

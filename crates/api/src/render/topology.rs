@@ -232,6 +232,10 @@ fn details(member: &MemberStatus, width: u16) -> String {
             member.database.as_ref().is_some_and(|d| !d.pending_restart.is_empty()),
             "pending restart",
         ),
+        (
+            member.database.as_ref().is_some_and(|d| !d.member_parameters.is_empty()),
+            "own parameters",
+        ),
         (member.reinit_requested, "pending reinit"),
     ] {
         if set {
@@ -242,6 +246,9 @@ fn details(member: &MemberStatus, width: u16) -> String {
         member.database.as_ref().and_then(|d| d.group.as_ref()).map_or(0, |g| g.conflicts);
     if conflicts > 0 {
         details.push(format!("{conflicts} conflicts"));
+    }
+    if tags.is_delayed() {
+        details.push(format!("delay {}", crate::units::show_ms(tags.replay_delay_ms)));
     }
     if tags.priority != 0 {
         details.push(format!("priority {}", tags.priority));

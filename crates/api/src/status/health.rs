@@ -1,10 +1,10 @@
 //! Warnings about conditions that would prevent the next failover, or that lock clients out.
 
-use super::{Warning, warnings::warning};
+use super::{MemberStatus, Warning, warnings::warning};
 use crate::{snapshot::Snapshot, units::show_ms};
 use sempre_model::{
     MemberId,
-    observation::{Database, ProcessState, Role},
+    observation::{Database, ProcessState, Replay, Role},
 };
 
 /// Warnings about the cluster as a whole.
@@ -59,7 +59,7 @@ pub(super) fn database(name: &MemberId, database: &Database, found: &mut Vec<War
         found.push(warning(
             format!("{name} did not start with the current configuration"),
             why,
-            "correct it with `sempre config`; restarts and switchovers are refused until then",
+            "correct it with `sempre config`, or in `[parameters]` of the member; restarts and switchovers are refused until then",
         ));
     }
     if database.process != ProcessState::Running {
@@ -86,6 +86,23 @@ pub(super) fn late_replay(name: &MemberId, database: &Database) -> Option<Warnin
             format!("replay on {name} is {} behind", show_ms(database.replay.delay_ms)),
             database.replication_error.as_deref().unwrap_or(usual),
             "check it for long-running queries; it receives no read-only clients until it catches up",
+        )
+    })
+}
+
+/// The warning for a delayed standby that is further behind than its delay.
+pub(super) fn beyond_delay(member: &MemberStatus, database: &Database) -> Option<Warning> {
+    let (intended, replay) = (member.tags.replay_delay_ms, database.replay);
+    (replay.delay_ms > intended + Replay::STALE_MS && !replay.paused).then(|| {
+        warning(
+            format!(
+                "replay on {} is {} behind, but its delay is {}",
+                member.name,
+                show_ms(replay.delay_ms),
+                show_ms(intended)
+            ),
+            "a query blocks replay, the server is slow, or its clock is behind the primary's",
+            "check it for long-running queries, and check its clock",
         )
     })
 }

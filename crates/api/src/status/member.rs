@@ -102,6 +102,9 @@ pub struct DatabaseStatus {
     pub redo_bytes: u64,
     /// The parameters that require a restart.
     pub pending_restart: Vec<String>,
+    /// The parameters that the member's config file overrides.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub member_parameters: Vec<String>,
     /// The process ID of the server.
     pub pid: Option<u32>,
     /// The database's view of its replication group, if it is in one.
@@ -117,7 +120,7 @@ pub struct MemberStatus {
     pub name: MemberId,
     /// The member's role.
     pub role: MemberRole,
-    /// The member's state, such as `running`, `streaming`, `silent` or `crashed`.
+    /// The member's state, such as `running`, `streaming`, `delayed`, `silent` or `crashed`.
     pub state: String,
     /// The time since the last heartbeat, if one has arrived.
     pub age_ms: Option<u64>,
@@ -245,6 +248,9 @@ fn state(snapshot: &Snapshot, member: &Member, database: Option<&Database>) -> S
             (Role::Standby, Phase::Fencing { .. }) if !snapshot.record.is_replica_set() => {
                 "fenced".into()
             }
+            (Role::Standby, _) if database.replays_backlog && member.tags.is_delayed() => {
+                "delayed".into()
+            }
             (Role::Standby, _) => "not streaming".into(),
             (Role::Primary, _) if !database.admitted => "closed to clients".into(),
             _ => super::replica_set::state(database).unwrap_or("running").into(),
@@ -281,6 +287,7 @@ fn database_status(snapshot: &Snapshot, name: &MemberId, database: &Database) ->
         admitted: database.role == Role::Primary && database.admitted,
         redo_bytes: database.redo_bytes,
         pending_restart: database.pending_restart.clone(),
+        member_parameters: database.member_parameters.clone(),
         pid: database.pid,
         group: database.group.clone(),
     }

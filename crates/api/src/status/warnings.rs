@@ -416,7 +416,10 @@ fn standby(
     database: &sempre_model::observation::Database,
     found: &mut Vec<Warning>,
 ) {
-    let name = &member.name;
+    let (name, is_delayed) = (&member.name, member.tags.is_delayed());
+    if is_delayed && database.replays_backlog {
+        return retained_log(snapshot, member, found);
+    }
     if database.streaming_from.is_none() {
         found.push(warning(
             format!("{name} is not replicating"),
@@ -437,6 +440,7 @@ fn standby(
             ));
             retained_log(snapshot, member, found);
         }
+        _ if is_delayed => found.extend(health::beyond_delay(member, database)),
         Some((_, Some(replay))) if replay > policy.route_max_lag_bytes => found.push(warning(
             format!("replay on {name} is {} behind", show_distance(engine, replay)),
             "it replays changes more slowly than the primary writes them, or a query blocks replay",

@@ -32,6 +32,11 @@ fn mysql_loses_no_row_after_administration_of_replication() {
     loses_no_row(&mysql());
 }
 
+#[test]
+fn mariadb_member_has_its_own_parameters() {
+    settings::member_parameters_override_the_cluster(&mut patient(&MARIADB, &["a", "b"]));
+}
+
 fn stays_controllable(make: &EngineSetup) {
     let mut cluster = patient(make, &["a", "b"]);
     settings::changed_settings_are_set_back_or_reported(&cluster, make);

@@ -32,6 +32,22 @@ fn manual_changes_are_healed_or_reported() {
     assert_eq!(eval(&routed, "app.rows.count_documents({'_id': 'kept'})").unwrap(), 1);
 }
 
+#[test]
+#[ignore = "needs MongoDB"]
+fn member_parameters_override_the_cluster() {
+    let mut cluster = rig::start(vec![data("m1"), data("m2")]);
+    let value = "admin.command('getParameter', cursorTimeoutMillis=1)['cursorTimeoutMillis']";
+    let mut reload = |lines: &str| {
+        cluster.member_mut("m2").spec.route = format!("[parameters]\n{lines}");
+        cluster.rewrite_config("m2");
+        cluster.at("m2", &["reload"]).2
+    };
+    assert!(reload("net.port = 1").contains("sempre manages"));
+    assert_eq!(reload("setParameter.cursorTimeoutMillis = 123000"), "");
+    until_on(&cluster, "m2", value, 123_000);
+    assert_eq!(on(&cluster, "m1", value), 600_000);
+}
+
 fn settings_are_repaired(cluster: &Cluster) {
     on(cluster, "m1", "admin.command('setDefaultRWConcern', defaultWriteConcern={'w': 1})");
     until_event(cluster, "set it to majority");

@@ -1,6 +1,10 @@
 //! The agent keeps control of PostgreSQL under unusual settings and manual changes.
 
+mod delayed;
 mod logins;
+mod logs;
+mod member_parameters;
+mod physical_slots;
 mod replay;
 mod settings;
 

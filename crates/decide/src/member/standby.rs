@@ -67,14 +67,16 @@ fn breaks_ring(record: &ClusterState, me: &MemberId, primary: &MemberId) -> bool
     false
 }
 
-/// Whether `member` is a streaming standby that has not diverged from the primary.
+/// Whether `member` is a streaming standby that has not diverged from the primary, and is not
+/// delayed.
 fn streams(local: &Local, member: &MemberId) -> bool {
-    local.view.database(member).is_some_and(|d| {
-        d.process == ProcessState::Running
-            && d.role == Role::Standby
-            && d.streaming_from.is_some()
-            && d.fits == record(local).generation
-    })
+    !record(local).is_delayed(member)
+        && local.view.database(member).is_some_and(|d| {
+            d.process == ProcessState::Running
+                && d.role == Role::Standby
+                && d.streaming_from.is_some()
+                && d.fits == record(local).generation
+        })
 }
 
 /// The member to stream from, once there is one.

@@ -58,7 +58,7 @@ pub(crate) async fn parameters(
     session: &mut Session,
 ) -> Result<Vec<Warning>> {
     let me = &audited.server.instance.me;
-    let wanted = &audited.record.parameters;
+    let wanted = &audited.server.parameters(audited.record);
     let outcome = audited.server.configuration.outcome();
     let refused = outcome.refused.iter().filter(|(name, _)| wanted.contains_key(name));
     let mut warnings: Vec<_> = refused
@@ -74,7 +74,7 @@ pub(crate) async fn parameters(
             warnings.push(Warning::new(
                 format!("the parameter `{name}` is overridden on {me}"),
                 format!(
-                    "`SET GLOBAL` changed it to `{now}`; the cluster's value is `{}`",
+                    "`SET GLOBAL` changed it to `{now}`; the configured value is `{}`",
                     wanted[&name]
                 ),
                 "Set it back, or change it for all members with `sempre config edit`.",

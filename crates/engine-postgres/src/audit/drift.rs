@@ -2,7 +2,7 @@
 
 use sempre_engine::Audit;
 use sempre_model::{MemberId, observation::Warning};
-use sempre_postgres::SettingFacts;
+use sempre_postgres::{APPLY_DELAY, SettingFacts};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
@@ -36,6 +36,13 @@ pub(crate) fn overrides(
         (setting.name.clone(), source)
     });
     found.chain(edited.map(|file| (OWN_FILE.to_owned(), file.display().to_string()))).collect()
+}
+
+/// An `ALTER SYSTEM` setting that replaces the delay of a delayed standby.
+pub(crate) fn delay_override(settings: &SettingFacts) -> Option<(String, String)> {
+    let mut all = settings.in_files.iter();
+    all.any(|setting| setting.name == APPLY_DELAY && setting.is_from_alter_system())
+        .then(|| (APPLY_DELAY.to_owned(), ALTER_SYSTEM.to_owned()))
 }
 
 struct Known {

@@ -1,5 +1,6 @@
 //! Derives warnings from the facts of an audit.
 
+use sempre_engine::member_settings::Parameters;
 use sempre_model::{ClusterState, MemberId, observation::Warning, policy::Durability};
 use sempre_postgres::{
     ArchiveBacklog, ArchiverFacts, Facts, RoleDefault, Setting, SettingFacts, Usage,
@@ -20,6 +21,8 @@ const READ_ONLY: &str = "default_transaction_read_only";
 pub(crate) struct Server<'a> {
     pub me: &'a MemberId,
     pub record: &'a ClusterState,
+    /// The cluster's parameters, overridden by the member's.
+    pub parameters: Parameters,
     pub facts: &'a Facts,
     pub settings: &'a SettingFacts,
     pub archiver: ArchiverFacts,
@@ -45,7 +48,7 @@ fn is_off(value: &str) -> bool {
 }
 
 /// The first names, separated by commas. `None` if there is no name.
-fn list(names: impl Iterator<Item = String>) -> Option<String> {
+pub(super) fn list(names: impl Iterator<Item = String>) -> Option<String> {
     let names: Vec<String> = names.collect();
     let shown = names[..names.len().min(NAMES_MAX)].join(", ");
     match names.len() {
@@ -138,7 +141,7 @@ impl Server<'_> {
 
     fn alter_system(&self) -> Option<Warning> {
         let differs = |setting: &&Setting| {
-            let mut cluster = self.record.parameters.iter();
+            let mut cluster = self.parameters.iter();
             cluster.any(|(name, value)| {
                 name.eq_ignore_ascii_case(&setting.name)
                     && !value.eq_ignore_ascii_case(&setting.value)
@@ -187,7 +190,14 @@ impl Server<'_> {
             0 => self.facts.max_wal_bytes,
             bytes => self.facts.max_wal_bytes.min(bytes / 2),
         };
-        let large = self.facts.inactive_slots.iter().filter(|slot| slot.retained_bytes > limit);
+        // The copy of a declared slot never has a consumer. The primary reports the slot itself.
+        let declared = self.record.policy.physical_slot_names();
+        let is_copy = |name: &str| self.facts.standby && declared.contains(&name);
+        let large = self
+            .facts
+            .inactive_slots
+            .iter()
+            .filter(|slot| slot.retained_bytes > limit && !is_copy(&slot.name));
         let names =
             list(large.map(|slot| format!("{} ({} MB)", slot.name, slot.retained_bytes >> 20)))?;
         Some(Warning::new(
@@ -221,8 +231,17 @@ mod tests {
     fn not_writable(facts: &Facts, settings: &SettingFacts) -> Option<String> {
         let (me, record) = (&MemberId::new("a").unwrap(), &ClusterState::default());
         let archiver = ArchiverFacts::default();
-        Server { me, record, facts, settings, archiver, backlog: None, wal_disk: None }
-            .not_writable()
+        Server {
+            me,
+            record,
+            parameters: Parameters::new(),
+            facts,
+            settings,
+            archiver,
+            backlog: None,
+            wal_disk: None,
+        }
+        .not_writable()
     }
 
     #[test]

@@ -45,7 +45,9 @@ impl PostgresJob {
     /// Copies the primary's logical slots that this standby lacks, before it starts. A failure does
     /// not prevent the start.
     pub(crate) async fn copy_logical_slots(&self, upstream: Option<&MemberId>) {
-        if self.instance().installation.major >= SERVER_COPIES_FROM {
+        if self.instance().installation.major >= SERVER_COPIES_FROM
+            || self.record.is_delayed(&self.instance().me)
+        {
             return;
         }
         let copied = timeout(COPY_TIMEOUT, self.copy_missing_slots(upstream)).await;

@@ -49,6 +49,7 @@ impl PostgresJob {
             hba: vec![chosen.rules],
             data_members: self.record.data_members().count(),
             slot_max_wal_bytes: policy.slot_max_wal_bytes,
+            replay_delay_ms: self.server.replay_delay_ms(&self.record),
         };
         self.instance().write_config(&settings).await?;
         self.server.set_upstream_host(host);

@@ -55,7 +55,7 @@ impl PostgresJob {
             error = Some(format!("{unreadable} ({})", codes::BAD_HBA));
             instance.last_good().accepted.unwrap_or_default().rules
         });
-        let wanted = Configuration { parameters: self.record.parameters.clone(), rules };
+        let wanted = Configuration { parameters: server.parameters(&self.record), rules };
         if let Some(choice) = server.fallback.choice().as_ref()
             && (&choice.wanted, choice.settings_change) == (&wanted, self.settings_change)
             && (!starting || choice.start_failed)

@@ -60,6 +60,16 @@ impl PostgresJob {
         };
         let me = self.instance().me.clone();
         let note = |text: String| Change::Note { rule: "rejoin".into(), text };
+        if self.server.replay_delay_ms(&self.record) > 0 {
+            if self.instance().discard_unreplayed_wal(own.0, lsn, &theirs)? {
+                let text = format!(
+                    "{me}: discarded {bytes_discarded} bytes of diverged WAL from {lsn} ({saved}), and keeps its delay"
+                );
+                return self.checked(vec![note(text)]).await;
+            }
+            let text = "it has replayed diverged WAL; its delay begins again at the present";
+            self.server.report_repair("rejoin", text);
+        }
         if let Err(error) = self.rewind(&primary, lsn).await {
             tracing::warn!(%error, "the rewind failed; cloning instead");
             let text = format!(

@@ -2,7 +2,7 @@
 
 use crate::PostgresServer;
 use anyhow::Result;
-use sempre_model::Lsn;
+use sempre_model::{Lsn, Member};
 use sempre_postgres::{ReplayWait, Session};
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
@@ -48,8 +48,7 @@ impl PostgresServer {
     /// needs that both to be promoted and to follow.
     pub(crate) async fn replay_to(self: Arc<Self>, end: Lsn) {
         let record = self.record();
-        let is_candidate =
-            record.member(&self.instance.me).is_some_and(|me| !me.tags.never_primary);
+        let is_candidate = record.member(&self.instance.me).is_some_and(Member::can_lead);
         let replay = async {
             let session = self.session().await?;
             let since = Instant::now();

@@ -58,6 +58,8 @@ pub(super) const KEYS: &[&str] = &[
     "clone_from",
     "clonefrom",
     "spare",
+    "replay_delay_ms",
+    "parameters",
     "bin_dir",
     "data_dir",
     "config_file",

@@ -331,7 +331,7 @@ impl ClusterState {
                         return Err(refused_as(
                             Refusal::NotEligible,
                             format!(
-                                "{to} cannot become primary: it is a witness or has the tag never_primary"
+                                "{to} cannot become primary: it is a witness or has the tag never_primary or replay_delay_ms"
                             ),
                         ));
                     }

@@ -28,11 +28,13 @@ const DIRECTORIES: [&str; 7] =
     ["base", "global", "pg_dynshmem", "pg_notify", "pg_stat", "pg_stat_tmp", "pg_tblspc"];
 /// Options that keep the trial server off the member's sockets and files, and its log readable.
 /// The server still validates the values that these options replace.
-const ISOLATION: [&str; 7] = [
+const ISOLATION: [&str; 9] = [
     "--listen_addresses=",
     "--unix_socket_directories=.",
     "--external_pid_file=trial.pid",
     "--lc_messages=C",
+    "--logging_collector=off",
+    "--log_destination=stderr",
     "--log_line_prefix=",
     "--log_min_messages=warning",
     "--log_error_verbosity=default",
@@ -136,6 +138,9 @@ impl Instance {
         let files = [trial.0.config_file(), trial.0.auto_conf()];
         let values = ConfigFile::read(files.iter().map(|f| f.as_path())).unwrap_or_default().values;
 
+        if let Some(why) = self.unusable_log_directory(&values) {
+            return Ok(Some(Rejection::of_parameters(why)));
+        }
         let mut options = Vec::new();
         for (name, default) in FILES {
             let file = values.get(name).map_or(default, String::as_str);

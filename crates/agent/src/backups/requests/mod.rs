@@ -57,6 +57,11 @@ impl BackupRequestHandler {
             BackupRequest::Run { repository, member, full } => {
                 let repository = resolve_name(record, repository.as_deref())?.to_owned();
                 let member = match member {
+                    Some(member) if record.is_delayed(&member) => {
+                        let why = format!("{member} is a delayed standby, which has old data");
+                        let error = codes::REFUSED.error("the backup was not started", why);
+                        return Err(error.next("Choose another member."));
+                    }
                     Some(member) => member,
                     None => backup_source(&snapshot, &repository).ok_or_else(|| {
                         let why = format!("no member with a running database has access to repository {repository}");

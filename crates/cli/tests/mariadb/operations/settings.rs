@@ -50,6 +50,35 @@ pub fn parameters_are_checked_and_reset(cluster: &Cluster) {
     cluster.until_healthy();
 }
 
+pub fn member_parameters_override_the_cluster(cluster: &mut Cluster) {
+    let query = "SELECT CONCAT(@@global.net_retry_count, @@global.slow_query_log)";
+    let reload = |cluster: &mut Cluster, tags: &str, lines: &str| {
+        let spec = &mut cluster.member_mut("b").spec;
+        (spec.tags, spec.more) = (tags.into(), format!("[parameters]\n{lines}"));
+        cluster.rewrite_config("b");
+        cluster.at("b", &["reload"]).2
+    };
+    cluster.ok(&["config", "set", "mariadb.net_retry_count=7"]);
+    assert_eq!(reload(cluster, "", "net-retry-count = 8\nslow_query_log = true"), "");
+    wait_for_value(cluster, "b", query, "81");
+    wait_for_value(cluster, "a", query, "70");
+    cluster.until_healthy();
+    for (tags, lines, why) in [
+        ("", "max_conections = 10", "no parameter"),
+        ("", "server_id = 9", "managed"),
+        ("", "lower_case_table_names = 1", "same on all members"),
+        ("replay_delay_ms = 1000", "", "cannot keep a MariaDB standby delayed"),
+    ] {
+        let error = reload(cluster, tags, lines);
+        assert!(error.contains(why), "{error}");
+    }
+    assert_eq!(reload(cluster, "", ""), "");
+    wait_for_value(cluster, "b", query, "70");
+    assert!(
+        cluster.at("a", &["config", "set", "physical_slots=a"]).2.contains("no replication slots")
+    );
+}
+
 /// The page size is a valid option that does not fit the data.
 pub fn last_working_parameters_are_kept(cluster: &Cluster) {
     cluster.ok(&["config", "set", "postgresql.innodb_page_size=4096"]);

@@ -1,0 +1,107 @@
+//! Users' physical replication slots survive a change of primary.
+
+use super::{Client, PATIENT, sql, until_sql, until_warning};
+use crate::common::{
+    cluster::{Cluster, data, witness},
+    program, told,
+};
+use std::{fs, path::Path, process::Command};
+
+const SLOTS: &str = "select string_agg(slot_name, ',' order by slot_name) \
+    from pg_replication_slots where slot_name !~ '^sempre_'";
+const POSITION: &str = "select restart_lsn from pg_replication_slots where slot_name = 'archive'";
+
+#[test]
+fn pg_receivewal_has_no_gap_after_a_failover_and_a_switchover() {
+    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &PATIENT);
+    cluster.add_hba(r#""host replication all 127.0.0.0/8 trust""#);
+    let (code, _, error) = cluster.at("m1", &["config", "set", "physical_slots=a-b"]);
+    assert!(code == 2 && error.contains("not a slot name"), "{error}");
+    sql(&cluster, "m1", "select pg_create_physical_replication_slot('archive', true)");
+    until_warning(&cluster, "slot archive on m1 will not survive a failover");
+    sql(&cluster, "m2", "select pg_create_physical_replication_slot('local')");
+    cluster.ok(&["config", "set", "physical_slots=archive", "postgresql.wal_keep_size=0"]);
+    until_sql(&cluster, "m2", SLOTS, "archive,local");
+
+    let dir = cluster.folder.path().join("received");
+    fs::create_dir(&dir).unwrap();
+    let first = sql(&cluster, "m1", "select pg_current_wal_lsn()");
+    receive(&cluster, "m1", &dir);
+    let position = sql(&cluster, "m1", POSITION);
+    until_sql(&cluster, "m2", POSITION, &position);
+
+    // Without the copy, the standby would remove this WAL.
+    outrun_consumer(&cluster, "m1", "m2");
+    assert_eq!(sql(&cluster, "m2", POSITION), position);
+    cluster.kill_members(&["m1"]);
+    cluster.primary_is("m2");
+    until_warning(&cluster, "slot local on m2 will not survive");
+    cluster.run("m1");
+    receive(&cluster, "m2", &dir);
+    until_sql(&cluster, "m1", POSITION, &sql(&cluster, "m2", POSITION));
+
+    outrun_consumer(&cluster, "m2", "m1");
+    cluster.switchover(&["--to", "m1"]);
+    cluster.primary_is("m1");
+    let last = receive(&cluster, "m1", &dir);
+
+    // Each timeline is complete up to the start of the next one.
+    let history: serde_json::Value =
+        serde_json::from_str(&cluster.ok(&["--json", "history"])).unwrap();
+    let newest =
+        history["history"].as_array().unwrap().last().unwrap()["timeline"].as_u64().unwrap();
+    let forks = fs::read_to_string(dir.join(format!("{newest:08X}.history"))).unwrap();
+    let forks = forks + &format!("\n{newest}\t{last}");
+    let ends: Vec<Vec<_>> =
+        forks.lines().filter(|l| !l.is_empty()).map(|l| l.split('\t').collect()).collect();
+    assert_eq!(ends.len(), 3);
+    for file in fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>() {
+        if file.extension().is_some_and(|extension| extension == "partial") {
+            fs::rename(&file, file.with_extension("")).unwrap();
+        }
+    }
+    let mut start = first.as_str();
+    for end in &ends {
+        let mut dump = Command::new(program("pg_waldump"));
+        dump.args(["--quiet", "-t", end[0], "-s", start, "-e", end[1], "-p"]).arg(&dir);
+        let (code, _, error) = told(dump.output().unwrap());
+        assert_eq!(code, 0, "timeline {} from {start}: {error}", end[0]);
+        start = end[1];
+    }
+
+    // Only the copy goes when the declaration does.
+    until_sql(&cluster, "m2", POSITION, &sql(&cluster, "m1", POSITION));
+    cluster.ok(&["config", "set", "physical_slots="]);
+    until_sql(&cluster, "m2", SLOTS, "local");
+    until_warning(&cluster, "slot archive on m1 will not survive a failover");
+}
+
+/// Runs `pg_receivewal` until it has the primary's present WAL. Returns the end of that WAL.
+fn receive(cluster: &Cluster, primary: &str, dir: &Path) -> String {
+    let mut command = Command::new(program("pg_receivewal"));
+    command.args(["--synchronous", "--slot=archive", "-d", &cluster.member(primary).direct()]);
+    // Version 14 begins at the server's present position.
+    let receiver = Client(command.arg("-D").arg(dir).spawn().unwrap());
+    let slot =
+        |what: &str| format!("select {what} from pg_replication_slots where slot_name = 'archive'");
+    until_sql(cluster, primary, &slot("active"), "t");
+    cluster.write_local(primary, 10);
+    let end = sql(cluster, primary, "select pg_current_wal_lsn()");
+    until_sql(cluster, primary, &slot(&format!("restart_lsn >= '{end}'")), "t");
+    drop(receiver);
+    until_sql(cluster, primary, &slot("active"), "f");
+    end
+}
+
+/// Writes several segments, and has the standby remove all WAL that no slot retains.
+fn outrun_consumer(cluster: &Cluster, primary: &str, standby: &str) {
+    for _ in 0..3 {
+        sql(cluster, primary, "select txid_current(), pg_switch_wal(); checkpoint");
+    }
+    let end = sql(cluster, primary, "select pg_current_wal_lsn()");
+    let passed = format!(
+        "select min(restart_lsn) >= '{end}' from pg_replication_slots where slot_name ~ '^sempre_'"
+    );
+    until_sql(cluster, standby, &passed, "t");
+    sql(cluster, standby, "checkpoint");
+}
