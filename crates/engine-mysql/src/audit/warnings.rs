@@ -58,7 +58,7 @@ pub(crate) async fn parameters(
     session: &mut Session,
 ) -> Result<Vec<Warning>> {
     let me = &audited.server.instance.me;
-    let wanted = &audited.server.parameters(audited.record);
+    let wanted = &audited.server.parameters(&audited.record);
     let outcome = audited.server.configuration.outcome();
     let refused = outcome.refused.iter().filter(|(name, _)| wanted.contains_key(name));
     let mut warnings: Vec<_> = refused
