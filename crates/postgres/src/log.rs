@@ -17,6 +17,9 @@ const TAIL_BYTES: u64 = 64 << 10;
 /// The log lines that are searched for the cause of a replication failure.
 const SEARCHED_LINES: usize = 500;
 
+/// The agent's own logins cause this message during each start. It would hide why a start fails.
+const REFUSED_LOGIN: &str = "FATAL:  the database system is starting up";
+
 /// Parts of the messages with which replication fails.
 const REPLICATION_ERRORS: [&str; 11] = [
     "could not connect to the primary server",
@@ -105,7 +108,8 @@ impl Instance {
             "csvlog" => formats::from_csv(&text).into(),
             _ => text,
         };
-        let all: Vec<&str> = text.lines().filter(|l| !l.trim().is_empty()).collect();
+        let is_useful = |line: &&str| !line.trim().is_empty() && !line.ends_with(REFUSED_LOGIN);
+        let all: Vec<&str> = text.lines().filter(is_useful).collect();
         all[all.len().saturating_sub(lines)..].iter().map(|l| (*l).to_owned()).collect()
     }
 }

@@ -18,7 +18,7 @@ fn delayed_standby_keeps_its_delay_through_failover_switchover_and_restart() {
     cluster.form(&[&PATIENT[..], &["route_max_lag_bytes=1MB", "sync_timeout_ms=1min"]].concat());
     sql(&cluster, "m1", "create table precious as select 42 n");
     cluster.join("m3");
-    cluster.until_healthy();
+    until_received(&cluster);
     cluster.join("m2");
     cluster.until_healthy();
     assert!(!cluster.member("m2").log().contains("from: m3"), "m3 is no clone source");
@@ -75,7 +75,7 @@ fn delayed_standby_keeps_its_delay_through_failover_switchover_and_restart() {
 }
 
 fn until_received(cluster: &Cluster) {
-    let end = sql(cluster, "m1", "select pg_current_wal_insert_lsn()");
+    let end = sql(cluster, "m1", "select pg_current_wal_flush_lsn()");
     until_sql(cluster, "m3", &format!("select pg_last_wal_receive_lsn() >= '{end}'"), "t");
 }
 

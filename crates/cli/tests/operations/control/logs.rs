@@ -28,12 +28,14 @@ fn failed_start_is_explained_with_every_log_destination() {
             sql(cluster, "m2", "do $$ begin raise log 'marker'; end $$");
             fs::read_to_string(data.join("log").join(file)).ok()?.contains("marker").then_some(())
         });
-        cluster.stop_agent("m2");
-        cluster.kill_members(&["m2"]);
+        cluster.stop("m2");
         fs::rename(data.join(missing), data.join("moved")).unwrap();
         cluster.run("m2");
         until_warning(&cluster, &format!("FATAL:  could not open directory \\\"{missing}"));
         fs::rename(data.join("moved"), data.join(missing)).unwrap();
+        // The agent has suspected the changed parameter. A reload tries it again.
+        until_sql(&cluster, "m2", "select 1", "1");
+        cluster.ok_at("m2", &["reload"]);
         cluster.until_healthy();
     }
 }

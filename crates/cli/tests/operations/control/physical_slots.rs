@@ -80,7 +80,6 @@ fn pg_receivewal_has_no_gap_after_a_failover_and_a_switchover() {
 fn receive(cluster: &Cluster, primary: &str, dir: &Path) -> String {
     let mut command = Command::new(program("pg_receivewal"));
     command.args(["--synchronous", "--slot=archive", "-d", &cluster.member(primary).direct()]);
-    // Version 14 begins at the server's present position.
     let receiver = Client(command.arg("-D").arg(dir).spawn().unwrap());
     let slot =
         |what: &str| format!("select {what} from pg_replication_slots where slot_name = 'archive'");
