@@ -51,7 +51,7 @@ pub fn parameters_are_checked_and_reset(cluster: &Cluster) {
 }
 
 pub fn member_parameters_override_the_cluster(cluster: &mut Cluster) {
-    let query = "SELECT CONCAT(@@global.net_retry_count, @@global.slow_query_log)";
+    let query = "SELECT @@global.net_retry_count * 10 + @@global.slow_query_log";
     let reload = |cluster: &mut Cluster, tags: &str, lines: &str| {
         let spec = &mut cluster.member_mut("b").spec;
         (spec.tags, spec.more) = (tags.into(), format!("[parameters]\n{lines}"));

@@ -23,7 +23,9 @@ fn delayed_standby_keeps_its_delay_through_failover_switchover_and_restart() {
     cluster.until_healthy();
     assert!(!cluster.member("m2").log().contains("from: m3"), "m3 is no clone source");
 
-    // The mistake, and more lag than other standbys may have.
+    // The mistake, and more lag than other standbys may have. Replay stops at the earlier commit,
+    // before the lock of DROP TABLE.
+    sql(&cluster, "m1", "insert into w values (-2)");
     sql(&cluster, "m1", "drop table precious");
     cluster.write_local("m1", 3_000);
     until_received(&cluster);
