@@ -154,7 +154,7 @@ fn row(status: &Status, prefix: &str, member: &MemberStatus, width: u16) -> Vec<
 
 fn tone(member: &MemberStatus) -> Tone {
     match member.state.as_str() {
-        "running" | "streaming" | "voting" => Tone::Good,
+        "running" | "streaming" | "delayed" | "voting" => Tone::Good,
         "starting" | "stopping" | "fenced" | "not streaming" | "closed to clients" | "no data" => {
             Tone::Warn
         }
