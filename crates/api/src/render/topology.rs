@@ -155,7 +155,7 @@ fn row(status: &Status, prefix: &str, member: &MemberStatus, width: u16) -> Vec<
 /// The severity of a member's state.
 pub fn tone(member: &MemberStatus) -> Tone {
     match member.state.as_str() {
-        "running" | "streaming" | "voting" => Tone::Good,
+        "running" | "streaming" | "delayed" | "voting" => Tone::Good,
         "starting" | "stopping" | "fenced" | "not streaming" | "closed to clients" | "no data" => {
             Tone::Warn
         }
@@ -233,6 +233,10 @@ pub fn details(member: &MemberStatus, width: u16) -> String {
             member.database.as_ref().is_some_and(|d| !d.pending_restart.is_empty()),
             "pending restart",
         ),
+        (
+            member.database.as_ref().is_some_and(|d| !d.member_parameters.is_empty()),
+            "own parameters",
+        ),
         (member.reinit_requested, "pending reinit"),
     ] {
         if set {
@@ -243,6 +247,9 @@ pub fn details(member: &MemberStatus, width: u16) -> String {
         member.database.as_ref().and_then(|d| d.group.as_ref()).map_or(0, |g| g.conflicts);
     if conflicts > 0 {
         details.push(format!("{conflicts} conflicts"));
+    }
+    if tags.is_delayed() {
+        details.push(format!("delay {}", crate::units::show_ms(tags.replay_delay_ms)));
     }
     if tags.priority != 0 {
         details.push(format!("priority {}", tags.priority));
