@@ -290,6 +290,7 @@ fn start_tasks(
     };
     tasks.spawn(renewal.run(events.clone()));
     tasks.spawn(service.clone().reload_at(reload));
+    tasks.spawn(service.clone().follow_rotations());
     tasks.spawn(store::announce(
         host.config.clone(),
         instance.has_own_certificate(),

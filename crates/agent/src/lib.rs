@@ -13,6 +13,7 @@
 //! | module | job |
 //! |---|---|
 //! | `state`, `event` | the control loop's state and input |
+//! | `secrets` | new passwords and tokens |
 //! | `proposal` | proposals on behalf of an operator |
 //! | `peer` | the calls between members, and the member's certificate |
 //! | `monitor` | tasks that watch the database and its disk |
@@ -31,6 +32,7 @@ mod monitor;
 mod peer;
 mod proposal;
 pub mod routing;
+mod secrets;
 mod service;
 pub mod setup;
 mod state;

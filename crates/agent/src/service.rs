@@ -5,6 +5,7 @@ mod configuration;
 mod maintenance;
 mod peer_calls;
 mod reload;
+mod rotation;
 mod visibility;
 
 use configuration::CHECK;
@@ -216,7 +217,7 @@ impl Service {
             .values()
             .flat_map(|m| m.paths.iter().map(|p| address(&p.host, m.ports.peer)))
             .collect();
-        let fingerprint = sempre_net::fingerprint_of_pem(self.identity.ca_pem())
+        let fingerprint = sempre_net::fingerprint_of_pem(&record.trusted_cas())
             .map_err(|e| codes::INTERNAL.error("no join token was created", e.to_string()))?;
         let token = JoinToken::new(addresses, &fingerprint);
         let expires_unix_ms = clock::now_unix_ms() + ttl_seconds * 1_000;
@@ -360,6 +361,7 @@ impl Backend for Service {
                 self.commit(change, [vec![message], notes].concat().join("; ")).await
             }
             Action::IssueToken { ttl_seconds } => self.token(ttl_seconds).await,
+            Action::Rotate(request) => self.rotate(request).await,
         }
     }
 

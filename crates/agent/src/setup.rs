@@ -4,7 +4,6 @@ pub mod recover;
 
 use crate::peer::{JoinAnswer, JoinRequest, certificate::certificate_addresses};
 use anyhow::{Context, Result, bail};
-use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use sempre_api::{Code, codes};
 use sempre_consensus::{
@@ -88,7 +87,7 @@ pub async fn init_with(
     let consensus =
         RaftConsensus::open(ConsensusConfig::new(dir.record(), 1), Arc::new(NoPeers)).await?;
     consensus.form().await?;
-    let secrets = Secrets { admin: password(), replication: password(), rest: random(24) };
+    let secrets = crate::secrets::generate();
     let change = Change::Init {
         cluster: Box::new(Cluster {
             name: cluster.to_owned(),
@@ -182,7 +181,7 @@ pub async fn join(
     let error = match foreign {
         true => codes::PEER_REFUSED
             .error(what, tried.join("\n"))
-            .next("Create a new token on a member of the intended cluster: `sempre token`."),
+            .next("Create a new token on a member of the intended cluster: `sempre token`. A token from before `sempre rotate` is no longer valid."),
         false => codes::UNREACHABLE.error(what, tried.join("\n")).next(next),
     };
     Err(error.into())
@@ -194,18 +193,6 @@ fn refuse_existing_member(dir: &MemberDir) -> Result<()> {
     let why = format!("the member belongs to cluster {}", member_identity.cluster_id);
     let next = "Start it with `sempre run`, or choose another `dir` in the config file.";
     Err(codes::MEMBER_EXISTS.error(what, why).next(next).into())
-}
-
-/// A random password. It has every character class, which a password policy may require, and 32
-/// characters, which is the limit of MySQL replication.
-fn password() -> String {
-    random(21) + "-aA1"
-}
-
-/// `bytes` random bytes in Base64.
-fn random(bytes: usize) -> String {
-    let raw: Vec<u8> = (0..bytes).map(|_| rand::random::<u8>()).collect();
-    URL_SAFE_NO_PAD.encode(raw)
 }
 
 /// The Raft transport of a cluster with one member.

@@ -92,6 +92,8 @@ pub enum Action {
         /// The lifetime of the token.
         ttl_seconds: u64,
     },
+    /// Starts, continues or cancels a rotation of secrets.
+    Rotate(crate::rotation::RotateBody),
 }
 
 /// The result of an action.
@@ -288,7 +290,7 @@ fn plain(key: &str, value: &Value) -> Result<String, ActionError> {
 impl Action {
     /// The action names that `POST /v1/NAME` accepts. `switchover` and `restart` also accept
     /// `DELETE`. The configuration is changed with `PATCH /v1/config`.
-    pub const NAMES: [&str; 10] = [
+    pub const NAMES: [&str; 11] = [
         "switchover",
         "failover",
         "pause",
@@ -299,6 +301,7 @@ impl Action {
         "reinit",
         "remove",
         "token",
+        "rotate",
     ];
 
     /// The HTTP method, path and body that request this action.
@@ -311,6 +314,7 @@ impl Action {
             Action::Failover { to, allow_data_loss } => {
                 ("POST", "/v1/failover", json!({"to": to, "allow_data_loss": allow_data_loss}))
             }
+            Action::Rotate(body) => ("POST", "/v1/rotate", json!(body)),
             Action::Pause => ("POST", "/v1/pause", json!({})),
             Action::Resume => ("POST", "/v1/resume", json!({})),
             Action::Maintenance { on, force } => {
@@ -382,6 +386,7 @@ impl Action {
                 let MaintenanceBody { on, force } = read(name, body)?;
                 Action::Maintenance { on, force }
             }
+            "rotate" => Action::Rotate(read(name, body)?),
             "restart" => read::<RestartBody>(name, body)?.action(),
             "reinit" => {
                 let ReinitBody { member, from_backup } = read(name, body)?;

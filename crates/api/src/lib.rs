@@ -24,6 +24,7 @@ mod patroni_terms;
 pub mod policy_edit;
 pub mod render;
 mod responses;
+pub mod rotation;
 pub mod snapshot;
 pub mod status;
 pub mod units;

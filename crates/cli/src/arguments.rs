@@ -173,6 +173,11 @@ pub enum Task {
         #[arg(long, short)]
         yes: bool,
     },
+    /// Replace the REST token, the internal database passwords and the CA without downtime
+    ///
+    /// The members first accept the new secrets besides the old ones. The command then says what
+    /// clients need, and asks before the old secrets are dropped. Repeat it to resume a rotation.
+    Rotate(crate::rotate::RotateArgs),
     /// Show or change the cluster-wide configuration: policy, database parameters and access rules
     Config {
         /// The subcommand.

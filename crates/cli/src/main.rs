@@ -28,6 +28,7 @@ mod member;
 mod privileges;
 mod recover;
 mod restore;
+mod rotate;
 mod route;
 mod route_options;
 mod show;
@@ -110,6 +111,7 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
         task => connect::block_on(async {
             match task {
                 Task::Status { watch } => show::status(&global, watch).await,
+                Task::Rotate(how) => rotate::run(&global, how).await,
                 Task::Clients => show::clients(&global).await,
                 Task::History => show::history(&global).await,
                 Task::Events { follow } => show::events(&global, follow).await,

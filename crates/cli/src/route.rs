@@ -165,7 +165,8 @@ pub fn run(how: &RouteArgs) -> Result<(), Fail> {
 fn trust(file: &Path) -> Result<Arc<ClientConfig>, Fail> {
     let next = "Name a copy of `tls/ca.pem` from a member's directory, or the `[rest] ca_file` of the members.";
     let text = read_option_file("--ca", file, next)?;
-    let tls = https_client_by(&text).map_err(|error| unusable_file("--ca", file, &error, next))?;
+    let tls =
+        https_client_by(file, &text).map_err(|error| unusable_file("--ca", file, &error, next))?;
     Ok(Arc::new(tls))
 }
 

@@ -142,7 +142,7 @@ fn database_tls(how: &RouteArgs) -> Result<rustls::ClientConfig, Fail> {
             ));
         }
     };
-    https_client_by(&read_option_file(flag, file, next)?)
+    https_client_by(file, &read_option_file(flag, file, next)?)
         .map_err(|error| unusable_file(flag, file, &error, next))
 }
 

@@ -14,6 +14,7 @@ use sempre_engine::Audit;
 use sempre_model::{
     observation::{Database, Role, Warning},
     replica_set::{ReplicaSetView, ServerState},
+    rotation::Secret,
 };
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ const AUTHENTICATION_FAILED: i64 = 18;
 pub struct Auditor {
     server: Arc<Server>,
     /// The administrator's stored credentials, when they last matched the cluster's password.
-    verified: Option<Document>,
+    verified: Option<(Document, String)>,
 }
 
 /// Makes majority the default write concern. Returns the previous value, if it was explicit and
@@ -190,15 +191,17 @@ impl Auditor {
             create_admin(&self.server, connection).await?;
             return Ok(Some(format!("user {ADMIN} did not exist; created it")));
         };
-        if self.verified.as_ref() == Some(&user) {
+        let password = self.server.secrets()?.admin;
+        if self.verified.as_ref().is_some_and(|known| known.0 == user && known.1 == password) {
             return Ok(None);
         }
-        let password = self.server.secrets()?.admin;
         match self.server.connect().await?.log_in("admin", ADMIN, &password).await {
-            Ok(()) => self.verified = Some(user),
+            Ok(()) => self.verified = Some((user, password)),
             Err(error) if error_code(&error) == Some(AUTHENTICATION_FAILED) => {
                 connection.admin(admin_command(&self.server, "updateUser")?).await?;
-                return Ok(Some(format!("user {ADMIN} had another password; restored it")));
+                let is_planned = self.server.record().rotations.is_switching(Secret::AdminPassword);
+                let text = format!("user {ADMIN} had another password; restored it");
+                return Ok((!is_planned).then_some(text));
             }
             Err(error) => return Err(error),
         }

@@ -15,6 +15,7 @@ use sempre_engine::{
 };
 use sempre_member::{Config, MemberDir};
 use sempre_model::Engine;
+use sempre_model::{Topology, rotation::Secret};
 use sempre_route::Frontend;
 use std::sync::Arc;
 
@@ -28,6 +29,11 @@ pub struct MongoDriver;
 impl Driver for MongoDriver {
     fn engine(&self) -> Engine {
         Engine::Mongodb
+    }
+
+    fn cannot_rotate(&self, secret: Secret, _topology: Topology) -> Option<&'static str> {
+        (secret == Secret::ReplicationPassword)
+            .then_some("it is the key of the replica set, which MongoDB reads only at startup")
     }
 
     fn open(&self, host: Arc<Host>) -> Result<Arc<dyn Instance>> {

@@ -129,6 +129,10 @@ impl Instance for Server {
         }
     }
 
+    async fn apply_rotation(&self, state: &ClusterState) -> Result<()> {
+        crate::rotation::apply(self, state).await
+    }
+
     fn configuration_error(&self) -> Option<String> {
         self.memory().configuration_error.as_ref().map(|(_, why)| why.clone())
     }

@@ -17,6 +17,7 @@ mod instance;
 mod observe;
 mod private;
 mod relay;
+mod rotation;
 mod server;
 mod set_config;
 mod settings;

@@ -15,7 +15,7 @@ use sempre_member::{
     MemberDir,
     member_dir::{read_json, write_file},
 };
-use sempre_net::{Authority, Identity, MEMBER_LIFETIME};
+use sempre_net::{Authority, Identity, MEMBER_LIFETIME, create_request};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::{
@@ -147,6 +147,9 @@ impl Server {
     /// Issues the server's certificate. It names every member, because TLS passes through the
     /// router of whichever member a client has reached.
     pub fn write_certificate(&self) -> Result<()> {
+        // A call with an older cluster state must not overwrite the files of a later one.
+        static WRITING: Mutex<()> = Mutex::new(());
+        let _writing = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
         let record = self.record();
         let cluster = record.cluster.as_ref().context("the cluster is not initialized")?;
         let authority = Authority::from_pem(&cluster.ca_certificate, &cluster.ca_key)?;
@@ -156,7 +159,10 @@ impl Server {
         names.extend(["localhost", "127.0.0.1", "::1"].map(String::from));
         names.sort();
         names.dedup();
-        let identity = Identity::issue_for(&authority, &self.config.name, &names, MEMBER_LIFETIME)?;
+        let (key, request) = create_request(&self.config.name)?;
+        let certificate =
+            authority.sign_for(&request, &self.config.name, &names, MEMBER_LIFETIME)?;
+        let identity = Identity::new(&key, &certificate, &record.trusted_cas())?;
         Ok(identity.save(&self.file(TLS_DIR))?)
     }
 

@@ -128,6 +128,11 @@ impl Configuration {
         std::mem::take(&mut self.state().needs_reload)
     }
 
+    /// Has the next audit request a reload.
+    pub fn request_reload(&self) {
+        self.state().needs_reload = true;
+    }
+
     /// The outcome of the last reload.
     pub fn outcome(&self) -> Outcome {
         self.state().outcome.clone()

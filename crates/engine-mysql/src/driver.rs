@@ -8,6 +8,7 @@ use sempre_engine::{
     demo::Demo,
 };
 use sempre_model::{Engine, Lsn, Timeline, observation::Database};
+use sempre_model::{Topology, rotation::Secret};
 use sempre_mysql::Flavour;
 use sempre_route::Frontend;
 use std::sync::Arc;
@@ -26,6 +27,12 @@ impl Driver for MysqlDriver {
             Flavour::Mariadb => Engine::Mariadb,
             Flavour::Mysql => Engine::Mysql,
         }
+    }
+
+    fn cannot_rotate(&self, secret: Secret, topology: Topology) -> Option<&'static str> {
+        (topology == Topology::Group && secret != Secret::Token).then_some(
+            "the members of a group keep their certificates and passwords until they leave it",
+        )
     }
 
     fn open(&self, host: Arc<Host>) -> Result<Arc<dyn Instance>> {

@@ -97,6 +97,10 @@ impl Instance for MysqlServer {
         }
     }
 
+    async fn apply_rotation(&self, state: &ClusterState) -> Result<()> {
+        crate::rotation::apply(self, state).await
+    }
+
     fn configuration_error(&self) -> Option<String> {
         self.configuration.error()
     }

@@ -20,6 +20,7 @@ pub struct MysqlServer {
     pub donor: CloneDonor,
     /// Held by a job while it runs, and by the audit while it repairs settings that jobs change.
     pub control: tokio::sync::Mutex<()>,
+    pub(crate) applied_passwords: std::sync::Mutex<crate::rotation::AppliedPasswords>,
 }
 
 impl Deref for MysqlServer {
@@ -66,6 +67,8 @@ impl MysqlServer {
             instance.prepare_dirs()?;
             instance.kill_orphans();
         }
+        let source = host.clone();
+        instance.shared.passwords.get_or_init(|| Box::new(move || source.admin_passwords().ok()));
         let saved = instance.layout.config_dir.join("parameters.json");
         Ok(Self {
             instance,
@@ -75,6 +78,7 @@ impl MysqlServer {
             configuration: Configuration::open(saved),
             scheduler: Default::default(),
             control: Default::default(),
+            applied_passwords: Default::default(),
         })
     }
 

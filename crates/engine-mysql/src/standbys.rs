@@ -150,9 +150,8 @@ impl MysqlJob {
     }
 
     pub(crate) async fn make_member_accounts(&self, session: &mut Session) -> Result<()> {
-        let cluster = self.record.cluster.as_ref().context("the cluster is not initialized")?;
         let members: Vec<_> = self.record.data_members().map(|m| m.name.clone()).collect();
-        Ok(session.make_accounts(&members, &cluster.secrets.replication).await?)
+        Ok(session.make_accounts(&members, &self.server.secrets()?.replication).await?)
     }
 
     pub(crate) async fn start_standby(&mut self, upstream: Option<MemberId>) -> Result<Outcome> {
@@ -238,6 +237,7 @@ impl MysqlJob {
         let from = self.upstream(upstream)?;
         self.server.instance.follow(session, &password, &from, APPLY_TIMEOUT).await?;
         self.server.set_upstream_host(Some(from.host.clone()));
+        self.server.applied_passwords().upstream = Some(from.password.clone());
         // The server refuses an incompatible history itself, and then acknowledges nothing.
         let checked_for = self.record.generation;
         let follows =
@@ -378,6 +378,13 @@ impl MysqlJob {
                 due,
                 "this member entered or left the sync set; reconnecting to the upstream"
             );
+            self.follow_with(&mut session, &upstream).await?;
+        }
+        if let Some(upstream) = self.applied.upstream.clone()
+            && is_standby
+            && self.server.must_reconnect(&upstream)
+        {
+            tracing::info!("reconnecting to the upstream with the new password");
             self.follow_with(&mut session, &upstream).await?;
         }
         if self.applied.admitted && !is_standby {

@@ -130,8 +130,10 @@ impl Auditor {
         let changes = self.roles.changes(&facts.roles, secrets);
         if !changes.is_empty() {
             session.repair_roles(&facts.roles, secrets).await?;
-            let text = format!("{}; repaired sempre's roles", changes.join(", "));
-            server.report_repair("repair-roles", &text);
+            if !crate::rotation::switches_passwords(&server.record()) {
+                let text = format!("{}; repaired sempre's roles", changes.join(", "));
+                server.report_repair("repair-roles", &text);
+            }
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use sempre_engine::{
 };
 use sempre_member::Config;
 use sempre_model::{Engine, Policy};
+use sempre_model::{Topology, rotation::Secret};
 use sempre_postgres::parameters::{self, Stored};
 use sempre_route::Frontend;
 use std::sync::Arc;
@@ -24,6 +25,10 @@ pub struct PostgresDriver;
 impl Driver for PostgresDriver {
     fn engine(&self) -> Engine {
         Engine::Postgresql
+    }
+
+    fn cannot_rotate(&self, _secret: Secret, _topology: Topology) -> Option<&'static str> {
+        None
     }
 
     fn open(&self, host: Arc<Host>) -> Result<Arc<dyn Instance>> {

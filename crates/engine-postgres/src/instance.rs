@@ -102,6 +102,10 @@ impl Instance for PostgresServer {
             .collect()
     }
 
+    async fn apply_rotation(&self, state: &ClusterState) -> Result<()> {
+        crate::rotation::apply(self, state).await
+    }
+
     fn configuration_error(&self) -> Option<String> {
         self.fallback.error()
     }

@@ -10,6 +10,7 @@ mod driver;
 mod instance;
 mod logical_slots;
 mod monitor;
+mod rotation;
 mod routing;
 mod server;
 mod steps;

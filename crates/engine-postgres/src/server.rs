@@ -168,7 +168,8 @@ impl PostgresServer {
 
     /// Opens the private connection to the running server.
     pub async fn session(&self) -> Result<Session> {
-        Ok(self.instance.session(&self.secrets()?.admin).await?)
+        let (password, other) = self.admin_passwords()?;
+        Ok(self.instance.session_with_either(&password, other.as_deref()).await?)
     }
 
     /// Connects to another member's server, at these addresses or else at all of its addresses.
@@ -178,7 +179,8 @@ impl PostgresServer {
         hosts: Option<Vec<String>>,
     ) -> Result<Session> {
         let upstream = upstream(&self.record(), member, hosts)?;
-        Ok(self.instance.remote_session(&upstream, &self.secrets()?.admin).await?)
+        let (password, other) = self.admin_passwords()?;
+        Ok(self.instance.remote_session_with_either(&upstream, &password, other.as_deref()).await?)
     }
 
     /// The private Unix socket of the server.

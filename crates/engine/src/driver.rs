@@ -6,7 +6,9 @@ use async_trait::async_trait;
 use sempre_api::ActionError;
 use sempre_backup_jobs::BackupEngine;
 use sempre_member::Config;
-use sempre_model::{Engine, Lsn, Policy, Timeline, observation::Database};
+use sempre_model::{
+    Engine, Lsn, Policy, Timeline, Topology, observation::Database, rotation::Secret,
+};
 use sempre_route::Frontend;
 use std::sync::Arc;
 
@@ -83,6 +85,11 @@ pub trait Driver: Send + Sync {
 
     /// The backup implementation, if the engine has one.
     fn backup(&self) -> Option<&'static dyn BackupEngine>;
+
+    /// Why `sempre rotate` cannot replace a secret without downtime. `None` if it can.
+    fn cannot_rotate(&self, secret: Secret, _topology: Topology) -> Option<&'static str> {
+        (secret != Secret::Token).then_some("the engine does not support it")
+    }
 
     /// The client side of `sempre demo`.
     fn demo(&self) -> &dyn Demo;

@@ -88,6 +88,14 @@ impl Host {
         Ok(record.cluster.as_ref().context("the cluster is not initialized")?.secrets.clone())
     }
 
+    /// The agent's database password, and during a rotation the other one that a server may have.
+    pub fn admin_passwords(&self) -> Result<(String, Option<String>)> {
+        let record = self.record();
+        let cluster = record.cluster.as_ref().context("the cluster is not initialized")?;
+        let other = record.rotations.other_admin_password().map(str::to_owned);
+        Ok((cluster.secrets.admin.clone(), other))
+    }
+
     /// Whether the guard runs a server, as last seen by the control loop.
     pub fn is_running(&self) -> bool {
         self.running.load(Ordering::Acquire)

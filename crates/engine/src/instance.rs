@@ -83,6 +83,13 @@ pub trait Instance: Send + Sync {
     /// Why the server did not start with the cluster's current configuration. Does not block.
     fn configuration_error(&self) -> Option<String>;
 
+    /// Succeeds when the running server has the secrets of the rotation's current phase. The
+    /// member's certificate files are already written. It is called until it succeeds, and its
+    /// error tells the operator what the rotation waits for.
+    async fn apply_rotation(&self, _state: &ClusterState) -> Result<()> {
+        Ok(())
+    }
+
     /// Whether the server presents a certificate of the administrator's.
     fn has_own_certificate(&self) -> bool {
         false

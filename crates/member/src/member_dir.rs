@@ -9,6 +9,7 @@
 //! | `run/` | the private sockets of the database and the guard |
 //! | `members.json` | the addresses of all members, used when the cluster state is damaged |
 //! | `rest.token` | the token that authorizes local commands at the REST API |
+//! | `rest.token.next` | the new token, in the first phase of a rotation |
 //! | `applied.json` | the settings last applied to the database |
 //! | `logical-slots.json` | which copies of the primary's logical slots are usable |
 //! | `log/` | the database's log, and the previous one (`.1`) |
@@ -19,7 +20,9 @@ mod format;
 
 use crate::Config;
 use sempre_model::{
-    Engine, FeatureLevel, Generation, Lsn, Member, MemberId, NodeId, SyncSet, backup::Restored,
+    ClusterState, Engine, FeatureLevel, Generation, Lsn, Member, MemberId, NodeId, SyncSet,
+    backup::Restored,
+    rotation::{RotationPhase, Secret},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
@@ -240,12 +243,36 @@ impl MemberDir {
         write_json(&self.root.join("members.json"), &members)
     }
 
-    /// Writes the token that authorizes local commands at the REST API.
-    pub fn set_rest_token(&self, token: Option<&str>) -> Result<(), DirError> {
-        match token {
-            Some(token) => write_file(&self.root.join("rest.token"), token.as_bytes()),
-            None => Ok(()),
+    /// Writes the token files that differ from the cluster state.
+    pub fn set_tokens_of(&self, record: &ClusterState) -> Result<(), DirError> {
+        for (path, token) in self.outdated_tokens(record) {
+            match token {
+                Some(token) => write_file(&path, token.as_bytes())?,
+                None => fs::remove_file(&path).map_err(|source| DirError::Io {
+                    operation: "remove",
+                    path,
+                    source,
+                })?,
+            }
         }
+        Ok(())
+    }
+
+    /// Whether the token files match the cluster state.
+    pub fn has_tokens_of(&self, record: &ClusterState) -> bool {
+        self.outdated_tokens(record).is_empty()
+    }
+
+    fn outdated_tokens<'a>(&self, record: &'a ClusterState) -> Vec<(PathBuf, Option<&'a str>)> {
+        let Some(cluster) = &record.cluster else { return Vec::new() };
+        let is_next = record.rotations.phase_of(Secret::Token) == Some(RotationPhase::Trust);
+        let next = record.rotations.alternates().filter(|_| is_next);
+        let next = next.and_then(|next| next.token.as_deref());
+        [("rest.token", Some(cluster.secrets.rest.as_str())), ("rest.token.next", next)]
+            .into_iter()
+            .map(|(name, token)| (self.root.join(name), token))
+            .filter(|(path, token)| fs::read_to_string(path).ok().as_deref() != *token)
+            .collect()
     }
 
     /// Reads the settings last applied. A damaged file is treated as missing, so all settings are

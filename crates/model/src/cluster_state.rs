@@ -322,6 +322,9 @@ pub struct ClusterState {
     pub history: Vec<HistoryEntry>,
     /// The event log, oldest first.
     pub events: Vec<Event>,
+    /// The rotation of secrets.
+    #[serde(default, skip_serializing_if = "crate::rotation::Rotations::is_empty")]
+    pub rotations: crate::rotation::Rotations,
 }
 
 impl ClusterState {

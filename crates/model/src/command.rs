@@ -224,4 +224,6 @@ pub enum Change {
         /// The message.
         text: String,
     },
+    /// Changes the rotation of secrets.
+    Rotation(Box<crate::rotation::RotationChange>),
 }

@@ -84,6 +84,7 @@ impl Change {
             Change::SetMaintenance(_) | Change::BeginHold { .. } | Change::EndHold { .. } => {
                 FeatureLevel::LEASE_HOLD
             }
+            Change::Rotation(_) => FeatureLevel(2),
             Change::SetPolicy { policy, .. } => policy.feature_level(),
             Change::Backup(change) => match &**change {
                 BackupChange::PutRepository {

@@ -77,7 +77,12 @@ pub struct Shared {
     /// The password of the last successful login.
     password: Arc<Mutex<Option<String>>>,
     pub(crate) position: Arc<tokio::sync::Mutex<reset::Position>>,
+    /// Takes precedence over the password of a caller, whose copy may predate a rotation.
+    pub passwords: Arc<std::sync::OnceLock<PasswordSource>>,
 }
+
+/// Returns the agent's password, and during a rotation the other one that the server may have.
+pub type PasswordSource = Box<dyn Fn() -> Option<(String, Option<String>)> + Send + Sync>;
 
 impl fmt::Debug for Shared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -152,7 +157,26 @@ impl Instance {
         None
     }
 
+    fn passwords(&self, given: &str) -> (String, Option<String>) {
+        let current = self.shared.passwords.get().and_then(|source| source());
+        current.unwrap_or_else(|| (given.to_owned(), None))
+    }
+
+    /// Logs in. During a rotation, an account that has the other password gets the current one.
     async fn log_in(&self, password: &str) -> Result<Session> {
+        let (password, other) = self.passwords(password);
+        match (self.log_in_with(&password).await, other) {
+            (Err(error), Some(other)) if error.is_account_error() => {
+                if let Ok(mut session) = self.log_in_with(&other).await {
+                    session.restore_admin(&password).await?;
+                }
+                self.log_in_with(&password).await
+            }
+            (login, _) => login,
+        }
+    }
+
+    async fn log_in_with(&self, password: &str) -> Result<Session> {
         let mut session = Session::connect(&self.socket(), ADMIN, password).await?;
         session.set_up().await?;
         if session.flavour() == Flavour::Mariadb {
@@ -205,6 +229,7 @@ impl Instance {
         password: &str,
         cause: &str,
     ) -> Result<()> {
+        let password = &self.passwords(password).0;
         let mut outcome = match session {
             Some(session) => session.restore_admin(password).await,
             None => Err(Error::InvalidState("no connection is open".into())),

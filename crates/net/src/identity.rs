@@ -2,14 +2,14 @@
 //! renewed at run time.
 
 use crate::{
-    authority::{Authority, CertError, der_of_pem},
+    authority::{Authority, CertError, MEMBER_LIFETIME, der_of_pem},
     names::{CertificateInfo, read_certificate},
     tls,
+    trust::Trust,
 };
 use rcgen::KeyPair;
 use rustls::{
-    RootCertStore,
-    pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::CertifiedKey,
 };
 use sempre_model::MemberId;
@@ -19,11 +19,12 @@ use std::{
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     sync::{
-        Arc, RwLock,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
+use tokio::sync::watch;
 
 /// Key and certificate, in one file so that they are replaced together.
 pub const MEMBER_FILE: &str = "member.pem";
@@ -72,16 +73,15 @@ struct Current {
     cert_pem: String,
     key_pem: String,
     info: CertificateInfo,
+    ca_pem: String,
+    trust: Arc<Trust>,
 }
 
 /// A member's key and certificate, and the CA certificate of its cluster.
 pub struct Identity {
     member: MemberId,
     cluster_id: String,
-    ca_pem: String,
-    ca: CertificateDer<'static>,
-    roots: Arc<RootCertStore>,
-    current: RwLock<Arc<Current>>,
+    current: watch::Sender<Arc<Current>>,
     /// Counts renewals, so that connections with an older certificate can be recognized.
     epoch: AtomicU64,
 }
@@ -103,24 +103,15 @@ impl Identity {
     /// Builds an identity. An expired certificate is accepted, because it may be about to be
     /// renewed. A certificate from another CA is refused.
     pub fn new(key_pem: &str, cert_pem: &str, ca_pem: &str) -> Result<Self, IdentityError> {
-        let ca = der_of_pem(ca_pem, "CA certificate")?;
-        let cluster_id = read_certificate(&ca)?.cluster_id;
-        let mut roots = RootCertStore::empty();
-        roots
-            .add(ca.clone())
-            .map_err(|e| CertError::Unreadable { what: "CA certificate", why: e.to_string() })?;
-        let roots = Arc::new(roots);
-        let current = check(key_pem, cert_pem, &ca, &roots)?;
+        let cluster_id = read_certificate(&der_of_pem(ca_pem, "CA certificate")?)?.cluster_id;
+        let current = check(key_pem, cert_pem, ca_pem)?;
         let Some(member) = current.info.member.clone() else {
             return Err(unusable("an unknown member", "it names no member"));
         };
         Ok(Self {
             member,
             cluster_id,
-            ca_pem: ca_pem.to_owned(),
-            ca,
-            roots,
-            current: RwLock::new(Arc::new(current)),
+            current: watch::Sender::new(Arc::new(current)),
             epoch: AtomicU64::new(0),
         })
     }
@@ -156,27 +147,53 @@ impl Identity {
 
     /// Atomically replaces each of `member.pem` and `ca.pem`. Only the owner can read them.
     pub fn save(&self, dir: &Path) -> Result<(), IdentityError> {
+        // Concurrent calls would share the temporary files.
+        static SAVING: Mutex<()> = Mutex::new(());
+        let _saving = SAVING.lock().unwrap_or_else(|e| e.into_inner());
         let current = self.current();
         fs::create_dir_all(dir).map_err(|source| IdentityError::File {
             doing: "write",
             path: dir.to_owned(),
             source,
         })?;
-        write(&dir.join(CA_FILE), &self.ca_pem)?;
+        write(&dir.join(CA_FILE), &current.ca_pem)?;
         write(&dir.join(MEMBER_FILE), &format!("{}{}", current.key_pem, current.cert_pem))
     }
 
     /// Installs a renewed key and certificate. New inbound and outbound connections use it
     /// immediately, and this member's calls move to new connections.
     pub fn swap(&self, key_pem: &str, cert_pem: &str) -> Result<(), IdentityError> {
-        let next = check(key_pem, cert_pem, &self.ca, &self.roots)?;
+        self.install(key_pem, cert_pem, None)
+    }
+
+    /// Issues a new key and certificate, and from now on trusts exactly the CAs in `ca_pem`. The
+    /// first of them must be `authority`.
+    pub fn reissue(
+        &self,
+        authority: &Authority,
+        ca_pem: &str,
+        addresses: &[String],
+    ) -> Result<(), IdentityError> {
+        let (key, request) = create_request(&self.member)?;
+        let certificate = authority.sign_for(&request, &self.member, addresses, MEMBER_LIFETIME)?;
+        self.install(&key, &certificate, Some(ca_pem))
+    }
+
+    fn install(&self, key: &str, cert: &str, ca_pem: Option<&str>) -> Result<(), IdentityError> {
+        // A renewal must not undo a concurrent change of the trusted CAs.
+        static INSTALLING: Mutex<()> = Mutex::new(());
+        let _installing = INSTALLING.lock().unwrap_or_else(|e| e.into_inner());
+        let next = check(key, cert, ca_pem.unwrap_or(&self.current().ca_pem))?;
+        if next.certified.cert.get(1) != next.trust.authorities.first() {
+            return Err(unusable(self.member.as_str(), "its CA no longer signs certificates"));
+        }
         if next.info.member.as_ref() != Some(&self.member) {
             return Err(IdentityError::Other {
                 expected: self.member.to_string(),
                 found: next.info.member.map_or("an unknown member".into(), |m| m.to_string()),
             });
         }
-        *self.current.write().unwrap_or_else(|e| e.into_inner()) = Arc::new(next);
+        self.current.send_replace(Arc::new(next));
         self.epoch.fetch_add(1, Ordering::AcqRel);
         Ok(())
     }
@@ -191,9 +208,9 @@ impl Identity {
         &self.cluster_id
     }
 
-    /// The CA certificate, as PEM.
-    pub fn ca_pem(&self) -> &str {
-        &self.ca_pem
+    /// The certificates of the trusted CAs, as PEM. There are two while the CA is being replaced.
+    pub fn ca_pem(&self) -> String {
+        self.current().ca_pem.clone()
     }
 
     /// The current certificate, as PEM.
@@ -233,8 +250,15 @@ impl Identity {
         self.epoch.load(Ordering::Acquire)
     }
 
-    pub(crate) fn roots(&self) -> Arc<RootCertStore> {
-        self.roots.clone()
+    pub(crate) fn trust(&self) -> Arc<Trust> {
+        self.current().trust.clone()
+    }
+
+    /// Returns when the CA that signed this certificate is no longer trusted.
+    pub(crate) async fn distrusts(&self, certificate: &CertificateDer<'_>) {
+        let mut current = self.current.subscribe();
+        // The sender lives as long as `self`.
+        let _ = current.wait_for(|now| now.trust.issuer_of(certificate).is_err()).await;
     }
 
     pub(crate) fn certified(&self) -> Arc<CertifiedKey> {
@@ -242,7 +266,7 @@ impl Identity {
     }
 
     fn current(&self) -> Arc<Current> {
-        self.current.read().unwrap_or_else(|e| e.into_inner()).clone()
+        self.current.borrow().clone()
     }
 }
 
@@ -257,19 +281,12 @@ fn unusable(member: &str, why: impl std::fmt::Display) -> IdentityError {
 }
 
 /// Checks that the key matches the certificate and that the CA signed the certificate.
-fn check(
-    key_pem: &str,
-    cert_pem: &str,
-    ca: &CertificateDer<'static>,
-    roots: &RootCertStore,
-) -> Result<Current, IdentityError> {
+fn check(key_pem: &str, cert_pem: &str, ca_pem: &str) -> Result<Current, IdentityError> {
+    let trust = Arc::new(Trust::new(ca_pem)?);
     let der = der_of_pem(cert_pem, "member's certificate")?;
     let info = read_certificate(&der)?;
     let name = info.member.as_ref().map_or("an unknown member", |m| m.as_str()).to_owned();
-    // Verify as of the start of its validity. Checking for expiry is left to the peers.
-    let began = Duration::from_secs(info.not_before.max(0) as u64);
-    tls::signed_by(&der, roots, UnixTime::since_unix_epoch(began))
-        .map_err(|e| unusable(&name, e))?;
+    let ca = trust.issuer_of(&der).map_err(|e| unusable(&name, e))?;
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
         .map_err(|e| CertError::Unreadable { what: "member's key", why: e.to_string() })?;
     // The chain includes the CA certificate, because a joining node knows only its fingerprint.
@@ -281,6 +298,8 @@ fn check(
         cert_pem: only(cert_pem, "CERTIFICATE"),
         key_pem: only(key_pem, "PRIVATE KEY"),
         info,
+        ca_pem: ca_pem.to_owned(),
+        trust,
     })
 }
 

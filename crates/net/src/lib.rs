@@ -31,6 +31,7 @@ mod rpc;
 mod server;
 mod tls;
 mod token;
+mod trust;
 
 pub use authority::{Authority, CA_LIFETIME, CertError, MEMBER_LIFETIME, fingerprint_of_pem};
 pub use delegation::common_name;
@@ -42,7 +43,7 @@ pub use peers::{CallError, Peers};
 pub use rpc::{BODY_MAX, Caller, Handler, METHOD_JOIN, RpcError, STREAMED, Streamed, StreamedBody};
 pub use server::{IsMember, PeerServer, ServerError};
 pub use tls::{
-    FOREIGN_AUTHORITY, TrustError, https_client, https_client_by, https_server, https_server_with,
-    private_socket_client, provider, self_signed, server_for,
+    FOREIGN_AUTHORITY, TrustError, https_client, https_client_by, https_client_of, https_server,
+    https_server_with, private_socket_client, provider, self_signed, server_for,
 };
 pub use token::{BadToken, JoinToken, hash_secret};

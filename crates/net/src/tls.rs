@@ -3,7 +3,7 @@
 
 use crate::{
     authority::fingerprint, certificate_files::CertificateFiles, identity::Identity,
-    names::read_certificate,
+    names::read_certificate, trust::PeerClients,
 };
 use rustls::{
     ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
@@ -23,8 +23,8 @@ use rustls::{
     version::TLS13,
 };
 use std::{
-    path::Path,
-    sync::{Arc, LazyLock},
+    path::{Path, PathBuf},
+    sync::{Arc, LazyLock, Mutex, PoisonError},
 };
 
 /// The ALPN protocol of peer connections.
@@ -74,11 +74,7 @@ impl ResolvesClientCert for MemberCertificate {
 /// The configuration of the peer port. A client without a certificate completes the handshake, but
 /// stays unauthenticated.
 pub fn server_config(identity: Arc<Identity>) -> Result<ServerConfig, Error> {
-    let general = |e: rustls::server::VerifierBuilderError| Error::General(e.to_string());
-    let verifier = WebPkiClientVerifier::builder_with_provider(identity.roots(), provider())
-        .allow_unauthenticated()
-        .build()
-        .map_err(general)?;
+    let verifier = Arc::new(PeerClients(identity.clone()));
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier)
@@ -92,14 +88,13 @@ pub fn server_config(identity: Arc<Identity>) -> Result<ServerConfig, Error> {
 
 /// The configuration for calling other members.
 pub fn client_config(identity: Arc<Identity>) -> Result<ClientConfig, Error> {
-    let general = |e: rustls::server::VerifierBuilderError| Error::General(e.to_string());
-    let verifier = WebPkiServerVerifier::builder_with_provider(identity.roots(), provider())
-        .build()
-        .map_err(general)?;
-    let mut config = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])?
-        .with_webpki_verifier(verifier)
-        .with_client_cert_resolver(Arc::new(MemberCertificate(identity)));
+    let trusting = identity.clone();
+    let verifier = CustomVerifier::new(move |end_entity, intermediates, name, now| {
+        let servers = trusting.trust().servers.clone();
+        servers.verify_server_cert(end_entity, intermediates, name, &[], now).map(drop)
+    });
+    let mut config = config_of(verifier, &[&TLS13])?;
+    config.client_auth_cert_resolver = Arc::new(MemberCertificate(identity));
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();
     Ok(config)
@@ -224,10 +219,29 @@ pub fn https_client(
     ca_pem: Option<&str>,
     others: Option<&str>,
 ) -> Result<ClientConfig, TrustError> {
-    let ours = match ca_pem {
+    https_config(pem_verifier(ca_pem, others)?)
+}
+
+/// Like [`https_client`], with the CAs that the member trusts at the time of each handshake.
+pub fn https_client_of(
+    identity: Arc<Identity>,
+    others: Option<&str>,
+) -> Result<ClientConfig, TrustError> {
+    https_config(https_verifier(move || identity.trust().roots.clone(), others)?)
+}
+
+fn pem_verifier(ca_pem: Option<&str>, others: Option<&str>) -> Result<CustomVerifier, TrustError> {
+    let ours = Arc::new(match ca_pem {
         Some(pem) => roots("the cluster's CA certificate", pem)?,
         None => RootCertStore::empty(),
-    };
+    });
+    https_verifier(move || ours.clone(), others)
+}
+
+fn https_verifier(
+    ours: impl Fn() -> Arc<RootCertStore> + Send + Sync + 'static,
+    others: Option<&str>,
+) -> Result<CustomVerifier, TrustError> {
     let others = match others {
         None => None,
         Some(pem) => {
@@ -241,29 +255,52 @@ pub fn https_client(
             Some(verifier)
         }
     };
-    let mut config = config_of(
-        CustomVerifier::new(move |end_entity, intermediates, name, now| {
-            let known = signed_by(end_entity, &ours, now);
-            match (&known, &others) {
-                (Err(_), Some(others)) => {
-                    others.verify_server_cert(end_entity, intermediates, name, &[], now).map(|_| ())
-                }
-                _ => known,
+    Ok(CustomVerifier::new(move |end_entity, intermediates, name, now| {
+        let known = signed_by(end_entity, &ours(), now);
+        match (&known, &others) {
+            (Err(_), Some(others)) => {
+                others.verify_server_cert(end_entity, intermediates, name, &[], now).map(|_| ())
             }
-        }),
-        rustls::DEFAULT_VERSIONS,
-    )
-    .map_err(TrustError::of("TLS"))?;
+            _ => known,
+        }
+    }))
+}
+
+fn https_config(verifier: CustomVerifier) -> Result<ClientConfig, TrustError> {
+    let mut config =
+        config_of(verifier, rustls::DEFAULT_VERSIONS).map_err(TrustError::of("TLS"))?;
     config.alpn_protocols = vec![HTTP1.to_vec()];
     Ok(config)
 }
 
 /// Like [`https_client`], with one PEM file. It is either the cluster's CA certificate, which is
 /// recognized by its name, or the CA of the REST API's certificates.
-pub fn https_client_by(pem: &str) -> Result<ClientConfig, TrustError> {
+///
+/// `pem` is the content of `file`. The file is read again at each handshake, so that a router
+/// follows a new CA without a restart. While it is unusable, the last good content applies.
+pub fn https_client_by(file: &Path, pem: &str) -> Result<ClientConfig, TrustError> {
+    let file = PathBuf::from(file);
+    let known = Mutex::new((pem.to_owned(), Arc::new(verifier_by(pem)?)));
+    https_config(CustomVerifier::new(move |end_entity, intermediates, name, now| {
+        // A pipe can be read only once.
+        let text = file.is_file().then(|| sempre_fs_util::read_input(&file).ok()).flatten();
+        let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(text) = text.filter(|text| *text != known.0)
+            && let Ok(verifier) = verifier_by(&text)
+        {
+            tracing::info!(file = %file.display(), "loaded new CA certificates");
+            *known = (text, Arc::new(verifier));
+        }
+        let verifier = known.1.clone();
+        drop(known);
+        (verifier.0)(end_entity, intermediates, name, now)
+    }))
+}
+
+fn verifier_by(pem: &str) -> Result<CustomVerifier, TrustError> {
     let ours = CertificateDer::from_pem_slice(pem.as_bytes())
         .is_ok_and(|ca| read_certificate(&ca).is_ok_and(|info| info.member.is_none()));
-    if ours { https_client(Some(pem), None) } else { https_client(None, Some(pem)) }
+    if ours { pem_verifier(Some(pem), None) } else { pem_verifier(None, Some(pem)) }
 }
 
 fn roots(what: &'static str, pem: &str) -> Result<RootCertStore, TrustError> {

@@ -69,8 +69,9 @@ pub struct RoleFacts {
 /// Finds changes to sempre's roles.
 #[derive(Default)]
 pub struct RoleCheck {
-    /// The last verifier of each role that matched its password. A comparison costs 4096 hashes.
-    verified: BTreeMap<&'static str, String>,
+    /// The last verifier of each role, and the password that it matched. A comparison costs 4096
+    /// hashes.
+    verified: BTreeMap<&'static str, (String, String)>,
 }
 
 impl RoleCheck {
@@ -102,9 +103,10 @@ impl RoleCheck {
     fn has_password(&mut self, name: &'static str, role: &RoleFacts, password: &str) -> bool {
         let Some(stored) = &role.verifier else { return false };
         let matches = |verifier: Verifier| verifier.check(password.as_bytes()).is_some();
-        let is_right = self.verified.get(name) == Some(stored) || stored.parse().is_ok_and(matches);
+        let pair = (stored.clone(), password.to_owned());
+        let is_right = self.verified.get(name) == Some(&pair) || stored.parse().is_ok_and(matches);
         if is_right {
-            self.verified.insert(name, stored.clone());
+            self.verified.insert(name, pair);
         }
         is_right
     }

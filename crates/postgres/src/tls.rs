@@ -158,6 +158,32 @@ where
     }
 }
 
+impl Instance {
+    /// Succeeds if the running server presents the certificate in `member.pem`. It has then also
+    /// loaded `ca.pem`, which is written first. Otherwise the server is asked to reload.
+    pub async fn load_certificate(&self) -> Result<()> {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let file = self.member_pem();
+        let own = CertificateDer::from_pem_slice(&read(&file)?).map_err(|e| unusable(&file, e))?;
+        let connector = Connector::new(self, Encryption::Own)?;
+        let presented = async {
+            let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", self.port)).await?;
+            let mut request = Vec::new();
+            sempre_wire::pg::write::ssl_request(&mut request);
+            stream.write_all(&request).await?;
+            stream.read_u8().await?;
+            io::Result::Ok(connector.connect(stream).await?.end_point())
+        };
+        let why = match presented.await {
+            Ok(presented) if presented == end_point(&own) => return Ok(()),
+            Ok(_) => "the server has not loaded its new certificate yet".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        self.signal_reload();
+        Err(Error::Connect { at: format!("127.0.0.1 port {}", self.port), why })
+    }
+}
+
 /// An encrypted connection.
 pub(crate) struct Stream<S>(Box<tokio_rustls::client::TlsStream<S>>);
 

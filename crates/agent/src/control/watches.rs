@@ -16,7 +16,9 @@ impl ControlLoop {
         // A MariaDB or MySQL standby connects differently while it is synchronous.
         let me = &self.state.me;
         let waited_for = |r: &ClusterState| enforced(r).members.contains(me);
+        let password = |r: &ClusterState| r.cluster.as_ref().map(|c| c.secrets.replication.clone());
         let differ = settings(&record) != settings(&self.state.record)
+            || password(&record) != password(&self.state.record)
             || record.policy != self.state.record.policy
             || record.capabilities().sync_membership_needs_reload
                 && record.primary.as_ref().is_some_and(|primary| primary != me)

@@ -101,11 +101,13 @@ pub async fn track_members(
         transport.set_nodes(&record);
         let members: Vec<_> = record.members.values().cloned().collect();
         if members != known {
-            let rest = record.cluster.as_ref().map(|c| c.secrets.rest.as_str());
-            if let Err(error) = dir.set_members(&members).and_then(|()| dir.set_rest_token(rest)) {
-                tracing::warn!(%error, "could not store the members' addresses or the REST token");
+            if let Err(error) = dir.set_members(&members) {
+                tracing::warn!(%error, "could not store the members' addresses");
             }
             known = members;
+        }
+        if let Err(error) = dir.set_tokens_of(&record) {
+            tracing::warn!(%error, "could not store the REST token");
         }
     }
 }

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use sempre_engine::{Driver, RouteOptions, RouteTls, validate};
 use sempre_member::config::{Route, RouteStyle};
-use sempre_net::{Identity, https_client, https_server, server_for};
+use sempre_net::{Identity, https_client_of, https_server, server_for};
 use sempre_route::Reload;
 use std::{path::Path, sync::Arc};
 
@@ -29,7 +29,7 @@ fn tls(route: &Route, identity: &Arc<Identity>) -> Result<RouteTls> {
         Some(file) => server_for(identity.clone(), own, &read(file)?)?,
     };
     let database_ca = route.database_ca_file.as_deref().map(read).transpose()?;
-    let client = https_client(Some(identity.ca_pem()), database_ca.as_deref())?;
+    let client = https_client_of(identity.clone(), database_ca.as_deref())?;
     Ok(RouteTls { server, always: own.is_some() || route.require_tls, client })
 }
 

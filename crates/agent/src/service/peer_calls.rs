@@ -130,7 +130,7 @@ impl PeerHandler {
         member.node = record.next_node();
         let certificate = sign(&record, &member, &join.request)?;
         let (node, ca_certificate, cluster_id) =
-            (member.node, cluster.ca_certificate.clone(), cluster.id.clone());
+            (member.node, record.trusted_cas(), cluster.id.clone());
         let engine = cluster.engine;
         let fill = join.from_backup.map(|from| backups::seed_request(&member.name, &from));
         let put =

@@ -15,12 +15,16 @@ pub(crate) fn check(shared: &Shared, headers: &HeaderMap) -> Result<(), ActionEr
     let Some(cluster) = &snapshot.record.cluster else {
         return Err(codes::NOT_INITIALISED.error(REJECTED, "this member has no cluster state yet"));
     };
-    let wanted = cluster.secrets.rest.as_str();
+    // During a rotation, both the old and the new token are valid.
+    let other = snapshot.record.rotations.alternates().and_then(|other| other.token.as_ref());
+    let mut valid = std::iter::once(&cluster.secrets.rest).chain(other);
     let Some(given) = token(headers) else {
         return Err(codes::UNAUTHORISED.error(REJECTED, "it has no token"));
     };
     // An empty secret must not authenticate anyone.
-    if wanted.is_empty() || !constant_time_eq(given.as_bytes(), wanted.as_bytes()) {
+    if given.is_empty()
+        || !valid.any(|wanted| constant_time_eq(given.as_bytes(), wanted.as_bytes()))
+    {
         return Err(codes::UNAUTHORISED.error(REJECTED, "its token is not valid for this cluster"));
     }
     Ok(())

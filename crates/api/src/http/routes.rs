@@ -179,6 +179,11 @@ routes! {
     post "/v1/remove" => v1::act, action().body::<RemoveBody>();
     /// Issues a single-use join token and returns it in `data`.
     post "/v1/token" => v1::act, action().body::<TokenBody>();
+    /// Starts, continues or cancels a rotation of secrets. The members complete it by themselves.
+    post "/v1/rotate" => v1::act, action().body::<crate::rotation::RotateBody>();
+    /// Returns the progress of the rotation of secrets.
+    get "/v1/rotation" => v1::rotation, read()
+        .json::<crate::rotation::RotationStatus>(200, "The progress.");
 
     /// Returns the routing table, and optionally waits for a newer one.
     get "/v1/route" => v1::route, long_poll()

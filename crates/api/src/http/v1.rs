@@ -29,6 +29,10 @@ pub(crate) async fn status(State(shared): State<Context>) -> Response {
     response::json(200, &views::status(&shared.backend.snapshot()))
 }
 
+pub(crate) async fn rotation(State(shared): State<Context>) -> Response {
+    response::json(200, &crate::rotation::RotationStatus::of(&shared.backend.snapshot()))
+}
+
 pub(crate) async fn history(State(shared): State<Context>) -> Response {
     response::json(200, &History { history: shared.backend.snapshot().record.history.clone() })
 }

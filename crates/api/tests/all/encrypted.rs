@@ -104,7 +104,7 @@ async fn custom_certificate_must_match_the_address() {
     let server = serve_with(listen, FakeAgent::new(snapshot("m1")), transport).unwrap();
     let url = |index: usize| server.addresses()[index].to_string();
 
-    let ca = ours.ca_pem().to_owned();
+    let ca = ours.ca_pem();
     let trusting = client(&url(0), Some(&ca), Some(company.cert_pem()));
     assert_eq!(trusting.status().await.unwrap().answered_by, id("m1"));
     let elsewhere = client(&url(1), Some(&ca), Some(company.cert_pem()));

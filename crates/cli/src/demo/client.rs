@@ -98,7 +98,7 @@ impl Login {
 
 fn tls(member: &Config) -> anyhow::Result<(rustls::ServerConfig, rustls::ClientConfig)> {
     let identity = Arc::new(Identity::load(&MemberDir::new(member).tls())?);
-    let mut client = https_client(Some(identity.ca_pem()), None)?;
+    let mut client = https_client(Some(&identity.ca_pem()), None)?;
     client.alpn_protocols.clear();
     Ok((https_server(identity, None)?, client))
 }

@@ -3,6 +3,7 @@
 
 pub mod cluster;
 pub mod demo;
+pub mod rotation;
 pub mod writer;
 
 use sempre_postgres::Installation;

@@ -15,4 +15,5 @@ mod mysql;
 mod old;
 mod operations;
 mod rig;
+mod rotation;
 mod routing;

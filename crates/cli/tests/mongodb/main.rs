@@ -8,3 +8,4 @@ mod common;
 mod failover;
 mod repairs;
 mod rig;
+mod rotation;

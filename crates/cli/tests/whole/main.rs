@@ -30,6 +30,7 @@ mod recovery;
 mod reload;
 mod repositories;
 mod restarts;
+mod rotation;
 mod s3_costs;
 mod served;
 mod switchover;

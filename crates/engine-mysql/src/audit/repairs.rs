@@ -2,7 +2,7 @@
 
 use super::Audited;
 use anyhow::{Context, Result};
-use sempre_model::{MemberId, Topology, observation::Warning};
+use sempre_model::{MemberId, Topology, observation::Warning, rotation::Secret};
 use sempre_mysql::{Definitions, Error, Session};
 use std::collections::BTreeSet;
 
@@ -36,6 +36,7 @@ impl Repairer {
         let process = audited.server.guard.status().borrow().postmaster.as_ref().map(|p| p.pid);
         if process != self.process {
             *self = Self { process, ..Self::default() };
+            audited.server.applied_passwords().accounts = None;
         }
         let secrets =
             &audited.record.cluster.as_ref().context("the cluster is not initialized")?.secrets;
@@ -94,6 +95,14 @@ impl Repairer {
     ) -> Result<()> {
         let members: Vec<_> = audited.record.data_members().map(|m| m.name.clone()).collect();
         let mut now = session.replication_accounts(&members).await?;
+        let is_applied = audited.server.applied_passwords().accounts.as_deref() == Some(password);
+        if !is_applied && audited.record.rotations.is_switching(Secret::ReplicationPassword) {
+            now.retain(|_, definition| !definition.is_empty());
+            session.restore_accounts(&now.into_keys().collect::<Vec<_>>(), password).await?;
+            self.accounts = session.replication_accounts(&members).await?;
+            audited.server.applied_passwords().accounts = Some(password.to_owned());
+            return Ok(());
+        }
         let was_changed = |name: &&String| {
             self.accounts.get(*name).is_some_and(|known| !known.is_empty() && *known != now[*name])
         };

@@ -24,8 +24,11 @@ pub struct DelegatedCertificates {
     server: Arc<PostgresServer>,
     /// The TLS configuration for server connections.
     config: rustls::ClientConfig,
-    made: Mutex<HashMap<String, (Instant, Arc<rustls::ClientConfig>)>>,
+    made: Mutex<HashMap<String, Cached>>,
 }
+
+/// The time of issue, the certificate of the issuing CA, and the configuration.
+type Cached = (Instant, String, Arc<rustls::ClientConfig>);
 
 impl DelegatedCertificates {
     pub fn new(server: Arc<PostgresServer>, config: rustls::ClientConfig) -> Self {
@@ -56,7 +59,10 @@ impl CertificateIssuer for DelegatedCertificates {
 
     fn client_config(&self, name: &str) -> Option<Arc<rustls::ClientConfig>> {
         let made = || self.made.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((at, config)) = made().get(name)
+        let record = self.server.record();
+        let ca = &record.cluster.as_ref()?.ca_certificate;
+        if let Some((at, issuer, config)) = made().get(name)
+            && issuer == ca
             && at.elapsed() < CACHE_TTL
         {
             return Some(config.clone());
@@ -72,7 +78,7 @@ impl CertificateIssuer for DelegatedCertificates {
         if made.len() >= NAMES_MAX {
             made.clear();
         }
-        made.insert(name.to_owned(), (Instant::now(), config.clone()));
+        made.insert(name.to_owned(), (Instant::now(), ca.clone(), config.clone()));
         Some(config)
     }
 }

@@ -22,6 +22,9 @@ impl ClusterState {
         if let Some((rule, text)) = event {
             next.push_event(command.at_unix_ms, rule, text);
         }
+        if let Some(text) = next.advance_rotation() {
+            next.push_event(command.at_unix_ms, "rotate".into(), text.into());
+        }
         *self = next;
         Ok(())
     }
@@ -415,6 +418,9 @@ impl ClusterState {
                 event(rule, text)
             }
             Change::Note { rule, text } => event(rule, text.clone()),
+            Change::Rotation(change) => {
+                Ok(self.change_rotation(at, change)?.map(|text| ("rotate".into(), text)))
+            }
         }
     }
 

@@ -55,6 +55,7 @@ const UNAUTHENTICATED_CALLS_MAX: usize = 16;
 pub struct Shared {
     pub acceptor: TlsAcceptor,
     pub cluster_id: String,
+    pub identity: Arc<crate::Identity>,
     pub is_member: IsMember,
     pub handler: Arc<dyn Handler>,
     pub unauthenticated: UnauthenticatedLimit,
@@ -103,6 +104,13 @@ pub async fn serve(
         Ok(peer) => peer,
         Err(why) => return shared.refuse(address, &why),
     };
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+    let distrusted = async {
+        match &certificate {
+            Some(certificate) => shared.identity.distrusts(certificate).await,
+            None => std::future::pending().await,
+        }
+    };
     let (life, _permit) = match &peer {
         // An authenticated connection releases its permit.
         Peer::Member { .. } => {
@@ -150,6 +158,7 @@ pub async fn serve(
                 tracing::debug!(peer = %address, error = %e, "peer connection ended");
             }
         }
+        () = distrusted => tracing::debug!(peer = %address, "closed a connection of a former CA"),
         () = expired => shared.refuse(address, "unauthenticated connection was open for more than 60 s"),
         () = stop_requested(&mut stopped) => {
             connection.as_mut().graceful_shutdown();

@@ -78,10 +78,12 @@ impl PeerServer {
         handler: Arc<dyn Handler>,
     ) -> Result<Self, ServerError> {
         let cluster_id = identity.cluster_id().to_owned();
-        let tls = tls::server_config(identity).map_err(|e| ServerError::Tls(e.to_string()))?;
+        let tls =
+            tls::server_config(identity.clone()).map_err(|e| ServerError::Tls(e.to_string()))?;
         let shared = Arc::new(Shared {
             acceptor: TlsAcceptor::from(Arc::new(tls)),
             cluster_id,
+            identity,
             is_member,
             handler,
             unauthenticated: UnauthenticatedLimit::default(),

@@ -184,7 +184,7 @@ fn an_identity_is_kept_in_private_files() {
     assert_eq!(back.cluster_id(), "c1");
     assert_eq!(back.cert_pem(), identity.cert_pem());
     assert_eq!(back.expires_at(), identity.expires_at());
-    assert_eq!(fingerprint_of_pem(back.ca_pem()).unwrap(), authority.fingerprint());
+    assert_eq!(fingerprint_of_pem(&back.ca_pem()).unwrap(), authority.fingerprint());
 
     // A truncated or missing file gives an error that names the file or the defect.
     let file = folder.join("member.pem");

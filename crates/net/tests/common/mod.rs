@@ -153,7 +153,7 @@ pub async fn intrude(member: &Node, key_pem: &str, cert_pem: &str) -> std::io::R
     let certificate = CertificateDer::from_pem_slice(cert_pem.as_bytes()).unwrap();
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).unwrap();
     let shown = CertifiedKey::from_der(vec![certificate], key, &provider()).unwrap();
-    let mut config = https_client(Some(member.identity.ca_pem()), None).unwrap();
+    let mut config = https_client(Some(&member.identity.ca_pem()), None).unwrap();
     config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(shown));
     config.alpn_protocols = vec![b"h2".to_vec()];
     let stream = tokio::net::TcpStream::connect(member.address(0)).await?;

@@ -191,6 +191,38 @@ impl Instance {
         self.session_of(admin_password, DATABASE).await
     }
 
+    /// Like [`Self::session`], during a rotation, when the server has one of two passwords.
+    pub async fn session_with_either(
+        &self,
+        password: &str,
+        other: Option<&str>,
+    ) -> Result<Session> {
+        for password in other.into_iter().flat_map(|other| [password, other]) {
+            match self.login(ADMIN_ROLE, Some(password), DATABASE).await {
+                Err(refusal) if refusal.concerns_role() => {}
+                session => return session.map_err(|refusal| refusal.error),
+            }
+        }
+        // The password may have changed between the two attempts.
+        self.session(password).await
+    }
+
+    /// Like [`Self::remote_session`], when the server has one of two passwords.
+    pub async fn remote_session_with_either(
+        &self,
+        upstream: &Upstream,
+        password: &str,
+        other: Option<&str>,
+    ) -> Result<Session> {
+        for password in other.into_iter().flat_map(|other| [password, other]) {
+            match self.remote_login(upstream, password).await {
+                Err(refusal) if refusal.concerns_role() => {}
+                session => return session.map_err(|refusal| refusal.error),
+            }
+        }
+        self.remote_session(upstream, password).await
+    }
+
     /// Connects to one database of the running server.
     pub(crate) async fn session_of(&self, admin_password: &str, database: &str) -> Result<Session> {
         match self.login(ADMIN_ROLE, Some(admin_password), database).await {
@@ -222,6 +254,10 @@ impl Instance {
         upstream: &Upstream,
         admin_password: &str,
     ) -> Result<Session> {
+        self.remote_login(upstream, admin_password).await.map_err(|refusal| refusal.error)
+    }
+
+    async fn remote_login(&self, upstream: &Upstream, admin_password: &str) -> Attempt<Session> {
         let mut config = self.login_config(ADMIN_ROLE, Some(admin_password), DATABASE);
         for host in &upstream.hosts {
             config.host(host);
@@ -237,7 +273,7 @@ impl Instance {
             connector = Some(Connector::new(self, upstream.encryption)?);
         }
         let at = format!("{} port {}", upstream.hosts.join(", "), upstream.port);
-        Server::Remote { at, connector }.session(config).await.map_err(|refusal| refusal.error)
+        Server::Remote { at, connector }.session(config).await
     }
 
     /// Whether the running server has loaded a `pg_hba.conf` that admits clients. A reload is only

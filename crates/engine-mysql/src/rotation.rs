@@ -1,0 +1,58 @@
+//! Applies the phases of a rotation to a server. Accounts are not replicated, so each member
+//! changes its own. A standby reconnects after its upstream has the new password.
+
+use crate::MysqlServer;
+use anyhow::{Result, ensure};
+use sempre_model::{ClusterState, MemberId, rotation::Secret};
+use sempre_mysql::ReplicationState;
+use std::sync::{MutexGuard, PoisonError};
+
+/// The replication password that this agent last applied in each place.
+#[derive(Default)]
+pub struct AppliedPasswords {
+    /// In the replication accounts. The audit sets it.
+    pub accounts: Option<String>,
+    /// In the connection to the upstream. A job sets it.
+    pub upstream: Option<String>,
+}
+
+impl MysqlServer {
+    pub(crate) fn applied_passwords(&self) -> MutexGuard<'_, AppliedPasswords> {
+        self.applied_passwords.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether this standby must reconnect to `upstream` with the new password.
+    pub(crate) fn must_reconnect(&self, upstream: &MemberId) -> bool {
+        let record = self.record();
+        let password = record.cluster.as_ref().map(|cluster| &cluster.secrets.replication);
+        record.rotations.is_switching(Secret::ReplicationPassword)
+            && record.rotations.current.as_ref().is_some_and(|r| r.ready.contains(upstream))
+            && self.applied_passwords().upstream.as_ref() != password
+    }
+}
+
+pub async fn apply(server: &MysqlServer, record: &ClusterState) -> Result<()> {
+    // The login also gives the agent's account its current password.
+    let mut session = server.session().await?;
+    if record.rotations.phase_of(Secret::Ca).is_some() {
+        session.load_certificate().await?;
+    }
+    if !record.rotations.is_switching(Secret::ReplicationPassword) {
+        return Ok(());
+    }
+    let password = Some(server.secrets()?.replication);
+    let has_accounts = server.applied_passwords().accounts == password;
+    ensure!(has_accounts, "its replication accounts do not have the new password yet");
+    if server.runs_primary() {
+        return Ok(());
+    }
+    if server.dir.applied().upstream.is_some_and(|upstream| server.must_reconnect(&upstream)) {
+        server.configuration.request_reload();
+    }
+    let has_reconnected = server.applied_passwords().upstream == password;
+    ensure!(
+        has_reconnected && session.link().await? == ReplicationState::Streams,
+        "it does not replicate with the new password yet"
+    );
+    Ok(())
+}
