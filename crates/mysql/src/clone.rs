@@ -13,6 +13,8 @@ use tokio::time::sleep;
 
 /// The name of the temporary server's staging directory.
 pub(crate) const FETCHER: &str = "fetcher";
+/// Marks a clone that may still have the replication metadata of its donor.
+const CLONED: &str = "sempre.cloned";
 /// The temporary server needs no durability.
 const NO_DURABILITY: [&str; 4] = [
     "--innodb-flush-method=nosync",
@@ -38,6 +40,21 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Instance {
+    /// Discards the replication metadata of a new clone. The clone of a standby names relay logs
+    /// that were not copied, so its applier cannot start.
+    pub(crate) async fn forget_donor(&self, session: &mut crate::Session) -> Result<()> {
+        let data = &self.layout.data_dir;
+        let marker = data.join(CLONED);
+        if !marker.exists() {
+            return Ok(());
+        }
+        session.run(["RESET REPLICA ALL"]).await?;
+        // The removal is synced, because later relay logs may hold acknowledged commits.
+        std::fs::remove_file(&marker)
+            .and_then(|()| std::fs::File::open(data)?.sync_all())
+            .map_err(Error::io("remove", &marker))
+    }
+
     /// Replaces the data with a clone of a remote server that uses the cluster's `parameters`. The
     /// local server must be stopped.
     pub async fn fetch(
@@ -89,6 +106,8 @@ impl Instance {
         }
         server.end().await?;
         remove(scratch)?;
+        let marker = target.join(CLONED);
+        std::fs::write(&marker, "").map_err(Error::io("write", &marker))?;
         copy.install_clone(&self.layout.data_dir, system_identifier)
     }
 }

@@ -210,6 +210,7 @@ impl Instance {
         password: &str,
         within: Duration,
     ) -> Result<()> {
+        self.forget_donor(session).await?;
         let ends = Instant::now() + within;
         let mut status = session.status().await?;
         if status.as_ref().is_some_and(|status| status.delay_s > 0) {

@@ -16,6 +16,17 @@ fn mariadb_rotation_causes_no_client_error() {
 
 mod full {
     #[test]
+    fn group_replaces_only_the_token() {
+        let cluster = crate::rig::cluster_of(&super::MARIADB, "group", &["a"]);
+        let token = || crate::common::rotation::read(&cluster, "a", "rest.token");
+        let old = token();
+        let (code, _, err) = cluster.at("a", &["rotate", "--yes"]);
+        assert!(code != 0 && err.contains("ca cannot be replaced") && token() == old, "{err}");
+        cluster.ok(&["rotate", "token", "--yes"]);
+        assert_ne!(token(), old);
+    }
+
+    #[test]
     #[ignore = "needs MySQL"]
     fn mysql_rotation_causes_no_client_error() {
         super::rotates(&super::mysql());

@@ -18,7 +18,7 @@ use std::{
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Creates a certificate with this common name. Returns the connection options that present it.
-fn certificate(folder: &Path, authority: &Authority, file: &str, name: &str) -> String {
+pub fn certificate(folder: &Path, authority: &Authority, file: &str, name: &str) -> String {
     let name = MemberId::new(name).unwrap();
     let (key, request) = create_request(&name).unwrap();
     let paths = [format!("{file}.crt"), format!("{file}.key")].map(|file| folder.join(file));

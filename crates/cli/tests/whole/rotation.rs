@@ -5,11 +5,16 @@ use crate::common::{
     rotation::{accepts, read, secrets},
     writer::Writer,
 };
+use sempre_net::{Identity, Peers};
 use std::{
     fs,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 /// A copy of a file of `m1`, as a client would keep it.
@@ -29,6 +34,26 @@ fn log_in(cluster: &Cluster, user: &str, password: &str, pem: &Path) -> Result<S
         m1.address, m1.port
     );
     query(&dsn, "select 1")
+}
+
+/// Returns a check whether `m2` answers a peer call that is made with this certificate of `m1`. The
+/// connection stays open between two checks.
+fn peer_check(cluster: &Cluster, pem: &Path, ca: &Path) -> impl Fn() -> bool + use<> {
+    let [pem, ca] = [pem, ca].map(|file| fs::read_to_string(file).unwrap());
+    let identity = Arc::new(Identity::new(&pem, &pem, &ca).unwrap());
+    let members: Vec<sempre_model::Member> =
+        serde_json::from_str(&read(cluster, "m1", "members.json")).unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let peers = runtime.block_on(async {
+        let peers =
+            Peers::new(members[0].name.clone(), members[0].paths.clone(), identity).unwrap();
+        peers.set_members(&members);
+        peers
+    });
+    move || {
+        let call = peers.call(&members[1].name, "verify", "1".into(), Duration::from_secs(10));
+        runtime.block_on(call).is_ok()
+    }
 }
 
 #[test]
@@ -53,6 +78,8 @@ fn rotation_causes_no_client_error_and_old_secrets_are_refused() {
     let (both, token) =
         (copy(&cluster, "tls/ca.pem", "ca1"), read(&cluster, "m1", "rest.token.next"));
     assert!(accepts(&cluster, "m2", &old.rest) && accepts(&cluster, "m2", &token));
+    let old_peer_is_answered = peer_check(&cluster, &old_pem, &both);
+    assert!(old_peer_is_answered());
     let routed = cluster.member("w1").read_write();
     let pinned = |ca: &Path| format!("{routed}&sslmode=verify-full&sslrootcert={}", ca.display());
     query(&pinned(&old_ca), "select 1").unwrap();
@@ -73,6 +100,7 @@ fn rotation_causes_no_client_error_and_old_secrets_are_refused() {
     let rows = writer.stop();
     assert_eq!(rows, (1..=rows.len() as i64).collect::<Vec<_>>(), "a write failed");
 
+    assert!(!old_peer_is_answered());
     for member in ["m1", "m2", "w1"] {
         assert!(!accepts(&cluster, member, &old.rest) && accepts(&cluster, member, &token));
     }
@@ -108,9 +136,9 @@ fn rotation_waits_for_a_lost_primary_and_older_backups_stay_restorable() {
     cluster.ok(&["rotate", "--prepare"]);
     cluster.kill_agent("m3");
     cluster.until("m3 is missed", |c| {
-        c.status()?["oddities"].to_string().contains("m3").then_some(())
+        c.status()?["oddities"].to_string().contains("m3 is silent").then_some(())
     });
-    cluster.refused(&["rotate", "--yes"], "m3 is unreachable");
+    cluster.refused(&["rotate", "--yes", "--timeout", "1s"], "m3 is unreachable");
     cluster.run("m3");
 
     // A standby that does not replay keeps the rotation in its second phase.
@@ -137,4 +165,51 @@ fn rotation_waits_for_a_lost_primary_and_older_backups_stay_restorable() {
     let spare = crate::served::folder(&cluster, "spare").join("data");
     cluster.ok(&["drill", "restore", "--target", spare.to_str().unwrap()]);
     cluster.ok(&["backup", "run"]);
+}
+
+mod full {
+    use super::*;
+    use crate::{beside::StandaloneRouter, certificates::certificate, common, served};
+
+    #[test]
+    fn routers_delegation_and_repositories_follow_a_rotation() {
+        let folder = tempfile::tempdir().unwrap();
+        let apps = sempre_net::Authority::new("apps", "0123456789abcdef").unwrap();
+        let clients = folder.path().join("clients.pem");
+        fs::write(&clients, apps.cert_pem()).unwrap();
+        let m1 = data("m1").route(&format!("client_ca_file = {clients:?}"));
+        let (cluster, served) = served::serving(vec![m1, data("m2"), witness("w1")], "");
+        let m1 = cluster.member("m1");
+        cluster.ok(&["backup", "init", "main", "--on", "w1", "--dir", served.to_str().unwrap()]);
+        query(&m1.direct(), "create role app login").unwrap();
+        cluster.add_hba(r#""hostssl all app all cert""#);
+        cluster.ok(&["backup", "run"]);
+        query(&m1.direct(), "insert into w values (1)").unwrap();
+        let now = r#"select to_char(clock_timestamp(), 'YYYY-MM-DD"T"HH24:MI:SS.MSOF:00')"#;
+        let before = query(&m1.direct(), now).unwrap();
+        query(&m1.direct(), "insert into w values (2)").unwrap();
+        let shown = certificate(folder.path(), &apps, "app", "app");
+        let delegated = format!(
+            "host={} port={} user=app dbname=postgres sslmode=require {shown}",
+            m1.address,
+            m1.port + 1
+        );
+        cluster.until("the certificate is enough", |_| query(&delegated, "select 1").ok());
+        let (ca, port) = (copy(&cluster, "tls/ca.pem", "router.pem"), common::base_port() + 90);
+        let _router = StandaloneRouter::start(&cluster, port, &["--ca", ca.to_str().unwrap()]);
+        let standalone = common::cluster::dsn(&m1.address, port);
+        cluster.until("the router serves", |_| query(&standalone, "select 1").ok());
+
+        cluster.ok(&["rotate", "--prepare"]);
+        copy(&cluster, "tls/ca.pem", "router.pem");
+        cluster.ok(&["rotate", "--yes"]);
+        query(&delegated, "select 1").unwrap();
+        query(&standalone, "insert into w values (3)").unwrap();
+        served::archived(&cluster, "main");
+
+        // The restored roles have the old passwords, and the router must verify a new primary.
+        cluster.ok(&["restore", "--in-place", "--to-time", &before, "--yes"]);
+        cluster.until_healthy();
+        assert_eq!(query(&standalone, "select id from w").unwrap(), "1");
+    }
 }

@@ -28,7 +28,7 @@ pub fn folder(cluster: &Cluster, name: &str) -> PathBuf {
 }
 
 /// A cluster in which `w1` serves a repository directory.
-fn serving(specs: Vec<Spec>, rule: &str) -> (Cluster, PathBuf) {
+pub fn serving(specs: Vec<Spec>, rule: &str) -> (Cluster, PathBuf) {
     let mut cluster = Cluster::configure(specs);
     let served = folder(&cluster, "served");
     let lines = format!("[[repository]]\nfolder = \"{}\"\n{rule}", served.display());
@@ -51,7 +51,7 @@ fn end(cluster: &Cluster) -> u64 {
 }
 
 /// Waits until this repository has all WAL that the primary has flushed so far.
-fn archived(cluster: &Cluster, name: &str) {
+pub fn archived(cluster: &Cluster, name: &str) {
     let end = end(cluster);
     cluster.until(&format!("the WAL is archived in {name}"), |cluster| {
         let status = cluster.status()?;
