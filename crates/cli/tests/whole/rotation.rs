@@ -170,6 +170,54 @@ fn rotation_waits_for_a_lost_primary_and_older_backups_stay_restorable() {
 mod full {
     use super::*;
     use crate::{beside::StandaloneRouter, certificates::certificate, common, served};
+    use std::{
+        io::{BufRead, BufReader},
+        process::Stdio,
+    };
+
+    #[test]
+    fn rotation_survives_kills_a_join_and_a_removal() {
+        let mut cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
+        cluster.ok(&["rotate", "--prepare"]);
+        cluster.place(data("m3"));
+        cluster.join("m3");
+        cluster.until("the new member takes part", |cluster| {
+            (cluster.at("m3", &["rotate", "--yes", "--timeout", "1s"]).0 != 3
+                && !cluster.status()?["oddities"].to_string().contains("--cancel"))
+            .then_some(())
+        });
+        cluster.until_healthy();
+        let (all, writer) =
+            (["m1", "m2", "m3"], Writer::start(&cluster.member("m2").read_write(), 0));
+        for phase in ["phase 1", "phase 2", "phase 3"] {
+            let old = read(&cluster, "m1", "tls/ca.pem");
+            let mut command = common::sempre();
+            command.arg("--config").arg(&cluster.member("m1").config).args(["rotate", "--yes"]);
+            let mut command = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+            let mut lines = BufReader::new(command.stderr.take().unwrap()).lines();
+            // A short phase may pass between two polls. The kill then comes later.
+            let _ = lines.find(|line| line.as_ref().unwrap().starts_with(phase));
+            command.kill().unwrap();
+            command.wait().unwrap();
+            all.iter().for_each(|member| cluster.kill_agent(member));
+            all.iter().for_each(|member| cluster.run(member));
+            cluster.until("the old CA is dropped", |cluster| {
+                all.iter().all(|m| !read(cluster, m, "tls/ca.pem").contains(&old)).then_some(())
+            });
+            cluster.until_healthy();
+            writer.goes_on();
+        }
+        cluster.has_rows(&writer.stop());
+
+        cluster.ok(&["rotate", "--prepare"]);
+        let primary = cluster.last_change()["primary"].clone();
+        let lost = all.into_iter().rfind(|member| primary != *member).unwrap();
+        cluster.kill_members(&[lost]);
+        cluster.until("the member is removed", |cluster| {
+            (cluster.at("m1", &["remove", lost, "--yes"]).0 == 0).then_some(())
+        });
+        assert!(cluster.ok(&["rotate", "--yes"]).contains("replaced token"));
+    }
 
     #[test]
     fn routers_delegation_and_repositories_follow_a_rotation() {
