@@ -24,9 +24,9 @@ const SHARED: [&str; 11] = [
 ];
 
 /// The modules of `agent`. Each may import only those before it.
-const AGENT_LAYERS: [&str; 13] = [
-    "state", "event", "proposal", "hooks", "webhooks", "peer", "monitor", "routing", "backups",
-    "control", "service", "setup", "daemon",
+const AGENT_LAYERS: [&str; 14] = [
+    "state", "event", "secrets", "proposal", "hooks", "webhooks", "peer", "monitor", "routing",
+    "backups", "control", "service", "setup", "daemon",
 ];
 
 fn root() -> PathBuf {

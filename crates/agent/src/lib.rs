@@ -13,6 +13,7 @@
 //! | module | job |
 //! |---|---|
 //! | `state`, `event` | the control loop's state and input |
+//! | `secrets` | new passwords and tokens |
 //! | `proposal` | proposals on behalf of an operator |
 //! | `hooks`, `webhooks` | the commands and HTTP requests that report events |
 //! | `peer` | the calls between members, and the member's certificate |
@@ -33,6 +34,7 @@ mod monitor;
 mod peer;
 mod proposal;
 pub mod routing;
+mod secrets;
 mod service;
 pub mod setup;
 mod state;

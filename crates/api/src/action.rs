@@ -97,6 +97,8 @@ pub enum Action {
         /// The lifetime of the token.
         ttl_seconds: u64,
     },
+    /// Starts, continues or cancels a rotation of secrets.
+    Rotate(crate::rotation::RotateBody),
 }
 
 /// The result of an action.
@@ -305,6 +307,7 @@ impl Action {
         "reinit",
         "remove",
         "token",
+        "rotate",
     ];
 
     /// The HTTP method, path and body that request this action.
@@ -317,6 +320,7 @@ impl Action {
             Action::Failover { to, allow_data_loss } => {
                 ("POST", "/v1/failover", json!({"to": to, "allow_data_loss": allow_data_loss}))
             }
+            Action::Rotate(body) => ("POST", "/v1/rotate", json!(body)),
             Action::Pause => ("POST", "/v1/pause", json!({})),
             Action::Resume => ("POST", "/v1/resume", json!({})),
             Action::Maintenance { on, force } => {
@@ -390,6 +394,7 @@ impl Action {
                 Action::Maintenance { on, force }
             }
             "webhooks" => Action::Webhook(read(name, body)?),
+            "rotate" => Action::Rotate(read(name, body)?),
             "restart" => read::<RestartBody>(name, body)?.action(),
             "reinit" => {
                 let ReinitBody { member, from_backup } = read(name, body)?;

@@ -32,6 +32,7 @@ mod privileges;
 mod recover;
 mod restore;
 mod rolling;
+mod rotate;
 mod route;
 mod route_options;
 mod show;
@@ -122,6 +123,7 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
         task => connect::block_on(async {
             match task {
                 Task::Status { watch } => show::status(&global, watch).await,
+                Task::Rotate(how) => rotate::run(&global, how).await,
                 Task::Clients => show::clients(&global).await,
                 Task::History => show::history(&global).await,
                 Task::Events { follow } => show::events(&global, follow).await,

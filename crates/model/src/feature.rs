@@ -89,6 +89,7 @@ impl Change {
             Change::SetMaintenance(_) | Change::BeginHold { .. } | Change::EndHold { .. } => {
                 FeatureLevel::LEASE_HOLD
             }
+            Change::Rotation(_) => FeatureLevel(2),
             Change::SetPolicy { policy, .. } => policy.feature_level(),
             Change::PutMember { member, .. } if member.tags.is_delayed() => {
                 FeatureLevel::MEMBER_SETTINGS

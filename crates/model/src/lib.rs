@@ -34,6 +34,7 @@ pub mod replica_set;
 pub mod repository_maintenance;
 pub mod restart;
 pub mod webhook;
+pub mod rotation;
 
 pub use cluster_state::{ClusterState, Phase, SyncSet};
 pub use command::{Command, Rejected};

@@ -4,6 +4,7 @@
 pub mod cluster;
 pub mod demo;
 pub mod doctor;
+pub mod rotation;
 pub mod writer;
 
 use sempre_postgres::Installation;

@@ -17,4 +17,5 @@ mod old;
 mod operations;
 mod rig;
 mod rolling;
+mod rotation;
 mod routing;

@@ -10,3 +10,4 @@ mod failover;
 mod repairs;
 mod rig;
 mod rolling;
+mod rotation;
