@@ -18,6 +18,7 @@ new_mariadb=false
 [ -x /usr/bin/pgbackrest ] || missing="$missing pgbackrest"
 [ -x /usr/sbin/mariadbd ] || { missing="$missing mariadb-server"; new_mariadb=true; }
 [ -e /usr/lib/galera/libgalera_smm.so ] || missing="$missing galera-4"
+[ -x /usr/sbin/keepalived ] || missing="$missing keepalived"
 [ -x /usr/bin/rsync ] || missing="$missing rsync"
 [ -x /usr/sbin/nft ] || missing="$missing nftables"
 "$python" -c 'import ensurepip' 2>/dev/null || missing="$missing python3-venv"

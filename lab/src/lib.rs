@@ -38,3 +38,4 @@ pub mod sempre;
 pub mod shell;
 pub mod station;
 pub mod topology;
+pub mod virtual_ip;

@@ -183,7 +183,7 @@ pub fn mongodb(profile: replica_set::Profile) -> Result<Start> {
 }
 
 /// Runs an installation script, and returns the path that it prints.
-fn install(script: &str, arguments: &[&str]) -> Result<PathBuf> {
+pub fn install(script: &str, arguments: &[&str]) -> Result<PathBuf> {
     let said = std::process::Command::new(project::root().join("scripts").join(script))
         .args(arguments)
         .stderr(std::process::Stdio::inherit())

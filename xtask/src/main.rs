@@ -18,6 +18,7 @@ mod sim;
 mod suites;
 mod tally;
 mod versions;
+mod virtual_ip;
 mod watch;
 
 use clap::{Parser, Subcommand};
@@ -52,6 +53,8 @@ enum Task {
     Sim(sim::Arguments),
     /// Run the version-dependent tests with each given PostgreSQL installation
     Versions(versions::Arguments),
+    /// Compare the move of a virtual IP with keepalived (needs root)
+    VirtualIp(virtual_ip::Arguments),
 }
 
 fn main() -> ExitCode {
@@ -66,6 +69,7 @@ fn main() -> ExitCode {
         Task::Backups(arguments) => backups::main(&arguments),
         Task::Sim(arguments) => sim::main(&arguments),
         Task::Versions(arguments) => versions::main(&arguments),
+        Task::VirtualIp(arguments) => virtual_ip::main(&arguments),
     };
     match done {
         Ok(true) => ExitCode::SUCCESS,

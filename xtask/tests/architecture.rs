@@ -23,9 +23,19 @@ const SHARED: [&str; 10] = [
 ];
 
 /// The modules of `agent`. Each may import only those before it.
-const AGENT_LAYERS: [&str; 11] = [
-    "state", "event", "proposal", "peer", "monitor", "routing", "backups", "control", "service",
-    "setup", "daemon",
+const AGENT_LAYERS: [&str; 12] = [
+    "state",
+    "event",
+    "proposal",
+    "peer",
+    "monitor",
+    "routing",
+    "backups",
+    "virtual_ip",
+    "control",
+    "service",
+    "setup",
+    "daemon",
 ];
 
 fn root() -> PathBuf {

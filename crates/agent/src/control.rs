@@ -320,6 +320,10 @@ impl ControlLoop {
                 self.state.backups = *view;
             }
             Event::Busy(busy) => self.state.busy = busy,
+            Event::VirtualIps(reports) => {
+                self.state.virtual_ips = reports;
+                self.state_changed = true;
+            }
             Event::Rewrite => {
                 self.settings_change += 1;
                 self.state.settings_differ = true;

@@ -5,6 +5,7 @@ mod notify;
 mod rest_tls;
 mod stop;
 mod store;
+mod virtual_ips;
 
 pub use stop::Stop;
 
@@ -58,6 +59,7 @@ pub async fn run(
     file: PathBuf,
     mut stop: watch::Receiver<Option<Stop>>,
     reload: Arc<Notify>,
+    address_helper: sempre_virtual_ip::HelperProcess,
 ) -> Result<()> {
     sempre_route::raise_file_limit();
     let dir = MemberDir::new(&config);
@@ -101,6 +103,9 @@ pub async fn run(
     let (snapshot_in, snapshot) = watch::channel(Arc::new(state.snapshot(clock::now_ms())));
 
     let standalone_routers = StandaloneRouters::default();
+    let routers = Arc::new(Mutex::default());
+    let virtual_ips =
+        virtual_ips::assemble(&host, consensus.clone(), &snapshot, &routers, address_helper);
     let service = Arc::new(Service {
         driver,
         host: host.clone(),
@@ -109,11 +114,12 @@ pub async fn run(
         snapshot: snapshot.clone(),
         identity: identity.clone(),
         events: events_in.clone(),
-        routers: Mutex::default(),
+        routers,
         standalone_routers: standalone_routers.clone(),
         repositories,
         commits: CommitStatus { instance: instance.clone(), snapshot: snapshot.clone() },
         config_file: ConfigFile::new(file, config.clone()),
+        virtual_ips,
     });
     let _ = handler.service.set(Arc::downgrade(&service));
     let rest_transport = rest_tls::transport(&config.rest, identity)?;
@@ -165,6 +171,9 @@ pub async fn run(
     // Routing waits up to a lease term for slow clients. The loop renews the lease meanwhile, so
     // that the next agent starts with a full term.
     service.end_routing().await;
+    if how != Some(Stop::Cluster) {
+        service.virtual_ips.leave().await;
+    }
     if let Some(why) = broken {
         // The guard and the database keep running until the agent is restarted.
         let next = "the agent exits and must be restarted";
@@ -290,6 +299,7 @@ fn start_tasks(
     };
     tasks.spawn(renewal.run(events.clone()));
     tasks.spawn(service.clone().reload_at(reload));
+    tasks.spawn(service.virtual_ips.clone().run(events.clone()));
     tasks.spawn(store::announce(
         host.config.clone(),
         instance.has_own_certificate(),

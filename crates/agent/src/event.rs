@@ -50,6 +50,8 @@ pub enum Event {
     Backups(Box<BackupView>),
     /// The config file or the cluster state changed, so the configuration is written again.
     Rewrite,
+    /// This member's reports on the virtual IPs changed.
+    VirtualIps(sempre_model::virtual_ip::AddressReports),
 }
 
 impl Event {

@@ -18,6 +18,7 @@
 //! | `monitor` | tasks that watch the database and its disk |
 //! | [`routing`] | the routing table, and the lookups that routers need |
 //! | [`backups`] | backup workers and backup requests |
+//! | `virtual_ip` | the placement, leases and holding of virtual IPs |
 //! | `control` | the control loop |
 //! | `service` | the handlers of REST requests and peer calls |
 //! | [`setup`] | `init`, `join` and `recover`, which run without the daemon |
@@ -34,3 +35,4 @@ pub mod routing;
 mod service;
 pub mod setup;
 mod state;
+mod virtual_ip;

@@ -5,6 +5,7 @@ mod configuration;
 mod maintenance;
 mod peer_calls;
 mod reload;
+mod virtual_ips;
 mod visibility;
 
 use configuration::CHECK;
@@ -53,7 +54,7 @@ pub struct Service {
     pub snapshot: watch::Receiver<Arc<AgentSnapshot>>,
     pub identity: Arc<Identity>,
     pub events: mpsc::Sender<Event>,
-    pub routers: Mutex<Vec<Router>>,
+    pub routers: Arc<Mutex<Vec<Router>>>,
     pub standalone_routers: StandaloneRouters,
     pub driver: &'static dyn Driver,
     pub host: Arc<Host>,
@@ -63,6 +64,7 @@ pub struct Service {
     /// Commit status lookups for routers.
     pub commits: CommitStatus,
     pub config_file: ConfigFile,
+    pub virtual_ips: Arc<crate::virtual_ip::VirtualIps>,
 }
 
 impl Service {

@@ -73,6 +73,12 @@ pub async fn init_with(
     check_first(config)?;
     let dir = MemberDir::new(config);
     policy.validate()?;
+    for net in policy.virtual_ips.iter() {
+        sempre_virtual_ip::locate(net).map_err(|why| {
+            let why = format!("this member cannot hold the virtual IP {net}: {why}");
+            codes::BAD_POLICY_VALUE.error("no cluster was created", why)
+        })?;
+    }
     let engine = driver.engine();
     if let Some(why) = unsupported_topology(engine, topology, &policy)
         .or_else(|| unsupported_policy(driver, &policy))

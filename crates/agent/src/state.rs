@@ -122,6 +122,8 @@ pub struct State {
     newest_elected: Generation,
     /// When the database last returned an observation.
     pub observed_at: Millis,
+    /// This member's reports on the virtual IPs.
+    pub virtual_ips: sempre_model::virtual_ip::AddressReports,
     phase_key: PhaseKey,
 }
 
@@ -189,6 +191,7 @@ impl State {
             timers: Timers::default(),
             newest_elected: Generation(0),
             observed_at: 0,
+            virtual_ips: BTreeMap::new(),
             phase_key: key(&record),
             record,
         }
@@ -474,6 +477,7 @@ impl State {
             busy: self.busy.clone(),
             notes: self.all_notes(),
             warnings: self.warnings(now),
+            virtual_ips: self.virtual_ips.clone(),
             at_unix_ms: clock::now_unix_ms(),
         }
     }

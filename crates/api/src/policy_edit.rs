@@ -72,6 +72,9 @@ pub(crate) fn as_map(policy: &Policy) -> Map<String, Value> {
             map.insert("agent_restart_ms".into(), policy.agent_restart_ms.into());
             map.insert("archive_flush_interval_ms".into(), policy.archive_flush_interval_ms.into());
             map.insert("route_tls".into(), policy.route_tls.into());
+            map.insert("virtual_ips".into(), policy.virtual_ips.to_string().into());
+            let follows = policy.virtual_ip_follows_primary;
+            map.insert("virtual_ip_follows_primary".into(), follows.into());
             map
         }
         // A struct of plain fields always serializes to an object.
@@ -191,6 +194,8 @@ mod tests {
             agent_restart_ms: 0,
             route_tls: true,
             archive_flush_interval_ms: 0,
+            virtual_ips: "10.0.0.9/24".to_owned().try_into().unwrap(),
+            virtual_ip_follows_primary: true,
             ..Policy::default()
         };
         let toml_order: Vec<String> = serde_json::to_string(&policy)

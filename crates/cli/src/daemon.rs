@@ -29,7 +29,7 @@ pub fn run(global: &GlobalOptions, how: &RunArgs) -> Result<(), Fail> {
     // A reload reads the file after the working directory has changed.
     let file = path::absolute(&global.config).unwrap_or_else(|_| global.config.clone());
     privileges::raise_priority();
-    privileges::become_member(&config)?;
+    let address_helper = privileges::become_agent(&config)?;
     logs::start(how.log_format);
     let name = config.name.clone();
     connect::block_on_threads(async {
@@ -46,7 +46,7 @@ pub fn run(global: &GlobalOptions, how: &RunArgs) -> Result<(), Fail> {
         tokio::spawn(stop_on_signals(stop_in, how.stop_database));
         let reload = Arc::new(Notify::new());
         tokio::spawn(reload_on_signals(reload.clone()));
-        daemon::run(engines::driver, config, file, stop, reload)
+        daemon::run(engines::driver, config, file, stop, reload, address_helper)
             .await
             .map_err(|error| Fail::agent(format!("could not run {name}"), &error))
     })

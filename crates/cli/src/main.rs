@@ -49,6 +49,9 @@ fn main() -> ExitCode {
     {
         return sempre_guard::main(Path::new(&dir));
     }
+    if std::env::args_os().nth(1).is_some_and(|word| word == sempre_virtual_ip::SUBCOMMAND) {
+        return sempre_virtual_ip::main(std::env::args().skip(2));
+    }
     let arguments = match arguments::Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(error) => return print_usage(&error),

@@ -5,6 +5,7 @@ use crate::fail::Fail;
 use nix::unistd::{self, Uid, User};
 use sempre_fs_util::Held;
 use sempre_member::Config;
+use sempre_virtual_ip::HelperProcess;
 use std::{
     ffi::CString,
     fs::{self, Permissions},
@@ -15,6 +16,19 @@ use std::{
 
 /// The nice value of sempre's own processes.
 const NICE: i32 = -10;
+
+/// Starts the address helper, which alone keeps the network capabilities, and then does the same
+/// as [`become_member`].
+pub fn become_agent(config: &Config) -> Result<HelperProcess, Fail> {
+    let user = Uid::effective().is_root().then(|| find(&config.user)).transpose()?;
+    let (uid, gid) = user.map_or((Uid::effective(), unistd::getegid()), |u| (u.uid, u.gid));
+    let helper = HelperProcess::spawn(uid.as_raw(), gid.as_raw());
+    sempre_virtual_ip::drop_network_capabilities().map_err(|error| {
+        Fail::new("cannot drop the network capabilities", error.to_string(), "")
+    })?;
+    become_member(config)?;
+    Ok(helper)
+}
 
 /// Creates the member's directories for the configured user and switches to that user. Does nothing
 /// unless the process runs as root. Call it while the process has one thread.

@@ -14,6 +14,7 @@
 //! * [`replica_set`]: both rule tables for the replica set topology;
 //! * [`hold`]: lease holds while agents are stopped;
 //! * [`upgrade`]: raising the feature level;
+//! * [`virtual_ip`]: the placement and the lease of virtual IPs;
 //! * [`restart`]: the order and schedule of restarts;
 //! * [`archive`], [`drill`] and [`files`]: the schedules of backups and restore drills.
 //!
@@ -37,6 +38,7 @@ pub mod restart;
 pub mod sync;
 pub mod upgrade;
 pub mod view;
+pub mod virtual_ip;
 
 pub use view::{LastHeartbeat, LeaderView};
 

@@ -322,6 +322,9 @@ pub struct ClusterState {
     pub history: Vec<HistoryEntry>,
     /// The event log, oldest first.
     pub events: Vec<Event>,
+    /// The placement of each virtual IP.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub virtual_ips: BTreeMap<std::net::IpAddr, crate::virtual_ip::Placement>,
 }
 
 impl ClusterState {

@@ -224,4 +224,6 @@ pub enum Change {
         /// The message.
         text: String,
     },
+    /// Names the member that may hold a virtual IP.
+    PlaceVirtualIp(crate::virtual_ip::Place),
 }

@@ -32,6 +32,8 @@ impl FeatureLevel {
     pub const LEASE_HOLD: Self = Self(2);
     /// The level that adds S3 credential providers, and fences that seal open WAL segments.
     pub const S3_EXTENSIONS: Self = Self(2);
+    /// The level that adds virtual IPs.
+    pub const VIRTUAL_IPS: Self = Self(2);
     /// The highest level that this binary supports.
     pub const SUPPORTED: Self = Self(2);
 
@@ -67,6 +69,8 @@ impl Policy {
     pub fn feature_level(&self) -> FeatureLevel {
         let has_defaults = Self::is_default_agent_restart(&self.agent_restart_ms)
             && Self::is_default_flush_interval(&self.archive_flush_interval_ms)
+            && self.virtual_ips.is_empty()
+            && !self.virtual_ip_follows_primary
             && !self.route_tls;
         match has_defaults {
             true => FeatureLevel::FIRST,
@@ -85,6 +89,7 @@ impl Change {
                 FeatureLevel::LEASE_HOLD
             }
             Change::SetPolicy { policy, .. } => policy.feature_level(),
+            Change::PlaceVirtualIp(_) => FeatureLevel::VIRTUAL_IPS,
             Change::Backup(change) => match &**change {
                 BackupChange::PutRepository {
                     repository: Repository { store: StoreAt::S3(bucket), .. },

@@ -31,6 +31,7 @@ mod refusal;
 pub mod replica_set;
 pub mod repository_maintenance;
 pub mod restart;
+pub mod virtual_ip;
 
 pub use cluster_state::{ClusterState, Phase, SyncSet};
 pub use command::{Command, Rejected};

@@ -7,6 +7,7 @@ use crate::{
     feature::Features,
     ids::{Generation, Lsn, MemberId, NodeId, Timeline},
     replica_set::ReplicaSetView,
+    virtual_ip::AddressReports,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -334,6 +335,9 @@ pub struct Observation {
     pub warnings: Vec<Warning>,
     /// The sender's wall clock, Unix ms. For display only.
     pub at_unix_ms: u64,
+    /// The member's report on each virtual IP.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub virtual_ips: AddressReports,
 }
 
 impl Observation {
@@ -374,6 +378,7 @@ impl Observation {
             notes: Vec::new(),
             warnings: Vec::new(),
             at_unix_ms: 0,
+            virtual_ips: BTreeMap::new(),
         }
     }
 }

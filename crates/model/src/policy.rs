@@ -2,6 +2,7 @@
 //!
 //! `sempre config set` changes any key at run time. The policy is validated as a whole.
 
+use crate::virtual_ip::VirtualIps;
 use serde::{Deserialize, Serialize};
 
 /// The condition for acknowledging a commit.
@@ -149,6 +150,12 @@ pub struct Policy {
     pub backup_rto_ms: u64,
     /// The interval between restore drills from each repository, ms. 0: no schedule.
     pub drill_interval_ms: u64,
+    /// The addresses on which one member's routing ports answer, at most one per network.
+    #[serde(skip_serializing_if = "VirtualIps::is_empty")]
+    pub virtual_ips: VirtualIps,
+    /// The virtual IPs move to the primary whenever it can hold them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub virtual_ip_follows_primary: bool,
 }
 
 impl Default for Policy {
@@ -203,6 +210,8 @@ impl Default for Policy {
             backup_rpo_ms: 0,
             backup_rto_ms: 0,
             drill_interval_ms: 0,
+            virtual_ips: VirtualIps::default(),
+            virtual_ip_follows_primary: false,
         }
     }
 }

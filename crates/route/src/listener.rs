@@ -45,7 +45,7 @@ impl Listen {
         let mut listeners = Vec::with_capacity(self.addresses.len() + 1);
         for address in self.addresses {
             let failed = |source| RouteError::Listen { address, source };
-            listeners.push(Listener::Tcp(bind_tcp(address).map_err(failed)?));
+            listeners.push(Listener::Tcp(bind_tcp(address, false).map_err(failed)?));
         }
         let first = listeners.first().and_then(Listener::address).ok_or(RouteError::NoAddress)?;
         if let Some(directory) = self.unix_socket_dir {
@@ -91,12 +91,18 @@ impl Listener {
 }
 
 /// Binds a listening socket with address reuse, so that a restarted router can bind immediately.
-fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
+/// A virtual address need not be on this host yet.
+pub(crate) fn bind_tcp(address: SocketAddr, is_virtual: bool) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
     if address.is_ipv6() {
         // Allows listening on both [::] and 0.0.0.0.
         socket.set_only_v6(true)?;
+    }
+    match address {
+        SocketAddr::V4(_) if is_virtual => socket.set_freebind_v4(true)?,
+        SocketAddr::V6(_) if is_virtual => socket.set_freebind_v6(true)?,
+        _ => {}
     }
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;

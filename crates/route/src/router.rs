@@ -6,7 +6,7 @@ use crate::{
     clients::Clients,
     coalescer::VerifyCoalescer,
     final_message::{FailureKind, RouteFailure},
-    listener::Listener,
+    listener::{Listener, bind_tcp},
     origin::Origin,
     sessions::Sessions,
     stats::{Counters, Gauge, count},
@@ -14,10 +14,16 @@ use crate::{
 };
 use sempre_model::MemberId;
 use socket2::SockRef;
-use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 use tokio::{
     sync::{Semaphore, watch},
-    task::JoinSet,
+    task::{AbortHandle, JoinSet},
 };
 
 /// Maximum client connections per router, including held ones. Each uses two file descriptors.
@@ -83,6 +89,8 @@ pub struct Router {
     closing: watch::Sender<bool>,
     permits: Arc<Semaphore>,
     handler: Arc<dyn Handler>,
+    /// The state that a further listener needs.
+    accepting: (Runtimes, Arc<Port>, Arc<Acceptor>),
     /// The listeners, and the task that applies tables. They are aborted on drop.
     tasks: JoinSet<()>,
 }
@@ -144,8 +152,23 @@ impl Router {
             closing,
             permits,
             handler,
+            accepting: (runtimes.clone(), shared, acceptor),
             tasks,
         })
+    }
+
+    /// Also listens on a virtual IP, which need not be on this host yet. Aborting the returned task
+    /// closes the listener.
+    pub fn listen_on_virtual(&mut self, ip: IpAddr) -> Result<AbortHandle, RouteError> {
+        let port = self.addresses.first().ok_or(RouteError::NoAddress)?.port();
+        let address = SocketAddr::new(ip, port);
+        let (runtimes, shared, acceptor) = self.accepting.clone();
+        let _entered = runtimes.rest().enter();
+        let listener =
+            bind_tcp(address, true).map_err(|source| RouteError::Listen { address, source })?;
+        while self.tasks.try_join_next().is_some() {}
+        let (listener, handler) = (Listener::Tcp(listener), self.handler.clone());
+        Ok(self.tasks.spawn(accept(listener, runtimes.clone(), shared, handler, acceptor)))
     }
 
     /// The bound addresses, with the actual port where 0 was requested.

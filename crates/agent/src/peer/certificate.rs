@@ -52,8 +52,13 @@ pub struct Renewal {
 impl Renewal {
     /// Renews in the last third of the certificate's lifetime, or when the addresses have changed.
     /// The database then reloads the certificate.
-    pub async fn run(self, events: mpsc::Sender<Event>) {
+    pub async fn run(mut self, events: mpsc::Sender<Event>) {
+        let (own, mut record) = (self.addresses.clone(), self.consensus.record());
         loop {
+            // Clients verify the certificate against the virtual IP to which they connect.
+            let virtual_ips = record.borrow().policy.virtual_ips.clone();
+            self.addresses = own.clone();
+            self.addresses.extend(virtual_ips.iter().map(|net| net.addr().to_string()));
             let due = self.identity.due_for_renewal(SystemTime::now());
             let mut pause = CHECK_EVERY;
             if due || !self.identity.covers(&self.addresses) {
@@ -69,7 +74,10 @@ impl Renewal {
                     }
                 }
             }
-            tokio::time::sleep(pause).await;
+            let changed = record.wait_for(|record| record.policy.virtual_ips != virtual_ips);
+            if matches!(tokio::time::timeout(pause, changed).await, Ok(Err(_))) {
+                return;
+            }
         }
     }
 

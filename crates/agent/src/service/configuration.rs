@@ -23,6 +23,7 @@ impl Service {
         let (change, _) = configuration(self.driver, &current, action.clone())?;
         let mut next = (*current).clone();
         next.apply(&Command { at_unix_ms: 0, change })?;
+        let mut notes = self.check_virtual_ips(&next.policy).await?;
         let is_changed = (&next.parameters, &next.hba) != (&current.parameters, &current.hba);
         let candidate = Candidate { parameters: next.parameters, hba: next.hba };
         if is_changed
@@ -30,9 +31,11 @@ impl Service {
             && !self.check_elsewhere(&candidate).await?
         {
             let note = "no member could check the change; each member tests it before applying it";
-            return Ok(vec![note.into()]);
+            notes.push(note.into());
+        } else if self.host.has_database() {
+            notes.extend(self.instance.override_notes(action));
         }
-        Ok(if self.host.has_database() { self.instance.override_notes(action) } else { Vec::new() })
+        Ok(notes)
     }
 
     /// Checks with this member's server binary. Returns false if the member has no binary or no

@@ -1,6 +1,6 @@
 //! The handler of calls from other members.
 
-use super::{CHECK, Service};
+use super::{CHECK, Service, virtual_ips::CHECK_ADDRESS};
 use crate::{
     backups,
     event::Event,
@@ -9,6 +9,7 @@ use crate::{
         VERIFY, WAITING, certificate::certificate_addresses,
     },
     state::heartbeat::{Answer, HEARTBEAT, Heartbeat},
+    virtual_ip::{GRANT, RELEASE},
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -61,6 +62,14 @@ impl Handler for PeerHandler {
             }
             (REENTER, Caller::Member(name)) => self.reenter(&**consensus, name).await,
             (CHECK, _) => write(&self.service()?.check_here(&read(&body)?).await),
+            (CHECK_ADDRESS, _) => write(&self.service()?.check_address(read(&body)?).await),
+            (GRANT, Caller::Member(from)) => {
+                write(&self.service()?.virtual_ips.leases.grant(&from, &read(&body)?))
+            }
+            (RELEASE, Caller::Member(from)) => {
+                self.service()?.virtual_ips.leases.release(&from, read(&body)?);
+                write(&true)
+            }
             (COMMITTED, _) => write(&self.service()?.commits.has_committed(&read(&body)?).await),
             (WAITING, _) => write(&self.service()?.commits.waits_for_standbys(read(&body)?).await),
             (method, Caller::Member(from)) => {

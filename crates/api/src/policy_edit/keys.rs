@@ -15,6 +15,8 @@ pub enum Unit {
     Flag,
     /// One of these words.
     Choice(&'static [&'static str]),
+    /// IP addresses with prefix lengths, separated by commas, or `none`.
+    Addresses,
 }
 
 /// One key of the policy.
@@ -152,6 +154,10 @@ keys! {
         "The recovery time objective (RTO). `sempre status` warns when the last restore drill took longer. 0 means no objective."
     drill_interval_ms BACKUPS Milliseconds,
         "The interval between scheduled restore drills from each repository. A member other than the primary runs the drill if possible, and its duration is recorded. 0 disables the schedule."
+    virtual_ips ROUTING Addresses,
+        "The [virtual IPs](../guides/virtual-ip.md) on which one member's routing ports answer, such as `10.0.0.100/24,fd00::100/64`. At most one per network, and 8 in all. Needs feature level 2."
+    virtual_ip_follows_primary ROUTING Flag,
+        "Move the virtual IPs to the primary whenever it can hold them. A switchover then ends the sessions that use them. Needs feature level 2."
 }
 
 #[cfg(test)]
@@ -201,6 +207,7 @@ single member are in its [config file](config-file.md).
             Unit::Count => ("integer".into(), value.into()),
             Unit::PartsPerMillion => ("parts per million".into(), value.into()),
             Unit::Flag => ("boolean".into(), value.into()),
+            Unit::Addresses => ("addresses".into(), value.into()),
             Unit::Choice(words) => (format!("`{}`", words.join("`, `")), value.into()),
         };
         let typed = apply_policy_changes(&Policy::default(), &[(key.name.into(), default.clone())]);

@@ -73,6 +73,10 @@ fn headline(status: &Status, paint: Paint, width: u16) -> Vec<String> {
         (None, _) => "no primary".into(),
     });
     facts.push(waits_for(status));
+    facts.extend(status.virtual_ips.iter().map(|ip| match &ip.holder {
+        Some(holder) => format!("virtual IP {} on {holder}", clean(&ip.address)),
+        None => format!("virtual IP {} NOT HELD", clean(&ip.address)),
+    }));
     facts.push(match &status.raft.leader {
         Some(leader) => format!(
             "Raft leader {leader}, term {}, {} voters{}",

@@ -9,9 +9,11 @@ mod health;
 mod member;
 mod replica_set;
 mod repositories;
+mod virtual_ips;
 mod warnings;
 
 pub use member::{DatabaseStatus, MemberRole, MemberStatus, PathState, PathStatus};
+pub use virtual_ips::VirtualIpStatus;
 pub use warnings::Warning;
 
 use crate::{
@@ -88,6 +90,9 @@ pub struct Status {
     pub agent: AgentView,
     /// The warnings, most urgent first.
     pub oddities: Vec<Warning>,
+    /// The virtual IPs. The key is absent if none is configured.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub virtual_ips: Vec<VirtualIpStatus>,
 }
 
 fn phase_schema() -> ObjectBuilder {
@@ -204,6 +209,7 @@ pub fn status(snapshot: &Snapshot) -> Status {
         last_stall_ms: record.history.last().map(|entry| entry.stall_ms),
         agent: snapshot.agent.clone(),
         oddities: Vec::new(),
+        virtual_ips: virtual_ips::virtual_ips(snapshot),
     };
     status.oddities = warnings::warnings(snapshot, &status);
     status

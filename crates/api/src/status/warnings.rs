@@ -56,6 +56,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status) -> Vec<Warning> {
         false => sync_set(status, &mut found),
     }
     health::cluster(snapshot, &mut found);
+    super::virtual_ips::warnings(snapshot, &mut found);
     for member in &status.members {
         scheduled_restart(snapshot, member, &mut found);
         members(snapshot, status, member, &mut found);

@@ -10,3 +10,4 @@ mod patroni;
 mod routing;
 mod status;
 mod stops;
+mod virtual_ip;

@@ -132,6 +132,7 @@ impl ClusterState {
                 }
                 policy.validate()?;
                 self.policy = (**policy).clone();
+                self.virtual_ips.retain(|address, _| policy.virtual_ips.get(*address).is_some());
                 event("config", "policy changed".into())
             }
             Change::SetParameters { parameters } => {
@@ -415,6 +416,7 @@ impl ClusterState {
                 event(rule, text)
             }
             Change::Note { rule, text } => event(rule, text.clone()),
+            Change::PlaceVirtualIp(place) => event("virtual-ip", self.place_virtual_ip(place)?),
         }
     }
 
