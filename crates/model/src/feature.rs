@@ -7,7 +7,7 @@
 //! | level | adds |
 //! |---|---|
 //! | 1 | the first release |
-//! | 2 | maintenance mode, lease holds, the policy keys `agent_restart_ms`, `route_tls` and `archive_flush_interval_ms`, S3 credential providers, sealed WAL parts |
+//! | 2 | maintenance mode, lease holds, the policy keys `agent_restart_ms`, `route_tls` and `archive_flush_interval_ms`, S3 credential providers, sealed WAL parts, virtual IPs |
 
 use crate::{
     ClusterState, Policy,
