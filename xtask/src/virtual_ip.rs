@@ -17,7 +17,7 @@ const REST: Duration = Duration::from_secs(4);
 #[derive(clap::Args)]
 pub struct Arguments {
     /// Number of runs per product
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     runs: u32,
     /// Use this sempre binary instead of building one
     #[arg(long)]

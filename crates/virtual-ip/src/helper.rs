@@ -88,7 +88,7 @@ impl Addresses {
     fn handle(&mut self, request: Request) -> Result<(), Refusal> {
         match request {
             Request::Ping => Ok(()),
-            Request::Probe(net) => neighbours::probe(&locate(net)?, net.addr()),
+            Request::Probe(net) => neighbours::probe(&locate(net)?, net.addr()).map(drop),
             Request::Hold { net, until_ms } => self.hold(net, until_ms).inspect_err(|_| {
                 let _ = self.remove(net.addr());
             }),
@@ -108,10 +108,13 @@ impl Addresses {
             return Ok(());
         }
         self.remove(net.addr())?;
-        neighbours::probe(&interface, net.addr())?;
+        let _closed_last = neighbours::probe(&interface, net.addr())?;
         let announce_pause = ANNOUNCE_FIRST_MS;
         let mut held = Held { net, interface, until, refreshed: 0, announce_at: 0, announce_pause };
         held.refresh()?;
+        if !held.tick() {
+            return Err(Refusal::Late);
+        }
         self.0.insert(net.addr(), held);
         Ok(())
     }

@@ -94,8 +94,9 @@ pub fn announce(interface: &Interface, address: IpAddr) -> io::Result<()> {
     send(&open(interface, address)?, interface, address, false)
 }
 
-/// Fails if another host answers for `address`.
-pub fn probe(interface: &Interface, address: IpAddr) -> Result<(), Refusal> {
+/// Fails if another host answers for `address`. Returns the socket, because closing a packet socket
+/// blocks for tens of milliseconds, which the caller may want to postpone.
+pub fn probe(interface: &Interface, address: IpAddr) -> Result<Socket, Refusal> {
     let mut socket = open(interface, address)?;
     socket.set_read_timeout(Some(PROBE_WAIT / 4))?;
     let mut packet = [0; 128];
@@ -112,5 +113,5 @@ pub fn probe(interface: &Interface, address: IpAddr) -> Result<(), Refusal> {
             }
         }
     }
-    Ok(())
+    Ok(socket)
 }

@@ -76,13 +76,16 @@ impl Holder {
             let can_hold = matches!(fitness, Fitness::Ready | Fitness::Isolated);
             let epoch = placement.filter(|_| can_hold).map(|placement| placement.epoch);
             if self.claim.as_ref().map(|claim| claim.epoch) != epoch {
-                self.give_up().await;
+                let old = self.claim.take();
+                // The removal waits for a helper that may be frozen.
+                self.report(fitness.clone());
+                self.give_up(old).await;
                 let token = rand::random();
                 let new = |epoch| Claim { epoch, token, until: 0, is_added: false, conflict: None };
                 self.claim = epoch.map(new);
             }
-            self.renew(net).await;
-            self.report(fitness);
+            let failed = self.renew(net).await.err().map(Fitness::Failed);
+            self.report(failed.unwrap_or(fitness));
             match &self.claim {
                 Some(claim) if claim.conflict.is_some() => sleep(CONFLICT_PAUSE).await,
                 Some(claim) if !claim.is_added => sleep(TICK).await,
@@ -93,7 +96,8 @@ impl Holder {
                 }
             }
         }
-        self.give_up().await;
+        let last = self.claim.take();
+        self.give_up(last).await;
     }
 
     /// Checks the member, and opens its routing ports on the address ahead of any move.
@@ -135,28 +139,31 @@ impl Holder {
         youngest.is_some_and(|age| age >= snapshot.record.policy.detect_ms)
     }
 
-    async fn renew(&mut self, net: IpNet) {
-        let Some(claim) = &mut self.claim else { return };
+    /// Renews the lease and passes it to the helper. Fails if the helper does not answer.
+    async fn renew(&mut self, net: IpNet) -> Result<(), String> {
+        let Some(claim) = &mut self.claim else { return Ok(()) };
         let renewed =
             self.shared.leases.request(self.address, (claim.epoch, claim.token), claim.until);
         let Some(until_ms) = renewed.await else {
             claim.is_added &= clock::now_ms() < claim.until;
-            return;
+            return Ok(());
         };
         let held = self.shared.helper.call(Request::Hold { net, until_ms }).await;
         (claim.until, claim.is_added, claim.conflict) = (until_ms, held.is_ok(), None);
         match held {
             Err(Refusal::InUse(why)) => claim.conflict = Some(why),
             Err(Refusal::Failed(why)) => self.failure = Some((why, clock::now_ms())),
+            Err(Refusal::Unavailable(why)) => return Err(why),
             // The next check of the fitness finds any other cause.
             _ => {}
         }
+        Ok(())
     }
 
     /// Removes the address. Without the helper's confirmation, the next holder waits for the end of
     /// the lease.
-    async fn give_up(&mut self) {
-        let Some(claim) = self.claim.take() else { return };
+    async fn give_up(&self, claim: Option<Claim>) {
+        let Some(claim) = claim else { return };
         if self.shared.helper.call(Request::Remove(self.address)).await.is_ok() {
             self.shared.leases.send_release(claim.token);
             // A renewal in flight may arrive after the first release.

@@ -21,7 +21,7 @@ pub const GRANT: &str = "virtual-ip/grant";
 /// The peer call that releases a lease.
 pub const RELEASE: &str = "virtual-ip/release";
 /// The timeout of both calls. After it, the rest of the term is shorter than a kernel lifetime.
-const CALL_TIMEOUT: Duration = Duration::from_millis(500);
+const CALL_TIMEOUT: Duration = Duration::from_millis(TERM_MS - 1_000);
 
 /// This member's part in the leases, as a holder and as a voter.
 pub struct Leases {

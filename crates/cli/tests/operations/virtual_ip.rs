@@ -185,6 +185,15 @@ fn virtual_ip_keeps_sessions_in_a_switchover_and_refuses_bad_input() {
             ensure!(lab.cluster.base().app.run(writes).await?.as_deref() == Some("f"));
         }
 
+        // The router's certificate names the address.
+        let (base, login) = (lab.cluster.base(), lab.cluster.endpoint());
+        let mut psql = base.topology.command(APP, None, "psql");
+        psql.env("PGPASSWORD", &login.password)
+            .env("PGSSLROOTCERT", base.root.join("h1/tls/ca.pem"));
+        let (user, database) = (&login.user, login.engine.database());
+        let uri = format!("postgresql://{user}@{ADDRESS}:{PORT}/{database}?sslmode=verify-full");
+        shell::run(psql.args(["-Xc", "select 1", &uri]))?;
+
         // An address that is deleted by hand returns.
         lab.ip(&holder, "addr del 10.77.1.200/24 dev net-a")?;
         lab.session(ADDRESS).await?;
@@ -201,6 +210,8 @@ fn virtual_ip_keeps_sessions_in_a_switchover_and_refuses_bad_input() {
         lab.restart_unprivileged("h2", &ambient).await?;
         lab.settled(2).await?;
         lab.check_capabilities("h2")?;
+        // The address also moves in a paused cluster.
+        lab.cluster.sempre("h1", &["pause"])?;
         signal("-KILL", &[lab.helper("h1")?.pid])?;
         lab.served_by(|host| host == "h2").await?;
 
@@ -223,9 +234,9 @@ fn virtual_ip_moves_under_faults_and_never_has_two_holders() {
             "frozen agent",
             "frozen helper",
             "frozen agent and helper",
+            "stopped agent",
             "killed agent",
             "killed helper",
-            "stopped agent",
             "host loss",
         ] {
             let holder = lab.settled(3).await?;

@@ -9,7 +9,7 @@ use sempre_model::{ClusterState, MemberId, NodeId, virtual_ip::LeaseRequest};
 use std::{collections::BTreeSet, net::IpAddr};
 
 /// How long a member keeps an address after a request, ms.
-pub const TERM_MS: u64 = 1_500;
+pub const TERM_MS: u64 = 1_400;
 /// How late the kernel may remove an expired address, ms. Linux checks lifetimes at most once a
 /// second, on a coarse timer.
 pub const KERNEL_DELAY_MS: u64 = 1_100;

@@ -139,12 +139,12 @@ fn next_holder_waits_for_expiry_or_release_and_for_stable_voters() {
         let request = LeaseRequest { address: ADDRESS, epoch: 1, token: 7, voters: voters.clone() };
         grants.grant(&name(member), &request, &placed(Some(member), 1), now)
     };
-    assert!(!ask(&mut grants, "a", 2_600) && ask(&mut grants, "a", 3_000));
-    assert!(!ask(&mut grants, "b", 5_600) && ask(&mut grants, "b", 5_700));
+    assert!(!ask(&mut grants, "a", 2_500) && ask(&mut grants, "a", 3_000));
+    assert!(!ask(&mut grants, "b", 5_500) && ask(&mut grants, "b", 5_700));
     grants.release(&name("b"), 7);
     assert!(ask(&mut grants, "c", 5_701));
     grants.set_voters(&BTreeSet::from([1, 2]), 6_000);
     assert!(!ask(&mut grants, "c", 6_000));
     let may_ask = |has_lease, now| grants.electorate(has_lease, &placed(None, 0), now).is_some();
-    assert!(may_ask(true, 6_000) && !may_ask(false, 8_600) && may_ask(false, 8_700));
+    assert!(may_ask(true, 6_000) && !may_ask(false, 8_500) && may_ask(false, 8_700));
 }
