@@ -321,6 +321,10 @@ impl ControlLoop {
                 self.state.backups = *view;
             }
             Event::Busy(busy) => self.state.busy = busy,
+            Event::VirtualIps(reports) => {
+                self.state.virtual_ips = reports;
+                self.state_changed = true;
+            }
             Event::Rewrite => {
                 self.state.member_parameters = self.host.member_parameters().into_keys().collect();
                 self.settings_change += 1;

@@ -6,6 +6,7 @@ mod maintenance;
 mod peer_calls;
 mod reload;
 mod rotation;
+mod virtual_ips;
 mod visibility;
 mod webhooks;
 
@@ -55,7 +56,7 @@ pub struct Service {
     pub snapshot: watch::Receiver<Arc<AgentSnapshot>>,
     pub identity: Arc<Identity>,
     pub events: mpsc::Sender<Event>,
-    pub routers: Mutex<Vec<Router>>,
+    pub routers: Arc<Mutex<Vec<Router>>>,
     pub standalone_routers: StandaloneRouters,
     pub driver: &'static dyn Driver,
     pub host: Arc<Host>,
@@ -65,6 +66,7 @@ pub struct Service {
     /// Commit status lookups for routers.
     pub commits: CommitStatus,
     pub config_file: ConfigFile,
+    pub virtual_ips: Arc<crate::virtual_ip::VirtualIps>,
 }
 
 impl Service {

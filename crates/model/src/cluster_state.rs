@@ -329,6 +329,9 @@ pub struct ClusterState {
     /// The rotation of secrets.
     #[serde(default, skip_serializing_if = "crate::rotation::Rotations::is_empty")]
     pub rotations: crate::rotation::Rotations,
+    /// The placement of each virtual IP.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub virtual_ips: BTreeMap<std::net::IpAddr, crate::virtual_ip::Placement>,
 }
 
 impl ClusterState {

@@ -229,4 +229,6 @@ pub enum Change {
     },
     /// Changes the rotation of secrets.
     Rotation(Box<crate::rotation::RotationChange>),
+    /// Names the member that may hold a virtual IP.
+    PlaceVirtualIp(crate::virtual_ip::Place),
 }

@@ -7,7 +7,7 @@
 //! | level | adds |
 //! |---|---|
 //! | 1 | the first release |
-//! | 2 | maintenance mode, lease holds, the policy keys `agent_restart_ms`, `route_tls` and `archive_flush_interval_ms`, S3 credential providers, sealed WAL parts |
+//! | 2 | maintenance mode, lease holds, the policy keys `agent_restart_ms`, `route_tls` and `archive_flush_interval_ms`, S3 credential providers, sealed WAL parts, virtual IPs |
 
 use crate::{
     ClusterState, Policy,
@@ -36,6 +36,8 @@ impl FeatureLevel {
     pub const S3_EXTENSIONS: Self = Self(2);
     /// The level that adds delayed standbys, and PostgreSQL's log destinations as parameters.
     pub const MEMBER_SETTINGS: Self = Self(2);
+    /// The level that adds virtual IPs.
+    pub const VIRTUAL_IPS: Self = Self(2);
     /// The highest level that this binary supports.
     pub const SUPPORTED: Self = Self(2);
 
@@ -72,6 +74,8 @@ impl Policy {
         let has_defaults = Self::is_default_agent_restart(&self.agent_restart_ms)
             && Self::is_default_flush_interval(&self.archive_flush_interval_ms)
             && self.physical_slots.is_empty()
+            && self.virtual_ips.is_empty()
+            && !self.virtual_ip_follows_primary
             && !self.route_tls;
         match has_defaults {
             true => FeatureLevel::FIRST,
@@ -94,6 +98,7 @@ impl Change {
             Change::PutMember { member, .. } if member.tags.is_delayed() => {
                 FeatureLevel::MEMBER_SETTINGS
             }
+            Change::PlaceVirtualIp(_) => FeatureLevel::VIRTUAL_IPS,
             Change::Backup(change) => match &**change {
                 BackupChange::PutRepository {
                     repository: Repository { store: StoreAt::S3(bucket), .. },

@@ -35,6 +35,7 @@ pub mod repository_maintenance;
 pub mod restart;
 pub mod webhook;
 pub mod rotation;
+pub mod virtual_ip;
 
 pub use cluster_state::{ClusterState, Phase, SyncSet};
 pub use command::{Command, Rejected};

@@ -18,3 +18,4 @@ mod rolling;
 mod routing;
 mod status;
 mod stops;
+mod virtual_ip;

@@ -136,6 +136,7 @@ impl ClusterState {
                 }
                 policy.validate()?;
                 self.policy = (**policy).clone();
+                self.virtual_ips.retain(|address, _| policy.virtual_ips.get(*address).is_some());
                 event("config", "policy changed".into())
             }
             Change::SetParameters { parameters } => {
@@ -425,6 +426,7 @@ impl ClusterState {
             Change::Rotation(change) => {
                 Ok(self.change_rotation(at, change)?.map(|text| ("rotate".into(), text)))
             }
+            Change::PlaceVirtualIp(place) => event("virtual-ip", self.place_virtual_ip(place)?),
         }
     }
 
