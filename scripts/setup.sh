@@ -159,6 +159,10 @@ if [ "$for_test" = true ]; then
         say "MariaDB's newest client could not be fetched; its test is skipped"
     [ -n "${SEMPRE_MONGODB_BIN:-}" ] || timeout 300 "$(dirname "$0")/mongodb.sh" >/dev/null ||
         say "MongoDB could not be fetched; its tests are skipped"
+    for major in 17 18; do
+        timeout 300 "$(dirname "$0")/postgresql.sh" "$major" >/dev/null ||
+            say "PostgreSQL $major could not be fetched; the tests of major upgrades are skipped"
+    done
     # Clients of other languages, for the tests of what they see.
     "$(dirname "$0")/drivers.sh" >/dev/null || say "client drivers could not be installed; their test will fail"
     "$(dirname "$0")/linters.sh" >/dev/null || say "the script linters could not be installed; their checks are skipped"

@@ -73,6 +73,7 @@ impl World {
             resting: machine.data.resting,
             timers: Default::default(),
             restored: machine.data.restored,
+            conversion: None,
         }
     }
 
@@ -263,6 +264,7 @@ impl World {
             archives: self.archive_views(m),
             fenced_archives: self.archive_fences(m),
             restored: self.members[m].data.restored,
+            conversion: None,
             ..Observation::empty(self.names[m].clone(), machine.node)
         }
     }

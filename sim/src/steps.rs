@@ -175,6 +175,7 @@ impl World {
                 }
                 self.recover(m, *timeline, *lsn)
             }
+            Step::Upgrade(_) => unreachable!("no major upgrade is simulated"),
             Step::RestoreInPlace(order) => self.restore_in_place(m, stage, order),
             Step::Clone { from, .. } | Step::Fill { from, .. } => {
                 let from = self.index_of(from);

@@ -101,6 +101,9 @@ impl Machine {
             ["io_uring"] => self.io_uring,
             ["MySQL"] => self.mysqld.is_some(),
             ["MongoDB"] => self.mongodb_bin.is_some(),
+            ["newer", "PostgreSQL", "versions"] => [17, 18].iter().all(|major| {
+                Path::new(&format!("/var/tmp/sempre-postgresql-{major}/bin/pg_upgrade")).exists()
+            }),
             ["SeaweedFS"] => self.weed.is_some(),
             ["mysql_native_password"] => self.mysql_native_password,
             ["a", "MariaDB", "11.4", "client"] => self.new_mariadb_client.is_some(),

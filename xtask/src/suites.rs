@@ -35,7 +35,8 @@ const ENGINE_FAULTS: &str =
 const MONGODB_FAULTS: &str = "switchover db-killed cut-off hung";
 
 /// The scripts that shellcheck checks.
-const SHELL_SCRIPTS: [&str; 2] = ["scripts/mongodb.sh", "scripts/linters.sh"];
+const SHELL_SCRIPTS: [&str; 3] =
+    ["scripts/mongodb.sh", "scripts/postgresql.sh", "scripts/linters.sh"];
 /// The Python programs that ruff and mypy check.
 const PYTHON_PROGRAMS: [&str; 1] = ["lab/src/mongodb/client.py"];
 /// The Python tests, which only ruff checks.

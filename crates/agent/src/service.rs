@@ -5,6 +5,7 @@ mod configuration;
 mod maintenance;
 mod peer_calls;
 mod reload;
+mod upgrade;
 mod visibility;
 
 use configuration::CHECK;
@@ -368,6 +369,13 @@ impl Backend for Service {
         let (consensus, snapshot) = (self.consensus.clone(), self.snapshot.clone());
         let access = self.repositories.clone();
         BackupRequestHandler { engine, consensus, snapshot, access }.answer(request).await
+    }
+
+    async fn upgrade(
+        &self,
+        request: sempre_api::upgrade::UpgradeRequest,
+    ) -> Result<sempre_api::upgrade::UpgradeState, ActionError> {
+        self.upgrade_step(request).await
     }
 
     async fn route(

@@ -471,6 +471,7 @@ impl State {
             },
             backing_up: self.backups.backing_up.clone(),
             restored: self.applied.restored,
+            conversion: self.applied.conversion.clone(),
             busy: self.busy.clone(),
             notes: self.all_notes(),
             warnings: self.warnings(now),
@@ -573,6 +574,7 @@ impl State {
             settings_differ: self.settings_differ,
             resting: self.applied.resting,
             restored: self.applied.restored,
+            conversion: self.applied.conversion.clone(),
             timers: self.timers,
         }
     }
@@ -582,6 +584,8 @@ impl State {
 type PhaseKey = (Generation, &'static str, Option<MemberId>, Option<u64>);
 
 fn key(record: &ClusterState) -> PhaseKey {
-    let hold = record.hold.map(|hold| hold.version);
+    // The end of a major upgrade starts the waits of a change of primary again.
+    let upgrade = record.upgrades.running().map(|upgrade| upgrade.version);
+    let hold = record.hold.map(|hold| hold.version).or(upgrade);
     (record.generation, record.phase.name(), record.primary.clone(), hold)
 }

@@ -36,6 +36,14 @@ pub trait Backend: Send + Sync + 'static {
     /// Executes a backup request.
     async fn backups(&self, request: BackupRequest) -> Result<serde_json::Value, ActionError>;
 
+    /// Executes a step of a major upgrade.
+    async fn upgrade(
+        &self,
+        _request: crate::upgrade::UpgradeRequest,
+    ) -> Result<crate::upgrade::UpgradeState, ActionError> {
+        Err(crate::codes::ENGINE_CANNOT.error("nothing was upgraded", "there is no database"))
+    }
+
     /// Returns the routing table when its version exceeds `after`, or the current table after
     /// `wait`. `warming` means that the caller is still opening connections to a switchover target.
     /// `router` is the caller's ID, or 0 if it is not a router and applies no table.

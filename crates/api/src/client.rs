@@ -213,6 +213,16 @@ impl Client {
         read(&self.send(Method::POST, "/v1/backups", &body, within).await?)
     }
 
+    /// Executes a step of a major upgrade.
+    pub async fn upgrade(
+        &self,
+        request: &crate::upgrade::UpgradeRequest,
+        within: Duration,
+    ) -> Result<crate::upgrade::UpgradeState, ClientError> {
+        let body = serde_json::to_value(request).unwrap_or_default();
+        read(&self.send(Method::POST, "/v1/upgrade", &body, within).await?)
+    }
+
     async fn send(
         &self,
         method: Method,

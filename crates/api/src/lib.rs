@@ -27,6 +27,7 @@ mod responses;
 pub mod snapshot;
 pub mod status;
 pub mod units;
+pub mod upgrade;
 
 pub use action::{Action, Done};
 pub use backend::Backend;

@@ -65,8 +65,11 @@ pub async fn back_up(task: &BaseBackup<'_>, progress: Arc<Progress>) -> Result<B
     repository.expect_cluster(instance.me.as_str(), instance.control_data()?.system_identifier)?;
     repository.expect_owner().await?;
     repository.fill_reserve().await?;
+    let newest = repository.backups().await?.pop();
+    let is_upgraded = newest.is_some_and(|b| b.version_num / 10_000 != instance.installation.major);
+    let is_incremental = !task.full && !is_upgraded;
     let writer =
-        Writer::announce_of(repository, began_unix_ms, !task.full, Some(task.owner)).await?;
+        Writer::announce_of(repository, began_unix_ms, is_incremental, Some(task.owner)).await?;
     let id = writer.id().to_owned();
     let made = copy(task, writer, began_unix_ms, progress).await;
     if matches!(&made, Err(Error::Repository(error)) if error.is_out_of_space()) {
@@ -145,6 +148,7 @@ async fn copy(
         return Err(Error::Gap { from, to });
     }
     let gap = coverage.newest_gap(&repository.backups().await?, &history);
+    let gap = gap.filter(|(from, _)| !coverage.upgrades.contains(from));
     let wrong = rules.bad_pages.not_restored_by_wal(begun.start, ended.stop);
     let stats = Stats { wrong_pages: wrong.pages, ..writing.stats() };
     let mut alarms = alarms(repository, &stats).await?;

@@ -21,6 +21,8 @@ pub struct Coverage {
     pub(crate) histories: BTreeMap<Timeline, History>,
     /// The time of the last commit before each gap, ms since 1970, where that was read.
     pub(crate) last_commits: BTreeMap<Lsn, u64>,
+    /// The positions at which a major upgrade ended a timeline. A gap there is no damage.
+    pub(crate) upgrades: BTreeSet<Lsn>,
 }
 
 impl Coverage {
@@ -50,13 +52,15 @@ impl Coverage {
             ends.extend(end.flatten().map(|end| (*name, end)));
         }
         let mut histories = BTreeMap::from([(Timeline(1), History::first())]);
+        let mut upgrades = BTreeSet::new();
         for timeline in &list.histories {
             let text = repository.fetch_history(*timeline).await;
             if let Some(text) = unless_damaged(text)?.flatten() {
+                upgrades.extend(sempre_postgres::upgrade::upgrade_positions(&text));
                 histories.insert(*timeline, History::parse(*timeline, &text)?);
             }
         }
-        Ok(Self { segment_bytes, list, ends, histories, last_commits: BTreeMap::new() })
+        Ok(Self { segment_bytes, list, ends, histories, last_commits: BTreeMap::new(), upgrades })
     }
 
     /// The last archived position of this timeline, regardless of gaps.
@@ -184,7 +188,8 @@ impl LogCoverage for Coverage {
         let mut gaps: BTreeMap<_, Vec<String>> = BTreeMap::new();
         for backup in backups {
             let history = self.newest_from(backup.timeline, backup.stop);
-            if let Some(gap) = self.gap_after(backup, &history) {
+            let gap = self.gap_after(backup, &history);
+            if let Some(gap) = gap.filter(|(from, _)| !self.upgrades.contains(from)) {
                 gaps.entry(gap).or_default().push(backup.id.clone());
             }
         }

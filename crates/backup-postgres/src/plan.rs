@@ -58,7 +58,15 @@ impl RecoveryPlan {
             let at = locate(repository, installation, target, &coverage, &backups, &goal, &history);
             goal = TargetPoint::Lsn(at.await?);
         }
-        Self::plan(moment, goal, repository, (&backups, &coverage, history)).await
+        let plan = Self::plan(moment, goal, repository, (&backups, &coverage, history)).await?;
+        let (needed, found) = (plan.backup.version_num / 10_000, installation.major);
+        if needed != found {
+            return Err(Error::Unreachable(format!(
+                "the target needs backup {} of PostgreSQL {needed}, but the binaries are of PostgreSQL {found}: use `sempre restore --target DIR --backup {0}`",
+                plan.backup.id
+            )));
+        }
+        Ok(plan)
     }
 
     async fn plan(

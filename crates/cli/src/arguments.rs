@@ -198,6 +198,11 @@ pub enum Task {
         #[arg(long, short)]
         yes: bool,
     },
+    /// Upgrade PostgreSQL to a new major version
+    ///
+    /// Checks every member first, and holds routed clients while pg_upgrade runs. Any failure or
+    /// interruption before all members are converted returns to the old version.
+    Upgrade(crate::upgrade::UpgradeArgs),
     /// Manage backup repositories and backups
     Backup {
         /// The subcommand.

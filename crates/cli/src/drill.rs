@@ -39,7 +39,9 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
     let tried = connect::block_on_threads(async {
         let repository = place.open().await.map_err(restore::failed)?;
         let bin_dir = bin_dir.or_else(|| config.postgres.bin_dir.clone());
-        let installation = restore::installation(&repository, bin_dir.as_deref()).await?;
+        let installation =
+            restore::installation(&repository, bin_dir.as_deref(), &TargetPoint::Latest.into())
+                .await?;
         let options = RestoreOptions { threads: restore::threads(), ..RestoreOptions::default() };
         let restore = Restore {
             repository: &repository,

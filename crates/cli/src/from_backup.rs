@@ -55,7 +55,7 @@ pub fn init(
     let name = connect::block_on_threads(async {
         let repository = place.open().await.map_err(restore::failed)?;
         let installation =
-            restore::installation(&repository, config.postgres.bin_dir.as_deref()).await?;
+            restore::installation(&repository, config.postgres.bin_dir.as_deref(), &moment).await?;
         let restore = Restore {
             repository: &repository,
             installation: &installation,

@@ -32,6 +32,7 @@ mod route;
 mod route_options;
 mod show;
 mod terminal;
+mod upgrade;
 mod worker;
 
 use clap::Parser;
@@ -115,6 +116,7 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
                 Task::Events { follow } => show::events(&global, follow).await,
                 Task::Backup { task } => backup::run(&global, task).await,
                 Task::Config { task } => config::run(&global, task).await,
+                Task::Upgrade(how) => upgrade::run(&global, how).await,
                 task => act::run(&global, task).await,
             }
         }),

@@ -75,7 +75,7 @@ pub fn run(global: &GlobalOptions, how: &RestoreArgs) -> Result<(), Fail> {
     }
     connect::block_on_threads(async {
         let repository = place.open().await.map_err(failed)?;
-        let installation = installation(&repository, how.bin_dir.as_deref()).await?;
+        let installation = installation(&repository, how.bin_dir.as_deref(), &moment).await?;
         let threads = threads();
         let restore = Restore {
             repository: &repository,
@@ -273,13 +273,20 @@ pub fn tablespaces(pairs: &[String]) -> Result<BTreeMap<String, PathBuf>, Fail> 
     pairs.iter().map(pair).collect()
 }
 
-/// The PostgreSQL binaries for the major version of the newest backup.
+/// The PostgreSQL binaries for the major version of the backup that leads to the recovery target.
 pub async fn installation(
     repository: &Repository,
     bin_dir: Option<&Path>,
+    moment: &RecoveryTarget,
 ) -> Result<Installation, Fail> {
-    let newest = repository.backups().await.map_err(failed)?.pop();
-    let major = newest.map(|backup| backup.version_num / 10_000);
+    let backups = repository.backups().await.map_err(failed)?;
+    let fitting = backups.iter().rfind(|backup| match (moment.backup.as_deref(), &moment.goal) {
+        (Some(name), _) if name != "latest" => backup.id == name,
+        (_, TargetPoint::Time(at)) => backup.ended_unix_ms <= *at,
+        (_, TargetPoint::Lsn(at)) => backup.stop <= *at,
+        _ => moment.timeline.is_none_or(|timeline| backup.timeline <= timeline),
+    });
+    let major = fitting.or(backups.last()).map(|backup| backup.version_num / 10_000);
     Installation::find(bin_dir, major).map_err(failed)
 }
 

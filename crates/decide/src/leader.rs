@@ -6,7 +6,7 @@
 mod sync_set;
 
 use crate::{
-    LeaderView, archive, detect, group, hold, in_place,
+    LeaderView, archive, detect, group, hold, in_place, major_upgrade,
     promote::{self, Choice, Grounds},
     replica_set, restart, upgrade,
 };
@@ -70,8 +70,11 @@ pub const RULES: [(&str, Rule); 11] = [
 ];
 
 /// Rules of every topology. They apply when no rule of the topology's table fires.
-const COMMON_RULES: [(&str, Rule); 2] =
-    [("end-expired-hold", hold::end_expired), ("raise-feature-level", upgrade::raise_level)];
+const COMMON_RULES: [(&str, Rule); 3] = [
+    ("end-expired-hold", hold::end_expired),
+    ("raise-feature-level", upgrade::raise_level),
+    ("abort-upgrade", major_upgrade::abort),
+];
 
 /// Decides what to propose now.
 pub fn decide(view: &LeaderView) -> Decision {
@@ -234,7 +237,8 @@ fn flushed(database: &Database, sync: &SyncSet, lsn: Lsn) -> usize {
 fn shrink_while_promoting(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
     let (primary, database, sync) = promoted(view)?;
     // A standby that has diverged never streams, even if it is running.
-    let late = view.now.saturating_sub(view.since) >= FIRST_STREAM_MS;
+    let limit = major_upgrade::first_stream_ms(view).unwrap_or(FIRST_STREAM_MS);
+    let late = view.now.saturating_sub(view.since) >= limit;
     let attached = |m: &&MemberId| !late || database.downstreams.contains_key(*m);
     let members = sync.members.iter().filter(|m| may_be_alive(view, m)).filter(attached);
     let alive: BTreeSet<_> = members.cloned().collect();
@@ -290,7 +294,10 @@ fn complete_hand_over(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> 
         target: Some(to.clone()),
         allow_data_loss: false,
         served_until_unix_ms: served_until_hand_over(view),
-        evidence: vec![format!("{primary} shut down for a switchover to {to}")],
+        evidence: vec![match primary == to {
+            true => format!("{primary} shut down for a major upgrade"),
+            false => format!("{primary} shut down for a switchover to {to}"),
+        }],
     })
 }
 
@@ -359,7 +366,7 @@ fn note_loss_in_pause(
 pub(crate) fn abort_hand_over(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
     let Phase::HandingOver { to, .. } = &view.record.phase else { return None };
     let waited = view.now.saturating_sub(view.since);
-    let why = if !alive(view, to) {
+    let why = if !alive(view, to) && view.record.primary.as_ref() != Some(to) {
         format!("switchover aborted: {to} is not available")
     } else if waited > HAND_OVER_MS + view.record.policy.drain_timeout_ms {
         format!("switchover aborted: the primary did not stop within {waited} ms")

@@ -30,6 +30,7 @@ pub mod hold;
 mod in_place;
 pub mod leader;
 pub mod lease;
+pub mod major_upgrade;
 pub mod member;
 pub mod promote;
 pub mod replica_set;

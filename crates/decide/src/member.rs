@@ -8,7 +8,9 @@
 mod standby;
 mod takeover;
 
-use crate::{LeaderView, Millis, detect, group, in_place, leader, replica_set, sync::enforced};
+use crate::{
+    LeaderView, Millis, detect, group, in_place, leader, major_upgrade, replica_set, sync::enforced,
+};
 use sempre_model::{
     ClusterState, Generation, Lsn, MemberId, MemberKind, SyncSet, Timeline, Topology,
     backup::{InPlace, Restored},
@@ -87,6 +89,8 @@ pub struct Local<'a> {
     pub restored: Option<Restored>,
     /// The times that the rules of a replica set need.
     pub timers: replica_set::member::Timers,
+    /// The member's part in a major upgrade.
+    pub conversion: Option<sempre_model::major_upgrade::Conversion>,
 }
 
 /// One action on the local database.
@@ -187,6 +191,8 @@ pub enum Step {
     Group(group::member::Step),
     /// A step of the replica set topology.
     ReplicaSet(replica_set::member::Step),
+    /// A step of a major upgrade.
+    Upgrade(major_upgrade::UpgradeStep),
 }
 
 /// The next step, with the rule that produced it.
@@ -220,6 +226,10 @@ pub const RULES: [(&str, Rule); 11] = [
 pub const RULES_RESTORING: [(&str, Rule); 2] =
     [("fence-old-primary", fence_old_primary), ("restore-in-place", in_place::restore)];
 
+/// The rule table while this member converts its data in a major upgrade.
+const RULES_UPGRADING: [(&str, Rule); 2] =
+    [("fence-old-primary", fence_old_primary), ("upgrade", major_upgrade::convert)];
+
 /// Decides the next step, if there is one.
 pub fn next(local: &Local) -> Option<Next> {
     let record = local.view.record;
@@ -233,6 +243,7 @@ pub fn next(local: &Local) -> Option<Next> {
         return None;
     }
     let table = if in_place::mine(local).is_some() { &RULES_RESTORING[..] } else { &RULES[..] };
+    let table = if major_upgrade::is_converting(local) { &RULES_UPGRADING[..] } else { table };
     table.iter().find_map(|(rule, fires)| fires(local).map(|step| Next { rule, step }))
 }
 

@@ -9,7 +9,7 @@
 //! * Rule 2: the old primary confirms that its database is fenced, or a majority has promised the
 //!   new generation and has no older lease outstanding, or `fast_promotion` is on.
 
-use crate::{LeaderView, in_place, sync::fences_needed};
+use crate::{LeaderView, in_place, major_upgrade, sync::fences_needed};
 use sempre_model::{
     Lsn, Member, MemberId, SyncSet, Timeline,
     cluster_state::{Cause, ClusterState, Fenced, Phase},
@@ -77,6 +77,7 @@ pub fn fenced(view: &LeaderView) -> Vec<Fenced> {
         .data_members()
         .filter_map(reported)
         .filter(|f| f.generation == generation)
+        .filter(|f| f.timeline >= view.record.upgrades.first_timeline())
         .collect();
     let priority = |f: &Fenced| view.record.member(&f.member).map_or(0, |m| m.tags.priority);
     let rank = |f: &Fenced| {
@@ -114,7 +115,10 @@ pub(crate) fn is_prefix_of_promoted(
     match fenced.iter().find(|f| f.member == *promoted) {
         Some(theirs) => theirs.contains(standby.timeline, standby.lsn),
         // The promoted member served last, so it has the whole log of that timeline.
-        None => record.history.last().is_some_and(|served| served.timeline == standby.timeline),
+        // After a major upgrade, it has also written the first timeline of the new version.
+        None => record.history.last().is_some_and(|served| {
+            served.timeline.max(record.upgrades.first_timeline()) == standby.timeline
+        }),
     }
 }
 
@@ -147,6 +151,11 @@ pub fn choose(view: &LeaderView) -> Choice {
             Ok(to) => promote(view, fenced, to, Grounds::Restored),
             Err(why) => Choice::Wait(vec![why]),
         };
+    }
+    match major_upgrade::resume(view, &fenced) {
+        Some(Ok(to)) => return promote(view, fenced, to, Grounds::LastServing),
+        Some(Err(why)) => return Choice::Wait(vec![why]),
+        None => {}
     }
     let grounds = clean_hand_over(view, &fenced, target.as_ref())
         .map(|to| (to, Grounds::CleanHandOver))

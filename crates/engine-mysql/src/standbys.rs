@@ -94,6 +94,7 @@ impl MysqlJob {
             Step::Fill { .. }
             | Step::TakeArchived { .. }
             | Step::Recover { .. }
+            | Step::Upgrade(_)
             | Step::RestoreInPlace(_) => {
                 let code = codes::REFUSED;
                 bail!(

@@ -48,7 +48,17 @@ impl Instance for PostgresServer {
     }
 
     async fn run_background(self: Arc<Self>, cluster: ClusterHandle) {
-        SlotSynchronizer::new(self, cluster).run().await;
+        let upgrades = self.clone().finish_upgrades(cluster.consensus.clone());
+        tokio::join!(upgrades, SlotSynchronizer::new(self, cluster).run());
+    }
+
+    async fn peer_call(
+        &self,
+        method: &str,
+        _from: &MemberId,
+        body: &[u8],
+    ) -> Option<Result<bytes::Bytes, sempre_net::RpcError>> {
+        self.upgrade_call(method, body).await
     }
 
     async fn observer(self: Arc<Self>, hang_ms: u64) -> Result<Box<dyn Observer>> {

@@ -13,6 +13,7 @@ mod monitor;
 mod routing;
 mod server;
 mod steps;
+mod upgrade;
 
 pub use driver::POSTGRESQL;
 

@@ -1,6 +1,7 @@
 //! The PostgreSQL server of this member, and the state that outlasts a job.
 
 mod between_jobs;
+mod version;
 
 use crate::{routing::CatalogSessions, steps::Fallback};
 use anyhow::{Context, Result};
@@ -26,7 +27,9 @@ use tokio::sync::Mutex;
 /// The PostgreSQL server of this member. It dereferences to its [`Host`].
 pub struct PostgresServer {
     host: Arc<Host>,
-    pub instance: Instance,
+    pub instance: version::CurrentInstance,
+    /// Locks the work directory of a major upgrade, and tells when it was prepared.
+    pub upgrade_work: Mutex<Option<std::time::Instant>>,
     pub between_jobs: BetweenJobs,
     pub fallback: Fallback,
     pub catalogs: CatalogSessions,
@@ -76,9 +79,7 @@ pub fn describe(
 impl PostgresServer {
     /// Finds the binaries, and creates the directories. A witness needs neither.
     pub fn open(host: Arc<Host>) -> Result<Self> {
-        let major = host.record().cluster.as_ref().and_then(|c| c.major_version);
-        let installation = match Installation::find(host.config.postgres.bin_dir.as_deref(), major)
-        {
+        let installation = match version::find(&host) {
             Err(_) if !host.has_database() => Installation { bin_dir: PathBuf::new(), major: 0 },
             found => found?,
         };
@@ -88,7 +89,8 @@ impl PostgresServer {
         }
         Ok(Self {
             host,
-            instance,
+            instance: version::CurrentInstance::new(instance),
+            upgrade_work: Mutex::default(),
             between_jobs: BetweenJobs::default(),
             fallback: Fallback::default(),
             catalogs: CatalogSessions::default(),
@@ -117,6 +119,7 @@ impl PostgresServer {
     /// Examines the data directory: its contents, its system identifier and the position of a clean
     /// shutdown.
     pub async fn inspect_data(&self) -> DataState {
+        self.follow_version();
         let instance = self.instance.clone();
         let found = tokio::task::spawn_blocking(move || {
             let standby = instance.is_standby_prepared()

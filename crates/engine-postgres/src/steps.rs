@@ -78,6 +78,7 @@ impl PostgresJob {
     }
 
     pub(crate) async fn execute(mut self, job: &Job) -> Result<Outcome> {
+        self.server.follow_version();
         match job {
             Job::Step(step) => {
                 self.server.note_overrides();
@@ -156,6 +157,7 @@ impl PostgresJob {
             }
             Step::Recover { repository, timeline, .. } => self.recover(repository, *timeline).await,
             Step::RestoreInPlace(order) => self.restore_in_place(order).await,
+            Step::Upgrade(step) => self.upgrade(step).await,
             Step::Restart => self.restart().await,
             Step::Group(_) | Step::ReplicaSet(_) => bail!("PostgreSQL supports only standbys"),
             Step::Rest => self.start_read_only().await,

@@ -2,6 +2,7 @@
 
 use sempre_decide::{
     group::member as group,
+    major_upgrade::UpgradeStep,
     member::{DataDir, Step},
     replica_set::member as set,
 };
@@ -90,6 +91,8 @@ impl Job {
             Job::Step(Step::TakeArchived { .. }) => "fetch archived WAL",
             Job::Step(Step::Recover { .. }) => "recover from backup",
             Job::Step(Step::RestoreInPlace(_)) => "restore in place",
+            Job::Step(Step::Upgrade(UpgradeStep::Convert(_))) => "convert the data",
+            Job::Step(Step::Upgrade(_)) => "complete the upgrade",
             Job::Step(Step::Restart) => "restart",
             Job::Step(Step::Rest) => "start read-only",
             Job::Step(Step::EndRest) => "stop the server",
@@ -129,6 +132,7 @@ impl Job {
             Job::Step(Step::Fill { .. }) => Some("restoring from a repository"),
             Job::Step(Step::Recover { .. }) => Some("restoring from backup"),
             Job::Step(Step::RestoreInPlace(_)) => Some("restoring to a point in time"),
+            Job::Step(Step::Upgrade(_)) => Some("upgrading"),
             Job::Step(Step::Restart) => Some("restarting"),
             Job::Bootstrap => Some("initializing the database"),
             _ => None,
@@ -143,6 +147,7 @@ impl Job {
                 Step::HandOver
                     | Step::Fence { .. }
                     | Step::RestoreInPlace(_)
+                    | Step::Upgrade(_)
                     // The cluster state would not learn of the restart, and would request it again.
                     | Step::Restart
                     // No step of a replica set depends on the cluster state's primary.
@@ -159,6 +164,9 @@ impl Job {
 
     /// Whether the request for this job was cancelled or replaced.
     pub fn is_cancelled(&self, record: &ClusterState) -> bool {
+        if let Job::Step(Step::Upgrade(UpgradeStep::Convert(upgrade))) = self {
+            return record.upgrades.running() != Some(upgrade);
+        }
         let Job::Step(Step::RestoreInPlace(order)) = self else { return false };
         record.backups.in_place.as_ref().is_none_or(|o| o.version != order.version)
     }

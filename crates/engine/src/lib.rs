@@ -19,6 +19,7 @@ mod job;
 pub mod peer_call;
 mod route_options;
 mod snapshot;
+pub mod upgrade;
 pub mod validate;
 
 pub use context::{

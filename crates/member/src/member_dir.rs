@@ -116,6 +116,9 @@ pub struct Applied {
     /// The in-place restore that produced the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Restored>,
+    /// The member's part in a major upgrade.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversion: Option<sempre_model::major_upgrade::Conversion>,
 }
 
 /// An error in accessing a file of the member directory.

@@ -7,6 +7,7 @@ use crate::{
     group::Topology,
     hold::{Hold, Maintenance},
     ids::{Generation, Lsn, MemberId, NodeId, Timeline},
+    major_upgrade::MajorUpgrades,
     member::{Member, MemberKind},
     policy::Policy,
     replica_set::ReplicaSet,
@@ -322,6 +323,9 @@ pub struct ClusterState {
     pub history: Vec<HistoryEntry>,
     /// The event log, oldest first.
     pub events: Vec<Event>,
+    /// Major upgrades of the database.
+    #[serde(default, skip_serializing_if = "MajorUpgrades::is_default")]
+    pub upgrades: MajorUpgrades,
 }
 
 impl ClusterState {

@@ -224,4 +224,6 @@ pub enum Change {
         /// The message.
         text: String,
     },
+    /// Changes the major upgrade of the database.
+    Upgrade(crate::major_upgrade::UpgradeChange),
 }

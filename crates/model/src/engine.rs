@@ -42,6 +42,8 @@ pub struct Capabilities {
     pub process_names: &'static [&'static str],
     /// A file that every data directory has.
     pub data_file: &'static str,
+    /// `sempre upgrade` converts the data to a new major version.
+    pub major_upgrade: bool,
     /// The unit of log positions.
     pub positions: Positions,
     /// The engine supports the group topology.
@@ -106,6 +108,7 @@ const POSTGRESQL: Capabilities = Capabilities {
     apply_threads_parameter: None,
     process_names: &["postgres", "postmaster", "edb-postgres"],
     data_file: "PG_VERSION",
+    major_upgrade: true,
     positions: Positions::Bytes,
     group: false,
     replica_set: false,
@@ -131,6 +134,7 @@ const MYSQL: Capabilities = Capabilities {
     apply_threads_parameter: Some("replica_parallel_workers"),
     process_names: &["mysqld"],
     data_file: "ibdata1",
+    major_upgrade: false,
     positions: Positions::Transactions,
     group: true,
     replica_set: false,
@@ -167,6 +171,7 @@ const MONGODB: Capabilities = Capabilities {
     apply_threads_parameter: None,
     process_names: &["mongod"],
     data_file: "WiredTiger",
+    major_upgrade: false,
     positions: Positions::Timestamps,
     group: false,
     replica_set: true,

@@ -32,6 +32,8 @@ impl FeatureLevel {
     pub const LEASE_HOLD: Self = Self(2);
     /// The level that adds S3 credential providers, and fences that seal open WAL segments.
     pub const S3_EXTENSIONS: Self = Self(2);
+    /// The level that adds major upgrades of the database.
+    pub const MAJOR_UPGRADE: Self = Self(2);
     /// The highest level that this binary supports.
     pub const SUPPORTED: Self = Self(2);
 
@@ -84,6 +86,7 @@ impl Change {
             Change::SetMaintenance(_) | Change::BeginHold { .. } | Change::EndHold { .. } => {
                 FeatureLevel::LEASE_HOLD
             }
+            Change::Upgrade(_) => FeatureLevel::MAJOR_UPGRADE,
             Change::SetPolicy { policy, .. } => policy.feature_level(),
             Change::Backup(change) => match &**change {
                 BackupChange::PutRepository {

@@ -23,6 +23,7 @@ pub mod group;
 pub mod hold;
 pub mod ids;
 mod joining;
+pub mod major_upgrade;
 pub mod member;
 pub mod observation;
 pub mod path_timeout;

@@ -325,6 +325,9 @@ pub struct Observation {
     /// The member has completed an in-place restore and is waiting at this position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Restored>,
+    /// The member's part in a major upgrade.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversion: Option<crate::major_upgrade::Conversion>,
     /// The long operation in progress, such as a clone or a rewind.
     pub busy: Option<String>,
     /// Problems of the database or the agent, for `sempre status`.
@@ -370,6 +373,7 @@ impl Observation {
             fenced_archives: BTreeMap::new(),
             backing_up: BTreeMap::new(),
             restored: None,
+            conversion: None,
             busy: None,
             notes: Vec::new(),
             warnings: Vec::new(),

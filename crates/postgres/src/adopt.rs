@@ -153,7 +153,7 @@ impl Instance {
         if self.is_standby_prepared() { self.stop_unmanaged().await } else { Ok(()) }
     }
 
-    async fn stop_unmanaged(&self) -> Result<()> {
+    pub(crate) async fn stop_unmanaged(&self) -> Result<()> {
         let Some(pid) = self.running_pid() else { return Ok(()) };
         tracing::info!(pid, "shutting down the unmanaged server");
         let mut stop = command::command(&self.installation.program("pg_ctl"));

@@ -2,6 +2,8 @@
 
 mod file;
 
+pub(crate) use file::with_system_identifier;
+
 use crate::{Error, Instance, Result, command, error};
 use sempre_model::ids::{Lsn, Timeline};
 use std::{collections::BTreeMap, str::FromStr};

@@ -284,6 +284,7 @@ impl World {
             settings_differ: false,
             resting: false,
             restored: None,
+            conversion: None,
             timers: agent.timers,
         };
         let must_kill = member::must_kill_hung_standby(&local);

@@ -48,7 +48,9 @@ impl ControlLoop {
             self.state.applied.sync_since = None;
         }
         if let Job::Step(
-            member::Step::Follow { upstream: Some(_) } | member::Step::RestoreInPlace(_),
+            member::Step::Follow { upstream: Some(_) }
+            | member::Step::RestoreInPlace(_)
+            | member::Step::Upgrade(_),
         ) = &job
         {
             self.state.fenced = None;

@@ -159,6 +159,7 @@ impl ControlLoop {
                         member::Step::Clone { .. }
                             | member::Step::Fill { .. }
                             | member::Step::RestoreInPlace(_)
+                            | member::Step::Upgrade(_)
                             | member::Step::Rejoin { .. }
                             | member::Step::Group(
                                 group::member::Step::Form { .. } | group::member::Step::Join { .. }

@@ -20,6 +20,10 @@ pub async fn run(host: Arc<Host>, events: mpsc::Sender<Event>) {
             if !status.borrow().nothing_runs() || !dir.was_configured() {
                 return Vec::new();
             }
+            // The programs of a major upgrade start servers that accept no clients.
+            if dir.applied().conversion.is_some() {
+                return Vec::new();
+            }
             sempre_guard::kill_unmanaged(&dir.data(), || status.borrow().guard_pid)
         });
         if let Some(pid) = killed.await.unwrap_or_default().first()

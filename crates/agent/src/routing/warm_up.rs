@@ -62,6 +62,10 @@ impl WarmUpTracker {
 /// The target of the switchover that is requested or in progress.
 fn target(state: &State, voters: &BTreeSet<MemberId>, now: Millis) -> Option<MemberId> {
     let record = &state.record;
+    if record.upgrades.running().is_some() {
+        // The target is the server that is stopping.
+        return None;
+    }
     match &record.phase {
         Phase::Serving => {
             let request = record.switchover.as_ref()?;

@@ -19,6 +19,7 @@ mod restart;
 mod routes;
 mod server;
 mod transport;
+mod upgrade;
 mod v1;
 
 pub use metrics::serve_metrics;

@@ -155,6 +155,10 @@ routes! {
         .body::<BackupRequest>()
         .json::<serde_json::Value>(200, "The result, whose format depends on the operation.")
         .repository_errors();
+    /// Runs a step of a major upgrade of PostgreSQL.
+    post "/v1/upgrade" => super::upgrade::submit, change()
+        .body::<crate::upgrade::UpgradeRequest>()
+        .json::<crate::upgrade::UpgradeState>(200, "The state of the upgrade.");
     /// Requests or schedules a switchover.
     post "/v1/switchover" => v1::act, action().body::<SwitchoverBody>();
     /// Cancels a switchover that has not started.

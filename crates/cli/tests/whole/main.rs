@@ -24,6 +24,7 @@ mod from_backup;
 mod in_place;
 mod local_socket;
 mod logical;
+mod major_upgrade;
 mod measured;
 mod passwords;
 mod recovery;

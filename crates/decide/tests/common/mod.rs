@@ -329,5 +329,6 @@ pub fn local<'a>(cluster: &'a Cluster3, database: &'a Database, data: DataDir) -
         resting: false,
         timers: Default::default(),
         restored: None,
+        conversion: None,
     }
 }

@@ -87,6 +87,7 @@ impl Situation {
             resting: self.resting,
             timers: Default::default(),
             restored: None,
+            conversion: None,
         };
         next(&local).map(|n| (n.rule, n.step))
     }

@@ -18,6 +18,9 @@ impl ClusterState {
         let mut next = self.clone();
         let event = next.change(command.at_unix_ms, &command.change)?;
         next.settle_in_place(&command.change, &self.phase);
+        if let Some(text) = next.settle_upgrade() {
+            next.push_event(command.at_unix_ms, "upgrade".into(), text);
+        }
         next.version += 1;
         if let Some((rule, text)) = event {
             next.push_event(command.at_unix_ms, rule, text);
@@ -415,6 +418,7 @@ impl ClusterState {
                 event(rule, text)
             }
             Change::Note { rule, text } => event(rule, text.clone()),
+            Change::Upgrade(change) => event("upgrade", self.change_upgrade(at, change)?),
         }
     }
 

@@ -17,6 +17,16 @@ pub(super) fn read(data_dir: &Path) -> Option<ControlData> {
     decode(&fs::read(data_dir.join("global/pg_control")).ok()?)
 }
 
+/// The control file with another system identifier. `None` for an unknown format or a damaged file.
+pub(crate) fn with_system_identifier(mut file: Vec<u8>, identifier: u64) -> Option<Vec<u8>> {
+    decode(&file)?;
+    let (_, end) = FORMATS.into_iter().find(|(known, _)| known.to_le_bytes() == file[8..12])?;
+    file[..8].copy_from_slice(&identifier.to_le_bytes());
+    let checksum = crc32c::crc32c(&file[..end]);
+    file[end..end + 4].copy_from_slice(&checksum.to_le_bytes());
+    Some(file)
+}
+
 fn decode(file: &[u8]) -> Option<ControlData> {
     let number = |at: usize| Some(u32::from_le_bytes(file.get(at..at + 4)?.try_into().ok()?));
     let long = |at: usize| Some(u64::from_le_bytes(file.get(at..at + 8)?.try_into().ok()?));

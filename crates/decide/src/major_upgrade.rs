@@ -1,0 +1,180 @@
+//! The rules of a major upgrade of the database (ADR 68).
+
+use crate::{
+    LeaderView, leader,
+    member::{Local, Step},
+    promote,
+};
+use sempre_model::{
+    MemberId, Observation, Phase, Policy,
+    cluster_state::{Fenced, Switchover},
+    command::Change,
+    major_upgrade::{Conversion, MajorUpgrade, UpgradeChange},
+    observation::{DiskState, ProcessState},
+};
+
+/// How long the members wait for the command to commit an upgrade that is ready, ms.
+const COMMIT_WAIT_MS: u64 = 5_000;
+/// After an upgrade, how long the previous primary and its standbys are waited for, ms.
+const RESUME_WAIT_MS: u64 = 10_000;
+
+/// A member's step in a major upgrade.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum UpgradeStep {
+    /// Build the data directory of the new version. The old one stays usable.
+    Convert(MajorUpgrade),
+    /// Replace the old data directory with the new one.
+    Install,
+    /// Discard the new data directory.
+    Undo,
+}
+
+/// The longest conversion, ms. The rest of the time for which clients are held is for the start.
+pub fn conversion_limit_ms(policy: &Policy) -> u64 {
+    policy.route_hold_timeout_ms / 3 * 2
+}
+
+/// The primary, if all members are ready for an upgrade. Otherwise the reason.
+pub fn check(view: &LeaderView) -> Result<MemberId, String> {
+    let record = view.record;
+    record.upgrade_refusal().map_or(Ok(()), Err)?;
+    let primary = record.primary.clone().ok_or("there is no primary")?;
+    for member in record.data_members() {
+        let name = &member.name;
+        let database = view.database(name).filter(|d| d.process == ProcessState::Running);
+        let database = database.ok_or_else(|| format!("{name} is not running"))?;
+        if database.configuration_error.is_some() {
+            return Err(format!("{name} does not run with the cluster's configuration"));
+        }
+        if *name == primary {
+            continue;
+        }
+        if database.streaming_from.as_ref() != Some(&primary) {
+            return Err(format!("{name} is not streaming directly from the primary"));
+        }
+        if database.replay.is_stale() {
+            return Err(format!("replay on {name} is paused or more than 10 s behind"));
+        }
+        if member.can_lead() {
+            let wish = Switchover { to: Some(name.clone()), at_unix_ms: None };
+            leader::target(view, &primary, &wish)?;
+        }
+    }
+    Ok(primary)
+}
+
+fn conversion<'a>(observation: &'a Observation, upgrade: &MajorUpgrade) -> Option<&'a Conversion> {
+    observation.conversion.as_ref().filter(|own| own.version == upgrade.version)
+}
+
+/// How long a member has had its new data directory, ms.
+fn ready_for(view: &LeaderView, member: &MemberId, upgrade: &MajorUpgrade) -> Option<u64> {
+    let observation = view.observation(member)?;
+    Some(observation.at_unix_ms.saturating_sub(conversion(observation, upgrade)?.ready_unix_ms?))
+}
+
+/// How long every member has had its new data directory, ms. The upgrade can then be committed.
+pub fn all_ready_for(view: &LeaderView, upgrade: &MajorUpgrade) -> Option<u64> {
+    view.record.data_members().map(|m| ready_for(view, &m.name, upgrade)).min()?
+}
+
+/// The leader's rule, which aborts an upgrade after any failure.
+pub(crate) fn abort(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+    let (upgrade, policy) = (view.record.upgrades.running()?, &view.record.policy);
+    let failed = |name: &MemberId| {
+        let silence = view.age(name).unwrap_or(view.now.saturating_sub(view.started));
+        if silence > policy.lease_ttl_ms {
+            return Some(format!("{name} is unreachable"));
+        }
+        let failure = conversion(view.observation(name)?, upgrade)?.failure.as_ref()?;
+        Some(format!("{name}: {failure}"))
+    };
+    let limit = conversion_limit_ms(policy);
+    let is_late = view.now.saturating_sub(view.since) > limit;
+    let is_abandoned = all_ready_for(view, upgrade).is_some_and(|ms| ms > COMMIT_WAIT_MS);
+    let why = (view.record.data_members().find_map(|m| failed(&m.name)))
+        .or_else(|| is_abandoned.then(|| "the command was interrupted".into()))
+        .or_else(|| {
+            is_late.then(|| format!("it took more than {limit} ms; raise route_hold_timeout_ms"))
+        })?;
+    Some(Change::Upgrade(UpgradeChange::Abort { version: upgrade.version, why }))
+}
+
+/// The primary that continues after an upgrade has ended, or what it waits for. `None` leaves the
+/// choice to the ordinary rules.
+///
+/// The standbys start first. A stopped standby would be left out of the initial sync set.
+pub(crate) fn resume(view: &LeaderView, fenced: &[Fenced]) -> Option<Result<MemberId, String>> {
+    let record = view.record;
+    let upgrade = record.upgrades.last.as_ref()?;
+    let Some(ended) = upgrade.ended else {
+        return Some(Err(format!("the data is being upgraded to version {}", upgrade.major)));
+    };
+    if upgrade.generation != record.generation || record.last_serving() != Some(&upgrade.primary) {
+        return None;
+    }
+    let is_planned = matches!(&record.phase, Phase::Fencing { target: Some(target), .. } if *target == upgrade.primary);
+    let primary = view.observation(&upgrade.primary).filter(|_| is_planned)?;
+    let has_settled = |o: &Observation| o.record_version >= ended && o.conversion.is_none();
+    let may_wait = view.now.saturating_sub(view.since) < RESUME_WAIT_MS;
+    let is_fit = promote::fit(view, record.member(&upgrade.primary)?);
+    if !has_settled(primary) || !is_fit || primary.attests_below < record.generation {
+        let may_wait = may_wait && primary.disk == DiskState::Healthy;
+        return may_wait.then(|| Err(format!("{} is completing the upgrade", upgrade.primary)));
+    }
+    let is_starting = |name: &&MemberId| {
+        let is_fenced = fenced.iter().any(|f| f.member == **name);
+        let is_heard = view.age(name).is_some_and(|age| age <= record.policy.lease_ttl_ms);
+        **name != upgrade.primary
+            && is_heard
+            && !(is_fenced && view.observation(name).is_some_and(has_settled))
+    };
+    Some(match record.data_members().map(|m| &m.name).find(is_starting).filter(|_| may_wait) {
+        Some(standby) => Err(format!("{standby} is starting after the upgrade")),
+        None => Ok(upgrade.primary.clone()),
+    })
+}
+
+/// After an upgrade, how long the standbys may take to stream, ms. It includes the primary's start.
+pub(crate) fn first_stream_ms(view: &LeaderView) -> Option<u64> {
+    let upgrade = view.record.upgrades.last.as_ref()?;
+    (upgrade.generation == view.record.generation).then_some(RESUME_WAIT_MS)
+}
+
+/// The upgrade for which this member must convert its data now. Standbys follow the primary.
+fn due<'a>(local: &Local<'a>) -> Option<&'a MajorUpgrade> {
+    let view = &local.view;
+    let upgrade = view.record.upgrades.running()?;
+    let is_my_turn =
+        upgrade.primary == *view.me || ready_for(view, &upgrade.primary, upgrade).is_some();
+    (view.record.generation == upgrade.generation && is_my_turn).then_some(upgrade)
+}
+
+/// Whether the member's other rules are suspended.
+pub(crate) fn is_converting(local: &Local) -> bool {
+    local.conversion.is_some() || due(local).is_some()
+}
+
+/// The member's rule: convert the data, and then apply the outcome.
+pub(crate) fn convert(local: &Local) -> Option<Step> {
+    let record = local.view.record;
+    let is_own = |upgrade: &&MajorUpgrade| {
+        local.conversion.as_ref().is_some_and(|own| own.version == upgrade.version)
+    };
+    let step = match &local.conversion {
+        _ if local.armed.is_some() => return None,
+        None => UpgradeStep::Convert(due(local)?.clone()),
+        // After a restart, the cluster state may predate the upgrade.
+        Some(own) if record.version < own.version => return None,
+        Some(_) if record.upgrades.installed.as_ref().filter(is_own).is_some() => {
+            UpgradeStep::Install
+        }
+        Some(own) => match record.upgrades.running().filter(is_own) {
+            None => UpgradeStep::Undo,
+            Some(_) if own.ready_unix_ms.is_some() || own.failure.is_some() => return None,
+            // The step finds that it was interrupted, and reports a failure.
+            Some(upgrade) => UpgradeStep::Convert(upgrade.clone()),
+        },
+    };
+    Some(Step::Upgrade(step))
+}

@@ -1,0 +1,171 @@
+//! The package from which a standby builds its new data directory, as `rsync --hard-links` does in
+//! PostgreSQL's manual. It has the files that `pg_upgrade` wrote, and names those that it linked.
+//!
+//! The package is a line of JSON, followed by the contents of the copied files.
+
+use sempre_model::Lsn;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::HashMap,
+    fs::{self, DirBuilder, File, Metadata, OpenOptions},
+    io::{self, BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom, Write},
+    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+};
+
+const NAME: &str = "package";
+/// The size of one part. It is small enough not to delay heartbeats.
+const PART_BYTES: u64 = 1 << 20;
+/// The files that are synced concurrently, so that they share the file system's commits.
+const SYNC_THREADS: usize = 16;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Manifest {
+    /// The shutdown checkpoint of the old primary.
+    old_checkpoint: Lsn,
+    directories: Vec<PathBuf>,
+    /// Each new path with its size.
+    copies: Vec<(PathBuf, u64)>,
+    /// Each new path with its old one.
+    links: Vec<(PathBuf, PathBuf)>,
+}
+
+/// Whether a top-level entry of a data directory is the server's, and not the administrator's.
+fn is_servers(name: &str) -> bool {
+    const PREFIXES: [&str; 5] = ["pg_", "postmaster.", "backup_", "tablespace_map", "sempre.probe"];
+    const NAMES: [&str; 5] = ["base", "global", "PG_VERSION", "current_logfiles", "lost+found"];
+    let is_known = NAMES.contains(&name) || PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    name.ends_with(".signal") || is_known && !name.contains(".conf") && name != "pg_log"
+}
+
+/// The entries below `root` with these top-level names, each directory before its contents.
+fn walk(root: &Path, wanted: fn(&str) -> bool) -> io::Result<Vec<(PathBuf, Metadata)>> {
+    let (mut found, mut open) = (Vec::new(), vec![PathBuf::new()]);
+    while let Some(dir) = open.pop() {
+        for entry in fs::read_dir(root.join(&dir))? {
+            let entry = entry?;
+            if dir.as_os_str().is_empty() && !wanted(&entry.file_name().to_string_lossy()) {
+                continue;
+            }
+            let (path, metadata) = (dir.join(entry.file_name()), entry.metadata()?);
+            open.extend(metadata.is_dir().then(|| path.clone()));
+            found.push((path, metadata));
+        }
+    }
+    Ok(found)
+}
+
+fn make_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Gives `new` the administrator's files of `old`, such as the configuration and certificates.
+pub(super) fn link_own_files(old: &Path, new: &Path) -> io::Result<()> {
+    for (path, metadata) in walk(old, |name| !is_servers(name))? {
+        let (from, to) = (old.join(&path), new.join(&path));
+        if metadata.is_dir() {
+            make_dir(&to)?;
+            continue;
+        }
+        if to.exists() {
+            fs::remove_file(&to)?;
+        }
+        // Only its owner may link a file.
+        fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop))?;
+    }
+    Ok(())
+}
+
+/// Writes the package that describes `new`.
+pub(super) fn write(old: &Path, new: &Path, work: &Path, old_checkpoint: Lsn) -> io::Result<()> {
+    let old_files = walk(old, |name| name == "base")?.into_iter();
+    let old_files: HashMap<_, _> = old_files.map(|(path, found)| (found.ino(), path)).collect();
+    let mut manifest = Manifest { old_checkpoint, ..Manifest::default() };
+    for (path, metadata) in walk(new, is_servers)? {
+        match old_files.get(&metadata.ino()) {
+            _ if metadata.is_dir() => manifest.directories.push(path),
+            Some(old) => manifest.links.push((path, old.clone())),
+            None => manifest.copies.push((path, metadata.len())),
+        }
+    }
+    let mut package = File::create(work.join(NAME))?;
+    package.write_all((serde_json::to_string(&manifest)? + "\n").as_bytes())?;
+    for (path, _) in &manifest.copies {
+        io::copy(&mut File::open(new.join(path))?, &mut package)?;
+    }
+    Ok(())
+}
+
+pub(super) fn read(work: &Path, offset: u64) -> io::Result<Vec<u8>> {
+    let (mut package, mut part) = (File::open(work.join(NAME))?, Vec::new());
+    package.seek(SeekFrom::Start(offset))?;
+    package.take(PART_BYTES).read_to_end(&mut part)?;
+    Ok(part)
+}
+
+/// Makes a new data directory durable.
+pub(super) fn sync(dir: &Path) -> io::Result<()> {
+    let entries = walk(dir, |_| true)?.into_iter().filter(|(_, m)| m.is_dir() || m.is_file());
+    let mut paths: Vec<_> = entries.map(|(path, _)| dir.join(path)).collect();
+    paths.extend(dir.ancestors().take(3).map(Path::to_owned));
+    let sync = |paths: &[PathBuf]| paths.iter().try_for_each(|path| File::open(path)?.sync_all());
+    std::thread::scope(|scope| {
+        let shares = paths.chunks(paths.len().div_ceil(SYNC_THREADS));
+        let threads: Vec<_> = shares.map(|share| scope.spawn(move || sync(share))).collect();
+        let panicked = |_| Err(io::Error::other("a thread panicked"));
+        threads.into_iter().try_for_each(|thread| thread.join().unwrap_or_else(panicked))
+    })
+}
+
+/// A standby's copy of the package.
+pub struct Package(PathBuf, File);
+
+impl Package {
+    pub(super) fn create(work: &Path) -> io::Result<Self> {
+        Ok(Self(work.join(NAME), File::create(work.join(NAME))?))
+    }
+
+    /// Appends the next part.
+    pub fn append(&mut self, part: &[u8]) -> io::Result<()> {
+        self.1.write_all(part)
+    }
+
+    fn open(&self) -> io::Result<(Manifest, impl Read)> {
+        let (mut reader, mut line) = (BufReader::new(File::open(&self.0)?), String::new());
+        reader.read_line(&mut line)?;
+        Ok((serde_json::from_str(&line)?, reader))
+    }
+
+    /// The position of the old primary's shutdown checkpoint, which the standby must replay.
+    pub fn old_checkpoint(&self) -> io::Result<Lsn> {
+        Ok(self.open()?.0.old_checkpoint)
+    }
+
+    pub(super) fn unpack(&self, old: &Path, new: &Path) -> io::Result<()> {
+        let (manifest, mut contents) = self.open()?;
+        manifest.directories.iter().try_for_each(|path| make_dir(&new.join(path)))?;
+        for (path, bytes) in manifest.copies {
+            let mut options = OpenOptions::new();
+            let mut file = options.write(true).create_new(true).mode(0o600).open(new.join(path))?;
+            if io::copy(&mut contents.by_ref().take(bytes), &mut file)? != bytes {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+        }
+        for (path, from) in manifest.links {
+            let from = old.join(from);
+            match fs::hard_link(&from, new.join(path)) {
+                Err(error) if error.kind() == ErrorKind::NotFound && may_lack(&from) => {}
+                Err(error) => return Err(io::Error::other(format!("{}: {error}", from.display()))),
+                Ok(()) => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether a standby can lack a file that the primary has. Free space maps, empty visibility maps
+/// and the contents of unlogged tables are not replicated.
+fn may_lack(file: &Path) -> bool {
+    let name = file.file_stem().unwrap_or_default().to_string_lossy();
+    name.contains('_') || file.with_file_name(format!("{name}_init")).exists()
+}

@@ -1,0 +1,129 @@
+//! The servers of an upgrade. They have the cluster's parameters, and only a private socket.
+
+use super::{LIMIT, Upgrade};
+use crate::{Error, Installation, Instance, Layout, Result, Settings, command};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use std::{fs, path::Path, process::Stdio, time::Duration};
+use tokio::{
+    process::{Child, Command},
+    time::{Instant, sleep},
+};
+
+/// The interval at which a starting server is checked.
+const POLL: Duration = Duration::from_millis(10);
+
+/// A configured private server.
+pub(super) struct Private {
+    pub instance: Instance,
+    pub superuser: String,
+    /// The server's options. They contain no character that a shell interprets.
+    pub options: Vec<String>,
+}
+
+/// A running private server. It is killed when it is dropped.
+pub(super) struct Running(Child);
+
+impl Upgrade {
+    pub(super) async fn private(
+        &self,
+        installation: &Installation,
+        data_dir: &Path,
+        settings: &Settings,
+    ) -> Result<Private> {
+        let config_dir = self.work.join(format!("config-{}", installation.major));
+        let layout = Layout {
+            data_dir: data_dir.to_owned(),
+            // Routers connect to the sockets in the member's own run directory.
+            run_dir: self.old.layout.run_dir.join("u"),
+            log_file: config_dir.join("server.log"),
+            config_dir,
+            ..self.old.layout.clone()
+        };
+        let instance = Instance {
+            installation: installation.clone(),
+            layout,
+            listen_addresses: Vec::new(),
+            socket_dirs: Vec::new(),
+            ..self.old.clone()
+        };
+        // The client rules are included, so that the server refuses those that it cannot use.
+        let hba = vec!["local all all trust".into(), self.old.client_rules(&settings.hba)?];
+        instance.write_config(&Settings { admitted: true, hba, ..settings.clone() }).await?;
+        let mut options = vec![
+            format!("--config_file={}", instance.config_file().display()),
+            "--default_transaction_read_only=off".into(),
+        ];
+        if data_dir != self.data_dir() {
+            // The WAL of these servers does not belong to the cluster's history.
+            options.extend(["--archive_mode=off".into(), "--fsync=off".into()]);
+        }
+        let file = self.work.join("superuser");
+        let superuser = fs::read_to_string(&file).map_err(Error::io("read", &file))?;
+        Ok(Private { instance, superuser, options })
+    }
+}
+
+impl Private {
+    /// Starts the server in binary upgrade mode, in which no background process changes a table.
+    pub async fn start(&self) -> Result<Running> {
+        self.start_with(&["-b"]).await
+    }
+
+    pub async fn start_with(&self, options: &[&str]) -> Result<Running> {
+        let Layout { data_dir, log_file, .. } = &self.instance.layout;
+        let program = self.instance.installation.program("postgres");
+        let log = fs::File::create(log_file).map_err(Error::io("create", log_file))?;
+        let mut server = command::command(&program);
+        server.arg("-D").arg(data_dir).args(options).args(&self.options);
+        server.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        let mut child = server.spawn().map_err(Error::io("start", &program))?;
+        let deadline = Instant::now() + LIMIT;
+        while Instant::now() < deadline {
+            if let Some(status) = child.try_wait().map_err(Error::io("wait for", &program))? {
+                let log = fs::read_to_string(log_file).unwrap_or_default();
+                let name = format!("PostgreSQL {}", self.instance.installation.major);
+                return Err(command::failed(name, &status, &log));
+            }
+            let lock = fs::read_to_string(data_dir.join("postmaster.pid")).unwrap_or_default();
+            if lock.lines().nth(7).is_some_and(|state| state.trim() == "ready") {
+                return Ok(Running(child));
+            }
+            sleep(POLL).await;
+        }
+        Err(Error::TimedOut { what: "the start of the server".into(), after: LIMIT })
+    }
+
+    /// `psql`, logged in as the bootstrap superuser.
+    pub fn psql(&self) -> Command {
+        let mut psql = client(&self.instance, &self.instance.installation, "psql");
+        psql.args(["-XAtq", "-U", &self.superuser, "-d", "template1"]);
+        psql
+    }
+}
+
+/// A client program for the private socket of a server.
+pub(super) fn client(server: &Instance, installation: &Installation, name: &str) -> Command {
+    let mut client = command::command(&installation.program(name));
+    client.env("PGHOST", &server.layout.run_dir).env("PGPORT", server.port.to_string());
+    client.arg("--no-password");
+    client
+}
+
+impl Running {
+    /// Shuts the server down cleanly.
+    pub async fn stop(mut self) -> Result<()> {
+        if let Some(pid) = self.0.id().and_then(|pid| i32::try_from(pid).ok()) {
+            // The exit status shows whether it has failed before.
+            let _ = kill(Pid::from_raw(pid), Signal::SIGINT);
+        }
+        let late = Error::TimedOut { what: "the shutdown of the server".into(), after: LIMIT };
+        let status = tokio::time::timeout(LIMIT, self.0.wait()).await.map_err(|_| late)?;
+        match status.map_err(Error::io("wait for", "postgres"))? {
+            status if status.success() => Ok(()),
+            status => Err(command::failed("postgres".into(), &status, "its shutdown failed")),
+        }
+    }
+}
