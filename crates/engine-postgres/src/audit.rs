@@ -52,7 +52,7 @@ impl Auditor {
     pub async fn audit(&mut self, server: &PostgresServer) -> Result<Audit> {
         let record = server.record();
         let secrets = &record.cluster.as_ref().context("the cluster is not initialized")?.secrets;
-        let (instance, me) = (&server.instance, &server.instance.me);
+        let (instance, me) = (&*server.instance, &server.instance.me);
         let (session, opened_at, facts) = self.facts(server).await?;
         let mut audit = Audit::default();
 
@@ -164,7 +164,7 @@ impl Auditor {
         facts: &Facts,
         secrets: &Secrets,
     ) -> Result<Files> {
-        let instance = &server.instance;
+        let instance = &*server.instance;
         let version = (facts.configuration_loaded_at.clone(), instance.auto_conf_modified());
         let known = self.files.take().filter(|files| files.version == version);
         if let Some(files) = known.filter(|files| files.read_at.elapsed() < FILES_INTERVAL) {

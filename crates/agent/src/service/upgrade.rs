@@ -1,6 +1,7 @@
 //! Handles the requests of a major upgrade of the database.
 
 use super::Service;
+use bytes::Bytes;
 use sempre_api::{
     ActionError, codes,
     upgrade::{UpgradeRequest, UpgradeState},
@@ -81,14 +82,18 @@ impl Service {
             let (name, body) = (member.name.clone(), body.clone());
             let (host, instance) = (self.host.clone(), self.instance.clone());
             calls.spawn(async move {
-                let answer = if name == host.config.name {
+                let answer: Result<Bytes, String> = if name == host.config.name {
                     let answer = instance.peer_call(CHECK, &name, &body).await;
-                    answer.unwrap_or_else(|| Err(RpcError::UnknownMethod(CHECK.into())))
+                    let unknown = || Err(RpcError::UnknownMethod(CHECK.into()));
+                    answer.unwrap_or_else(unknown).map_err(|error| error.to_string())
                 } else {
-                    host.peers.call(&name, CHECK, body, CHECK_TIMEOUT).await
+                    let answer = host.peers.call(&name, CHECK, body, CHECK_TIMEOUT).await;
+                    answer.map_err(|error| error.to_string())
                 };
-                let answer = answer.and_then(|answer| read::<Result<Checked, String>>(&answer));
-                (name, answer.unwrap_or_else(|error| Err(error.to_string())))
+                let parse = |answer: Bytes| -> Result<Checked, String> {
+                    read(&answer).unwrap_or_else(|error| Err(error.to_string()))
+                };
+                (name, answer.and_then(parse))
             });
         }
         let mut answers = calls.join_all().await;

@@ -258,3 +258,56 @@ fn check_refuses_bad_input_and_changes_nothing() {
     refused(V17, "public.unsupported.function");
     assert!(has_event(&cluster, "upgrade").is_none());
 }
+
+#[test]
+#[ignore = "needs root and PostgreSQL 16 or earlier and newer PostgreSQL versions: mounts a file system"]
+fn check_refuses_a_small_disk() {
+    struct Mount(PathBuf);
+    impl Drop for Mount {
+        fn drop(&mut self) {
+            let _ = std::process::Command::new("umount").arg("-l").arg(&self.0).status();
+        }
+    }
+    let disk = tempfile::tempdir_in("/tmp").unwrap();
+    let mut mount = std::process::Command::new("mount");
+    mount.args(["-t", "tmpfs", "-o", "size=280m", "tmpfs"]).arg(disk.path());
+    assert!(mount.status().unwrap().success());
+    let _mount = Mount(disk.path().to_owned());
+    let lines = format!("data_dir = '{}/data'", disk.path().display());
+    let mut cluster = Cluster::configure(vec![data("m3").postgres(&lines)]);
+    cluster.form(&[]);
+    let (code, _, error) = cluster.at("m3", &["upgrade", "--check", "--bin-dir", V17]);
+    cluster.stop("m3");
+    assert!(code == 3 && error.contains("MB are needed"), "{code}: {error}");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL 16 or earlier and newer PostgreSQL versions: checks 18"]
+fn check_refuses_a_member_with_other_binaries() {
+    let cluster = Cluster::start(vec![data("m3"), data("m2")], &[]);
+    let dir = wrapped(&cluster, "differing", "");
+    let postgres = Path::new(&dir).join("postgres");
+    // The script behaves differently when the agent of m2 runs it.
+    let refused = |on_m2: &str, why: &str| {
+        let script = format!(
+            "#!/bin/sh\n[ \"$1\" = --version ] && grep -q m2.toml /proc/$PPID/cmdline && {on_m2} && exit\nexec {V18}/postgres \"$@\"\n"
+        );
+        fs::remove_file(&postgres).unwrap();
+        fs::write(&postgres, script).unwrap();
+        fs::set_permissions(&postgres, fs::Permissions::from_mode(0o755)).unwrap();
+        let (code, _, error) = cluster.at("m3", &["upgrade", "--check", "--bin-dir", &dir]);
+        assert!(code == 3 && error.contains(why), "{code}: {error}");
+    };
+    refused("echo 'postgres (PostgreSQL) 18.0'", "18.0 on m2");
+    refused("echo broken", "m2: ");
+}
+
+#[test]
+fn upgrade_is_refused_for_another_engine() {
+    let mut cluster = Cluster::configure(vec![data("m3")]);
+    cluster.ok_at("m3", &["init", "--engine", "mariadb"]);
+    cluster.run("m3");
+    cluster.until("the agent answers", |c| c.status().filter(|s| s["writable"] == true));
+    let (code, _, error) = cluster.at("m3", &["upgrade", "--check", "--bin-dir", V17]);
+    assert!(code != 0 && error.contains("SEMPRE-0080"), "{code}: {error}");
+}
