@@ -77,6 +77,8 @@ impl BackupSupervisor {
         // A primary that is being promoted may need the archiver's acknowledgement.
         let primary = match record.phase {
             Phase::Serving | Phase::Promoting { .. } => record.primary.as_ref()?,
+            // No later primary has the last WAL of the old version.
+            Phase::HandingOver { .. } => &record.upgrades.running()?.primary,
             _ => return None,
         };
         if archiver(record, name, &live_members(snapshot, name))? != snapshot.me {
