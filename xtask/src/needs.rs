@@ -106,6 +106,9 @@ impl Machine {
                 let peers = env::var_os("SEMPRE_PEERS").unwrap_or("/var/tmp/sempre-peers".into());
                 Path::new(&peers).join("bin/patroni").exists()
             }
+            ["newer", "PostgreSQL", "versions"] => [17, 18].iter().all(|major| {
+                Path::new(&format!("/var/tmp/sempre-postgresql-{major}/bin/pg_upgrade")).exists()
+            }),
             ["SeaweedFS"] => self.weed.is_some(),
             ["Prometheus"] => is_directory("SEMPRE_PROMETHEUS_BIN", "/var/tmp/sempre-prometheus"),
             ["a", "container"] => is_directory("SEMPRE_CONTAINER", "/var/tmp/sempre-container"),

@@ -35,11 +35,12 @@ const ENGINE_FAULTS: &str =
 const MONGODB_FAULTS: &str = "switchover db-killed cut-off hung";
 
 /// The scripts that shellcheck checks.
-const SHELL_SCRIPTS: [&str; 8] = [
+const SHELL_SCRIPTS: [&str; 9] = [
     "scripts/mongodb.sh",
     "scripts/linters.sh",
     "scripts/container.sh",
     "scripts/package.sh",
+    "scripts/postgresql.sh",
     "scripts/prometheus.sh",
     "packaging/debian/postinst",
     "packaging/debian/postrm",

@@ -7,6 +7,7 @@ mod peer_calls;
 mod reload;
 mod rotation;
 mod virtual_ips;
+mod upgrade;
 mod visibility;
 mod webhooks;
 
@@ -374,6 +375,13 @@ impl Backend for Service {
         let (consensus, snapshot) = (self.consensus.clone(), self.snapshot.clone());
         let access = self.repositories.clone();
         BackupRequestHandler { engine, consensus, snapshot, access }.answer(request).await
+    }
+
+    async fn upgrade(
+        &self,
+        request: sempre_api::upgrade::UpgradeRequest,
+    ) -> Result<sempre_api::upgrade::UpgradeState, ActionError> {
+        self.upgrade_step(request).await
     }
 
     async fn route(

@@ -29,6 +29,7 @@ pub mod snapshot;
 pub mod status;
 pub mod units;
 pub mod webhook;
+pub mod upgrade;
 
 pub use action::{Action, Done};
 pub use backend::Backend;

@@ -7,6 +7,7 @@ use crate::{
     group::Topology,
     hold::{Hold, Maintenance},
     ids::{Generation, Lsn, MemberId, NodeId, Timeline},
+    major_upgrade::MajorUpgrades,
     member::{Member, MemberKind},
     policy::Policy,
     replica_set::ReplicaSet,
@@ -332,6 +333,9 @@ pub struct ClusterState {
     /// The placement of each virtual IP.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub virtual_ips: BTreeMap<std::net::IpAddr, crate::virtual_ip::Placement>,
+    /// Major upgrades of the database.
+    #[serde(default, skip_serializing_if = "MajorUpgrades::is_default")]
+    pub upgrades: MajorUpgrades,
 }
 
 impl ClusterState {

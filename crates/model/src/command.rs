@@ -231,4 +231,6 @@ pub enum Change {
     Rotation(Box<crate::rotation::RotationChange>),
     /// Names the member that may hold a virtual IP.
     PlaceVirtualIp(crate::virtual_ip::Place),
+    /// Changes the major upgrade of the database.
+    Upgrade(crate::major_upgrade::UpgradeChange),
 }

@@ -38,6 +38,8 @@ impl FeatureLevel {
     pub const MEMBER_SETTINGS: Self = Self(2);
     /// The level that adds virtual IPs.
     pub const VIRTUAL_IPS: Self = Self(2);
+    /// The level that adds major upgrades of the database.
+    pub const MAJOR_UPGRADE: Self = Self(2);
     /// The highest level that this binary supports.
     pub const SUPPORTED: Self = Self(2);
 
@@ -94,6 +96,7 @@ impl Change {
                 FeatureLevel::LEASE_HOLD
             }
             Change::Rotation(_) => FeatureLevel(2),
+            Change::Upgrade(_) => FeatureLevel::MAJOR_UPGRADE,
             Change::SetPolicy { policy, .. } => policy.feature_level(),
             Change::PutMember { member, .. } if member.tags.is_delayed() => {
                 FeatureLevel::MEMBER_SETTINGS

@@ -20,6 +20,7 @@ mod restart;
 mod routes;
 mod server;
 mod transport;
+mod upgrade;
 mod v1;
 
 pub use gateway::{Connection, Gateway};

@@ -19,6 +19,9 @@ impl ClusterState {
         let event = next.change(command.at_unix_ms, &command.change)?;
         next.settle_in_place(&command.change, &self.phase);
         next.queue_notifications(self, command.at_unix_ms);
+        if let Some(text) = next.settle_upgrade() {
+            next.push_event(command.at_unix_ms, "upgrade".into(), text);
+        }
         next.version += 1;
         if let Some((rule, text)) = event {
             next.push_event(command.at_unix_ms, rule, text);
@@ -427,6 +430,7 @@ impl ClusterState {
                 Ok(self.change_rotation(at, change)?.map(|text| ("rotate".into(), text)))
             }
             Change::PlaceVirtualIp(place) => event("virtual-ip", self.place_virtual_ip(place)?),
+            Change::Upgrade(change) => event("upgrade", self.change_upgrade(at, change)?),
         }
     }
 
