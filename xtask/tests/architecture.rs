@@ -25,8 +25,21 @@ const SHARED: [&str; 11] = [
 
 /// The modules of `agent`. Each may import only those before it.
 const AGENT_LAYERS: &[&str] = &[
-    "state", "event", "secrets", "proposal", "hooks", "webhooks", "peer", "monitor", "routing",
-    "backups", "virtual_ip", "control", "service", "setup", "daemon",
+    "state",
+    "event",
+    "secrets",
+    "proposal",
+    "hooks",
+    "webhooks",
+    "peer",
+    "monitor",
+    "routing",
+    "backups",
+    "virtual_ip",
+    "control",
+    "service",
+    "setup",
+    "daemon",
 ];
 
 fn root() -> PathBuf {

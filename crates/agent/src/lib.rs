@@ -39,5 +39,5 @@ mod secrets;
 mod service;
 pub mod setup;
 mod state;
-mod webhooks;
 mod virtual_ip;
+mod webhooks;

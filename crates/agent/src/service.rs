@@ -6,8 +6,8 @@ mod maintenance;
 mod peer_calls;
 mod reload;
 mod rotation;
-mod virtual_ips;
 mod upgrade;
+mod virtual_ips;
 mod visibility;
 mod webhooks;
 

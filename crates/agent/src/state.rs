@@ -10,6 +10,7 @@ mod networks;
 mod replay_delay;
 mod replica_set;
 mod reports;
+mod views;
 
 pub use reports::{BackupView, Report, WarmUpStatus};
 
@@ -18,12 +19,12 @@ use heartbeat::{Answer, Heartbeat, Renewal};
 use replay_delay::ReplayDelay;
 use sempre_consensus::RaftStatus;
 use sempre_decide::{
-    LastHeartbeat, LeaderView, Millis,
+    LastHeartbeat, Millis,
     lease::{Holder, Voter},
-    member::{DataDir, Local},
+    member::DataDir,
     replica_set::member::Timers,
 };
-use sempre_engine::{AgentSnapshot, Findings};
+use sempre_engine::Findings;
 use sempre_guard::GuardStatus;
 use sempre_member::{Applied, MemberIdentity, clock};
 use sempre_model::{
@@ -521,73 +522,6 @@ impl State {
     /// after lease expiry does not count there, because no other member would take over.
     fn crashed_at(&self) -> Option<Millis> {
         self.crashed_at.filter(|_| !(self.record.paused && self.ended_by_lease))
-    }
-
-    /// The view that decisions are made from. `voters` is [`State::voters`].
-    pub fn view<'a>(&'a self, now: Millis, voters: &'a BTreeSet<MemberId>) -> LeaderView<'a> {
-        LeaderView {
-            record: &self.record,
-            me: &self.me,
-            now,
-            now_unix_ms: clock::now_unix_ms(),
-            started: self.started,
-            since: self.since,
-            since_before_start: self.since_before_start,
-            voters,
-            heard: &self.heard,
-        }
-    }
-
-    /// A copy of the state for other tasks.
-    pub fn snapshot(&self, now: Millis) -> AgentSnapshot {
-        let others = self.record.members.keys().filter(|m| **m != self.me);
-        AgentSnapshot {
-            me: self.me.clone(),
-            record: self.record.clone(),
-            standing: self.standing.clone(),
-            heard: self.heard.clone(),
-            paths: others.map(|m| (m.clone(), self.path_views(m, now))).collect(),
-            guard: self.guard.clone(),
-            lease_until: self.serves_until(now),
-            since: self.since,
-            since_before_start: self.since_before_start,
-            started: self.started,
-        }
-    }
-
-    /// The input of the member's own rules.
-    pub fn local<'a>(
-        &'a self,
-        now: Millis,
-        voters: &'a BTreeSet<MemberId>,
-        database: &'a Database,
-    ) -> Local<'a> {
-        let postmaster = self.guard.postmaster.as_ref();
-        Local {
-            view: self.view(now, voters),
-            promised: self.voter.promised(),
-            lease_until: self.lease_until(now),
-            running: postmaster.is_some(),
-            armed: postmaster.and_then(|p| p.generation),
-            fenced_below: self.guard.fenced_below,
-            crashed_at: self.crashed_at(),
-            data: self.data.clone(),
-            database,
-            upstream: self.applied.upstream.clone(),
-            sync: self.applied.sync.clone(),
-            admitted: self.applied.admitted,
-            // A position with errant transactions matches no other member's history.
-            fenced: self.fenced.clone().filter(|_| !self.has_errant_transactions),
-            not_streaming_since: self.not_streaming_since,
-            hangs_since: self.hangs_since,
-            checked_for: self.applied.checked_for,
-            retry_at: if self.waits_for_space() { Millis::MAX } else { self.retry_at },
-            settings_differ: self.settings_differ,
-            resting: self.applied.resting,
-            restored: self.applied.restored,
-            conversion: self.applied.conversion.clone(),
-            timers: self.timers,
-        }
     }
 }
 

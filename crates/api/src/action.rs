@@ -295,7 +295,7 @@ fn plain(key: &str, value: &Value) -> Result<String, ActionError> {
 impl Action {
     /// The action names that `POST /v1/NAME` accepts. `switchover` and `restart` also accept
     /// `DELETE`. The configuration is changed with `PATCH /v1/config`.
-    pub const NAMES: [&str; 11] = [
+    pub const NAMES: [&str; 12] = [
         "switchover",
         "failover",
         "pause",

@@ -28,8 +28,8 @@ pub mod rotation;
 pub mod snapshot;
 pub mod status;
 pub mod units;
-pub mod webhook;
 pub mod upgrade;
+pub mod webhook;
 
 pub use action::{Action, Done};
 pub use backend::Backend;

@@ -7,7 +7,7 @@
 //! | level | adds |
 //! |---|---|
 //! | 1 | the first release |
-//! | 2 | maintenance mode, lease holds, the policy keys `agent_restart_ms`, `route_tls` and `archive_flush_interval_ms`, S3 credential providers, sealed WAL parts, virtual IPs |
+//! | 2 | maintenance mode, lease holds, the policy keys `agent_restart_ms`, `route_tls` and `archive_flush_interval_ms`, S3 credential providers, sealed WAL parts, virtual IPs, webhooks, delayed standbys, physical slots, rotations, major upgrades |
 
 use crate::{
     ClusterState, Policy,
@@ -36,6 +36,8 @@ impl FeatureLevel {
     pub const S3_EXTENSIONS: Self = Self(2);
     /// The level that adds delayed standbys, and PostgreSQL's log destinations as parameters.
     pub const MEMBER_SETTINGS: Self = Self(2);
+    /// The level that adds the rotation of secrets.
+    pub const ROTATION: Self = Self(2);
     /// The level that adds virtual IPs.
     pub const VIRTUAL_IPS: Self = Self(2);
     /// The level that adds major upgrades of the database.
@@ -95,7 +97,7 @@ impl Change {
             Change::SetMaintenance(_) | Change::BeginHold { .. } | Change::EndHold { .. } => {
                 FeatureLevel::LEASE_HOLD
             }
-            Change::Rotation(_) => FeatureLevel(2),
+            Change::Rotation(_) => FeatureLevel::ROTATION,
             Change::Upgrade(_) => FeatureLevel::MAJOR_UPGRADE,
             Change::SetPolicy { policy, .. } => policy.feature_level(),
             Change::PutMember { member, .. } if member.tags.is_delayed() => {

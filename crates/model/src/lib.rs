@@ -34,9 +34,9 @@ mod refusal;
 pub mod replica_set;
 pub mod repository_maintenance;
 pub mod restart;
-pub mod webhook;
 pub mod rotation;
 pub mod virtual_ip;
+pub mod webhook;
 
 pub use cluster_state::{ClusterState, Phase, SyncSet};
 pub use command::{Command, Rejected};
