@@ -12,5 +12,7 @@ use crate::{
 #[ignore = "needs MongoDB: scripts/mongodb.sh installs it"]
 fn doctor_checks_a_mongodb_member() {
     let mut cluster = Cluster::configure(vec![data("m1")]);
-    passes_before_and_after_init(&mut cluster, ("mongodb", "MongoDB"), rig::form);
+    passes_before_and_after_init(&mut cluster, ("mongodb", "MongoDB"), |cluster| {
+        rig::init(cluster);
+    });
 }
