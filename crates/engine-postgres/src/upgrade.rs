@@ -143,6 +143,7 @@ impl PostgresJob {
         let server = self.server.clone();
         let mut prepared = server.upgrade_work.lock().await;
         let was_prepared = prepared.take().is_some();
+        let is_ready = self.applied.conversion.as_ref().is_some_and(|c| c.ready_unix_ms.is_some());
         let conversion = match step {
             UpgradeStep::Convert(upgrade) => {
                 let version = upgrade.version;
@@ -153,7 +154,9 @@ impl PostgresJob {
                 }
                 return self.update(|applied| applied.conversion = Some(own));
             }
-            UpgradeStep::Install => server.upgrade_files().install(),
+            UpgradeStep::Install if is_ready => server.upgrade_files().install(),
+            // A restarted agent acted on an outdated cluster state. It had installed the data before.
+            UpgradeStep::Install => Ok(()),
             UpgradeStep::Undo if server.is_running() => Ok(()),
             UpgradeStep::Undo => server.upgrade_files().undo().await,
         };

@@ -210,8 +210,9 @@ mod full {
 
         upgrade(&cluster, V18);
         // The config file still names version 17.
-        cluster.kill_members(&["m1"]);
-        cluster.run("m1");
+        let standby = if cluster.last_change()["primary"] == "m1" { "m2" } else { "m1" };
+        cluster.kill_members(&[standby]);
+        cluster.run(standby);
         session.finish(&cluster, "18");
     }
 
