@@ -242,7 +242,8 @@ mod full {
 #[test]
 #[ignore = "needs PostgreSQL 16 or earlier and newer PostgreSQL versions: checks 17"]
 fn check_refuses_bad_input_and_changes_nothing() {
-    let cluster = Cluster::start(vec![data("m3")], &[]);
+    let mut cluster = Cluster::configure(vec![data("m3")]);
+    cluster.form(&[]);
     let refused = |bin_dir: &str, why: &str| {
         let (code, _, error) = cluster.at("m3", &["upgrade", "--yes", "--bin-dir", bin_dir]);
         assert!(code == 3 && error.contains(why), "{code}: {error}");
