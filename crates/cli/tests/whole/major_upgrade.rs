@@ -210,8 +210,9 @@ mod full {
 
         upgrade(&cluster, V18);
         // The config file still names version 17.
-        cluster.kill_members(&["m1"]);
-        cluster.run("m1");
+        let standby = if cluster.last_change()["primary"] == "m1" { "m2" } else { "m1" };
+        cluster.kill_members(&[standby]);
+        cluster.run(standby);
         session.finish(&cluster, "18");
     }
 
@@ -241,7 +242,8 @@ mod full {
 #[test]
 #[ignore = "needs PostgreSQL 16 or earlier and newer PostgreSQL versions: checks 17"]
 fn check_refuses_bad_input_and_changes_nothing() {
-    let cluster = Cluster::start(vec![data("m3")], &[]);
+    let mut cluster = Cluster::configure(vec![data("m3")]);
+    cluster.form(&[]);
     let refused = |bin_dir: &str, why: &str| {
         let (code, _, error) = cluster.at("m3", &["upgrade", "--yes", "--bin-dir", bin_dir]);
         assert!(code == 3 && error.contains(why), "{code}: {error}");
