@@ -126,6 +126,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'sempre_replay_delay_seconds{scope="shop",name="db1",member="db2"}', values: '61x20'}
+      - {series: 'sempre_replay_intended_delay_seconds{scope="shop",name="db1",member="db2"}', values: '0x20'}
     alert_rule_test:
       - alertname: SempreReplayDelayed
         eval_time: 10m
@@ -135,7 +136,8 @@ tests:
   - name: SempreReplayDelayed stays quiet
     interval: 1m
     input_series:
-      - {series: 'sempre_replay_delay_seconds{scope="shop",name="db1",member="db2"}', values: '60x20'}
+      - {series: 'sempre_replay_delay_seconds{scope="shop",name="db1",member="db2"}', values: '3660x20'}
+      - {series: 'sempre_replay_intended_delay_seconds{scope="shop",name="db1",member="db2"}', values: '3600x20'}
     alert_rule_test:
       - {alertname: SempreReplayDelayed, eval_time: 1m}
       - {alertname: SempreReplayDelayed, eval_time: 10m}

@@ -46,7 +46,7 @@ groups:
         annotations:
           summary: '{{ $labels.scope }} has fewer synchronous standbys than its policy asks for.'
       - alert: SempreReplayDelayed
-        expr: max by (scope, member) (sempre_replay_delay_seconds) > 60
+        expr: max by (scope, member) (sempre_replay_delay_seconds - sempre_replay_intended_delay_seconds) > 60
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -49,6 +49,9 @@ pub fn check(view: &LeaderView) -> Result<MemberId, String> {
         if *name == primary {
             continue;
         }
+        if member.tags.is_delayed() {
+            return Err(format!("{name} is a delayed standby; remove its delay for the upgrade"));
+        }
         if database.streaming_from.as_ref() != Some(&primary) {
             return Err(format!("{name} is not streaming directly from the primary"));
         }

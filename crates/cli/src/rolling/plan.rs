@@ -109,7 +109,7 @@ impl Plan {
         let can_take_over = |(member, database): (&MemberStatus, &DatabaseStatus)| {
             let upstream = database.streaming_from.as_ref();
             let is_cascaded = member.tags.replicate_from.is_some() && upstream != Some(&name);
-            !member.tags.never_primary && !is_cascaded
+            !member.tags.never_primary && !member.tags.is_delayed() && !is_cascaded
         };
         Some(match standbys(status).any(can_take_over) {
             true => Step::Switchover(name),
@@ -149,7 +149,8 @@ pub fn obstacle(expected: &Status, status: &Status, max_lag_bytes: u64) -> Optio
     for member in servers(status) {
         let (name, database) = (&member.name, member.database.as_ref());
         let wanted = if Some(name) == status.primary.as_ref() { "running" } else { "streaming" };
-        if member.state != wanted {
+        // A delayed standby does not stream while it replays the WAL that it has.
+        if member.state != wanted && member.state != "delayed" {
             return Some(format!("the state of {name} is `{}`", member.state));
         }
         if member.restart_requested || member.reinit_requested {
@@ -158,7 +159,8 @@ pub fn obstacle(expected: &Status, status: &Status, max_lag_bytes: u64) -> Optio
         if database.is_some_and(|d| d.configuring) {
             return Some(format!("{name} is loading its configuration"));
         }
-        if database.and_then(|d| d.receive_lag_bytes).is_some_and(|lag| lag > max_lag_bytes) {
+        let lag = database.and_then(|d| d.receive_lag_bytes).filter(|_| !member.tags.is_delayed());
+        if lag.is_some_and(|lag| lag > max_lag_bytes) {
             return Some(format!("{name} lags by more than switchover_max_lag_bytes"));
         }
     }

@@ -53,6 +53,17 @@ fn set_max_connections(cluster: &Cluster, value: &str) {
 }
 
 #[test]
+fn rolling_restart_does_not_wait_for_a_delayed_standby() {
+    let delayed = data("m3").tags("replay_delay_ms = 3600000");
+    let policy = [&PATIENT[..], &[DRAIN]].concat();
+    let cluster = Cluster::start(vec![data("m1"), data("m2"), delayed], &policy);
+    let before = cluster.postmaster("m3");
+    assert_eq!(roll(&cluster, &[])["warnings"], json!([]));
+    assert_eq!(cluster.status().unwrap()["primary"], "m2");
+    assert_ne!(cluster.postmaster("m3"), before);
+}
+
+#[test]
 fn rolling_restart_raises_and_lowers_a_limit_without_client_errors() {
     let mut cluster = Cluster::start(
         vec![data("m1"), data("m2"), witness("w1")],
