@@ -58,7 +58,9 @@ async fn measure(product: &str, base: &Base, runs: u32) -> Result<(Duration, u32
         time_to_connect(base, (ADDRESS, PORT).into()).await?;
         let before = sampler.samples().overlaps;
         base.topology.cut(&holder)?;
-        times.push(time_to_connect(base, (ADDRESS, PORT).into()).await?);
+        let time = time_to_connect(base, (ADDRESS, PORT).into()).await?;
+        eprintln!("{product}: {holder} was cut off, and the address answered after {time:.2?}");
+        times.push(time);
         tokio::time::sleep(Duration::from_millis(200)).await;
         overlaps += u32::from(sampler.samples().overlaps > before);
         base.topology.restore(&holder)?;
