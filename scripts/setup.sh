@@ -173,5 +173,6 @@ if [ "$for_test" = true ]; then
 fi
 if [ "$for_full" = true ]; then
     have weed || from_conda seaweedfs weed || say "SeaweedFS could not be fetched; its test is skipped"
+    "$(dirname "$0")/peers.sh" >/dev/null || say "Patroni could not be installed; the test of the import is skipped"
     "$(dirname "$0")/container.sh" >/dev/null || say "no container could be made; the package's systemd test is skipped"
 fi
