@@ -14,10 +14,7 @@ use crate::{
     control::{ControlLoop, EVENTS_MAX, Parts},
     hooks::{self, HookRunner},
     monitor::{audit, database::Watcher, database_log, disk, unmanaged},
-    peer::{
-        certificate::{Renewal, certificate_addresses},
-        transport::PeerTransport,
-    },
+    peer::{certificate::Renewal, transport::PeerTransport},
     routing::{
         commit_status::CommitStatus, drain_acks::DrainAcks, options, standalone::StandaloneRouters,
         verifier::PeerVerifier, warm_up::WarmUpTracker,
@@ -314,7 +311,7 @@ fn start_tasks(
         dir: host.dir.clone(),
         peers: host.peers.clone(),
         consensus: consensus.clone(),
-        addresses: certificate_addresses(&host.config.member(host.node)),
+        member: host.config.member(host.node),
     };
     tasks.spawn(renewal.run(events.clone()));
     tasks.spawn(service.clone().reload_at(reload));

@@ -96,7 +96,7 @@ pub async fn init_with(
     dir.create()?;
     let authority = Authority::new(cluster, &id)?;
     let member = config.member(1);
-    let addresses = certificate_addresses(&member);
+    let addresses = certificate_addresses(&member, &policy);
     Identity::issue_for(&authority, &config.name, &addresses, MEMBER_LIFETIME)?.save(&dir.tls())?;
     let consensus =
         RaftConsensus::open(ConsensusConfig::new(dir.record(), 1), Arc::new(NoPeers)).await?;

@@ -8,7 +8,7 @@ use crate::event::Event;
 use anyhow::{Context, Result};
 use sempre_consensus::Consensus;
 use sempre_member::MemberDir;
-use sempre_model::Member;
+use sempre_model::{Member, Policy};
 use sempre_net::{Authority, Identity, MEMBER_LIFETIME, Peers, create_request};
 use std::{
     sync::Arc,
@@ -26,9 +26,11 @@ const SIGN_WITHIN: Duration = Duration::from_secs(5);
 /// The addresses by which local programs reach the member.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// The addresses that a member's certificate must cover.
-pub fn certificate_addresses(member: &Member) -> Vec<String> {
+/// The addresses that a member's certificate must cover. They include the virtual IPs, against
+/// which clients verify it.
+pub fn certificate_addresses(member: &Member, policy: &Policy) -> Vec<String> {
     let paths = member.paths.iter().map(|path| path.host.clone());
+    let paths = paths.chain(policy.virtual_ips.iter().map(|net| net.addr().to_string()));
     let mut list: Vec<_> = paths.chain(LOOPBACK.map(str::to_owned)).collect();
     list.sort();
     list.dedup();
@@ -45,24 +47,22 @@ pub struct Renewal {
     pub peers: Arc<Peers>,
     /// The cluster state, which holds the CA key.
     pub consensus: Arc<dyn Consensus>,
-    /// The addresses that the certificate must cover.
-    pub addresses: Vec<String>,
+    /// This member, as its config file describes it.
+    pub member: Member,
 }
 
 impl Renewal {
     /// Renews in the last third of the certificate's lifetime, or when the addresses have changed.
     /// The database then reloads the certificate.
-    pub async fn run(mut self, events: mpsc::Sender<Event>) {
-        let (own, mut record) = (self.addresses.clone(), self.consensus.record());
+    pub async fn run(self, events: mpsc::Sender<Event>) {
+        let mut record = self.consensus.record();
         loop {
-            // Clients verify the certificate against the virtual IP to which they connect.
-            let virtual_ips = record.borrow().policy.virtual_ips.clone();
-            self.addresses = own.clone();
-            self.addresses.extend(virtual_ips.iter().map(|net| net.addr().to_string()));
+            let policy = record.borrow().policy.clone();
+            let addresses = certificate_addresses(&self.member, &policy);
             let due = self.identity.due_for_renewal(SystemTime::now());
             let mut pause = CHECK_EVERY;
-            if due || !self.identity.covers(&self.addresses) {
-                match self.renew().await {
+            if due || !self.identity.covers(&addresses) {
+                match self.renew(&addresses).await {
                     // The send fails only if the control loop has ended.
                     Ok(()) => drop(events.send(Event::Rewrite).await),
                     Err(error) => {
@@ -74,21 +74,21 @@ impl Renewal {
                     }
                 }
             }
-            let changed = record.wait_for(|record| record.policy.virtual_ips != virtual_ips);
+            let changed = record.wait_for(|record| record.policy.virtual_ips != policy.virtual_ips);
             if matches!(tokio::time::timeout(pause, changed).await, Ok(Err(_))) {
                 return;
             }
         }
     }
 
-    async fn renew(&self) -> Result<()> {
+    async fn renew(&self, addresses: &[String]) -> Result<()> {
         let me = self.identity.member();
         let (key, request) = create_request(me)?;
         let record = self.consensus.record().borrow().clone();
         let certificate = match &record.cluster {
             // Every member holds the CA key, so it can sign its own request.
             Some(cluster) => Authority::from_pem(&cluster.ca_certificate, &cluster.ca_key)?
-                .sign_for(&request, me, &self.addresses, MEMBER_LIFETIME)?,
+                .sign_for(&request, me, addresses, MEMBER_LIFETIME)?,
             None => {
                 let other = record
                     .members
@@ -102,7 +102,7 @@ impl Renewal {
         };
         self.identity.swap(&key, &certificate)?;
         self.identity.save(&self.dir.tls())?;
-        tracing::info!(addresses = self.addresses.join(", "), "certificate renewed");
+        tracing::info!(addresses = addresses.join(", "), "certificate renewed");
         Ok(())
     }
 }
@@ -124,8 +124,10 @@ mod tests {
             tags: Tags::default(),
             own_certificate: false,
         };
-        let addresses = certificate_addresses(&member);
-        assert_eq!(addresses, ["10.0.0.1", "127.0.0.1", "::1", "db1", "localhost"]);
+        let virtual_ips = "10.0.0.100/24".parse().unwrap();
+        let addresses =
+            certificate_addresses(&member, &Policy { virtual_ips, ..Policy::default() });
+        assert_eq!(addresses, ["10.0.0.1", "10.0.0.100", "127.0.0.1", "::1", "db1", "localhost"]);
         let authority = Authority::new("x", "0123").unwrap();
         let with = |list: &[String]| {
             Identity::issue_for(&authority, &member.name, list, MEMBER_LIFETIME).unwrap()

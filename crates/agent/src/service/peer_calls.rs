@@ -178,7 +178,7 @@ fn sign(record: &ClusterState, member: &Member, request: &str) -> Result<String,
         record.cluster.as_ref().ok_or_else(|| RpcError::Busy("not initialised".into()))?;
     Authority::from_pem(&cluster.ca_certificate, &cluster.ca_key)
         .and_then(|authority| {
-            let addresses = certificate_addresses(member);
+            let addresses = certificate_addresses(member, &record.policy);
             authority.sign_for(request, &member.name, &addresses, MEMBER_LIFETIME)
         })
         .map_err(|e| RpcError::BadRequest(e.to_string()))

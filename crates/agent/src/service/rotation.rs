@@ -139,7 +139,7 @@ impl Service {
         self.snapshot.clone().wait_for(|now| now.record.version >= version).await?;
         if record.rotations.phase_of(Secret::Ca).is_some() && *issued != Some(version) {
             let authority = Authority::from_pem(&cluster.ca_certificate, &cluster.ca_key)?;
-            let addresses = certificate_addresses(&host.config.member(host.node));
+            let addresses = certificate_addresses(&host.config.member(host.node), &record.policy);
             self.identity.reissue(&authority, &record.trusted_cas(), &addresses)?;
             let (identity, dir) = (self.identity.clone(), host.dir.tls());
             tokio::task::spawn_blocking(move || identity.save(&dir)).await??;
