@@ -176,6 +176,10 @@ fn confirm_serving(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Chang
         why_not.push(format!("{primary} does not enforce its initial sync set yet"));
         return None;
     }
+    if database.recovered_lsn == Lsn(u64::MAX) {
+        why_not.push(format!("{primary} has not reported the end of its recovery yet"));
+        return None;
+    }
     let flushed = recovered_at(view, primary, database, sync);
     if flushed < sync.k {
         why_not.push(format!(

@@ -124,7 +124,7 @@ mod tests {
             tags: Tags::default(),
             own_certificate: false,
         };
-        let virtual_ips = "10.0.0.100/24".parse().unwrap();
+        let virtual_ips = "10.0.0.100/24".to_owned().try_into().unwrap();
         let addresses =
             certificate_addresses(&member, &Policy { virtual_ips, ..Policy::default() });
         assert_eq!(addresses, ["10.0.0.1", "10.0.0.100", "127.0.0.1", "::1", "db1", "localhost"]);

@@ -226,6 +226,19 @@ fn fences_confirm_a_promoted_primary_until_it_restarts() {
 }
 
 #[test]
+fn primary_without_a_sync_set_serves_only_after_it_reports_the_end_of_its_recovery() {
+    let mut all = Cluster3::promoting("m1");
+    let Phase::Promoting { sync, .. } = &mut all.record.phase else { unreachable!() };
+    *sync = set(0, &[]);
+    all.database("m1").sync = Some(set(0, &[]));
+    let confirms =
+        |all: &Cluster3| proposed(all).is_some_and(|(rule, _)| rule == "confirm-serving");
+    assert!(confirms(&all));
+    all.database("m1").recovered_lsn = Lsn(u64::MAX);
+    assert!(!confirms(&all));
+}
+
+#[test]
 fn standby_confirmed_by_its_fence_gets_time_to_stream() {
     let mut all = Cluster3::serving("m1");
     all.database("m0").promoted = true;
