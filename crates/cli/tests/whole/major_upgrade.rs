@@ -7,7 +7,7 @@ use crate::common::{
 use serde_json::Value;
 use std::{
     fs,
-    os::unix::fs::{PermissionsExt, symlink},
+    os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink},
     path::{Path, PathBuf},
     process::{Child, Stdio},
     sync::{
@@ -216,11 +216,35 @@ mod full {
         session.finish(&cluster, "18");
     }
 
+    #[test]
+    #[ignore = "needs newer PostgreSQL versions: upgrades from 17 to 18"]
+    fn lost_member_aborts_before_the_commit_and_is_replaced_after_it() {
+        let mut cluster = start(Some(V17));
+        let session = Session::start(&cluster);
+        let (mut command, go) = suspended(&cluster, "standby-lost");
+        cluster.kill_members(&["m2"]);
+        fs::write(go, "").unwrap();
+        assert!(!command.wait().unwrap().success());
+        session.goes_on();
+        assert!(sql(&cluster, "show server_version").starts_with("17"));
+        cluster.run("m2");
+        cluster.until_healthy();
+
+        let (mut command, go) = suspended(&cluster, "primary-lost");
+        fs::write(go, "").unwrap();
+        cluster.until("it is committed", |c| has_event(c, "version 18 committed"));
+        cluster.kill_members(&["m1"]);
+        println!("the command ended with {}", command.wait().unwrap());
+        session.goes_on();
+        assert_ne!(cluster.last_change()["primary"], "m1");
+        cluster.run("m1");
+        session.finish(&cluster, "18");
+    }
+
     /// Prints the pause. It asserts that the data is not copied, on which the pause depends.
     #[test]
     #[ignore = "needs newer PostgreSQL versions: upgrades from 17 to 18"]
     fn upgrade_copies_no_table_at_any_size() {
-        use std::os::unix::fs::MetadataExt;
         for megabytes in [20, 200] {
             let cluster = start(Some(V17));
             cluster.write_local("m1", megabytes * 900);
@@ -253,6 +277,12 @@ fn check_refuses_bad_input_and_changes_nothing() {
     sql(&cluster, "select pg_create_physical_replication_slot('mine')");
     refused(V17, "replication slot mine");
     sql(&cluster, "select pg_drop_replication_slot('mine')");
+    let location = open_dir(&cluster, "tablespace");
+    let owner = fs::metadata(cluster.data_dir("m3")).unwrap().uid();
+    chown(&location, Some(owner), None).unwrap();
+    sql(&cluster, &format!("create tablespace fast location '{}'", location.display()));
+    refused(V17, "tablespace fast");
+    sql(&cluster, "drop tablespace fast");
     // Version 17 removed this extension and this parameter.
     sql(&cluster, "create extension adminpack");
     refused(V17, "extension adminpack");
