@@ -90,8 +90,8 @@ pub struct Status {
     pub agent: AgentView,
     /// The warnings, most urgent first.
     pub oddities: Vec<Warning>,
-    /// The virtual IPs. The key is absent if none is configured.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// The virtual IPs.
+    #[serde(default)]
     pub virtual_ips: Vec<VirtualIpStatus>,
 }
 

@@ -168,7 +168,7 @@ fn virtual_ip_keeps_sessions_in_a_switchover_and_refuses_bad_input() {
             let error = error.split_whitespace().collect::<Vec<_>>().join(" ");
             ensure!(error.contains(reason), "{error}");
         }
-        ensure!(lab.status("h1")["virtual_ips"].is_null());
+        ensure!(lab.status("h1")["virtual_ips"] == serde_json::json!([]));
 
         lab.set(BOTH)?;
         let holder = lab.settled(3).await?;
