@@ -135,26 +135,33 @@ impl Session<'_> {
             let kept = link.kept.len();
             scratch[..kept].copy_from_slice(&link.kept);
             let mut buffer = ReadBuf::new(&mut scratch[kept..]);
-            let read = match Pin::new(&mut link.stream).poll_read(context, &mut buffer) {
-                Poll::Ready(Ok(())) => buffer.filled().len(),
+            let (read, is_ready) = match Pin::new(&mut link.stream).poll_read(context, &mut buffer)
+            {
+                Poll::Ready(Ok(())) => (buffer.filled().len(), true),
                 Poll::Ready(Err(error)) => {
                     // TLS reports a close without close_notify as an error too.
-                    link.reset = error.kind() != io::ErrorKind::UnexpectedEof;
-                    0
+                    link.reset |= error.kind() != io::ErrorKind::UnexpectedEof;
+                    (0, true)
                 }
-                Poll::Pending => {
-                    release(&mut link.kept);
-                    return Poll::Pending;
-                }
+                Poll::Pending => (0, false),
             };
-            if read == 0 {
+            // An exchange can leave whole messages in `kept`, such as the server's final error.
+            if kept + read > 0 {
+                budget.passed(read);
+                link.kept.clear();
+                if let Some(event) = self.inspect_server(context, &scratch[..kept + read]) {
+                    return Poll::Ready(event);
+                }
+            }
+            let Some(link) = &mut self.link else { continue };
+            if read > 0 || link.kept.len() < kept {
+                continue;
+            }
+            if is_ready {
                 return Poll::Ready(Event::Lost(Loss::Ended(link.end_notice)));
             }
-            budget.passed(read);
-            link.kept.clear();
-            if let Some(event) = self.inspect_server(context, &scratch[..kept + read]) {
-                return Poll::Ready(event);
-            }
+            release(&mut link.kept);
+            return Poll::Pending;
         }
     }
 

@@ -2,7 +2,11 @@
 
 use crate::{cluster::Cluster, common::*, raw::Raw};
 use sempre_proxy_postgres::ProxySettings;
-use sempre_route::{Mode, PoolMode, PoolSettings};
+use sempre_route::{Mode, PoolMode, PoolSettings, Target};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+};
 
 const SLEEP: &str = "select pg_sleep(600)";
 const TERMINATED: &str = "C57P01\0Mterminating connection due to administrator command";
@@ -79,6 +83,41 @@ async fn a_session_that_is_terminated_while_its_state_is_restored_ends() {
     let mut client = named(&routed, "restored", "prepare p as select * from restored").await;
     moves_to(&routed, &pair.new);
     let sql = "select count(pg_terminate_backend(pid)) from pg_locks where not granted";
+    until_answers(&direct(&pair.new).await, sql, "1").await;
+    assert!(all(&mut client.0).await.contains(TERMINATED));
+}
+
+/// Relays one connection. From the first response that contains `word`, it delivers nothing until
+/// the server closes the connection, and then everything in one write.
+async fn relay_in_one_write(client: TcpStream, port: u16, word: &str) -> std::io::Result<()> {
+    let (mut from_client, mut to_client) = client.into_split();
+    let (mut from_server, mut to_server) =
+        TcpStream::connect(("127.0.0.1", port)).await?.into_split();
+    tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
+    let mut bytes = Vec::new();
+    while from_server.read_buf(&mut bytes).await? > 0 {
+        if !String::from_utf8_lossy(&bytes).contains(word) {
+            to_client.write_all(&std::mem::take(&mut bytes)).await?;
+        }
+    }
+    to_client.write_all(&bytes).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_termination_that_arrives_with_the_end_of_the_restoration_ends_the_session() {
+    let pair = pair();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (port, server) = (listener.local_addr().unwrap().port(), pair.new.port);
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(relay_in_one_write(client, server, "coalesced"));
+        }
+    });
+    let routed = Routed::proxy(table(1, Some(pair.old.target())));
+    let mut client = named(&routed, "coalesced", "").await;
+    fail_over_to(&routed, Target { port, ..pair.new.target() });
+    let sql = "select count(pg_terminate_backend(pid)) from pg_stat_activity \
+        where application_name = 'coalesced' and state = 'idle' and state_change < now() - interval '0.2s'";
     until_answers(&direct(&pair.new).await, sql, "1").await;
     assert!(all(&mut client.0).await.contains(TERMINATED));
 }
