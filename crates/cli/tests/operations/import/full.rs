@@ -179,8 +179,13 @@ fn printed_steps_lead_to_sempre_and_back_without_losing_a_row() {
     rig.cluster.primary_is("m1");
     rig.step("Migration", 4, &["m1"]);
     rig.step("Migration", 5, &["m2", "m3"]);
-    rig.cluster.until_healthy();
+    // Patroni's slots cause a warning until the next step drops them.
+    rig.cluster.until("the standbys stream", |cluster| {
+        let members = cluster.status()?["members"].as_array()?.clone();
+        (members.iter().filter(|member| member["state"] == "streaming").count() == 2).then_some(())
+    });
     rig.step("Migration", 6, &NAMES);
+    rig.cluster.until_healthy();
     first.goes_on();
     let mut rows = first.stop();
     rig.cluster.switchover(&["--to", "m3"]);
