@@ -9,15 +9,17 @@ use std::{
 };
 
 /// The crates that work for every engine.
-const SHARED: [&str; 11] = [
+const SHARED: [&str; 13] = [
     "agent",
     "api",
     "backup",
     "backup-jobs",
+    "backup-log",
     "console",
     "decide",
     "engine",
     "guard",
+    "image-backup",
     "member",
     "model",
     "route",
@@ -48,7 +50,7 @@ fn root() -> PathBuf {
 
 fn is_engine_specific(name: &str) -> bool {
     ["engine-", "proxy-"].iter().any(|prefix| name.starts_with(prefix))
-        || ["postgres", "mysql", "wire", "backup-postgres"].contains(&name)
+        || ["postgres", "mysql", "wire", "backup-postgres", "backup-mysql"].contains(&name)
 }
 
 /// Each workspace crate with the workspace crates that its library depends on, without `sempre-`.

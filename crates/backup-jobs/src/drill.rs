@@ -1,9 +1,12 @@
 //! Restore drills: restores the newest backup with all later log into a scratch directory, starts a
 //! server on it, runs checks, measures the time, and removes the copy.
 
-use crate::{BackupEngine, DrillTask, Error, Recovered, Result, ScratchServer};
-use sempre_backup::check_target;
-use sempre_model::{Lsn, backup::DrillReport};
+use crate::{BackupEngine, DrillTask, Error, Recovered, RestoreRequest, Result, ScratchServer};
+use sempre_backup::{RestoreOptions, check_target};
+use sempre_model::{
+    Lsn,
+    backup::{DrillReport, TargetPoint},
+};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -75,7 +78,17 @@ pub(crate) async fn run_scheduled(
         return Err(Error::NoSpace { path: path.clone(), needed, free });
     }
     let target = drill_data_dir(path);
-    let start = engine.start_scratch(&task.server, &repository, &target, task.threads);
+    let bin_dir = engine.bin_dir(&task.server)?;
+    let request = RestoreRequest {
+        repository: &repository,
+        bin_dir: bin_dir.as_deref(),
+        target: &target,
+        moment: TargetPoint::Latest.into(),
+        options: RestoreOptions { threads: task.threads, ..RestoreOptions::default() },
+        original_tablespaces: false,
+        program: crate::worker::program(),
+    };
+    let start = engine.start_scratch(&request, Default::default());
     Ok(run_drill(&target, start, &task.checks, false).await?.summary(task.primary))
 }
 

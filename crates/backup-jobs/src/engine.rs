@@ -1,17 +1,20 @@
 //! The interface that a database engine implements to support backups.
 
-use crate::{ArchiveTask, BaseBackupTask, Result, Seeded};
+use crate::{
+    ArchiveTask, BaseBackupTask, Error, Result, Seeded,
+    undo::{Extracted, Extraction, Search, SearchResult},
+};
 use async_trait::async_trait;
-use sempre_backup::{Backup, Progress, Repository, Restored};
+use sempre_backup::{Backup, Progress, Repository, RestoreOptions, Restored};
 use sempre_model::{
-    ClusterState, Lsn, Timeline,
+    ClusterState, Lsn, Timeline, Topology,
     backup::{ArchiveView, RecoveryTarget},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -75,15 +78,55 @@ pub trait BackupEngine: Send + Sync {
     /// Seeds a member's data directory from a repository. The engine's driver made the request.
     async fn seed(&self, request: &EngineData, progress: Arc<Progress>) -> Result<Seeded>;
 
-    /// Restores the newest backup and all later log into `directory`, with the binaries of
-    /// `server`, and starts a private server there. It restores `threads` files concurrently.
+    /// The directory of the binaries of `server`, if it is configured or known.
+    fn bin_dir(&self, server: &ServerSpec) -> Result<Option<PathBuf>>;
+
+    /// Fails if a program that the restore needs is missing or has the wrong version.
+    async fn check_binaries(&self, request: &RestoreRequest<'_>) -> Result<()>;
+
+    /// Restores into a directory, which then is the data directory of a cleanly stopped server.
+    async fn restore(
+        &self,
+        request: &RestoreRequest<'_>,
+        progress: Arc<Progress>,
+    ) -> Result<Recovered>;
+
+    /// Restores into a directory, and starts a private server there.
     async fn start_scratch(
         &self,
-        server: &ServerSpec,
-        repository: &Repository,
-        directory: &Path,
-        threads: usize,
+        request: &RestoreRequest<'_>,
+        progress: Arc<Progress>,
     ) -> Result<(Recovered, Box<dyn ScratchServer>)>;
+
+    /// Lists the destructive transactions in the archived log.
+    async fn find_destructive(&self, _: &Repository, _: &Search) -> Result<SearchResult> {
+        Err(Error::Refused("the log of this engine cannot be searched".into()))
+    }
+
+    /// Restores one table, collection or database.
+    async fn extract(&self, _: &Extraction<'_>, _: Arc<Progress>) -> Result<Extracted> {
+        Err(Error::Refused("single tables of this engine cannot be restored".into()))
+    }
+}
+
+/// The parameters of a restore into a directory.
+#[derive(Clone, Debug)]
+pub struct RestoreRequest<'a> {
+    /// The repository.
+    pub repository: &'a Repository,
+    /// The directory of the server's binaries. `None` searches for them.
+    pub bin_dir: Option<&'a Path>,
+    /// The target directory.
+    pub target: &'a Path,
+    /// The recovery target.
+    pub moment: RecoveryTarget,
+    /// The options for restoring files.
+    pub options: RestoreOptions,
+    /// Whether tablespaces without a directory in `options` go to their original directories
+    /// instead of into the target.
+    pub original_tablespaces: bool,
+    /// The path under which a server can run the `sempre` binary.
+    pub program: PathBuf,
 }
 
 /// The parts of the log that a repository has, in relation to its backups.
@@ -151,6 +194,8 @@ impl EngineData {
 pub struct ClusterSettings {
     /// The cluster's name.
     pub name: String,
+    /// The cluster's topology.
+    pub topology: Topology,
     /// The policy. It stays JSON, so that a key of a later release does not prevent a restore.
     pub policy: serde_json::Map<String, serde_json::Value>,
     /// The database parameters.
@@ -165,6 +210,7 @@ impl ClusterSettings {
         let policy = serde_json::to_value(&state.policy).and_then(serde_json::from_value);
         Self {
             name: state.cluster.as_ref().map(|cluster| cluster.name.clone()).unwrap_or_default(),
+            topology: state.topology(),
             policy: policy.unwrap_or_default(),
             parameters: state.parameters.clone(),
             hba: state.hba.clone(),

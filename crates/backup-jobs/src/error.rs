@@ -18,6 +18,9 @@ pub enum Error {
     /// The database engine reported an error.
     #[error(transparent)]
     Engine(Box<dyn std::error::Error + Send + Sync>),
+    /// The request cannot be carried out. The text says why, and what to do.
+    #[error("{0}")]
+    Refused(String),
     /// A job or its engine data could not be encoded or decoded.
     #[error("the backup job is invalid: {0}")]
     Encoding(#[from] serde_json::Error),
@@ -32,7 +35,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The archive has a gap.
-    #[error("WAL from {from} to {to} is missing in the repository")]
+    #[error("the log from {from} to {to} is missing in the repository")]
     Gap {
         /// The start of the missing range.
         from: Lsn,
@@ -68,11 +71,13 @@ pub enum Error {
 }
 
 impl Error {
+    /// For `map_err` on an error of an engine.
+    pub fn engine(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+        Error::Engine(error.into())
+    }
+
     /// For `map_err` on a file operation.
-    pub(crate) fn io(
-        doing: &'static str,
-        path: impl Into<PathBuf>,
-    ) -> impl FnOnce(io::Error) -> Error {
+    pub fn io(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Error {
         let path = path.into();
         move |source| Error::Io { doing, path, source }
     }

@@ -13,13 +13,14 @@ mod execute;
 mod job;
 mod location;
 mod prune;
+pub mod undo;
 pub mod worker;
 
-pub use clock::unix_ms;
+pub use clock::{show_time, unix_ms};
 pub use drill::{DrillResult, drill_data_dir, drill_dir, run_drill};
 pub use engine::{
     BackupEngine, ClusterSettings, EngineData, LogCoverage, Recovered, RecoveryWindow,
-    ScratchServer, ServerSpec,
+    RestoreRequest, ScratchServer, ServerSpec,
 };
 pub use error::{Error, Result};
 pub use job::{

@@ -106,3 +106,9 @@ async fn spawn_and_relay<K: Clone>(
     child.wait().await?;
     Ok(())
 }
+
+/// The path under which a worker's child runs the worker's binary. It is valid even if an upgrade
+/// has replaced the file, and it fails once the worker has exited.
+pub fn program() -> std::path::PathBuf {
+    format!("/proc/{}/exe", std::process::id()).into()
+}

@@ -7,8 +7,8 @@ use crate::{
     summaries::{self, Server},
 };
 use sempre_backup::{
-    Backup, COMPARED, CONTROL_FILE, Options, Progress, Repository, Source, SourceContent, Stats,
-    Writer, Writing,
+    Backup, CONTROL_FILE, Options, Progress, Repository, Source, SourceContent, Stats, Writer,
+    Writing,
 };
 use sempre_backup_jobs::{ClusterSettings, unix_ms};
 use sempre_model::Lsn;
@@ -73,14 +73,7 @@ pub async fn back_up(task: &BaseBackup<'_>, progress: Arc<Progress>) -> Result<B
     let id = writer.id().to_owned();
     let made = copy(task, writer, began_unix_ms, progress).await;
     if matches!(&made, Err(Error::Repository(error)) if error.is_out_of_space()) {
-        // Its packs would keep the repository full, and stop the archiver, until its lease ends.
-        let freed = async {
-            repository.abandon(&id, unix_ms()).await?;
-            repository.collect(unix_ms()).await
-        };
-        if let Err(error) = freed.await {
-            tracing::warn!("the objects of the failed backup {id} remain: {error}");
-        }
+        repository.discard_attempt(&id, unix_ms()).await;
     }
     made
 }
@@ -100,7 +93,7 @@ async fn copy(
             "the Object Lock retention of the repository's keys was not renewed: {error}"
         );
     }
-    let check_parent = check_parent(repository, &mut writer).await?;
+    let check_parent = repository.check_parent(&mut writer).await?;
     let parent = writer.parent().cloned();
     let mut options = task.options.clone();
     options.trust_stamps &= parent.as_ref().is_some_and(|p| p.member == instance.me);
@@ -151,7 +144,7 @@ async fn copy(
     let gap = gap.filter(|(from, _)| !coverage.upgrades.contains(from));
     let wrong = rules.bad_pages.not_restored_by_wal(begun.start, ended.stop);
     let stats = Stats { wrong_pages: wrong.pages, ..writing.stats() };
-    let mut alarms = alarms(repository, &stats).await?;
+    let mut alarms = repository.alarms_of(&stats).await?;
     alarms.extend(check_parent.into_iter().chain(unsaved));
     // The archiver's warning ends with this backup, and the gap stays.
     alarms.extend(gap.map(|(from, to)| {
@@ -202,25 +195,6 @@ async fn save_configuration(task: &BaseBackup<'_>, lsn: Lsn) -> Result<Option<St
         Ok(configuration) => configuration.save(task.repository, lsn).await.map(|()| None),
         Err(error) => Ok(Some(format!("the configuration was not saved: {error}"))),
     }
-}
-
-/// Drops a damaged parent, so that all blocks are stored again, and returns an alarm.
-async fn check_parent(repository: &Repository, writer: &mut Writer) -> Result<Option<String>> {
-    let Some(parent) = writer.parent() else { return Ok(None) };
-    let Some(why) = repository.probe(parent).await? else { return Ok(None) };
-    tracing::error!("backup {} is damaged: {why}", parent.id);
-    let alarm = format!("backup {} is damaged ({why}): a full backup was taken instead", parent.id);
-    writer.forsake_parent();
-    Ok(Some(alarm))
-}
-
-/// The anomalies of this backup compared with earlier ones.
-async fn alarms(repository: &Repository, now: &Stats) -> Result<Vec<String>> {
-    let (before, accepted) = (repository.backups().await?, repository.accepted().await?);
-    let fine = before.iter().filter(|b| b.alarms.is_empty() || accepted.contains(&b.id));
-    let fine: Vec<Stats> = fine.map(|backup| backup.stats).collect();
-    let compared = &fine[fine.len().saturating_sub(COMPARED)..];
-    Ok(sempre_backup::alarms(now, before.last().map(|backup| &backup.stats), compared))
 }
 
 fn size_of(source: &Source) -> u64 {

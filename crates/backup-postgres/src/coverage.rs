@@ -329,13 +329,7 @@ pub(crate) fn choose<'a>(
     })
 }
 
-pub(crate) fn show_time(unix_ms: u64) -> String {
-    let at = i128::from(unix_ms) * 1_000_000;
-    let at = time::OffsetDateTime::from_unix_timestamp_nanos(at);
-    let format =
-        time::macros::format_description!("[year]-[month]-[day] [hour]:[minute]:[second]Z");
-    at.ok().and_then(|at| at.format(format).ok()).unwrap_or_else(|| format!("{unix_ms} ms"))
-}
+pub(crate) use sempre_backup_jobs::show_time;
 
 #[cfg(test)]
 pub(crate) mod tests;

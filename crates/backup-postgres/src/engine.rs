@@ -2,21 +2,22 @@
 
 use crate::{
     Archive, BaseBackup, ClusterView, Configuration, Coverage, FlushPolicy, Restore, Seed,
-    WalSource, archived_end, back_up, plan::check_recovery_target,
+    WalSource, archived_end, back_up, installation_for, plan::check_recovery_target,
+    restore::fetch_command,
 };
 use async_trait::async_trait;
-use sempre_backup::{Backup, Options, Progress, Repository, RestoreOptions};
+use sempre_backup::{Backup, Options, Progress, Repository};
 use sempre_backup_jobs::{
     ArchiveTask, BackupEngine, BaseBackupTask, ClusterSettings, EngineData, LogCoverage, Recovered,
-    Result, ScratchServer, Seeded, ServerSpec,
+    RestoreRequest, Result, ScratchServer, Seeded, ServerSpec, worker,
 };
 use sempre_model::{
     Lsn, Timeline,
-    backup::{ArchiveView, RecoveryTarget, TargetPoint},
+    backup::{ArchiveView, RecoveryTarget},
 };
 use sempre_postgres::{Instance, Upstream};
 use serde::{Deserialize, Serialize};
-use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
+use std::{convert::Infallible, path::PathBuf, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
 /// Backups of PostgreSQL.
@@ -124,34 +125,34 @@ impl BackupEngine for PostgresBackup {
     }
 
     async fn seed(&self, request: &EngineData, progress: Arc<Progress>) -> Result<Seeded> {
-        Ok(request.decode::<Seed>()?.run(&fetch_command(), progress).await?)
+        Ok(request.decode::<Seed>()?.run(&fetch_command(&worker::program()), progress).await?)
+    }
+
+    fn bin_dir(&self, server: &ServerSpec) -> Result<Option<PathBuf>> {
+        Ok(Some(server.decode::<PostgresServer>()?.instance.installation.bin_dir))
+    }
+
+    async fn check_binaries(&self, request: &RestoreRequest<'_>) -> Result<()> {
+        Ok(installation_for(request).await.map(drop)?)
+    }
+
+    async fn restore(
+        &self,
+        request: &RestoreRequest<'_>,
+        progress: Arc<Progress>,
+    ) -> Result<Recovered> {
+        let installation = installation_for(request).await?;
+        Ok(Restore::of(request, &installation).run(progress).await?)
     }
 
     async fn start_scratch(
         &self,
-        server: &ServerSpec,
-        repository: &Repository,
-        directory: &Path,
-        threads: usize,
+        request: &RestoreRequest<'_>,
+        progress: Arc<Progress>,
     ) -> Result<(Recovered, Box<dyn ScratchServer>)> {
-        let PostgresServer { instance, .. } = server.decode()?;
-        let restore = Restore {
-            repository,
-            installation: &instance.installation,
-            target: directory,
-            moment: TargetPoint::Latest.into(),
-            options: RestoreOptions { threads, ..RestoreOptions::default() },
-            original_tablespaces: false,
-            fetch_command: fetch_command(),
-        };
-        restore.start_scratch(Arc::default()).await
+        let installation = installation_for(request).await?;
+        Restore::of(request, &installation).start_scratch(progress).await
     }
-}
-
-/// The `restore_command` of a worker. It names the running binary, even if an upgrade has replaced
-/// its file, and it fails once the worker has exited.
-fn fetch_command() -> Vec<String> {
-    vec![format!("/proc/{}/exe", std::process::id()), "restore-wal".to_owned()]
 }
 
 #[cfg(test)]

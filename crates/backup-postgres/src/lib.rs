@@ -35,7 +35,7 @@ pub use engine::{PostgresBackup, PostgresServer};
 pub use error::{Error, Result};
 pub use extend::{Position, archived_end, archived_history, extend_wal};
 pub use instant::{InstantServer, Listen};
-pub use restore::Restore;
+pub use restore::{Restore, installation_for};
 pub use seed::Seed;
 pub use sempre_instant_restore::Phase;
 pub use spool::serve_segment;

@@ -205,6 +205,7 @@ async fn known(
     repository: &Repository,
     moment: &RecoveryTarget,
 ) -> Result<(Vec<Backup>, Coverage, History)> {
+    moment.goal.check_engine(sempre_model::Engine::Postgresql).map_err(Error::Unreachable)?;
     // `latest` does not name a backup, because the history determines which one is the latest.
     let named = moment.backup.as_deref().filter(|name| *name != "latest");
     let backups = match named {

@@ -11,8 +11,11 @@ use crate::{
     work::Work,
 };
 use sempre_backup::{Progress, Repository, RestoreOptions, check_target};
-use sempre_backup_jobs::Recovered;
-use sempre_model::{Timeline, backup::RecoveryTarget};
+use sempre_backup_jobs::{Recovered, RestoreRequest};
+use sempre_model::{
+    Timeline,
+    backup::{RecoveryTarget, TargetPoint},
+};
 use sempre_postgres::{
     ISOLATION_FILE, Installation, SavedConfiguration, Session, check_wal_disk, clear_wal_disk,
 };
@@ -48,7 +51,38 @@ pub(crate) struct Prepared {
     pub notes: Vec<String>,
 }
 
-impl Restore<'_> {
+/// The binaries for the major version of the backup that leads to the recovery target.
+pub async fn installation_for(request: &RestoreRequest<'_>) -> Result<Installation> {
+    let (backups, moment) = (request.repository.backups().await?, &request.moment);
+    let fitting = backups.iter().rfind(|backup| match (moment.backup.as_deref(), &moment.goal) {
+        (Some(name), _) if name != "latest" => backup.id == name,
+        (_, TargetPoint::Time(at)) => backup.ended_unix_ms <= *at,
+        (_, TargetPoint::Lsn(at)) => backup.stop <= *at,
+        _ => moment.timeline.is_none_or(|timeline| backup.timeline <= timeline),
+    });
+    let major = fitting.or(backups.last()).map(|backup| backup.version_num / 10_000);
+    Ok(Installation::find(request.bin_dir, major)?)
+}
+
+/// The `restore_command` that runs this `sempre` binary, without its last arguments.
+pub(crate) fn fetch_command(program: &Path) -> Vec<String> {
+    vec![program.to_string_lossy().into_owned(), "restore-wal".to_owned()]
+}
+
+impl<'a> Restore<'a> {
+    /// The restore that a request describes.
+    pub fn of(request: &RestoreRequest<'a>, installation: &'a Installation) -> Self {
+        Self {
+            repository: request.repository,
+            installation,
+            target: request.target,
+            moment: request.moment.clone(),
+            options: request.options.clone(),
+            original_tablespaces: request.original_tablespaces,
+            fetch_command: fetch_command(&request.program),
+        }
+    }
+
     /// Runs the restore. After an error, the target is useful only for another attempt with
     /// `delta`.
     pub async fn run(&self, progress: Arc<Progress>) -> Result<Recovered> {

@@ -171,7 +171,7 @@ impl Error {
     }
 
     /// Whether only this object is unreadable, while the store works.
-    pub(crate) fn is_damage(&self) -> bool {
+    pub fn is_damage(&self) -> bool {
         matches!(self, Error::Damaged { .. } | Error::Missing { .. } | Error::Format { .. })
     }
 

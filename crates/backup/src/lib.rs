@@ -3,6 +3,7 @@
 
 mod adopt;
 mod alarm;
+mod attempt;
 mod catalog;
 mod collect;
 mod configuration;
@@ -43,7 +44,7 @@ pub use repository::{Identity, Repository};
 pub use restore::{Fetcher, RestoreOptions, Restored, check_target};
 pub use retention::{Reason, Retention, Verdict, oldest_needed_wal};
 pub use source::{
-    CONTROL_FILE, Source, SourceContent, TABLESPACES_DIR, WORK_PREFIX, check_link, list,
+    CONTROL_FILE, Source, SourceContent, TABLESPACES_DIR, WORK_PREFIX, check_link, list, stamp,
 };
 pub use store::{
     Append, Credentials, DirStore, Listed, ObjectLock, Remote, RetryPolicy, S3, S3Config,

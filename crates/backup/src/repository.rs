@@ -6,6 +6,7 @@ use crate::{
     seal::{self, FORMAT, Kind},
 };
 use bytes::Bytes;
+use sempre_model::Engine;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,6 +15,10 @@ use std::{
 
 /// The zstd level for small objects, of which there are few.
 const SMALL_LEVEL: i32 = 3;
+
+/// The format of a repository of another engine than PostgreSQL. A release that knows only format 1
+/// would take its log for WAL, so it must refuse the repository.
+const OTHER_ENGINE_FORMAT: u16 = 2;
 
 /// The unencrypted object that identifies a store as a repository.
 #[derive(Debug, Serialize, Deserialize)]
@@ -33,6 +38,9 @@ pub struct Identity {
     pub system_identifier: u64,
     /// When the repository was created, ms since 1970.
     pub created_unix_ms: u64,
+    /// The database engine. The first release stored none, and backed up only PostgreSQL.
+    #[serde(default)]
+    pub engine: Engine,
     /// The key of the block hashes, so that they reveal nothing about the content.
     pub(crate) block_key: [u8; 32],
 }
@@ -45,8 +53,14 @@ impl Identity {
             cluster: cluster.to_owned(),
             system_identifier,
             created_unix_ms: now_unix_ms,
+            engine: Engine::default(),
             block_key: rand::random(),
         }
+    }
+
+    /// The same identity, for a database of this engine.
+    pub fn with_engine(self, engine: Engine) -> Self {
+        Self { engine, ..self }
     }
 }
 
@@ -101,7 +115,9 @@ impl Repository {
             }
             put => put?,
         }
-        let plain = Plain { format: FORMAT, id: format!("{:032x}", rand::random::<u128>()) };
+        let is_first_format = repository.identity.engine == Engine::default();
+        let format = if is_first_format { FORMAT } else { OTHER_ENGINE_FORMAT };
+        let plain = Plain { format, id: format!("{:032x}", rand::random::<u128>()) };
         repository.store.barrier().await?;
         // Written last, because a store without this object is not a repository.
         repository.store.put_new(REPOSITORY, to_json(&plain)).await?;
@@ -119,9 +135,9 @@ impl Repository {
         };
         let plain: Plain =
             serde_json::from_slice(&plain).map_err(|e| Error::damaged(REPOSITORY, e))?;
-        if plain.format > FORMAT {
+        if plain.format > OTHER_ENGINE_FORMAT {
             let key = REPOSITORY.to_owned();
-            return Err(Error::Format { key, found: plain.format, known: FORMAT });
+            return Err(Error::Format { key, found: plain.format, known: OTHER_ENGINE_FORMAT });
         }
         let keys = unwrap_keys(&*store, backup_key).await?;
         let identity = store.get(IDENTITY).await?;
@@ -133,6 +149,19 @@ impl Repository {
     /// The repository's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
+    }
+
+    /// Refuses a repository of another engine.
+    pub fn expect_engine(&self, engine: Engine) -> Result<()> {
+        let (name, found) = (self.store.name(), self.identity.engine);
+        match found == engine {
+            true => Ok(()),
+            false => Err(Error::Refused(format!(
+                "{name} has backups of {}, not of {}. Use a repository of this engine",
+                found.name(),
+                engine.name()
+            ))),
+        }
     }
 
     /// Refuses a repository of another cluster.

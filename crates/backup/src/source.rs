@@ -164,7 +164,8 @@ pub fn check_link(path: &str, target: &str) -> Result<()> {
     }
 }
 
-pub(crate) fn stamp(metadata: &fs::Metadata) -> Stamp {
+/// The change stamp of a file.
+pub fn stamp(metadata: &fs::Metadata) -> Stamp {
     let ns = |s: i64, ns: i64| s.saturating_mul(1_000_000_000).saturating_add(ns);
     Stamp {
         inode: metadata.ino(),

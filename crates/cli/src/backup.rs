@@ -193,11 +193,12 @@ async fn listings(
     location: &Location,
 ) -> Result<Vec<Listing>, Fail> {
     match location.read(global)? {
-        Some(place) => Ok(vec![
-            sempre_agent::backups::listing(location::engine()?, &place, false)
-                .await
-                .map_err(ClientError::Refused)?,
-        ]),
+        Some(place) => {
+            let repository = sempre_agent::backups::open(&place).await;
+            let engine = location::engine(&repository.map_err(ClientError::Refused)?)?;
+            let listing = sempre_agent::backups::listing(engine, &place, false).await;
+            Ok(vec![listing.map_err(ClientError::Refused)?])
+        }
         None => cluster_listings(&global.client()?, repository).await,
     }
 }

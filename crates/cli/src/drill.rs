@@ -4,13 +4,12 @@ use crate::{
     arguments::DrillTask,
     connect::{self, GlobalOptions},
     fail::Fail,
-    privileges, restore, show,
+    location, privileges, restore, show,
 };
 use sempre_api::{BackupRequest, codes, units::show_ms};
 use sempre_backup::{Progress, RestoreOptions, check_target};
-use sempre_backup_jobs::run_drill;
-use sempre_backup_postgres::Restore;
-use sempre_model::backup::TargetPoint;
+use sempre_backup_jobs::{RestoreRequest, run_drill};
+use sempre_model::{backup::TargetPoint, engine::Positions};
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +20,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
     let DrillTask::Restore { target, repository, check, keep, bin_dir } = task;
     let config = global.read_config()?;
-    let place = connect::block_on(crate::location::from_cluster(global, repository))?;
+    let place = connect::block_on(location::from_cluster(global, repository))?;
     let client = global.client()?;
     // Switching users changes the working directory.
     let target = std::path::absolute(&target).unwrap_or(target);
@@ -38,27 +37,27 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
     })?;
     let tried = connect::block_on_threads(async {
         let repository = place.open().await.map_err(restore::failed)?;
-        let bin_dir = bin_dir.or_else(|| config.postgres.bin_dir.clone());
-        let installation =
-            restore::installation(&repository, bin_dir.as_deref(), &TargetPoint::Latest.into())
-                .await?;
-        let options = RestoreOptions { threads: restore::threads(), ..RestoreOptions::default() };
-        let restore = Restore {
+        let engine = repository.identity().engine;
+        let request = RestoreRequest {
             repository: &repository,
-            installation: &installation,
+            bin_dir: bin_dir.as_deref().or(config.bin_dir(engine)),
             target: &target,
             moment: TargetPoint::Latest.into(),
-            options,
+            options: RestoreOptions { threads: restore::threads(), ..RestoreOptions::default() },
             original_tablespaces: false,
-            fetch_command: restore::fetch_command()?,
+            program: restore::program()?,
         };
+        // Missing binaries say nothing about the repository, so the cluster is not told.
+        let backups = location::engine(&repository)?;
+        backups.check_binaries(&request).await.map_err(restore::failed)?;
         let progress = Arc::new(Progress::default());
         // The primary's current position. WAL up to there that is not restored would be lost.
         let known = client.status().await.ok().map(|status| status.repositories);
         let known = known.into_iter().flatten().find(|known| known.name == place.name);
         let primary = known.and_then(|k| Some((k.archive?.server, k.rpo_ms.unwrap_or_default())));
         let what = format!("{} → {}", place.name, target.display());
-        let work = run_drill(&target, restore.start_scratch(progress.clone()), &check, keep);
+        let work =
+            run_drill(&target, backups.start_scratch(&request, progress.clone()), &check, keep);
         let result = restore::with_progress_bar(what, &progress, work).await;
         let outcome = match &result {
             Ok(result) => Ok(result.summary(primary)),
@@ -66,9 +65,10 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
         };
         let recorded = BackupRequest::Prove { repository: place.name.clone(), outcome };
         let recorded: Result<Value, _> = client.backups(&recorded, REPORT_TIMEOUT).await;
-        Ok((result, recorded, primary))
+        Ok((result, recorded, primary, engine))
     });
-    let (result, recorded, primary) = tried?;
+    let (result, recorded, primary, engine) = tried?;
+    let log = engine.capabilities().log_name;
     let result = result.map_err(|error| {
         Fail::coded(codes::NOT_RESTORED, "the restore drill failed", error.to_string())
     })?;
@@ -87,11 +87,14 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
         }));
     } else {
         show::print(&format!(
-            "drill passed: backup {} and all later WAL were restored and accepted connections after {}{}; checked by {}\n",
+            "drill passed: backup {} and all later {log} were restored and accepted connections after {}{}; checked by {}\n",
             summary.backup,
             show_ms(summary.rto_ms),
             match (summary.lost_bytes, summary.rpo_ms) {
-                (Some(0), _) => ", with all WAL that the primary had at the start".to_owned(),
+                (Some(0), _) => format!(", with all {log} that the primary had at the start"),
+                (Some(_), Some(ms)) if engine.capabilities().positions != Positions::Bytes => {
+                    format!(", without the commits of the last {}", show_ms(ms))
+                }
                 (Some(bytes), Some(ms)) => {
                     format!(", without the last {bytes} bytes of WAL ({})", show_ms(ms))
                 }

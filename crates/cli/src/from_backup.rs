@@ -9,9 +9,10 @@ use crate::{
 };
 use sempre_agent::setup;
 use sempre_api::{apply_policy_changes, codes};
-use sempre_backup::{Progress, Repository, RestoreOptions};
-use sempre_backup_jobs::{ClusterSettings, Recovered, RepositoryLocation, new_store};
-use sempre_backup_postgres::Restore;
+use sempre_backup::{Repository, RestoreOptions};
+use sempre_backup_jobs::{
+    ClusterSettings, Recovered, RepositoryLocation, RestoreRequest, new_store,
+};
 use sempre_member::{Config, MemberDir, clock::now_unix_ms};
 use sempre_model::{
     Engine, MemberId, Policy, Topology,
@@ -19,7 +20,7 @@ use sempre_model::{
     command::Change,
 };
 use sempre_postgres::ISOLATION_FILE;
-use std::{fmt::Display, sync::Arc};
+use std::fmt::Display;
 
 const NOT_MADE: &str = "no cluster was created";
 
@@ -49,36 +50,31 @@ pub fn init(
     check(&config, &place, how, &changes)?;
     privileges::become_member(&config)?;
     let failed = |error| Fail::agent(NOT_MADE, &error);
-    let driver = crate::engines::driver(Engine::Postgresql);
     setup::check_first(&config).map_err(failed)?;
     let target = MemberDir::new(&config).data();
     let name = connect::block_on_threads(async {
         let repository = place.open().await.map_err(restore::failed)?;
-        let installation =
-            restore::installation(&repository, config.postgres.bin_dir.as_deref(), &moment).await?;
-        let restore = Restore {
+        let engine = repository.identity().engine;
+        let driver = crate::engines::driver(engine);
+        let request = RestoreRequest {
             repository: &repository,
-            installation: &installation,
+            bin_dir: config.bin_dir(engine),
             target: &target,
             moment,
             options: RestoreOptions { threads: restore::threads(), delta: how.delta, tablespaces },
             original_tablespaces: true,
-            fetch_command: restore::fetch_command()?,
+            program: restore::program()?,
         };
-        let progress = Arc::new(Progress::default());
-        let what = format!("{} → {}", place.name, target.display());
-        let restored =
-            restore::with_progress_bar(what, &progress, restore.run(progress.clone())).await;
-        let mut restored = restored.map_err(restore::failed)?;
+        let mut restored = restore::restore(&place, &request).await?;
         if how.take_over {
             restored.notes.retain(|note| !note.contains(ISOLATION_FILE));
             if target.join(ISOLATION_FILE).exists() {
                 std::fs::remove_file(target.join(ISOLATION_FILE)).map_err(not_made)?;
             }
         }
-        restore::print_result(global, &target, &restored);
+        restore::print_result(global, &request, &restored);
         let saved = restored.settings.as_ref();
-        let policy = apply_policy_changes(&saved_policy(saved)?, &changes)
+        let policy = apply_policy_changes(&saved_policy(engine, saved)?, &changes)
             .map_err(|error| member::policy_error(&error))?;
         let name =
             cluster.or(saved.map(|saved| saved.name.clone()).filter(|name| !name.is_empty()));
@@ -90,7 +86,7 @@ pub fn init(
         if how.take_over {
             first.push(take_over(&repository, &place, &how.repository, &id, &restored).await?);
         }
-        let engine = (driver, Topology::Standbys);
+        let engine = (driver, saved.map_or(Topology::Standbys, |saved| saved.topology));
         setup::init_with(&config, (&name, id), engine, policy, first).await.map_err(failed)?;
         Ok(name)
     })?;
@@ -147,13 +143,13 @@ fn check(
     Ok(())
 }
 
-fn saved_policy(saved: Option<&ClusterSettings>) -> Result<Policy, Fail> {
+fn saved_policy(engine: Engine, saved: Option<&ClusterSettings>) -> Result<Policy, Fail> {
     match saved.filter(|saved| !saved.policy.is_empty()) {
         Some(saved) => serde_json::from_value(saved.policy.clone().into()).map_err(|error| {
             not_made(format!("the saved policy cannot be read: {error}"))
                 .next("Use the release of sempre that took the backup, or run `sempre init` on the restored data directory.")
         }),
-        None => member::policy(Engine::Postgresql, &[]),
+        None => member::policy(engine, &[]),
     }
 }
 

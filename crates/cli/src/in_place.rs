@@ -46,7 +46,7 @@ pub async fn run(
         return Err(Fail::usage(
             "nothing was restored",
             "no recovery target was given",
-            "Add one of --to-time, --to-lsn, --to-name, --to-transaction, --before-transaction, --to-backup or --to-latest.",
+            "Add --to-time, --to-latest, or another target that `sempre restore --help` lists.",
         ));
     }
     let before = client.status().await?;
@@ -139,13 +139,17 @@ fn done(global: &GlobalOptions, value: Value, text: &str) -> Result<(), Fail> {
 
 fn describe_target(moment: &RecoveryTarget) -> String {
     let goal = match &moment.goal {
-        TargetPoint::Latest => "the end of the archived WAL".to_owned(),
+        TargetPoint::Latest => "the end of the archived log".to_owned(),
         TargetPoint::Backup => "the end of a base backup".to_owned(),
         TargetPoint::Time(at) => show_time(*at),
         TargetPoint::Lsn(lsn) => format!("position {lsn}"),
         TargetPoint::Name(name) => format!("the restore point `{name}`"),
         TargetPoint::Transaction(id) => format!("transaction {id}, inclusive"),
         TargetPoint::BeforeTransaction(id) => format!("before transaction {id}"),
+        TargetPoint::Gtid(gtid) => format!("transaction {gtid}, inclusive"),
+        TargetPoint::BeforeGtid(gtid) => format!("before transaction {gtid}"),
+        TargetPoint::Oplog(seconds, n) => format!("oplog timestamp {seconds}:{n}, inclusive"),
+        TargetPoint::BeforeOplog(seconds, n) => format!("before oplog timestamp {seconds}:{n}"),
     };
     match moment.timeline {
         Some(timeline) => format!("{goal} on timeline {timeline}"),

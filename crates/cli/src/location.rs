@@ -6,7 +6,7 @@ use crate::{
     fail::{Fail, read_option_file, unusable_file},
 };
 use sempre_api::{BackupRequest, ClientError};
-use sempre_backup::{Secret, StaticKey};
+use sempre_backup::{Repository, Secret, StaticKey};
 use sempre_backup_jobs::{BackupEngine, RepositoryLocation};
 use sempre_member::member_dir::MemberDir;
 use sempre_model::{
@@ -29,10 +29,9 @@ pub fn backup_engine(engine: Engine) -> Result<&'static dyn BackupEngine, Fail> 
     })
 }
 
-/// The engine whose backups are in a repository. The format has no field for the engine, because
-/// only PostgreSQL writes repositories.
-pub fn engine() -> Result<&'static dyn BackupEngine, Fail> {
-    backup_engine(Engine::Postgresql)
+/// The backup support of the engine whose backups are in a repository.
+pub fn engine(repository: &Repository) -> Result<&'static dyn BackupEngine, Fail> {
+    backup_engine(repository.identity().engine)
 }
 
 impl Location {

@@ -83,7 +83,7 @@ pub fn verify(
             Some(name) => repository.backup(name).await.into_iter().collect(),
             None => repository.backups().await.map_err(failed)?,
         };
-        let gaps = location::engine()?
+        let gaps = location::engine(&repository)?
             .coverage(&repository, &backups)
             .await
             .map_err(failed)?
@@ -166,7 +166,7 @@ pub fn prune(
     let (place, policy, client) = prepare(global, repository)?;
     connect::block_on_threads(async {
         let repository = open(&place).await?;
-        let (engine, rules) = (location::engine()?, retention(&policy));
+        let (engine, rules) = (location::engine(&repository)?, retention(&policy));
         let mut plan = plan_prune(engine, &repository, &rules, None).await.map_err(failed)?;
         plan.extend(files::plan(&place, &rules).await?);
         if dry_run && global.json {

@@ -14,15 +14,14 @@ use sempre_api::{
     codes,
     units::{show_bytes, show_ms, show_time},
 };
-use sempre_backup::{Progress, Repository, RestoreOptions};
-use sempre_backup_jobs::{Recovered, RepositoryLocation};
-use sempre_backup_postgres::{Listen, Phase, Restore};
+use sempre_backup::{Progress, RestoreOptions};
+use sempre_backup_jobs::{Error, Recovered, RepositoryLocation, RestoreRequest};
+use sempre_backup_postgres::{Listen, Phase, Restore, installation_for};
 use sempre_member::clock::now_unix_ms;
 use sempre_model::{
-    Timeline,
+    Engine, Timeline,
     backup::{RecoveryTarget, TargetPoint},
 };
-use sempre_postgres::Installation;
 use serde_json::json;
 use std::{
     collections::BTreeMap,
@@ -66,42 +65,93 @@ pub fn run(global: &GlobalOptions, how: &RestoreArgs) -> Result<(), Fail> {
     let place = place(global, how)?;
     // Switching users changes the working directory.
     let target = std::path::absolute(how.target()).unwrap_or_else(|_| how.target().to_owned());
+    let engine =
+        connect::block_on(async { Ok(place.open().await.map_err(failed)?.identity().engine) })?;
+    check_options(how, &moment, engine)?;
+    let config = global.read_config().ok();
+    let configured = config.as_ref().and_then(|config| config.bin_dir(engine));
+    let bin_dir = how.bin_dir.as_deref().or(configured.filter(|_| engine != Engine::Postgresql));
     if Uid::effective().is_root() {
-        let user =
-            global.read_config().map(|config| config.user).unwrap_or_else(|_| how.user.clone());
-        let user = privileges::find(&user)?;
+        let user = config.as_ref().map(|config| config.user.as_str()).or(how.user.as_deref());
+        let user = privileges::find(user.unwrap_or(default_user(engine)))?;
         privileges::make(&target, &user)?;
         privileges::become_user(&user)?;
     }
     connect::block_on_threads(async {
         let repository = place.open().await.map_err(failed)?;
-        let installation = installation(&repository, how.bin_dir.as_deref(), &moment).await?;
-        let threads = threads();
-        let restore = Restore {
+        let request = RestoreRequest {
             repository: &repository,
-            installation: &installation,
+            bin_dir,
             target: &target,
             moment,
-            options: RestoreOptions { threads, delta: how.delta, tablespaces },
+            options: RestoreOptions { threads: threads(), delta: how.delta, tablespaces },
             original_tablespaces: how.original_tablespaces,
-            fetch_command: fetch_command()?,
+            program: program()?,
         };
         if how.instant {
-            return instantly(global, how, &restore).await;
+            let installation = installation_for(&request).await.map_err(failed)?;
+            return instantly(global, how, &Restore::of(&request, &installation)).await;
         }
-        let progress = Arc::new(Progress::default());
-        let what = format!("{} → {}", place.name, target.display());
-        let restored = with_progress_bar(what, &progress, restore.run(progress.clone())).await;
-        print_result(global, &target, &restored.map_err(failed)?);
+        let restored = restore(&place, &request).await?;
+        print_result(global, &request, &restored);
         if !global.json {
+            let (inspect, init) = match engine {
+                Engine::Postgresql => (format!("pg_ctl -D {} start", target.display()), ""),
+                Engine::Mariadb => {
+                    (format!("mariadbd --datadir={}", target.display()), " --engine mariadb")
+                }
+                Engine::Mysql => {
+                    (format!("mysqld --datadir={}", target.display()), " --engine mysql")
+                }
+                Engine::Mongodb => {
+                    (format!("mongod --dbpath {}", target.display()), " --engine mongodb")
+                }
+            };
             eprintln!(
-                "next: inspect it (`pg_ctl -D {} start`), or create a cluster from it: set `data_dir` in a new member's config file, and run `sempre init`",
-                target.display()
+                "next: inspect it (`{inspect}`), or create a cluster from it: set `data_dir` in a new member's config file, and run `sempre init{init}`"
             );
         }
-
         Ok(())
     })
+}
+
+/// Restores into a directory, with a progress bar.
+pub async fn restore(
+    place: &RepositoryLocation,
+    request: &RestoreRequest<'_>,
+) -> Result<Recovered, Fail> {
+    let (engine, progress) = (location::engine(request.repository)?, Arc::new(Progress::default()));
+    let what = format!("{} → {}", place.name, request.target.display());
+    with_progress_bar(what, &progress, engine.restore(request, progress.clone()))
+        .await
+        .map_err(failed)
+}
+
+/// Refuses options that do not apply to the repository's engine.
+fn check_options(how: &RestoreArgs, moment: &RecoveryTarget, engine: Engine) -> Result<(), Fail> {
+    moment.goal.check_engine(engine).map_err(|why| failed(Error::Refused(why)))?;
+    let postgresql_only = [
+        ("--instant", how.instant),
+        ("--tablespace", !how.tablespaces.is_empty()),
+        ("--original-tablespaces", how.original_tablespaces),
+    ];
+    match postgresql_only.iter().find(|(_, is_given)| *is_given && engine != Engine::Postgresql) {
+        None => Ok(()),
+        Some((option, _)) => Err(Fail::usage(
+            "nothing was restored",
+            format!("{option} does not apply to backups of {}", engine.name()),
+            "Remove the option.",
+        )),
+    }
+}
+
+/// The system user that the engine's packages create.
+fn default_user(engine: Engine) -> &'static str {
+    match engine {
+        Engine::Postgresql => "postgres",
+        Engine::Mariadb | Engine::Mysql => "mysql",
+        Engine::Mongodb => "mongodb",
+    }
 }
 
 /// The repository that the options select.
@@ -224,11 +274,15 @@ pub fn serve(spool: &Path, file: &str, target: &Path) -> Result<(), Fail> {
     }
 }
 
-pub fn failed(error: impl Into<sempre_backup_postgres::Error>) -> Fail {
-    use sempre_postgres::Error::WalDisk;
+pub fn failed(error: impl Into<Error>) -> Fail {
+    use sempre_backup_postgres::Error::Postgres;
     let error = error.into();
-    let code = match &error {
-        sempre_backup_postgres::Error::Postgres(WalDisk { .. }) => codes::WAL_DISK,
+    let cause = match &error {
+        Error::Engine(cause) => cause.downcast_ref(),
+        _ => None,
+    };
+    let code = match cause {
+        Some(Postgres(sempre_postgres::Error::WalDisk { .. })) => codes::WAL_DISK,
         _ => codes::NOT_RESTORED,
     };
     Fail::coded(code, "nothing was restored", error.to_string())
@@ -251,6 +305,14 @@ fn goal(how: &TargetArgs) -> Result<TargetPoint, Fail> {
         TargetPoint::Transaction(id)
     } else if let Some(id) = how.before_transaction {
         TargetPoint::BeforeTransaction(id)
+    } else if let Some(gtid) = &how.to_gtid {
+        TargetPoint::Gtid(gtid.clone())
+    } else if let Some(gtid) = &how.before_gtid {
+        TargetPoint::BeforeGtid(gtid.clone())
+    } else if let Some((seconds, counter)) = how.to_oplog {
+        TargetPoint::Oplog(seconds, counter)
+    } else if let Some((seconds, counter)) = how.before_oplog {
+        TargetPoint::BeforeOplog(seconds, counter)
     } else if how.to_backup {
         TargetPoint::Backup
     } else {
@@ -273,36 +335,18 @@ pub fn tablespaces(pairs: &[String]) -> Result<BTreeMap<String, PathBuf>, Fail> 
     pairs.iter().map(pair).collect()
 }
 
-/// The PostgreSQL binaries for the major version of the backup that leads to the recovery target.
-pub async fn installation(
-    repository: &Repository,
-    bin_dir: Option<&Path>,
-    moment: &RecoveryTarget,
-) -> Result<Installation, Fail> {
-    let backups = repository.backups().await.map_err(failed)?;
-    let fitting = backups.iter().rfind(|backup| match (moment.backup.as_deref(), &moment.goal) {
-        (Some(name), _) if name != "latest" => backup.id == name,
-        (_, TargetPoint::Time(at)) => backup.ended_unix_ms <= *at,
-        (_, TargetPoint::Lsn(at)) => backup.stop <= *at,
-        _ => moment.timeline.is_none_or(|timeline| backup.timeline <= timeline),
-    });
-    let major = fitting.or(backups.last()).map(|backup| backup.version_num / 10_000);
-    Installation::find(bin_dir, major).map_err(failed)
-}
-
-pub fn fetch_command() -> Result<Vec<String>, Fail> {
-    let program = std::env::current_exe().map_err(|error| {
-        Fail::new(
-            "nothing was restored",
-            format!("could not find the path of the sempre binary: {error}"),
-            "",
-        )
-    })?;
-    Ok(vec![program.to_string_lossy().into_owned(), "restore-wal".into()])
+/// The path of this binary.
+pub fn program() -> Result<PathBuf, Fail> {
+    std::env::current_exe().map_err(|error| {
+        let why = format!("could not find the path of the sempre binary: {error}");
+        Fail::new("nothing was restored", why, "")
+    })
 }
 
 /// Prints what was restored.
-pub fn print_result(global: &GlobalOptions, target: &Path, restored: &Recovered) {
+pub fn print_result(global: &GlobalOptions, request: &RestoreRequest<'_>, restored: &Recovered) {
+    let (target, engine) = (request.target, request.repository.identity().engine);
+    let (log, end) = (engine.capabilities().log_name, engine.position_text(restored.end));
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let (files, replay) = (ms(restored.files_took), ms(restored.replay_took));
     if global.json {
@@ -310,7 +354,7 @@ pub fn print_result(global: &GlobalOptions, target: &Path, restored: &Recovered)
             "target": target,
             "backup": restored.backup.id,
             "timeline": restored.timeline,
-            "end": restored.end.to_string(),
+            "end": end,
             "files": restored.files.files,
             "bytes": restored.files.bytes,
             "fetched_bytes": restored.files.fetched_bytes,
@@ -321,9 +365,8 @@ pub fn print_result(global: &GlobalOptions, target: &Path, restored: &Recovered)
         return;
     }
     show::print(&format!(
-        "restored backup {} and its WAL up to {}, into {}\n{} in {} ({} fetched), WAL in {}; timeline {}\n",
+        "restored backup {} and its {log} up to {end}, into {}\n{} in {} ({} fetched), {log} in {}; timeline {}\n",
         restored.backup.id,
-        restored.end,
         target.display(),
         show_bytes(restored.files.bytes),
         show_ms(files),

@@ -53,8 +53,8 @@ fn unsupported_settings(driver: &dyn Driver, policy: &Policy) -> impl Iterator<I
             .then(|| format!("`logical_slots`: {name} has no logical replication slots")),
         (!engine.physical_slots && !policy.physical_slots.is_empty())
             .then(|| format!("`physical_slots`: {name} has no replication slots")),
-        (no_backups && policy.archive_in_sync_set)
-            .then(|| format!("`archive_in_sync_set`: sempre does not archive the log of {name}")),
+        (!engine.synchronous_archive && policy.archive_in_sync_set)
+            .then(|| format!("`archive_in_sync_set`: a {name} commit cannot wait for a repository")),
         (no_backups && changes_backup_keys(policy, &default)).then(|| {
             format!("`backup_*`, `drill_interval_ms`, `recover_from_backup`: sempre does not back up {name}")
         }),

@@ -203,6 +203,16 @@ const RESERVED_DIRS: [&str; 9] =
     ["tls", "record", "run", "log", "salvage", "postgres", "mariadb", "mysql", "mongodb"];
 
 impl Config {
+    /// The configured directory of an engine's binaries.
+    pub fn bin_dir(&self, engine: sempre_model::Engine) -> Option<&Path> {
+        use sempre_model::Engine;
+        match engine {
+            Engine::Postgresql => self.postgres.bin_dir.as_deref(),
+            Engine::Mariadb | Engine::Mysql => self.mariadb.bin_dir.as_deref(),
+            Engine::Mongodb => self.mongodb.bin_dir.as_deref(),
+        }
+    }
+
     /// Reads and validates a config file.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let text = sempre_fs_util::read_input(path)

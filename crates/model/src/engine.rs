@@ -44,6 +44,10 @@ pub struct Capabilities {
     pub data_file: &'static str,
     /// `sempre upgrade` converts the data to a new major version.
     pub major_upgrade: bool,
+    /// The name of the transaction log in messages.
+    pub log_name: &'static str,
+    /// A repository can replace a standby in the sync set.
+    pub synchronous_archive: bool,
     /// The unit of log positions.
     pub positions: Positions,
     /// The engine supports the group topology.
@@ -113,6 +117,8 @@ const POSTGRESQL: Capabilities = Capabilities {
     process_names: &["postgres", "postmaster", "edb-postgres"],
     data_file: "PG_VERSION",
     major_upgrade: true,
+    log_name: "WAL",
+    synchronous_archive: true,
     positions: Positions::Bytes,
     group: false,
     replica_set: false,
@@ -141,6 +147,8 @@ const MYSQL: Capabilities = Capabilities {
     process_names: &["mysqld"],
     data_file: "ibdata1",
     major_upgrade: false,
+    log_name: "binary log",
+    synchronous_archive: false,
     positions: Positions::Transactions,
     group: true,
     replica_set: false,
@@ -180,6 +188,8 @@ const MONGODB: Capabilities = Capabilities {
     process_names: &["mongod"],
     data_file: "WiredTiger",
     major_upgrade: false,
+    log_name: "oplog",
+    synchronous_archive: false,
     positions: Positions::Timestamps,
     group: false,
     replica_set: true,

@@ -32,7 +32,7 @@ const CONSEQUENCES: [&str; 4] = [
 ];
 
 /// The paths of a server.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Layout {
     /// The data directory.
     pub data_dir: PathBuf,

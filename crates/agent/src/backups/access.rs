@@ -44,7 +44,7 @@ impl RepositoryAccess {
 }
 
 /// Opens a repository for an API request.
-pub(super) async fn open(location: &RepositoryLocation) -> Result<Repository, ActionError> {
+pub async fn open(location: &RepositoryLocation) -> Result<Repository, ActionError> {
     location.open().await.map_err(|error| unusable(location, error))
 }
 

@@ -12,7 +12,7 @@ mod members;
 mod requests;
 mod supervisor;
 
-pub use access::RepositoryAccess;
+pub use access::{RepositoryAccess, open};
 pub use listing::listing;
 pub use requests::BackupRequestHandler;
 pub(crate) use requests::seed_request;

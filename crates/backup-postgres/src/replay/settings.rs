@@ -129,6 +129,10 @@ impl Plan<'_> {
             TargetPoint::Transaction(id) | TargetPoint::BeforeTransaction(id) => {
                 set("recovery_target_xid", &id.to_string());
             }
+            TargetPoint::Gtid(_)
+            | TargetPoint::BeforeGtid(_)
+            | TargetPoint::Oplog(..)
+            | TargetPoint::BeforeOplog(..) => unreachable!("the plan refuses this target"),
         }
         settings
     }

@@ -58,12 +58,13 @@ pub struct RestoreArgs {
     /// empty
     #[arg(long)]
     pub original_tablespaces: bool,
-    /// Directory of the PostgreSQL binaries [default: detected automatically]
+    /// Directory of the database binaries [default: detected automatically]
     #[arg(long, value_name = "DIR")]
     pub bin_dir: Option<PathBuf>,
-    /// System user to restore as, when started as root without a config file
-    #[arg(long, value_name = "NAME", default_value = "postgres")]
-    pub user: String,
+    /// System user to restore as, when started as root without a config file [default: postgres,
+    /// mysql or mongodb, by the engine of the repository]
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
     #[command(flatten)]
     pub location: Location,
 }
@@ -74,18 +75,30 @@ pub struct TargetArgs {
     /// Recover to this time, such as `2026-01-31T03:00:00Z`; later commits are excluded
     #[arg(long, value_name = "TIME", group = "goal")]
     pub to_time: Option<String>,
-    /// Recover to this log position
+    /// PostgreSQL: recover to this WAL position
     #[arg(long, value_name = "LSN", group = "goal")]
     pub to_lsn: Option<sempre_model::Lsn>,
-    /// Recover to a restore point created with `pg_create_restore_point`
+    /// PostgreSQL: recover to a restore point created with `pg_create_restore_point`
     #[arg(long, value_name = "NAME", group = "goal")]
     pub to_name: Option<String>,
-    /// Recover up to and including this transaction
+    /// PostgreSQL: recover up to and including this transaction
     #[arg(long, value_name = "XID", group = "goal")]
     pub to_transaction: Option<u64>,
-    /// Recover up to, but not including, this transaction
+    /// PostgreSQL: recover up to, but not including, this transaction
     #[arg(long, value_name = "XID", group = "goal")]
     pub before_transaction: Option<u64>,
+    /// MariaDB and MySQL: recover up to and including this transaction
+    #[arg(long, value_name = "GTID", group = "goal")]
+    pub to_gtid: Option<String>,
+    /// MariaDB and MySQL: recover up to, but not including, this transaction
+    #[arg(long, value_name = "GTID", group = "goal")]
+    pub before_gtid: Option<String>,
+    /// MongoDB: recover up to and including this oplog timestamp
+    #[arg(long, value_name = "SECONDS:COUNTER", group = "goal", value_parser = oplog_timestamp)]
+    pub to_oplog: Option<(u32, u32)>,
+    /// MongoDB: recover up to, but not including, this oplog timestamp
+    #[arg(long, value_name = "SECONDS:COUNTER", group = "goal", value_parser = oplog_timestamp)]
+    pub before_oplog: Option<(u32, u32)>,
     /// Recover only to the end of the base backup
     #[arg(long, group = "goal")]
     pub to_backup: bool,
@@ -101,7 +114,7 @@ pub struct TargetArgs {
     /// [default: the timeline that served last]
     #[arg(long, value_name = "TIMELINE")]
     pub timeline: Option<u32>,
-    /// If WAL before the target is missing, restore to the nearest reachable point; later commits are lost
+    /// If a part of the log before the target is missing, restore to the nearest reachable point; later commits are lost
     #[arg(long)]
     pub stop_at_gap: bool,
 }
@@ -132,6 +145,11 @@ pub struct FromBackup {
     pub target_point: TargetArgs,
     #[command(flatten)]
     pub location: Location,
+}
+
+fn oplog_timestamp(text: &str) -> Result<(u32, u32), &'static str> {
+    let parts = text.split_once(':').and_then(|(s, n)| Some((s.parse().ok()?, n.parse().ok()?)));
+    parts.ok_or("write it like 1769828400:1")
 }
 
 impl RestoreArgs {

@@ -1,6 +1,9 @@
 //! Recovery targets for point-in-time recovery.
 
-use crate::ids::{Lsn, Timeline};
+use crate::{
+    engine::{Engine, Positions},
+    ids::{Lsn, Timeline},
+};
 use serde::{Deserialize, Serialize};
 
 /// The point at which a restore stops.
@@ -21,6 +24,55 @@ pub enum TargetPoint {
     Transaction(u64),
     /// A transaction, exclusive.
     BeforeTransaction(u64),
+    /// A transaction of MariaDB or MySQL, inclusive.
+    Gtid(String),
+    /// The same, exclusive.
+    BeforeGtid(String),
+    /// An oplog timestamp of MongoDB, inclusive: seconds since 1970, and the counter.
+    Oplog(u32, u32),
+    /// The same, exclusive.
+    BeforeOplog(u32, u32),
+}
+
+impl TargetPoint {
+    /// The option of `sempre restore` that selects this point, and its value. A time has its value
+    /// in ms since 1970.
+    pub fn option(&self) -> (&'static str, Option<String>) {
+        match self {
+            Self::Latest => ("--to-latest", None),
+            Self::Backup => ("--to-backup", None),
+            Self::Time(at) => ("--to-time", Some(at.to_string())),
+            Self::Lsn(lsn) => ("--to-lsn", Some(lsn.to_string())),
+            Self::Name(name) => ("--to-name", Some(name.clone())),
+            Self::Transaction(id) => ("--to-transaction", Some(id.to_string())),
+            Self::BeforeTransaction(id) => ("--before-transaction", Some(id.to_string())),
+            Self::Gtid(gtid) => ("--to-gtid", Some(gtid.clone())),
+            Self::BeforeGtid(gtid) => ("--before-gtid", Some(gtid.clone())),
+            Self::Oplog(seconds, n) => ("--to-oplog", Some(format!("{seconds}:{n}"))),
+            Self::BeforeOplog(seconds, n) => ("--before-oplog", Some(format!("{seconds}:{n}"))),
+        }
+    }
+
+    /// Refuses a kind of target that the engine's log does not have.
+    pub fn check_engine(&self, engine: Engine) -> Result<(), String> {
+        let capabilities = engine.capabilities();
+        let needed = match self {
+            Self::Latest | Self::Backup | Self::Time(_) => return Ok(()),
+            Self::Lsn(_) | Self::Name(_) | Self::Transaction(_) | Self::BeforeTransaction(_) => {
+                Positions::Bytes
+            }
+            Self::Gtid(_) | Self::BeforeGtid(_) => Positions::Transactions,
+            Self::Oplog(..) | Self::BeforeOplog(..) => Positions::Timestamps,
+        };
+        let others = match capabilities.positions {
+            positions if positions == needed => return Ok(()),
+            Positions::Bytes => "--to-lsn, --to-name, --to-transaction or --before-transaction",
+            Positions::Transactions => "--to-gtid or --before-gtid",
+            Positions::Timestamps => "--to-oplog or --before-oplog",
+        };
+        let (option, name) = (self.option().0, capabilities.name);
+        Err(format!("{option} does not apply to backups of {name}. Use --to-time, {others}"))
+    }
 }
 
 /// A recovery target, with the options for reaching it.

@@ -28,7 +28,8 @@ impl BackupRequestHandler {
         let location = RepositoryLocation::new(name, at, BackupKey(key.to_text()));
         let (cluster, system_identifier, change) =
             self.check_new(record, &what, &location, members).await?;
-        let identity = Identity::new(&cluster.id, &cluster.name, system_identifier, now);
+        let identity = Identity::new(&cluster.id, &cluster.name, system_identifier, now)
+            .with_engine(record.engine());
         let made = async {
             let (at, endpoint) = self.access.store(record, location.store.clone());
             let store = new_store(&at, endpoint.as_ref()).await?;
@@ -55,6 +56,7 @@ impl BackupRequestHandler {
         let failed =
             |error: sempre_backup::Error| codes::REPOSITORY.error(&what, error.to_string());
         let repository = self.open_for_writing(record, &what, location.clone()).await?;
+        repository.expect_engine(record.engine()).map_err(failed)?;
         repository.expect_cluster(&cluster.name, system_identifier).map_err(failed)?;
         let owner = repository.owner().await.map_err(failed)?;
         if owner != cluster.id {

@@ -1,0 +1,35 @@
+//! Errors of image backups.
+
+use std::{io, path::PathBuf};
+
+/// The result of this crate's operations.
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// An error of an image backup or restore.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A repository operation failed.
+    #[error(transparent)]
+    Repository(#[from] sempre_backup::Error),
+    /// A file operation failed.
+    #[error("could not {doing} {}: {source}", .path.display())]
+    Io {
+        /// The operation, as a verb.
+        doing: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The request cannot be carried out. The text says why, and what to do.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl Error {
+    /// For `map_err` on a file operation.
+    pub fn io(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Error {
+        let path = path.into();
+        move |source| Error::Io { doing, path, source }
+    }
+}
