@@ -10,7 +10,7 @@ mod virtual_ips;
 pub use stop::Stop;
 
 use crate::{
-    backups::{BackupSupervisor, RepositoryAccess},
+    backups::{BackupSupervisor, RepositoryAccess, serve_spec},
     control::{ControlLoop, EVENTS_MAX, Parts},
     hooks::{self, HookRunner},
     monitor::{audit, database::Watcher, database_log, disk, unmanaged},
@@ -347,6 +347,7 @@ fn start_tasks(
             service.repositories.clone(),
         );
         tasks.spawn(supervisor.run());
+        tasks.spawn(serve_spec(host.dir.clone(), instance.clone(), snapshot.clone()));
     }
     tasks
 }

@@ -37,5 +37,5 @@ pub use extend::{Position, archived_end, archived_history, extend_wal};
 pub use instant::{InstantServer, Listen};
 pub use restore::{Restore, installation_for};
 pub use seed::Seed;
-pub use sempre_instant_restore::Phase;
+pub use sempre_instant_restore::{Phase, detach_below};
 pub use spool::serve_segment;

@@ -8,6 +8,7 @@ mod reference;
 mod repository;
 mod restore;
 mod route;
+mod undo;
 mod webhook;
 
 pub use backup::BackupTask;
@@ -15,6 +16,7 @@ pub use files::FilesTask;
 pub use repository::{BucketOptions, CredentialOptions, Location};
 pub use restore::{FromBackup, RestoreArgs, TargetArgs};
 pub use route::{RouteArgs, RoutePool, RouteSplit, RouteStyle, RouteTask};
+pub use undo::{ExtractArgs, FindArgs};
 pub use webhook::WebhookTask;
 
 use clap::{Args, Parser, Subcommand};

@@ -98,6 +98,7 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
         BackupTask::List { .. }
         | BackupTask::Show { .. }
         | BackupTask::Verify { .. }
+        | BackupTask::Find(_)
         | BackupTask::Prune { .. } => Ok(()),
         BackupTask::Accept { backup, repository } => {
             let message = format!("the alarms of {backup} are accepted");

@@ -37,6 +37,7 @@ mod route;
 mod route_options;
 mod show;
 mod terminal;
+mod undo;
 mod upgrade;
 mod worker;
 
@@ -111,6 +112,7 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
         Task::Backup { task: arguments::BackupTask::Prune { repository, dry_run, yes } } => {
             maintenance::prune(&global, repository, dry_run, yes)
         }
+        Task::Backup { task: arguments::BackupTask::Find(how) } => undo::find(&global, *how),
         Task::Drill { task } => drill::run(&global, task),
         Task::Restore(how) => restore::run(&global, &how),
         Task::Doctor { engine, token } => doctor::run(&global, engine, token.as_deref()),

@@ -57,6 +57,9 @@ pub fn run(global: &GlobalOptions, how: &RestoreArgs) -> Result<(), Fail> {
         let archived = archived_until(global, how.repository.as_deref(), &moment.goal);
         moment.archived_unix_ms = connect::block_on(async { Ok(archived.await) })?;
     }
+    if let Some(database) = &how.part.database {
+        return crate::undo::extract(global, how, database, moment);
+    }
     if how.in_place {
         return connect::block_on(in_place::run(global, how, moment));
     }
@@ -146,7 +149,7 @@ fn check_options(how: &RestoreArgs, moment: &RecoveryTarget, engine: Engine) -> 
 }
 
 /// The system user that the engine's packages create.
-fn default_user(engine: Engine) -> &'static str {
+pub fn default_user(engine: Engine) -> &'static str {
     match engine {
         Engine::Postgresql => "postgres",
         Engine::Mariadb | Engine::Mysql => "mysql",
@@ -164,7 +167,7 @@ pub fn place(global: &GlobalOptions, how: &RestoreArgs) -> Result<RepositoryLoca
 
 /// Asks the cluster up to which time its repository has every commit, ms since 1970. The repository
 /// alone cannot tell an idle database from one whose archiver has stopped.
-async fn archived_until(
+pub async fn archived_until(
     global: &GlobalOptions,
     repository: Option<&str>,
     goal: &TargetPoint,

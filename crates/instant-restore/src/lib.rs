@@ -47,5 +47,6 @@ mod startup;
 mod state;
 
 pub use error::{Error, Result};
+pub use mounts::detach_below;
 pub use serving::{Instant, Options, Phase, Progress, Serving};
 pub use state::STATE_DIR;

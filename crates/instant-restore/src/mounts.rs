@@ -5,7 +5,7 @@ use fuser::{Config, MountOption, Session, SessionACL};
 use rustix::mount::{UnmountFlags, unmount};
 use std::{
     fs, io,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::{
         Arc,
@@ -93,13 +93,24 @@ pub(crate) fn clear(at: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Detaches all mounts of instant restores in a directory, which has a canonical path.
+///
+/// # Errors
+/// A mount cannot be detached.
+pub fn detach_below(dir: &Path) -> Result<()> {
+    mount_points()?.iter().rev().filter(|at| at.starts_with(dir)).try_for_each(|at| detach(at))
+}
+
 fn is_mounted(at: &Path) -> Result<bool> {
+    Ok(mount_points()?.iter().any(|point| point == at))
+}
+
+fn mount_points() -> Result<Vec<PathBuf>> {
     let list = Path::new("/proc/self/mountinfo");
     let mounts = fs::read_to_string(list).map_err(Error::io("read", list))?;
     // "36 35 98:0 /root /mount/point options - type source options"
     let ours = mounts.lines().filter(|line| line.contains(&format!(" {SOURCE} ")));
-    let mut points = ours.filter_map(|line| line.split(' ').nth(4)).map(unescaped);
-    Ok(points.any(|point| Path::new(&point) == at))
+    Ok(ours.filter_map(|line| line.split(' ').nth(4)).map(|at| unescaped(at).into()).collect())
 }
 
 /// Decodes the octal escapes of `mountinfo`.

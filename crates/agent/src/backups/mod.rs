@@ -10,10 +10,13 @@ mod jobs;
 mod listing;
 mod members;
 mod requests;
+mod spec_socket;
 mod supervisor;
 
 pub use access::{RepositoryAccess, open};
 pub use listing::listing;
 pub use requests::BackupRequestHandler;
 pub(crate) use requests::seed_request;
+pub use spec_socket::local_server_spec;
+pub(crate) use spec_socket::serve_spec;
 pub use supervisor::BackupSupervisor;

@@ -98,6 +98,8 @@ pub enum BackupTask {
         #[command(flatten)]
         location: Location,
     },
+    /// List destructive transactions in the archived log: DROP, TRUNCATE, and large DELETE or UPDATE
+    Find(Box<super::FindArgs>),
     /// Expire a backup, after reporting what can then no longer be restored
     Forget {
         /// Backup name, or a prefix of it

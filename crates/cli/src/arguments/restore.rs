@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
     /// Directory to restore into; it becomes a data directory
-    #[arg(long, value_name = "DIR", required_unless_present = "in_place")]
+    #[arg(long, value_name = "DIR", required_unless_present_any = ["in_place", "database"])]
     target: Option<PathBuf>,
     /// Restore the cluster itself. One standby is restored while the other members keep serving; it
     /// then becomes the primary, and the others follow it. Commits after the recovery target are
     /// discarded
     #[arg(long, conflicts_with_all = ["target", "files", "delta", "instant", "folder", "place", "s3", "tablespaces", "original_tablespaces", "bin_dir"])]
+    #[arg(group = "confirmed")]
     pub in_place: bool,
     /// The member to restore [default: a standby that can access the repository]
     #[arg(long, value_name = "MEMBER", requires = "in_place")]
@@ -22,7 +23,7 @@ pub struct RestoreArgs {
     #[arg(long, requires = "in_place", conflicts_with_all = ["goal", "member", "backup", "timeline"])]
     pub cancel: bool,
     /// Do not ask for confirmation
-    #[arg(long, short, requires = "in_place")]
+    #[arg(long, short, requires = "confirmed")]
     pub yes: bool,
     /// Restore this file set instead of a database. Each file is restored at its original path
     /// below the target. When run as root, ownership is restored too
@@ -65,6 +66,8 @@ pub struct RestoreArgs {
     /// mysql or mongodb, by the engine of the repository]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
+    #[command(flatten)]
+    pub part: super::ExtractArgs,
     #[command(flatten)]
     pub location: Location,
 }
