@@ -9,7 +9,9 @@ use async_trait::async_trait;
 use sempre_backup::{Backup, Options, Progress, Repository};
 use sempre_backup_jobs::{
     ArchiveTask, BackupEngine, BaseBackupTask, ClusterSettings, EngineData, LogCoverage, Recovered,
-    RestoreRequest, Result, ScratchServer, Seeded, ServerSpec, worker,
+    RestoreRequest, Result, ScratchServer, Seeded, ServerSpec,
+    undo::{Extracted, Extraction, Search, SearchResult},
+    worker,
 };
 use sempre_model::{
     Lsn, Timeline,
@@ -152,6 +154,22 @@ impl BackupEngine for PostgresBackup {
     ) -> Result<(Recovered, Box<dyn ScratchServer>)> {
         let installation = installation_for(request).await?;
         Restore::of(request, &installation).start_scratch(progress).await
+    }
+
+    async fn find_destructive(
+        &self,
+        repository: &Repository,
+        search: &Search,
+    ) -> Result<SearchResult> {
+        Ok(crate::find::find(repository, search).await?)
+    }
+
+    async fn extract(
+        &self,
+        request: &Extraction<'_>,
+        progress: Arc<Progress>,
+    ) -> Result<Extracted> {
+        crate::extract::extract(request, progress).await
     }
 }
 

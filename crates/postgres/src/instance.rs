@@ -96,6 +96,28 @@ impl std::fmt::Debug for Upstream {
 }
 
 impl Instance {
+    /// The connection string of role `sempre` for client programs, without the password. It leads to
+    /// `remote`, or else to the local server.
+    pub fn admin_conninfo(&self, remote: Option<&Upstream>, database: &str) -> String {
+        let socket = || (self.layout.run_dir.to_string_lossy().into_owned(), self.port);
+        let (host, port) =
+            remote.map_or_else(socket, |remote| (remote.hosts.join(","), remote.port));
+        let mut parts = vec![("host", host), ("port", port.to_string())];
+        let fixed = [
+            ("dbname", database),
+            ("user", crate::ADMIN_ROLE),
+            ("gssencmode", "disable"),
+            ("connect_timeout", "10"),
+            ("keepalives_idle", "10"),
+        ];
+        parts.extend(fixed.map(|(key, value)| (key, value.to_owned())));
+        parts.extend(
+            remote.into_iter().flat_map(|remote| self.encryption_options(remote.encryption)),
+        );
+        let parts = parts.iter().map(|(key, value)| format!("{key}={}", quote_conninfo(value)));
+        parts.collect::<Vec<_>>().join(" ")
+    }
+
     /// The configuration file the server is started with.
     pub fn config_file(&self) -> PathBuf {
         self.layout.config_dir.join("sempre.conf")

@@ -36,6 +36,7 @@ mod s3_costs;
 mod served;
 mod switchover;
 mod tags;
+mod undo;
 mod warm;
 mod witness;
 mod zones;

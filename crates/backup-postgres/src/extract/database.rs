@@ -1,0 +1,100 @@
+//! Dumps a whole database, and loads it under a new name.
+//!
+//! CREATE DATABASE cannot be rolled back. So the copy is loaded under a temporary name and renamed
+//! at the end. The command holds an advisory lock whose key is in that name, so a later command can
+//! tell a leftover from a restore in progress.
+
+use super::{
+    client::Client,
+    live::{Live, load_failed},
+};
+use crate::table_name::identifier;
+use sempre_backup_jobs::Result;
+use std::{
+    hash::{BuildHasher, RandomState},
+    path::Path,
+    process::Stdio,
+};
+
+/// The temporary name is this prefix and the key in hexadecimal.
+const PREFIX: &str = "sempre_restore_";
+
+/// Writes a script that can be loaded into any empty database.
+pub(super) async fn dump(private: &Client, file: &Path, notes: &mut Vec<String>) -> Result<()> {
+    notes.extend(omissions(private).await?);
+    private.dump(file, &[] as &[&str]).await
+}
+
+/// Creates the database in the running cluster, and returns the number of rows.
+pub(super) async fn copy(
+    private: &Client,
+    database: &str,
+    live: &Live<'_>,
+    file: &Path,
+    notes: &mut Vec<String>,
+) -> Result<u64> {
+    notes.extend(omissions(&private.of(database)).await?);
+    let key = RandomState::new().hash_one(database) >> 1;
+    let (temporary, old) = (format!("{PREFIX}{key:016x}"), identifier(database));
+    let other = private.of(if database == "postgres" { "template1" } else { "postgres" });
+    other
+        .execute(&format!(
+            "ALTER DATABASE {old} IS_TEMPLATE false; ALTER DATABASE {old} RENAME TO {temporary};"
+        ))
+        .await?;
+    private.of(&temporary).dump(file, &["--create"]).await?;
+
+    let lock = live.session().await?;
+    lock.execute(&format!("SELECT pg_advisory_lock({key})")).await.map_err(crate::Error::from)?;
+    let leftovers = format!(
+        "SELECT format('DROP DATABASE IF EXISTS %I WITH (FORCE)', datname) FROM pg_database \
+         WHERE datname ~ '^{PREFIX}[0-9a-f]{{16}}$' AND NOT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' \
+           AND datname = '{PREFIX}' || lpad(to_hex(classid::int8), 8, '0') || lpad(to_hex(objid::int8), 8, '0')) \\gexec"
+    );
+    live.client.execute(&leftovers).await?;
+    let mut loader = live.client.clone();
+    loader.application = temporary.clone();
+    let mut unfinished = Unfinished { client: &live.client, name: Some(&temporary) };
+    let rows = loader.load(&[], file, &["--command=ANALYZE"]).await.map_err(load_failed)?;
+    loader
+        .execute(&format!("ALTER DATABASE {temporary} RENAME TO {};", identifier(live.name)))
+        .await?;
+    unfinished.name = None;
+    Ok(rows)
+}
+
+/// What a dump of the database lacks.
+async fn omissions(private: &Client) -> Result<Vec<String>> {
+    private
+        .texts(
+            "SELECT format('subscription %I was left out', subname) FROM pg_subscription \
+               JOIN pg_database d ON d.oid = subdbid WHERE datname = current_database() \
+             UNION ALL SELECT 'unlogged tables are empty, because backups do not contain their rows' \
+               WHERE EXISTS (SELECT FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u')",
+        )
+        .await
+}
+
+/// Drops the temporary database after an error or an interruption.
+struct Unfinished<'a> {
+    client: &'a Client,
+    name: Option<&'a str>,
+}
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        let Some(name) = self.name else { return };
+        // The loader's backend may still be creating the database.
+        let terminate = format!(
+            "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE application_name = '{name}'"
+        );
+        let drop = format!("DROP DATABASE IF EXISTS {name} WITH (FORCE)");
+        let mut psql = self.client.psql();
+        psql.args(["--command", &terminate, "--command", &drop]).stdin(Stdio::null());
+        if !psql.output().is_ok_and(|output| output.status.success()) {
+            eprintln!(
+                "warning: the unfinished database {name} may remain; the next restore of a database drops it"
+            );
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Restores one table or database: starts a private server on the backup, dumps the object with
+//! `pg_dump`, and loads the dump into the running cluster with `psql`.
+
+mod client;
+mod database;
+mod live;
+mod private;
+mod table;
+
+use crate::{PostgresServer, Restore, installation_for};
+use live::Live;
+use private::Private;
+use sempre_backup::Progress;
+use sempre_backup_jobs::{
+    Error, Result,
+    undo::{Destination, Extracted, Extraction},
+};
+use std::sync::Arc;
+
+/// See [`sempre_backup_jobs::BackupEngine::extract`].
+pub(crate) async fn extract(
+    request: &Extraction<'_>,
+    progress: Arc<Progress>,
+) -> Result<Extracted> {
+    let Extraction { restore, database, table, destination } = request;
+    let installation = installation_for(restore).await?;
+    if let Some(program) = ["pg_dump", "psql"].iter().find(|p| !installation.program(p).is_file()) {
+        return Err(Error::Refused(format!(
+            "{} has no `{program}`: install the client programs of PostgreSQL {}, or name another directory with --bin-dir",
+            installation.bin_dir.display(),
+            installation.major
+        )));
+    }
+    let (live, file) = match destination {
+        Destination::Dump(file) => (None, file.clone()),
+        Destination::Into { name, server } => {
+            let live = Live::new(&installation, server.decode::<PostgresServer>()?, name);
+            match table {
+                Some(table) => live.check_table(database, table).await?,
+                None => live.check_database().await?,
+            }
+            (Some(live), restore.target.join("dump.sql"))
+        }
+    };
+    let restore = Restore::of(restore, &installation);
+    let mut private = Private::with_database(restore, database, progress).await?;
+    let mut notes = std::mem::take(&mut private.notes);
+    let client = &private.client;
+    let rows = match (table, &live) {
+        (Some(table), None) => {
+            table::dump(&client.of(database), table, &file, &mut notes).await.map(|()| None)
+        }
+        (Some(table), Some(live)) => {
+            table::copy(&client.of(database), table, live, &file, &mut notes).await.map(Some)
+        }
+        (None, None) => {
+            database::dump(&client.of(database), &file, &mut notes).await.map(|()| None)
+        }
+        (None, Some(live)) => {
+            database::copy(client, database, live, &file, &mut notes).await.map(Some)
+        }
+    };
+    let (backup, fetched_bytes) = private.stop().await;
+    Ok(Extracted { backup, rows: rows?, fetched_bytes, notes })
+}
