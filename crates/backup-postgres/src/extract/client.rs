@@ -5,6 +5,7 @@ use sempre_postgres::{Installation, Instance, Upstream, admin_options, clean_env
 use serde::de::DeserializeOwned;
 use std::{
     ffi::OsStr,
+    os::unix::process::CommandExt,
     path::Path,
     process::{self, Stdio},
 };
@@ -55,6 +56,8 @@ impl Client {
     fn command(&self, program: &str) -> process::Command {
         let mut command = process::Command::new(self.installation.program(program));
         clean_environment(&mut command);
+        // After Ctrl-C, psql 14 would commit the statements that it has run so far.
+        command.process_group(0);
         command.env("PGPASSWORD", &self.password).env("PGAPPNAME", &self.application);
         command.env("PGOPTIONS", format!("{} {OPTIONS}", admin_options(self.installation.major)));
         let conninfo = self.instance.admin_conninfo(self.remote.as_ref(), &self.database);

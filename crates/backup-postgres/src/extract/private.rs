@@ -45,7 +45,8 @@ impl Private {
     ) -> Result<Self> {
         let mut private = Self::start(&restore, "first", &progress).await?;
         let row = format!("FROM pg_database WHERE datname::text = {}", literal(database));
-        let is_half_dropped = format!("{row} AND (datconnlimit = -2 OR pg_database_size(oid) = 0)");
+        let is_half_dropped =
+            format!("{row} AND (datconnlimit = -2 OR pg_database_size(oid) IS NULL)");
         if private.client.exists(&is_half_dropped).await? {
             // Recovery stops at a commit, but DROP DATABASE removes the files before its commit.
             let before = before_drop(&restore, &private.backup, database).await?;

@@ -28,8 +28,9 @@ pub(super) async fn dump(
     notes: &mut Vec<String>,
 ) -> Result<()> {
     let table = look_up(private, table).await?;
-    let relations = prepare(private, &table, notes).await?;
-    private.dump(file, &options(private, &relations).await?).await
+    prepare(private, &table, notes).await?;
+    // The script must not set back a sequence that other tables use.
+    private.dump(file, &options(private, &with_partitions(table.oid)).await?).await
 }
 
 /// Creates the copy in the running cluster in one transaction, and returns the number of rows.
@@ -122,12 +123,16 @@ async fn look_up(private: &Client, wanted: &str) -> Result<Table> {
     Err(Error::Refused(why))
 }
 
+/// A query for the OIDs of a table and its partitions.
+fn with_partitions(oid: i64) -> String {
+    format!("SELECT {oid}::oid UNION SELECT relid::oid FROM pg_partition_tree({oid}::oid)")
+}
+
 /// Notes what a dump of the table lacks. Returns a query for the OIDs of the table, its partitions
 /// and the sequences that they own or use in defaults.
 async fn prepare(private: &Client, table: &Table, notes: &mut Vec<String>) -> Result<String> {
     let oid = table.oid;
-    let tables =
-        format!("SELECT {oid}::oid UNION SELECT relid::oid FROM pg_partition_tree({oid}::oid)");
+    let tables = with_partitions(oid);
     let relations = format!(
         "{tables} UNION SELECT s.oid FROM pg_class s JOIN pg_depend d ON s.relkind = 'S' \
            AND d.classid = 'pg_class'::regclass AND d.objid = s.oid \

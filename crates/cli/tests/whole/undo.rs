@@ -15,7 +15,15 @@ struct Shop {
 
 impl Shop {
     fn start(specs: Vec<Spec>) -> Self {
-        let cluster = Cluster::start(specs, &["postgresql.max_prepared_transactions=5"]);
+        let names: Vec<String> = specs.iter().map(|spec| spec.name.clone()).collect();
+        let mut cluster = Cluster::configure(specs);
+        cluster.form(&[]);
+        cluster.ok(&["config", "set", "postgresql.max_prepared_transactions=5"]);
+        cluster.stop("m1");
+        cluster.run("m1");
+        cluster.primary_is("m1");
+        names[1..].iter().for_each(|name| cluster.join(name));
+        cluster.until_healthy();
         let repository = shared_folder(&cluster, "repository");
         cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
         let scratch = shared_folder(&cluster, "scratch").to_str().unwrap().to_owned();

@@ -44,6 +44,7 @@ pub fn tables(shop: &Shop) {
         "delete from orders; insert into orders (price) values (99); create table later (); \
         create index old_pkey on audit (at); drop table moods; drop type mood",
     );
+    let long = "n".repeat(64);
     let into = |table, name| ["--table", table, "--to-time", &time, "--into", name];
 
     let done = shop.restore("shop", &into("orders", "public.old"));
@@ -80,7 +81,7 @@ pub fn tables(shop: &Shop) {
     let relations = "select count(*) from pg_class";
     let count = shop.sql(relations);
     shop.refused("shop", &into("orders", "audit"), "already exists");
-    shop.refused("shop", &into("orders", &"n".repeat(64)), "longer than 63");
+    shop.refused("shop", &into("orders", &long), "longer than 63");
     shop.refused("shop", &into("later", "new"), "did not exist");
     shop.refused("shop", &into("customers", "new"), "ambiguous");
     shop.refused("shop", &into("moods", "new"), "mood");
@@ -97,7 +98,7 @@ pub fn tables(shop: &Shop) {
     assert!(!Path::new(&file).exists());
     shop.restore("shop", &["--table", "orders", "--to-time", &time, "--dump", &file]);
     shop.refused("shop", &["--table", "orders", "--dump", &file], "already exists");
-    shop.sql("drop table orders cascade; drop sequence tickets; insert into customers values (1)");
+    shop.sql("drop table orders cascade; insert into customers values (1)");
     let dsn = shop.cluster.member("m1").direct() + "&dbname=shop";
     let (code, _, error) = told(psql().args([&dsn, "-f", &file]).output().unwrap());
     assert_eq!((code, shop.sql("table orders order by id")), (0, rows), "{error}");

@@ -187,7 +187,7 @@ fn search_reports_missing_wal_and_continues_at_the_next_backup() {
     shop.cluster.ok(&["backup", "run"]);
     shop.sql("drop table c");
     super::archived(&shop.cluster);
-    assert!(remove(Path::new(&shop.path("repository")), &lost[16..]) > 0);
+    assert!(remove(Path::new(&shop.path("repository")), &lost[8..]) > 0);
     let found = shop.find(&[]);
     assert_eq!(lines(&found), ["drop_table shop public.a", "drop_table shop public.c"]);
     assert!(found["notes"].to_string().contains("is missing in the repository"), "{found}");
