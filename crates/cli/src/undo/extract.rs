@@ -5,9 +5,7 @@ use crate::{
     arguments::RestoreArgs,
     connect::{self, GlobalOptions},
     fail::Fail,
-    location, privileges,
-    restore::{self, failed},
-    show, terminal,
+    location, privileges, restore, show, terminal,
 };
 use nix::unistd::Uid;
 use sempre_agent::backups::local_server_spec;
@@ -35,6 +33,11 @@ const VAR_TMP: &str = "/var/tmp";
 
 pub(super) fn refused(why: impl Into<String>, next: &str) -> Fail {
     Fail::coded(codes::NOT_RESTORED, "nothing was restored", why).next(next)
+}
+
+/// The default advice is about a restored directory, and this command leaves none.
+fn failed(error: impl Into<sempre_backup_jobs::Error>) -> Fail {
+    restore::failed(error).next("")
 }
 
 /// Runs the command.

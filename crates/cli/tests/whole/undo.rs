@@ -120,6 +120,11 @@ mod full {
     }
 
     #[test]
+    fn interrupted_restore_leaves_nothing() {
+        extract::interruptions();
+    }
+
+    #[test]
     fn search_follows_a_switchover_and_a_witness_restores() {
         let shop = Shop::start(vec![data("m1"), data("m2"), witness("w1")]);
         shop.sql("create table a as select 1 n; create table b as select 2 n");

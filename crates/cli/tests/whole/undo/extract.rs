@@ -162,8 +162,7 @@ fn dropped_database_is_restored_and_dumped() {
     );
 }
 
-#[test]
-fn interrupted_restore_leaves_nothing() {
+pub fn interruptions() {
     let shop = Shop::alone(None);
     shop.sql("create table t as select 1 n");
     shop.sql("create database blocker");
