@@ -218,7 +218,7 @@ tests:
         eval_time: 10m
         exp_alerts:
           - exp_labels: {scope: 'shop', repository: 'main', severity: 'critical'}
-            exp_annotations: {summary: 'No member archives WAL to main of shop.'}
+            exp_annotations: {summary: 'No member archives the log to main of shop.'}
   - name: SempreArchiveStopped stays quiet
     interval: 1m
     input_series:
@@ -235,7 +235,7 @@ tests:
         eval_time: 10m
         exp_alerts:
           - exp_labels: {scope: 'shop', repository: 'main', severity: 'warning'}
-            exp_annotations: {summary: 'The WAL in main of shop is more than 5 minutes behind.'}
+            exp_annotations: {summary: 'The archive in main of shop is more than 5 minutes behind.'}
   - name: SempreArchiveBehind stays quiet
     interval: 1m
     input_series:
@@ -252,7 +252,7 @@ tests:
         eval_time: 10m
         exp_alerts:
           - exp_labels: {scope: 'shop', repository: 'main', severity: 'critical'}
-            exp_annotations: {summary: 'WAL is missing in main of shop.'}
+            exp_annotations: {summary: 'A part of the log is missing in main of shop.'}
   - name: SempreArchiveGap stays quiet
     interval: 1m
     input_series:

@@ -78,19 +78,19 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: 'No member archives WAL to {{ $labels.repository }} of {{ $labels.scope }}.'
+          summary: 'No member archives the log to {{ $labels.repository }} of {{ $labels.scope }}.'
       - alert: SempreArchiveBehind
         expr: min by (scope, repository) (sempre_archive_lag_seconds) > 300
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'The WAL in {{ $labels.repository }} of {{ $labels.scope }} is more than 5 minutes behind.'
+          summary: 'The archive in {{ $labels.repository }} of {{ $labels.scope }} is more than 5 minutes behind.'
       - alert: SempreArchiveGap
         expr: max by (scope, repository) (sempre_archive_gap) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: 'WAL is missing in {{ $labels.repository }} of {{ $labels.scope }}.'
+          summary: 'A part of the log is missing in {{ $labels.repository }} of {{ $labels.scope }}.'
       - alert: SempreBackupFailed
         expr: max by (scope, repository) (sempre_backup_last_failed) == 1
         for: 1m

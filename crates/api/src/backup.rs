@@ -5,11 +5,12 @@ mod files;
 pub use files::{FilesRequest, FilesStatus, ListedSnapshot};
 
 use sempre_model::{
-    Lsn, MemberId, Timeline,
+    Engine, Lsn, MemberId, Timeline,
     backup::{
         ArchiveView, BackupEnded, BackupKey, BackupProgress, DrillReport, PendingBackup,
         RecoveryTarget, StoreAt,
     },
+    engine::Positions,
     repository_maintenance::BackupAlarm,
 };
 use serde::{Deserialize, Serialize};
@@ -170,6 +171,9 @@ pub struct RepositoryStatus {
     pub archive: Option<ArchiveView>,
     /// The amount of the primary's WAL that is not archived yet.
     pub lag_bytes: Option<u64>,
+    /// The primary's position. The archive is current when `archive.flushed` has reached it.
+    #[serde(default)]
+    pub primary_position: Option<Lsn>,
     /// The base backup in progress.
     pub order: Option<PendingBackup>,
     /// The progress of that backup.
@@ -210,11 +214,15 @@ pub struct ListedBackup {
     pub ended_unix_ms: u64,
     /// The timeline.
     pub timeline: Timeline,
+    /// The last GTID or oplog timestamp of the backup. The other positions of such a backup
+    /// are offsets in the archive.
+    #[serde(default)]
+    pub position: Option<String>,
     /// The position at which recovery starts.
     pub start: Lsn,
     /// The position that recovery must reach.
     pub stop: Lsn,
-    /// The end of the contiguous WAL that follows the backup.
+    /// The end of the contiguous log that follows the backup.
     pub reach: Lsn,
     /// The total size of the files.
     pub bytes: u64,
@@ -282,12 +290,24 @@ pub struct Listing {
     /// The file snapshots, sorted by start time.
     #[serde(default)]
     pub files: Vec<ListedSnapshot>,
-    /// The ranges of WAL that are missing after a backup.
+    /// The engine whose backups the repository has.
+    #[serde(default)]
+    pub engine: Engine,
+    /// The ranges of the log that are missing after a backup.
     #[serde(default)]
     pub gaps: Vec<(Lsn, Lsn)>,
     /// The bucket's default retention, if it has Object Lock.
     #[serde(default)]
     pub object_lock: Option<ObjectLock>,
+}
+
+/// Describes a gap in the archive. Only the positions of WAL mean something to an administrator.
+pub fn gap_text(engine: Engine, (from, to): (Lsn, Lsn)) -> String {
+    let capabilities = engine.capabilities();
+    match capabilities.positions {
+        Positions::Bytes => format!("WAL is missing from {from} to {to}"),
+        _ => format!("a part of the {} is missing", capabilities.log_name),
+    }
 }
 
 /// The default retention of a bucket.

@@ -4,7 +4,7 @@
 use crate::{BackupEngine, DrillTask, Error, Recovered, RestoreRequest, Result, ScratchServer};
 use sempre_backup::{RestoreOptions, check_target};
 use sempre_model::{
-    Lsn,
+    Engine, Lsn,
     backup::{DrillReport, TargetPoint},
 };
 use std::{
@@ -36,8 +36,10 @@ pub struct DrillResult {
 impl DrillResult {
     /// The result as the cluster state stores it. `primary` is the primary's position and the
     /// archive's lag in ms, both at the start of the drill.
-    pub fn summary(&self, primary: Option<(Lsn, u64)>) -> DrillReport {
-        let lost_bytes = primary.map(|(end, _)| end.bytes_since(self.recovered.end));
+    pub fn summary(&self, engine: Engine, primary: Option<(Lsn, u64)>) -> DrillReport {
+        let end = self.recovered.end;
+        let lost = |primary| if primary <= end { Some(0) } else { engine.lag_bytes(primary, end) };
+        let lost_bytes = primary.and_then(|(primary, _)| lost(primary));
         DrillReport {
             backup: self.recovered.backup.id.clone(),
             at_unix_ms: 0,
@@ -89,7 +91,9 @@ pub(crate) async fn run_scheduled(
         program: crate::worker::program(),
     };
     let start = engine.start_scratch(&request, Default::default());
-    Ok(run_drill(&target, start, &task.checks, false).await?.summary(task.primary))
+    Ok(run_drill(&target, start, &task.checks, false)
+        .await?
+        .summary(repository.identity().engine, task.primary))
 }
 
 /// Runs a drill. `start` restores into `target` and starts a server there. The engine's consistency

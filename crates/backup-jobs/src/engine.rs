@@ -135,6 +135,11 @@ pub trait LogCoverage: Send + Sync {
     /// The position up to which the log after a backup has no gap.
     fn end_after(&self, backup: &Backup) -> Lsn;
 
+    /// The position of a backup in the engine's terms, if its `start` and `stop` are not that.
+    fn position(&self, _backup: &Backup) -> Option<String> {
+        None
+    }
+
     /// Each range that is missing after one of these backups, with the backups that it follows.
     fn gaps(&self, backups: &[Backup]) -> BTreeMap<(Lsn, Lsn), Vec<String>>;
 

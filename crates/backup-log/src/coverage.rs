@@ -1,6 +1,7 @@
 //! The parts of the log that a repository has, in relation to its backups.
 
 use crate::{
+    Commit, Label,
     history::Span,
     log::{Log, highest_timeline},
 };
@@ -96,6 +97,11 @@ impl LogCoverage for Coverage {
             }
             false => backup.stop,
         }
+    }
+
+    fn position(&self, backup: &Backup) -> Option<String> {
+        let Commit { id, state, .. } = Label::of(backup).ok()?.stop;
+        Some(if id.is_empty() { state } else { id })
     }
 
     fn gaps(&self, backups: &[Backup]) -> BTreeMap<(Lsn, Lsn), Vec<String>> {

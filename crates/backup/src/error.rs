@@ -129,7 +129,7 @@ pub enum Error {
     },
     /// A failover has fenced the archivers of this generation.
     #[error(
-        "the repository {repository} no longer accepts WAL of generation {generation}: a failover to generation {below} has fenced it. Archiving continues from the new primary"
+        "the repository {repository} no longer accepts the log of generation {generation}: a failover to generation {below} has fenced it. Archiving continues from the new primary"
     )]
     Fenced {
         /// The repository.

@@ -277,7 +277,13 @@ fn describe(place: &Listing, backup: &ListedBackup) -> String {
             format!("{}, after {}", show_time(backup.ended_unix_ms), show_ms(backup.took_ms)),
         ),
         ("timeline", backup.timeline.to_string()),
-        ("WAL", format!("{} to {}, archived up to {}", backup.start, backup.stop, backup.reach)),
+        match &backup.position {
+            Some(position) => ("position", position.clone()),
+            None => (
+                "WAL",
+                format!("{} to {}, archived up to {}", backup.start, backup.stop, backup.reach),
+            ),
+        },
         ("size", show_bytes(backup.bytes)),
         ("read", read),
         ("new", show_bytes(backup.new_bytes)),
@@ -318,7 +324,7 @@ async fn forget(
             ),
             None => "it is the only backup, so nothing can be restored afterwards".to_owned(),
         },
-        _ => "its period can still be restored from the previous backup, with more WAL to replay"
+        _ => "its period can still be restored from the previous backup, with more of the log to replay"
             .to_owned(),
     };
     eprintln!("{}: {lost}", found.id);

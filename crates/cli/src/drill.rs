@@ -60,7 +60,7 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
             run_drill(&target, backups.start_scratch(&request, progress.clone()), &check, keep);
         let result = restore::with_progress_bar(what, &progress, work).await;
         let outcome = match &result {
-            Ok(result) => Ok(result.summary(primary)),
+            Ok(result) => Ok(result.summary(engine, primary)),
             Err(error) => Err(error.to_string()),
         };
         let recorded = BackupRequest::Prove { repository: place.name.clone(), outcome };
@@ -72,7 +72,7 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
     let result = result.map_err(|error| {
         Fail::coded(codes::NOT_RESTORED, "the restore drill failed", error.to_string())
     })?;
-    let summary = result.summary(primary);
+    let summary = result.summary(engine, primary);
     if global.json {
         show::print_json(&json!({
             "repository": place.name,
@@ -92,7 +92,7 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
             show_ms(summary.rto_ms),
             match (summary.lost_bytes, summary.rpo_ms) {
                 (Some(0), _) => format!(", with all {log} that the primary had at the start"),
-                (Some(_), Some(ms)) if engine.capabilities().positions != Positions::Bytes => {
+                (_, Some(ms)) if engine.capabilities().positions != Positions::Bytes => {
                     format!(", without the commits of the last {}", show_ms(ms))
                 }
                 (Some(bytes), Some(ms)) => {

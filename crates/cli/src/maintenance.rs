@@ -6,7 +6,7 @@ use crate::{
     fail::Fail,
     files, location, privileges, restore, show, terminal,
 };
-use sempre_api::{BackupRequest, Client, codes, units::show_bytes};
+use sempre_api::{BackupRequest, Client, backup::gap_text, codes, units::show_bytes};
 use sempre_backup::{Progress, Repository, VerifyOptions};
 use sempre_backup_jobs::{
     MassDeletion, RepositoryLocation, plan_prune, prune as do_prune, retention,
@@ -122,12 +122,13 @@ pub fn verify(
                 show::print(&format!("{snapshots} file snapshots\n"));
             }
         }
-        let missing = gaps.iter().map(|((from, to), backups)| {
-            format!("WAL is missing from {from} to {to}, after backup {}", backups.join(", "))
+        let engine = repository.identity().engine;
+        let missing = gaps.iter().map(|(gap, backups)| {
+            format!("{}, after backup {}", gap_text(engine, *gap), backups.join(", "))
         });
         let mut lines: Vec<String> = missing.chain(damaged_files.clone()).collect();
         if !gaps.is_empty() && verified.damages.is_empty() {
-            let what = format!("WAL is missing in {}", place.name);
+            let what = format!("{} is missing in {}", engine.capabilities().log_name, place.name);
             return Err(Fail::coded(codes::REPOSITORY, what, lines.join("\n")).next(
                 "These backups restore only up to the gap. Make sure that there is a later one (`sempre backup run`), then forget them when they are no longer needed.",
             ));
@@ -151,7 +152,7 @@ pub fn verify(
         }
         let what = format!("{} objects of {} are damaged", verified.damages.len(), place.name);
         Err(Fail::coded(codes::REPOSITORY, what, lines.join("\n")).next(
-            "Backups that are not listed are intact. Points in time after a damaged WAL segment can be restored only from a later backup. Run `sempre backup run --full`, then forget the affected backups.",
+            "Backups that are not listed are intact. Points in time after a damaged log segment can be restored only from a later backup. Run `sempre backup run --full`, then forget the affected backups.",
         ))
     })
 }
@@ -210,7 +211,7 @@ pub fn prune(
             }));
         } else {
             show::print(&format!(
-                "{} backups, {} file snapshots, {} and {} WAL segments removed\n",
+                "{} backups, {} file snapshots, {} and {} log segments removed\n",
                 pruned.backups.len(),
                 snapshots.len(),
                 show_bytes(pruned.bytes),

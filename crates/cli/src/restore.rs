@@ -174,15 +174,19 @@ async fn archived_until(
     let look = async || {
         let mut all = client.status().await.ok()?.repositories.into_iter();
         let known = all.find(|known| repository.is_none_or(|name| name == known.name))?;
-        Some((known.archive?.flushed.0, known.lag_bytes?, known.rpo_ms?))
+        // An agent of the first release reports only the lag.
+        let flushed = known.archive?.flushed.0;
+        let primary =
+            known.primary_position.map(|at| at.0).or(known.lag_bytes.map(|n| flushed + n));
+        Some((flushed, primary?, known.rpo_ms?))
     };
     let wait_ms = target.saturating_add(STATUS_DELAY_MS).saturating_sub(now_unix_ms());
     tokio::time::sleep(Duration::from_millis(wait_ms.min(2 * STATUS_DELAY_MS))).await;
     let (asked, began) = (now_unix_ms() - STATUS_DELAY_MS, Instant::now());
-    let (flushed, lag, _) = look().await?;
+    let (_, primary, _) = look().await?;
     while began.elapsed() < CATCH_UP_WITHIN {
         let (now, _, behind_ms) = look().await?;
-        if now >= flushed + lag && Duration::from_millis(behind_ms) < CATCH_UP_WITHIN {
+        if now >= primary && Duration::from_millis(behind_ms) < CATCH_UP_WITHIN {
             return Some(asked);
         }
         tokio::time::sleep(DRAW_EVERY).await;

@@ -63,6 +63,7 @@ pub async fn listing(
         unread_bytes: backup.stats.unread_bytes,
         compared_because: backup.compared_because.clone(),
         alarms: backup.alarms.clone(),
+        position: coverage.position(&backup),
         reach: coverage.end_after(&backup),
         id: backup.id,
         parent: backup.parent,
@@ -91,6 +92,7 @@ pub async fn listing(
             .collect(),
         stored_bytes,
         files,
+        engine: opened.identity().engine,
         gaps,
         object_lock: protection
             .map(|p| ObjectLock { mode: p.lock.mode, retention_ms: p.lock.retention_ms }),

@@ -334,7 +334,7 @@ impl BackupSupervisor {
                     }
                     JobKey::Archive(name) => {
                         if self.view.errors.get(name) != Some(&why) {
-                            tracing::warn!(repository = %name, %why, "WAL is not being archived");
+                            tracing::warn!(repository = %name, %why, "the log is not being archived");
                         }
                         self.failing.entry(name.clone()).or_insert_with(Instant::now);
                         self.view.errors.insert(name.clone(), why);

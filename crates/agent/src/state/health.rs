@@ -12,7 +12,9 @@ impl State {
     pub(super) fn all_notes(&self) -> Vec<String> {
         let crash = self.crash_log.iter().filter(|_| self.crashed_at.is_some());
         let own = self.last_failure.iter().chain(crash).chain(&self.notes).chain(&self.hba_error);
-        own.cloned().chain(self.backups.notes()).collect()
+        own.cloned()
+            .chain(self.backups.notes(self.record.engine().capabilities().log_name))
+            .collect()
     }
 
     pub(super) fn warnings(&self, now: Millis) -> Vec<Warning> {

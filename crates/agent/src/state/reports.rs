@@ -50,9 +50,9 @@ pub struct BackupView {
 
 impl BackupView {
     /// A warning for each failing archiver.
-    pub fn notes(&self) -> impl Iterator<Item = String> {
-        let note = |(name, why): (&String, &String)| {
-            format!("WAL is not being archived in repository {name}: {why}")
+    pub fn notes(&self, log: &str) -> impl Iterator<Item = String> {
+        let note = move |(name, why): (&String, &String)| {
+            format!("{log} is not being archived in repository {name}: {why}")
         };
         self.errors.iter().map(note)
     }

@@ -16,22 +16,26 @@ pub(super) fn write(status: &Status, page: &mut Page) {
             }
         }
     };
-    gauge("sempre_archive_running", "1 if a member is archiving WAL to the repository.", &|n| {
-        Some(f64::from(u8::from(all[n].archive.is_some())))
-    });
+    gauge(
+        "sempre_archive_running",
+        "1 if a member is archiving the log to the repository.",
+        &|n| Some(f64::from(u8::from(all[n].archive.is_some()))),
+    );
     gauge(
         "sempre_archive_lag_bytes",
-        "WAL that has not been archived to the repository yet, in bytes.",
+        "The log that has not been archived to the repository yet, in bytes. A transaction of MariaDB or MySQL counts as 4096. Absent for MongoDB.",
         &|n| all[n].lag_bytes.map(|bytes| bytes as f64),
     );
     gauge(
         "sempre_archive_lag_seconds",
-        "Time since the repository last had all WAL of the primary.",
+        "Time since the repository last had all commits of the primary.",
         &|n| all[n].rpo_ms.map(seconds),
     );
-    gauge("sempre_archive_gap", "1 if WAL is missing after the newest base backup.", &|n| {
-        Some(f64::from(u8::from(all[n].archive?.gap.is_some())))
-    });
+    gauge(
+        "sempre_archive_gap",
+        "1 if a part of the log is missing after the newest base backup.",
+        &|n| Some(f64::from(u8::from(all[n].archive?.gap.is_some()))),
+    );
     gauge(
         "sempre_backup_unprotected",
         "Backups that depend on objects whose Object Lock retention has expired.",

@@ -41,7 +41,7 @@ const FAILOVER: &str = "Failover";
 const SWITCHOVER: &str = "Switchover";
 const ROUTING: &str = "Routing";
 const SLOTS: &str = "Replication slots";
-const ARCHIVING: &str = "WAL archiving";
+const ARCHIVING: &str = "Log archiving";
 const BACKUPS: &str = "Backups and restore drills";
 const RETENTION: &str = "Backup retention";
 
@@ -127,7 +127,7 @@ keys! {
     archive_in_sync_set ARCHIVING Flag,
         "When fewer than `sync_count` standbys are available, commits wait for backup repositories in their place. Those commits survive the loss of every database."
     archive_flush_interval_ms ARCHIVING Milliseconds,
-        "The minimum interval between WAL writes to an S3 repository while no commit waits for the repository. At most 1 minute. With 0, WAL is written after every commit. Needs feature level 2."
+        "The minimum interval between writes of the log to an S3 repository while no commit waits for the repository. At most 1 minute. With 0, the log is written after every commit. Needs feature level 2."
     recover_from_backup ARCHIVING Flag,
         "When the primary is lost and no standby is left, a member without data restores from a repository in the sync set and becomes primary."
     recover_from_backup_after_ms ARCHIVING Milliseconds,

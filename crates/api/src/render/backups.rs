@@ -5,7 +5,7 @@ use super::{
     paint::{Paint, Tone},
 };
 use crate::{
-    backup::{ListedBackup, Listing, Window},
+    backup::{ListedBackup, Listing, Window, gap_text},
     units::{show_bytes, show_ms, show_time_zoned},
 };
 use comfy_table::{CellAlignment, Table, presets};
@@ -32,8 +32,8 @@ pub fn render_backups(listings: &[Listing], now_unix_ms: u64, colours: bool, wid
             text += &table(listing, width);
             text.push('\n');
             text += &timeline(listing, now_unix_ms, paint, width);
-            for (from, to) in &listing.gaps {
-                let gap = format!("WAL is missing from {from} to {to}");
+            for gap in &listing.gaps {
+                let gap = gap_text(listing.engine, *gap);
                 text += &format!("  {}\n", paint.tone(&gap, Tone::Bad));
             }
             text += &protection(listing, now_unix_ms, paint);
@@ -50,9 +50,10 @@ fn table(listing: &Listing, width: u16) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_width(width);
-    table.set_header(["  backup", "member", "size", "new", "stored", "duration", "WAL up to", ""]);
+    let has_positions = listing.backups.iter().any(|backup| backup.position.is_some());
+    let position = if has_positions { "position" } else { "WAL up to" };
+    table.set_header(["  backup", "member", "size", "new", "stored", "duration", position, ""]);
     for backup in &listing.backups {
-        let has_wal = backup.reach >= backup.stop;
         table.add_row([
             format!("  {}", backup.id),
             backup.member.to_string(),
@@ -60,8 +61,8 @@ fn table(listing: &Listing, width: u16) -> String {
             show_bytes(backup.new_bytes),
             show_bytes(backup.stored_bytes),
             show_ms(backup.took_ms),
-            backup.reach.to_string(),
-            note(backup, has_wal).to_owned(),
+            backup.position.clone().unwrap_or_else(|| backup.reach.to_string()),
+            note(backup, listing.engine.capabilities().log_name),
         ]);
     }
     for column in 2..=5 {
@@ -90,12 +91,12 @@ fn protection(listing: &Listing, now_unix_ms: u64, paint: Paint) -> String {
 }
 
 /// The most important remark about a backup.
-fn note(backup: &ListedBackup, has_wal: bool) -> &'static str {
-    match (has_wal, backup.alarms.is_empty() || backup.accepted, backup.held) {
-        (false, ..) => "WAL is missing",
-        (true, false, _) => "ALARM",
-        (true, true, true) => "held",
-        (true, true, false) => "",
+fn note(backup: &ListedBackup, log: &str) -> String {
+    match (backup.reach >= backup.stop, backup.alarms.is_empty() || backup.accepted, backup.held) {
+        (false, ..) => format!("{log} is missing"),
+        (true, false, _) => "ALARM".into(),
+        (true, true, true) => "held".into(),
+        (true, true, false) => String::new(),
     }
 }
 
@@ -172,6 +173,7 @@ mod tests {
 
     fn backup(at: u64, reach: u64) -> ListedBackup {
         ListedBackup {
+            position: None,
             id: format!("backup-{at}"),
             parent: None,
             member: MemberId::new("m2").unwrap(),
@@ -202,6 +204,7 @@ mod tests {
     fn listing_shows_backups_and_recovery_windows() {
         let window = |from_unix_ms, to_unix_ms, open| Window { from_unix_ms, to_unix_ms, open };
         let listing = Listing {
+            engine: Default::default(),
             gaps: Vec::new(),
             object_lock: None,
             repository: "main".into(),

@@ -3,7 +3,7 @@
 use super::{Warning, files, warnings::warning};
 use crate::{
     Snapshot,
-    backup::RepositoryStatus,
+    backup::{RepositoryStatus, gap_text},
     units::{show_ms, show_time_short},
 };
 use sempre_model::repository_maintenance::AlarmOf;
@@ -24,16 +24,16 @@ pub(super) fn repositories(snapshot: &Snapshot) -> Vec<RepositoryStatus> {
         // The most recent report wins, because a silent archiver may have been replaced.
         let archive = archives.min_by_key(|(_, _, age_ms)| *age_ms);
         let progress = snapshot.seen.values().find_map(|s| s.observation.backing_up.get(name));
-        let lag_bytes = archive.map(|(_, archive, _)| {
-            let end = primary.map_or(archive.server, |d| d.lsn.max(archive.server));
-            end.bytes_since(archive.flushed)
-        });
+        let view = archive.map(|(_, view, _)| view);
+        let primary_position = view.map(|v| primary.map_or(v.server, |d| d.lsn.max(v.server)));
+        let lag_bytes = view.and_then(|view| snapshot.lag_bytes(primary_position?, view.flushed));
         RepositoryStatus {
             name: name.clone(),
             place: repository.store.to_string(),
             archiver: archive.map(|(member, ..)| member.clone()),
-            archive: archive.map(|(_, archive, _)| archive),
+            archive: view,
             lag_bytes,
+            primary_position,
             order: backups.orders.get(name).cloned(),
             progress: progress.copied(),
             ended: backups.ended.get(name).cloned(),
@@ -55,13 +55,13 @@ pub(super) fn warnings(
     found: &mut Vec<Warning>,
 ) {
     let (record, now) = (&snapshot.record, snapshot.now_unix_ms);
-    let policy = &record.policy;
+    let (policy, log) = (&record.policy, record.engine().capabilities().log_name);
     for repository in repositories {
         let name = &repository.name;
         let made = record.backups.repositories.get(name).map_or(now, |known| known.made_unix_ms);
         match (&repository.archive, repository.rpo_ms) {
             (None, _) if now.saturating_sub(made) > ARCHIVER_MISSED_MS => found.push(warning(
-                format!("WAL is not being archived to repository {name}"),
+                format!("{log} is not being archived to repository {name}"),
                 format!("no member with access to {} is running the archiver", repository.place),
                 "check the members' notes and logs; until archiving resumes, newer commits cannot be restored",
             )),
@@ -74,10 +74,10 @@ pub(super) fn warnings(
             }
             _ => {}
         }
-        if let Some((from, to)) = repository.archive.and_then(|archive| archive.gap) {
+        if let Some(gap) = repository.archive.and_then(|archive| archive.gap) {
             found.push(warning(
-                format!("WAL is missing in repository {name}"),
-                format!("there is a gap from {from} to {to}, and no later commit can be restored"),
+                format!("{log} is missing in repository {name}"),
+                format!("{}, and no later commit can be restored", gap_text(record.engine(), gap)),
                 "a new base backup starts automatically; `sempre backup list` shows what can be restored",
             ));
         }
@@ -171,7 +171,7 @@ fn last_drill(target_ms: u64, repository: &RepositoryStatus, found: &mut Vec<War
         Some(Ok(proof)) if target_ms > 0 && proof.rto_ms > target_ms => found.push(warning(
             format!("a restore from {name} takes {}", show_ms(proof.rto_ms)),
             format!("the policy allows {} (backup_rto_ms)", show_ms(target_ms)),
-            "make base backups more often, so that less WAL is replayed, or use a faster connection to the repository",
+            "make base backups more often, so that less of the log is replayed, or use a faster connection to the repository",
         )),
         None if target_ms > 0 => found.push(warning(
             format!("no restore from {name} has been tested"),

@@ -7,7 +7,7 @@ use super::{
 use crate::listings::{ByRepository, Listed};
 use maud::{Markup, Render, html};
 use sempre_api::{
-    backup::{ListedBackup, ListedSnapshot, Listing, RepositoryStatus, Window},
+    backup::{ListedBackup, ListedSnapshot, Listing, RepositoryStatus, Window, gap_text},
     codes,
     render::Tone,
     units::{show_bytes, show_ms, show_time_short},
@@ -99,6 +99,16 @@ fn job(view: &View, status: &RepositoryStatus) -> Markup {
     }
 }
 
+fn log_name(view: &View) -> &'static str {
+    view.snapshot.record.engine().capabilities().log_name
+}
+
+/// A distance between two positions of the log.
+fn amount(view: &View, distance: u64) -> String {
+    let transactions = view.snapshot.record.engine().transactions(distance);
+    transactions.map_or_else(|| show_bytes(distance), |count| format!("{count} transactions"))
+}
+
 fn facts(view: &View, status: &RepositoryStatus, listing: Option<&Listing>) -> Markup {
     let newest = status.newest_unix_ms;
     let archive = match status.rpo_ms {
@@ -107,8 +117,9 @@ fn facts(view: &View, status: &RepositoryStatus, listing: Option<&Listing>) -> M
         None => html! { span.bad { "Not running" } },
     };
     let archiver = html! {
-        @if let Some((member, bytes)) = status.archiver.as_ref().zip(status.lag_bytes) {
-            "On " (member) ", " (show_bytes(bytes)) " not archived yet"
+        @if let Some(member) = &status.archiver {
+            "On " (member)
+            @if let Some(lag) = status.lag_bytes { ", " (amount(view, lag)) " not archived yet" }
         }
     };
     let drill = match &status.proved {
@@ -122,7 +133,7 @@ fn facts(view: &View, status: &RepositoryStatus, listing: Option<&Listing>) -> M
         dl.facts {
             (fact("Newest backup", newest.map_or("None".into(), |at| ago(view, at)),
                 newest.map(show_time_short).unwrap_or_default()))
-            (fact("WAL archive", archive, archiver))
+            (fact(&capitalized(&format!("{} archive", log_name(view))), archive, archiver))
             (fact("Repository size", stored, "Compressed and encrypted"))
             (fact("Restore drill", drill,
                 drilled.map(|at| capitalized(&ago(view, *at))).unwrap_or_default()))
@@ -174,15 +185,16 @@ fn windows(view: &View, status: &RepositoryStatus, listing: &Listing) -> Markup 
             p.legend { span.dot.good { "restorable" } span.dot.planned { "base backup" } }
         } @else {
             (problem(Tone::Bad, "Nothing can be restored",
-                "the repository has no base backup with all its WAL", "make a backup"))
+                "the repository has no base backup with the log that it needs", "make a backup"))
         }
-        @for (from, to) in &listing.gaps {
-            (problem(Tone::Bad, &format!("WAL is missing from {from} to {to}"), "", ""))
+        @for gap in &listing.gaps {
+            (problem(Tone::Bad, &capitalized(&gap_text(listing.engine, *gap)), "", ""))
         }
     }
 }
 
 fn backups(listing: &Listing) -> Markup {
+    let log = capitalized(listing.engine.capabilities().log_name);
     let row = |backup: &ListedBackup| {
         [
             html! { code { (backup.id) } },
@@ -190,7 +202,7 @@ fn backups(listing: &Listing) -> Markup {
             html! {
                 @if backup.parent.is_some() { "Incremental" } @else { "Full" }
                 @if backup.held { span.tag { "Held" } }
-                @if backup.reach < backup.stop { span.tag.bad { "WAL is missing" } }
+                @if backup.reach < backup.stop { span.tag.bad { (log) " is missing" } }
                 @if !backup.accepted { @for alarm in &backup.alarms { p.warn { (alarm) } } }
             },
             html! { (backup.member) },
@@ -246,9 +258,9 @@ fn drill(view: &View, status: &RepositoryStatus) -> Markup {
                     strong { (show_ms(report.rto_ms)) } " on " (show_time_short(report.at_unix_ms))
                         "."
                     @match report.lost_bytes {
-                        Some(0) => { " It had all of the primary's WAL." }
+                        Some(0) => { " It had all of the primary's " (log_name(view)) "." }
                         Some(bytes) => {
-                            " It lacked " (show_bytes(bytes)) " of the primary's WAL."
+                            " It lacked " (amount(view, bytes)) " of the primary's " (log_name(view)) "."
                         }
                         None => {}
                     }
