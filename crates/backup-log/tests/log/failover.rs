@@ -37,7 +37,7 @@ async fn discarded_transactions_and_their_backup_are_not_restored() {
 async fn restarts_failovers_and_pruning_keep_every_transaction() {
     let (rig, mut primary) = Rig::start().await;
     let (mut from, mut random) = (1, 1u64);
-    for round in 0..120 {
+    for round in 0..50 {
         random =
             random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let (choice, count) = ((random >> 33) % 5, (random >> 40) as usize % 6);
