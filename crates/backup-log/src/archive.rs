@@ -265,10 +265,11 @@ async fn last_common(log: &Log, source: &mut dyn LogSource) -> Result<Option<Poi
     while let Some(mut points) = backward.next().await? {
         let (mut present, mut absent) = (0, points.len());
         while present < absent {
-            let middle = present.midpoint(absent);
-            match source.has(&points[middle].commit).await? {
-                true => present = middle + 1,
-                false => absent = middle,
+            // The primary usually has the last one.
+            let tried = if absent == points.len() { absent - 1 } else { present.midpoint(absent) };
+            match source.has(&points[tried].commit).await? {
+                true => present = tried + 1,
+                false => absent = tried,
             }
         }
         if present > 0 {
