@@ -107,7 +107,7 @@ pub async fn run_drill(
     let drill = async {
         let (recovered, server) = start.await?;
         let rto = began.elapsed();
-        let mut passed = Vec::new();
+        let mut passed = Vec::from_iter(server.check_data().await?);
         for (name, command) in
             server.consistency_check().into_iter().chain(checks.iter().cloned().map(shell))
         {

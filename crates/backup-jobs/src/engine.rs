@@ -161,6 +161,11 @@ pub trait ScratchServer: Send + Sync {
     /// The engine's consistency check and its description, if the check is installed.
     fn consistency_check(&self) -> Option<(String, Command)>;
 
+    /// Runs the engine's consistency check, if that is no program. Returns its description.
+    async fn check_data(&self) -> Result<Option<String>> {
+        Ok(None)
+    }
+
     /// Sets the environment in which a command's database clients connect to this server.
     fn set_environment(&self, command: &mut Command);
 

@@ -1,5 +1,33 @@
 //! Backup and restore of MariaDB and MySQL.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `engine`, `server` | the [`BackupEngine`](sempre_backup_jobs::BackupEngine), and its connections |
+//! | `event`, `state` | binary log events, and sets of transactions (pure) |
+//! | `dump`, `source`, `galera` | reading the primary's binary log |
+//! | `base`, `xbstream`, `clone`, `staging` | base backups |
+//! | `options` | the server options that a backup records |
+//! | `restore`, `replay`, `scratch` | restores and drills |
+//! | `private`, `process` | temporary servers and tools |
 
+mod base;
+mod clone;
+mod dump;
+mod engine;
+mod event;
+mod galera;
+mod options;
+mod private;
+mod process;
+mod replay;
+mod restore;
+mod scratch;
 mod server;
+mod source;
+mod staging;
+mod state;
+mod xbstream;
 
+pub use engine::MysqlBackup;
 pub use server::{MysqlServer, Primary};
+pub use staging::remove_abandoned_staging;

@@ -101,6 +101,11 @@ impl Adopted {
         Some(Files::listed(repository.clone(), id, segments.clone()))
     }
 
+    /// The ID of the newest attempt, and the segments of its file list that were saved.
+    pub(crate) fn segments(&self) -> Option<(String, Vec<u32>)> {
+        self.listed.clone()
+    }
+
     /// Whether blocks of this pack may be reused.
     pub(crate) fn has(&self, pack: &PackRef) -> bool {
         self.packs.contains(pack)

@@ -52,5 +52,5 @@ pub use store::{
 };
 pub use verify::{AffectedBackup, Damage, Verified, VerifyOptions};
 pub use wal::{Fetched, PartialSegment, SegmentName, WalList, WalWriter, segment_name};
-pub use write::{BLOCK_BYTES, FileInspector, FileRules, Options, Writing};
+pub use write::{BLOCK_BYTES, FileInspector, FileRules, FileSink, Options, Writing};
 pub use writer::{LEASE, Writer};

@@ -44,7 +44,7 @@ pub struct Backup {
     pub block_bytes: u32,
     /// The number of file list segments that are sorted by path.
     pub sorted_segments: u32,
-    /// The number of further segments, with the files that are restored last.
+    /// The number of further segments: the files that are restored last, or those of a stream.
     pub late_segments: u32,
     /// Statistics.
     pub stats: Stats,

@@ -39,6 +39,7 @@ impl Auditor {
     pub async fn audit(&mut self, server: &Arc<MysqlServer>) -> Result<Audit> {
         let instance = &server.instance;
         instance.check_reserve().await;
+        sempre_backup_mysql::remove_abandoned_staging(&instance.layout);
         // Taken out, so that a session whose statement failed or was abandoned is not used again.
         let mut session = match self.session.take() {
             Some(session) => session,

@@ -112,7 +112,7 @@ impl Driver for MysqlDriver {
     }
 
     fn backup(&self) -> Option<&'static dyn BackupEngine> {
-        None
+        Some(&sempre_backup_mysql::MysqlBackup)
     }
 
     fn demo(&self) -> &dyn Demo {

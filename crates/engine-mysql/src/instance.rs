@@ -10,6 +10,8 @@ use anyhow::Result;
 use async_trait::async_trait;
 use bytes::Bytes;
 use sempre_api::ActionError;
+use sempre_backup_jobs::ServerSpec;
+use sempre_backup_mysql::Primary;
 use sempre_engine::{
     Audit, Auditor, Candidate, DataState, Hint, Instance, Job, JobContext, LOG_LINES, Observer,
     Outcome, RouteOptions, peer_call,
@@ -103,6 +105,32 @@ impl Instance for MysqlServer {
 
     fn configuration_error(&self) -> Option<String> {
         self.configuration.error()
+    }
+
+    fn backup_spec(
+        &self,
+        state: &ClusterState,
+        primary: Option<&MemberId>,
+        logs_in: bool,
+    ) -> Option<ServerSpec> {
+        let secrets = &state.cluster.as_ref()?.secrets;
+        let primary = match primary {
+            Some(name) => Some(Primary::of(state.member(name)?)),
+            None => None,
+        };
+        let server = sempre_backup_mysql::MysqlServer {
+            engine: state.engine(),
+            topology: state.topology(),
+            me: self.instance.me.clone(),
+            node: self.instance.node,
+            bin_dir: self.config.mariadb.bin_dir.clone(),
+            layout: self.instance.layout.clone(),
+            port: self.instance.port,
+            admin_password: if logs_in { secrets.admin.clone() } else { String::new() },
+            replication_password: secrets.replication.clone(),
+            primary,
+        };
+        ServerSpec::encode(&server).ok()
     }
 
     async fn peer_call(

@@ -1,6 +1,8 @@
 //! Detects and undoes changes to the accounts of the agent and of replication.
 
-use crate::{ADMIN, Flavour, Result, Session, account, member_of, quoted, standby::accounts};
+use crate::{
+    ADMIN, ARCHIVER, Flavour, Result, Session, account, member_of, quoted, standby::accounts,
+};
 use sempre_model::{MemberId, SyncSet};
 use std::collections::BTreeMap;
 
@@ -96,6 +98,30 @@ impl Session {
     /// Reads the definitions of the replication accounts of `members`. A missing account has an
     /// empty definition.
     pub async fn replication_accounts(&mut self, members: &[MemberId]) -> Result<Definitions> {
+        self.definitions(accounts(members).map(|(_, name)| name).collect()).await
+    }
+
+    /// Reads the definition of [`ARCHIVER`]. It is empty if the account is missing.
+    pub async fn archiver_account(&mut self) -> Result<Vec<Option<String>>> {
+        Ok(self.definitions(vec![ARCHIVER.into()]).await?.into_values().flatten().collect())
+    }
+
+    /// Creates or restores [`ARCHIVER`] on this server only.
+    pub async fn restore_archiver(&mut self, password: &str) -> Result<()> {
+        let statements = replication_account(self.flavour, ARCHIVER, password, true);
+        // Galera replicates account statements even if they bypass the binary log.
+        let is_galera = self.flavour == Flavour::Mariadb
+            && self.query("SELECT @@session.wsrep_on").await?.value() == "1";
+        if !is_galera {
+            return self.run_unlogged(statements).await;
+        }
+        self.run(["SET SESSION wsrep_on = 0"]).await?;
+        let done = self.run_unlogged(statements).await;
+        self.run(["SET SESSION wsrep_on = 1"]).await?;
+        done
+    }
+
+    async fn definitions(&mut self, names: Vec<String>) -> Result<Definitions> {
         let select = match self.flavour {
             Flavour::Mariadb => {
                 "SELECT User, JSON_COMPACT(JSON_REMOVE(Priv, '$.account_locked', '$.version_id')) \
@@ -115,7 +141,7 @@ impl Session {
             let is_it = |row: &&Vec<Option<String>>| row[0].as_deref() == Some(name);
             rows.iter().find(is_it).cloned().unwrap_or_default()
         };
-        Ok(accounts(members).map(|(_, name)| (name.clone(), definition(&name))).collect())
+        Ok(names.into_iter().map(|name| (name.clone(), definition(&name))).collect())
     }
 
     /// Restores the password, limits and privileges of these replication accounts.

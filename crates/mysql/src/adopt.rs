@@ -18,7 +18,7 @@ use nix::{
 use std::{
     fs::{self, File},
     io::ErrorKind,
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
@@ -51,6 +51,23 @@ pub struct Old {
     pub source: Option<String>,
 }
 
+/// The process that holds the lock on the data files in a directory.
+pub fn server_on(data_dir: &Path) -> Result<Option<Pid>> {
+    let path = data_dir.join("ibdata1");
+    let file = File::open(&path).map_err(Error::io("open", &path))?;
+    let mut lock = libc::flock {
+        l_type: libc::F_WRLCK as libc::c_short,
+        l_whence: libc::SEEK_SET as libc::c_short,
+        l_start: 0,
+        l_len: 0,
+        l_pid: 0,
+    };
+    fcntl(&file, FcntlArg::F_GETLK(&mut lock))
+        .map_err(|e| Error::io("check the lock on", &path)(e.into()))?;
+    let is_free = lock.l_type == libc::F_UNLCK as libc::c_short;
+    Ok((!is_free).then(|| Pid::from_raw(lock.l_pid)))
+}
+
 impl Instance {
     /// Shuts down the unmanaged server that runs on the data directory, as `systemctl stop` would.
     pub async fn stop_unmanaged(&self) -> Result<()> {
@@ -76,19 +93,7 @@ impl Instance {
 
     /// The process that holds the lock on the data files.
     pub fn unmanaged_pid(&self) -> Result<Option<Pid>> {
-        let path = self.layout.data_dir.join("ibdata1");
-        let file = File::open(&path).map_err(Error::io("open", &path))?;
-        let mut lock = libc::flock {
-            l_type: libc::F_WRLCK as libc::c_short,
-            l_whence: libc::SEEK_SET as libc::c_short,
-            l_start: 0,
-            l_len: 0,
-            l_pid: 0,
-        };
-        fcntl(&file, FcntlArg::F_GETLK(&mut lock))
-            .map_err(|e| Error::io("check the lock on", &path)(e.into()))?;
-        let is_free = lock.l_type == libc::F_UNLCK as libc::c_short;
-        Ok((!is_free).then(|| Pid::from_raw(lock.l_pid)))
+        server_on(&self.layout.data_dir)
     }
 
     /// Starts an unmanaged server privately and reads its state. The option file must exist.

@@ -1,6 +1,10 @@
 //! A minimal MySQL protocol client for statements without parameters. Results are small and in text
 //! format. The agent connects through the server's private socket, without encryption.
 
+mod packets;
+
+pub use packets::Packets;
+
 use crate::{Error, Flavour, Repairs, Result, access::session_settings};
 use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
@@ -35,8 +39,8 @@ impl Rows {
 }
 
 /// The transport of a session.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Stream for T {}
 
 /// A connection to a server.
 pub struct Session {
@@ -47,6 +51,7 @@ pub struct Session {
     /// The server process, if connected through its Unix-domain socket.
     pub(crate) process: Option<Pid>,
     pub(crate) repairs: Repairs,
+    pub(crate) is_encrypted: bool,
     /// A result was not read completely, so further input does not belong to the next statement.
     is_broken: bool,
 }
@@ -62,6 +67,7 @@ impl Session {
             flavour: Flavour::Mariadb,
             process: None,
             repairs,
+            is_encrypted: false,
             is_broken: false,
         }
     }
@@ -87,7 +93,7 @@ impl Session {
     }
 
     /// Sets the session variables that the agent's statements rely on.
-    pub(crate) async fn set_up(&mut self) -> Result<()> {
+    pub async fn set_up(&mut self) -> Result<()> {
         self.run([session_settings(self.flavour)]).await
     }
 

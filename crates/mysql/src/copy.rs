@@ -184,7 +184,9 @@ impl Target {
         }
         let dir = &copy.layout.data_dir;
         let mut prepare = copy.installation.command("mariadb-backup")?;
-        prepare.args(["--no-defaults", "--prepare"]).stdin(Stdio::null());
+        // The file has the source's page size.
+        prepare.arg(format!("--defaults-file={}", dir.join("backup-my.cnf").display()));
+        prepare.arg("--prepare").stdin(Stdio::null());
         prepare.arg(copy.tmp_dir_option());
         prepare.arg(format!("--target-dir={}", dir.display()));
         finish("mariadb-backup", prepare).await?;

@@ -47,7 +47,7 @@ impl Flavour {
     }
 
     /// The server binary.
-    pub(crate) fn server(self) -> &'static str {
+    pub fn server(self) -> &'static str {
         match self {
             Flavour::Mariadb => "mariadbd",
             Flavour::Mysql => "mysqld",
@@ -64,7 +64,7 @@ impl Flavour {
 
     /// Translates MariaDB's terminology for this server. Do not use it on text with names or
     /// passwords, which may contain the same words.
-    pub(crate) fn translate(self, text: &'static str) -> String {
+    pub fn translate(self, text: &'static str) -> String {
         match self {
             Flavour::Mariadb => text.to_owned(),
             Flavour::Mysql => WORDS

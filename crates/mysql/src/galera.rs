@@ -17,7 +17,7 @@ pub(crate) use watch::{CommunicationProbe, read_status};
 
 use crate::{
     ADMIN, Error, Flavour, GroupSettings, Instance, Options, Result, Session,
-    gtid::position,
+    gtid::{DOMAIN, position},
     instance::finish,
     settings::{DEFAULTS, MARIADB_DEFAULTS, render},
 };
@@ -142,6 +142,17 @@ impl Instance {
         let is_on = || "1".to_owned();
         let own_settings: Vec<(&str, String)> = vec![
             ("binlog_format", "ROW".into()),
+            // Backups need a binary log in which each transaction has the same GTID on all members.
+            // A member that bootstraps the group continues the numbers of its binary log, so that
+            // must survive a power failure. Transactions that Galera does not replicate get
+            // another domain.
+            ("log_bin", "binlog".into()),
+            ("log_slave_updates", is_on()),
+            ("sync_binlog", is_on()),
+            ("server_id", "1".into()),
+            ("wsrep_gtid_mode", is_on()),
+            ("wsrep_gtid_domain_id", DOMAIN.to_string()),
+            ("gtid_domain_id", (DOMAIN + 1).to_string()),
             ("innodb_autoinc_lock_mode", "2".into()),
             (DURABLE.0, DURABLE.1.into()),
             // Until the member becomes the primary.

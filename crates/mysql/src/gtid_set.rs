@@ -31,6 +31,22 @@ impl Set {
         counts.fold(0, u64::saturating_add)
     }
 
+    /// Adds a transaction. `server` is a UUID in lower case, with `:TAG` if the GTID has a tag.
+    pub fn insert(&mut self, server: &str, number: u64) {
+        match self.0.get_mut(server).and_then(|intervals| intervals.last_mut()) {
+            Some((_, last)) if last.checked_add(1) == Some(number) => *last = number,
+            _ => {
+                self.0.entry(server.to_owned()).or_default().push((number, number));
+                *self = std::mem::take(self).in_order();
+            }
+        }
+    }
+
+    /// The intervals of each server, as [`Self::insert`] names it.
+    pub fn intervals(&self) -> &BTreeMap<String, Vec<(u64, u64)>> {
+        &self.0
+    }
+
     /// The last transaction number of a server, or 0.
     pub fn last_of(&self, server: &str) -> u64 {
         self.0.get(server).and_then(|intervals| intervals.last()).map_or(0, |(_, last)| *last)

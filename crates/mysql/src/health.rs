@@ -1,6 +1,9 @@
 //! The server state that the agent's periodic audit reads.
 
-use crate::{Flavour, Result, Session, enforced, member_of, parameters::is_same, settings::CLOSED};
+use crate::{
+    ADMIN, ARCHIVER, Flavour, Result, Session, enforced, member_of, parameters::is_same,
+    settings::CLOSED,
+};
 
 /// Writes that have waited this long for a global read lock count as blocked, seconds.
 const BLOCKED_S: u32 = 3;
@@ -20,7 +23,7 @@ pub struct Health {
     pub is_closed: bool,
     /// Writes wait for `FLUSH TABLES WITH READ LOCK` or a backup lock.
     pub writes_are_blocked: bool,
-    /// The number of connections that receive the binary log.
+    /// The number of connections that receive the binary log, without those of archivers.
     pub receivers: usize,
     /// Whether the event scheduler is on. None if it was disabled at server start.
     pub scheduler: Option<bool>,
@@ -50,7 +53,8 @@ impl Session {
         let now = self.query(&format!("SELECT {}", columns.join(", "))).await?;
         let threads = self
             .query(&format!(
-                "SELECT SUM(COMMAND LIKE 'Binlog Dump%') AS receivers, SUM(TIME >= {BLOCKED_S} AND \
+                "SELECT SUM(COMMAND LIKE 'Binlog Dump%' AND USER NOT IN ('{ADMIN}', '{ARCHIVER}')) \
+                 AS receivers, SUM(TIME >= {BLOCKED_S} AND \
                  STATE IN ('Waiting for backup lock', 'Waiting for global read lock', \
                  'Waiting for commit lock')) AS blocked FROM information_schema.PROCESSLIST"
             ))

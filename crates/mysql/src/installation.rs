@@ -95,7 +95,7 @@ impl Installation {
 
     /// A command that runs a program without the environment and the login file from which the
     /// programs of MariaDB and MySQL take defaults.
-    pub(crate) fn command(&self, name: &str) -> Result<tokio::process::Command> {
+    pub fn command(&self, name: &str) -> Result<tokio::process::Command> {
         let mut command = tokio::process::Command::new(self.program(name)?);
         for (variable, _) in std::env::vars_os() {
             if ENVIRONMENT.iter().any(|prefix| variable.to_string_lossy().starts_with(prefix)) {

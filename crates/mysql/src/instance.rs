@@ -167,7 +167,8 @@ pub(crate) fn make_dir(dir: &Path) -> Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))
 }
 
-pub(crate) fn error_lines(text: &str, lines: usize) -> Vec<String> {
+/// The last error lines of a server's output, or its last lines if there are no errors.
+pub fn error_lines(text: &str, lines: usize) -> Vec<String> {
     // Errors from before the last start may no longer apply.
     let text = text.rsplit_once(STARTS).map_or(text, |(_, since)| since);
     let says_more = |line: &str| !CONSEQUENCES.iter().any(|known| line.contains(known));

@@ -86,9 +86,9 @@ mod validate;
 pub use access::{Repairs, Shared};
 pub use accounts::Definitions;
 pub use addresses::{PROXY_NETWORKS, proxy_networks};
-pub use adopt::Old;
+pub use adopt::{Old, server_on};
 pub use busy::Busy;
-pub use client::{Rows, Session};
+pub use client::{Packets, Rows, Session};
 pub use commit_markers::CommitMarkers;
 pub use copy::{Source, Target};
 pub use disk::{Data, MarkerFile};
@@ -101,8 +101,8 @@ pub use gtid::History;
 pub use gtid_set::Set;
 pub use health::{Health, StandbyHealth};
 pub use installation::Installation;
-pub use instance::{Command, Instance, Layout};
-pub use observe::{Watch, flushed};
+pub use instance::{Command, Instance, Layout, error_lines};
+pub use observe::{Watch, flushed, version};
 pub use options::{Options, filters, outside, shared};
 pub use parameters::{Outcome, check_parameter};
 pub use schedule::{EventPlan, scheduler_wanted};
@@ -113,6 +113,10 @@ use sempre_model::MemberId;
 
 /// The agent's account.
 pub const ADMIN: &str = "sempre";
+
+/// The account that reads the binary log for backups. It belongs to no member, so it is never
+/// locked or counted as a standby. Its name keeps it from being counted as a client.
+pub const ARCHIVER: &str = "sempre_nosync_archiver";
 
 /// The replication account of a member. The account shows whether the member is in the sync set
 /// (`counts`), so the primary can refuse a login that does not match.
@@ -133,6 +137,6 @@ const SYNC: &str = "sempre_sync_";
 const ASYNC: &str = "sempre_async_";
 
 /// Quotes text as an SQL string literal.
-pub(crate) fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }

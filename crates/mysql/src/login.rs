@@ -45,6 +45,23 @@ impl Session {
         Self::log_in(Box::new(stream), false, tls, user, password).await
     }
 
+    /// Logs in to `host` with TLS, and fails if the server does not offer it.
+    pub async fn encrypted(
+        (host, port): (&str, u16),
+        tls: Arc<ClientConfig>,
+        user: &str,
+        password: &str,
+    ) -> Result<Self> {
+        let name = ServerName::try_from(host.to_owned()).map_err(|e| broken(&e.to_string()))?;
+        let stream = TcpStream::connect((host, port)).await.map_err(|e| broken(&e.to_string()))?;
+        let session =
+            Self::log_in(Box::new(stream), false, Some((tls, name)), user, password).await?;
+        match session.is_encrypted {
+            true => Ok(session),
+            false => Err(broken("the server does not offer TLS")),
+        }
+    }
+
     pub(crate) async fn log_in(
         stream: Box<dyn Stream>,
         private: bool,
@@ -72,7 +89,7 @@ impl Session {
             let encrypted = encrypted.map_err(|e| broken(&e.to_string()))?;
             session = Self::begin(Box::new(encrypted));
             (session.sequence, session.flavour) = (sequence, flavour);
-            private = true;
+            (private, session.is_encrypted) = (true, true);
         }
         login.proof = proof(&login.plugin, password, &greeting.scramble);
         session.write(&login.encode()).await?;

@@ -261,7 +261,7 @@ impl Watch {
 }
 
 /// Converts "10.11.19-MariaDB" to 101119.
-pub(crate) fn version(text: &str) -> Option<u32> {
+pub fn version(text: &str) -> Option<u32> {
     let mut parts = text.split(['.', '-']).map(|part| part.parse::<u32>().ok());
     let (major, minor, patch) = (parts.next()??, parts.next()??, parts.next()??);
     Some(major * 10_000 + minor * 100 + patch)

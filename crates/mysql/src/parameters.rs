@@ -17,7 +17,7 @@ const UNKNOWN: u16 = 1193;
 const ONLY_WITHOUT_REPLICATION: u16 = 1198;
 
 /// The prefixes of the parameters that control group membership and communication.
-const GROUP: [&str; 25] = [
+const GROUP: [&str; 26] = [
     "group_replication_advertise",
     "group_replication_auto",
     "group_replication_bootstrap",
@@ -36,6 +36,7 @@ const GROUP: [&str; 25] = [
     "wsrep_allow",
     "wsrep_cluster",
     "wsrep_data",
+    "wsrep_gtid",
     "wsrep_new_cluster",
     "wsrep_node",
     "wsrep_on",

@@ -231,7 +231,7 @@ impl Session {
 
     /// Commits a transaction without effect. It starts a timeline and gives standbys something to
     /// acknowledge. It waits for them like any commit.
-    pub(crate) async fn write_marker(&mut self, timeline: Timeline) -> Result<()> {
+    pub async fn write_marker(&mut self, timeline: Timeline) -> Result<()> {
         if self.flavour == Flavour::Mariadb {
             return self.run(MARK).await;
         }

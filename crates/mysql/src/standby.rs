@@ -86,7 +86,7 @@ impl Session {
 
     /// The history without transactions that are still being applied. MySQL owns a GTID from the
     /// transaction's first event, and rolls back if replication stops before the last.
-    pub(crate) async fn committed(&mut self) -> Result<History> {
+    pub async fn committed(&mut self) -> Result<History> {
         match self.flavour {
             Flavour::Mariadb => self.history().await,
             Flavour::Mysql => self.query("SELECT @@global.gtid_executed").await?.value().parse(),

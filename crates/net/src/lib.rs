@@ -43,7 +43,7 @@ pub use peers::{CallError, Peers};
 pub use rpc::{BODY_MAX, Caller, Handler, METHOD_JOIN, RpcError, STREAMED, Streamed, StreamedBody};
 pub use server::{IsMember, PeerServer, ServerError};
 pub use tls::{
-    FOREIGN_AUTHORITY, TrustError, https_client, https_client_by, https_client_of, https_server,
-    https_server_with, private_socket_client, provider, self_signed, server_for,
+    FOREIGN_AUTHORITY, TrustError, client_config, https_client, https_client_by, https_client_of,
+    https_server, https_server_with, private_socket_client, provider, self_signed, server_for,
 };
 pub use token::{BadToken, JoinToken, hash_secret};

@@ -9,6 +9,7 @@ mod copy;
 mod order;
 mod packer;
 mod rules;
+mod stream;
 
 use crate::{
     Adopted, Backup, Error, Repository, Result,
@@ -31,6 +32,7 @@ use std::{
     },
     time::{Duration, Instant},
 };
+pub use stream::FileSink;
 use tokio::runtime::Handle;
 
 /// The size of a block. Relation pages do not shift, so blocks of a fixed size find the unchanged

@@ -5,6 +5,7 @@ mod common;
 
 mod adopted_group;
 mod adoption;
+mod backups;
 mod bad_input;
 mod cascade;
 mod commits;

@@ -13,6 +13,8 @@ const MISSING_AUDITS: u32 = 8;
 const FAILED_AUDITS: u32 = 3;
 /// `SHOW GRANTS` for an account that does not exist.
 const NO_SUCH_GRANT: u16 = 1141;
+/// Galera's error for a read of a table on a member that is not in the group.
+const NOT_IN_GROUP: u16 = 1047;
 
 /// The state that repairs keep between two audits.
 #[derive(Default)]
@@ -20,6 +22,8 @@ pub(crate) struct Repairer {
     /// The server process that `accounts` describes.
     process: Option<i32>,
     accounts: Definitions,
+    /// The password and the definition that the archiver's account was last given.
+    archiver: Option<(String, Vec<Option<String>>)>,
     /// The differences that the last audit found.
     suspected: BTreeSet<&'static str>,
     missing: u32,
@@ -61,6 +65,9 @@ impl Repairer {
                 true => self.repair_primary(audited, session).await?,
                 false => self.repair_standby(audited, session).await?,
             }
+        }
+        if !audited.record.backups.repositories.is_empty() {
+            self.restore_archiver(session, &secrets.replication).await?;
         }
         self.failures = 0;
         Ok(())
@@ -123,6 +130,19 @@ impl Repairer {
             session.repairs().report("repair-account", text);
         }
         self.accounts = now;
+        Ok(())
+    }
+
+    /// Gives the archiver's account the current password, and undoes changes to it.
+    async fn restore_archiver(&mut self, session: &mut Session, password: &str) -> Result<()> {
+        let now = match session.archiver_account().await {
+            Err(Error::Server { code: NOT_IN_GROUP, .. }) => return Ok(()),
+            now => now?,
+        };
+        if self.archiver != Some((password.to_owned(), now)) {
+            session.restore_archiver(password).await?;
+            self.archiver = Some((password.to_owned(), session.archiver_account().await?));
+        }
         Ok(())
     }
 

@@ -1,0 +1,226 @@
+//! A temporary server on a copy of the data. It has no network, binary log, scheduler or replication
+//! source, and writes only to its data directory.
+
+use crate::{
+    options::{Options, render},
+    process::Process,
+    server::query,
+};
+use sempre_backup::WORK_PREFIX;
+use sempre_backup_jobs::{Error, Result};
+use sempre_mysql::{Flavour, Installation, Session, quoted};
+use std::{
+    fs::{self, DirBuilder},
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+use tokio::process::Command;
+
+/// The account that exists only while the server runs.
+const USER: &str = "sempre_restore";
+/// The server's ID. It would skip transactions that have its own.
+const SERVER_ID: u32 = u32::MAX;
+/// The longest path of a Unix-domain socket.
+const SOCKET_PATH_MAX: usize = 107;
+/// The interval between connection attempts.
+const POLL: Duration = Duration::from_millis(10);
+/// MariaDB names this option if the files have transactions whose commit was interrupted.
+const HEURISTIC: &str = "--tc-heuristic-recover";
+
+/// The options of both flavours. Nothing needs to be durable before the shutdown.
+const COMMON: [&str; 11] = [
+    "--skip-networking",
+    "--skip-log-bin",
+    "--skip-name-resolve",
+    "--event-scheduler=OFF",
+    "--max-allowed-packet=1G",
+    "--log-bin-trust-function-creators",
+    "--performance-schema=OFF",
+    "--innodb-flush-log-at-trx-commit=0",
+    "--innodb-doublewrite=0",
+    "--innodb-buffer-pool-load-at-startup=0",
+    "--innodb-buffer-pool-dump-at-shutdown=0",
+];
+/// Without symbolic links, MariaDB ignores `DATA DIRECTORY`. MySQL refuses it.
+const OF_MARIADB: [&str; 2] = ["--skip-slave-start", "--skip-symbolic-links"];
+const OF_MYSQL: [&str; 9] = [
+    "--skip-replica-start",
+    "--gtid-mode=ON",
+    "--enforce-gtid-consistency=ON",
+    "--persisted-globals-load=OFF",
+    "--replica-preserve-commit-order=ON",
+    "--loose-mysqlx=OFF",
+    "--loose-auto-generate-certs=OFF",
+    "--loose-caching-sha2-password-auto-generate-rsa-keys=OFF",
+    "--loose-sha256-password-auto-generate-rsa-keys=OFF",
+];
+
+/// A directory for temporary files inside a data directory. Dropping the value removes it.
+pub(crate) struct Work {
+    /// The path relative to the data directory.
+    pub name: String,
+    pub path: PathBuf,
+}
+
+impl Work {
+    pub fn make(data_dir: &Path) -> Result<Self> {
+        let name = format!("{WORK_PREFIX}{}", std::process::id());
+        let path = data_dir.join(&name);
+        // An earlier process may have had the same ID.
+        let _ = fs::remove_dir_all(&path);
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(path.join("tmp"));
+        made.map_err(Error::io("create", &path))?;
+        Ok(Self { name, path })
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<PathBuf> {
+        let path = self.path.join(name);
+        fs::write(&path, text).map_err(Error::io("write", &path))?;
+        Ok(path)
+    }
+}
+
+impl Drop for Work {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.path);
+    }
+}
+
+/// A running server. Dropping the value kills it and waits for its exit.
+pub(crate) struct PrivateServer {
+    /// A session with all privileges.
+    pub session: Session,
+    process: Process,
+    password: String,
+    /// Declared after the process, so that it is removed only once the server has exited.
+    pub work: Work,
+}
+
+impl PrivateServer {
+    /// Starts a server on a data directory, and waits for its recovery.
+    pub async fn start(installation: &Installation, dir: &Path, options: &Options) -> Result<Self> {
+        let dir = &std::path::absolute(dir).map_err(Error::io("resolve", dir))?;
+        let (work, name) = (Work::make(dir)?, installation.flavour.server());
+        // The prefix satisfies a password policy.
+        let password = format!("Aa1-{:032x}", rand::random::<u128>());
+        let mut is_recovered = installation.flavour == Flavour::Mysql;
+        let log = work.path.join("server.log");
+        let command = || command(installation, dir, &work, options, &password);
+        let mut process = Process::quiet(name, command()?, &log)?;
+        let session = loop {
+            match log_in(&socket(&work, &process), &password).await {
+                Ok(session) => break session,
+                Err(error @ sempre_mysql::Error::Server { .. }) => {
+                    return Err(Error::engine(error));
+                }
+                Err(_) => tokio::time::sleep(POLL).await,
+            }
+            match process.has_exited() {
+                Ok(false) => {}
+                Ok(true) => return Err(Error::Refused(format!("`{name}` exited at its start"))),
+                // These transactions were not in the binary log at the backup's position.
+                Err(_) if !is_recovered && process.log_tail().contains(HEURISTIC) => {
+                    let mut rollback = command()?;
+                    rollback.arg(format!("{HEURISTIC}=ROLLBACK"));
+                    // The server exits with an error even if it succeeds.
+                    let _ = Process::quiet(name, rollback, &log)?.wait().await;
+                    (process, is_recovered) = (Process::quiet(name, command()?, &log)?, true);
+                }
+                Err(error) => return Err(error),
+            }
+        };
+        let server = Self { session, process, password, work };
+        let client = [
+            ("user", USER.to_owned()),
+            ("password", server.password.clone()),
+            ("host", "localhost".to_owned()),
+            ("protocol", "socket".to_owned()),
+            ("socket", server.socket().display().to_string()),
+        ];
+        let client = client.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        let client = render("client", &client).replace("\nloose_", "\n");
+        server.work.write("my.cnf", &client)?;
+        server.work.write(".my.cnf", &client)?;
+        Ok(server)
+    }
+
+    /// The path of the socket.
+    pub fn socket(&self) -> PathBuf {
+        socket(&self.work, &self.process)
+    }
+
+    /// An option file with which a client program logs in. Its directory has it as `.my.cnf` too.
+    pub fn client_file(&self) -> PathBuf {
+        self.work.path.join("my.cnf")
+    }
+
+    /// Opens another session with all privileges.
+    pub async fn connect(&self) -> Result<Session> {
+        log_in(&self.socket(), &self.password).await.map_err(Error::engine)
+    }
+
+    /// The reason for the server's exit, if that has caused `error`.
+    pub fn explain(&mut self, error: Error) -> Error {
+        self.process.has_exited().err().unwrap_or(error)
+    }
+
+    /// Drops the temporary account, and shuts the server down cleanly.
+    pub async fn stop(mut self) -> Result<()> {
+        query(&mut self.session, &format!("DROP USER IF EXISTS {USER}@localhost")).await?;
+        let id = nix::unistd::Pid::from_raw(self.process.id() as i32);
+        self.session.close().await;
+        nix::sys::signal::kill(id, nix::sys::signal::Signal::SIGTERM).map_err(Error::engine)?;
+        self.process.wait().await
+    }
+}
+
+fn command(
+    installation: &Installation,
+    dir: &Path,
+    work: &Work,
+    options: &Options,
+    password: &str,
+) -> Result<Command> {
+    let (who, password) = (format!("{USER}@localhost"), quoted(password));
+    let account = format!(
+        "DROP USER IF EXISTS {who};\nCREATE USER {who} IDENTIFIED BY {password};\nGRANT ALL PRIVILEGES ON *.* TO {who} WITH GRANT OPTION;\n"
+    );
+    let path = |option: &str, path: PathBuf| format!("--{option}={}", path.display());
+    let mut command = installation.command(installation.flavour.server()).map_err(Error::engine)?;
+    command
+        .current_dir(dir)
+        .arg(path("defaults-file", work.write("server.cnf", &render("mysqld", options))?))
+        .arg(path("init-file", work.write("init.sql", &account)?))
+        .arg(path("datadir", dir.to_owned()))
+        .arg(path("pid-file", work.path.join("server.pid")))
+        .arg(path("secure-file-priv", work.path.join("tmp")))
+        // These are relative, because their length is limited or a colon would divide them.
+        .arg(format!("--tmpdir=./{}/tmp", work.name))
+        .arg(format!("--socket={}/socket", work.name))
+        .arg(format!("--relay-log=./{}/relay", work.name))
+        .arg(format!("--server-id={SERVER_ID}"))
+        .args(COMMON);
+    match installation.flavour {
+        Flavour::Mariadb => command.args(OF_MARIADB).arg(format!("--ignore-db-dirs={}", work.name)),
+        Flavour::Mysql => command.args(OF_MYSQL),
+    };
+    if nix::unistd::geteuid().is_root() {
+        command.arg("--user=root");
+    }
+    Ok(command)
+}
+
+fn socket(work: &Work, server: &Process) -> PathBuf {
+    let direct = work.path.join("socket");
+    match direct.as_os_str().len() <= SOCKET_PATH_MAX {
+        true => direct,
+        false => format!("/proc/{}/cwd/{}/socket", server.id(), work.name).into(),
+    }
+}
+
+async fn log_in(socket: &Path, password: &str) -> sempre_mysql::Result<Session> {
+    let mut session = Session::connect(socket, USER, password).await?;
+    session.set_up().await?;
+    Ok(session)
+}

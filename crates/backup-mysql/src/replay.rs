@@ -1,0 +1,198 @@
+//! Applies archived transactions to a private server.
+//!
+//! The transactions are written to a relay log, which the server's own applier executes. They
+//! therefore have the same effect as on a standby, and keep their GTIDs.
+
+use crate::{
+    event::{self, Begin, HEADER_BYTES, Header},
+    private::PrivateServer,
+    server::query,
+    state::State,
+};
+use sempre_backup_jobs::{Error, Result};
+use sempre_backup_log::{Piece, Replay};
+use sempre_mysql::{Flavour, Session, quoted};
+use std::{
+    fs::{self, File},
+    io::{self, BufWriter, Write},
+    path::Path,
+    time::Duration,
+};
+
+/// The approximate size of a relay log, which takes space in the target until it is applied.
+const LOG_BYTES: u64 = 128 << 20;
+/// The start of a body that holds its format event, an incident event and its GTID event.
+const HEAD_BYTES: usize = 4 << 10;
+/// The interval at which the applier's progress is read.
+const POLL: Duration = Duration::from_millis(10);
+/// The number of polls for which an applier may be idle before it has applied everything.
+const IDLE_POLLS: u32 = 1_000;
+
+/// Applies the transactions of `replay` that `backup` lacks.
+pub(crate) async fn apply(
+    server: &mut PrivateServer,
+    mut replay: Replay,
+    backup: &State,
+) -> Result<()> {
+    let (session, work) = (&mut server.session, &server.work);
+    let flavour = session.flavour();
+    if flavour == Flavour::Mariadb {
+        let start = quoted(&backup.position());
+        query(session, &format!("SET GLOBAL gtid_slave_pos = {start}")).await?;
+    }
+    let path = work.path.join("transactions");
+    while let Some(end) = RelayLog::write(&path, &mut replay, backup).await? {
+        // MySQL reads an existing index when it creates a channel. MariaDB replaces it, so the
+        // file takes the place of one that the server has created and closed.
+        let name = match flavour {
+            Flavour::Mariadb => {
+                query(session, "CHANGE MASTER TO MASTER_HOST = 'none', MASTER_USE_GTID = no")
+                    .await?;
+                query(session, "FLUSH RELAY LOGS").await?;
+                let index = work.path.join("relay.index");
+                let index = fs::read_to_string(&index).map_err(Error::io("read", &index))?;
+                index.lines().next().unwrap_or_default().to_owned()
+            }
+            Flavour::Mysql => {
+                let name = format!("./{}/relay-restore.000001", work.name);
+                let index = work.path.join("relay-restore.index");
+                fs::write(&index, format!("{name}\n")).map_err(Error::io("write", &index))?;
+                name
+            }
+        };
+        let file = work.path.join(name.rsplit('/').next().unwrap_or_default());
+        fs::rename(&path, &file).map_err(Error::io("write", &file))?;
+        let from = format!("RELAY_LOG_FILE = {}, RELAY_LOG_POS = 4", quoted(&name));
+        let start = match flavour {
+            Flavour::Mariadb => {
+                [format!("CHANGE MASTER TO {from}"), "START SLAVE SQL_THREAD".into()]
+            }
+            Flavour::Mysql => [
+                format!(
+                    "CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'none', {from} FOR CHANNEL 'restore'"
+                ),
+                "START REPLICA SQL_THREAD FOR CHANNEL 'restore'".into(),
+            ],
+        };
+        session.run(start).await.map_err(Error::engine)?;
+        wait_for(session, &end).await?;
+        let end = ["STOP SLAVE", "RESET SLAVE ALL"].map(|statement| flavour.translate(statement));
+        session.run(end).await.map_err(Error::engine)?;
+    }
+    Ok(())
+}
+
+/// The transactions that a private server has applied. For MariaDB it is only the last ones.
+pub(crate) async fn applied(session: &mut Session) -> Result<State> {
+    let statement = match session.flavour() {
+        Flavour::Mariadb => "SELECT @@global.gtid_slave_pos",
+        Flavour::Mysql => "SELECT @@global.gtid_executed",
+    };
+    State::parse(query(session, statement).await?.value())
+}
+
+async fn wait_for(session: &mut Session, end: &State) -> Result<()> {
+    let (flavour, mut idle) = (session.flavour(), 0);
+    let status = match flavour {
+        Flavour::Mariadb => "SHOW SLAVE STATUS",
+        Flavour::Mysql => "SHOW REPLICA STATUS FOR CHANNEL 'restore'",
+    };
+    loop {
+        let (status, now) = (query(session, status).await?, applied(session).await?);
+        if now.contains(end) {
+            return Ok(());
+        }
+        let get = |column| status.get(&flavour.translate(column));
+        let is_idle = get("Slave_SQL_Running_State").contains("has read all relay log")
+            && (flavour == Flavour::Mariadb
+                || query(session, "SELECT @@global.gtid_owned").await?.value().is_empty());
+        idle = if is_idle { idle + 1 } else { 0 };
+        if get("Slave_SQL_Running") != "Yes" || idle > IDLE_POLLS {
+            return Err(Error::Refused(format!(
+                "the transaction after {now} could not be applied: {}. Choose an earlier target, or a later backup",
+                Some(get("Last_SQL_Error"))
+                    .filter(|why| !why.is_empty())
+                    .unwrap_or("it was skipped")
+            )));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// A relay log that is being written.
+struct RelayLog {
+    file: BufWriter<File>,
+    bytes: u64,
+    /// The last format event, and the last transaction's number within its binary log.
+    format: Vec<u8>,
+    sequence: u64,
+}
+
+impl RelayLog {
+    /// Writes the next transactions. Returns the state after the last, or `None` if none is left.
+    async fn write(path: &Path, replay: &mut Replay, backup: &State) -> Result<Option<State>> {
+        let failed = |error| Error::io("write", path)(error);
+        let file = BufWriter::with_capacity(256 << 10, File::create(path).map_err(failed)?);
+        let mut log = Self { file, bytes: 0, format: Vec::new(), sequence: 0 };
+        log.add(event::MAGIC).map_err(failed)?;
+        // Whether the current transaction is written is known once its head is complete.
+        let (mut head, mut is_written, mut end) = (Vec::new(), None, None);
+        while let Some(piece) = replay.next().await? {
+            match (&piece, is_written) {
+                (Piece::Data(data), None) => head.extend_from_slice(data),
+                (Piece::Data(data), Some(true)) => log.add(data).map_err(failed)?,
+                _ => {}
+            }
+            let is_commit = matches!(piece, Piece::Commit(_));
+            if is_written.is_none() && (is_commit || head.len() >= HEAD_BYTES) {
+                let (format, begin) = split_head(&head)?;
+                is_written = Some(!backup.has(&begin.gtid));
+                if is_written == Some(true) {
+                    log.begin(head.split_at(format), &begin).map_err(failed)?;
+                }
+                head.clear();
+            }
+            if let Piece::Commit(commit) = piece
+                && is_written.take() == Some(true)
+            {
+                end = Some(commit.state);
+                if log.bytes >= LOG_BYTES {
+                    break;
+                }
+            }
+        }
+        log.file.flush().map_err(failed)?;
+        end.map(|state| State::parse(&state)).transpose()
+    }
+
+    /// Writes the head of a transaction. MySQL's applier needs a format event wherever another
+    /// binary log begins.
+    fn begin(&mut self, (format, events): (&[u8], &[u8]), begin: &Begin) -> io::Result<()> {
+        let restarts = begin.length.is_some() && begin.sequence <= self.sequence;
+        self.sequence = begin.sequence;
+        if restarts || self.format != format {
+            self.format = format.to_vec();
+            self.add(format)?;
+        }
+        self.add(events)
+    }
+
+    fn add(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.bytes += bytes.len() as u64;
+        self.file.write_all(bytes)
+    }
+}
+
+/// The length of a body's format event, and the content of its GTID event.
+fn split_head(head: &[u8]) -> Result<(usize, Begin)> {
+    let header = |at: usize| Some(Header::parse(head.get(at..)?.first_chunk::<HEADER_BYTES>()?));
+    let format = header(0).filter(|header| header.kind == event::FORMAT).map_or(0, |it| it.length);
+    if header(format).is_some_and(|header| header.kind == event::INCIDENT) {
+        return Err(Error::Refused(
+            "the primary has logged an incident, so its binary log lacks a change. Choose an earlier target, or a later backup".into(),
+        ));
+    }
+    let begin = head.get(format..).and_then(Begin::parse).filter(|_| format > 0);
+    let invalid = || Error::Refused("an archived transaction does not begin with a GTID".into());
+    Ok((format, begin.ok_or_else(invalid)?))
+}
