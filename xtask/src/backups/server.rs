@@ -37,8 +37,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a member that archives WAL to a sempre repository and, with `peer`, to pgBackRest.
-    pub fn start(binary: &Path, folder: &Path, peer: bool, set: &[String]) -> Result<Self> {
+    /// Starts a member of this engine, without a repository.
+    pub fn launch(binary: &Path, folder: &Path, engine: &str) -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("sempre-bk").tempdir_in(folder)?;
         let root = folder.path();
         fs::set_permissions(root, fs::Permissions::from_mode(0o755))?;
@@ -54,12 +54,25 @@ impl Server {
             command.arg("--config").arg(root.join("m1.toml")).args(words);
             command
         };
-        tool::done(&mut at(&["init", "--cluster", "backups"]))?;
+        tool::done(&mut at(&["init", "--cluster", "backups", "--engine", engine]))?;
         let log = fs::File::create(root.join("m1.log"))?;
         let mut run = at(&["run", "--stop-with-input"]);
         let run = run.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
         let server = Self { binary: binary.to_owned(), agent: run.spawn()?, folder };
         server.until("the member serves", || server.serves())?;
+        Ok(server)
+    }
+
+    /// Adds the sempre repository.
+    pub fn add_repository(&self) -> Result<()> {
+        let repository = self.root().join("sempre");
+        let words = ["backup", "init", "main", "--folder", &repository.to_string_lossy()];
+        tool::done(&mut self.sempre(&words)).map(drop)
+    }
+
+    /// Starts a member that archives WAL to a sempre repository and, with `peer`, to pgBackRest.
+    pub fn start(binary: &Path, folder: &Path, peer: bool, set: &[String]) -> Result<Self> {
+        let server = Self::launch(binary, folder, "postgresql")?;
         // The member generates its own `pg_hba.conf` from this file.
         fs::write(server.data_dir().join("pg_hba.conf"), "local all all trust\n")?;
         let mut settings: Vec<String> = SETTINGS.map(str::to_owned).into();
@@ -72,9 +85,7 @@ impl Server {
         tool::done(&mut server.sempre(&["restart", "m1"]))?;
         server.until("the member serves again", || server.serves())?;
         server.until("clients can connect", || server.psql("select 1").ok())?;
-        let repository = server.root().join("sempre");
-        let words = ["backup", "init", "main", "--folder", &repository.to_string_lossy()];
-        tool::done(&mut server.sempre(&words))?;
+        server.add_repository()?;
         if peer {
             peer::create_stanza(&server)?;
         }
@@ -176,7 +187,7 @@ impl Server {
         tool::output("sync", &[]).map(drop)
     }
 
-    fn until<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> Result<T> {
+    pub fn until<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> Result<T> {
         let ends = Instant::now() + DEADLINE;
         loop {
             if let Some(seen) = look() {

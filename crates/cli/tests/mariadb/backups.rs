@@ -18,6 +18,8 @@ use std::{
     time::SystemTime,
 };
 
+/// Unlike the constant, it can be borrowed for a whole test.
+static OF_MARIADB: EngineSetup = MARIADB;
 /// A table whose name needs quoting everywhere.
 const ODD: &str = "t.`o``d'd; é`";
 
@@ -239,7 +241,7 @@ fn restores_to_each_target(rig: &Rig) {
 /// The only standby is synchronous, and a witness archives.
 #[test]
 fn backup_restores_to_a_time_and_to_a_gtid() {
-    let rig = Rig::start(&MARIADB, "standbys", vec![data("a"), data("b"), witness("w")]);
+    let rig = Rig::start(&OF_MARIADB, "standbys", vec![data("a"), data("b"), witness("w")]);
     restores_to_each_target(&rig);
     assert_eq!(rig.cluster.status().unwrap()["repositories"][0]["archiver"], "w");
     rig.is_not_restored(
