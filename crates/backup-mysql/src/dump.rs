@@ -38,8 +38,8 @@ pub(crate) struct Transaction {
     pub time: u32,
     /// The duration of a standalone statement in seconds. A standby adds its lag.
     pub duration: u32,
-    /// The number in its XID event, or 0.
-    pub xid: u64,
+    /// The number in its XID event, or else the checksum of its last statement.
+    pub fingerprint: u64,
     /// The length of its events so far.
     length: u64,
 }
@@ -213,7 +213,7 @@ impl Dump {
     fn follow(&mut self, header: Header, event: &[u8]) -> Result<bool> {
         if let Some(begin) = Begin::parse(event) {
             let (server, time) = (header.server, header.time);
-            let begun = Transaction { begin, server, time, duration: 0, xid: 0, length: 0 };
+            let begun = Transaction { begin, server, time, duration: 0, fingerprint: 0, length: 0 };
             if let Some(open) = self.open.replace(begun) {
                 return Err(malformed(&format!("transaction {} has no end", open.begin.gtid)));
             }
@@ -232,13 +232,15 @@ impl Dump {
         }
         Ok(match header.kind {
             event::XID => {
-                open.xid = event::xid(event).unwrap_or_default();
+                open.fingerprint = event::xid(event).unwrap_or_default();
                 true
             }
             event::QUERY | event::COMPRESSED_QUERY => {
                 let end = event.len() - if self.has_checksums { CHECKSUM_BYTES } else { 0 };
                 let statement = event::statement(&event[..end]);
                 let (duration, text) = statement.ok_or_else(|| malformed("invalid query event"))?;
+                // The high bit tells it from an XID.
+                open.fingerprint = 1 << 63 | u64::from(event::crc32(0, text));
                 open.duration = if open.begin.is_standalone { duration } else { 0 };
                 open.begin.is_standalone || text == b"COMMIT" || text == b"ROLLBACK"
             }

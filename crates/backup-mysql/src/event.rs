@@ -187,6 +187,19 @@ pub(crate) fn normalize_format(event: &mut [u8]) -> Option<bool> {
     Some(content.last() == Some(&1))
 }
 
+/// The event that must follow the first format event of MySQL's logs. It lists no GTIDs.
+pub(crate) fn no_previous_gtids(format: &[u8]) -> Vec<u8> {
+    const PREVIOUS_GTIDS: u8 = 35;
+    let mut event = vec![0; HEADER_BYTES + 8];
+    let has_checksum = format.iter().nth_back(CHECKSUM_BYTES) == Some(&1);
+    event[4] = PREVIOUS_GTIDS;
+    event[9] = (event.len() + if has_checksum { CHECKSUM_BYTES } else { 0 }) as u8;
+    if has_checksum {
+        event.extend(crc32(0, &event).to_le_bytes());
+    }
+    event
+}
+
 /// The result of [`crc32`] for any event that ends with its correct checksum.
 pub(crate) const CRC_OF_INTACT_EVENT: u32 = 0x2144_df1c;
 

@@ -2,7 +2,8 @@
 //!
 //! Each member counts GTIDs itself, and a new group reuses the numbers of discarded transactions.
 //! A GTID is therefore trusted only together with the group's UUID and a *fingerprint*: the number
-//! in the transaction's XID event, which is its sequence number in the group. DDL has none.
+//! in the transaction's XID event, which is its sequence number in the group. DDL has no such event,
+//! so the checksum of its text is used.
 
 use crate::{
     dump::{Dump, Item},
@@ -69,7 +70,9 @@ pub(crate) async fn fingerprint(session: Session, state: &State) -> Result<Optio
     let Some(mut dump) = dump(session, &before, false).await? else { return Ok(None) };
     loop {
         match dump.next(Instant::now() + Duration::from_secs(1)).await? {
-            Some(Item::End(read)) => return Ok((read.begin.gtid == wanted).then_some(read.xid)),
+            Some(Item::End(read)) => {
+                return Ok((read.begin.gtid == wanted).then_some(read.fingerprint));
+            }
             Some(Item::Heartbeat) => return Ok(None),
             Some(Item::Data(_)) | None => {}
         }

@@ -171,8 +171,11 @@ impl RelayLog {
         let restarts = begin.length.is_some() && begin.sequence <= self.sequence;
         self.sequence = begin.sequence;
         if restarts || self.format != format {
-            self.format = format.to_vec();
+            let is_first = std::mem::replace(&mut self.format, format.to_vec()).is_empty();
             self.add(format)?;
+            if is_first && begin.length.is_some() {
+                self.add(&event::no_previous_gtids(format))?;
+            }
         }
         self.add(events)
     }

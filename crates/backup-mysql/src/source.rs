@@ -21,6 +21,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for which the archiver waits for a promotion, and the interval of its checks.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
 const PROMOTION_INTERVAL: Duration = Duration::from_millis(50);
+/// The primary's agent creates the archiver's account, or changes its password, within this time.
+const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A time that is further in the future was set by a client, with `SET timestamp`.
 const FUTURE_MS: u64 = 3_600_000;
 
@@ -42,7 +44,13 @@ pub(crate) struct BinlogSource {
 impl BinlogSource {
     /// Connects, and waits until the primary has every transaction of its predecessors.
     pub async fn connect(server: MysqlServer, generation: u64) -> Result<Self> {
-        let mut session = server.connect_primary().await?;
+        let ends = Instant::now() + ACCOUNT_TIMEOUT;
+        let mut session = loop {
+            match server.connect_primary().await {
+                Err(_) if Instant::now() < ends => sleep(POLL_INTERVAL).await,
+                session => break session?,
+            }
+        };
         let name = server.primary.as_ref().map_or(&server.me, |primary| &primary.name);
         let galera = match server.is_galera() {
             true => Some(galera::check(&mut session, name).await?),
@@ -94,7 +102,7 @@ impl BinlogSource {
         }
         self.state.insert(gtid);
         let state = match &self.galera {
-            Some(group) => galera::state(&self.state, group, Some(read.xid)),
+            Some(group) => galera::state(&self.state, group, Some(read.fingerprint)),
             None => self.state.to_string(),
         };
         self.unix_ms = commit_time(read, self.server_id, self.unix_ms, unix_ms());

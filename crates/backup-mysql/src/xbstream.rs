@@ -76,8 +76,11 @@ pub(crate) async fn copy(source: &mut Source<'_>, writing: &mut Writing) -> Resu
     let wait = async {
         // If the repository has failed, its error is the cause.
         if has_ended.await.is_ok() {
-            unpack.wait().await.or_else(|error| tool.has_exited().and(Err(error)))?;
-            tool.wait().await?;
+            // The failure of either tool can be the cause of the other's.
+            match (tool.wait().await, unpack.wait().await) {
+                (Err(one), Err(other)) => return Err(Error::Refused(format!("{one}; {other}"))),
+                (one, other) => one.and(other)?,
+            }
             let listed = list_files(&unpacked, &|path| path.ends_with(".isl"))?;
             let _ = staged.send(listed);
         }
@@ -195,7 +198,12 @@ fn split(
                 }
             }
             PAYLOAD if !chunk.is_rewritten => {
-                files.append(path, *offset, stream, *bytes)?;
+                match files.append(path, *offset, stream, *bytes) {
+                    Err(_) if stream.read(&mut [0]).is_ok_and(|read| read == 0) => {
+                        return Ok(false);
+                    }
+                    appended => appended?,
+                }
                 if chunk.is_tablespace() {
                     files.throttle(*bytes);
                 }
