@@ -19,6 +19,8 @@ use std::time::Duration;
 const SPARE_BYTES: u64 = 512 << 20;
 /// The error code for too many concurrent clones.
 const TOO_MANY: u16 = 3634;
+/// The error code for a tablespace outside the data directory, whose copy would have the same path.
+const FILE_EXISTS: u16 = 1086;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The tables that `CLONE` copies without their rows.
 const NOT_COPIED: &str = "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES \
@@ -59,6 +61,11 @@ pub(crate) async fn copy(source: &mut Source<'_>, writing: &mut Writing) -> Resu
         match error {
             sempre_mysql::Error::Server { code: TOO_MANY, .. } => {
                 tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            sempre_mysql::Error::Server { code: FILE_EXISTS, message } => {
+                return Err(Error::Refused(format!(
+                    "MySQL cannot back up a tablespace outside its data directory ({message}). Move it with `ALTER TABLE ... TABLESPACE = innodb_file_per_table`"
+                )));
             }
             error => return Err(Error::Refused(format!("`CLONE LOCAL` failed: {error}"))),
         }

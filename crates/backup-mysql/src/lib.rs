@@ -7,7 +7,7 @@
 //! | `dump`, `source`, `galera` | reading the primary's binary log |
 //! | `base`, `xbstream`, `clone`, `staging` | base backups |
 //! | `options` | the server options that a backup records |
-//! | `restore`, `replay`, `scratch` | restores and drills |
+//! | `restore`, `replay`, `relocate`, `scratch` | restores and drills |
 //! | `private`, `process` | temporary servers and tools |
 
 mod base;
@@ -19,6 +19,7 @@ mod galera;
 mod options;
 mod private;
 mod process;
+mod relocate;
 mod replay;
 mod restore;
 mod scratch;

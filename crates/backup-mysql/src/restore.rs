@@ -5,6 +5,7 @@ use crate::{
     options::{self, Description, OPTION_FILE},
     private::{PrivateServer, Work},
     process::Process,
+    relocate::relocate,
     replay,
     server::{flavour_of, query},
     state::State,
@@ -112,6 +113,8 @@ impl<'a> Restore<'a> {
         }
         let (target, options) = (self.request.target, &self.description.options);
         let mut server = PrivateServer::start(&self.installation, target, options).await?;
+        let is_mariadb = self.installation.flavour == Flavour::Mariadb;
+        let is_locked = is_mariadb && !relocate(&mut server.session).await?.is_empty();
         let backup = State::parse(&self.description.state)?;
         let replayed = replay::apply(&mut server, self.plan.replay(), &backup).await;
         replayed.map_err(|error| server.explain(error))?;
@@ -120,6 +123,13 @@ impl<'a> Restore<'a> {
             return Err(Error::Refused(format!(
                 "the restored server is at `{now}` instead of `{end}`. Run `sempre backup verify`"
             )));
+        }
+        if is_locked {
+            for table in relocate(&mut server.session).await? {
+                self.plan.notes.push(format!(
+                    "{table} had a DATA DIRECTORY, and an XA transaction has locked it; once that has ended, run `ALTER TABLE ... FORCE, ALGORITHM = COPY` on a server with --skip-symbolic-links, before any other change of its definition"
+                ));
+            }
         }
         Ok(server)
     }

@@ -128,7 +128,7 @@ impl MysqlServer {
             return (foreign(format!("{why}; it is left untouched")), identifier, None);
         }
         let was_primary = resting || marks.is_none_or(|marks| marks.primary);
-        let end = (was_primary && !resting).then(|| self.instance.clean_end()).flatten();
+        let end = (follows && was_primary && !resting).then(|| self.instance.clean_end()).flatten();
         (DataDir::Present { was_primary }, identifier, end.map(|history| history.end().1))
     }
 
@@ -149,8 +149,12 @@ impl MysqlServer {
             return Ok(());
         };
         let server = self.clone();
+        // Galera's binary log serves backups only. Without its positions, the outcome of a lost
+        // COMMIT is reported as unknown.
+        let is_galera = self.instance.flavour() == Flavour::Mariadb
+            && self.record().topology() == Topology::Group;
         tokio::spawn(async move {
-            if let Err(error) = server.traces.note_end(&mut session).await {
+            if !is_galera && let Err(error) = server.traces.note_end(&mut session).await {
                 tracing::debug!(%error, "could not read the end of the binary log");
             }
             session.close().await;

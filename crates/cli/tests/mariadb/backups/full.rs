@@ -53,15 +53,24 @@ fn restore_handles_unusual_settings_tables_and_transactions() {
     let (dir, options) =
         (cluster.data_dir("a"), ["innodb_page_size=8192", "lower_case_table_names=1"]);
     let mut install = Command::new("mariadb-install-db");
-    install.args(["--no-defaults", "--skip-test-db", &format!("--datadir={}", dir.display())]);
+    let tmp = format!("--tmpdir={}", cluster.folder.path().display());
+    install.args([
+        "--no-defaults",
+        "--skip-test-db",
+        &tmp,
+        &format!("--datadir={}", dir.display()),
+    ]);
     assert_eq!(told(install.args(options.map(|it| format!("--{it}"))).output().unwrap()).0, 0);
     if nix::unistd::geteuid().is_root() {
         let owned =
             Command::new("chown").args(["-R", "postgres:"]).arg(&cluster.member("a").dir).status();
         assert!(owned.unwrap().success());
     }
-    let set = options.map(|option| format!("--set=mariadb.{option}"));
-    cluster.ok_at("a", &["init", "--engine", "mariadb", &set[0], &set[1]]);
+    let file = cluster.folder.path().join("my.cnf");
+    fs::write(&file, format!("[mysqld]\n{}\n", options.join("\n"))).unwrap();
+    cluster.member_mut("a").spec.more = format!("[mariadb]\nconfig_file = \"{}\"", file.display());
+    cluster.rewrite_config("a");
+    cluster.ok_at("a", &["init", "--engine", "mariadb"]);
     cluster.run("a");
     cluster.primary_is("a");
     let rig = Rig::of(&OF_MARIADB, cluster);
@@ -80,6 +89,7 @@ fn restore_handles_unusual_settings_tables_and_transactions() {
     };
     rig.sql(&format!("CREATE DATABASE t; CREATE DATABASE Unused; {}", create("Old", "InnoDB")));
     rig.sql(&create("plain", "MyISAM"));
+    rig.sql(&create("rebuilt", "InnoDB"));
     rig.sql(&prepare(2));
     rig.json(&["backup", "run"]);
     rig.sql(&format!("XA COMMIT '2'; {}; {}", create("New", "InnoDB"), create("later", "MyISAM")));
@@ -90,10 +100,10 @@ fn restore_handles_unusual_settings_tables_and_transactions() {
     );
     rig.sql("SET GLOBAL binlog_checksum = CRC32; SET gtid_domain_id = 5; INSERT INTO t.New VALUES (2, '')");
     rig.sql("SET timestamp = 2000000000; INSERT INTO t.New VALUES (3, 'from the future')");
+    rig.sql("OPTIMIZE TABLE t.rebuilt");
     rig.sql(&prepare(3));
     rig.commit("CREATE EVENT t.e ON SCHEDULE EVERY 1 DAY DO DELETE FROM t.Old");
-    let content =
-        "CHECKSUM TABLE t.OLD, t.NEW, t.plain, t.later, t.copied; SHOW DATABASES; XA RECOVER";
+    let content = "CHECKSUM TABLE t.OLD, t.NEW, t.plain, t.later, t.copied, t.rebuilt; SHOW DATABASES; XA RECOVER";
     let (expected, time) = (rig.sql(content), quiet_time());
     rig.commit("INSERT INTO t.New VALUES (4, 'too late')");
 
