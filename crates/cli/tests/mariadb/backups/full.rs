@@ -133,22 +133,23 @@ fn drill_fails_on_a_corrupt_table() {
     assert!(code != 0 && err.contains("CHECK TABLE") && err.contains("t.m"), "{err}");
 }
 
-/// The binary log is purged while the repository cannot be written.
+/// The binary log is purged while the archiver hangs.
 fn purged_log_is_a_gap(make: &EngineSetup) {
     let rig = Rig::start(make, "standbys", vec![data("a")]);
     let first = rig.json(&["backup", "run"]);
     rig.commit("INSERT INTO t.w VALUES (1)");
-    let (repository, away) = (rig.path("repository"), rig.path("away"));
-    fs::rename(&repository, &away).unwrap();
-    let dumps =
-        "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
-    until("the archiver has stopped", || (rig.sql(dumps) == "0\n").then_some(()));
+    let archiver = until("only the archiver runs", || {
+        <[Pid; 1]>::try_from(workers(rig.cluster.agent("a"))).ok().map(|[only]| only)
+    });
+    signal(archiver, Signal::SIGSTOP);
+    let dumps = "SELECT ID FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
+    rig.sql(dumps).lines().for_each(|id| drop(rig.sql(&format!("KILL {id}"))));
     rig.sql("INSERT INTO t.w VALUES (2); FLUSH LOCAL BINARY LOGS");
     until("the log is purged", || {
         let logs = rig.sql("PURGE BINARY LOGS BEFORE '2037-01-01'; SHOW BINARY LOGS");
         (logs.lines().count() == 1).then_some(())
     });
-    fs::rename(&away, &repository).unwrap();
+    signal(archiver, Signal::SIGKILL);
     until("a backup follows the gap", || {
         let listed = rig.json(&["backup", "list"]);
         (listed["repositories"][0]["backups"].as_array()?.len() == 2).then_some(())
@@ -173,7 +174,11 @@ fn killed_backup_leaves_nothing(make: &EngineSetup) {
         writer.goes_on(100);
         assert_eq!(writer.stop().errors, Vec::<String>::new());
         let lock = cluster.member("b").dir.join(make.name).join("backup.lock");
-        signal(holder_of(&lock, cluster.agent("b")), Signal::SIGKILL);
+        let has_lock = |worker: &Pid| {
+            let mut files = fs::read_dir(format!("/proc/{worker}/fd")).unwrap().flatten();
+            files.any(|file| fs::read_link(file.path()).is_ok_and(|to| to == lock))
+        };
+        signal(workers(cluster.agent("b")).into_iter().find(has_lock).unwrap(), Signal::SIGKILL);
         until("the temporary files are gone", || (!staging.exists()).then_some(()));
         cluster.ok(&["config", "set", "backup_max_bytes_per_s=0"]);
         backup.join().unwrap();
@@ -184,17 +189,16 @@ fn killed_backup_leaves_nothing(make: &EngineSetup) {
     assert_eq!(rig.restore(&[]).1.sql(content), rig.sql(content));
 }
 
-/// The child of `agent` that has a file open.
-fn holder_of(file: &Path, agent: Pid) -> Pid {
-    let entries = |path: String| fs::read_dir(path).into_iter().flatten().flatten();
-    let tasks = entries(format!("/proc/{agent}/task"));
+/// The worker processes of an agent.
+fn workers(agent: Pid) -> Vec<Pid> {
+    let tasks = fs::read_dir(format!("/proc/{agent}/task")).unwrap().flatten();
     let children: String =
         tasks.filter_map(|task| fs::read_to_string(task.path().join("children")).ok()).collect();
-    let holds = |id: &&str| {
-        entries(format!("/proc/{id}/fd"))
-            .any(|fd| fs::read_link(fd.path()).is_ok_and(|to| to == file))
+    let is_worker = |id: &&str| {
+        fs::read(format!("/proc/{id}/cmdline")).is_ok_and(|line| line.ends_with(b"\0worker\0"))
     };
-    Pid::from_raw(children.split_whitespace().find(holds).unwrap().parse().unwrap())
+    let ids = children.split_whitespace().filter(is_worker);
+    ids.map(|id| Pid::from_raw(id.parse().unwrap())).collect()
 }
 
 #[test]
