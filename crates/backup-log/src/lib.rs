@@ -16,12 +16,14 @@
 //! | `base` | the steps of a base backup that do not depend on the engine |
 //! | `coverage` | gaps and recovery windows |
 //! | `plan` | the choice of a backup and of the end of a restore |
+//! | `generation` | the first generation of a cluster that is built from a backup |
 //! | `configuration` | the saved configuration |
 
 mod archive;
 mod base;
 mod configuration;
 mod coverage;
+mod generation;
 mod history;
 mod log;
 mod plan;
@@ -32,6 +34,7 @@ pub use archive::{Archiver, Event, LogSource};
 pub use base::{BaseBackup, Contains, Copied, Label, list_files};
 pub use configuration::Configuration;
 pub use coverage::Coverage;
+pub use generation::unused_generation;
 pub use plan::Plan;
 pub use reader::{Piece, Replay, Scan, Scanned};
 pub use record::Commit;

@@ -10,13 +10,13 @@ use crate::{
 use sempre_agent::setup;
 use sempre_api::{apply_policy_changes, codes};
 use sempre_backup::{Repository, RestoreOptions};
-use sempre_backup_jobs::{
-    ClusterSettings, Recovered, RepositoryLocation, RestoreRequest, new_store,
-};
+use sempre_backup_jobs::{ClusterSettings, RepositoryLocation, RestoreRequest, new_store};
+use sempre_backup_log::unused_generation;
+use sempre_engine::RestoredCluster;
 use sempre_member::{Config, MemberDir, clock::now_unix_ms};
 use sempre_model::{
-    Engine, MemberId, Policy, Topology,
-    backup::{self as model, BackupChange, StoreAt, TargetPoint},
+    Engine, Generation, MemberId, Policy,
+    backup::{self as model, BackupChange, RecoveryTarget, StoreAt, TargetPoint},
     command::Change,
 };
 use sempre_postgres::ISOLATION_FILE;
@@ -47,7 +47,7 @@ pub fn init(
     let (moment, tablespaces) =
         (restore::moment(&how.target_point)?, restore::tablespaces(&how.tablespaces)?);
     let changes = set.iter().map(|text| member::pair(text)).collect::<Result<Vec<_>, _>>()?;
-    check(&config, &place, how, &changes)?;
+    check(&place, how, &changes)?;
     privileges::become_member(&config)?;
     let failed = |error| Fail::agent(NOT_MADE, &error);
     setup::check_first(&config).map_err(failed)?;
@@ -56,6 +56,8 @@ pub fn init(
         let repository = place.open().await.map_err(restore::failed)?;
         let engine = repository.identity().engine;
         let driver = crate::engines::driver(engine);
+        check_engine(&config, how, &moment, engine)?;
+        let unused = unused_generation(&repository).await.map_err(not_made)?;
         let request = RestoreRequest {
             repository: &repository,
             bin_dir: config.bin_dir(engine),
@@ -79,14 +81,21 @@ pub fn init(
         let name =
             cluster.or(saved.map(|saved| saved.name.clone()).filter(|name| !name.is_empty()));
         let name = name.unwrap_or_else(|| repository.identity().cluster.clone());
+        let new = RestoredCluster {
+            system_identifier: repository.identity().system_identifier,
+            generation: Generation(unused.unwrap_or(restored.timeline.0.into())),
+            is_copy: !how.take_over,
+            settings: saved.cloned().unwrap_or_default(),
+        };
+        let mut first = driver.prepare_restored(&config, &new).await.map_err(failed)?;
         setup::preview_adoption(&config, driver).await.map_err(failed)?;
         let id = setup::new_cluster_id();
         let lines = saved.map(|saved| saved.hba.clone()).filter(|lines| !lines.is_empty());
-        let mut first: Vec<_> = lines.map(|lines| Change::SetHba { lines }).into_iter().collect();
+        first.extend(lines.map(|lines| Change::SetHba { lines }));
         if how.take_over {
-            first.push(take_over(&repository, &place, &how.repository, &id, &restored).await?);
+            first.push(take_over(&repository, &place, &how.repository, &id, new.generation).await?);
         }
-        let engine = (driver, saved.map_or(Topology::Standbys, |saved| saved.topology));
+        let engine = (driver, new.settings.topology);
         setup::init_with(&config, (&name, id), engine, policy, first).await.map_err(failed)?;
         Ok(name)
     })?;
@@ -110,7 +119,6 @@ fn not_made(why: impl Display) -> Fail {
 }
 
 fn check(
-    config: &Config,
     place: &RepositoryLocation,
     how: &FromBackup,
     changes: &[(String, String)],
@@ -119,10 +127,6 @@ fn check(
     match apply_policy_changes(&Policy::default(), changes) {
         Ok(_) | Err(sempre_model::policy::PolicyError::Contradiction(_)) => {}
         Err(error) => return Err(member::policy_error(&error)),
-    }
-    if config.postgres.config_file.is_some() || config.postgres.hba_file.is_some() {
-        let why = "the config file names `config_file` or `hba_file`, which would replace the saved configuration";
-        return Err(Fail::usage(NOT_MADE, why, "Remove both keys from [postgres]."));
     }
     if matches!(place.store, StoreAt::Member(_)) {
         let why = format!("{} is on a member of the old cluster", place.store);
@@ -143,6 +147,30 @@ fn check(
     Ok(())
 }
 
+/// Refuses options and keys of the config file that do not suit the repository's engine.
+fn check_engine(
+    config: &Config,
+    how: &FromBackup,
+    moment: &RecoveryTarget,
+    engine: Engine,
+) -> Result<(), Fail> {
+    moment.goal.check_engine(engine).map_err(not_made)?;
+    if engine != Engine::Postgresql && !how.tablespaces.is_empty() {
+        let why = format!("--tablespace does not apply to backups of {}", engine.name());
+        return Err(Fail::usage(NOT_MADE, why, "Remove the option."));
+    }
+    if config.postgres.config_file.is_some() || config.postgres.hba_file.is_some() {
+        let why = "the config file names `config_file` or `hba_file`, which would replace the saved configuration";
+        return Err(Fail::usage(NOT_MADE, why, "Remove both keys from [postgres]."));
+    }
+    if config.mariadb.config_file.is_some() {
+        let why =
+            "the config file names `config_file`, which would replace the saved configuration";
+        return Err(Fail::usage(NOT_MADE, why, "Remove the key from [mariadb]."));
+    }
+    Ok(())
+}
+
 fn saved_policy(engine: Engine, saved: Option<&ClusterSettings>) -> Result<Policy, Fail> {
     match saved.filter(|saved| !saved.policy.is_empty()) {
         Some(saved) => serde_json::from_value(saved.policy.clone().into()).map_err(|error| {
@@ -159,10 +187,13 @@ async fn take_over(
     place: &RepositoryLocation,
     name: &str,
     cluster_id: &str,
-    restored: &Recovered,
+    Generation(generation): Generation,
 ) -> Result<Change, Fail> {
-    let generation = u64::from(restored.timeline.0);
-    if repository.highest_generation().await.map_err(not_made)? >= generation {
+    let unused = match unused_generation(repository).await.map_err(not_made)? {
+        Some(unused) => unused,
+        None => repository.highest_generation().await.map_err(not_made)? + 1,
+    };
+    if unused > generation {
         let why = "the old cluster had a failover during the restore, so it is still running";
         return Err(not_made(why).next("Stop it, and run this command again with --delta."));
     }

@@ -389,6 +389,10 @@ fn within_lag(view: &LeaderView, fenced: &[Fenced], why_not: &mut Vec<String>) -
     };
     let best =
         fenced.iter().find(|f| view.record.member(&f.member).is_some_and(|m| fit(view, m)))?;
+    if view.record.last_restore().is_some_and(|restore| best.timeline < restore.timeline) {
+        why_not.push(format!("{} has the data from before the in-place restore", best.member));
+        return None;
+    }
     let behind = last_lsn.bytes_since(best.lsn);
     if behind > view.record.policy.max_lag_bytes {
         why_not.push(format!(

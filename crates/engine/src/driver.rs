@@ -4,10 +4,11 @@ use crate::{Host, Instance, Reader, RouteOption, RouteOptions, demo::Demo};
 use anyhow::Result;
 use async_trait::async_trait;
 use sempre_api::ActionError;
-use sempre_backup_jobs::BackupEngine;
+use sempre_backup_jobs::{BackupEngine, ClusterSettings};
 use sempre_member::Config;
 use sempre_model::{
-    Engine, Lsn, Policy, Timeline, Topology, observation::Database, rotation::Secret,
+    Engine, Generation, Lsn, Policy, Timeline, Topology, command::Change, observation::Database,
+    rotation::Secret,
 };
 use sempre_route::Frontend;
 use std::sync::Arc;
@@ -22,6 +23,28 @@ pub struct StoredParameter {
     pub value: Option<String>,
     /// How the value differs from the requested one, for the user.
     pub note: Option<String>,
+}
+
+/// The cluster that `init --from-backup` is about to create on restored data.
+#[derive(Debug)]
+pub struct RestoredCluster {
+    /// The identifier in the repository. The cluster must keep it to write there.
+    pub system_identifier: u64,
+    /// The lowest generation that the repository has not seen.
+    pub generation: Generation,
+    /// The original may still run, so the cluster must not repeat its scheduled jobs.
+    pub is_copy: bool,
+    /// The original's settings, or the defaults if the repository has none.
+    pub settings: ClusterSettings,
+}
+
+impl RestoredCluster {
+    /// The change that sets the original's database parameters, if it had any.
+    pub fn parameter_change(&self) -> Option<Change> {
+        let saved = self.settings.parameters.clone();
+        let parameters = saved.into_iter().map(|(name, value)| (name, Some(value))).collect();
+        (!self.settings.parameters.is_empty()).then_some(Change::SetParameters { parameters })
+    }
 }
 
 /// A database engine. Each engine has one static driver.
@@ -42,6 +65,16 @@ pub trait Driver: Send + Sync {
     /// Checks the server that `init` would adopt, and describes the import of its configuration.
     /// The result is empty if there is nothing to report. The server and its files are not changed.
     async fn preview_adoption(&self, _config: &Config) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    /// Prepares the data directory that `init --from-backup` has restored, so that the first start
+    /// adopts it. The original's passwords are unknown. Returns changes to the new cluster's state.
+    async fn prepare_restored(
+        &self,
+        _config: &Config,
+        _cluster: &RestoredCluster,
+    ) -> Result<Vec<Change>> {
         Ok(Vec::new())
     }
 

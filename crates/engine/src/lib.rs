@@ -26,7 +26,7 @@ pub mod validate;
 pub use context::{
     DRAIN_QUIET_FOR, DRAIN_USUAL_ACK_TIME, JobContext, JobInputs, Program, Progress, execute,
 };
-pub use driver::{Driver, Registry, StoredParameter};
+pub use driver::{Driver, Registry, RestoredCluster, StoredParameter};
 pub use host::{GUARD_TIMEOUT, Host};
 pub use instance::{
     Audit, Auditor, Candidate, ClusterHandle, Findings, Hint, Instance, LOG_LINES, Observer,

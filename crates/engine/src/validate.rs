@@ -55,6 +55,9 @@ fn unsupported_settings(driver: &dyn Driver, policy: &Policy) -> impl Iterator<I
             .then(|| format!("`physical_slots`: {name} has no replication slots")),
         (!engine.synchronous_archive && policy.archive_in_sync_set)
             .then(|| format!("`archive_in_sync_set`: a {name} commit cannot wait for a repository")),
+        (!engine.synchronous_archive && !no_backups && policy.recover_from_backup).then(|| {
+            format!("`recover_from_backup`: a {name} repository may lack acknowledged commits, so only `sempre restore --in-place --to-latest` recovers from it")
+        }),
         (no_backups && changes_backup_keys(policy, &default)).then(|| {
             format!("`backup_*`, `drill_interval_ms`, `recover_from_backup`: sempre does not back up {name}")
         }),

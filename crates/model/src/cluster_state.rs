@@ -381,6 +381,12 @@ impl ClusterState {
         self.history.last().map(|entry| &entry.primary)
     }
 
+    /// The generation of the first primary, or 0 if the history no longer has it.
+    pub fn first_generation(&self) -> Generation {
+        let first = self.history.first().filter(|entry| entry.cause == Cause::Bootstrap);
+        first.map_or(Generation(0), |entry| entry.generation)
+    }
+
     /// Whether `id` is the primary and may hold the lease of the current generation.
     pub fn may_hold_lease(&self, id: &MemberId) -> bool {
         self.primary.as_ref() == Some(id)

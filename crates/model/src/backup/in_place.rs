@@ -6,7 +6,7 @@
 
 use super::RecoveryTarget;
 use crate::{
-    cluster_state::{Cause, ClusterState, Phase},
+    cluster_state::{Cause, ClusterState, HistoryEntry, Phase},
     command::{Change, Refusal, Rejected},
     ids::{Lsn, MemberId, Timeline},
     refusal::{refused, refused_as, stale},
@@ -91,6 +91,11 @@ impl InPlace {
     pub fn has_begun(&self) -> bool {
         self.stage != Stage::Ordered
     }
+
+    /// The event for a restore that ends without success. The command line recognizes its text.
+    fn failure_text(&self, why: &str) -> String {
+        format!("{} is not restored in place: {why}", self.member)
+    }
 }
 
 impl ClusterState {
@@ -102,6 +107,12 @@ impl ClusterState {
             Stage::Ordered | Stage::Beside => (*cause == Cause::RestoredInPlace).then_some(order),
             Stage::Alone => Some(order),
         }
+    }
+
+    /// The last change of primary that an in-place restore caused. A member on an earlier timeline
+    /// may have commits that the restore discarded.
+    pub fn last_restore(&self) -> Option<&HistoryEntry> {
+        self.history.iter().rfind(|entry| entry.cause == Cause::RestoredInPlace)
     }
 
     /// Whether the member is in the current or the desired sync set.
@@ -184,8 +195,7 @@ impl ClusterState {
                 if self.primary.as_ref() == Some(&order.member) && self.phase != Phase::Serving {
                     return Err(refused(format!("{} is already being promoted", order.member)));
                 }
-                // The command line recognizes this event by its text.
-                let text = format!("{} is not restored in place: {why}", order.member);
+                let text = order.failure_text(why);
                 self.backups.in_place = None;
                 event(text)
             }
@@ -212,24 +222,28 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Ends the in-place restore if `change` completes it or makes it obsolete.
-    pub(crate) fn settle_in_place(&mut self, change: &Change, was: &Phase) {
-        let Some(order) = &self.backups.in_place else { return };
-        let over = match change {
-            // The restored member is serving.
-            Change::ConfirmServing { .. } => self.primary.as_ref() == Some(&order.member),
-            Change::RemoveMember { name, .. } => *name == order.member,
-            Change::BeginFailover { allow_data_loss: true, .. } => true,
-            // The member was promoted but failed before it served. The others still have all
-            // earlier data.
-            Change::BeginFailover { .. } => {
-                let promoted = matches!(was, Phase::Promoting { cause, .. } if *cause == Cause::RestoredInPlace);
-                promoted && order.stage == Stage::Beside
+    /// Ends the in-place restore if `change` completes it or makes it obsolete. Returns the event
+    /// for a restore that did not succeed.
+    pub(crate) fn settle_in_place(&mut self, change: &Change, was: &Phase) -> Option<String> {
+        let order = self.backups.in_place.as_ref()?;
+        let was_promoted =
+            matches!(was, Phase::Promoting { cause, .. } if *cause == Cause::RestoredInPlace);
+        let failure = match change {
+            Change::ConfirmServing { .. } if self.primary.as_ref() == Some(&order.member) => {
+                (!order.has_begun()).then_some("it became the primary before the restore began")
             }
-            _ => false,
+            Change::RemoveMember { name, .. } if *name == order.member => Some("it was removed"),
+            Change::BeginFailover { allow_data_loss: true, .. } => {
+                Some("an operator chose another primary")
+            }
+            // The others still have all earlier data.
+            Change::BeginFailover { .. } if was_promoted && order.stage == Stage::Beside => {
+                Some("it failed before it served")
+            }
+            _ => return None,
         };
-        if over {
-            self.backups.in_place = None;
-        }
+        let event = failure.map(|why| order.failure_text(why));
+        self.backups.in_place = None;
+        event
     }
 }

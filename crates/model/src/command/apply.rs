@@ -17,7 +17,9 @@ impl ClusterState {
     pub fn apply(&mut self, command: &Command) -> Result<(), Rejected> {
         let mut next = self.clone();
         let event = next.change(command.at_unix_ms, &command.change)?;
-        next.settle_in_place(&command.change, &self.phase);
+        if let Some(text) = next.settle_in_place(&command.change, &self.phase) {
+            next.push_event(command.at_unix_ms, "restore-in-place".into(), text);
+        }
         next.queue_notifications(self, command.at_unix_ms);
         if let Some(text) = next.settle_upgrade() {
             next.push_event(command.at_unix_ms, "upgrade".into(), text);

@@ -62,10 +62,19 @@ impl BackupRequestHandler {
         if owner != cluster.id {
             let (generation, highest) =
                 (record.generation.0, repository.highest_generation().await.map_err(failed)?);
-            if generation < highest {
-                let why = format!(
+            let unused = sempre_backup_log::unused_generation(&repository).await;
+            let unused =
+                unused.map_err(|error| codes::REPOSITORY.error(&what, error.to_string()))?;
+            let conflict = match unused {
+                None => (generation < highest).then(|| format!(
                     "it has seen generation {highest}, and this cluster is at {generation}, so their timelines would be confused"
-                );
+                )),
+                Some(unused) => (record.first_generation().0 < unused).then(|| format!(
+                    "it has seen generation {}, which this cluster may have used too, so their transactions would be confused",
+                    unused - 1
+                )),
+            };
+            if let Some(why) = conflict {
                 let next = "Create a new repository, or restore this one with `sempre init --from-backup`.";
                 return Err(codes::REFUSED.error(what, why).next(next));
             }
