@@ -12,7 +12,11 @@ use sempre_api::{
     BackupRequest, Client, Status, codes,
     units::{show_ms, show_time},
 };
-use sempre_model::backup::{RecoveryTarget, TargetPoint};
+use sempre_model::{
+    Timeline,
+    backup::{RecoveryTarget, TargetPoint},
+    engine::Positions,
+};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -61,7 +65,8 @@ pub async fn run(
     let request = BackupRequest::RestoreInPlace { repository, member, moment };
     let accepted: Value = client.backups(&request, REQUEST_TIMEOUT).await?;
     let version = accepted["version"].as_u64().unwrap_or_default();
-    wait(global, &client, &before, seen, version).await
+    let repository = accepted["repository"].as_str().unwrap_or_default();
+    wait(global, &client, &before, seen, (version, repository)).await
 }
 
 async fn wait(
@@ -69,10 +74,11 @@ async fn wait(
     client: &Client,
     before: &Status,
     seen: u64,
-    version: u64,
+    (version, repository): (u64, &str),
 ) -> Result<(), Fail> {
     let progress = Progress::start("restoring the cluster in place");
     let mut last_seen = Instant::now();
+    let mut discarded = archived_timeline(before, repository);
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Some(status) = client.status().await.ok().filter(|s| s.record_version >= version)
@@ -84,6 +90,7 @@ async fn wait(
         };
         last_seen = Instant::now();
         if let Some(order) = &status.in_place {
+            discarded = archived_timeline(&status, repository).or(discarded);
             let member = status.members.iter().find(|m| m.name == order.member);
             let busy = member.and_then(|m| m.busy.clone());
             progress.note(format!("{}: {}", order.member, busy.unwrap_or(status.phase)));
@@ -95,9 +102,15 @@ async fn wait(
         }
         if status.generation > before.generation && status.has_serving_primary() {
             drop(progress);
-            return print_result(global, client, &status).await;
+            return print_result(global, client, &status, discarded).await;
         }
     }
+}
+
+/// The timeline that a repository's archiver writes. Only for WAL is it that of the history.
+fn archived_timeline(status: &Status, repository: &str) -> Option<Timeline> {
+    let known = status.repositories.iter().find(|known| known.name == repository)?;
+    Some(known.archive.as_ref()?.timeline)
 }
 
 async fn failure_event(client: &Client, seen: u64) -> Option<String> {
@@ -110,20 +123,27 @@ async fn print_result(
     global: &GlobalOptions,
     client: &Client,
     status: &Status,
+    discarded: Option<Timeline>,
 ) -> Result<(), Fail> {
     let history = client.history().await.unwrap_or_default();
     let entry = history.into_iter().rev().find(|e| e.generation.0 == status.generation);
     let primary = status.primary.as_ref().map_or("no member", |member| member.as_str());
+    let position = |lsn| status.engine.position_text(lsn);
     let (timeline, lsn) =
-        entry.as_ref().map_or((0, String::new()), |e| (e.timeline.0, e.lsn.to_string()));
+        entry.as_ref().map_or((0, String::new()), |e| (e.timeline.0, position(e.lsn)));
     let stall_ms = entry.map_or(0, |e| e.stall_ms);
     let result = json!({
         "primary": status.primary, "generation": status.generation, "timeline": timeline, "lsn": lsn,
-        "stall_ms": stall_ms,
+        "stall_ms": stall_ms, "previous_timeline": discarded,
     });
+    let start = match status.engine.capabilities().positions {
+        Positions::Bytes => format!(", on timeline {timeline} from {lsn}"),
+        Positions::Transactions | Positions::Timestamps => String::new(),
+    };
+    let previous = discarded.map_or("N".to_owned(), |timeline| timeline.to_string());
     let text = format!(
-        "{primary} is the primary, on timeline {timeline} from {lsn}; the cluster had no primary for {}. The other members follow automatically\n\
-         the discarded commits are still in the repository: `sempre restore --timeline N` restores them",
+        "{primary} is the primary{start}; the cluster had no primary for {}. The other members follow automatically\n\
+         the discarded commits are still in the repository: `sempre restore --timeline {previous}` restores them",
         show_ms(stall_ms)
     );
     done(global, result, &text)

@@ -16,6 +16,7 @@
 //! generation in which the group was formed
 //! ([`ClusterState::group_of`](sempre_model::ClusterState::group_of)).
 
+mod in_place;
 pub mod leader;
 pub mod member;
 

@@ -49,10 +49,8 @@ pub(crate) fn advance(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Ch
         }
         (Phase::Serving, Stage::Beside) => {
             let restored = restored(view, order)?;
-            let text = format!(
-                "{} is restored in place up to {} on timeline {}",
-                order.member, restored.lsn, restored.timeline
-            );
+            let end = view.record.position_text(restored.timeline, restored.lsn);
+            let text = format!("{} is restored in place up to {end}", order.member);
             Some(take_over(view, order, text))
         }
         (Phase::Fencing { cause: Cause::RestoredInPlace, .. }, Stage::Beside) => {
@@ -75,12 +73,12 @@ fn relied_on(view: &LeaderView, member: &MemberId) -> bool {
     sets.into_iter().flatten().any(|set| set.members.contains(member))
 }
 
-fn begin(order: &InPlace, stage: Stage) -> Change {
+pub(crate) fn begin(order: &InPlace, stage: Stage) -> Change {
     let change = InPlaceChange::Begin { version: order.version, stage };
     Change::Backup(Box::new(BackupChange::InPlace(change)))
 }
 
-fn take_over(view: &LeaderView, order: &InPlace, text: String) -> Change {
+pub(crate) fn take_over(view: &LeaderView, order: &InPlace, text: String) -> Change {
     Change::BeginFailover {
         expect: view.record.generation,
         cause: Cause::RestoredInPlace,
@@ -92,7 +90,7 @@ fn take_over(view: &LeaderView, order: &InPlace, text: String) -> Change {
 }
 
 /// The position of the restored member, once the restore is complete and the member is healthy.
-fn restored(view: &LeaderView, order: &InPlace) -> Option<Restored> {
+pub(crate) fn restored(view: &LeaderView, order: &InPlace) -> Option<Restored> {
     let member = view.record.member(&order.member)?;
     let restored = view.observation(&order.member)?.restored?;
     (restored.version == order.version && promote::fit(view, member)).then_some(restored)

@@ -72,9 +72,12 @@ pub fn fenced(view: &LeaderView) -> Vec<Fenced> {
         let observation = view.observation(&m.name)?;
         observation.fenced.clone().or_else(|| observation.fenced_astray.clone())
     };
+    // A member that was restored in place takes part in no other failover.
+    let is_decisive = view.record.decisive_restore().is_some();
     let mut list: Vec<Fenced> = view
         .record
         .data_members()
+        .filter(|m| is_decisive || !view.record.is_restoring(&m.name))
         .filter_map(reported)
         .filter(|f| f.generation == generation)
         .filter(|f| f.timeline >= view.record.upgrades.first_timeline())

@@ -178,7 +178,10 @@ impl MysqlJob {
 
     /// Writes the settings with which the adopted server is examined. They are the ones that it
     /// will run with, because its files may depend on them.
-    fn write_adoption_settings(&self, parameters: BTreeMap<String, String>) -> Result<()> {
+    pub(crate) fn write_adoption_settings(
+        &self,
+        parameters: BTreeMap<String, String>,
+    ) -> Result<()> {
         let settings =
             Settings { primary_of: None, waits: false, recovery: Recovery::Keep, parameters };
         Ok(self.server.instance.write_config(&settings)?)

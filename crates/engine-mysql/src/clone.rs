@@ -143,8 +143,7 @@ impl MysqlJob {
     pub(crate) async fn clone_data(&mut self, from: &MemberId, discard: bool) -> Result<Outcome> {
         self.refuse_foreign().await?;
         self.stop(StopMode::Fast).await?;
-        let cluster = self.record.cluster.as_ref().context("the cluster is not initialized")?;
-        let identifier = cluster.system_identifier.context("the cluster has no identifier yet")?;
+        let identifier = self.system_identifier()?;
         let upstream = self.upstream(from)?;
         let server = &self.server;
         if server.instance.flavour() == Flavour::Mysql {

@@ -2,13 +2,14 @@
 
 use crate::{MysqlServer, routing};
 use anyhow::Result;
+use async_trait::async_trait;
 use sempre_api::{ActionError, codes};
 use sempre_engine::{
-    BackupEngine, Driver, Host, Instance, Reader, RouteOption, RouteOptions, StoredParameter,
-    demo::Demo, member_settings::must_be_equal,
+    BackupEngine, Driver, Host, Instance, Reader, RestoredCluster, RouteOption, RouteOptions,
+    StoredParameter, demo::Demo, member_settings::must_be_equal,
 };
 use sempre_model::{Engine, Lsn, Timeline, observation::Database};
-use sempre_model::{Topology, rotation::Secret};
+use sempre_model::{Topology, command::Change, rotation::Secret};
 use sempre_mysql::Flavour;
 use sempre_route::Frontend;
 use std::sync::Arc;
@@ -35,6 +36,7 @@ const SAME_ON_ALL_MEMBERS: [&str; 10] = [
 /// The type of [`MARIADB`] and [`MYSQL`].
 pub struct MysqlDriver(pub(crate) Flavour);
 
+#[async_trait]
 impl Driver for MysqlDriver {
     fn engine(&self) -> Engine {
         match self.0 {
@@ -57,6 +59,14 @@ impl Driver for MysqlDriver {
         let found = sempre_mysql::Installation::find(self.0, config.mariadb.bin_dir.as_deref())?;
         let (major, minor) = found.release;
         Ok(format!("{} {major}.{minor}", self.engine().name()))
+    }
+
+    async fn prepare_restored(
+        &self,
+        config: &sempre_member::Config,
+        cluster: &RestoredCluster,
+    ) -> Result<Vec<Change>> {
+        self.prepare_first_member(config, cluster)
     }
 
     fn parameter_name(&self, name: &str) -> String {

@@ -15,7 +15,7 @@ use sempre_decide::{
 };
 use sempre_engine::{Job, Outcome, Program};
 use sempre_guard::StopMode;
-use sempre_model::{Generation, Lsn, Member, MemberId, Timeline, cluster_state::Fenced};
+use sempre_model::{Generation, Lsn, Member, MemberId, Phase, Timeline, cluster_state::Fenced};
 use sempre_mysql::{Flavour, GroupSettings, Peer};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -34,12 +34,13 @@ impl MysqlJob {
             Job::Bootstrap => {
                 let done = self.bootstrap().await?;
                 // The cluster state will name this as the first generation.
-                (self.applied.generation, self.applied.checked_for) =
-                    (Generation(1), Generation(1));
+                let first = self.applied.generation.max(Generation(1));
+                (self.applied.generation, self.applied.checked_for) = (first, first);
                 self.server.dir.set_applied(&self.applied)?;
                 Ok(Outcome { applied: Some(self.context.applied), ..done })
             }
             Job::Step(Step::Group(step)) => self.group_step(step).await,
+            Job::Step(Step::RestoreInPlace(order)) => self.restore_in_place(order).await,
             Job::Step(Step::Reload) => self.reload_in_group().await,
             Job::Step(Step::Restart) => {
                 self.drain_for_restart().await;
@@ -65,10 +66,7 @@ impl MysqlJob {
                 Flavour::Mariadb => self.form_galera(*generation, *anew).await,
                 Flavour::Mysql => self.form_group_replication(*generation).await,
             },
-            GroupStep::Join { group, discard } => match self.server.instance.flavour() {
-                Flavour::Mariadb => self.join_galera(*group, *discard).await,
-                Flavour::Mysql => self.join_group_replication(*group, *discard).await,
-            },
+            GroupStep::Join { group, discard } => self.join(*group, *discard).await,
             GroupStep::Open(open) => {
                 self.record_joined()?;
                 self.open(*open).await?;
@@ -81,6 +79,25 @@ impl MysqlJob {
                 Ok(self.done())
             }
         }
+    }
+
+    /// Joins the group. A member that is to be seeded restores its data, and joins in the next step.
+    async fn join(&mut self, group: Generation, discard: bool) -> Result<Outcome> {
+        let needs_data = discard || self.server.inspect_data().0 == DataDir::Missing;
+        let requested = self.record.backups.fills.get(&self.server.instance.me).cloned();
+        let mut failure = None;
+        if let Some(repository) = requested.filter(|_| needs_data) {
+            match self.seed(&repository, discard).await {
+                Ok(done) => return Ok(done),
+                Err(error) => failure = Some(self.seeding_failed(&error, "the group")),
+            }
+        }
+        let mut done = match self.server.instance.flavour() {
+            Flavour::Mariadb => self.join_galera(group, discard).await?,
+            Flavour::Mysql => self.join_group_replication(group, discard).await?,
+        };
+        done.propose.extend(failure);
+        Ok(done)
     }
 
     /// Records that this member forms the group of `generation` and has all its data. The
@@ -100,10 +117,15 @@ impl MysqlJob {
     /// loss they must not count as the newest.
     fn record_joined(&mut self) -> Result<()> {
         let checked_for = self.applied.generation;
-        if checked_for == self.applied.checked_for {
+        // Until the group of a restored member serves, the cluster may return to the old data.
+        let is_forming = matches!(self.record.phase, Phase::Promoting { .. });
+        let restored = self.applied.restored.filter(|_| is_forming);
+        self.server.instance.mark_in_group()?;
+        if (checked_for, restored) == (self.applied.checked_for, self.applied.restored) {
             return Ok(());
         }
-        self.update(|applied| applied.checked_for = checked_for).map(drop)
+        self.update(|applied| (applied.checked_for, applied.restored) = (checked_for, restored))
+            .map(drop)
     }
 
     async fn report_position(&mut self) -> Result<Outcome> {

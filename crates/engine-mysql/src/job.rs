@@ -4,7 +4,7 @@ use crate::{MysqlServer, standbys::counts_at, unblock};
 use anyhow::{Context, Result, bail};
 use sempre_decide::member::{DataDir, Step};
 use sempre_engine::{Job, JobContext, Outcome, Program};
-use sempre_model::{MemberId, Topology, command::Change};
+use sempre_model::{MemberId, Timeline, Topology, command::Change};
 use sempre_mysql::{Flavour, Session, Upstream};
 use std::{
     ops::{Deref, DerefMut},
@@ -50,6 +50,11 @@ impl DerefMut for MysqlJob {
 impl MysqlJob {
     pub fn password(&self) -> Result<String> {
         Ok(self.server.secrets()?.admin)
+    }
+
+    pub fn system_identifier(&self) -> Result<u64> {
+        let cluster = self.record.cluster.as_ref().context("the cluster is not initialized")?;
+        cluster.system_identifier.context("the cluster has no identifier yet")
     }
 
     /// The connection to the member from which this one replicates.
@@ -140,7 +145,7 @@ impl MysqlJob {
         let password = self.password()?;
         let instance = self.server.instance.clone();
         let (data, marked, _) = self.server.inspect_data();
-        let (timeline, parameters) = match data {
+        let (timeline, parameters): (Timeline, _) = match data {
             DataDir::Unusable(why) => bail!("{why}"),
             DataDir::Missing => {
                 instance.init_db(&password).await?;
@@ -148,6 +153,8 @@ impl MysqlJob {
             }
             DataDir::Present { .. } => self.adopt_first(&password).await?,
         };
+        // A cluster that is built from a backup begins above all generations of the original.
+        let timeline = timeline.max(Timeline(u32::try_from(self.applied.generation.0)?));
         // The identifier is chosen only once: an interrupted agent may already have proposed it.
         let known = self.server.record().cluster.as_ref().and_then(|c| c.system_identifier);
         let system_identifier = marked.or(known).unwrap_or_else(|| rand::random::<u64>() >> 1);

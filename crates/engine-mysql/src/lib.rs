@@ -13,6 +13,7 @@ mod driver;
 mod group;
 mod instance;
 mod job;
+mod restore;
 mod rotation;
 mod routing;
 mod scheduler;

@@ -91,15 +91,12 @@ impl MysqlJob {
             Step::Group(_) | Step::ReplicaSet(_) => {
                 bail!("the step does not apply to a cluster with standbys")
             }
-            Step::Fill { .. }
-            | Step::TakeArchived { .. }
-            | Step::Recover { .. }
-            | Step::Upgrade(_)
-            | Step::RestoreInPlace(_) => {
-                let code = codes::REFUSED;
-                bail!(
-                    "sempre does not back up this engine; see docs/engines/README.md for alternatives ({code})"
-                )
+            Step::Fill { repository, from, discard } => {
+                self.seed_standby(repository, from, *discard).await
+            }
+            Step::RestoreInPlace(order) => self.restore_in_place(order).await,
+            Step::TakeArchived { .. } | Step::Recover { .. } | Step::Upgrade(_) => {
+                bail!("the step does not apply to this engine ({})", codes::REFUSED)
             }
         }
     }
@@ -116,9 +113,7 @@ impl MysqlJob {
 
     /// Marks the data directory with the cluster's identifier and the role, for the next start.
     pub(crate) fn mark_data(&self, primary: bool) -> Result<()> {
-        let cluster = self.record.cluster.as_ref().context("the cluster is not initialized")?;
-        let identifier = cluster.system_identifier.context("the cluster has no identifier yet")?;
-        Ok(self.server.instance.mark(identifier, primary)?)
+        Ok(self.server.instance.mark(self.system_identifier()?, primary)?)
     }
 
     async fn start_primary(&mut self, generation: Generation, sync: SyncSet) -> Result<Outcome> {

@@ -99,6 +99,7 @@ impl Instance {
         let mut command = self.installation.command(self.flavour().server())?;
         command
             .arg(format!("--defaults-file={}", self.config_file().display()))
+            .arg(format!("--datadir={}", self.layout.data_dir.display()))
             .arg(self.tmp_dir_option())
             .args(["--skip-grant-tables", "--skip-log-bin"]);
         if let Some(name) = self.old_relay_log(options) {
@@ -206,6 +207,7 @@ impl Old {
         }
         // Loads the grant tables.
         session.run(["FLUSH PRIVILEGES".to_owned()]).await?;
+        session.drop_member_accounts().await?;
         session.run(instance.admin_statements(password)).await?;
         self.server.shut_down().await?;
         if instance.flavour() == Flavour::Mariadb {

@@ -44,6 +44,13 @@ pub struct MarkerFile {
     pub own: Option<u64>,
 }
 
+impl MarkerFile {
+    pub(crate) fn write(&self, data_dir: &Path) -> Result<()> {
+        let bytes = serde_json::to_vec(self).map_err(|e| Error::InvalidState(e.to_string()))?;
+        write_durably(&data_dir.join(MARKER_FILE), &bytes)
+    }
+}
+
 /// The state of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Data {
@@ -209,9 +216,7 @@ impl Instance {
     }
 
     fn write_marks(&self, marks: &MarkerFile) -> Result<()> {
-        let path = self.layout.data_dir.join(MARKER_FILE);
-        let bytes = serde_json::to_vec(marks).map_err(|e| Error::InvalidState(e.to_string()))?;
-        write_durably(&path, &bytes)
+        marks.write(&self.layout.data_dir)
     }
 
     /// Sets the GTID state with which a server without binary logs starts.

@@ -176,6 +176,9 @@ impl Instance {
     /// The position from which the stopped server can resume. `None` if it has no group history or
     /// must be cloned.
     pub async fn stand(&self) -> Result<Option<GaleraPosition>> {
+        if self.is_outside_group() {
+            return Ok(None);
+        }
         let known = self.read_state()?;
         let known = match known {
             Some((history, Some(last))) => Some(GaleraPosition { history, last }),

@@ -34,6 +34,7 @@
 //! | `salvage` | export of diverged transactions |
 //! | `copy`, `clone` | cloning with `mariadb-backup` and with `CLONE INSTANCE` |
 //! | `adopt`, `running` | adoption of existing servers |
+//! | `restored` | a restored backup as the data directory |
 //! | `options`, `effective` | the settings of a server before adoption |
 //! | `private`, `orphans` | temporary servers, and their cleanup after an agent crash |
 //! | `group`, `galera`, `group_replication` | the group topology |
@@ -73,6 +74,7 @@ mod primary;
 mod private;
 mod relay;
 mod reset;
+mod restored;
 mod running;
 mod salvage;
 mod schedule;
@@ -105,7 +107,8 @@ pub use instance::{Command, Instance, Layout};
 pub use observe::{Watch, flushed};
 pub use options::{Options, filters, outside, shared};
 pub use parameters::{Outcome, check_parameter};
-pub use schedule::{EventPlan, scheduler_wanted};
+pub use restored::{Staged, mark_restored};
+pub use schedule::{EventPlan, SCHEDULER, scheduler_wanted};
 pub use settings::{Recovery, Settings};
 pub use standby::{ReplicationState, Upstream};
 

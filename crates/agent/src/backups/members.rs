@@ -33,6 +33,7 @@ pub(super) fn backup_source(snapshot: &AgentSnapshot, repository: &str) -> Optio
         runs && stored.is_reached_by(name)
             && record.members.contains_key(*name)
             && !record.is_delayed(name)
+            && !record.is_restoring(name)
             && now.saturating_sub(heard.at) < record.policy.detect_ms * SILENT
     });
     let rank = |(name, heard): &(&MemberId, &sempre_decide::LastHeartbeat)| {

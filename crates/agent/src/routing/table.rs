@@ -107,6 +107,7 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
         let is_out = |d: &Database| d.group.as_ref().is_some_and(|group| !group.ready);
         match heard {
             Some(d) if d.process == ProcessState::Starting || is_out(d) => {}
+            Some(d) if d.role == Role::Standby && record.is_restoring(&member.name) => {}
             Some(d)
                 if d.process == ProcessState::Running
                     && record.restarts.contains_key(&member.name) =>

@@ -174,7 +174,7 @@ pub fn waits(cluster: &Cluster) -> Option<()> {
 }
 
 /// `kill -9` of the database alone.
-fn kill_database(cluster: &Cluster, member: &str) {
+pub fn kill_database(cluster: &Cluster, member: &str) {
     let run = cluster.member(member).dir.join("run");
     let pid = ["mariadb.pid", "mysql.pid"].map(|name| std::fs::read_to_string(run.join(name)));
     let pid = pid.into_iter().find_map(Result::ok).unwrap();

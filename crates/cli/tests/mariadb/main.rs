@@ -15,6 +15,7 @@ mod group;
 mod mysql;
 mod old;
 mod operations;
+mod recovery;
 mod rig;
 mod rolling;
 mod rotation;

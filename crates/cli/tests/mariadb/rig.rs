@@ -172,6 +172,11 @@ impl Writer {
         Self { stop, written, thread }
     }
 
+    /// The number of acknowledged rows so far.
+    pub fn count(&self) -> usize {
+        self.written.load(Ordering::Relaxed) as usize
+    }
+
     /// Waits until this many more rows are acknowledged.
     pub fn goes_on(&self, rows: u64) {
         let until = self.written.load(Ordering::Relaxed) + rows;

@@ -1,6 +1,6 @@
 //! The rule table of the Raft leader for the group topology.
 
-use super::{REMERGE_MS, able, is_out, part};
+use super::{REMERGE_MS, able, in_place, is_out, part};
 use crate::{
     LeaderView, detect,
     leader::{self, Decision, Proposal},
@@ -8,6 +8,7 @@ use crate::{
 };
 use sempre_model::{
     Lsn, Member, MemberId, Phase, SyncSet, Timeline,
+    backup::Stage,
     cluster_state::{Cause, Fenced},
     command::Change,
     observation::{Database, DiskState, ProcessState},
@@ -24,7 +25,7 @@ const FORM_MS: u64 = 60_000;
 type Rule = fn(&LeaderView, &mut Vec<String>) -> Option<Change>;
 
 /// The rule table. The first rule that fires determines the proposal.
-pub const RULES: [(&str, Rule); 10] = [
+pub const RULES: [(&str, Rule); 11] = [
     ("choose-member", choose),
     ("confirm-group", confirm),
     ("form-again", form_again),
@@ -32,6 +33,7 @@ pub const RULES: [(&str, Rule); 10] = [
     ("replace-lost-primary", replace_primary),
     ("group-is-gone", gone),
     ("abort-hand-over", leader::abort_hand_over),
+    ("restore-in-place", in_place::advance),
     ("begin-hand-over", leader::begin_hand_over),
     ("restart-on-schedule", restart::on_schedule),
     ("keep-group", keep_group),
@@ -52,6 +54,14 @@ pub fn decide(view: &LeaderView) -> Decision {
 /// bootstraps one.
 fn choose(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
     let Phase::Fencing { target, allow_data_loss, .. } = &view.record.phase else { return None };
+    if let Some(order) = view.record.decisive_restore() {
+        return in_place::promote(view, order).map_err(|why| why_not.push(why)).ok();
+    }
+    if matches!(view.record.phase, Phase::Fencing { cause: Cause::RestoredInPlace, .. }) {
+        // The restore was cancelled. The next primary must not be recorded as its result.
+        let why = "the in-place restore was cancelled".into();
+        return Some(replace(view, Cause::Manual, None, why));
+    }
     let generation = view.record.generation;
     let able = able(view);
     let best = target.as_ref().filter(|to| able.contains(to)).or(able.first().copied());
@@ -74,7 +84,9 @@ fn choose(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
     let stands = |m: &MemberId| fenced.iter().any(|f| f.member == *m);
     let late: Vec<&str> =
         expected(view).into_iter().filter(|m| !stands(m)).map(|m| m.as_str()).collect();
-    let newest = fenced.iter().filter(|f| f.timeline > Timeline(0));
+    let has_data = |f: &&&Fenced| f.timeline > Timeline(0) && !in_place::is_abandoned(view, f);
+    let is_valid = |f: &&&Fenced| f.timeline >= in_place::oldest_valid_group(view);
+    let newest = fenced.iter().filter(has_data).filter(is_valid);
     let newest = newest.max_by_key(|f| {
         let requested = target.as_ref() == Some(&f.member);
         let stays = !view.record.reinits.contains_key(&f.member);
@@ -86,9 +98,10 @@ fn choose(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
     let answering = late.iter().any(|m| MemberId::new(*m).is_ok_and(|m| view.fresh(&m)));
     let by_hand = target.as_ref().filter(|_| *allow_data_loss && !answering);
     let by_hand = fenced.iter().find(|f| Some(&f.member) == by_hand && f.timeline > Timeline(0));
-    let to = if late.is_empty() { newest } else { by_hand };
+    let to = if late.is_empty() { newest.or(by_hand) } else { by_hand };
     let Some(to) = to.map(|f| f.member.clone()) else {
         why_not.push(match late.is_empty() {
+            true if fenced.iter().any(|f| has_data(&f)) => "no group: the reachable members have only the data from before the in-place restore; run `sempre restore --in-place` again, or continue with these data: `sempre failover --to MEMBER --allow-data-loss`".into(),
             true => "no group: no reachable member has data".into(),
             false => format!(
                 "no group: the member with the newest commits must form it, and the position of {} is not known yet; to continue without waiting, run `sempre failover --to MEMBER --allow-data-loss`",
@@ -107,7 +120,7 @@ fn may_lead(view: &LeaderView, member: &MemberId) -> bool {
 }
 
 /// The members that may have commits that are on no other member's disk.
-fn expected<'a>(view: &LeaderView<'a>) -> BTreeSet<&'a MemberId> {
+pub(super) fn expected<'a>(view: &LeaderView<'a>) -> BTreeSet<&'a MemberId> {
     let record = view.record;
     let last = match &record.phase {
         Phase::Fencing { from, .. } | Phase::Promoting { from, .. } => from.as_ref(),
@@ -145,10 +158,14 @@ fn form_again(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
         None if waited >= FORM_MS => format!("{primary} is unreachable"),
         _ => return None,
     };
-    Some(replace(view, Cause::DatabaseCrashed, None, why))
+    // Without the old data to return to, the restored member tries again.
+    let order = view.record.backups.in_place.as_ref();
+    let is_restored = order.is_some_and(|order| order.stage == Stage::Alone);
+    let cause = if is_restored { Cause::RestoredInPlace } else { Cause::DatabaseCrashed };
+    Some(replace(view, cause, None, why))
 }
 
-fn ended(database: &Database) -> bool {
+pub(super) fn ended(database: &Database) -> bool {
     use ProcessState::{Crashed, Failing, Stopped};
     matches!(database.process, Crashed | Stopped | Failing(_))
 }
@@ -320,7 +337,10 @@ fn keep_group(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
     let unseen = may_be_back_unseen(view);
     let members: BTreeSet<MemberId> = data
         .filter(|m| {
-            view.fresh(m) || unseen || old.members.contains(m) && !(settled && is_away(view, m))
+            let has_left = is_away(view, m) || in_place::has_left(view, m);
+            let stays = old.members.contains(m) && !(settled && has_left);
+            let may_join = in_place::order_of(view, m).is_none() && (view.fresh(m) || unseen);
+            stays || may_join
         })
         .cloned()
         .collect();

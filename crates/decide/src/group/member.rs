@@ -1,9 +1,10 @@
 //! The rule table of a member for its own database in the group topology.
 
-use super::{REMERGE_MS, is_out, part};
+use super::{REMERGE_MS, in_place, is_out, part};
 use crate::member::{self, DataDir, Local, Next};
 use sempre_model::{
     Generation, GroupView, Lsn, Member, MemberId, Phase,
+    cluster_state::Cause,
     observation::{DiskState, ProcessState},
 };
 
@@ -83,6 +84,9 @@ pub fn next(local: &Local) -> Option<Next> {
     if local.view.record.generation < local.promised || local.view.record.phase == Phase::Forming {
         return None;
     }
+    if let Some(order) = crate::in_place::mine(local) {
+        return in_place::restore(local, order).map(|step| Next { rule: "restore-in-place", step });
+    }
     RULES.iter().find_map(|(rule, fires)| fires(local).map(|step| Next { rule, step }))
 }
 
@@ -110,8 +114,13 @@ fn leave(local: &Local) -> Option<member::Step> {
     let record = local.view.record;
     let cut = local.database.group.as_ref().is_some_and(|group| group.cut);
     let leave = step(Step::Leave { cut });
-    // A reinit needs another member that has all data.
-    let requested = record.reinits.contains_key(local.view.me)
+    // The restored member forms its group only after the old one has stopped.
+    if record.decisive_restore().is_some() {
+        return leave;
+    }
+    // A reinit or a restore needs another member that has all data.
+    let restores = in_place::order_of(&local.view, local.view.me).is_some();
+    let requested = (restores || record.reinits.contains_key(local.view.me))
         && record.primary.as_ref() != Some(local.view.me)
         && local.view.now >= local.retry_at
         && others_are_there(local);
@@ -164,7 +173,8 @@ fn holds_up_others(local: &Local) -> bool {
 
 fn stand(local: &Local) -> Option<member::Step> {
     let record = local.view.record;
-    let fencing = matches!(record.phase, Phase::Fencing { .. });
+    let fencing =
+        matches!(record.phase, Phase::Fencing { .. }) && record.decisive_restore().is_none();
     let reported = local.fenced.as_ref().is_some_and(|f| f.generation == record.generation);
     let due = fencing && !local.running && !reported && local.view.now >= local.retry_at;
     if due { step(Step::Stand) } else { None }
@@ -172,7 +182,7 @@ fn stand(local: &Local) -> Option<member::Step> {
 
 fn form(local: &Local) -> Option<member::Step> {
     let record = local.view.record;
-    let Phase::Promoting { fenced, from, .. } = &record.phase else { return None };
+    let Phase::Promoting { fenced, from, cause, .. } = &record.phase else { return None };
     let (me, generation) = (local.view.me, record.generation);
     let mine = record.primary.as_ref() == Some(me) && own_group(local) < generation;
     let usable = matches!(local.data, DataDir::Present { .. });
@@ -182,7 +192,9 @@ fn form(local: &Local) -> Option<member::Step> {
     let all = record.sync.members.iter().chain(from);
     let away = |m: &MemberId| record.member(m).is_some() && !fenced.iter().any(|f| f.member == *m);
     let mine = fenced.iter().find(|f| f.member == *me).map_or(Lsn(0), |f| f.lsn);
-    let anew = all.into_iter().any(away) || fenced.iter().any(|f| f.lsn > mine);
+    let anew = *cause == Cause::RestoredInPlace
+        || all.into_iter().any(away)
+        || fenced.iter().any(|f| f.lsn > mine);
     step(Step::Form { generation, anew })
 }
 
@@ -190,7 +202,8 @@ fn join(local: &Local) -> Option<member::Step> {
     let view = &local.view;
     let record = view.record;
     let serving = matches!(record.phase, Phase::Serving | Phase::HandingOver { .. });
-    let expected = record.sync.members.contains(view.me);
+    let expected =
+        record.sync.members.contains(view.me) && in_place::order_of(view, view.me).is_none();
     let usable = !matches!(local.data, DataDir::Unusable(_));
     if !serving
         || !expected

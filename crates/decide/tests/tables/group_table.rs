@@ -22,7 +22,7 @@ const NEXT: Generation = Generation(4);
 const LEAVE: Step = Step::Leave { cut: false };
 
 /// The group of generation 3 is complete, and `m0` is the primary.
-fn serving() -> Cluster3 {
+pub fn serving() -> Cluster3 {
     let mut all = Cluster3::serving("m1");
     all.record.cluster.as_mut().unwrap().topology = Topology::Group;
     all.record.sync = set(2, &NAMES);
@@ -46,7 +46,7 @@ fn group<'a>(all: &'a mut Cluster3, m: &str) -> &'a mut GroupView {
     all.database(m).group.as_mut().unwrap()
 }
 
-fn stop(all: &mut Cluster3, m: &str) {
+pub fn stop(all: &mut Cluster3, m: &str) {
     (all.database(m).process, all.database(m).group) = (ProcessState::Crashed, None);
     for other in NAMES {
         if let Some(group) = all.database(other).group.as_mut() {
@@ -56,7 +56,7 @@ fn stop(all: &mut Cluster3, m: &str) {
 }
 
 /// Generation 4 has no primary, and no database runs. Each member has reported its position.
-fn dark() -> Cluster3 {
+pub fn dark() -> Cluster3 {
     let mut all = serving();
     let fencing = Cluster3::fencing("m1").record;
     (all.record.phase, all.record.generation, all.record.primary) = (fencing.phase, NEXT, None);
@@ -67,7 +67,7 @@ fn dark() -> Cluster3 {
     all
 }
 
-fn forming(by: &str) -> Cluster3 {
+pub fn forming(by: &str) -> Cluster3 {
     let mut all = dark();
     all.record.primary = Some(name(by));
     all.record.phase = Phase::Promoting {
@@ -82,12 +82,12 @@ fn forming(by: &str) -> Cluster3 {
     all
 }
 
-fn proposed(all: &Cluster3) -> Option<(&'static str, Change)> {
+pub fn proposed(all: &Cluster3) -> Option<(&'static str, Change)> {
     decide(&all.view()).proposal.map(|p| (p.rule, p.change))
 }
 
 /// The member that the proposal promotes.
-fn promoted(all: &Cluster3) -> Option<String> {
+pub fn promoted(all: &Cluster3) -> Option<String> {
     match proposed(all)?.1 {
         Change::Promote { to, .. } => Some(to.to_string()),
         Change::Together(parts) => parts.iter().find_map(|part| match part {
@@ -142,7 +142,10 @@ fn every_rule_is_reached() {
         assert_eq!(proposed(all).map(|(rule, _)| rule), Some(*rule));
     }
     let others = RULES.iter().filter(|(rule, _)| table.iter().all(|(known, _)| known != rule));
-    assert_eq!(others.map(|(rule, _)| *rule).collect::<Vec<_>>(), ["restart-on-schedule"]);
+    assert_eq!(
+        others.map(|(rule, _)| *rule).collect::<Vec<_>>(),
+        ["restore-in-place", "restart-on-schedule"]
+    );
     assert_eq!(proposed(&serving()), None, "nothing to do");
 }
 

@@ -157,6 +157,8 @@ fn only_the_restored_member_is_promoted_at_its_restored_position() {
 fn unrelated_failover_ignores_the_restore() {
     let cluster = fencing(Stage::Beside, Cause::MemberLost);
     assert_eq!(promoted(&cluster), Some(("m2".into(), Grounds::Quorum)));
+    let Some(Change::Promote { sync, .. }) = proposal(&cluster) else { panic!() };
+    assert_eq!(sync, set(0, &[]), "no commit may wait for the restored member");
     let cluster = fencing(Stage::Alone, Cause::MemberLost);
     assert_eq!(promoted(&cluster), Some(("m1".into(), Grounds::Restored)), "but for this");
 }
@@ -228,4 +230,37 @@ fn new_target_without_a_primary_still_blocks_other_promotions() {
     cluster.record.apply(&command).unwrap();
     assert_eq!(cluster.record.backups.in_place.as_ref().unwrap().stage, Stage::Alone);
     assert_eq!(promoted(&cluster), None, "its data may have been the newest");
+}
+
+#[test]
+fn restore_that_ends_without_success_leaves_an_event() {
+    let confirm = |stage| {
+        let mut cluster = fencing(stage, Cause::MemberLost);
+        let record = &mut cluster.record;
+        record.feature_level = sempre_model::FeatureLevel::SUPPORTED;
+        let (generation, sync) = (record.generation, set(0, &[]));
+        for change in [
+            Change::Promote { generation, to: name("m1"), fenced: vec![], sync, evidence: vec![] },
+            Change::ConfirmServing { generation, timeline: Timeline(4), lsn: END },
+        ] {
+            record.apply(&sempre_model::Command { at_unix_ms: 1, change }).unwrap();
+        }
+        assert_eq!(record.backups.in_place, None);
+        record.events.iter().any(|event| event.text.contains("m1 is not restored in place"))
+    };
+    assert!(confirm(Stage::Ordered), "a failover promoted the member with all its data");
+    assert!(!confirm(Stage::Alone));
+}
+
+#[test]
+fn asynchronous_failover_does_not_return_to_the_data_before_a_restore() {
+    let mut cluster = Cluster3::fencing("m1");
+    cluster.record.policy.durability = sempre_model::policy::Durability::Async;
+    cluster.record.sync = set(0, &[]);
+    cluster.database("m0").lsn = END;
+    cluster.database("m0").has_data = false;
+    assert_eq!(promoted(&cluster).map(|(_, grounds)| grounds), Some(Grounds::WithinLag));
+    let last = cluster.record.history.last_mut().unwrap();
+    (last.cause, last.timeline) = (Cause::RestoredInPlace, Timeline(4));
+    assert_eq!(promoted(&cluster), None);
 }

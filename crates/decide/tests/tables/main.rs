@@ -6,6 +6,7 @@ mod common;
 
 mod archive_table;
 mod errant_table;
+mod group_in_place_table;
 mod group_table;
 mod in_place_table;
 mod leader_table;

@@ -109,6 +109,12 @@ impl ClusterState {
         }
     }
 
+    /// Whether a member's data may be those of a restore that has not taken over yet.
+    pub fn is_restoring(&self, member: &MemberId) -> bool {
+        let order = self.backups.in_place.as_ref();
+        order.is_some_and(|order| order.has_begun() && order.member == *member)
+    }
+
     /// The last change of primary that an in-place restore caused. A member on an earlier timeline
     /// may have commits that the restore discarded.
     pub fn last_restore(&self) -> Option<&HistoryEntry> {
@@ -242,6 +248,8 @@ impl ClusterState {
             }
             _ => return None,
         };
+        // Members of the first release write no event here, and all must have the same state.
+        let failure = failure.filter(|_| !self.feature_level.is_first());
         let event = failure.map(|why| order.failure_text(why));
         self.backups.in_place = None;
         event

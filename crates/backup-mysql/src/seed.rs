@@ -1,0 +1,69 @@
+//! Restores the data of a member: for a new standby, or for an in-place restore.
+
+use sempre_backup::{Progress, RestoreOptions};
+use sempre_backup_jobs::{
+    BackupEngine, EngineData, Job, RepositoryLocation, RestoreRequest, Result, Seeded, Task, worker,
+};
+use sempre_model::{
+    Engine, MemberId, Topology,
+    backup::{RecoveryTarget, TargetPoint},
+};
+use serde::{Deserialize, Serialize};
+use std::{path::PathBuf, sync::Arc};
+
+/// The number of files that are restored concurrently.
+const THREADS: usize = 2;
+
+/// A request to restore into a member's staging directory.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Seed {
+    /// The repository.
+    pub location: RepositoryLocation,
+    /// The member.
+    pub member: MemberId,
+    /// The cluster's system identifier.
+    pub system_identifier: u64,
+    /// The cluster's topology.
+    pub topology: Topology,
+    /// The `bin_dir` of the member's config file.
+    pub bin_dir: Option<PathBuf>,
+    /// The staging directory.
+    pub target: PathBuf,
+    /// The recovery target of an in-place restore. Without it, the member gets as much of the log
+    /// as the repository has, and fetches the rest from the other members.
+    pub to: Option<RecoveryTarget>,
+}
+
+impl Seed {
+    /// The job that runs this in a worker process.
+    pub fn job(&self, engine: Engine) -> Result<Job> {
+        Ok(Job { engine, task: Task::Seed(EngineData::encode(self)?) })
+    }
+
+    pub(crate) async fn run(
+        &self,
+        engine: &dyn BackupEngine,
+        progress: Arc<Progress>,
+    ) -> Result<Seeded> {
+        let repository = self.location.open().await?;
+        repository.expect_cluster(self.member.as_str(), self.system_identifier)?;
+        let latest = RecoveryTarget { stop_at_gap: true, ..TargetPoint::Latest.into() };
+        let request = RestoreRequest {
+            repository: &repository,
+            bin_dir: self.bin_dir.as_deref(),
+            target: &self.target,
+            moment: self.to.clone().unwrap_or(latest),
+            options: RestoreOptions { threads: THREADS, ..RestoreOptions::default() },
+            original_tablespaces: false,
+            program: worker::program(),
+        };
+        let restored = engine.restore(&request, progress).await?;
+        Ok(Seeded {
+            backup: restored.backup.id,
+            bytes: restored.files.bytes,
+            fetched_bytes: restored.files.fetched_bytes,
+            timeline: restored.timeline,
+            end: restored.end,
+        })
+    }
+}
