@@ -74,7 +74,7 @@ fn give_up(order: &InPlace, why: String) -> Change {
 /// Lets the restored member form a group, once no member of the old group can accept writes.
 pub(super) fn promote(view: &LeaderView, order: &InPlace) -> Result<Change, String> {
     let to = order.member.clone();
-    if restored(view, order).is_none() {
+    if !order.has_begun() || restored(view, order).is_none() {
         return Err(format!("{to} is being restored in place"));
     }
     let generation = view.record.generation;

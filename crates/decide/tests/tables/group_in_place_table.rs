@@ -44,6 +44,7 @@ fn beside(stage: Stage) -> Cluster3 {
 fn taking_over(stage: Stage) -> Cluster3 {
     let mut all = with_order(dark(), stage);
     all.record.sync = set(1, &["m0", "m2"]);
+    all.since = NOW - 100;
     if let Phase::Fencing { cause, .. } = &mut all.record.phase {
         *cause = Cause::RestoredInPlace;
     }
