@@ -161,7 +161,9 @@ fn show_failure(args: &Args, seen: &Seen, lines: bool) {
 /// The rules that no seed reached. With `groups`, the rules for standbys are ignored.
 fn unreached(stats: &Stats, groups: bool) -> Vec<String> {
     let leader = leader::RULES.iter().map(|(r, _)| *r).filter(|_| !groups);
-    let leader = leader.chain(group::leader::RULES.iter().map(|(r, _)| *r));
+    // Simulated groups have no repository.
+    let of_groups = group::leader::RULES.iter().map(|(r, _)| *r);
+    let leader = leader.chain(of_groups.filter(|r| *r != "restore-in-place"));
     let member = member::RULES.iter().map(|(r, _)| *r).filter(|_| !groups);
     let member = member.chain(group::member::RULES.iter().map(|(r, _)| *r));
     let leader = leader.filter(|rule| !stats.leader_rules.contains_key(rule));

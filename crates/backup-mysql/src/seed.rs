@@ -2,7 +2,8 @@
 
 use sempre_backup::{Progress, RestoreOptions};
 use sempre_backup_jobs::{
-    BackupEngine, EngineData, Job, RepositoryLocation, RestoreRequest, Result, Seeded, Task, worker,
+    BackupEngine, EngineData, Error, Job, RepositoryLocation, RestoreRequest, Result, Seeded, Task,
+    worker,
 };
 use sempre_model::{
     Engine, MemberId, Topology,
@@ -47,7 +48,11 @@ impl Seed {
     ) -> Result<Seeded> {
         let repository = self.location.open().await?;
         repository.expect_cluster(self.member.as_str(), self.system_identifier)?;
-        let latest = RecoveryTarget { stop_at_gap: true, ..TargetPoint::Latest.into() };
+        // Only the files have a position in a Galera group. Applying the log does not advance it.
+        let is_galera =
+            (repository.identity().engine, self.topology) == (Engine::Mariadb, Topology::Group);
+        let goal = if is_galera { TargetPoint::Backup } else { TargetPoint::Latest };
+        let latest = RecoveryTarget { stop_at_gap: true, ..goal.into() };
         let request = RestoreRequest {
             repository: &repository,
             bin_dir: self.bin_dir.as_deref(),
@@ -58,6 +63,11 @@ impl Seed {
             program: worker::program(),
         };
         let restored = engine.restore(&request, progress).await?;
+        let backup = &restored.backup;
+        if is_galera && self.to.is_none() && backup.start != backup.stop {
+            let why = format!("backup {} has no exact position in the group", backup.id);
+            return Err(Error::Refused(why));
+        }
         Ok(Seeded {
             backup: restored.backup.id,
             bytes: restored.files.bytes,

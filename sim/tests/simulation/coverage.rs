@@ -33,7 +33,8 @@ fn every_rule_of_groups_is_reached() {
         true
     });
     assert_eq!(failed, []);
-    for (rule, _) in group::leader::RULES {
+    // Simulated groups have no repository.
+    for (rule, _) in group::leader::RULES.into_iter().filter(|(r, _)| *r != "restore-in-place") {
         assert!(stats.leader_rules.contains_key(rule), "{rule} never fired");
     }
     for (rule, _) in group::member::RULES {
