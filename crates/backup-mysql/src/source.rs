@@ -151,6 +151,10 @@ impl LogSource for BinlogSource {
     }
 
     async fn follow(&mut self, after: &Commit) -> Result<bool> {
+        // Restored data may have another transaction with this number, and no log that shows it.
+        if self.galera.as_ref().is_some_and(|group| !after.state.contains(group.as_str())) {
+            return Ok(false);
+        }
         (self.state, self.unix_ms) = (State::parse(&after.state)?, after.unix_ms);
         let session = self.server.connect_primary().await?;
         self.dump = match self.galera {

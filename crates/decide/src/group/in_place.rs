@@ -5,7 +5,8 @@
 //! have another history.
 
 use super::{
-    leader::{ended, expected},
+    REMERGE_MS,
+    leader::{ended, expected, has_unobserved_members},
     member::Step as GroupStep,
 };
 use crate::{
@@ -92,6 +93,17 @@ pub(super) fn promote(view: &LeaderView, order: &InPlace) -> Result<Change, Stri
 
 fn is_stopped(view: &LeaderView, member: &MemberId) -> bool {
     view.database(member).is_some_and(|database| ended(database) && database.pid.is_none())
+}
+
+/// Whether this member is to leave the group for a restore now. While the group still counts a
+/// failed member, the others could lose their majority.
+pub(super) fn must_leave(local: &Local) -> bool {
+    let view = &local.view;
+    let is_changing = local.database.group.as_ref().is_some_and(|g| g.lasts_ms < REMERGE_MS);
+    order_of(view, view.me).is_some()
+        && !is_changing
+        && !has_unobserved_members(view)
+        && expected(view).into_iter().all(|m| view.fresh(m))
 }
 
 /// Whether a member has left the group for a restore, and will not join it again.

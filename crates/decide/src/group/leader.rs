@@ -258,7 +258,7 @@ fn lost(view: &LeaderView, primary: &MemberId) -> Option<(Cause, String)> {
 }
 
 /// Whether the group contains databases whose agents are unreachable.
-fn has_unobserved_members(view: &LeaderView) -> bool {
+pub(super) fn has_unobserved_members(view: &LeaderView) -> bool {
     unobserved_members(view) > 0
 }
 

@@ -119,7 +119,7 @@ fn leave(local: &Local) -> Option<member::Step> {
         return leave;
     }
     // A reinit or a restore needs another member that has all data.
-    let restores = in_place::order_of(&local.view, local.view.me).is_some();
+    let restores = in_place::must_leave(local);
     let requested = (restores || record.reinits.contains_key(local.view.me))
         && record.primary.as_ref() != Some(local.view.me)
         && local.view.now >= local.retry_at

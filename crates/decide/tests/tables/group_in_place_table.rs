@@ -81,6 +81,9 @@ fn member_leaves_the_group_before_its_data_is_replaced() {
     assert_eq!(step_of(ordered(), "m1"), LEAVE);
     assert_eq!(step_of(ordered(), "m2"), None);
     let mut all = ordered();
+    all.silent_for("m2", 4_000);
+    assert_eq!(step_of(all, "m1"), None, "m0 alone would be no majority");
+    let mut all = ordered();
     stop(&mut all, "m1");
     all.database("m1").pid = None;
     let Some((_, Change::SetSync { sync, .. })) = proposed(&all) else { panic!() };

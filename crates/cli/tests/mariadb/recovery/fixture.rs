@@ -104,7 +104,8 @@ impl Setup {
                 "SET @before = @@global.gtid_executed; {insert}; SELECT GTID_SUBTRACT(@@global.gtid_executed, @before)"
             )),
         };
-        gtid.trim().to_owned()
+        // A Galera member has a second domain for its local statements.
+        gtid.trim().split(',').next().unwrap().to_owned()
     }
 
     /// Waits until these members have exactly these rows.
@@ -118,11 +119,19 @@ impl Setup {
 
     /// Waits until the repository has all that the primary has committed.
     pub fn archived(&self) {
+        // Each new Galera group begins with a gap.
+        self.archived_after_gap(self.is_group && self.make.name == "mariadb");
+    }
+
+    /// Like `archived`. With `has_gap`, it also waits for the backup that a gap starts.
+    pub fn archived_after_gap(&self, has_gap: bool) {
         let since = now_unix_ms();
         self.cluster.until("the binary log is archived", |cluster| {
             let status = cluster.status().filter(|_| now_unix_ms() > since + STATUS_DELAY_MS)?;
-            let repository = &status["repositories"][0];
-            (repository["archive"].is_object() && repository["lag_bytes"] == 0).then_some(())
+            let archive = status["repositories"][0]["archive"].as_object()?;
+            let is_whole = archive.get("gap").is_none_or(Value::is_null);
+            assert!(is_whole || has_gap, "{archive:?}");
+            (is_whole && archive["flushed"] == archive["server"]).then_some(())
         });
     }
 

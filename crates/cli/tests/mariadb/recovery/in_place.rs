@@ -102,6 +102,7 @@ pub fn single_member(setup: Setup) {
         &result["previous_timeline"].to_string(),
     ]);
     setup.insert(4);
-    setup.archived();
+    // The newest timeline does not lead to these data.
+    setup.archived_after_gap(true);
     assert_eq!((setup.rows(), setup.restored_rows(&[])), ([1, 2, 4].into(), [1, 2, 4].into()));
 }

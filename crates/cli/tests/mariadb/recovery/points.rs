@@ -47,7 +47,12 @@ pub fn around_a_failover(mut setup: Setup) -> Setup {
     let writer = Writer::start(&setup.cluster, 0);
     let early = random_moment(&writer);
 
-    setup.cluster.ok(&["config", "set", "backup_max_bytes_per_s=3MB", "on_crash=failover"]);
+    let rate = if setup.make.name == "mysql" { "20MB" } else { "5MB" };
+    let rate = format!("backup_max_bytes_per_s={rate}");
+    setup.cluster.ok(&["config", "set", &rate, "backup_keep_last=7"]);
+    if !setup.is_group {
+        setup.cluster.ok(&["config", "set", "on_crash=failover"]);
+    }
     let (code, _, err) = std::thread::scope(|scope| {
         let cluster = &setup.cluster;
         let backup = scope.spawn(|| cluster.at("b", &["backup", "run", "--full"]));

@@ -13,10 +13,10 @@ pub fn from_repository(mut setup: Setup) {
     let status = setup.cluster.primary_is("a");
     assert_eq!(status["members"][0]["database"]["group"].is_object(), setup.is_group);
     assert_eq!(setup.rows(), setup.expected);
-    let policy = setup.cluster.ok(&["--json", "config", "show"]);
-    assert!(policy.contains("failover"), "the policy was not restored: {policy}");
+    let shown = setup.cluster.ok(&["--json", "config", "show"]);
+    let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
+    assert_eq!(shown["policy"]["backup_keep_last"], 7);
     setup.insert(-4);
-    // The new cluster's log continues the old one, without a new base backup.
     setup.archived();
     assert_eq!(setup.restored_rows(&[]), setup.rows());
 
