@@ -82,8 +82,8 @@ impl BackupEngine for MysqlBackup {
         Plan::check(repository, target).await
     }
 
-    async fn seed(&self, _: &EngineData, _: Arc<Progress>) -> Result<Seeded> {
-        Err(Error::Refused("a member of this engine cannot be seeded from a backup".into()))
+    async fn seed(&self, request: &EngineData, progress: Arc<Progress>) -> Result<Seeded> {
+        request.decode::<crate::Seed>()?.run(self, progress).await
     }
 
     fn bin_dir(&self, server: &ServerSpec) -> Result<Option<PathBuf>> {

@@ -8,6 +8,7 @@
 //! | `base`, `xbstream`, `clone`, `staging` | base backups |
 //! | `options` | the server options that a backup records |
 //! | `restore`, `replay`, `relocate`, `scratch` | restores and drills |
+//! | `seed` | the restore of a member's data |
 //! | `private`, `process` | temporary servers and tools |
 
 mod base;
@@ -23,6 +24,7 @@ mod relocate;
 mod replay;
 mod restore;
 mod scratch;
+mod seed;
 mod server;
 mod source;
 mod staging;
@@ -30,5 +32,6 @@ mod state;
 mod xbstream;
 
 pub use engine::MysqlBackup;
+pub use seed::Seed;
 pub use server::{MysqlServer, Primary};
 pub use staging::remove_abandoned_staging;

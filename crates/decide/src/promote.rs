@@ -72,9 +72,12 @@ pub fn fenced(view: &LeaderView) -> Vec<Fenced> {
         let observation = view.observation(&m.name)?;
         observation.fenced.clone().or_else(|| observation.fenced_astray.clone())
     };
+    // A member that was restored in place takes part in no other failover.
+    let is_decisive = view.record.decisive_restore().is_some();
     let mut list: Vec<Fenced> = view
         .record
         .data_members()
+        .filter(|m| is_decisive || !view.record.is_restoring(&m.name))
         .filter_map(reported)
         .filter(|f| f.generation == generation)
         .filter(|f| f.timeline >= view.record.upgrades.first_timeline())
@@ -389,6 +392,10 @@ fn within_lag(view: &LeaderView, fenced: &[Fenced], why_not: &mut Vec<String>) -
     };
     let best =
         fenced.iter().find(|f| view.record.member(&f.member).is_some_and(|m| fit(view, m)))?;
+    if view.record.last_restore().is_some_and(|restore| best.timeline < restore.timeline) {
+        why_not.push(format!("{} has the data from before the in-place restore", best.member));
+        return None;
+    }
     let behind = last_lsn.bytes_since(best.lsn);
     if behind > view.record.policy.max_lag_bytes {
         why_not.push(format!(
