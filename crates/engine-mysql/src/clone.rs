@@ -115,6 +115,17 @@ impl MysqlServer {
         Ok(ServedClone { to, copy, next: 0, last: Bytes::new(), asked, source })
     }
 
+    /// Answers [`sempre_mysql::RESTORE_ACCOUNT_CALL`].
+    pub async fn serve_restore_account(&self, password: &[u8]) -> Result<Bytes, RpcError> {
+        let asked = async {
+            let mut session = self.session().await?;
+            session.prepare_restore_account(str::from_utf8(password)?, true).await?;
+            session.close().await;
+            anyhow::Ok(Bytes::new())
+        };
+        asked.await.map_err(|e| RpcError::Failed(format!("{e:#}")))
+    }
+
     /// Answers [`HISTORY`].
     pub async fn serve_history(&self) -> Result<Bytes, RpcError> {
         let asked = async {

@@ -16,7 +16,7 @@ use sempre_engine::{
     validate::{UNCHANGED, unchecked},
 };
 use sempre_model::{ClusterState, MemberId, Topology, observation::Database};
-use sempre_mysql::{Error, GroupWatch, Watch};
+use sempre_mysql::{Error, GroupWatch, RESTORE_ACCOUNT_CALL, Watch};
 use sempre_net::RpcError;
 use sempre_route::{Frontend, LostCommit};
 use std::{path::Path, sync::Arc};
@@ -112,12 +112,13 @@ impl Instance for MysqlServer {
         body: &[u8],
     ) -> Option<Result<Bytes, RpcError>> {
         Some(match method {
-            COPY | HISTORY | GROUP if !self.has_database() => {
+            COPY | HISTORY | GROUP | RESTORE_ACCOUNT_CALL if !self.has_database() => {
                 Err(RpcError::Failed("this member has no database".into()))
             }
             COPY => async { self.serve_chunk(from, &peer_call::read(body)?).await }.await,
             HISTORY => self.serve_history().await,
             GROUP => self.serve_group().await,
+            RESTORE_ACCOUNT_CALL => self.serve_restore_account(body).await,
             _ => return None,
         })
     }

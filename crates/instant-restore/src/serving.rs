@@ -32,6 +32,9 @@ pub struct Options {
     pub owner: Option<(u32, u32)>,
     /// Larger directories are mounted. The others are fetched before the database starts.
     pub mount_above_bytes: u64,
+    /// Mount the target itself, so that nothing is fetched in advance and the database can rename
+    /// and remove its directories. It suits a temporary server, which never needs the switch.
+    pub mount_target: bool,
     /// Concurrent requests per mount.
     pub serving_threads: Option<usize>,
     /// Start the background fetch immediately, instead of at [`Serving::start_background_fetch`].
@@ -46,6 +49,7 @@ impl Default for Options {
             tablespaces: BTreeMap::new(),
             owner: None,
             mount_above_bytes: 8 << 20,
+            mount_target: false,
             serving_threads: None,
             background_fetch: true,
         }

@@ -124,7 +124,8 @@ impl Skeleton<'_> {
 
     /// The index of the location that holds a file.
     fn location(&mut self, path: &str, bytes: u64) -> Result<u32> {
-        let Some(prefix) = location::prefix_of(path) else { return Ok(0) };
+        let prefix = location::prefix_of(path).filter(|_| !self.options.mount_target);
+        let Some(prefix) = prefix else { return Ok(0) };
         *self.bytes_of.entry(prefix.to_owned()).or_default() += bytes;
         if let Some(known) = self.location_of.get(prefix) {
             return Ok(*known);
@@ -246,7 +247,7 @@ impl Skeleton<'_> {
     fn finish(mut self, lock: File) -> Result<State> {
         let mounted = location::mounted(&self.bytes_of, self.options.mount_above_bytes);
         for location in &mut self.header.places {
-            location.mounted = mounted.contains(&location.prefix);
+            location.mounted = self.options.mount_target || mounted.contains(&location.prefix);
         }
         let files = self.writer.finish()?;
         let places = open_locations(&self.header)?;

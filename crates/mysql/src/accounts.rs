@@ -33,7 +33,7 @@ const GRANTS_OF_MYSQL: [&str; 16] = [
 pub type Definitions = BTreeMap<String, Vec<Option<String>>>;
 
 /// The part of `CREATE USER` and `ALTER USER` that sets the authentication and the limits.
-fn definition(flavour: Flavour, who: &str, password: &str, tls: &str) -> String {
+pub(crate) fn definition(flavour: Flavour, who: &str, password: &str, tls: &str) -> String {
     let login = format!("BY {} REQUIRE {tls} {UNLIMITED}", quoted(password));
     match flavour {
         Flavour::Mariadb => {

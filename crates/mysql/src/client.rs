@@ -1,6 +1,10 @@
 //! A minimal MySQL protocol client for statements without parameters. Results are small and in text
 //! format. The agent connects through the server's private socket, without encryption.
 
+mod stream;
+
+pub use stream::RowStream;
+
 use crate::{Error, Flavour, Repairs, Result, access::session_settings};
 use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
@@ -87,7 +91,7 @@ impl Session {
     }
 
     /// Sets the session variables that the agent's statements rely on.
-    pub(crate) async fn set_up(&mut self) -> Result<()> {
+    pub async fn set_up(&mut self) -> Result<()> {
         self.run([session_settings(self.flavour)]).await
     }
 
@@ -104,7 +108,7 @@ impl Session {
     }
 
     /// Like [`Session::query`], for a statement in a character set other than UTF-8.
-    pub(crate) async fn query_bytes(&mut self, statement: &[u8]) -> Result<Rows> {
+    pub async fn query_bytes(&mut self, statement: &[u8]) -> Result<Rows> {
         // The flag stays set if the caller drops this future.
         if std::mem::replace(&mut self.is_broken, true) {
             return Err(broken("an earlier result was not read completely"));

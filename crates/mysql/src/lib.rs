@@ -18,6 +18,7 @@
 //! | `client`, `login` | a minimal protocol client |
 //! | `access` | the agent's connections, and its reserve connection |
 //! | `accounts` | repairs of the agent's and the replication accounts |
+//! | `restore_account` | the account that restores a table into the primary |
 //! | `addresses` | trusted proxies, and accounts that depend on a client address |
 //! | `observe`, `health` | monitoring, and the state that the periodic audit reads |
 //! | `primary`, `standby` | operations in each role |
@@ -73,6 +74,7 @@ mod primary;
 mod private;
 mod relay;
 mod reset;
+mod restore_account;
 mod running;
 mod salvage;
 mod schedule;
@@ -88,7 +90,7 @@ pub use accounts::Definitions;
 pub use addresses::{PROXY_NETWORKS, proxy_networks};
 pub use adopt::Old;
 pub use busy::Busy;
-pub use client::{Rows, Session};
+pub use client::{RowStream, Rows, Session};
 pub use commit_markers::CommitMarkers;
 pub use copy::{Source, Target};
 pub use disk::{Data, MarkerFile};
@@ -105,6 +107,7 @@ pub use instance::{Command, Instance, Layout};
 pub use observe::{Watch, flushed};
 pub use options::{Options, filters, outside, shared};
 pub use parameters::{Outcome, check_parameter};
+pub use restore_account::{RESTORE_ACCOUNT, RESTORE_ACCOUNT_CALL};
 pub use schedule::{EventPlan, scheduler_wanted};
 pub use settings::{Recovery, Settings};
 pub use standby::{ReplicationState, Upstream};

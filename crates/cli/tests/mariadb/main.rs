@@ -19,3 +19,4 @@ mod rig;
 mod rolling;
 mod rotation;
 mod routing;
+mod undo;

@@ -1,0 +1,226 @@
+//! Finds the destructive operations in the events of one transaction. The events are a stream, so
+//! the memory does not depend on their size. The module is pure.
+
+use super::{
+    input::{Input, invalid},
+    rows::{Images, TableMap},
+    statement::effects,
+};
+use crate::undo::sql::decode;
+use flate2::bufread::ZlibDecoder;
+use sempre_backup_jobs::undo::Operation;
+use std::{
+    collections::{BTreeMap, HashMap},
+    io::{self, BufRead, BufReader, Read},
+};
+
+const HEADER_BYTES: usize = 19;
+const CHECKSUM_BYTES: usize = 4;
+/// Only this much of a statement is parsed.
+const STATEMENT_MAX: u64 = 256 << 10;
+
+const QUERY: u8 = 2;
+const FORMAT: u8 = 15;
+const TABLE_MAP: u8 = 19;
+const PAYLOAD: u8 = 40;
+const COMPRESSED_QUERY: u8 = 165;
+/// MariaDB 12 divides very large row events into fragments.
+const ROW_FRAGMENT: u8 = 172;
+
+const UNCOUNTED: &str = "has rows in a format that cannot be counted";
+
+/// The operation, the database and the table.
+pub(super) type Target = (Operation, String, Option<String>);
+
+/// What one transaction did to one target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Change {
+    /// `None` if the log has no rows, or they cannot be counted.
+    pub rows: Option<u64>,
+    pub remark: Option<&'static str>,
+}
+
+/// The destructive operations of a transaction.
+#[derive(Default)]
+pub(super) struct Transaction {
+    pub changes: BTreeMap<Target, Change>,
+    tables: HashMap<u64, TableMap>,
+}
+
+impl Transaction {
+    /// Reads the events of a transaction. After an error, the changes are incomplete.
+    pub fn read(&mut self, body: &mut dyn BufRead) -> io::Result<()> {
+        self.events(body, false)
+    }
+
+    fn events(&mut self, mut input: &mut dyn BufRead, is_nested: bool) -> io::Result<()> {
+        // Nested events have no format description, and no checksums.
+        let mut trailer = 0;
+        while !input.fill_buf()?.is_empty() {
+            let mut header = [0; HEADER_BYTES];
+            input.read_exact(&mut header)?;
+            if header[4] == FORMAT {
+                // It ends with the checksum algorithm and a checksum, also if that is off.
+                Input::pass(&mut input, body_length(&header, 1 + CHECKSUM_BYTES)?)?;
+                let algorithm = Input::number(&mut input, 1 + CHECKSUM_BYTES)? & 0xff;
+                trailer = if algorithm == 0 { 0 } else { CHECKSUM_BYTES };
+                continue;
+            }
+            let mut event = (&mut input).take(body_length(&header, trailer)?);
+            match header[4] {
+                kind @ (QUERY | COMPRESSED_QUERY) => self.query(&mut event, kind != QUERY)?,
+                TABLE_MAP => {
+                    let id = table_id(&mut event)?;
+                    self.tables.insert(id, TableMap::read(&mut event)?);
+                }
+                PAYLOAD if !is_nested => self.payload(&mut event)?,
+                ROW_FRAGMENT => return Err(invalid("it has fragmented row events")),
+                kind => self.rows(&mut event, kind)?,
+            }
+            let rest = event.limit() + trailer as u64;
+            Input::pass(&mut input, rest)?;
+        }
+        Ok(())
+    }
+
+    fn query(&mut self, event: &mut impl BufRead, is_compressed: bool) -> io::Result<()> {
+        // The thread and the duration, and later the error code, are of no interest.
+        event.pass(8)?;
+        let name_length = event.number(1)?;
+        event.pass(2)?;
+        let variables_length = event.number(2)?;
+        event.pass(variables_length)?;
+        let database = decode(&event.bytes_up_to(name_length, u8::MAX.into())?);
+        event.pass(1)?;
+        let mut sql = Vec::new();
+        match is_compressed {
+            true => inflate(event)?.take(STATEMENT_MAX).read_to_end(&mut sql)?,
+            false => event.take(STATEMENT_MAX).read_to_end(&mut sql)?,
+        };
+        let effects = effects(&sql, &database);
+        let is_cut = sql.len() as u64 == STATEMENT_MAX && effects.len() > 1;
+        for effect in effects {
+            let change = Change { rows: None, remark: effect.remark };
+            self.changes.insert((effect.operation, effect.database, effect.table), change);
+        }
+        if is_cut { Err(invalid("its list of tables is too long")) } else { Ok(()) }
+    }
+
+    /// Reads the events that MySQL has compressed together.
+    fn payload(&mut self, event: &mut impl BufRead) -> io::Result<()> {
+        const END_OF_FIELDS: u64 = 0;
+        const COMPRESSION: u64 = 2;
+        const ZSTD: u64 = 0;
+        const NONE: u64 = 255;
+        let mut compression = ZSTD;
+        loop {
+            let field = event.packed()?;
+            if field == END_OF_FIELDS {
+                break;
+            }
+            let length = event.packed()?;
+            match field {
+                COMPRESSION => compression = event.packed()?,
+                _ => event.pass(length)?,
+            }
+        }
+        match compression {
+            ZSTD => self.events(&mut BufReader::new(zstd::Decoder::with_buffer(event)?), true),
+            NONE => self.events(event, true),
+            _ => Err(invalid("its compression is unknown")),
+        }
+    }
+
+    /// Counts the rows if the event deletes or updates some.
+    fn rows(&mut self, event: &mut impl BufRead, kind: u8) -> io::Result<()> {
+        let (operation, images) = match kind {
+            25 | 32 | 168 | 171 => (Operation::Delete, Images::Before),
+            24 | 31 | 167 | 170 => (Operation::Update, Images::Both),
+            39 => (Operation::Update, Images::Partial),
+            _ => return Ok(()),
+        };
+        let (has_extra_data, is_compressed) = (matches!(kind, 31..=39 | 170..), kind > 165);
+        let map = self.tables.get(&table_id(event)?);
+        let map = map.ok_or_else(|| invalid("a row event has no table map"))?;
+        if has_extra_data {
+            let length = event.number(2)?;
+            event.pass(length.saturating_sub(2))?;
+        }
+        let count = map.layout(event, images).and_then(|layout| match is_compressed {
+            true => layout.count(&mut BufReader::new(inflate(event)?)),
+            false => layout.count(event),
+        });
+        let target = (operation, map.database.clone(), Some(map.table.clone()));
+        let change = self.changes.entry(target).or_insert(Change { rows: Some(0), remark: None });
+        match count {
+            Ok(count) => change.rows = change.rows.map(|rows| rows + count),
+            Err(_) => *change = Change { rows: None, remark: Some(UNCOUNTED) },
+        }
+        Ok(())
+    }
+}
+
+/// The length of an event without its header and its checksum.
+fn body_length(header: &[u8], trailer: usize) -> io::Result<u64> {
+    let length = (&header[9..]).number(4)?;
+    let length = length.checked_sub((HEADER_BYTES + trailer) as u64);
+    length.ok_or_else(|| invalid("an event is too short"))
+}
+
+fn table_id(event: &mut impl BufRead) -> io::Result<u64> {
+    let id = event.number(6)?;
+    // The flags.
+    event.pass(2)?;
+    Ok(id)
+}
+
+/// The data that MariaDB has compressed. Its first byte gives the width of the original length.
+fn inflate<R: BufRead>(event: &mut R) -> io::Result<ZlibDecoder<&mut R>> {
+    let width = event.number(1)? & 7;
+    event.pass(width)?;
+    Ok(ZlibDecoder::new(event))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(kind: u8, body: &[u8]) -> Vec<u8> {
+        let mut event = vec![0; HEADER_BYTES];
+        event[4] = kind;
+        event[9..13].copy_from_slice(&((HEADER_BYTES + body.len()) as u32).to_le_bytes());
+        [&event, body].concat()
+    }
+
+    /// Deletes the rows (1, 'ab') and (2, NULL) from a table whose first column has this type.
+    fn delete(first_type: u8) -> Vec<u8> {
+        let map = [b"\x07\0\0\0\0\0\0\0\x01d\0\x01t\0\x02", &[first_type][..], b"\x0f\x02\x09\0"];
+        let rows = b"\x07\0\0\0\0\0\0\0\x02\x03\0\x01\x02ab\x02\x02";
+        [event(162, &[0; 19]), event(TABLE_MAP, &map.concat()), event(25, rows)].concat()
+    }
+
+    fn changes(mut body: &[u8]) -> io::Result<Vec<Change>> {
+        let mut transaction = Transaction::default();
+        transaction.read(&mut body)?;
+        Ok(transaction.changes.into_values().collect())
+    }
+
+    #[test]
+    fn rows_are_counted_unless_a_type_is_unknown() {
+        assert_eq!(changes(&delete(1)).unwrap(), [Change { rows: Some(2), remark: None }]);
+        assert_eq!(changes(&delete(99)).unwrap(), [Change { rows: None, remark: Some(UNCOUNTED) }]);
+    }
+
+    #[test]
+    fn malformed_events_never_panic() {
+        let body = delete(1);
+        assert!(changes(&body[..body.len() - 1]).is_err());
+        for at in 0..body.len() {
+            for byte in 0..=u8::MAX {
+                let mut changed = body.clone();
+                changed[at] = byte;
+                let _ = changes(&changed);
+            }
+        }
+    }
+}
