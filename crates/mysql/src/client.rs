@@ -1,8 +1,10 @@
 //! A minimal MySQL protocol client for statements without parameters. Results are small and in text
 //! format. The agent connects through the server's private socket, without encryption.
 
+mod packets;
 mod stream;
 
+pub use packets::Packets;
 pub use stream::RowStream;
 
 use crate::{Error, Flavour, Repairs, Result, access::session_settings};
@@ -39,8 +41,8 @@ impl Rows {
 }
 
 /// The transport of a session.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Stream for T {}
 
 /// A connection to a server.
 pub struct Session {
@@ -51,6 +53,7 @@ pub struct Session {
     /// The server process, if connected through its Unix-domain socket.
     pub(crate) process: Option<Pid>,
     pub(crate) repairs: Repairs,
+    pub(crate) is_encrypted: bool,
     /// A result was not read completely, so further input does not belong to the next statement.
     is_broken: bool,
 }
@@ -66,6 +69,7 @@ impl Session {
             flavour: Flavour::Mariadb,
             process: None,
             repairs,
+            is_encrypted: false,
             is_broken: false,
         }
     }

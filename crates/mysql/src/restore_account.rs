@@ -28,7 +28,7 @@ impl Session {
         if self.flavour == Flavour::Mariadb {
             statements.push(format!("REVOKE READ_ONLY ADMIN ON *.* FROM {who}"));
         }
-        self.run_unlogged(statements).await
+        self.run_locally(statements).await
     }
 
     /// Fails if the server does not accept writes of clients.

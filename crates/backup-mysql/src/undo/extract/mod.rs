@@ -40,14 +40,13 @@ pub(crate) async fn extract(
     progress: Arc<Progress>,
 ) -> Result<Extracted> {
     let Extraction { database, table, destination, .. } = extraction;
-    let restore = Restore::plan(&extraction.restore).await?;
+    let mut restore = Restore::plan(&extraction.restore).await?;
     if let Destination::Into { name, server } = destination {
         Import::new(server, database, table.is_some(), name)?.check().await?;
     }
-    let mut source = Source::start(&restore, progress.clone()).await?;
+    let mut source = Source::start(&mut restore, progress.clone()).await?;
     let copied = async {
-        let mut session = source.server.connect().await.map_err(Error::engine)?;
-        session.set_up().await.map_err(Error::engine)?;
+        let mut session = source.server.connect().await?;
         session.run([SOURCE_SETTINGS]).await.map_err(Error::engine)?;
         let mut catalog = Catalog::read(&mut session, database, *table).await?;
         let rows = match destination {

@@ -24,7 +24,7 @@ enum Files {
 
 impl Source {
     /// Recovers the mounted backup. If that fails, it restores all files.
-    pub async fn start(restore: &Restore<'_>, progress: Arc<Progress>) -> Result<Self> {
+    pub async fn start(restore: &mut Restore<'_>, progress: Arc<Progress>) -> Result<Self> {
         let why = match Self::on_mount(restore).await {
             Ok(source) => return Ok(source),
             Err(error) => error,
@@ -39,8 +39,8 @@ impl Source {
         Ok(Self { server: restore.recover().await?, notes, files })
     }
 
-    async fn on_mount(restore: &Restore<'_>) -> Result<Self> {
-        let (request, backup) = (&restore.request, restore.plan.backup.clone());
+    async fn on_mount(restore: &mut Restore<'_>) -> Result<Self> {
+        let (request, backup) = (restore.request, restore.plan.backup.clone());
         let options = Options { mount_target: true, background_fetch: false, ..Options::default() };
         let mount = Instant::mount(request.repository.clone(), backup, request.target, options);
         let serving = mount.await.map_err(Error::engine)?;

@@ -6,7 +6,10 @@ use super::{
     rows::{Images, TableMap},
     statement::effects,
 };
-use crate::undo::sql::decode;
+use crate::{
+    event::{CHECKSUM_BYTES, COMPRESSED_QUERY, FORMAT, HEADER_BYTES, QUERY},
+    undo::sql::decode,
+};
 use flate2::bufread::ZlibDecoder;
 use sempre_backup_jobs::undo::Operation;
 use std::{
@@ -14,16 +17,11 @@ use std::{
     io::{self, BufRead, BufReader, Read},
 };
 
-const HEADER_BYTES: usize = 19;
-const CHECKSUM_BYTES: usize = 4;
 /// Only this much of a statement is parsed.
 const STATEMENT_MAX: u64 = 256 << 10;
 
-const QUERY: u8 = 2;
-const FORMAT: u8 = 15;
 const TABLE_MAP: u8 = 19;
 const PAYLOAD: u8 = 40;
-const COMPRESSED_QUERY: u8 = 165;
 /// MariaDB 12 divides very large row events into fragments.
 const ROW_FRAGMENT: u8 = 172;
 
