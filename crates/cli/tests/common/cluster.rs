@@ -114,7 +114,7 @@ impl Member {
     }
 
     /// A command with this member's binary and config file.
-    fn command(&self) -> Command {
+    pub fn command(&self) -> Command {
         let mut command = self.spec.binary.as_deref().map_or_else(sempre, sempre_at);
         command.arg("--config").arg(&self.config);
         command

@@ -100,7 +100,7 @@ impl Site {
         );
         if self.is_mariadb {
             queries += "SELECT *, row_start, row_end FROM history FOR SYSTEM_TIME ALL; \
-                SELECT * FROM periods FOR SYSTEM_TIME ALL ORDER BY id; SELECT * FROM numbers";
+                SELECT * FROM periods FOR SYSTEM_TIME ALL ORDER BY id";
         }
         self.sql(&queries) + &self.rows("a", &format!("{database}.{QUOTED}"))
     }
@@ -136,15 +136,18 @@ fn mistakes_are_found_and_undone(engine: &EngineSetup, topology: &str, names: &[
     let (content, rows) = (site.content("shop"), site.rows("a", &format!("shop.{QUOTED}")));
     assert_eq!(rows.lines().count(), 4);
 
-    let compress = if site.is_mariadb { "SET GLOBAL log_bin_compress = 1;" } else { "" };
+    let compress = if site.is_mariadb {
+        "SET GLOBAL log_bin_compress = 1, GLOBAL log_bin_compress_min_len = 10;"
+    } else {
+        ""
+    };
     let partial = if site.is_mariadb { "" } else { "SET binlog_row_value_options = PARTIAL_JSON;" };
     site.sql(&format!(
         "USE shop; UPDATE {QUOTED} SET medium = 77; {compress} {partial} \
          UPDATE {QUOTED} SET j = JSON_REPLACE(j, '$.k', 1), medium = 78; DELETE FROM {QUOTED} WHERE id < 3; \
          SET binlog_row_image = MINIMAL; UPDATE parts SET v = NULL WHERE id >= 700; \
-         ALTER TABLE parts TRUNCATE PARTITION low; /* {} */ TRUNCATE parts; \
-         CREATE TEMPORARY TABLE scratch (id INT PRIMARY KEY); DROP TEMPORARY TABLE scratch",
-        "x".repeat(300)
+         ALTER TABLE parts TRUNCATE PARTITION low; TRUNCATE parts; \
+         CREATE TEMPORARY TABLE scratch (id INT PRIMARY KEY); DROP TEMPORARY TABLE scratch"
     ));
     let found = site.find(6, &["--database", "shop", "--min-rows", "3"]);
     let expected = [
@@ -187,7 +190,8 @@ fn mistakes_are_found_and_undone(engine: &EngineSetup, topology: &str, names: &[
         DELETE FROM shop WHERE id = 1; SELECT COUNT(*) FROM";
     assert_eq!(site.sql(&format!("{counted} {QUOTED}")), "1\n2501\n0\nDISABLED\n0\n");
     if site.is_mariadb {
-        site.sql("INSERT INTO `old shop`.history () VALUES ()");
+        let next = "INSERT INTO `old shop`.history () VALUES () RETURNING id; SELECT NEXTVAL(shop.numbers)";
+        assert_eq!(site.sql(next), "2\n2\n");
     }
     assert_eq!(site.content("shop"), damaged);
 

@@ -44,7 +44,7 @@ pub(crate) async fn extract(
     if let Destination::Into { name, server } = destination {
         Import::new(server, database, table.is_some(), name)?.check().await?;
     }
-    let mut source = Source::start(&mut restore, progress.clone()).await?;
+    let source = Source::start(&mut restore, progress.clone()).await?;
     let copied = async {
         let mut session = source.server.connect().await?;
         session.run([SOURCE_SETTINGS]).await.map_err(Error::engine)?;
@@ -62,7 +62,6 @@ pub(crate) async fn extract(
     };
     let copied = copied.await.map_err(|error| source.explain(error));
     let mut notes = restore.plan.notes.clone();
-    notes.append(&mut source.notes);
     let fetched_bytes = source.stop().await;
     let (rows, more) = copied?;
     notes.extend(more);
