@@ -47,7 +47,7 @@ impl FileSystem {
         back: impl FnOnce(&File) -> io::Result<BackingId>,
     ) -> Done<Opened> {
         let mut file = Arc::new(file);
-        let pending = self.shared.pending(&file).map_err(Self::errno)?;
+        let pending = self.shared.pending(&file).map_err(|e| self.errno(e))?;
         if let Some(pending) = &pending {
             file = pending.file.clone();
         }
@@ -125,7 +125,9 @@ impl FileSystem {
     pub(super) fn read_file(&self, handle: FileHandle, offset: u64, size: u32) -> Done<Vec<u8>> {
         let handle = self.handle(handle)?;
         match &handle.pending {
-            Some(pending) => pending.read(&self.shared, offset, size as usize).map_err(Self::errno),
+            Some(pending) => {
+                pending.read(&self.shared, offset, size as usize).map_err(|e| self.errno(e))
+            }
             None => Ok(read_at(&handle.file, offset, size as usize)?),
         }
     }
@@ -133,7 +135,9 @@ impl FileSystem {
     pub(super) fn write_file(&self, handle: FileHandle, offset: u64, content: &[u8]) -> Done<()> {
         let handle = self.handle(handle)?;
         match &handle.pending {
-            Some(pending) => pending.write(&self.shared, offset, content).map_err(Self::errno),
+            Some(pending) => {
+                pending.write(&self.shared, offset, content).map_err(|e| self.errno(e))
+            }
             None => Ok(handle.file.write_all_at(content, offset)?),
         }
     }
@@ -141,7 +145,7 @@ impl FileSystem {
     pub(super) fn sync_file(&self, handle: FileHandle, only_data: bool) -> Done<()> {
         let handle = self.handle(handle)?;
         match &handle.pending {
-            Some(pending) => pending.sync(&self.shared).map_err(Self::errno),
+            Some(pending) => pending.sync(&self.shared).map_err(|e| self.errno(e)),
             None if only_data => Ok(handle.file.sync_data()?),
             None => Ok(handle.file.sync_all()?),
         }
@@ -163,7 +167,7 @@ impl FileSystem {
         let change = |file: &File| Ok(fallocate(file, flags, offset, length)?);
         match &handle.pending {
             Some(pending) => {
-                pending.change(&self.shared, offset, length, change).map_err(Self::errno)
+                pending.change(&self.shared, offset, length, change).map_err(|e| self.errno(e))
             }
             None => Ok(change(&handle.file)?),
         }
@@ -180,8 +184,8 @@ impl FileSystem {
             Some(handle) => handle.file.clone(),
             None => Arc::new(self.open_node(inode)?),
         };
-        match self.shared.pending(&file).map_err(Self::errno)? {
-            Some(pending) => pending.set_len(&self.shared, length).map_err(Self::errno),
+        match self.shared.pending(&file).map_err(|e| self.errno(e))? {
+            Some(pending) => pending.set_len(&self.shared, length).map_err(|e| self.errno(e)),
             None => Ok(file.set_len(length)?),
         }
     }

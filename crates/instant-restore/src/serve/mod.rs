@@ -95,7 +95,11 @@ impl FileSystem {
     }
 
     /// The error number that the database receives.
-    fn errno(error: crate::Error) -> Errno {
+    fn errno(&self, error: crate::Error) -> Errno {
+        // A mounted target has no background fetch that would report the error.
+        if self.shared.places[0].mounted {
+            self.shared.note(Some(&error));
+        }
         let errno = match &error {
             crate::Error::Io { source, .. } => source.raw_os_error(),
             _ => None,

@@ -38,17 +38,18 @@ impl Source {
                 Files::Restored(restore.files(progress).await?.fetched_bytes)
             }
         };
-        match restore.recover().await {
+        let server = restore.recover().await.map_err(|error| files.explain(error));
+        // A server can start although it could not read a file.
+        match server.and_then(|server| files.failure().map_or(Ok(server), Err)) {
             Ok(server) => Ok(Self { server, files }),
             Err(error) => {
-                let error = files.explain(error);
                 files.release().await;
                 Err(error)
             }
         }
     }
 
-    /// Adds the cause to an error of the server, if a block could not be fetched.
+    /// Replaces an error of the server with its cause, if a block could not be fetched.
     pub fn explain(&self, error: Error) -> Error {
         self.files.explain(error)
     }
@@ -61,12 +62,15 @@ impl Source {
 }
 
 impl Files {
+    /// The error if a block could not be fetched.
+    fn failure(&self) -> Option<Error> {
+        let Files::Mounted(serving) = self else { return None };
+        let why = serving.progress().error?;
+        Some(Error::Refused(format!("the backup could not be read: {why}")))
+    }
+
     fn explain(&self, error: Error) -> Error {
-        let Files::Mounted(serving) = self else { return error };
-        match serving.progress().error {
-            Some(why) => Error::Refused(format!("the backup could not be read: {why}; {error}")),
-            None => error,
-        }
+        self.failure().unwrap_or(error)
     }
 
     async fn release(self) -> u64 {
