@@ -5,12 +5,14 @@ use crate::{
     restore::{self, Restore},
     scratch,
     source::BinlogSource,
+    undo,
 };
 use async_trait::async_trait;
 use sempre_backup::{Backup, Progress, Repository};
 use sempre_backup_jobs::{
     ArchiveTask, BackupEngine, BaseBackupTask, ClusterSettings, EngineData, Error, LogCoverage,
     Recovered, RestoreRequest, Result, ScratchServer, Seeded, ServerSpec,
+    undo::{Extracted, Extraction, Search, SearchResult},
 };
 use sempre_backup_log::{Archiver, Configuration, Coverage, Plan};
 use sempre_model::{
@@ -108,5 +110,13 @@ impl BackupEngine for MysqlBackup {
         progress: Arc<Progress>,
     ) -> Result<(Recovered, Box<dyn ScratchServer>)> {
         scratch::start(Restore::plan(request).await?, progress).await
+    }
+
+    async fn find_destructive(&self, from: &Repository, search: &Search) -> Result<SearchResult> {
+        undo::find_destructive(from, search).await
+    }
+
+    async fn extract(&self, what: &Extraction<'_>, progress: Arc<Progress>) -> Result<Extracted> {
+        undo::extract(what, progress).await
     }
 }

@@ -9,6 +9,7 @@
 //! | `options` | the server options that a backup records |
 //! | `restore`, `replay`, `relocate`, `scratch` | restores and drills |
 //! | `seed` | the restore of a member's data |
+//! | `undo` | finding a mistake, and restoring one table or database |
 //! | `private`, `process` | temporary servers and tools |
 
 mod base;
@@ -29,6 +30,7 @@ mod server;
 mod source;
 mod staging;
 mod state;
+mod undo;
 mod xbstream;
 
 pub use engine::MysqlBackup;

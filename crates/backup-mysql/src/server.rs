@@ -51,13 +51,20 @@ pub struct Primary {
     pub hosts: Vec<String>,
     /// The TCP port of its server.
     pub port: u16,
+    /// The port on which its agent answers other members.
+    pub peer_port: u16,
 }
 
 impl Primary {
     /// The address of a member.
     pub fn of(member: &Member) -> Self {
         let hosts = member.paths.iter().map(|path| path.host.clone()).collect();
-        Self { name: member.name.clone(), hosts, port: member.ports.database }
+        Self {
+            name: member.name.clone(),
+            hosts,
+            port: member.ports.database,
+            peer_port: member.ports.peer,
+        }
     }
 }
 
@@ -98,22 +105,30 @@ impl MysqlServer {
         Ok(session)
     }
 
-    /// Logs in to the primary with the right to read its binary log, on the first network that
-    /// answers.
+    /// Logs in to the primary with the right to read its binary log.
     pub(crate) async fn connect_primary(&self) -> Result<Session> {
         let Some(primary) = &self.primary else { return self.connect_local().await };
+        self.connect_remote(primary, ARCHIVER, &self.replication_password).await
+    }
+
+    /// Logs in to another member with this member's certificate, on the first network that answers.
+    pub(crate) async fn connect_remote(
+        &self,
+        primary: &Primary,
+        user: &'static str,
+        password: &str,
+    ) -> Result<Session> {
         let identity = Identity::load(&self.layout.tls_dir).map_err(Error::engine)?;
         let mut tls = sempre_net::client_config(Arc::new(identity)).map_err(Error::engine)?;
         tls.alpn_protocols.clear();
         let (tls, mut logins) = (Arc::new(tls), JoinSet::new());
         for (network, host) in (0..).zip(primary.hosts.clone()) {
-            let (tls, port, password) =
-                (tls.clone(), primary.port, self.replication_password.clone());
+            let (tls, port, password) = (tls.clone(), primary.port, password.to_owned());
             logins.spawn(async move {
                 tokio::time::sleep(NETWORK_DELAY * network).await;
                 let login = async {
                     let mut session =
-                        Session::encrypted((&host, port), tls, ARCHIVER, &password).await?;
+                        Session::encrypted((&host, port), tls, user, &password).await?;
                     session.run([ARCHIVER_SESSION]).await.map(|()| session)
                 };
                 match timeout(LOGIN_TIMEOUT, login).await {

@@ -35,7 +35,7 @@ const GRANTS_OF_MYSQL: [&str; 16] = [
 pub type Definitions = BTreeMap<String, Vec<Option<String>>>;
 
 /// The part of `CREATE USER` and `ALTER USER` that sets the authentication and the limits.
-fn definition(flavour: Flavour, who: &str, password: &str, tls: &str) -> String {
+pub(crate) fn definition(flavour: Flavour, who: &str, password: &str, tls: &str) -> String {
     let login = format!("BY {} REQUIRE {tls} {UNLIMITED}", quoted(password));
     match flavour {
         Flavour::Mariadb => {
@@ -108,7 +108,11 @@ impl Session {
 
     /// Creates or restores [`ARCHIVER`] on this server only.
     pub async fn restore_archiver(&mut self, password: &str) -> Result<()> {
-        let statements = replication_account(self.flavour, ARCHIVER, password, true);
+        self.run_locally(replication_account(self.flavour, ARCHIVER, password, true)).await
+    }
+
+    /// Runs account statements on this server only, also in a group.
+    pub(crate) async fn run_locally(&mut self, statements: Vec<String>) -> Result<()> {
         // Galera replicates account statements even if they bypass the binary log.
         let is_galera = self.flavour == Flavour::Mariadb
             && self.query("SELECT @@session.wsrep_on").await?.value() == "1";

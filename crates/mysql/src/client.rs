@@ -2,8 +2,10 @@
 //! format. The agent connects through the server's private socket, without encryption.
 
 mod packets;
+mod stream;
 
 pub use packets::Packets;
+pub use stream::RowStream;
 
 use crate::{Error, Flavour, Repairs, Result, access::session_settings};
 use nix::unistd::Pid;
@@ -110,7 +112,7 @@ impl Session {
     }
 
     /// Like [`Session::query`], for a statement in a character set other than UTF-8.
-    pub(crate) async fn query_bytes(&mut self, statement: &[u8]) -> Result<Rows> {
+    pub async fn query_bytes(&mut self, statement: &[u8]) -> Result<Rows> {
         // The flag stays set if the caller drops this future.
         if std::mem::replace(&mut self.is_broken, true) {
             return Err(broken("an earlier result was not read completely"));

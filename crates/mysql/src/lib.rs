@@ -18,6 +18,7 @@
 //! | `client`, `login` | a minimal protocol client |
 //! | `access` | the agent's connections, and its reserve connection |
 //! | `accounts` | repairs of the agent's and the replication accounts |
+//! | `restore_account` | the account that restores a table into the primary |
 //! | `addresses` | trusted proxies, and accounts that depend on a client address |
 //! | `observe`, `health` | monitoring, and the state that the periodic audit reads |
 //! | `primary`, `standby` | operations in each role |
@@ -75,6 +76,7 @@ mod private;
 mod relay;
 mod reset;
 mod restored;
+mod restore_account;
 mod running;
 mod salvage;
 mod schedule;
@@ -90,7 +92,7 @@ pub use accounts::Definitions;
 pub use addresses::{PROXY_NETWORKS, proxy_networks};
 pub use adopt::{Old, server_on};
 pub use busy::Busy;
-pub use client::{Packets, Rows, Session};
+pub use client::{Packets, RowStream, Rows, Session};
 pub use commit_markers::CommitMarkers;
 pub use copy::{Source, Target};
 pub use disk::{Data, MarkerFile};
@@ -109,6 +111,7 @@ pub use options::{Options, filters, outside, shared};
 pub use parameters::{Outcome, check_parameter};
 pub use restored::{Staged, mark_restored};
 pub use schedule::{EventPlan, SCHEDULER, scheduler_wanted};
+pub use restore_account::{RESTORE_ACCOUNT, RESTORE_ACCOUNT_CALL};
 pub use settings::{Recovery, Settings};
 pub use standby::{ReplicationState, Upstream};
 

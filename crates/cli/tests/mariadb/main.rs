@@ -21,3 +21,4 @@ mod rig;
 mod rolling;
 mod rotation;
 mod routing;
+mod undo;
