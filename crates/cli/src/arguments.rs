@@ -250,6 +250,12 @@ pub enum Task {
     /// Run one job for an agent (started by `run`)
     #[command(hide = true)]
     Worker,
+    /// Validate every collection of a private MongoDB server (started by a drill)
+    #[command(hide = true)]
+    ValidateMongodb {
+        /// Socket of the server
+        socket: PathBuf,
+    },
     /// Fetch one WAL file for a server in recovery (its `restore_command`)
     #[command(hide = true)]
     RestoreWal {

@@ -121,6 +121,7 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
         }
         Task::ManPages { dir } => manual::man_pages(&dir),
         Task::Worker => worker::run(),
+        Task::ValidateMongodb { socket } => worker::validate_mongodb(&socket),
         Task::RestoreWal { spool, file, target } => restore::serve(&spool, &file, &target),
         Task::Demo(how) => demo::run(&global, &how),
         Task::Route { task: arguments::RouteTask::Run(how) } => route::run(&how),

@@ -44,6 +44,14 @@ pub fn run() -> Result<(), Fail> {
     }
 }
 
+/// Runs the consistency check of a MongoDB drill.
+pub fn validate_mongodb(socket: &std::path::Path) -> Result<(), Fail> {
+    connect::block_on(async {
+        let validated = sempre_engine_mongodb::validate_server(socket).await;
+        validated.map_err(|error| Fail::usage("the validation failed", format!("{error:#}"), ""))
+    })
+}
+
 fn read_job() -> std::io::Result<Job> {
     let mut line = String::new();
     std::io::stdin().lock().read_line(&mut line)?;

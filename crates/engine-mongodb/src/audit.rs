@@ -5,7 +5,7 @@ use crate::{
     client::{documents, error_code, number, text},
     data_dir,
     observe::observe,
-    server::ADMIN,
+    server::{ADMIN, own_dir},
 };
 use anyhow::Result;
 use async_trait::async_trait;
@@ -81,6 +81,7 @@ impl Auditor {
         let database = observe(&server, connection).await?;
         let set = database.replica_set.clone().unwrap_or_default();
         let mut audit = Audit::default();
+        crate::backup::resume_abandoned(&own_dir(&server.dir), connection).await?;
         let warnings = &mut audit.findings.warnings;
         warnings.extend(self.member_warnings());
         if let Some(warning) = self.connections(connection).await? {

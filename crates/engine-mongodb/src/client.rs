@@ -1,9 +1,10 @@
 //! A minimal MongoDB client: commands over OP_MSG, and SCRAM-SHA-256.
 
 use anyhow::{Context, Result, ensure};
-use bson::{Binary, Bson, Document, doc, spec::BinarySubtype};
+use bson::{Binary, Bson, Document, RawDocument, doc, spec::BinarySubtype};
+use bytes::Bytes;
 use sempre_wire::pg::scram::{self, ClientBinding, ClientKey, Secret, ServerKey};
-use std::time::Duration;
+use std::{any::Any, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
     time::timeout,
@@ -36,16 +37,29 @@ pub fn error_code(error: &anyhow::Error) -> Option<i64> {
 #[derive(Clone, Default)]
 pub struct KeyCache(Option<(String, ClientKey, ServerKey)>);
 
-trait Transport: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Transport for T {}
+trait Transport: Any + AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+impl<T: Any + AsyncRead + AsyncWrite + Send + Sync + Unpin> Transport for T {}
 
 /// A connection to one server. It is unusable after an error that the server did not return.
-pub struct Connection(BufReader<Box<dyn Transport>>);
+pub struct Connection {
+    stream: BufReader<Box<dyn Transport>>,
+    timeout: Duration,
+}
 
 impl Connection {
     /// Uses an open stream.
     pub fn over(stream: impl AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static) -> Self {
-        Self(BufReader::new(Box::new(stream)))
+        Self { stream: BufReader::new(Box::new(stream)), timeout: COMMAND_TIMEOUT }
+    }
+
+    /// Lets commands take any time, for those whose duration depends on the data.
+    pub(crate) fn remove_timeout(&mut self) {
+        self.timeout = Duration::MAX;
+    }
+
+    /// The stream that was given to [`Self::over`].
+    pub(crate) fn into_stream(self) -> Box<dyn Any> {
+        self.stream.into_inner()
     }
 
     /// Runs a command in the database `admin`.
@@ -54,13 +68,28 @@ impl Connection {
     }
 
     /// Runs a command. An error of the command or of its write concern is returned as an error.
-    pub async fn run(&mut self, database: &str, mut command: Document) -> Result<Document> {
+    pub async fn run(&mut self, database: &str, command: Document) -> Result<Document> {
+        Ok(Document::from_reader(&self.run_raw(database, command, &[]).await?[..])?)
+    }
+
+    /// Like [`Self::run`], with encoded documents to insert, and with an encoded reply.
+    pub(crate) async fn run_raw(
+        &mut self,
+        database: &str,
+        mut command: Document,
+        documents: &[u8],
+    ) -> Result<Bytes> {
         let name = command.keys().next().cloned().unwrap_or_default();
         command.insert("$db", database);
         command.insert("$readPreference", doc! { "mode": "primaryPreferred" });
-        let reply = timeout(COMMAND_TIMEOUT, self.exchange(&command))
+        let bytes = timeout(self.timeout, self.exchange(&command, documents))
             .await
             .with_context(|| format!("MongoDB did not answer `{name}` in time"))??;
+        // A batch of documents is large, and is never an error.
+        if RawDocument::from_bytes(&bytes)?.get_document("cursor").is_ok() {
+            return Ok(bytes);
+        }
+        let reply = Document::from_reader(&bytes[..])?;
         let failed = (number(&reply, "ok") != Some(1)).then_some(&reply);
         let write = reply.get_array("writeErrors").ok().and_then(|all| all.first()?.as_document());
         match failed.or(write).or(reply.get_document("writeConcernError").ok()) {
@@ -69,19 +98,31 @@ impl Connection {
                 message: format!("`{name}` failed: {}", text(error, "errmsg")),
             }
             .into()),
-            None => Ok(reply),
+            None => Ok(bytes),
         }
     }
 
-    async fn exchange(&mut self, command: &Document) -> Result<Document> {
-        self.0.write_all(&message(command, 0)?).await?;
-        self.0.flush().await?;
-        let length = self.0.read_u32_le().await.context("MongoDB closed the connection")? as usize;
+    async fn exchange(&mut self, command: &Document, documents: &[u8]) -> Result<Bytes> {
+        let mut head = message(command, 0)?;
+        if !documents.is_empty() {
+            // A section of kind 1 is not subject to the size limit of a document.
+            const NAME: &[u8] = b"documents\0";
+            head.push(1);
+            head.extend(i32::try_from(4 + NAME.len() + documents.len())?.to_le_bytes());
+            head.extend(NAME);
+            let length = i32::try_from(head.len() + documents.len())?;
+            head[..4].copy_from_slice(&length.to_le_bytes());
+        }
+        self.stream.write_all(&head).await?;
+        self.stream.write_all(documents).await?;
+        self.stream.flush().await?;
+        let length =
+            self.stream.read_u32_le().await.context("MongoDB closed the connection")? as usize;
         ensure!((PREFIX_BYTES..=MESSAGE_MAX).contains(&length), "the server is not MongoDB");
         let mut reply = vec![0; length];
-        self.0.read_exact(&mut reply[4..]).await?;
+        self.stream.read_exact(&mut reply[4..]).await?;
         ensure!(reply[12..16] == OP_MSG.to_le_bytes(), "the server is not MongoDB");
-        Ok(Document::from_reader(&reply[PREFIX_BYTES..])?)
+        Ok(Bytes::from(reply).slice(PREFIX_BYTES..))
     }
 
     /// The first document of a collection that matches `filter`, in natural order.

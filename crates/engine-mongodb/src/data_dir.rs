@@ -16,7 +16,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const MARKER_FILE: &str = "sempre.json";
+pub const MARKER_FILE: &str = "sempre.json";
+/// The file that exists while a restore replays the oplog.
+pub const INCOMPLETE_FILE: &str = "sempre-restore.incomplete";
 
 /// The content of the marker file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +73,9 @@ pub fn inspect(data: &Path, cluster_id: &str) -> DataDir {
             data,
             &format!("belongs to another cluster, with the replica set {}", marker.set_name),
         )),
+        Ok(None) if data.join(INCOMPLETE_FILE).exists() => {
+            DataDir::Unusable(foreign(data, "holds a restore that did not finish"))
+        }
         Ok(_) if has_database(data) => DataDir::Present { was_primary: false },
         Ok(Some(_)) => DataDir::Missing,
         Ok(None) => DataDir::Unusable(foreign(data, "is not empty, and holds no MongoDB database")),

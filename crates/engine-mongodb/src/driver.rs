@@ -108,7 +108,7 @@ impl Driver for MongoDriver {
     }
 
     fn backup(&self) -> Option<&'static dyn BackupEngine> {
-        None
+        Some(&crate::backup::MongoBackup)
     }
 
     fn demo(&self) -> &dyn Demo {

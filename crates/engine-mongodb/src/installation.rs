@@ -5,7 +5,7 @@ use sempre_api::codes;
 use sempre_member::Config;
 use std::{
     env,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
@@ -26,7 +26,7 @@ pub struct Installation {
 impl Installation {
     /// Looks in `bin_dir`, else in the directory that the environment names, else in `PATH`.
     pub fn find(config: &Config) -> Result<Self> {
-        Self::search(config).map_err(|error| {
+        Self::in_dir(config.mongodb.bin_dir.as_deref()).map_err(|error| {
             let next = format!(
                 "Install MongoDB 7.0 or later, also on a witness, and name the directory of `mongod` in `[mongodb] bin_dir` or {BIN_VARIABLE}."
             );
@@ -34,9 +34,10 @@ impl Installation {
         })
     }
 
-    fn search(config: &Config) -> Result<Self> {
+    /// Like [`Self::find`], without advice in the error.
+    pub fn in_dir(bin_dir: Option<&Path>) -> Result<Self> {
         let variable = env::var_os(BIN_VARIABLE).filter(|dir| !dir.is_empty()).map(PathBuf::from);
-        let program = match config.mongodb.bin_dir.clone().or(variable) {
+        let program = match bin_dir.map(Path::to_owned).or(variable) {
             Some(dir) => dir.join("mongod"),
             None => env::split_paths(&env::var_os("PATH").unwrap_or_default())
                 .map(|dir| dir.join("mongod"))

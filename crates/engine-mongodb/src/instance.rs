@@ -2,6 +2,7 @@
 
 use crate::{
     Connection, MongoJob, Server, audit,
+    backup::MongoServer,
     client::error_code,
     data_dir::{self, Marker},
     driver::bad_parameter,
@@ -14,6 +15,7 @@ use anyhow::Result;
 use async_trait::async_trait;
 use bson::doc;
 use sempre_api::ActionError;
+use sempre_backup_jobs::ServerSpec;
 use sempre_decide::{LeaderView, member::DataDir};
 use sempre_engine::{
     Auditor, Candidate, ClusterHandle, DataState, Hint, Instance, Job, JobContext, Observer,
@@ -21,7 +23,7 @@ use sempre_engine::{
     validate::{UNCHANGED, unchecked},
 };
 use sempre_member::clock;
-use sempre_model::{ClusterState, observation::Database};
+use sempre_model::{ClusterState, MemberId, observation::Database};
 use sempre_route::Frontend;
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
@@ -135,6 +137,15 @@ impl Instance for Server {
 
     fn configuration_error(&self) -> Option<String> {
         self.memory().configuration_error.as_ref().map(|(_, why)| why.clone())
+    }
+
+    fn backup_spec(
+        &self,
+        state: &ClusterState,
+        primary: Option<&MemberId>,
+        logs_in: bool,
+    ) -> Option<ServerSpec> {
+        ServerSpec::encode(&MongoServer::of(self, state, primary, logs_in)?).ok()
     }
 
     fn frontend(self: Arc<Self>, _options: RouteOptions) -> Arc<dyn Frontend> {

@@ -8,7 +8,9 @@
 
 mod adopt;
 mod audit;
+mod backup;
 mod client;
+mod cursor;
 mod data_dir;
 mod demo;
 mod driver;
@@ -24,6 +26,7 @@ mod settings;
 mod start;
 mod steps;
 
+pub use backup::validate_server;
 pub use client::Connection;
 pub use driver::MONGODB;
 

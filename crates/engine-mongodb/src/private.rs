@@ -44,20 +44,26 @@ impl Private {
             server.write_certificate()?;
         }
         write_json(&file, &settings::document(&settings)?)?;
-        let output = File::create(&log)?;
         let mut command = Command::new(&server.installation.program);
-        command.arg("--config").arg(&file).current_dir(data).kill_on_drop(true);
+        command.arg("--config").arg(&file).current_dir(data);
+        Self::spawn(command, &socket, &log).await
+    }
+
+    /// Runs a server, and waits until it answers on `socket`.
+    pub async fn spawn(mut command: Command, socket: &Path, log: &Path) -> Result<Self> {
+        let output = File::create(log)?;
+        command.kill_on_drop(true);
         let mut child =
             command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn()?;
         loop {
-            if let Ok(stream) = tokio::net::UnixStream::connect(&socket).await {
+            if let Ok(stream) = tokio::net::UnixStream::connect(socket).await {
                 let mut connection = Connection::over(stream);
                 if connection.admin(doc! { "ping": 1 }).await.is_ok() {
                     return Ok(Self { child, connection });
                 }
             }
             if child.try_wait()?.is_some() {
-                bail!("{}", log_summary(&log));
+                bail!("{}", log_summary(log));
             }
             sleep(POLL).await;
         }

@@ -113,7 +113,7 @@ impl Server {
     }
 
     /// The key of the replica set. MongoDB allows only the Base64 alphabet in it.
-    fn key(&self) -> Result<String> {
+    pub fn key(&self) -> Result<String> {
         Ok(STANDARD_NO_PAD.encode(Sha256::digest(self.secrets()?.replication)))
     }
 
@@ -185,21 +185,7 @@ impl Server {
 
     /// Connects without a login. `requireTLS` also applies to the socket.
     pub async fn connect(&self) -> Result<Connection> {
-        let path = socket(&self.dir);
-        let stream = UnixStream::connect(&path).await;
-        let stream = stream.with_context(|| format!("cannot connect to {}", path.display()))?;
-        let running = self.running_settings();
-        let certificate = running.get(CERTIFICATE).and_then(Value::as_str);
-        match certificate.filter(|_| running.get(TLS_MODE).is_some_and(|m| m == "requireTLS")) {
-            None => Ok(Connection::over(stream)),
-            Some(file) => {
-                let pem = sempre_fs_util::read_input(file.as_ref());
-                let pem = pem.with_context(|| format!("cannot read {file}"))?;
-                let tls = sempre_net::private_socket_client(&pem)?;
-                let connector = TlsConnector::from(Arc::new(tls));
-                Ok(Connection::over(connector.connect("localhost".try_into()?, stream).await?))
-            }
-        }
+        connect_locally(&socket(&self.dir), &self.running_settings()).await
     }
 
     fn pid(&self) -> Option<i32> {
@@ -231,6 +217,23 @@ impl Server {
         connection.log_in_cached("local", "__system", &self.key()?, &mut keys).await?;
         self.memory().keys = keys;
         Ok(connection)
+    }
+}
+
+/// Connects to the socket of a server that runs with these settings.
+pub async fn connect_locally(path: &Path, running: &Settings) -> Result<Connection> {
+    let stream = UnixStream::connect(path).await;
+    let stream = stream.with_context(|| format!("cannot connect to {}", path.display()))?;
+    let certificate = running.get(CERTIFICATE).and_then(Value::as_str);
+    match certificate.filter(|_| running.get(TLS_MODE).is_some_and(|m| m == "requireTLS")) {
+        None => Ok(Connection::over(stream)),
+        Some(file) => {
+            let pem = sempre_fs_util::read_input(file.as_ref());
+            let pem = pem.with_context(|| format!("cannot read {file}"))?;
+            let tls = sempre_net::private_socket_client(&pem)?;
+            let connector = TlsConnector::from(Arc::new(tls));
+            Ok(Connection::over(connector.connect("localhost".try_into()?, stream).await?))
+        }
     }
 }
 

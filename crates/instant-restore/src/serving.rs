@@ -36,6 +36,9 @@ pub struct Options {
     pub serving_threads: Option<usize>,
     /// Start the background fetch immediately, instead of at [`Serving::start_background_fetch`].
     pub background_fetch: bool,
+    /// Puts the backup into this directory of the target. Only directories are mounted, so a
+    /// database with large files at the top of its data directory needs one.
+    pub subdirectory: Option<String>,
 }
 
 impl Default for Options {
@@ -48,6 +51,7 @@ impl Default for Options {
             mount_above_bytes: 8 << 20,
             serving_threads: None,
             background_fetch: true,
+            subdirectory: None,
         }
     }
 }

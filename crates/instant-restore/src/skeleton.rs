@@ -67,6 +67,9 @@ pub(crate) fn build(
         zeros: Vec::new(),
     };
     skeleton.own(target)?;
+    if let Some(name) = &options.subdirectory {
+        skeleton.make_dir(name, 0o700)?;
+    }
     skeleton.make_all()?;
     skeleton.finish(lock)
 }
@@ -87,7 +90,13 @@ impl Skeleton<'_> {
             }
             let Some(next) = ahead.pop_front() else { return Ok(()) };
             let segment = self.source.runtime.block_on(next);
-            let segment = segment.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))?;
+            let mut segment =
+                segment.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))?;
+            if let Some(name) = &self.options.subdirectory {
+                for entry in &mut segment.entries {
+                    entry.path = format!("{name}/{}", entry.path);
+                }
+            }
             self.make_segment(&segment, made)?;
             made += 1;
         }

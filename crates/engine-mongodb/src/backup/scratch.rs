@@ -1,0 +1,136 @@
+//! A private server on restored files. It has no network, and changes nothing by itself.
+
+use crate::{
+    private::Private,
+    server::log_summary,
+    settings::{self, Settings, pairs},
+};
+use anyhow::{Context, Result};
+use nix::sys::{prctl, signal::Signal};
+use std::{
+    fs::{self, Permissions},
+    ops::{Deref, DerefMut},
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+};
+use tempfile::TempDir;
+use tokio::process::Command;
+
+const SOCKET: &str = "mongodb.sock";
+const LOG: &str = "mongod.log";
+
+/// Restored files, and the program that opens them.
+pub struct Files {
+    /// The path of `mongod`.
+    pub program: PathBuf,
+    pub dir: PathBuf,
+    /// The storage settings of the server that was backed up.
+    pub storage: Settings,
+}
+
+/// The running server. Dropping it kills the process.
+pub struct Scratch {
+    server: Private,
+    /// Holds the socket. The server has no authentication, so only this user may enter it.
+    work: TempDir,
+}
+
+impl Files {
+    /// Starts a writable stand-alone server.
+    pub async fn start(&self) -> Result<Scratch> {
+        self.start_with(Settings::new()).await
+    }
+
+    /// Starts a server that applies its oplog, and then is read-only.
+    pub async fn recover(&self) -> Result<Scratch> {
+        self.start_with(pairs([
+            ("setParameter.recoverFromOplogAsStandalone", "true"),
+            ("setParameter.takeUnstableCheckpointOnShutdown", "true"),
+        ]))
+        .await
+    }
+
+    async fn start_with(&self, mut settings: Settings) -> Result<Scratch> {
+        let mut work = tempfile::Builder::new();
+        let work = work.prefix("sempre-").permissions(Permissions::from_mode(0o700)).tempdir()?;
+        let (socket, file) = (work.path().join(SOCKET), work.path().join("mongod.conf"));
+        settings.extend(self.storage.clone());
+        settings.extend(pairs([
+            ("storage.dbPath", &std::path::absolute(&self.dir)?.to_string_lossy()),
+            ("net.bindIp", &socket.to_string_lossy()),
+            ("net.unixDomainSocket.enabled", "false"),
+            // The default is half of the memory, which a member's own server may already use.
+            ("storage.wiredTiger.engineConfig.cacheSizeGB", "1"),
+            // The oplog must hold all entries to replay, whatever its size.
+            ("storage.oplogMinRetentionHours", "1000000"),
+            // An entry is larger and deeper than the document in it.
+            ("setParameter.allowDocumentsGreaterThanMaxUserSize", "true"),
+            ("setParameter.maxBSONDepth", "250"),
+            ("setParameter.ttlMonitorEnabled", "false"),
+            ("setParameter.disableLogicalSessionCacheRefresh", "true"),
+            ("setParameter.diagnosticDataCollectionEnabled", "false"),
+            // The log would get an entry for each batch.
+            ("operationProfiling.slowOpThresholdMs", "600000"),
+        ]));
+        fs::write(&file, settings::document(&settings)?.to_string())?;
+        let mut command = Command::new(&self.program);
+        command.arg("--config").arg(&file).current_dir(work.path());
+        // SAFETY: the closure makes one system call, and allocates nothing.
+        unsafe { command.pre_exec(|| Ok(prctl::set_pdeathsig(Signal::SIGKILL)?)) };
+        let started = Private::spawn(command, &socket, &work.path().join(LOG)).await;
+        let mut server = started.with_context(|| {
+            format!("{} did not start on the restored files", self.program.display())
+        })?;
+        server.connection.remove_timeout();
+        Ok(Scratch { server, work })
+    }
+}
+
+impl Scratch {
+    pub fn socket(&self) -> PathBuf {
+        self.work.path().join(SOCKET)
+    }
+
+    pub fn log_file(&self) -> PathBuf {
+        self.work.path().join(LOG)
+    }
+
+    /// The connection string for MongoDB's tools and drivers.
+    pub fn uri(&self) -> String {
+        uri(&self.socket())
+    }
+
+    /// Shuts the server down cleanly.
+    pub async fn stop(self) -> Result<()> {
+        let log = self.log_file();
+        self.server.stop().await.with_context(|| log_summary(&log))
+    }
+
+    /// Kills the server, whose data is not needed.
+    pub async fn kill(self) -> Result<()> {
+        self.server.kill().await
+    }
+}
+
+fn uri(socket: &Path) -> String {
+    let escape = |byte: &u8| match byte.is_ascii_alphanumeric() || b".-_".contains(byte) {
+        true => char::from(*byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    let host: String = socket.as_os_str().as_encoded_bytes().iter().map(escape).collect();
+    format!("mongodb://{host}/")
+}
+
+impl Deref for Scratch {
+    type Target = Private;
+
+    fn deref(&self) -> &Private {
+        &self.server
+    }
+}
+
+impl DerefMut for Scratch {
+    fn deref_mut(&mut self) -> &mut Private {
+        &mut self.server
+    }
+}
