@@ -87,7 +87,9 @@ pub fn inspect(data: &Path, cluster_id: &str) -> DataDir {
 pub fn salvage(dir: &MemberDir) -> Result<Option<String>> {
     let source = dir.data().join("rollback");
     let target = dir.salvage().join(format!("rollback-{}", clock::now_unix_ms()));
-    let files = files_below(&source)?;
+    let mut files = files_below(&source)?;
+    // With `directoryPerDB`, the directory also holds the files of a database named `rollback`.
+    files.retain(|file| file.extension().is_none_or(|extension| extension != "wt"));
     for file in &files {
         let to = target.join(file.strip_prefix(&source)?);
         let parent = to.parent().unwrap_or(&target);

@@ -11,6 +11,7 @@
 mod commits;
 mod figures;
 mod files;
+pub mod mongodb;
 mod peer;
 mod server;
 mod tool;

@@ -64,6 +64,13 @@ pub fn run(command: &mut Command, helper: Option<u32>, name: &str) -> Result<(St
     Ok((String::from_utf8_lossy(&done.stdout).into_owned(), cost))
 }
 
+/// The largest peak memory in MB among a process and its descendants that have this name.
+pub fn largest_peak_mb(root: u32, name: &str) -> f64 {
+    let mut all = BTreeSet::new();
+    below(root, &mut all);
+    all.iter().filter_map(|process| look(*process, name)).map(|(mb, _)| mb).fold(0.0, f64::max)
+}
+
 /// Collects a process and its descendants.
 fn below(root: u32, found: &mut BTreeSet<u32>) {
     found.insert(root);

@@ -133,7 +133,6 @@ fn demo_serves_nodejs_mongosh_and_mongodump_through_a_switchover_and_a_crash() {
     shell.env("HOME", home.path()).args(["--quiet", uri, "--file", script]);
     let mut status = healthy(0);
     demo.console_shows("", "Accepting writes on m1");
-    demo.console_shows("/backups", "sempre does not back up MongoDB");
     let loads = [node, shell].map(Load::of);
     for is_crash in [false, true] {
         let members = status["members"].as_array().unwrap();

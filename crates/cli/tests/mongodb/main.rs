@@ -3,6 +3,7 @@
 
 mod administration;
 mod adoption;
+mod backups;
 #[path = "../common/mod.rs"]
 mod common;
 mod doctor;
@@ -11,3 +12,4 @@ mod repairs;
 mod rig;
 mod rolling;
 mod rotation;
+mod undo;

@@ -13,8 +13,8 @@ use crate::{
     client::{flag, text},
     cursor::{Cursor, Inserter},
 };
-use anyhow::{Result, ensure};
-use bson::{Document, doc};
+use anyhow::{Context, Result, ensure};
+use bson::{Binary, Document, doc, spec::BinarySubtype};
 
 /// The first releases of 7.0 replace an empty timestamp in an inserted document.
 const KEEPS_EMPTY_TIMESTAMPS: u32 = 70_013;
@@ -23,10 +23,10 @@ const NOT_IN_DATABASE: [char; 7] = ['/', '\\', '.', ' ', '"', '$', '\0'];
 const DATABASE_MAX: usize = 63;
 const NAMESPACE_MAX: usize = 255;
 
-/// A checked destination in the cluster.
+/// A checked destination in the cluster. Dropping it drops the collections of an unfinished copy.
 pub struct Import {
+    server: MongoServer,
     primary: Connection,
-    version_num: u32,
     database: String,
     /// The new name of the only collection. `None` if the database is new.
     collection: Option<String>,
@@ -54,8 +54,8 @@ impl Import {
             "the cluster has no primary that accepts writes"
         );
         let (database, collection) = (database.to_owned(), collection.map(str::to_owned));
-        let version_num = server.version_num;
-        let mut import = Self { primary, version_num, database, collection, created: Vec::new() };
+        let server = server.clone();
+        let mut import = Self { server, primary, database, collection, created: Vec::new() };
         import.refuse_taken().await?;
         import.primary.remove_timeout();
         Ok(import)
@@ -82,7 +82,7 @@ impl Import {
         Ok(())
     }
 
-    /// Copies the collections. After an error, it drops what it has created.
+    /// Copies the collections.
     pub async fn run(
         mut self,
         source: &mut Connection,
@@ -91,17 +91,9 @@ impl Import {
     ) -> Result<()> {
         // The replay may have taken long.
         self.refuse_taken().await?;
-        let Err(error) = self.copy_all(source, selected, notes).await else { return Ok(()) };
-        let mut left = Vec::new();
-        for name in std::mem::take(&mut self.created) {
-            if self.write(doc! { "drop": &name }).await.is_err() {
-                left.push(format!("{}.{name}", self.database));
-            }
-        }
-        Err(match left.is_empty() {
-            true => error,
-            false => error.context(format!("drop {} if it still exists", left.join(", "))),
-        })
+        self.copy_all(source, selected, notes).await?;
+        self.created.clear();
+        Ok(())
     }
 
     /// Runs a command in the destination's database.
@@ -129,8 +121,9 @@ impl Import {
             if from.kind == "view" {
                 continue;
             }
-            self.copy_documents(source, from, &filled).await?;
-            let indexes = self.copy_indexes(source, from, &filled).await?;
+            let guard = self.guard(&filled).await?;
+            self.copy_documents(source, from, &filled, &guard).await?;
+            let indexes = self.copy_indexes(source, from, &filled, &guard).await?;
             if indexes.iter().chain([&from.options]).any(|d| d.contains_key("expireAfterSeconds")) {
                 notes.push(format!(
                     "{}.{name} has a TTL, so MongoDB deletes its expired documents",
@@ -176,20 +169,33 @@ impl Import {
         Ok(())
     }
 
+    /// The field that keeps a write from creating the collection again after it was dropped.
+    async fn guard(&mut self, name: &str) -> Result<Document> {
+        let all = collections(&mut self.primary, &self.database).await?;
+        let found = all.into_iter().find(|collection| collection.name == name);
+        let bytes = found.with_context(|| format!("{name} was dropped during the copy"))?.uuid;
+        Ok(match bytes.is_empty() {
+            true => doc! {},
+            false => doc! { "collectionUUID": Binary { subtype: BinarySubtype::Uuid, bytes } },
+        })
+    }
+
     async fn copy_documents(
         &mut self,
         source: &mut Connection,
         from: &Collection,
         name: &str,
+        guard: &Document,
     ) -> Result<()> {
         let prefix = if from.kind == "timeseries" { BUCKETS } else { "" };
         let mut insert = doc! {
             "insert": format!("{prefix}{name}"), "bypassDocumentValidation": true,
             "writeConcern": { "w": "majority" },
         };
-        if self.version_num >= KEEPS_EMPTY_TIMESTAMPS {
+        if self.server.version_num >= KEEPS_EMPTY_TIMESTAMPS {
             insert.insert("bypassEmptyTsReplacement", true);
         }
+        insert.extend(guard.clone());
         let mut inserter = Inserter::new(&self.database, insert);
         let find = doc! { "find": format!("{prefix}{}", from.name), "noCursorTimeout": true };
         let mut cursor = Cursor::open(source, &from.database, find).await?;
@@ -204,6 +210,7 @@ impl Import {
         source: &mut Connection,
         from: &Collection,
         name: &str,
+        guard: &Document,
     ) -> Result<Vec<Document>> {
         let mut indexes = from.indexes(source).await?;
         indexes.retain(|index| text(index, "name") != "_id_" && !flag(index, "clustered"));
@@ -215,11 +222,38 @@ impl Import {
         }
         if !indexes.is_empty() {
             // By default, the build waits for every voting member, also for one that is down.
-            let command =
+            let mut command =
                 doc! { "createIndexes": name, "indexes": &indexes, "commitQuorum": "majority" };
+            command.extend(guard.clone());
             self.write(command).await?;
         }
         Ok(indexes)
+    }
+}
+
+impl Drop for Import {
+    fn drop(&mut self) {
+        if self.created.is_empty() {
+            return;
+        }
+        let (server, database, created) = (&self.server, &self.database, &self.created);
+        // The import's own connection may be in the middle of a command.
+        let drop_all = async {
+            let mut primary = server.primary().await?;
+            for name in created {
+                primary.run(database, doc! { "drop": name }).await?;
+            }
+            anyhow::Ok(())
+        };
+        let run = || {
+            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(drop_all)
+        };
+        if let Ok(Err(error)) = std::thread::scope(|scope| scope.spawn(run).join()) {
+            let names = created.join(", ");
+            tracing::warn!(
+                "drop these collections of {database} if they exist: {names} ({error:#})"
+            );
+        }
     }
 }
 

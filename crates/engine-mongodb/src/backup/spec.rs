@@ -28,7 +28,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The content of a [`ServerSpec`](sempre_backup_jobs::ServerSpec) for MongoDB.
 ///
 /// The agent restarts a job whose description changes, so every field is stable within a generation.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct MongoServer {
     /// The member that runs the job.
     pub me: MemberId,
