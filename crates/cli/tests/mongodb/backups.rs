@@ -35,6 +35,20 @@ pub fn shared_dir(cluster: &Cluster, name: &str) -> PathBuf {
     dir
 }
 
+/// A cluster of one member, with a `mongod.conf` and further lines of `[mongodb]`.
+pub fn alone(own: Value, lines: &str) -> Cluster {
+    let mut cluster = Cluster::configure(vec![data("m1")]);
+    rig::set_own_file(&mut cluster, "m1", &own, lines);
+    rig::init(&mut cluster);
+    rig::primary(&cluster);
+    cluster
+}
+
+/// A `mongod.conf` without an effect.
+pub fn defaults() -> Value {
+    json!({"systemLog": {"verbosity": 0}})
+}
+
 pub fn init_repository(cluster: &Cluster) {
     cluster.ok(&["backup", "init", "main", "--dir", text(&shared_dir(cluster, "repository"))]);
 }
@@ -80,9 +94,7 @@ impl Plain {
         // The server writes its files as this user, so it runs on a copy.
         let copy = dir.with_extension("copy");
         let _ = fs::remove_dir_all(&copy);
-        // PyMongo converts the path of a socket to lower case.
-        let socket =
-            PathBuf::from(format!("/tmp/{}.sock", text(dir).to_lowercase().replace('/', "")));
+        let socket = dir.with_extension("sock");
         assert!(Command::new("cp").arg("-r").arg(dir).arg(&copy).status().unwrap().success());
         let mut command = Command::new(rig::program("mongod"));
         command.args(["--nounixsocket", "--bind_ip", text(&socket), "--dbpath", text(&copy)]);
@@ -227,7 +239,7 @@ pub fn during_backup(
 #[test]
 #[ignore = "needs MongoDB"]
 fn interrupted_backup_is_not_published_and_checkpoints_resume() {
-    let cluster = rig::start(vec![data("m1")]);
+    let cluster = alone(defaults(), "");
     let primary = uri(&cluster, "m1", 0) + &rig::tls(&cluster);
     let set =
         ["mongodb.net.tls.mode=requireTLS", "mongodb.syncdelay=45", "backup_max_bytes_per_s=2MB"];
@@ -339,14 +351,7 @@ while writer.is_alive():
     #[test]
     #[ignore = "needs MongoDB"]
     fn open_index_builds_are_finished_or_dropped_and_the_result_is_adopted() {
-        let mut cluster = Cluster::configure(vec![data("m1")]);
-        rig::set_own_file(
-            &mut cluster,
-            "m1",
-            &json!({"setParameter": {"enableTestCommands": true}}),
-            "",
-        );
-        rig::form(&mut cluster);
+        let cluster = alone(json!({"setParameter": {"enableTestCommands": true}}), "");
         let primary = uri(&cluster, "m1", 0);
         run(&primary, &["app.c.insert_many({'v': i, 'w': i} for i in range(1000))"]);
         init_repository(&cluster);
@@ -372,22 +377,15 @@ while writer.is_alive():
         let restored = restore(&cluster, &target, &["--to-oplog", &end]);
         assert!(restored["notes"].to_string().contains("the index w_1 of app.c"), "{restored}");
 
-        let mut adopter = Cluster::configure(vec![data("n1")]);
-        rig::set_own_file(
-            &mut adopter,
-            "n1",
-            &json!({"storage": {"syncPeriodSecs": 60}}),
-            &format!("data_dir = {target:?}"),
-        );
-        rig::form(&mut adopter);
+        let adopter = alone(defaults(), &format!("data_dir = {target:?}"));
         let content = "[sorted(app.c.index_information()), app.c.count_documents({}, hint='v_1')]";
-        until_on(&adopter, "n1", content, json!([["_id_", "v_1"], 1000]));
+        until_on(&adopter, "m1", content, json!([["_id_", "v_1"], 1000]));
     }
 
     #[test]
     #[ignore = "needs MongoDB"]
     fn agent_resumes_checkpoints_if_the_watchdog_is_killed_too() {
-        let cluster = rig::start(vec![data("m1")]);
+        let cluster = alone(defaults(), "");
         let primary = uri(&cluster, "m1", 0);
         run(&primary, &["app.c.insert_one({'b': __import__('os').urandom(2000000)})"]);
         init_repository(&cluster);
@@ -401,9 +399,7 @@ while writer.is_alive():
     #[test]
     #[ignore = "needs MongoDB"]
     fn oplog_that_has_rolled_past_the_archive_is_a_gap() {
-        let mut cluster = Cluster::configure(vec![data("m1")]);
-        rig::set_own_file(&mut cluster, "m1", &json!({"replication": {"oplogSizeMB": 1}}), "");
-        rig::form(&mut cluster);
+        let mut cluster = alone(json!({"replication": {"oplogSizeMB": 1}}), "");
         let primary = uri(&cluster, "m1", 0);
         init_repository(&cluster);
         cluster.ok(&["backup", "run"]);

@@ -1,8 +1,8 @@
 //! `backup find`, and the restore of one collection or database.
 
 use crate::{
-    backups::{init_repository, json_of, run, shared_dir, text, until_archived},
-    common::cluster::{Cluster, data},
+    backups::{alone, defaults, init_repository, json_of, run, shared_dir, text, until_archived},
+    common::cluster::Cluster,
     rig::{self, eval, uri},
 };
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ fn content(uri: &str, database: &str, name: &str) -> Value {
 
 /// A cluster with a backup, and collections of every kind in `app`.
 fn prepared() -> (Cluster, String) {
-    let cluster = rig::start(vec![data("m1")]);
+    let cluster = alone(defaults(), "");
     let (primary, odd) = (uri(&cluster, "m1", 0), format!("app[{ODD:?}]"));
     run(
         &primary,

@@ -51,11 +51,8 @@ impl Files {
     }
 
     async fn start_with(&self, mut settings: Settings) -> Result<Scratch> {
-        // PyMongo converts the path of a socket to lower case.
-        let name = format!("sempre-{:016x}", rand::random::<u64>());
         let mut work = tempfile::Builder::new();
-        let work = work.prefix(&name).rand_bytes(0).permissions(Permissions::from_mode(0o700));
-        let work = work.tempdir()?;
+        let work = work.prefix("sempre-").permissions(Permissions::from_mode(0o700)).tempdir()?;
         let (socket, file) = (work.path().join(SOCKET), work.path().join("mongod.conf"));
         settings.extend(self.storage.clone());
         settings.extend(pairs([
