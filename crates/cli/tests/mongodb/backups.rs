@@ -201,7 +201,7 @@ fn children(parent: Pid) -> Vec<Pid> {
 }
 
 /// Runs `meanwhile` with the worker and the watchdog of a backup on `name`, once that has taken its
-/// checkpoint. Returns the output of `backup run`.
+/// checkpoint. The worker is stopped for that time. Returns the output of `backup run`.
 pub fn during_backup(
     cluster: &Cluster,
     (name, uri): (&str, &str),
@@ -229,9 +229,11 @@ pub fn during_backup(
             };
             found.filter(is_copying)
         });
+        signal(worker, Signal::SIGSTOP);
         assert_ne!(turtle(), before);
         assert_eq!(eval(uri, INTERVAL).unwrap(), 0.0);
         meanwhile(worker, watchdog);
+        let _ = nix::sys::signal::kill(worker, Signal::SIGCONT);
         backup.join().unwrap()
     })
 }
@@ -242,7 +244,7 @@ fn interrupted_backup_is_not_published_and_checkpoints_resume() {
     let cluster = alone(defaults(), "");
     let primary = uri(&cluster, "m1", 0) + &rig::tls(&cluster);
     let set =
-        ["mongodb.net.tls.mode=requireTLS", "mongodb.syncdelay=45", "backup_max_bytes_per_s=2MB"];
+        ["mongodb.net.tls.mode=requireTLS", "mongodb.syncdelay=45", "backup_max_bytes_per_s=1MB"];
     cluster.ok(&[&["config", "set"], &set[..]].concat());
     let until_interval =
         || until("the interval is 45 s", || (eval(&primary, INTERVAL).ok()? == 45.0).then_some(()));
@@ -251,10 +253,8 @@ fn interrupted_backup_is_not_published_and_checkpoints_resume() {
     init_repository(&cluster);
 
     // A checkpoint releases the blocks that are being copied.
-    let (code, _, error) = during_backup(&cluster, ("m1", &primary), |worker, _| {
-        signal(worker, Signal::SIGSTOP);
+    let (code, _, error) = during_backup(&cluster, ("m1", &primary), |_, _| {
         run(&primary, &["app.c.insert_one({})", "admin.command('fsync')"]);
-        signal(worker, Signal::SIGCONT);
     });
     assert!(code != 0 && error.contains("took a checkpoint during the backup"), "{error}");
     assert_eq!(eval(&primary, INTERVAL).unwrap(), 45.0);

@@ -67,11 +67,9 @@ fn deleted_documents_are_found_and_restored_under_a_new_name() {
         json_of(&cluster, &restore_before(&found[0], &[&table, "--into", "copy", "--yes"]));
     assert_eq!(restored["rows"], 1501);
     assert_eq!(content(&primary, "app", "copy"), expected);
-    if std::path::Path::new("/dev/fuse").exists()
-        && !restored["notes"].to_string().contains("not mounted")
-    {
-        assert!(restored["fetched_bytes"].as_u64() < Some(40_000_000), "{restored}");
-    }
+    // The oplog and the other collection have 20 MB each, and the journal may have as much.
+    let is_mounted = !restored["notes"].to_string().contains("not mounted");
+    assert!(!is_mounted || restored["fetched_bytes"].as_u64() < Some(35_000_000), "{restored}");
 
     let names = || eval(&primary, "sorted(app.list_collection_names())").unwrap();
     let before = names();

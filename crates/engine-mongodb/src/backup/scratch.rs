@@ -61,8 +61,9 @@ impl Files {
             ("net.unixDomainSocket.enabled", "false"),
             // The default is half of the memory, which a member's own server may already use.
             ("storage.wiredTiger.engineConfig.cacheSizeGB", "1"),
-            // The oplog must hold all entries to replay, whatever its size.
-            ("storage.oplogMinRetentionHours", "1000000"),
+            // The server then neither reads the oplog at its start nor truncates it. So the oplog
+            // holds all entries to replay, whatever its size.
+            ("setParameter.skipOplogSampling", "true"),
             // An entry is larger and deeper than the document in it.
             ("setParameter.allowDocumentsGreaterThanMaxUserSize", "true"),
             ("setParameter.maxBSONDepth", "250"),
