@@ -51,6 +51,8 @@ enum Task {
     Backups(backups::Arguments),
     /// Compare backup and restore of MariaDB with mariadb-backup and zstd
     BackupMariadb(backups::mariadb::Arguments),
+    /// Compare the restore of MongoDB with mongorestore
+    BackupMongodb(backups::mongodb::Arguments),
     /// Run simulated clusters, one per seed
     Sim(sim::Arguments),
     /// Run the version-dependent tests with each given PostgreSQL installation
@@ -70,6 +72,7 @@ fn main() -> ExitCode {
         Task::Fuzz(arguments) => fuzz::main(&arguments),
         Task::Backups(arguments) => backups::main(&arguments),
         Task::BackupMariadb(arguments) => backups::mariadb::main(&arguments),
+        Task::BackupMongodb(arguments) => backups::mongodb::main(&arguments),
         Task::Sim(arguments) => sim::main(&arguments),
         Task::Versions(arguments) => versions::main(&arguments),
         Task::VirtualIp(arguments) => virtual_ip::main(&arguments),

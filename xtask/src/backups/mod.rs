@@ -12,6 +12,7 @@ mod commits;
 mod figures;
 mod files;
 pub mod mariadb;
+pub mod mongodb;
 mod peer;
 mod server;
 mod tool;
