@@ -7,7 +7,7 @@ use crate::{
 use async_trait::async_trait;
 use sempre_backup::{Backup, Progress, Repository, RestoreOptions, Restored};
 use sempre_model::{
-    ClusterState, Lsn, Timeline, Topology,
+    ClusterState, Generation, Lsn, Member, Timeline, Topology,
     backup::{ArchiveView, RecoveryTarget},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -90,6 +90,18 @@ pub trait BackupEngine: Send + Sync {
         request: &RestoreRequest<'_>,
         progress: Arc<Progress>,
     ) -> Result<Recovered>;
+
+    /// Like [`Self::restore`], for the first member of a new cluster. The repository has seen only
+    /// generations below `generation`.
+    async fn restore_first_member(
+        &self,
+        request: &RestoreRequest<'_>,
+        _member: &Member,
+        _generation: Generation,
+        progress: Arc<Progress>,
+    ) -> Result<Recovered> {
+        self.restore(request, progress).await
+    }
 
     /// Restores into a directory, and starts a private server there.
     async fn start_scratch(

@@ -5,12 +5,14 @@ use crate::{
     arguments::FromBackup,
     connect::{self, GlobalOptions},
     fail::Fail,
-    member, privileges, restore,
+    location, member, privileges, restore,
 };
 use sempre_agent::setup;
 use sempre_api::{apply_policy_changes, codes};
 use sempre_backup::{Repository, RestoreOptions};
-use sempre_backup_jobs::{ClusterSettings, RepositoryLocation, RestoreRequest, new_store};
+use sempre_backup_jobs::{
+    ClusterSettings, Recovered, RepositoryLocation, RestoreRequest, new_store,
+};
 use sempre_backup_log::unused_generation;
 use sempre_engine::RestoredCluster;
 use sempre_member::{Config, MemberDir, clock::now_unix_ms};
@@ -20,7 +22,7 @@ use sempre_model::{
     command::Change,
 };
 use sempre_postgres::ISOLATION_FILE;
-use std::fmt::Display;
+use std::{fmt::Display, sync::Arc};
 
 const NOT_MADE: &str = "no cluster was created";
 
@@ -67,7 +69,7 @@ pub fn init(
             original_tablespaces: true,
             program: restore::program()?,
         };
-        let mut restored = restore::restore(&place, &request).await?;
+        let mut restored = restore_first(&place, &request, &config, unused).await?;
         if how.take_over {
             restored.notes.retain(|note| !note.contains(ISOLATION_FILE));
             if target.join(ISOLATION_FILE).exists() {
@@ -112,6 +114,19 @@ pub fn init(
         }
     );
     Ok(())
+}
+
+async fn restore_first(
+    place: &RepositoryLocation,
+    request: &RestoreRequest<'_>,
+    config: &Config,
+    unused: Option<u64>,
+) -> Result<Recovered, Fail> {
+    let (engine, progress) = (location::engine(request.repository)?, Arc::default());
+    let (member, generation) = (config.member(1), Generation(unused.unwrap_or_default()));
+    let what = format!("{} → {}", place.name, request.target.display());
+    let work = engine.restore_first_member(request, &member, generation, Arc::clone(&progress));
+    restore::with_progress_bar(what, &progress, work).await.map_err(restore::failed)
 }
 
 fn not_made(why: impl Display) -> Fail {

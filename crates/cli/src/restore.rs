@@ -116,7 +116,7 @@ pub fn run(global: &GlobalOptions, how: &RestoreArgs) -> Result<(), Fail> {
 }
 
 /// Restores into a directory, with a progress bar.
-pub async fn restore(
+async fn restore(
     place: &RepositoryLocation,
     request: &RestoreRequest<'_>,
 ) -> Result<Recovered, Fail> {

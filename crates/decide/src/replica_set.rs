@@ -8,10 +8,12 @@
 //! * [`member`]: the most advanced secondary calls an election as soon as the primary has failed.
 //! * [`config`]: the primary brings the set's configuration in line with the cluster's members.
 //! * [`leader`]: the Raft leader stores the elected primary in the cluster state.
+//! * [`restore`]: an in-place restore replaces the set, and is the only case that needs a fence.
 
 pub mod config;
 pub mod leader;
 pub mod member;
+pub mod restore;
 
 use crate::{
     LeaderView, Millis,
@@ -44,7 +46,12 @@ fn running<'a>(
     member: &MemberId,
 ) -> Option<(&'a Database, &'a ReplicaSetView)> {
     let database = view.database(member).filter(|d| d.process == ProcessState::Running)?;
-    Some((database, database.replica_set.as_ref()?))
+    Some((database, set_view(view, database)?))
+}
+
+/// A database's view of the set, unless an in-place restore has replaced that set.
+fn set_view<'a>(view: &LeaderView, database: &'a Database) -> Option<&'a ReplicaSetView> {
+    database.replica_set.as_ref().filter(|_| restore::is_current(view.record, database))
 }
 
 /// The current views of all members.
@@ -84,7 +91,7 @@ pub fn last_elected<'a>(view: &'a LeaderView) -> Option<(&'a MemberId, Generatio
     let record = view.record;
     let stored = record.last_serving().map(|member| (member, record.generation.0));
     let reported = record.members.keys().filter_map(|member| {
-        let set = view.heard.get(member)?.observation.database.as_ref()?.replica_set.as_ref()?;
+        let set = set_view(view, view.heard.get(member)?.observation.database.as_ref()?)?;
         (set.state == ServerState::Primary).then_some((member, set.term))
     });
     let heard = heard_primaries(view)
@@ -104,6 +111,13 @@ pub fn generation(view: &LeaderView) -> Generation {
 pub fn judge<'a>(view: &'a LeaderView) -> Verdict<'a> {
     let record = view.record;
     let elected = last_elected(view);
+    let is_replaced = elected.is_none_or(|(_, term)| term < record.replica_set.restores.term)
+        && record.replica_set.restores.current != 0;
+    if record.fencing_restore().is_some() || is_replaced {
+        let evidence = vec!["the cluster is being restored in place".into()];
+        let failure = Failure { cause: Cause::RestoredInPlace, evidence, served_until: view.now };
+        return Verdict::Vacant(None, failure);
+    }
     let unmanaged = heard_primaries(view).find(|entry| {
         record.member_at(&entry.host).is_none()
             && !record.replica_set.retired.contains(&entry.host)

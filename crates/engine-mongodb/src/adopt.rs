@@ -158,7 +158,10 @@ impl Server {
         identifier: Option<u64>,
     ) -> Result<()> {
         let data = self.dir.data();
-        let started = Private::start(self, &data, self.settings(own, &Default::default())).await;
+        // The layout of restored files is among the cluster's parameters.
+        let mut parameters = self.parameters(&self.record());
+        parameters.retain(|name, _| name.starts_with("storage."));
+        let started = Private::start(self, &data, self.settings(own, &parameters)).await;
         let mut server = started.map_err(|error| {
             let (major, minor, _) = self.installation.version;
             let is_version = error.to_string().to_lowercase().contains("version");

@@ -28,9 +28,16 @@ pub struct Marker {
     /// The set was adopted, and may still have servers that sempre does not run.
     #[serde(default)]
     pub is_adopting: bool,
+    /// The in-place restore from which the data descend, or 0.
+    #[serde(default)]
+    pub restore: u64,
 }
 
 impl Marker {
+    pub fn new(cluster_id: String, set_name: &str, restore: u64) -> Self {
+        Self { cluster_id, set_name: set_name.into(), is_adopting: false, restore }
+    }
+
     pub fn read(data: &Path) -> Result<Option<Self>> {
         Ok(read_json(&data.join(MARKER_FILE))?)
     }
@@ -129,7 +136,7 @@ mod tests {
         assert_eq!(inspect(dir.path(), "a"), DataDir::Missing);
         fs::write(dir.path().join("PG_VERSION"), "15").unwrap();
         assert!(is_foreign("a"));
-        let marker = Marker { cluster_id: "a".into(), set_name: "s".into(), is_adopting: false };
+        let marker = Marker::new("a".into(), "s", 0);
         marker.write(dir.path()).unwrap();
         assert_eq!(inspect(dir.path(), "a"), DataDir::Missing);
         fs::write(dir.path().join("WiredTiger"), "").unwrap();

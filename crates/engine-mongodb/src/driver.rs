@@ -10,12 +10,12 @@ use anyhow::Result;
 use async_trait::async_trait;
 use sempre_api::{ActionError, codes};
 use sempre_engine::{
-    BackupEngine, Driver, Host, Instance, Reader, RouteOption, RouteOptions, StoredParameter,
-    demo::Demo, member_settings::must_be_equal,
+    BackupEngine, Driver, Host, Instance, Reader, RestoredCluster, RouteOption, RouteOptions,
+    StoredParameter, demo::Demo, member_settings::must_be_equal,
 };
 use sempre_member::{Config, MemberDir};
 use sempre_model::Engine;
-use sempre_model::{Topology, rotation::Secret};
+use sempre_model::{Topology, command::Change, rotation::Secret};
 use sempre_route::Frontend;
 use std::sync::Arc;
 
@@ -55,6 +55,10 @@ impl Driver for MongoDriver {
 
     async fn preview_adoption(&self, config: &Config) -> Result<Vec<String>> {
         adopt::preview(config).await
+    }
+
+    async fn prepare_restored(&self, _: &Config, cluster: &RestoredCluster) -> Result<Vec<Change>> {
+        Ok(cluster.parameter_change().into_iter().collect())
     }
 
     fn login_advice(&self, config: &Config) -> Option<String> {

@@ -21,11 +21,26 @@ const SETTINGS: [(&str, i32); 4] = [
 /// A majority write is acknowledged only when it is in the journals.
 const JOURNALED: &str = "writeConcernMajorityJournalDefault";
 
+/// The number of configurations that one term is assumed to have at most.
+const VERSIONS_PER_TERM: i64 = 1_000;
+
 /// The configuration of a new set.
 pub fn first(name: &str, host: &str) -> Document {
     let mut config = doc! { "_id": name, "members": [{ "_id": 0, "host": host }] };
     put_settings(&mut config, false);
     config
+}
+
+/// The configuration with which restored data form a new set of one member. The set keeps its name
+/// and its ID, because the repository knows the cluster by that ID.
+pub fn restored(old: &Document, host: &str, term: i64) -> Result<Document> {
+    let id = old.get_document("settings")?.get_object_id("replicaSetId")?;
+    let mut config = first(text(old, "_id"), host);
+    config.get_document_mut("settings")?.insert("replicaSetId", id);
+    // Old drivers ignore a primary whose version is below that of a discarded configuration.
+    let version = (number(old, "version").unwrap_or_default() + 1).max(term * VERSIONS_PER_TERM);
+    config.extend(doc! { "version": i32::try_from(version)?, "term": term, "protocolVersion": 1 });
+    Ok(config)
 }
 
 fn put_settings(config: &mut Document, chaining: bool) {

@@ -59,12 +59,18 @@ impl MongoJob {
     /// Marks the data directory as this cluster's, after examining any data that it has.
     async fn claim_data(&self, set_name: &str) -> Result<Marker> {
         let (server, data) = (&self.server, self.server.dir.data());
-        let cluster_id = server.cluster_id()?;
-        let mut marker = Marker { cluster_id, set_name: set_name.into(), is_adopting: false };
+        let restore = self.context.record.replica_set.restores.current;
+        let mut marker = Marker::new(server.cluster_id()?, set_name, restore);
         match (server.inspect().await.0, Marker::read(&data)?) {
             (DataDir::Unusable(why), _) => bail!("{why}"),
-            (DataDir::Present { .. }, Some(marker)) => return Ok(marker),
-            (DataDir::Present { .. }, None) => {
+            (DataDir::Present { .. }, Some(marker)) if marker.restore == restore => {
+                return Ok(marker);
+            }
+            (DataDir::Present { .. }, found) if found.is_some() || restore != 0 => {
+                let why = "may hold writes that an in-place restore discarded, and must be emptied";
+                bail!(data_dir::foreign(&data, why));
+            }
+            (DataDir::Present { .. }, _) => {
                 let cluster = self.context.record.cluster.as_ref();
                 marker = server.adopt(marker, cluster.and_then(|c| c.system_identifier)).await?;
             }
@@ -75,6 +81,15 @@ impl MongoJob {
     }
 
     pub async fn start(&mut self) -> Result<Outcome> {
+        let record = self.context.record.clone();
+        let is_cloned_instead = record.backups.fills.contains_key(&self.server.config.name)
+            && !data_dir::has_database(&self.server.dir.data());
+        let why = "a member that keeps its vote could be elected with the backup's old data";
+        let propose = Vec::from_iter(is_cloned_instead.then(|| self.seeding_failed(why)));
+        Ok(Outcome { propose, ..self.start_server().await? })
+    }
+
+    pub async fn start_server(&mut self) -> Result<Outcome> {
         self.claim_data(&self.context.record.replica_set.name).await?;
         let mut connection = self.launch().await?;
         Ok(Outcome {
@@ -85,7 +100,7 @@ impl MongoJob {
     }
 
     /// The cluster's parameters, or the last that worked if the server did not start with them.
-    fn parameters(&self) -> BTreeMap<String, String> {
+    pub fn parameters(&self) -> BTreeMap<String, String> {
         let wanted = &self.server.parameters(&self.context.record);
         let mut memory = self.server.memory();
         memory.configuration_error.take_if(|(failed, _)| failed != wanted);
@@ -102,7 +117,13 @@ impl MongoJob {
         server.write_secrets(&own)?;
         write_json(&file, &settings::document(&settings)?)?;
         write_json(&server.file(RUNNING_FILE), &settings)?;
-        self.context.update(|_| {})?;
+        let version = self.context.record.version;
+        self.context.update(|applied| {
+            // After a restart, an older cluster state must not bring an abandoned fence back.
+            if applied.set_data.last_config.take().is_some() {
+                applied.set_data.known_version = version;
+            }
+        })?;
         let program = Program {
             program: server.installation.program.clone(),
             args: vec!["--config".into(), file.to_string_lossy().into()],
@@ -155,27 +176,39 @@ impl MongoJob {
         })
     }
 
-    /// Deletes the data, after saving what a rollback has left.
+    /// Deletes the data for a new clone.
     pub async fn discard(&mut self) -> Result<Outcome> {
-        let (server, me) = (self.server.clone(), self.server.config.name.clone());
-        let is_requested = self.context.record.reinits.contains_key(&me);
-        let data = server.dir.data();
+        let me = self.server.config.name.clone();
         self.context.refuse_foreign().await?;
+        let mut propose = self.remove_data().await?;
+        propose.push(match self.context.record.reinits.contains_key(&me) {
+            true => Change::ReinitDone(me),
+            false => Change::Note {
+                rule: "clone".into(),
+                text: format!("{me}: no oplog reaches back to its data; cloning it again"),
+            },
+        });
+        Ok(Outcome { data: Some(self.server.inspect().await), propose, ..Outcome::default() })
+    }
+
+    /// Kills the server and deletes its data, after saving what a rollback has left. Returns the
+    /// event for that.
+    pub async fn remove_data(&self) -> Result<Vec<Change>> {
+        let (data, me) = (self.server.dir.data(), &self.server.config.name);
+        self.refuse_unadopted()?;
+        self.context.stop(sempre_guard::StopMode::Kill).await?;
+        let salvaged = data_dir::salvage(&self.server.dir)?;
+        sempre_fs_util::remove(&data)?;
+        let note = |text| Change::Note { rule: "salvage".into(), text: format!("{me}: {text}") };
+        Ok(salvaged.map(note).into_iter().collect())
+    }
+
+    pub fn refuse_unadopted(&self) -> Result<()> {
+        let data = self.server.dir.data();
         if data_dir::has_database(&data) && Marker::read(&data)?.is_none() {
             bail!(data_dir::foreign(&data, "holds a database that sempre has not adopted"));
         }
-        self.context.stop(sempre_guard::StopMode::Kill).await?;
-        let salvaged = data_dir::salvage(&server.dir)?;
-        sempre_fs_util::remove(&data)?;
-        let note =
-            |rule: &str, text| Change::Note { rule: rule.into(), text: format!("{me}: {text}") };
-        let done = match is_requested {
-            true => Change::ReinitDone(me.clone()),
-            false => note("clone", "no oplog reaches back to its data; cloning it again".into()),
-        };
-        let propose =
-            salvaged.map(|text| note("salvage", text)).into_iter().chain([done]).collect();
-        Ok(Outcome { data: Some(server.inspect().await), propose, ..Outcome::default() })
+        Ok(())
     }
 }
 

@@ -58,6 +58,9 @@ impl MongoJob {
                 self.server.memory().configuration_error = None;
                 return self.context.restart().await;
             }
+            Job::Step(member::Step::RestoreInPlace(order)) => {
+                return self.restore_in_place(order).await;
+            }
             Job::Step(member::Step::ReplicaSet(step)) => step,
             other => bail!("`{}` is not a job of a replica set", other.name()),
         };
@@ -70,6 +73,11 @@ impl MongoJob {
             Step::HandOver(to) => self.hand_over(to).await,
             Step::Reconfigure(version, change) => self.reconfigure(*version, change).await,
             Step::Reform => self.reform().await,
+            Step::Seed(repository) => self.seed(repository).await,
+            Step::Fence => self.fence().await,
+            Step::UseRestored => self.use_restored().await,
+            Step::FollowRestore => self.follow_restore().await,
+            Step::RemoveStaged => self.remove_staged().await,
         }
     }
 

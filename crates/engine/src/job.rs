@@ -113,6 +113,11 @@ impl Job {
                 set::Step::HandOver(_) => "demote",
                 set::Step::Reconfigure(..) => "reconfigure the replica set",
                 set::Step::Reform => "re-form the replica set",
+                set::Step::Seed(_) => "seed from backup",
+                set::Step::Fence => "stop the server for a restore",
+                set::Step::UseRestored => "use the restored data",
+                set::Step::FollowRestore => "discard the data from before a restore",
+                set::Step::RemoveStaged => "remove the files of a restore",
             },
             Job::Bootstrap => "bootstrap",
             Job::ReadFence => "read fenced position",
@@ -129,7 +134,9 @@ impl Job {
         match self {
             Job::Step(Step::Rejoin { .. }) => Some("rejoining"),
             Job::Step(Step::Clone { .. }) => Some("cloning"),
-            Job::Step(Step::Fill { .. }) => Some("restoring from a repository"),
+            Job::Step(Step::Fill { .. } | Step::ReplicaSet(set::Step::Seed(_))) => {
+                Some("restoring from a repository")
+            }
             Job::Step(Step::Recover { .. }) => Some("restoring from backup"),
             Job::Step(Step::RestoreInPlace(_)) => Some("restoring to a point in time"),
             Job::Step(Step::Upgrade(_)) => Some("upgrading"),
@@ -166,6 +173,9 @@ impl Job {
     pub fn is_cancelled(&self, record: &ClusterState) -> bool {
         if let Job::Step(Step::Upgrade(UpgradeStep::Convert(upgrade))) = self {
             return record.upgrades.running() != Some(upgrade);
+        }
+        if let Job::Step(Step::ReplicaSet(set::Step::Seed(_))) = self {
+            return record.fencing_restore().is_some();
         }
         let Job::Step(Step::RestoreInPlace(order)) = self else { return false };
         record.backups.in_place.as_ref().is_none_or(|o| o.version != order.version)

@@ -22,6 +22,7 @@ use crate::Config;
 use sempre_model::{
     ClusterState, Engine, FeatureLevel, Generation, Lsn, Member, MemberId, NodeId, SyncSet,
     backup::Restored,
+    replica_set::SetData,
     rotation::{RotationPhase, Secret},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -119,6 +120,9 @@ pub struct Applied {
     /// The in-place restore that produced the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Restored>,
+    /// The member's part in the in-place restores of a replica set.
+    #[serde(default, skip_serializing_if = "SetData::is_default")]
+    pub set_data: SetData,
     /// The member's part in a major upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conversion: Option<sempre_model::major_upgrade::Conversion>,

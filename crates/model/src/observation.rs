@@ -6,7 +6,7 @@ use crate::{
     cluster_state::{Fenced, SyncSet},
     feature::Features,
     ids::{Generation, Lsn, MemberId, NodeId, Timeline},
-    replica_set::ReplicaSetView,
+    replica_set::{ReplicaSetView, SetData},
     virtual_ip::AddressReports,
 };
 use serde::{Deserialize, Serialize};
@@ -141,6 +141,9 @@ pub struct Database {
     /// Replica set: the server's view of its set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_set: Option<ReplicaSetView>,
+    /// Replica set: the member's part in the in-place restores.
+    #[serde(default, skip_serializing_if = "SetData::is_default")]
+    pub set_data: SetData,
     /// MariaDB or MySQL primary: a sample of the tables that cannot be replicated safely. They do
     /// not use InnoDB or, in a group, have no primary key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

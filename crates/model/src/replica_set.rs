@@ -3,6 +3,10 @@
 //! The databases elect the primary by their own votes, and the cluster state follows them. The
 //! generation is the term of the election.
 
+mod restore;
+
+pub use restore::{LastConfig, Restores, SetData};
+
 use crate::{
     ClusterState, Generation, Lsn, Member, MemberId, Phase, Rejected, Timeline, Topology,
     cluster_state::{Cause, HistoryEntry},
@@ -22,6 +26,9 @@ pub struct ReplicaSet {
     pub retired: BTreeSet<String>,
     /// The member from which `sempre recover` re-forms the set.
     pub reform: Option<MemberId>,
+    /// The in-place restores.
+    #[serde(skip_serializing_if = "Restores::is_default")]
+    pub restores: Restores,
 }
 
 impl ReplicaSet {
@@ -217,6 +224,15 @@ pub enum SetChange {
     },
     /// An operator re-forms the set from this member, with a forced reconfiguration.
     Reform(MemberId),
+    /// All servers must stop, because the in-place restore with this version has its data ready.
+    Fence(u64),
+    /// The old servers can no longer elect a primary, so the restored data replace theirs.
+    Restored {
+        /// The version of the request.
+        version: u64,
+        /// The term of the restored data.
+        term: Generation,
+    },
 }
 
 impl ClusterState {
@@ -268,6 +284,7 @@ impl ClusterState {
                 if *generation <= self.generation && !(resumes && self.primary.is_none()) {
                     return Err(stale(format!("the generation is {}", self.generation)));
                 }
+                let cause = self.settle_election(*generation, &vacancy.cause)?;
                 (self.generation, self.phase) = (*generation, Phase::Serving);
                 self.primary = Some(primary.clone());
                 self.replica_set.reform = None;
@@ -281,7 +298,7 @@ impl ClusterState {
                     generation: *generation,
                     primary: primary.clone(),
                     from,
-                    cause: vacancy.cause.clone(),
+                    cause,
                     timeline: Timeline(u32::try_from(generation.0).unwrap_or(u32::MAX)),
                     lsn: *lsn,
                     at_unix_ms: at,
@@ -308,6 +325,12 @@ impl ClusterState {
                 );
                 self.replica_set.reform = Some(member.clone());
                 Ok(("recover", text))
+            }
+            SetChange::Fence(version) => {
+                Ok(("restore-in-place", self.fence_for_restore(at, *version)?))
+            }
+            SetChange::Restored { version, term } => {
+                Ok(("restore-in-place", self.commit_restore(at, *version, *term)?))
             }
         }
     }

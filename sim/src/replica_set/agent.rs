@@ -342,6 +342,11 @@ impl World {
             Step::Reform => self.violated("no-forced-reconfiguration", format!("m{m} forced one")),
             // The other steps are commands to the server.
             _ if !self.answers(m) => return !self.has(m, Fault::Hang),
+            Step::Seed(_)
+            | Step::Fence
+            | Step::UseRestored
+            | Step::FollowRestore
+            | Step::RemoveStaged => self.violated("no-restore", format!("m{m} took part in one")),
             Step::Disconnect(hosts) => {
                 hosts.iter().for_each(|host| self.disconnect(m, self.index_at(host)));
                 self.agent(m).timers.disconnected_at = Some(now);

@@ -103,6 +103,9 @@ impl ControlLoop {
             Job::Step(member::Step::ReplicaSet(SetStep::Disconnect(_))) => {
                 self.state.timers.disconnected_at = Some(now);
             }
+            Job::Step(member::Step::ReplicaSet(SetStep::Fence)) => {
+                self.state.timers.fenced_at = Some(now);
+            }
             Job::Step(member::Step::ReplicaSet(SetStep::Discard))
                 if self.state.record.reinits.contains_key(&self.state.me) =>
             {

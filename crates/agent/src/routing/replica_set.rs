@@ -43,7 +43,10 @@ pub fn fill(table: &mut Table, view: &LeaderView, target: impl Fn(&Member) -> Ta
     for member in record.data_members() {
         match view.database(&member.name) {
             Some(database) if database.process == ProcessState::Starting => {}
-            Some(database) if database.process != ProcessState::Running => {
+            Some(database)
+                if database.process != ProcessState::Running
+                    || !replica_set::restore::is_current(record, database) =>
+            {
                 table.lost.push(member.name.clone());
             }
             Some(database) if database.role == Role::Standby => {

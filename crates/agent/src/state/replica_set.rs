@@ -13,6 +13,11 @@ pub fn complete(state: &State, database: &mut Database, now: Millis) {
     let (record, report) = (&state.record, &state.report);
     let is_witness = record.member(&state.me).is_some_and(|member| member.database_less());
     database.has_data &= !is_witness;
+    database.set_data = state.applied.set_data.clone();
+    if record.fencing_restore().is_some() {
+        let since = state.timers.fenced_at.unwrap_or(state.started);
+        database.set_data.fenced_ms = now.saturating_sub(since);
+    }
     // The last view of a hung server shows whether clients wait for it.
     if !report.answers && !report.hung {
         database.replica_set = None;

@@ -16,9 +16,10 @@ use sempre_model::{
 };
 
 /// The rule table. The first rule that fires determines the proposal.
-pub const RULES: [(&str, Rule); 8] = [
+pub const RULES: [(&str, Rule); 9] = [
     ("follow-election", follow_election),
     ("replace-lost-primary", note_vacancy),
+    ("restore-in-place", super::restore::advance),
     ("abort-hand-over", leader::abort_hand_over),
     ("leave-full-disk", leader::leave_full_disk),
     ("begin-hand-over", leader::begin_hand_over),

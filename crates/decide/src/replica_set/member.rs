@@ -5,14 +5,14 @@ use super::{
     config::{self, Reconfig},
     is_unanswered, judge,
     leader::planned_target,
-    primary_view, reports, running,
+    primary_view, reports, restore, running,
 };
 use crate::{
-    Millis,
+    LeaderView, Millis,
     member::{self, DataDir, Local, Next},
 };
 use sempre_model::{
-    MemberId, Phase,
+    Member, MemberId, Phase,
     cluster_state::Cause,
     observation::{DiskState, ProcessState, Role},
     replica_set::{ReplicaSetView, ServerState},
@@ -42,6 +42,8 @@ pub struct Timers {
     pub vacant_since: Option<Millis>,
     /// When [`Step::Disconnect`] last ended.
     pub disconnected_at: Option<Millis>,
+    /// When [`Step::Fence`] last ended.
+    pub fenced_at: Option<Millis>,
 }
 
 /// One action on the local database.
@@ -63,17 +65,28 @@ pub enum Step {
     Reconfigure(i64, Reconfig),
     /// Force a configuration in which this member is the only one.
     Reform,
+    /// Restore the missing data from this repository. If that fails, the member clones another.
+    Seed(String),
+    /// Kill the server for an in-place restore, and store that it must stay stopped.
+    Fence,
+    /// Replace the data with those of the in-place restore.
+    UseRestored,
+    /// Delete data that an in-place restore has replaced.
+    FollowRestore,
+    /// Delete the files of a restore that was abandoned.
+    RemoveStaged,
 }
 
 type Rule = fn(&Local) -> Option<member::Step>;
 
 /// The rule table. The first rule that fires gives the next step.
-pub const RULES: [(&str, Rule); 9] = [
+pub const RULES: [(&str, Rule); 10] = [
     ("reform-set", reform),
     ("step-up", step_up),
     ("disconnect", disconnect),
     ("hand-over", hand_over),
     ("discard-data", discard),
+    ("seed", seed),
     ("start", start),
     ("restart-on-request", restart_on_request),
     ("reload", member::reload),
@@ -92,6 +105,10 @@ pub fn next(local: &Local) -> Option<Next> {
         let state = local.database.replica_set.as_ref().map(|set| set.state);
         let may = matches!(state, Some(ServerState::Outside | ServerState::Primary));
         return (local.running && may).then_some(Next { rule: "leave-set", step });
+    }
+    let restoring = restore::next(local);
+    if restoring.is_some() || restore::holds_server(local) {
+        return restoring;
     }
     RULES.iter().find_map(|(rule, fires)| fires(local).map(|step| Next { rule, step }))
 }
@@ -140,7 +157,7 @@ fn lost_hosts(local: &Local) -> Vec<String> {
 /// primary. Closing the connections ends both waits.
 fn disconnect(local: &Local) -> Option<member::Step> {
     let view = &local.view;
-    let Timers { vacant_since, disconnected_at } = local.timers;
+    let Timers { vacant_since, disconnected_at, .. } = local.timers;
     let is_due = disconnected_at.is_none_or(|at| {
         view.now >= at + DISCONNECT_EVERY_MS || vacant_since.is_some_and(|since| at < since)
     });
@@ -201,27 +218,32 @@ fn hand_over(local: &Local) -> Option<member::Step> {
 fn may_be_empty(local: &Local) -> bool {
     let view = &local.view;
     let Some(me) = view.record.member(view.me) else { return false };
-    if me.database_less() {
-        return true;
-    }
+    // The only other voter with data has every majority write.
+    let has_one_peer = newest_view(view).is_some_and(|set| {
+        let others = set.data_voters().filter(|voter| !me.has_database_host(&voter.host));
+        others.count() == 1
+    });
+    me.database_less() || has_no_vote(view, me) || has_one_peer
+}
+
+/// The primary's view of the set, or else the newest one.
+fn newest_view<'a>(view: &'a LeaderView) -> Option<&'a ReplicaSetView> {
+    let primary = primary_view(view).map(|(_, set)| set);
+    primary.or_else(|| reports(view).max_by_key(|set| (set.term, set.config_version)))
+}
+
+fn has_no_vote(view: &LeaderView, me: &Member) -> bool {
     let primary = primary_view(view).map(|(_, set)| set);
     let lacks_vote = |set: &ReplicaSetView| set.entry(me).is_none_or(|own| !own.votes);
     // Until a majority has that configuration, the others can elect with the previous one.
-    let has_no_vote = primary.filter(|set| lacks_vote(set)).is_some_and(|set| {
+    primary.filter(|set| lacks_vote(set)).is_some_and(|set| {
         let informed = set.voters().filter(|voter| {
             let Some(member) = view.record.member_at(&voter.host) else { return true };
             running(view, &member.name)
                 .is_some_and(|(_, own)| own.config_version >= set.config_version && lacks_vote(own))
         });
         informed.count() >= set.majority()
-    });
-    // The only other voter with data has every majority write.
-    let newest = reports(view).max_by_key(|set| (set.term, set.config_version));
-    let has_one_peer = primary.or(newest).is_some_and(|set| {
-        let others = set.data_voters().filter(|voter| !me.has_database_host(&voter.host));
-        others.count() == 1
-    });
-    has_no_vote || has_one_peer
+    })
 }
 
 fn discard(local: &Local) -> Option<member::Step> {
@@ -229,8 +251,31 @@ fn discard(local: &Local) -> Option<member::Step> {
     let is_stale = local.database.replica_set.as_ref().is_some_and(|set| set.too_stale);
     let is_wanted = view.record.reinits.contains_key(view.me) || is_stale && !view.record.paused;
     let has_source = || primary_view(view).is_some_and(|(primary, _)| primary != view.me);
-    let is_due = is_wanted && view.now >= local.retry_at && has_source() && may_be_empty(local);
+    let may = || seed_source(local).map_or_else(|| may_be_empty(local), |(_, may)| may);
+    let is_due = is_wanted && view.now >= local.retry_at && has_source() && may();
     if is_due { step(Step::Discard) } else { None }
+}
+
+/// The repository from which this member is to get its data, and whether it may do so now. Unlike
+/// an empty member, a seeded one could win an election with old data, so it must have no vote. A
+/// member whose vote cannot be removed is cloned instead.
+fn seed_source<'a>(local: &Local<'a>) -> Option<(&'a String, bool)> {
+    let view = &local.view;
+    let me = view.record.member(view.me).filter(|me| !me.database_less())?;
+    let repository = view.record.backups.fills.get(view.me)?;
+    let keeps_vote = newest_view(view).is_some_and(|set| {
+        set.entry(me).is_some_and(|own| own.votes)
+            && set.data_voters().count() <= 2
+            && (view.record.policy.strict || primary_view(view).is_none())
+    });
+    (!keeps_vote).then(|| (repository, has_no_vote(view, me)))
+}
+
+fn seed(local: &Local) -> Option<member::Step> {
+    let (repository, may) = seed_source(local)?;
+    let is_empty = !local.running && local.data == DataDir::Missing;
+    let is_due = may && is_empty && local.view.now >= local.retry_at;
+    if is_due { step(Step::Seed(repository.clone())) } else { None }
 }
 
 fn start(local: &Local) -> Option<member::Step> {
@@ -238,7 +283,7 @@ fn start(local: &Local) -> Option<member::Step> {
     let has_disk = view.observation(view.me).is_none_or(|own| own.disk == DiskState::Healthy);
     let usable = match local.data {
         DataDir::Present { .. } => true,
-        DataDir::Missing => may_be_empty(local),
+        DataDir::Missing => may_be_empty(local) && seed_source(local).is_none(),
         DataDir::Unusable(_) => false,
     };
     let waits = local.crashed_at.is_some_and(|at| {

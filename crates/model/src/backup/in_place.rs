@@ -149,6 +149,8 @@ impl ClusterState {
                         "the member that was restored in place is being promoted: repeat the request when it is serving",
                     ));
                 }
+                // A replica set keeps its data until the next restore has its own ready.
+                let alone = alone && !self.is_replica_set();
                 let text = format!("in-place restore of {member} from {name} requested");
                 self.backups.in_place = Some(InPlace {
                     member: member.clone(),
@@ -169,6 +171,8 @@ impl ClusterState {
                 let member = order.member.clone();
                 let may = match stage {
                     Stage::Ordered => false,
+                    // The member restores next to its data, and its server keeps running.
+                    Stage::Beside if self.is_replica_set() => order.stage == Stage::Ordered,
                     Stage::Beside => {
                         self.phase == Phase::Serving
                             && self.primary.as_ref() != Some(&member)
@@ -182,7 +186,10 @@ impl ClusterState {
                 if let Some(order) = &mut self.backups.in_place {
                     order.stage = *stage;
                 }
-                event(format!("{member} started to replace its data"))
+                event(match self.is_replica_set() {
+                    true => format!("{member} started to restore next to its data"),
+                    false => format!("{member} started to replace its data"),
+                })
             }
             InPlaceChange::GiveUp { version, why } => {
                 let fits = |order: &&InPlace| version.is_none_or(|v| v == order.version);
@@ -217,7 +224,7 @@ impl ClusterState {
             ));
         }
         let others = self.data_members().any(|m| m.name != *member && m.can_lead());
-        if self.primary.as_ref() == Some(member) && others {
+        if self.primary.as_ref() == Some(member) && others && !self.is_replica_set() {
             return Err(refused_as(
                 Refusal::IsPrimary,
                 format!(

@@ -298,6 +298,7 @@ impl ClusterState {
                     return Err(stale("the sync set was changed concurrently"));
                 }
                 let restoring = self.backups.in_place.as_ref().filter(|order| order.has_begun());
+                let restoring = restoring.filter(|_| !self.is_replica_set());
                 if let Some(order) = restoring.filter(|o| wanted.members.contains(&o.member)) {
                     return Err(stale(format!("{} is being restored in place", order.member)));
                 }

@@ -1,0 +1,111 @@
+//! Restores the data of a member: a new standby, the member of an in-place restore, or the first
+//! member of a new cluster. The data keep their oplog, by which the archiver recognizes them.
+
+use super::restore::{self, LAYOUT};
+use crate::{Connection, set_config};
+use anyhow::{Context, Result};
+use bson::{Document, doc};
+use sempre_backup::{Progress, RestoreOptions};
+use sempre_backup_jobs::{Error, Recovered, RepositoryLocation, RestoreRequest, Seeded, worker};
+use sempre_decide::replica_set::restore::TERM_DISTANCE;
+use sempre_model::{Generation, Member, MemberId, backup::RecoveryTarget};
+use serde::{Deserialize, Serialize};
+use std::{path::PathBuf, sync::Arc};
+
+/// The number of files that are restored concurrently.
+const THREADS: usize = 2;
+/// The space that a restore leaves to the server that runs next to it, and to its own journal.
+const SPARE_BYTES: u64 = 1 << 30;
+/// The collection in `local` with the configuration of the set.
+const CONFIG: &str = "system.replset";
+
+/// A request to restore into a member's staging directory.
+#[derive(Serialize, Deserialize)]
+pub struct Seed {
+    pub location: RepositoryLocation,
+    pub member: MemberId,
+    pub system_identifier: u64,
+    /// The directory of `mongod`.
+    pub bin_dir: Option<PathBuf>,
+    /// The staging directory. It exists, and is empty.
+    pub target: PathBuf,
+    pub moment: RecoveryTarget,
+    /// The member's server runs on the same file system, and would abort if that filled up.
+    pub shares_disk: bool,
+}
+
+impl Seed {
+    /// Leaves a stopped server that still has the configuration of the one that was backed up.
+    pub(super) async fn run(&self, progress: Arc<Progress>) -> Result<Seeded> {
+        let repository = self.location.open().await?;
+        repository.expect_cluster(self.member.as_str(), self.system_identifier)?;
+        let request = RestoreRequest {
+            repository: &repository,
+            bin_dir: self.bin_dir.as_deref(),
+            target: &self.target,
+            moment: self.moment.clone(),
+            options: RestoreOptions { threads: THREADS, ..RestoreOptions::default() },
+            original_tablespaces: false,
+            program: worker::program(),
+        };
+        if self.shares_disk {
+            let (plan, _) = restore::prepare(&request).await?;
+            // An entry takes space in the oplog, and again when it is applied.
+            let needed = plan.backup.stats.bytes + 2 * plan.bytes + SPARE_BYTES;
+            let free = sempre_fs_util::free_bytes(&self.target)?;
+            if free < needed {
+                return Err(Error::NoSpace { path: self.target.clone(), needed, free }.into());
+            }
+        }
+        let restored = restore::replay(&request, progress).await?.finish().await?;
+        Ok(Seeded {
+            backup: restored.backup.id,
+            bytes: restored.files.bytes,
+            fetched_bytes: restored.files.fetched_bytes,
+            timeline: restored.timeline,
+            end: restored.end,
+        })
+    }
+}
+
+/// See [`sempre_backup_jobs::BackupEngine::restore_first_member`]. The first start adopts the result.
+pub(super) async fn restore_first_member(
+    request: &RestoreRequest<'_>,
+    member: &Member,
+    generation: Generation,
+    progress: Arc<Progress>,
+) -> Result<Recovered> {
+    let mut replayed = restore::replay(request, progress).await?;
+    let term = Generation(generation.0 + TERM_DISTANCE);
+    form_set(&mut replayed.server.connection, member, term).await?;
+    replayed.write_own_file()?;
+    let is_set = |name: &&str| replayed.storage.get(*name).is_some_and(|value| value == "true");
+    let layout: Vec<_> = LAYOUT.into_iter().map(|(name, _)| name).filter(is_set).collect();
+    let mut recovered = replayed.finish().await?;
+    // The layout may have been set in the original's own file, and every member needs it.
+    for name in layout {
+        recovered.settings.get_or_insert_default().parameters.insert(name.into(), "true".into());
+    }
+    Ok(recovered)
+}
+
+/// Makes the data of a stand-alone server those of a set in which `member` is alone. The set's
+/// first election has a term above `term`, and the server knows no other host.
+pub async fn form_set(connection: &mut Connection, member: &Member, term: Generation) -> Result<()> {
+    let old = connection.find_one("local", CONFIG, doc! {}).await?;
+    let old = old.context("the backup has no configuration of the replica set")?;
+    let (host, term) = (member.database_hosts().next().unwrap_or_default(), i64::try_from(term.0)?);
+    let replace = |collection: &str, by: Document| {
+        doc! { "update": collection, "updates": [{ "q": {}, "u": by, "upsert": true }] }
+    };
+    connection.run("local", replace(CONFIG, set_config::restored(&old, &host, term)?)).await?;
+    let vote = doc! { "term": term, "candidateIndex": 0_i64 };
+    connection.run("local", replace("replset.election", vote)).await.map(drop)
+}
+
+/// Removes the configuration from the data of a stand-alone server. The server then contacts no
+/// host, and gets the current configuration from the primary.
+pub async fn forget_set(connection: &mut Connection) -> Result<()> {
+    let delete = doc! { "delete": CONFIG, "deletes": [{ "q": {}, "limit": 0 }] };
+    connection.run("local", delete).await.map(drop)
+}
