@@ -8,6 +8,7 @@ mod reference;
 mod repository;
 mod restore;
 mod route;
+mod undo;
 mod webhook;
 
 pub use backup::BackupTask;
@@ -15,6 +16,7 @@ pub use files::FilesTask;
 pub use repository::{BucketOptions, CredentialOptions, Location};
 pub use restore::{FromBackup, RestoreArgs, TargetArgs};
 pub use route::{RouteArgs, RoutePool, RouteSplit, RouteStyle, RouteTask};
+pub use undo::{ExtractArgs, FindArgs};
 pub use webhook::WebhookTask;
 
 use clap::{Args, Parser, Subcommand};
@@ -250,6 +252,12 @@ pub enum Task {
     /// Run one job for an agent (started by `run`)
     #[command(hide = true)]
     Worker,
+    /// Validate every collection of a private MongoDB server (started by a drill)
+    #[command(hide = true)]
+    ValidateMongodb {
+        /// Socket of the server
+        socket: PathBuf,
+    },
     /// Fetch one WAL file for a server in recovery (its `restore_command`)
     #[command(hide = true)]
     RestoreWal {

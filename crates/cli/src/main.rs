@@ -37,6 +37,7 @@ mod route;
 mod route_options;
 mod show;
 mod terminal;
+mod undo;
 mod upgrade;
 mod worker;
 
@@ -111,6 +112,7 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
         Task::Backup { task: arguments::BackupTask::Prune { repository, dry_run, yes } } => {
             maintenance::prune(&global, repository, dry_run, yes)
         }
+        Task::Backup { task: arguments::BackupTask::Find(how) } => undo::find(&global, *how),
         Task::Drill { task } => drill::run(&global, task),
         Task::Restore(how) => restore::run(&global, &how),
         Task::Doctor { engine, token } => doctor::run(&global, engine, token.as_deref()),
@@ -121,6 +123,7 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
         }
         Task::ManPages { dir } => manual::man_pages(&dir),
         Task::Worker => worker::run(),
+        Task::ValidateMongodb { socket } => worker::validate_mongodb(&socket),
         Task::RestoreWal { spool, file, target } => restore::serve(&spool, &file, &target),
         Task::Demo(how) => demo::run(&global, &how),
         Task::Route { task: arguments::RouteTask::Run(how) } => route::run(&how),
