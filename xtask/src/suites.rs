@@ -49,7 +49,8 @@ const SHELL_SCRIPTS: [&str; 9] = [
 /// The Python programs that ruff and mypy check.
 const PYTHON_PROGRAMS: [&str; 1] = ["lab/src/mongodb/client.py"];
 /// The Python tests, which only ruff checks.
-const PYTHON_TESTS: [&str; 1] = ["crates/cli/tests/mongodb/client.py"];
+const PYTHON_TESTS: [&str; 2] =
+    ["crates/cli/tests/mongodb/client.py", "crates/cli/tests/mongodb/ledger.py"];
 /// The scripts that ESLint checks. The first is its configuration.
 const NODE_SCRIPTS: [&str; 4] = [
     "scripts/eslint.config.cjs",

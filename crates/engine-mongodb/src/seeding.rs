@@ -3,15 +3,13 @@
 use crate::{
     MongoJob,
     backup::{
-        MongoServer, commit_of, last_entry,
+        MongoServer, has, last_entry,
         seed::{Seed, forget_set},
-        timestamp,
     },
     data_dir::Marker,
     private::Private,
 };
 use anyhow::{Context, Result, bail, ensure};
-use bson::doc;
 use sempre_backup_jobs::{
     EngineData, Error, Job, JobResult, RepositoryLocation, Seeded, Task, WorkerMessage, worker,
 };
@@ -102,11 +100,8 @@ impl MongoJob {
                 None => sleep(POLL).await,
             }
         };
-        let filter = doc! { "ts": timestamp(entry.lsn) };
-        let found = spec.primary().await?.find_one("local", "oplog.rs", filter).await?;
-        let found = found.map(|found| commit_of(&found.to_vec()?)).transpose()?;
         ensure!(
-            found.as_ref() == Some(entry),
+            has(&mut spec.primary().await?, entry).await? == Some(true),
             "the repository ends with the oplog entry {}, which the primary's oplog does not have",
             entry.id
         );

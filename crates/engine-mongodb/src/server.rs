@@ -54,7 +54,8 @@ pub struct Server {
 /// What the agent remembers between jobs.
 #[derive(Default)]
 pub struct Memory {
-    keys: KeyCache,
+    /// The key of the last login, and what was derived from it.
+    keys: (String, KeyCache),
     /// An idle session, and the process ID of its server.
     spare: Option<(i32, Connection)>,
     /// When the last connection probe began, ms.
@@ -112,9 +113,23 @@ impl Server {
         Ok(self.dir.identity()?.context("the member is not initialized")?.cluster_id)
     }
 
-    /// The key of the replica set. MongoDB allows only the Base64 alphabet in it.
-    pub fn key(&self) -> Result<String> {
-        Ok(STANDARD_NO_PAD.encode(Sha256::digest(self.secrets()?.replication)))
+    /// The key of the set that an in-place restore has formed, or of the first set for 0. Each set
+    /// has another, so a server with discarded data can neither vote nor be a sync source. MongoDB
+    /// allows only the Base64 alphabet in a key.
+    pub fn key_after(&self, restore: u64) -> Result<String> {
+        let suffix = if restore == 0 { String::new() } else { format!("/{restore}") };
+        Ok(STANDARD_NO_PAD.encode(Sha256::digest(self.secrets()?.replication + &suffix)))
+    }
+
+    /// The in-place restore from which the local data descend.
+    fn data_restore(&self) -> u64 {
+        let marker = Marker::read(&self.dir.data()).ok().flatten();
+        marker.map_or_else(|| self.record().replica_set.restores.current, |marker| marker.restore)
+    }
+
+    /// The key of the local server.
+    fn key(&self) -> Result<String> {
+        self.key_after(self.data_restore())
     }
 
     /// The settings in the member's own `config_file`.
@@ -167,11 +182,13 @@ impl Server {
     }
 
     /// Writes the certificate, the key file and the administrator's password. The key of an
-    /// adopted set stays valid, because servers that are not adopted yet know no other.
+    /// adopted set stays valid until an in-place restore, because servers that are not adopted yet
+    /// know no other.
     pub fn write_secrets(&self, own: &Settings) -> Result<()> {
         self.write_certificate()?;
         let mut keys = format!("- {}\n", self.key()?);
-        if let Some(file) = own.get(settings::KEY_FILE).and_then(Value::as_str) {
+        let adopted = own.get(settings::KEY_FILE).filter(|_| self.data_restore() == 0);
+        if let Some(file) = adopted.and_then(Value::as_str) {
             let text = sempre_fs_util::read_input(file.as_ref());
             let text = text.with_context(|| format!("cannot read the key file {file}"))?;
             // The file holds one key, or a list of keys. White space is not part of a key.
@@ -213,9 +230,11 @@ impl Server {
     /// Connects with all privileges.
     pub async fn session(&self) -> Result<Connection> {
         let mut connection = self.connect().await?;
-        let mut keys = self.memory().keys.clone();
-        connection.log_in_cached("local", "__system", &self.key()?, &mut keys).await?;
-        self.memory().keys = keys;
+        let key = self.key()?;
+        let cached = Some(self.memory().keys.clone()).filter(|(of, _)| *of == key);
+        let (_, mut keys) = cached.unwrap_or_default();
+        connection.log_in_cached("local", "__system", &key, &mut keys).await?;
+        self.memory().keys = (key, keys);
         Ok(connection)
     }
 }

@@ -3,10 +3,14 @@
 
 mod administration;
 mod adoption;
+mod backups;
 #[path = "../common/mod.rs"]
 mod common;
 mod doctor;
 mod failover;
+mod in_place;
+mod ledger;
+mod recovery;
 mod repairs;
 mod rig;
 mod rolling;

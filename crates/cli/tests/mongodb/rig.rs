@@ -180,12 +180,17 @@ impl Load {
         load
     }
 
-    /// Asserts that the client saw no error, and that every write took effect exactly once.
-    pub fn finish(mut self) {
+    /// Ends the client, and returns its report.
+    pub fn report(mut self) -> Value {
         drop(self.0.stdin.take());
         let mut text = String::new();
         self.1.read_to_string(&mut text).unwrap();
-        let report: Value = serde_json::from_str(&text).unwrap();
+        serde_json::from_str(&text).unwrap()
+    }
+
+    /// Asserts that the client saw no error, and that every write took effect exactly once.
+    pub fn finish(self) {
+        let report = self.report();
         assert_eq!((&report["errors"], &report["lost"]), (&json!([]), &json!(0)), "{report}");
         assert!(report["counter_excess"].as_array().unwrap().iter().all(|n| n == 0), "{report}");
         assert_ne!(report["stream_is_exact"], false, "{report}");

@@ -12,4 +12,5 @@ mod in_place_table;
 mod leader_table;
 mod member_table;
 mod operations_table;
+mod replica_set_restore_table;
 mod replica_set_table;

@@ -22,12 +22,12 @@ use sempre_model::{
 const NAMES: [&str; 3] = ["m0", "m1", "m2"];
 const VERSION: i64 = 7;
 
-fn host(m: &str) -> String {
+pub fn host(m: &str) -> String {
     crate::common::member(m, 1).database_hosts().collect()
 }
 
 /// `m0` is the primary of term 3, and `m1` and `m2` are voting secondaries.
-fn serving(me: &str) -> Cluster3 {
+pub fn serving(me: &str) -> Cluster3 {
     let mut all = Cluster3::serving(me);
     let cluster = all.record.cluster.as_mut().unwrap();
     (cluster.engine, cluster.topology) = (Engine::Mongodb, Topology::ReplicaSet);
@@ -60,7 +60,7 @@ fn serving(me: &str) -> Cluster3 {
 }
 
 /// Like `serving`, but `m2` is a witness with an arbiter.
-fn with_arbiter(me: &str) -> Cluster3 {
+pub fn with_arbiter(me: &str) -> Cluster3 {
     let mut all = serving(me);
     all.record.members.get_mut(&name("m2")).unwrap().kind = MemberKind::Witness;
     view(&mut all, "m2").state = ServerState::Arbiter;
@@ -68,18 +68,18 @@ fn with_arbiter(me: &str) -> Cluster3 {
     all
 }
 
-fn view<'a>(all: &'a mut Cluster3, m: &str) -> &'a mut ReplicaSetView {
+pub fn view<'a>(all: &'a mut Cluster3, m: &str) -> &'a mut ReplicaSetView {
     all.database(m).replica_set.as_mut().unwrap()
 }
 
 /// Changes the entry of `m` in every server's view.
-fn entries(all: &mut Cluster3, m: &str, change: impl Fn(&mut SetMember)) {
+pub fn entries(all: &mut Cluster3, m: &str, change: impl Fn(&mut SetMember)) {
     let databases = all.heard.values_mut().filter_map(|h| h.observation.database.as_mut());
     let members = databases.filter_map(|d| d.replica_set.as_mut()).flat_map(|set| &mut set.members);
     members.filter(|entry| entry.host == host(m)).for_each(change);
 }
 
-fn crash(all: &mut Cluster3, m: &str) {
+pub fn crash(all: &mut Cluster3, m: &str) {
     (all.database(m).process, all.database(m).replica_set) = (ProcessState::Crashed, None);
     entries(all, m, |entry| entry.state = ServerState::Down);
 }
@@ -90,23 +90,23 @@ fn cut(all: &mut Cluster3, m: &str) {
 }
 
 /// `m` wins the election of term 4.
-fn elect(all: &mut Cluster3, m: &str) {
+pub fn elect(all: &mut Cluster3, m: &str) {
     (view(all, m).state, view(all, m).term) = (ServerState::Primary, 4);
     all.database(m).role = Role::Primary;
 }
 
-fn vacancy_cause(all: &Cluster3) -> Option<Cause> {
+pub fn vacancy_cause(all: &Cluster3) -> Option<Cause> {
     match judge(&all.view()) {
         Verdict::Vacant(_, failure) => Some(failure.cause),
         _ => None,
     }
 }
 
-fn serves(all: &Cluster3, m: &str, term: u64) -> bool {
+pub fn serves(all: &Cluster3, m: &str, term: u64) -> bool {
     judge(&all.view()) == Verdict::Serving(&name(m), Generation(term))
 }
 
-fn on_member<T>(all: &Cluster3, m: &str, decide: impl FnOnce(Local) -> T) -> T {
+pub fn on_member<T>(all: &Cluster3, m: &str, decide: impl FnOnce(Local) -> T) -> T {
     let (me, database) = (name(m), all.heard[&name(m)].observation.database.as_ref().unwrap());
     let present = DataDir::Present { was_primary: false };
     let mut local =
@@ -125,7 +125,7 @@ fn step_with(all: &Cluster3, m: &str, change: impl FnOnce(&mut Local)) -> Option
     })
 }
 
-fn step(all: &Cluster3, m: &str) -> Option<Step> {
+pub fn step(all: &Cluster3, m: &str) -> Option<Step> {
     step_with(all, m, |_| {})
 }
 

@@ -7,6 +7,7 @@
 //! | `source` | reads the oplog for the archiver |
 //! | `checkpoint`, `base` | holds one checkpoint, and copies it |
 //! | `scratch`, `replay`, `restore` | a private server, and the restore that runs on it |
+//! | `seed` | restores the data of a member |
 //! | `catalog`, `validate` | lists and checks the collections of a private server |
 //! | `find`, `extract`, `import` | finds destructive operations, and restores single collections |
 
@@ -20,11 +21,13 @@ mod import;
 mod replay;
 pub mod restore;
 mod scratch;
+pub mod seed;
 mod source;
 mod spec;
 mod validate;
 
 pub use checkpoint::resume_abandoned;
+pub use source::{has, last_entry};
 pub use spec::MongoServer;
 pub use validate::validate_server;
 
@@ -37,7 +40,7 @@ use sempre_backup_jobs::{
 };
 use sempre_backup_log::{Archiver, Configuration, Coverage, Plan};
 use sempre_model::{
-    Lsn, Timeline,
+    Generation, Lsn, Member, Timeline,
     backup::{ArchiveView, RecoveryTarget},
 };
 use std::{convert::Infallible, path::PathBuf, sync::Arc};
@@ -117,8 +120,18 @@ impl BackupEngine for MongoBackup {
         Plan::check(repository, target).await
     }
 
-    async fn seed(&self, _request: &EngineData, _progress: Arc<Progress>) -> Result<Seeded> {
-        Err(Error::Refused("MongoDB clones every new member itself".into()))
+    async fn seed(&self, request: &EngineData, progress: Arc<Progress>) -> Result<Seeded> {
+        request.decode::<seed::Seed>()?.run(progress).await.map_err(job_error)
+    }
+
+    async fn restore_first_member(
+        &self,
+        request: &RestoreRequest<'_>,
+        member: &Member,
+        generation: Generation,
+        progress: Arc<Progress>,
+    ) -> Result<Recovered> {
+        seed::restore_first_member(request, member, generation, progress).await.map_err(job_error)
     }
 
     fn bin_dir(&self, server: &ServerSpec) -> Result<Option<PathBuf>> {

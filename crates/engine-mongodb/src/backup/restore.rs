@@ -28,7 +28,7 @@ pub const SAVED_FILE: &str = "mongod.conf.from-backup";
 /// The collection in `config` that lists the index builds in progress.
 const INDEX_BUILDS: &str = "system.indexBuilds";
 /// The settings without which a server does not open the files, with their options.
-const LAYOUT: [(&str, &str); 2] = [
+pub const LAYOUT: [(&str, &str); 2] = [
     ("storage.directoryPerDB", "--directoryperdb"),
     ("storage.wiredTiger.engineConfig.directoryForIndexes", "--wiredTigerDirectoryForIndexes"),
 ];
@@ -106,15 +106,21 @@ impl Replayed {
     pub async fn leave_set(&mut self) -> Result<()> {
         self.drop_unfinished_indexes().await?;
         self.server.connection.run("local", doc! { "dropDatabase": 1 }).await?;
-        let own = self.plan.configuration.as_ref().and_then(|saved| saved.files.get(OWN_FILE));
-        if let Some(text) = own {
-            write_file(&self.target.join(SAVED_FILE), text.as_bytes())?;
-            self.plan.notes.push(format!("the server's configuration file is in {SAVED_FILE}"));
-        }
+        self.write_own_file()?;
         for (name, option) in LAYOUT {
             if self.storage.get(name).is_some_and(|value| value == "true") {
                 self.plan.notes.push(format!("the files need the setting {name} ({option})"));
             }
+        }
+        Ok(())
+    }
+
+    /// Writes the saved `config_file` into the target, if there is one.
+    pub fn write_own_file(&mut self) -> Result<()> {
+        let own = self.plan.configuration.as_ref().and_then(|saved| saved.files.get(OWN_FILE));
+        if let Some(text) = own {
+            write_file(&self.target.join(SAVED_FILE), text.as_bytes())?;
+            self.plan.notes.push(format!("the server's configuration file is in {SAVED_FILE}"));
         }
         Ok(())
     }

@@ -91,7 +91,11 @@ pub(super) async fn restore_first_member(
 
 /// Makes the data of a stand-alone server those of a set in which `member` is alone. The set's
 /// first election has a term above `term`, and the server knows no other host.
-pub async fn form_set(connection: &mut Connection, member: &Member, term: Generation) -> Result<()> {
+pub async fn form_set(
+    connection: &mut Connection,
+    member: &Member,
+    term: Generation,
+) -> Result<()> {
     let old = connection.find_one("local", CONFIG, doc! {}).await?;
     let old = old.context("the backup has no configuration of the replica set")?;
     let (host, term) = (member.database_hosts().next().unwrap_or_default(), i64::try_from(term.0)?);

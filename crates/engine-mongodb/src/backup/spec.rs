@@ -75,7 +75,11 @@ impl MongoServer {
             config_file: server.config.mongodb.config_file.clone(),
             ca_file: server.dir.tls().join(sempre_net::CA_FILE),
             tls_parameters: tls.map(|(name, value)| (name, value.into())).collect(),
-            key: if logs_in || primary.is_some() { server.key().ok()? } else { String::new() },
+            key: if logs_in || primary.is_some() {
+                server.key_after(state.replica_set.restores.current).ok()?
+            } else {
+                String::new()
+            },
             primary: primary.map(|member| {
                 (member.paths.iter().map(|path| path.host.clone()).collect(), member.ports.database)
             }),
