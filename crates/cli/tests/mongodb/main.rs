@@ -15,3 +15,4 @@ mod repairs;
 mod rig;
 mod rolling;
 mod rotation;
+mod undo;
