@@ -125,7 +125,8 @@ mod full {
         // The servers are not stopped during a pause.
         cluster.ok(&["pause"]);
         let (code, _, error) = thread::scope(|scope| {
-            let waiting = scope.spawn(|| cluster.at("m1", &[&request[..], &[&before]].concat()));
+            let waiting =
+                scope.spawn(|| cluster.at("m1", &[&request[..], &[before.as_str()]].concat()));
             let marker = cluster.member("m1").dir.join("data.sempre-restore/sempre.json");
             cluster.until("the data are restored", |_| marker.exists().then_some(()));
             cluster.ok(&["restore", "--in-place", "--cancel", "--yes"]);
@@ -166,11 +167,11 @@ mod full {
         for event in ["stopping all servers", "forms the replica set again"] {
             until_event(&cluster, event);
             cluster.kill_members(&["m1", "m2"]);
-            ["m1", "m2"].map(|name| cluster.run(name));
+            ["m1", "m2"].iter().for_each(|name| cluster.run(name));
         }
         // The two members with the old data are a majority of the old set.
         cluster.kill_members(&ALL);
-        ["m1", "m3"].map(|name| cluster.run(name));
+        ["m1", "m3"].iter().for_each(|name| cluster.run(name));
         cluster.until("m3 knows of the restore", |cluster| {
             let status = cluster.status_at("m3")?;
             status.to_string().contains("restored").then_some(())

@@ -46,7 +46,9 @@ fn fail_over_during_backup(cluster: &mut Cluster) {
     let stop_replication = |cluster: &Cluster, mode: &str| {
         let command =
             format!("admin.command('configureFailPoint', 'stopReplProducer', mode='{mode}')");
-        ["m2", "m3"].map(|name| on(cluster, name, &command));
+        for name in ["m2", "m3"] {
+            on(cluster, name, &command);
+        }
     };
     cluster.ok(&["config", "set", "backup_max_bytes_per_s=4000000"]);
     let (code, _, error) = during_backup(cluster, ("m3", &uri(cluster, "m3", 0)), |worker, _| {

@@ -3,10 +3,10 @@
 
 use super::restore::{self, LAYOUT};
 use crate::{Connection, set_config};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bson::{Document, doc};
 use sempre_backup::{Progress, RestoreOptions};
-use sempre_backup_jobs::{Error, Recovered, RepositoryLocation, RestoreRequest, Seeded, worker};
+use sempre_backup_jobs::{Recovered, RepositoryLocation, RestoreRequest, Seeded, worker};
 use sempre_decide::replica_set::restore::TERM_DISTANCE;
 use sempre_model::{Generation, Member, MemberId, backup::RecoveryTarget};
 use serde::{Deserialize, Serialize};
@@ -53,9 +53,13 @@ impl Seed {
             // An entry takes space in the oplog, and again when it is applied.
             let needed = plan.backup.stats.bytes + 2 * plan.bytes + SPARE_BYTES;
             let free = sempre_fs_util::free_bytes(&self.target)?;
-            if free < needed {
-                return Err(Error::NoSpace { path: self.target.clone(), needed, free }.into());
-            }
+            ensure!(
+                free >= needed,
+                "the restore needs {} MB next to the data of {}, and {} MB are free. Free some space, or name another member with --member",
+                needed >> 20,
+                self.member,
+                free >> 20
+            );
         }
         let restored = restore::replay(&request, progress).await?.finish().await?;
         Ok(Seeded {
