@@ -4,12 +4,14 @@ use crate::{
     MongoJob,
     backup::{
         MongoServer, has, last_entry,
-        seed::{Seed, forget_set},
+        seed::{Seed, put_config},
     },
     data_dir::Marker,
+    observe::configuration,
     private::Private,
 };
 use anyhow::{Context, Result, bail, ensure};
+use bson::Document;
 use sempre_backup_jobs::{
     EngineData, Error, Job, JobResult, RepositoryLocation, Seeded, Task, WorkerMessage, worker,
 };
@@ -74,11 +76,11 @@ impl MongoJob {
         let server = self.server.clone();
         let private = server.private.lock().await;
         let mut staged = self.open_staged().await?;
-        forget_set(&mut staged.connection).await?;
         let last = last_entry(&mut staged.connection).await?;
+        // The backup's configuration may list servers that are no longer members.
+        put_config(&mut staged.connection, self.config_after(&last).await?).await?;
         staged.stop().await?;
         drop(private);
-        self.expect_on_primary(&last).await?;
         self.mark_staged(self.context.record.replica_set.restores.current)?;
         self.context.refuse_foreign().await?;
         self.refuse_unadopted()?;
@@ -88,9 +90,9 @@ impl MongoJob {
         Ok(format!("backup {}, {fetched} MB fetched, oplog up to {}", seeded.backup, last.id))
     }
 
-    /// Fails unless a member can replicate from this entry on. Shortly after an in-place restore,
-    /// the repository may still end with discarded entries.
-    async fn expect_on_primary(&self, entry: &Commit) -> Result<()> {
+    /// The primary's configuration. Fails unless a member can replicate from this entry on. Shortly
+    /// after an in-place restore, the repository may still end with discarded entries.
+    async fn config_after(&self, entry: &Commit) -> Result<Document> {
         let spec = loop {
             let record = self.server.record();
             let primary = record.primary.as_ref();
@@ -100,12 +102,13 @@ impl MongoJob {
                 None => sleep(POLL).await,
             }
         };
+        let mut primary = spec.primary().await?;
         ensure!(
-            has(&mut spec.primary().await?, entry).await? == Some(true),
+            has(&mut primary, entry).await? == Some(true),
             "the repository ends with the oplog entry {}, which the primary's oplog does not have",
             entry.id
         );
-        Ok(())
+        configuration(&mut primary).await?.context("the primary has no configuration")
     }
 
     /// Restores into the staging directory. The data directory is not touched.

@@ -103,17 +103,18 @@ pub async fn form_set(
     let old = connection.find_one("local", CONFIG, doc! {}).await?;
     let old = old.context("the backup has no configuration of the replica set")?;
     let (host, term) = (member.database_hosts().next().unwrap_or_default(), i64::try_from(term.0)?);
-    let replace = |collection: &str, by: Document| {
-        doc! { "update": collection, "updates": [{ "q": {}, "u": by, "upsert": true }] }
-    };
-    connection.run("local", replace(CONFIG, set_config::restored(&old, &host, term)?)).await?;
-    let vote = doc! { "term": term, "candidateIndex": 0_i64 };
-    connection.run("local", replace("replset.election", vote)).await.map(drop)
+    put_config(connection, set_config::restored(&old, &host, term)?).await?;
+    replace(connection, "replset.election", doc! { "term": term, "candidateIndex": 0_i64 }).await
 }
 
-/// Removes the configuration from the data of a stand-alone server. The server then contacts no
-/// host, and gets the current configuration from the primary.
-pub async fn forget_set(connection: &mut Connection) -> Result<()> {
-    let delete = doc! { "delete": CONFIG, "deletes": [{ "q": {}, "limit": 0 }] };
-    connection.run("local", delete).await.map(drop)
+/// Replaces the configuration of the set in the data of a stand-alone server. A server that starts
+/// without one ignores its oplog, and clones.
+pub async fn put_config(connection: &mut Connection, config: Document) -> Result<()> {
+    replace(connection, CONFIG, config).await
+}
+
+/// Replaces the only document of a collection in `local`.
+async fn replace(connection: &mut Connection, collection: &str, by: Document) -> Result<()> {
+    let update = doc! { "update": collection, "updates": [{ "q": {}, "u": by, "upsert": true }] };
+    connection.run("local", update).await.map(drop)
 }
