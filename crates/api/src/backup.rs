@@ -1,8 +1,10 @@
 //! Requests and responses of `/v1/backups`, and the status of repositories.
 
 mod files;
+mod images;
 
 pub use files::{FilesRequest, FilesStatus, ListedSnapshot};
+pub use images::{ImageStatus, ImagesRequest, ListedImageBackup};
 
 use sempre_model::{
     Lsn, MemberId, Timeline,
@@ -141,6 +143,8 @@ pub enum BackupRequest {
     CancelRestore {},
     /// Runs a file backup operation.
     Files(FilesRequest),
+    /// Runs an operation on a disk image.
+    Images(ImagesRequest),
     /// Records the result of a restore drill.
     Prove {
         /// The repository.
@@ -193,6 +197,9 @@ pub struct RepositoryStatus {
     /// The file sets that are backed up to this repository.
     #[serde(default)]
     pub files: Vec<FilesStatus>,
+    /// The disk images that are backed up to this repository.
+    #[serde(default)]
+    pub images: Vec<ImageStatus>,
 }
 
 /// A base backup.
@@ -282,6 +289,9 @@ pub struct Listing {
     /// The file snapshots, sorted by start time.
     #[serde(default)]
     pub files: Vec<ListedSnapshot>,
+    /// The backups of disk images, sorted by image and then by age.
+    #[serde(default)]
+    pub images: Vec<ListedImageBackup>,
     /// The ranges of WAL that are missing after a backup.
     #[serde(default)]
     pub gaps: Vec<(Lsn, Lsn)>,

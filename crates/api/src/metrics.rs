@@ -9,6 +9,7 @@
 
 mod files;
 mod group;
+mod images;
 mod pools;
 mod replay;
 mod repositories;
@@ -47,6 +48,7 @@ pub fn render(snapshot: &Snapshot, pools: &[PoolView]) -> String {
     agent(snapshot, &mut page);
     repositories::write(&status, &mut page);
     files::write(&status, &mut page);
+    images::write(&status, &mut page);
     pools::write(pools, &mut page);
     page.text
 }

@@ -98,21 +98,28 @@ fn describe(subject: &Subject) -> (&'static str, String, Value) {
         Subject::WarningCleared(what) => {
             ("warning_cleared", format!("Cleared: {what}"), json!({"what": what}))
         }
-        Subject::BackupFailed { repository, files, member, why } => {
-            let of = files.as_ref().map(|name| format!(" of file set {name}")).unwrap_or_default();
+        Subject::BackupFailed { repository, files, image, member, why } => {
+            let of = files
+                .as_ref()
+                .map(|name| format!(" of file set {name}"))
+                .unwrap_or_else(|| of_image(image));
             (
                 "backup_failed",
                 format!("The backup{of} to {repository} failed on {member}: {why}"),
-                json!({"repository": repository, "files": files, "member": member, "why": why}),
+                json!({"repository": repository, "files": files, "image": image, "member": member, "why": why}),
             )
         }
-        Subject::DrillFailed { repository, why } => (
+        Subject::DrillFailed { repository, image, why } => (
             "drill_failed",
-            format!("The restore drill from {repository} failed: {why}"),
-            json!({"repository": repository, "why": why}),
+            format!("The restore drill{} from {repository} failed: {why}", of_image(image)),
+            json!({"repository": repository, "image": image, "why": why}),
         ),
         Subject::Test => ("test", "This is a test notification from sempre.".into(), json!({})),
     }
+}
+
+fn of_image(image: &Option<String>) -> String {
+    image.as_ref().map(|name| format!(" of image {name}")).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -124,7 +131,10 @@ mod tests {
         let sender = MemberId::new("a").unwrap();
         let origin = Origin { id: "1".into(), cluster: "main", sender: &sender, at_unix_ms: 0 };
         let why = "<!channel> & <https://x|y>";
-        let body = body(&origin, &Subject::DrillFailed { repository: "r".into(), why: why.into() });
+        let body = body(
+            &origin,
+            &Subject::DrillFailed { repository: "r".into(), image: None, why: why.into() },
+        );
         let text =
             "[main] The restore drill from r failed: &lt;!channel&gt; &amp; &lt;https://x|y&gt;";
         assert_eq!((&body["text"], &body["details"]["why"]), (&json!(text), &json!(why)));

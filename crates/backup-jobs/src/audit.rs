@@ -2,7 +2,7 @@
 //! it.
 
 use crate::{BackupEngine, Error, RepositoryLocation, Result, unix_ms};
-use sempre_backup::Repository;
+use sempre_backup::{Backup, Repository};
 use sempre_model::{Lsn, Timeline, backup::ArchiveView};
 use std::time::{Duration, Instant};
 use tokio::{runtime::Handle, sync::watch};
@@ -63,11 +63,23 @@ async fn check(
     timeline: Timeline,
 ) -> Result<(Option<(Lsn, Lsn)>, u32)> {
     let backups = repository.backups().await?;
+    let mut unprotected = 0;
+    // Only S3 has Object Lock, and listing the images elsewhere would be wasted.
+    if repository.store.as_s3().is_some() {
+        for name in repository.image_names().await? {
+            let image = repository.image(&name)?;
+            unprotected += count_unprotected(&image, &image.backups().await?).await?;
+        }
+    }
     if backups.is_empty() {
-        return Ok((None, 0));
+        return Ok((None, unprotected));
     }
     let gap = engine.coverage(repository, &backups).await?.current_gap(&backups, timeline);
-    let protection = repository.protection(&backups).await?;
+    Ok((gap, unprotected + count_unprotected(repository, &backups).await?))
+}
+
+async fn count_unprotected(repository: &Repository, backups: &[Backup]) -> Result<u32> {
+    let protection = repository.protection(backups).await?;
     let until = protection.iter().flat_map(|protection| protection.until_unix_ms.values());
-    Ok((gap, u32::try_from(until.filter(|until| **until < unix_ms()).count()).unwrap_or(u32::MAX)))
+    Ok(u32::try_from(until.filter(|until| **until < unix_ms()).count()).unwrap_or(u32::MAX))
 }

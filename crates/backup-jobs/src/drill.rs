@@ -18,7 +18,7 @@ use tokio::process::Command;
 /// checks write.
 const EXTRA_SPACE_DIVISOR: u64 = 4;
 /// A restored database of any size needs this much in addition.
-const EXTRA_SPACE_BYTES: u64 = 256 << 20;
+pub(crate) const EXTRA_SPACE_BYTES: u64 = 256 << 20;
 /// The number of lines of a failed check's output that the error shows.
 const OUTPUT_LINES: usize = 20;
 
@@ -71,12 +71,7 @@ pub(crate) async fn run_scheduled(
     let bytes = newest.map_or(0, |backup| backup.stats.bytes);
     let needed = bytes + bytes / EXTRA_SPACE_DIVISOR + EXTRA_SPACE_BYTES;
     let path = &task.directory;
-    fs::create_dir_all(path).map_err(Error::io("create", path))?;
-    // If the data directory is a separate volume, this one may hold the cluster state.
-    let free = sempre_fs_util::free_bytes(path).map_err(Error::io("stat", path))?;
-    if free < needed {
-        return Err(Error::NoSpace { path: path.clone(), needed, free });
-    }
+    make_directory(path, needed)?;
     let target = drill_data_dir(path);
     let bin_dir = engine.bin_dir(&task.server)?;
     let request = RestoreRequest {
@@ -90,6 +85,17 @@ pub(crate) async fn run_scheduled(
     };
     let start = engine.start_scratch(&request, Default::default());
     Ok(run_drill(&target, start, &task.checks, false).await?.summary(task.primary))
+}
+
+/// Creates the directory of a scheduled drill, and checks its free space.
+pub(crate) fn make_directory(path: &Path, needed: u64) -> Result<()> {
+    fs::create_dir_all(path).map_err(Error::io("create", path))?;
+    // If the data directory is a separate volume, this one may hold the cluster state.
+    let free = sempre_fs_util::free_bytes(path).map_err(Error::io("stat", path))?;
+    if free < needed {
+        return Err(Error::NoSpace { path: path.to_owned(), needed, free });
+    }
+    Ok(())
 }
 
 /// Runs a drill. `start` restores into `target` and starts a server there. The engine's consistency
@@ -108,10 +114,11 @@ pub async fn run_drill(
         let (recovered, server) = start.await?;
         let rto = began.elapsed();
         let mut passed = Vec::new();
-        for (name, command) in
+        for (name, mut command) in
             server.consistency_check().into_iter().chain(checks.iter().cloned().map(shell))
         {
-            run_check(&*server, command, &name).await?;
+            server.set_environment(&mut command);
+            run_check(command, &name).await?;
             passed.push(name);
         }
         server.stop().await?;
@@ -124,14 +131,13 @@ pub async fn run_drill(
     result
 }
 
-fn shell(line: String) -> (String, Command) {
+pub(crate) fn shell(line: String) -> (String, Command) {
     let mut command = Command::new("sh");
     command.arg("-c").arg(&line);
     (line, command)
 }
 
-async fn run_check(server: &dyn ScratchServer, mut command: Command, name: &str) -> Result<()> {
-    server.set_environment(&mut command);
+pub(crate) async fn run_check(mut command: Command, name: &str) -> Result<()> {
     let output = command.kill_on_drop(true).output().await.map_err(Error::io("run", name))?;
     if output.status.success() {
         return Ok(());

@@ -15,6 +15,9 @@ pub enum Error {
     /// A file backup operation failed.
     #[error(transparent)]
     Files(#[from] sempre_file_backup::Error),
+    /// An image backup operation failed.
+    #[error(transparent)]
+    Image(#[from] sempre_image_backup::Error),
     /// The database engine reported an error.
     #[error(transparent)]
     Engine(Box<dyn std::error::Error + Send + Sync>),
@@ -52,7 +55,7 @@ pub enum Error {
         /// The available space, in bytes.
         free: u64,
     },
-    /// A check of a restored database failed.
+    /// A check of a restored database or image failed.
     #[error("the check `{name}` failed ({status}): {output}")]
     Check {
         /// The check's command.

@@ -2,7 +2,7 @@
 
 use crate::{
     ArchiveTask, BackupEngine, BaseBackupTask, FenceTask, FilesTask, JobResult, MassDeletion,
-    Result, Task, WorkerMessage, audit::audit, drill, prune, unix_ms,
+    Result, Task, WorkerMessage, audit::audit, drill, images, prune, unix_ms,
 };
 use sempre_backup::{Progress, Repository, mass_deletion_alarm};
 use sempre_file_backup::SnapshotSettings;
@@ -41,6 +41,8 @@ impl Task {
             ),
             Task::Drill(task) => JobResult::Drill(drill::run_scheduled(engine, &task).await?),
             Task::Files(task) => JobResult::Backup(back_up_files(&task, send).await?),
+            Task::Image(task) => with_progress(send, |p| images::back_up(&task, p)).await?,
+            Task::ImageDrill(task) => JobResult::Drill(images::scheduled_drill(&task).await?),
         })
     }
 }
@@ -117,7 +119,10 @@ async fn base_backup(
 }
 
 /// An alarm if many backups have disappeared since the last count. The new backup is not counted.
-async fn missing_backups(repository: &Repository, previous: Option<u32>) -> Option<String> {
+pub(crate) async fn missing_backups(
+    repository: &Repository,
+    previous: Option<u32>,
+) -> Option<String> {
     let current = repository.backups().await.ok()?.len().saturating_sub(1);
     mass_deletion_alarm(usize::try_from(previous?).ok()?, current)
 }

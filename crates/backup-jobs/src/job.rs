@@ -36,6 +36,10 @@ pub enum Task {
     Drill(DrillTask),
     /// Backs up a file set and applies retention.
     Files(FilesTask),
+    /// Backs up a disk image and applies retention.
+    Image(crate::images::ImageTask),
+    /// Runs a restore drill of a disk image.
+    ImageDrill(crate::images::ImageDrillTask),
 }
 
 /// The parameters of [`Task::Archive`].
@@ -159,6 +163,8 @@ pub enum JobResult {
     Fenced(Lsn),
     /// A base backup or a file backup was taken.
     Backup(BackupResult),
+    /// A disk image was backed up. The texts are remarks about how it was read.
+    Image(BackupResult, Vec<String>),
     /// A data directory was seeded.
     Seeded(Seeded),
     /// A drill succeeded.

@@ -10,6 +10,7 @@ mod drill;
 mod engine;
 mod error;
 mod execute;
+pub mod images;
 mod job;
 mod location;
 mod prune;

@@ -68,7 +68,28 @@ pub async fn prune(
     mass_deletion: MassDeletion,
 ) -> Result<Pruned> {
     repository.expect_owner().await?;
-    let mut plan = plan_prune(engine, repository, rules, current).await?;
+    let plan = plan_prune(engine, repository, rules, current).await?;
+    let mut pruned = expire(repository, plan, mass_deletion).await?;
+    let kept = repository.backups().await?;
+    // A backup in progress may need WAL from before its announcement, so none is removed meanwhile.
+    let writers: Vec<Option<Lsn>> =
+        if repository.has_live_writers().await? { vec![None] } else { Vec::new() };
+    pruned.wal_segments = match (oldest_needed_wal(&kept, &writers), kept.last()) {
+        (Some(oldest), Some(newest)) => {
+            repository.trim_wal(oldest, newest.wal_segment_bytes).await?
+        }
+        _ => 0,
+    };
+    repository.fill_reserve().await?;
+    Ok(pruned)
+}
+
+/// Forgets the backups that the plan does not keep, and removes unreferenced objects.
+pub(crate) async fn expire(
+    repository: &Repository,
+    mut plan: Vec<Verdict>,
+    mass_deletion: MassDeletion,
+) -> Result<Pruned> {
     let expired = plan.iter().filter(|verdict| !verdict.is_kept()).count();
     let refusal = match mass_deletion {
         MassDeletion::Refused => mass_expiry_refusal(expired, plan.len()),
@@ -79,19 +100,8 @@ pub async fn prune(
     }
     let backups = repository.apply_retention(&plan).await?;
     let collected = repository.collect(unix_ms()).await?;
-    let kept = repository.backups().await?;
-    // A backup in progress may need WAL from before its announcement, so none is removed meanwhile.
-    let writers: Vec<Option<Lsn>> =
-        if repository.has_live_writers().await? { vec![None] } else { Vec::new() };
-    let wal_segments = match (oldest_needed_wal(&kept, &writers), kept.last()) {
-        (Some(oldest), Some(newest)) => {
-            repository.trim_wal(oldest, newest.wal_segment_bytes).await?
-        }
-        _ => 0,
-    };
-    repository.fill_reserve().await?;
     let (bytes, too_early) = (collected.bytes(), collected.too_early);
-    let remaining = u32::try_from(kept.len()).unwrap_or(u32::MAX);
+    let remaining = u32::try_from(repository.backups().await?.len()).unwrap_or(u32::MAX);
     let blocked = collected.blocked;
-    Ok(Pruned { backups, bytes, wal_segments, too_early, blocked, refusal, remaining })
+    Ok(Pruned { backups, bytes, wal_segments: 0, too_early, blocked, refusal, remaining })
 }

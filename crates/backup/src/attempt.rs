@@ -19,7 +19,11 @@ impl Repository {
         let fine = before.iter().filter(|b| b.alarms.is_empty() || accepted.contains(&b.id));
         let fine: Vec<Stats> = fine.map(|backup| backup.stats).collect();
         let compared = &fine[fine.len().saturating_sub(COMPARED)..];
-        Ok(alarms(now, before.last().map(|backup| &backup.stats), compared))
+        let found = alarms(now, before.last().map(|backup| &backup.stats), compared);
+        Ok(match self.image_name() {
+            Some(_) => found.iter().map(|text| text.replace("the database", "the image")).collect(),
+            None => found,
+        })
     }
 
     /// Removes the objects of a backup that failed for lack of space. They would keep the

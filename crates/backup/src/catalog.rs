@@ -76,6 +76,20 @@ impl Repository {
         }
     }
 
+    /// The backups that were published and not forgotten, but whose manifest is missing.
+    pub async fn lost_manifests(&self) -> Result<Vec<String>> {
+        let copies = self.store.list(WRITERS).await?;
+        let forgotten = self.forgotten().await?;
+        let manifests = self.store.list(BACKUPS).await?;
+        let published = copies.iter().filter_map(|copy| {
+            names::owner(&copy.key, WRITERS).filter(|id| copy.key == names::published(id))
+        });
+        let is_lost = |id: &&str| {
+            !forgotten.contains(*id) && !manifests.iter().any(|l| l.key == names::backup(id))
+        };
+        Ok(published.filter(is_lost).map(str::to_owned).collect())
+    }
+
     pub(crate) async fn copy_description(&self, id: &str, outcome: &Outcome) -> Result<()> {
         self.put(Kind::Backup, &names::published(id), outcome).await?;
         self.store.barrier().await

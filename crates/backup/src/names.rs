@@ -33,6 +33,27 @@ pub(crate) const RESERVE: &str = "reserve/";
 /// Objects that test a store's conditional writes.
 pub(crate) const PROBE: &str = "probe-";
 
+/// The namespaces of disk images.
+pub(crate) const IMAGES: &str = "images/";
+/// The prefixes whose objects belong to one backup. Each namespace has its own.
+pub(crate) const OF_BACKUPS: [&str; 6] = [BACKUPS, SEGMENTS, PACKS, WRITERS, KEEPS, MARKS];
+
+fn is_of_backup(key: &str) -> bool {
+    OF_BACKUPS.iter().any(|prefix| key.starts_with(prefix))
+}
+
+/// The key under which a namespace stores `key`. Objects that belong to no backup are shared.
+pub(crate) fn in_namespace(namespace: &str, key: &str) -> String {
+    if is_of_backup(key) { format!("{namespace}{key}") } else { key.to_owned() }
+}
+
+/// The inverse of [`in_namespace`]. The namespace of the database is empty.
+pub(crate) fn split_namespace(key: &str) -> (&str, &str) {
+    let name = owner(key, IMAGES).map(|name| IMAGES.len() + name.len() + 1);
+    let parts = name.and_then(|at| key.split_at_checked(at));
+    parts.filter(|(_, rest)| is_of_backup(rest)).unwrap_or(("", key))
+}
+
 pub(crate) fn key(epoch: u32, fingerprint: &str) -> String {
     format!("{KEYS}{epoch:08}.{fingerprint}")
 }

@@ -58,7 +58,8 @@ impl Progress {
         self.cancelled.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn check(&self) -> Result<()> {
+    /// Fails if the task was cancelled.
+    pub fn check(&self) -> Result<()> {
         match self.is_cancelled() {
             true => Err(Error::Refused("the operation was cancelled".to_owned())),
             false => Ok(()),

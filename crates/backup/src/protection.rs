@@ -29,14 +29,15 @@ impl Repository {
         let Some(lock) = s3.object_lock().await? else { return Ok(None) };
         let shared = self.shared_objects().await?;
         let mut written = BTreeMap::new();
-        for prefix in [PACKS, SEGMENTS, WAL] {
+        let has_wal = self.image_name().is_none();
+        for prefix in [PACKS, SEGMENTS].into_iter().chain(has_wal.then_some(WAL)) {
             let listed = self.store.list(prefix).await?.into_iter();
             written.extend(listed.map(|listed| (listed.key, listed.written_unix_ms)));
         }
         let mut until_unix_ms = BTreeMap::new();
         for backup in backups {
-            let first = SegmentName::at(backup.timeline, backup.start, backup.wal_segment_bytes);
-            let mut keys = vec![wal::whole(first)];
+            let first = || SegmentName::at(backup.timeline, backup.start, backup.wal_segment_bytes);
+            let mut keys = Vec::from_iter(has_wal.then(|| wal::whole(first())));
             for number in 0..backup.sorted_segments + backup.late_segments {
                 let list = names::segment(&backup.id, number);
                 let packs = unless_damaged(self.packs_of(&list).await)?.unwrap_or_default();
@@ -46,7 +47,8 @@ impl Repository {
             let all = own.chain(shared.iter().map(|listed| (listed.written_unix_ms, &listed.key)));
             let Some((oldest_ms, key)) = all.min() else { continue };
             // The bucket may have had another retention when the object was written.
-            let until = s3.retained_until(key).await?.unwrap_or(oldest_ms + lock.retention_ms);
+            let until = s3.retained_until(&self.store_key(key)).await?;
+            let until = until.unwrap_or(oldest_ms + lock.retention_ms);
             until_unix_ms.insert(backup.id.clone(), until);
         }
         Ok(Some(Protection { lock, until_unix_ms }))
@@ -68,8 +70,10 @@ impl Repository {
         let Some(s3) = self.store.as_s3() else { return Ok(Vec::new()) };
         let mut objects = vec![s3.head(REPOSITORY).await?, s3.head(IDENTITY).await?];
         objects.extend(self.store.list(KEYS).await?);
-        objects.extend(self.store.list(HISTORIES).await?);
-        objects.extend(self.store.list(names::CONFIGURATION).await?.pop());
+        if self.image_name().is_none() {
+            objects.extend(self.store.list(HISTORIES).await?);
+            objects.extend(self.store.list(names::CONFIGURATION).await?.pop());
+        }
         Ok(objects)
     }
 }

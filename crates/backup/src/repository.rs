@@ -73,6 +73,8 @@ pub struct Repository {
     identity: Arc<Identity>,
     /// The ID of the cluster that writes through this value.
     pub(crate) writer: Option<Arc<str>>,
+    /// The prefix of an image's objects. It is empty for the database.
+    pub(crate) namespace: Arc<str>,
 }
 
 impl Repository {
@@ -100,7 +102,8 @@ impl Repository {
         }
         let epoch = Secret::random();
         let keys = Arc::new(Keys::single(1, epoch.clone()));
-        let mut repository = Self { keys, identity: Arc::new(identity), store, writer: None };
+        let (identity, namespace) = (Arc::new(identity), Arc::default());
+        let mut repository = Self { keys, identity, store, writer: None, namespace };
         match repository.wrap(1, &epoch, backup_key).await {
             Err(Error::Exists { .. }) => {
                 repository.keys = Arc::new(unwrap_keys(&*repository.store, backup_key).await?);
@@ -143,7 +146,8 @@ impl Repository {
         let identity = store.get(IDENTITY).await?;
         let identity = seal::open(&keys, Kind::Identity, IDENTITY, &identity)?;
         let identity = from_json(IDENTITY, &identity)?;
-        Ok(Self { store, keys: Arc::new(keys), identity: Arc::new(identity), writer: None })
+        let (keys, identity) = (Arc::new(keys), Arc::new(identity));
+        Ok(Self { store, keys, identity, writer: None, namespace: Arc::default() })
     }
 
     /// The repository's identity.

@@ -3,6 +3,7 @@
 
 mod backup;
 mod files;
+mod images;
 #[cfg(test)]
 mod reference;
 mod repository;
@@ -12,6 +13,7 @@ mod webhook;
 
 pub use backup::BackupTask;
 pub use files::FilesTask;
+pub use images::{ImageArgs, ImagesTask};
 pub use repository::{BucketOptions, CredentialOptions, Location};
 pub use restore::{FromBackup, RestoreArgs, TargetArgs};
 pub use route::{RouteArgs, RoutePool, RouteSplit, RouteStyle, RouteTask};
@@ -324,8 +326,13 @@ pub enum DrillTask {
     /// `backup_rto_ms`.
     Restore {
         /// Scratch directory. It must be empty or absent, with enough free space for the database
-        #[arg(long, value_name = "DIR")]
+        #[arg(long, value_name = "DIR", required = false, required_unless_present = "images")]
+        #[arg(default_value_if("images", clap::builder::ArgPredicate::IsPresent, "/var/tmp"))]
         target: PathBuf,
+        /// Restore this disk image instead of the database, to the file NAME.img in --target, which
+        /// defaults to /var/tmp. Each --check gets the file's path in SEMPRE_IMAGE
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["repository", "bin_dir"])]
+        images: Option<String>,
         /// Repository to restore from
         #[arg(long, value_name = "NAME")]
         repository: Option<String>,

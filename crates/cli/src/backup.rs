@@ -5,7 +5,7 @@ use crate::{
     backup_requests::{self, REQUEST_TIMEOUT, RequestState, ask},
     connect::GlobalOptions,
     fail::Fail,
-    files, location, show, terminal,
+    files, images, location, show, terminal,
 };
 use sempre_api::{
     BackupRequest, Client, ClientError, Status,
@@ -32,8 +32,12 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
             return list(global, listings(global, repository.clone(), location).await?);
         }
         BackupTask::Show { backup, repository, location } => {
-            let (place, found) =
-                find(listings(global, repository.clone(), location).await?, backup)?;
+            let listings = listings(global, repository.clone(), location).await?;
+            if let Some((place, found)) = images::find(&listings, backup)? {
+                images::show(global, place, found);
+                return Ok(());
+            }
+            let (place, found) = find(listings, backup)?;
             match global.json {
                 true => show::print_json(&found),
                 false => show::print(&describe(&place, &found)),
@@ -74,7 +78,11 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
             files::make(global, &client, name, full).await
         }
         BackupTask::Files { task } => files::run(global, &client, task).await,
-        BackupTask::Run { repository, member, full, files: None } => {
+        BackupTask::Run { images: Some(name), full, .. } => {
+            images::back_up(global, &client, name, full).await
+        }
+        BackupTask::Images { task } => images::run(global, &client, task).await,
+        BackupTask::Run { repository, member, full, .. } => {
             make(global, &client, BackupRequest::Run { repository, member, full }).await
         }
         BackupTask::Forget { backup, repository, yes } => {
@@ -292,12 +300,17 @@ fn describe(place: &Listing, backup: &ListedBackup) -> String {
     ];
     let accepted = if backup.accepted { " (accepted)" } else { "" };
     let alarms = backup.alarms.iter().map(|words| ("alarm", format!("{words}{accepted}")));
-    let protected = backup.protected_until_unix_ms.map(|until| match until {
-        0 => ("protected", "no: an object that it needs has no retention".to_owned()),
-        until => ("protected", format!("until {}", show_time(until))),
-    });
+    let protected = backup.protected_until_unix_ms.map(protection);
     let lines = lines.into_iter().chain(protected).chain(alarms);
     lines.map(|(label, value)| format!("{label:<14} {value}\n")).collect()
+}
+
+/// The line about the end of a backup's Object Lock protection.
+pub fn protection(until: u64) -> (&'static str, String) {
+    match until {
+        0 => ("protected", "no: an object that it needs has no retention".to_owned()),
+        until => ("protected", format!("until {}", show_time(until))),
+    }
 }
 
 async fn forget(
@@ -307,9 +320,28 @@ async fn forget(
     wanted: &str,
     yes: bool,
 ) -> Result<(), Fail> {
-    let (place, found) = find(cluster_listings(client, repository).await?, wanted)?;
+    let listings = cluster_listings(client, repository).await?;
+    let (repository, id, lost) = match images::find(&listings, wanted)? {
+        Some((place, found)) => {
+            let lost = images::loss(place, found);
+            (place.repository.clone(), found.id.clone(), lost)
+        }
+        None => {
+            let (place, found) = find(listings, wanted)?;
+            let lost = loss(&place, &found);
+            (place.repository, found.id, lost)
+        }
+    };
+    eprintln!("{id}: {lost}");
+    terminal::confirm(yes, &format!("Forget {id}?"))?;
+    let request = BackupRequest::Forget { repository: Some(repository), backup: id.clone() };
+    ask(global, client, &request, &format!("{id} is forgotten")).await
+}
+
+/// What can no longer be restored without a backup.
+fn loss(place: &Listing, found: &ListedBackup) -> String {
     let index = place.backups.iter().position(|backup| backup.id == found.id).unwrap_or(0);
-    let lost = match index {
+    match index {
         0 => match place.backups.get(1) {
             Some(next) => format!(
                 "points in time from {} to {} can no longer be restored",
@@ -320,10 +352,5 @@ async fn forget(
         },
         _ => "its period can still be restored from the previous backup, with more WAL to replay"
             .to_owned(),
-    };
-    eprintln!("{}: {lost}", found.id);
-    terminal::confirm(yes, &format!("Forget {}?", found.id))?;
-    let repository = Some(place.repository);
-    let request = BackupRequest::Forget { repository, backup: found.id.clone() };
-    ask(global, client, &request, &format!("{} is forgotten", found.id)).await
+    }
 }

@@ -18,7 +18,10 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs the command.
 pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
-    let DrillTask::Restore { target, repository, check, keep, bin_dir } = task;
+    let DrillTask::Restore { target, repository, check, keep, bin_dir, images } = task;
+    if let Some(name) = images {
+        return crate::images::drill(global, &name, &target, &check, keep);
+    }
     let config = global.read_config()?;
     let place = connect::block_on(location::from_cluster(global, repository))?;
     let client = global.client()?;

@@ -16,7 +16,7 @@ use sempre_api::{
 };
 use sempre_backup::{Progress, Retention};
 use sempre_backup_jobs::{FilesError, RepositoryLocation};
-use sempre_model::backup::StoreAt;
+use sempre_model::backup::{BackupEnded, StoreAt};
 use serde_json::{Value, json};
 use std::{
     sync::Arc,
@@ -60,18 +60,23 @@ fn table(all: &[FilesStatus]) -> String {
     }
     let mut text = String::new();
     for files in all {
-        let state = match (&files.order, &files.ended, files.newest_unix_ms) {
-            (Some(_), ..) => "being backed up".to_owned(),
-            (None, Some(ended), _) if ended.outcome.is_err() => "the last backup failed".to_owned(),
-            (None, _, Some(newest)) => format!("backed up at {}", show_time(newest)),
-            _ => "not backed up yet".to_owned(),
-        };
+        let state = state(files.order.is_some(), files.ended.as_ref(), files.newest_unix_ms);
         let set = &files.set;
         text += &format!("{}  {} → {}  {state}\n", files.name, set.member, set.repository);
         set.paths.iter().for_each(|path| text += &format!("  {}\n", path.display()));
         set.excludes.iter().for_each(|glob| text += &format!("  excluding {glob}\n"));
     }
     text
+}
+
+/// The state of the backups of a file set or an image, in a few words.
+pub fn state(is_running: bool, ended: Option<&BackupEnded>, newest_unix_ms: Option<u64>) -> String {
+    match (is_running, ended, newest_unix_ms) {
+        (true, ..) => "being backed up".to_owned(),
+        (_, Some(ended), _) if ended.outcome.is_err() => "the last backup failed".to_owned(),
+        (_, _, Some(newest)) => format!("backed up at {}", show_time(newest)),
+        _ => "not backed up yet".to_owned(),
+    }
 }
 
 /// `sempre backup run --files NAME`.

@@ -21,6 +21,7 @@ mod engines;
 mod fail;
 mod files;
 mod from_backup;
+mod images;
 mod import;
 mod in_place;
 mod location;

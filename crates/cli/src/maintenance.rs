@@ -4,7 +4,7 @@ use crate::{
     arguments::Location,
     connect::{self, GlobalOptions},
     fail::Fail,
-    files, location, privileges, restore, show, terminal,
+    files, images, location, privileges, restore, show, terminal,
 };
 use sempre_api::{BackupRequest, Client, codes, units::show_bytes};
 use sempre_backup::{Progress, Repository, VerifyOptions};
@@ -68,8 +68,13 @@ pub fn verify(
         let progress = Arc::new(Progress::default());
         let work = async {
             let options = VerifyOptions::default();
-            let mut verified = repository.verify(backup, options, progress.clone()).await?;
+            let holder = match backup {
+                Some(wanted) => repository.holder_of(wanted).await?,
+                None => repository.clone(),
+            };
+            let mut verified = holder.verify(backup, options, progress.clone()).await?;
             if backup.is_none() {
+                repository.verify_images(&mut verified, options, &progress).await?;
                 repository.verify_wal(&mut verified, progress.clone()).await?;
                 repository.verify_configuration(&mut verified, &progress).await?;
             }
@@ -144,6 +149,10 @@ pub fn verify(
         for damage in &verified.damages {
             lines.push(format!("{}: {}", damage.key, damage.why));
             for affected in &damage.affected {
+                if damage.key.starts_with("images/") {
+                    lines.push(format!("  affects backup {} of that image", affected.backup));
+                    continue;
+                }
                 let files =
                     affected.files.map_or("an unknown number of".to_owned(), |n| n.to_string());
                 lines.push(format!("  affects {files} files of {}", affected.backup));
@@ -151,9 +160,20 @@ pub fn verify(
         }
         let what = format!("{} objects of {} are damaged", verified.damages.len(), place.name);
         Err(Fail::coded(codes::REPOSITORY, what, lines.join("\n")).next(
-            "Backups that are not listed are intact. Points in time after a damaged WAL segment can be restored only from a later backup. Run `sempre backup run --full`, then forget the affected backups.",
+            "Backups that are not listed are intact. Points in time after a damaged WAL segment can be restored only from a later backup. Run `sempre backup run --full` (with --images NAME for an image), then forget the affected backups.",
         ))
     })
+}
+
+/// Tells the cluster how many backups a repository or an image has. Otherwise its next backup would
+/// raise an alarm about missing backups.
+pub async fn report_count(client: &Client, scope: String, there: u32) {
+    let counted = BackupRequest::Counted { repository: scope, there };
+    if let Err(error) = client.backups::<Value>(&counted, REPORT_TIMEOUT).await {
+        eprintln!(
+            "could not report the removal to the cluster, which may raise an alarm about missing backups: {error}"
+        );
+    }
 }
 
 /// `sempre backup prune`.
@@ -169,6 +189,7 @@ pub fn prune(
         let (engine, rules) = (location::engine(&repository)?, retention(&policy));
         let mut plan = plan_prune(engine, &repository, &rules, None).await.map_err(failed)?;
         plan.extend(files::plan(&place, &rules).await?);
+        plan.extend(images::plan_prune(&repository, &rules).await.map_err(failed)?);
         if dry_run && global.json {
             show::print_json(&plan);
             return Ok(());
@@ -186,22 +207,18 @@ pub fn prune(
         eprint!("{text}");
         let going = plan.iter().filter(|verdict| !verdict.is_kept()).count();
         terminal::confirm(yes, &format!("Remove {going} backups and all unreferenced objects?"))?;
-        let pruned = do_prune(engine, &repository, &rules, None, MassDeletion::Confirmed)
+        let mut pruned = do_prune(engine, &repository, &rules, None, MassDeletion::Confirmed)
             .await
             .map_err(failed)?;
-        // Otherwise the next backup would raise an alarm about missing backups.
-        let (name, there) = (place.name.clone(), pruned.remaining);
-        let counted = BackupRequest::Counted { repository: name, there };
-        if let Err(error) = client.backups::<Value>(&counted, REPORT_TIMEOUT).await {
-            eprintln!(
-                "could not report the removal to the cluster, which may raise an alarm about missing backups: {error}"
-            );
-        }
+        report_count(&client, place.name.clone(), pruned.remaining).await;
+        let of_images = images::prune(&client, &place.name, &repository, &rules, &mut pruned);
+        let of_images = of_images.await.map_err(failed)?;
         let snapshots = files::prune(&place, &rules).await?;
         if global.json {
             show::print_json(&json!({
                 "repository": place.name,
                 "backups": pruned.backups,
+                "backups_of_images": of_images,
                 "snapshots_of_files": snapshots,
                 "bytes": pruned.bytes,
                 "wal_segments": pruned.wal_segments,
@@ -211,7 +228,7 @@ pub fn prune(
         } else {
             show::print(&format!(
                 "{} backups, {} file snapshots, {} and {} WAL segments removed\n",
-                pruned.backups.len(),
+                pruned.backups.len() + of_images.len(),
                 snapshots.len(),
                 show_bytes(pruned.bytes),
                 pruned.wal_segments

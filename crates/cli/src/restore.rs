@@ -49,6 +49,9 @@ pub fn run(global: &GlobalOptions, how: &RestoreArgs) -> Result<(), Fail> {
     if let Some(name) = &how.files {
         return files::restore(global, how, name);
     }
+    if let Some(name) = &how.image.images {
+        return crate::images::restore(global, how, name);
+    }
     let mut moment = moment(&how.target_point)?;
     if let (TargetPoint::Time(at), false) = (&moment.goal, global.json) {
         eprintln!("the recovery target is {}", show_time(*at));

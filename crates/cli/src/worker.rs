@@ -21,6 +21,7 @@ pub fn run() -> Result<(), Fail> {
     privileges::set_nice(match &task {
         Task::Archive(_) | Task::Fence(_) => ARCHIVE_NICE,
         Task::BaseBackup(_) | Task::Seed(_) | Task::Drill(_) | Task::Files(_) => BACKUP_NICE,
+        Task::Image(_) | Task::ImageDrill(_) => BACKUP_NICE,
     });
     let (sender, commits_wait) = tokio::sync::watch::channel(true);
     thread::spawn(move || {

@@ -6,6 +6,7 @@
 pub mod backups;
 pub mod dialogs;
 pub mod history;
+mod images;
 pub mod overview;
 mod parts;
 mod picture;

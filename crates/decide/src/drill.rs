@@ -4,7 +4,7 @@ use sempre_model::{ClusterState, MemberId, MemberKind, Phase};
 use std::collections::BTreeMap;
 
 /// The longest delay before a failed drill is retried, ms.
-const RETRY_MAX_MS: u64 = 6 * 3_600_000;
+pub(crate) const RETRY_MAX_MS: u64 = 6 * 3_600_000;
 /// A drill without a result for this time, or for one interval if that is longer, is considered
 /// lost with its member, ms.
 const LOST_MS: u64 = 12 * 3_600_000;

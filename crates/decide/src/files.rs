@@ -1,7 +1,10 @@
 //! Schedules file backups, at the interval of base backups.
 
 use crate::archive::RETRY_MAX_MS;
-use sempre_model::{ClusterState, backup::KeptFiles};
+use sempre_model::{
+    ClusterState,
+    backup::{BackupEnded, KeptFiles},
+};
 use std::collections::BTreeSet;
 
 /// The file sets whose backup is due. A repository runs one backup at a time, so only the set that
@@ -12,13 +15,7 @@ pub fn due(record: &ClusterState, now_unix_ms: u64) -> Vec<String> {
         return Vec::new();
     }
     let backups = &record.backups;
-    let due_at = |kept: &KeptFiles| {
-        let newest = kept.newest_unix_ms.map_or(0, |newest| newest + interval);
-        // A failed backup is retried after a delay.
-        let failed = kept.ended.as_ref().filter(|ended| ended.outcome.is_err());
-        let again = failed.map_or(0, |ended| ended.at_unix_ms + interval.min(RETRY_MAX_MS));
-        newest.max(again)
-    };
+    let due_at = |kept: &KeptFiles| due_at(interval, kept.newest_unix_ms, kept.ended.as_ref());
     let waiting = backups.files.iter().filter(|(_, kept)| {
         record.members.contains_key(&kept.set.member)
             && !backups.files_are_written(&kept.set.repository)
@@ -31,13 +28,20 @@ pub fn due(record: &ClusterState, now_unix_ms: u64) -> Vec<String> {
     waiting.into_iter().map(|(_, name, _)| name.clone()).collect()
 }
 
+/// The time at which the next backup is due. A failed backup is retried after a delay.
+pub(crate) fn due_at(interval: u64, newest: Option<u64>, ended: Option<&BackupEnded>) -> u64 {
+    let failed = ended.filter(|ended| ended.outcome.is_err());
+    let again = failed.map_or(0, |ended| ended.at_unix_ms + interval.min(RETRY_MAX_MS));
+    newest.map_or(0, |newest| newest + interval).max(again)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::fixtures::{self, name};
     use sempre_model::{
         MemberKind,
-        backup::{BackupEnded, FileSet, PendingFileBackup},
+        backup::{FileSet, PendingFileBackup},
     };
 
     const HOUR: u64 = 3_600_000;

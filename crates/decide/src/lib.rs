@@ -28,6 +28,7 @@ pub mod files;
 mod fixtures;
 pub mod group;
 pub mod hold;
+pub mod images;
 mod in_place;
 pub mod leader;
 pub mod lease;

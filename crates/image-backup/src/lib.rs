@@ -1,7 +1,19 @@
 //! Backups of block devices, raw files and NBD exports.
 
+mod back_up;
+mod catalog;
+mod copy;
 mod error;
+mod reader;
+mod restore;
 mod source;
+mod target;
+mod threads;
 
+pub use back_up::{BackupSettings, back_up};
+pub use catalog::{ImageBackup, backups, select};
 pub use error::{Error, Result};
+pub use reader::ImageReader;
+pub use restore::restore;
 pub use source::{Extent, ExtentState, ImageSource};
+pub use target::Target;

@@ -103,6 +103,9 @@ pub struct Drill {
     /// Shell commands that check the restored database after `pg_amcheck`. Each runs with `PGHOST`,
     /// `PGPORT`, `PGUSER` and `PGDATABASE` set.
     pub checks: Vec<String>,
+    /// For each [disk image](../guides/image-backup.md#drills) by name, a shell command that checks
+    /// the restored image. `SEMPRE_IMAGE` is its path.
+    pub image_checks: BTreeMap<String, String>,
 }
 
 /// The `[postgres]` or `[postgresql]` table.

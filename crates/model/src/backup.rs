@@ -1,6 +1,7 @@
 //! The backup part of the cluster state: repositories, backup jobs and their results.
 
 mod files;
+mod images;
 mod in_place;
 mod recovery_target;
 mod store;
@@ -8,6 +9,7 @@ mod store;
 pub use files::{
     FILE_SETS_MAX, FileSet, FilesChange, KeptFiles, PendingFileBackup, files_progress,
 };
+pub use images::{DiskImage, IMAGES_MAX, ImageChange, ImageState, PendingImageBackup, image_scope};
 pub use in_place::{InPlace, InPlaceChange, Restored, Stage};
 pub use recovery_target::{RecoveryTarget, TargetPoint};
 pub use store::{BackupKey, Bucket, CredentialProvider, OnMember, StoreAt};
@@ -153,6 +155,9 @@ pub struct Backups {
     /// The file sets that are backed up, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<String, KeptFiles>,
+    /// The disk images that are backed up, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: BTreeMap<String, ImageState>,
     /// The in-place restore in progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub in_place: Option<InPlace>,
@@ -339,6 +344,13 @@ pub enum BackupChange {
         /// The change.
         change: FilesChange,
     },
+    /// Changes a disk image.
+    Image {
+        /// The name of the image.
+        name: String,
+        /// The change.
+        change: ImageChange,
+    },
     /// Changes the in-place restore.
     InPlace(InPlaceChange),
 }
@@ -377,12 +389,17 @@ impl ClusterState {
             return self.change_in_place(at_unix_ms, change);
         }
         let event = |text: String| Ok(Some(("backup".to_owned(), text)));
+        if let BackupChange::Image { name, change } = change {
+            return event(self.change_image(at_unix_ms, name, change)?);
+        }
         let waited_for =
             matches!(change, BackupChange::RemoveRepository { name } if self.waits_for(name));
         let backups = &mut self.backups;
         match change {
             // Handled above.
-            BackupChange::Files { .. } | BackupChange::InPlace(_) => Ok(None),
+            BackupChange::Files { .. } | BackupChange::Image { .. } | BackupChange::InPlace(_) => {
+                Ok(None)
+            }
             BackupChange::PutRepository { name, repository } => {
                 if name.len() > NAME_MAX || MemberId::new(name.as_str()).is_err() {
                     return Err(refused(format!(
@@ -422,6 +439,7 @@ impl ClusterState {
                 backups.may_forget_many.remove(name);
                 backups.next_keys.remove(name);
                 backups.files.retain(|_, kept| kept.set.repository != *name);
+                backups.remove_images(|_, image| image.repository == *name);
                 event(format!(
                     "repository {name} was removed from the cluster; its contents are kept"
                 ))

@@ -7,7 +7,7 @@
 //! | level | adds |
 //! |---|---|
 //! | 1 | the first release |
-//! | 2 | maintenance mode, lease holds, the policy keys `agent_restart_ms`, `route_tls` and `archive_flush_interval_ms`, S3 credential providers, sealed WAL parts, virtual IPs, webhooks, delayed standbys, physical slots, rotations, major upgrades |
+//! | 2 | maintenance mode, lease holds, the policy keys `agent_restart_ms`, `route_tls` and `archive_flush_interval_ms`, S3 credential providers, sealed WAL parts, virtual IPs, webhooks, delayed standbys, physical slots, rotations, major upgrades, disk images |
 
 use crate::{
     ClusterState, Policy,
@@ -40,6 +40,8 @@ impl FeatureLevel {
     pub const ROTATION: Self = Self(2);
     /// The level that adds virtual IPs.
     pub const VIRTUAL_IPS: Self = Self(2);
+    /// The level that adds backups of disk images.
+    pub const IMAGES: Self = Self(2);
     /// The level that adds major upgrades of the database.
     pub const MAJOR_UPGRADE: Self = Self(2);
     /// The highest level that this binary supports.
@@ -111,6 +113,7 @@ impl Change {
                 } if bucket.session_token.is_some() || bucket.provider.is_some() => {
                     FeatureLevel::S3_EXTENSIONS
                 }
+                BackupChange::Image { .. } => FeatureLevel::IMAGES,
                 _ => FeatureLevel::FIRST,
             },
             Change::Webhook(_) => FeatureLevel::WEBHOOKS,

@@ -127,7 +127,7 @@ impl Backups {
     }
 
     fn known_repository(&self, name: &str) -> Result<(), Rejected> {
-        match self.repositories.contains_key(name) {
+        match self.repositories.contains_key(name) || self.is_image_scope(name) {
             true => Ok(()),
             false => Err(refused(format!("there is no repository `{name}`"))),
         }
@@ -172,6 +172,11 @@ impl Backups {
         if self.files_are_written(repository) {
             return Err(refused(format!(
                 "a file backup to {repository} is running: wait until it finishes"
+            )));
+        }
+        if let Some(image) = self.image_written_to(repository) {
+            return Err(refused(format!(
+                "a backup of image {image} to {repository} is running: wait until it finishes"
             )));
         }
         if self.next_keys.contains_key(repository) {

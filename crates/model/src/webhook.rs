@@ -51,12 +51,15 @@ pub enum Subject {
     Warning(Warning),
     /// The status no longer has the warning with this summary.
     WarningCleared(String),
-    /// A backup of the database or of a file set failed.
+    /// A backup of the database, of a file set or of an image failed.
     BackupFailed {
         /// The repository.
         repository: String,
-        /// The file set, unless the database was backed up.
+        /// The file set, if one was backed up.
         files: Option<String>,
+        /// The image, if one was backed up.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        image: Option<String>,
         /// The member that ran the backup.
         member: MemberId,
         /// The error.
@@ -66,6 +69,9 @@ pub enum Subject {
     DrillFailed {
         /// The repository.
         repository: String,
+        /// The image, unless the database was restored.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        image: Option<String>,
         /// The error.
         why: String,
     },
@@ -216,17 +222,31 @@ impl ClusterState {
 
         let (new, old) = (&self.backups, &before.backups);
         for (name, ended) in &new.ended {
-            subjects.extend(new_failure(Some(ended), old.ended.get(name), name, None));
+            subjects.extend(new_failure(Some(ended), old.ended.get(name), name, None, None));
         }
         for (name, kept) in &new.files {
             let known = old.files.get(name).and_then(|kept| kept.ended.as_ref());
             let repository = &kept.set.repository;
-            subjects.extend(new_failure(kept.ended.as_ref(), known, repository, Some(name)));
+            subjects.extend(new_failure(kept.ended.as_ref(), known, repository, Some(name), None));
+        }
+        for (name, state) in &new.images {
+            let (known, repository) = (old.images.get(name), &state.image.repository);
+            let ended = known.and_then(|known| known.ended.as_ref());
+            subjects.extend(new_failure(state.ended.as_ref(), ended, repository, None, Some(name)));
+            let is_new = known.is_some_and(|known| known.drilled_unix_ms != state.drilled_unix_ms);
+            if let (true, Some(Err(why))) = (is_new, &state.proved) {
+                let (repository, image) = (repository.clone(), Some(name.clone()));
+                subjects.push(Subject::DrillFailed { repository, image, why: why.clone() });
+            }
         }
         for (name, outcome) in &new.proved {
             let is_new = new.drilled_unix_ms.get(name) != old.drilled_unix_ms.get(name);
             if let (true, Err(why)) = (is_new, outcome) {
-                subjects.push(Subject::DrillFailed { repository: name.clone(), why: why.clone() });
+                subjects.push(Subject::DrillFailed {
+                    repository: name.clone(),
+                    image: None,
+                    why: why.clone(),
+                });
             }
         }
         for subject in subjects {
@@ -240,11 +260,13 @@ fn new_failure(
     known: Option<&BackupEnded>,
     repository: &str,
     files: Option<&String>,
+    image: Option<&String>,
 ) -> Option<Subject> {
     let ended = ended.filter(|ended| Some(*ended) != known)?;
     Some(Subject::BackupFailed {
         repository: repository.to_owned(),
         files: files.cloned(),
+        image: image.cloned(),
         member: ended.member.clone(),
         why: ended.outcome.clone().err()?,
     })

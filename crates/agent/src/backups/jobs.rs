@@ -28,6 +28,17 @@ pub(super) enum JobKey {
     Drill(String, u64),
     /// A file backup: the file set, and the version of the request.
     Files(String, u64),
+    /// A backup of an image: its name, and the version of the request.
+    Image(String, u64),
+    /// A drill of an image: its name, and the version of the request.
+    ImageDrill(String, u64),
+}
+
+impl JobKey {
+    /// Whether the job uses the drill directory.
+    pub(super) fn is_drill(&self) -> bool {
+        matches!(self, JobKey::Drill(..) | JobKey::ImageDrill(..))
+    }
 }
 
 impl BackupSupervisor {
@@ -66,7 +77,9 @@ impl BackupSupervisor {
                 add(JobKey::Drill(name.clone(), request.version), task);
             }
         }
-        for (key, task) in files::tasks(record, &self.access) {
+        for (key, task) in
+            files::tasks(record, &self.access).into_iter().chain(self.image_tasks(record))
+        {
             add(key, task);
         }
         desired

@@ -3,9 +3,9 @@
 use super::access::{open, unusable};
 use sempre_api::{
     ActionError,
-    backup::{ListedBackup, ListedSnapshot, Listing, ObjectLock, Window},
+    backup::{ListedBackup, ListedImageBackup, ListedSnapshot, Listing, ObjectLock, Window},
 };
-use sempre_backup_jobs::{BackupEngine, FilesSnapshot, RepositoryLocation};
+use sempre_backup_jobs::{BackupEngine, FilesSnapshot, RepositoryLocation, images};
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
 
@@ -49,6 +49,7 @@ pub async fn listing(
     let (backups, coverage, held, accepted, stored_bytes, protection, windows) =
         read.await.map_err(|error| unusable(location, error))?;
     let files = snapshots(location).await?;
+    let images = image_backups(&opened).await.map_err(|error| unusable(location, error))?;
     let gaps = coverage.gaps(&backups).into_keys().collect();
     let listed = |backup: sempre_backup::Backup| ListedBackup {
         protected_until_unix_ms: protection
@@ -91,6 +92,7 @@ pub async fn listing(
             .collect(),
         stored_bytes,
         files,
+        images,
         gaps,
         object_lock: protection
             .map(|p| ObjectLock { mode: p.lock.mode, retention_ms: p.lock.retention_ms }),
@@ -113,4 +115,38 @@ async fn snapshots(location: &RepositoryLocation) -> Result<Vec<ListedSnapshot>,
         took_ms: snapshot.took_ms,
     };
     Ok(listed.into_iter().map(snapshot).collect())
+}
+
+/// The backups of all images in a repository.
+async fn image_backups(
+    repository: &sempre_backup::Repository,
+) -> sempre_backup_jobs::Result<Vec<ListedImageBackup>> {
+    let mut listed = Vec::new();
+    for name in repository.image_names().await? {
+        let (image, backups) =
+            (repository.image(&name)?, images::backups(repository, &name).await?);
+        let (held, accepted) = (image.held().await?, image.accepted().await?);
+        let manifests = Vec::from_iter(backups.iter().map(|backup| backup.manifest.clone()));
+        let until =
+            image.protection(&manifests).await?.map(|p| p.until_unix_ms).unwrap_or_default();
+        listed.extend(backups.iter().zip(manifests).map(|(backup, manifest)| ListedImageBackup {
+            image: name.clone(),
+            path: backup.path().to_owned(),
+            data_bytes: backup.data_bytes(),
+            held: held.contains(&manifest.id),
+            accepted: accepted.contains(&manifest.id),
+            protected_until_unix_ms: until.get(&manifest.id).copied(),
+            id: manifest.id,
+            parent: manifest.parent,
+            member: manifest.member,
+            at_unix_ms: manifest.began_unix_ms,
+            bytes: manifest.stats.bytes,
+            read_bytes: manifest.stats.read_bytes,
+            new_bytes: manifest.stats.new_bytes,
+            stored_bytes: manifest.stats.stored_bytes,
+            took_ms: manifest.stats.took_ms,
+            alarms: manifest.alarms,
+        }));
+    }
+    Ok(listed)
 }

@@ -6,6 +6,7 @@ mod configuration;
 mod drills;
 mod fence;
 mod files;
+mod images;
 mod jobs;
 mod listing;
 mod members;

@@ -4,7 +4,7 @@
 use super::{
     RepositoryAccess, configuration,
     drills::DrillDirectory,
-    fence,
+    fence, images,
     jobs::JobKey,
     members::{backup_source, live_members},
 };
@@ -19,7 +19,7 @@ use sempre_engine::{AgentSnapshot, Host, Instance};
 use sempre_member::clock;
 use sempre_model::{
     Command,
-    backup::{BackupChange, BackupResult, DrillReport, FilesChange, files_progress},
+    backup::{BackupChange, BackupResult, DrillReport, FilesChange, files_progress, image_scope},
     command::Change,
 };
 use std::{
@@ -175,16 +175,20 @@ impl BackupSupervisor {
             .retain(|name, fenced| is_desired(&JobKey::Fence(name.clone(), fenced.generation.0)));
         self.view.backing_up.retain(|name, _| {
             desired.keys().any(|key| match key {
-                JobKey::Archive(_) | JobKey::Fence(..) | JobKey::Drill(..) => false,
+                JobKey::Archive(_)
+                | JobKey::Fence(..)
+                | JobKey::Drill(..)
+                | JobKey::ImageDrill(..) => false,
+                JobKey::Image(of, _) => image_scope(of) == *name,
                 JobKey::Backup(of, _) => of == name,
                 JobKey::Files(of, _) => files_progress(of) == *name,
             })
         });
         self.view.errors.retain(|name, _| has_job(JobKey::Archive, name));
-        let drills = self.running.keys().any(|key| matches!(key, JobKey::Drill(..)));
+        let drills = self.running.keys().any(JobKey::is_drill);
         let mut may_drill = !drills && self.drill_directory.is_clear().await;
         for (key, (text, task)) in desired {
-            if matches!(key, JobKey::Drill(..)) && !self.running.contains_key(&key) {
+            if key.is_drill() && !self.running.contains_key(&key) {
                 if !may_drill {
                     continue;
                 }
@@ -246,6 +250,11 @@ impl BackupSupervisor {
             self.propose(request, "could not request a scheduled base backup").await;
         }
         self.schedule_files(&snapshot, now).await;
+        for (name, change) in sempre_decide::images::due(&snapshot.record, now) {
+            self.last_scheduled = Instant::now();
+            let request = BackupChange::Image { name, change };
+            self.propose(request, "could not request a scheduled job of an image").await;
+        }
         self.schedule_drills().await;
     }
 
@@ -290,6 +299,13 @@ impl BackupSupervisor {
             (JobKey::Files(name, _), Report::Message(WorkerMessage::Progress(progress))) => {
                 self.view.backing_up.insert(files_progress(&name), progress);
             }
+            (JobKey::Image(name, _), Report::Message(WorkerMessage::Progress(progress))) => {
+                self.view.backing_up.insert(image_scope(&name), progress);
+            }
+            (
+                key @ (JobKey::Image(..) | JobKey::ImageDrill(..)),
+                Report::Message(WorkerMessage::Done(result)),
+            ) => self.finish_image(key, Ok(result)).await,
             (
                 key @ JobKey::Files(..),
                 Report::Message(WorkerMessage::Done(JobResult::Backup(made))),
@@ -342,6 +358,9 @@ impl BackupSupervisor {
                     JobKey::Backup(..) => self.finish_backup(key, Err(why)).await,
                     JobKey::Drill(..) => self.finish_drill(key, Err(why)).await,
                     JobKey::Files(..) => self.finish_files(key, Err(why)).await,
+                    JobKey::Image(..) | JobKey::ImageDrill(..) => {
+                        self.finish_image(key, Err(why)).await
+                    }
                 }
             }
             _ => {}
@@ -365,6 +384,14 @@ impl BackupSupervisor {
         let JobKey::Drill(repository, _) = &key else { return };
         let change = BackupChange::Prove { repository: repository.clone(), outcome };
         self.propose(change, "could not record the outcome of a drill; it will be repeated").await;
+        self.running.remove(&key);
+        self.retry_at.insert(key, Instant::now() + RETRY_AFTER);
+    }
+
+    /// Records the outcome of a backup or drill of an image, like [`Self::finish_backup`].
+    async fn finish_image(&mut self, key: JobKey, outcome: Result<JobResult, String>) {
+        let Some(change) = images::outcome(&key, outcome) else { return };
+        self.propose(change, "could not record the outcome of a job of an image").await;
         self.running.remove(&key);
         self.retry_at.insert(key, Instant::now() + RETRY_AFTER);
     }

@@ -27,7 +27,12 @@ pub fn render_backups(listings: &[Listing], now_unix_ms: u64, colours: bool, wid
             show_bytes(listing.stored_bytes)
         );
         if listing.backups.is_empty() {
-            text += "  nothing can be restored yet: `sempre backup run` makes the first backup\n";
+            text += match listing.images.is_empty() {
+                true => {
+                    "  nothing can be restored yet: `sempre backup run` makes the first backup\n"
+                }
+                false => "  the database has no backup yet: `sempre backup run` makes the first\n",
+            };
         } else {
             text += &table(listing, width);
             text.push('\n');
@@ -40,6 +45,10 @@ pub fn render_backups(listings: &[Listing], now_unix_ms: u64, colours: bool, wid
         }
         if !listing.files.is_empty() {
             text += &files(listing, width);
+            text.push('\n');
+        }
+        if !listing.images.is_empty() {
+            text += &images(listing, now_unix_ms, width);
             text.push('\n');
         }
     }
@@ -124,6 +133,38 @@ fn files(listing: &Listing, width: u16) -> String {
     table.trim_fmt()
 }
 
+/// The table of the backups of images.
+fn images(listing: &Listing, now_unix_ms: u64, width: u16) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    table.set_width(width);
+    table.set_header(["  backup", "image", "member", "size", "new", "stored", "duration", ""]);
+    for backup in &listing.images {
+        let protection = backup.protected_until_unix_ms.map(|until| match until < now_unix_ms {
+            true => "not protected".to_owned(),
+            false => format!("protected until {}", show_time_zoned(until)),
+        });
+        let alarm = (!backup.alarms.is_empty() && !backup.accepted).then_some("ALARM");
+        let notes = [alarm, backup.held.then_some("held"), protection.as_deref()];
+        table.add_row([
+            format!("  {}", backup.id),
+            backup.image.clone(),
+            backup.member.to_string(),
+            show_bytes(backup.bytes),
+            show_bytes(backup.new_bytes),
+            show_bytes(backup.stored_bytes),
+            show_ms(backup.took_ms),
+            Vec::from_iter(notes.into_iter().flatten()).join(", "),
+        ]);
+    }
+    table
+        .column_iter_mut()
+        .skip(3)
+        .take(4)
+        .for_each(|c| c.set_cell_alignment(CellAlignment::Right));
+    table.trim_fmt()
+}
+
 /// A time axis on which `█` is restorable, `·` is not, and `▲` marks a backup.
 fn timeline(listing: &Listing, now_unix_ms: u64, paint: Paint, width: u16) -> String {
     let Some(from) = listing.windows.iter().map(|window| window.from_unix_ms).min() else {
@@ -203,6 +244,7 @@ mod tests {
         let window = |from_unix_ms, to_unix_ms, open| Window { from_unix_ms, to_unix_ms, open };
         let listing = Listing {
             gaps: Vec::new(),
+            images: Vec::new(),
             object_lock: None,
             repository: "main".into(),
             place: "/backup".into(),

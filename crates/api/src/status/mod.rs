@@ -6,6 +6,7 @@
 mod files;
 mod group;
 mod health;
+mod images;
 mod member;
 mod replica_set;
 mod repositories;

@@ -1,12 +1,12 @@
 //! Status and warnings of backup repositories.
 
-use super::{Warning, files, warnings::warning};
+use super::{Warning, files, images, warnings::warning};
 use crate::{
     Snapshot,
     backup::RepositoryStatus,
     units::{show_ms, show_time_short},
 };
-use sempre_model::repository_maintenance::AlarmOf;
+use sempre_model::repository_maintenance::{AlarmOf, BackupAlarm};
 
 /// How long a new repository may be without an archiver before a warning is raised.
 const ARCHIVER_MISSED_MS: u64 = 5_000;
@@ -43,6 +43,7 @@ pub(super) fn repositories(snapshot: &Snapshot) -> Vec<RepositoryStatus> {
             alarms: backups.alarms.get(name).cloned().unwrap_or_default(),
             key_is_replaced: backups.next_keys.contains_key(name),
             files: files::files(snapshot, name),
+            images: images::images(snapshot, name),
         }
     };
     backups.repositories.iter().map(status).collect()
@@ -121,12 +122,13 @@ pub(super) fn warnings(
         }
         alarms_and_key(repository, found);
         files::warnings(snapshot, &repository.files, found);
+        images::warnings(snapshot, &repository.images, found);
     }
 }
 
-fn alarms_and_key(repository: &RepositoryStatus, found: &mut Vec<Warning>) {
-    let name = &repository.name;
-    for alarm in &repository.alarms {
+/// Adds a warning for each alarm. `name` is the repository or the image.
+pub(super) fn alarms(name: &str, alarms: &[BackupAlarm], found: &mut Vec<Warning>) {
+    for alarm in alarms {
         let backup = &alarm.backup;
         let accept = format!("`sempre backup accept {backup}`");
         let (what, next) = match alarm.of {
@@ -151,6 +153,11 @@ fn alarms_and_key(repository: &RepositoryStatus, found: &mut Vec<Warning>) {
         };
         found.push(warning(what, alarm.words.join("; "), next));
     }
+}
+
+fn alarms_and_key(repository: &RepositoryStatus, found: &mut Vec<Warning>) {
+    let name = &repository.name;
+    alarms(name, &repository.alarms, found);
     if repository.key_is_replaced {
         found.push(warning(
             format!("the key rotation of repository {name} is incomplete"),

@@ -9,7 +9,7 @@ use crate::{
 use sempre_api::{PoolView, metrics};
 use sempre_model::{
     GroupView,
-    backup::{BackupEnded, FileSet, KeptFiles},
+    backup::{BackupEnded, DiskImage, FileSet, ImageState, KeptFiles},
 };
 use std::{fs, path::Path};
 
@@ -22,7 +22,7 @@ Every member serves these metrics at `/metrics` on its REST port, in the Prometh
 Each sample also has the labels `scope` (the cluster name) and `name` (the member that serves it).
 A standalone router serves only the routing and pool metrics, without those two labels.
 
-Metrics of replication groups, repositories, file sets and pools appear only when those exist.
+Metrics of replication groups, repositories, file sets, images and pools appear only when those exist.
 For MariaDB and MySQL, a log position or lag in bytes is a transaction count multiplied by 4096.
 See also [Monitoring](../guides/monitoring.md).
 ";
@@ -31,7 +31,10 @@ See also [Monitoring](../guides/monitoring.md).
 const SECTIONS: [(&str, &[&str]); 6] = [
     ("Cluster and members", &["sempre_"]),
     ("Replication groups", &["sempre_group_"]),
-    ("Backups", &["sempre_archive_", "sempre_backup_", "sempre_restore_", "sempre_files_"]),
+    (
+        "Backups",
+        &["sempre_archive_", "sempre_backup_", "sempre_restore_", "sempre_files_", "sempre_image_"],
+    ),
     ("Routing", &["sempre_route_"]),
     ("Patroni-compatible metrics", &["patroni_"]),
     ("Pools, compatible with pgbouncer_exporter", &["pgbouncer_"]),
@@ -51,6 +54,16 @@ fn page_with_every_metric() -> String {
             newest_unix_ms: Some(NOW),
         };
         record.backups.files.insert("uploads".into(), files);
+        let (repository, path) = ("main".into(), "/dev/vdb".into());
+        let image =
+            DiskImage { repository, member: id("m2"), path, bitmap: None, interval_ms: None };
+        let image = ImageState {
+            ended: Some(ended.clone()),
+            newest_unix_ms: Some(NOW),
+            proved: Some(proof(1)),
+            ..ImageState::new(image, NOW)
+        };
+        record.backups.images.insert("vm1".into(), image);
         record.backups.ended.insert("main".into(), ended);
         record.backups.proved.insert("main".into(), proof(1));
     });

@@ -68,11 +68,29 @@ impl SegmentBuilder {
 
     fn stored(&mut self, block: Block) -> StoredBlock {
         let Block::Stored { id, pack, offset, bytes } = block else { return StoredBlock::Zero };
-        let pack = *self.known.entry(pack).or_insert_with_key(|pack| {
+        StoredBlock::In { id, pack: self.add_pack(pack), offset, bytes }
+    }
+
+    /// Adds a pack to those that the segment uses, and returns its index.
+    pub(crate) fn add_pack(&mut self, pack: PackRef) -> u32 {
+        *self.known.entry(pack).or_insert_with_key(|pack| {
             self.segment.packs.push(pack.clone());
             u32::try_from(self.segment.packs.len() - 1).expect("a segment is small")
-        });
-        StoredBlock::In { id, pack, offset, bytes }
+        })
+    }
+
+    /// A segment or a page of an image: one file without a name.
+    pub(crate) fn of_blocks(blocks: Vec<Block>) -> Self {
+        let mut builder = Self::default();
+        let what = EntryContent::File { bytes: 0, stamp: Stamp::default(), blocks };
+        builder.push(Entry { path: String::new(), mode: 0, what });
+        builder
+    }
+
+    /// The unencrypted form, for storage in a pack.
+    pub(crate) fn to_plain(&self) -> Vec<u8> {
+        let StoredSegment { packs, entries } = &self.segment;
+        postcard::to_stdvec(&(packs, entries)).expect("it has only plain data")
     }
 
     /// The packs that are used so far.
@@ -109,23 +127,14 @@ pub struct Segment {
     pub entries: Vec<Entry>,
 }
 
-impl Repository {
-    /// Reads a segment of a backup.
-    pub async fn segment(&self, backup: &str, number: u32) -> Result<Segment> {
-        self.segment_at(&names::segment(backup, number)).await
+impl Segment {
+    /// Reads the result of [`SegmentBuilder::to_plain`], which is in the object `name`.
+    pub(crate) fn from_plain(name: &str, plain: &[u8]) -> Result<Self> {
+        let (packs, stored) = decoded(name, plain)?;
+        Self::resolve(name, packs, stored)
     }
 
-    /// Reads the segment of this name.
-    pub(crate) async fn segment_at(&self, name: &str) -> Result<Segment> {
-        let object = self.store.get(name).await?;
-        let opener = Opener::new(&self.keys, Kind::Segment, name, &object)?;
-        let (packs, at) = first_frame(&opener, name, &object)?
-            .ok_or_else(|| Error::damaged(name, "it is truncated"))?;
-        let stored: Vec<StoredEntry> = match opener.open(at as u64, &object[at..])? {
-            Some((content, bytes)) if at + bytes == object.len() => decoded(name, &content)?,
-            Some(_) => return Err(Error::damaged(name, "it has trailing data")),
-            None => return Err(Error::damaged(name, "it is truncated")),
-        };
+    fn resolve(name: &str, packs: Vec<PackRef>, stored: Vec<StoredEntry>) -> Result<Self> {
         let block = |block| match block {
             StoredBlock::Zero => Ok(Block::Zero),
             StoredBlock::In { id, pack, offset, bytes } => {
@@ -148,6 +157,27 @@ impl Repository {
         };
         let entries = stored.into_iter().map(entry).collect::<Result<_>>()?;
         Ok(Segment { packs, entries })
+    }
+}
+
+impl Repository {
+    /// Reads a segment of a backup.
+    pub async fn segment(&self, backup: &str, number: u32) -> Result<Segment> {
+        self.segment_at(&names::segment(backup, number)).await
+    }
+
+    /// Reads the segment of this name.
+    pub(crate) async fn segment_at(&self, name: &str) -> Result<Segment> {
+        let object = self.store.get(name).await?;
+        let opener = Opener::new(&self.keys, Kind::Segment, name, &object)?;
+        let (packs, at) = first_frame(&opener, name, &object)?
+            .ok_or_else(|| Error::damaged(name, "it is truncated"))?;
+        let stored: Vec<StoredEntry> = match opener.open(at as u64, &object[at..])? {
+            Some((content, bytes)) if at + bytes == object.len() => decoded(name, &content)?,
+            Some(_) => return Err(Error::damaged(name, "it has trailing data")),
+            None => return Err(Error::damaged(name, "it is truncated")),
+        };
+        Segment::resolve(name, packs, stored)
     }
 
     /// The packs that a segment uses. It reads only as much of the segment as needed.

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     Error, Result,
     marks::is_set,
-    names::{self, BACKUPS, FENCES, HELD, KEEPS, KEYS, MARKS, PACKS, RELEASED, SEGMENTS, WRITERS},
+    names::{self, FENCES, HELD, KEYS, MARKS, OF_BACKUPS, PACKS, RELEASED},
     store::{
         dir::{UNFINISHED, list},
         wire::{ASK, Ask, Line, check_key, check_prefix, status_of},
@@ -327,6 +327,9 @@ fn why_it_stays(served: &Served, key: &str, window: Duration) -> io::Result<Opti
     let files = &served.files;
     let window_ms = u64::try_from(window.as_millis()).unwrap_or(u64::MAX);
     let Some(age_ms) = files.age_ms(key, now)? else { return Ok(None) };
+    let (namespace, key) = names::split_namespace(key);
+    let age_of = |key: String| files.age_ms(&format!("{namespace}{key}"), now);
+    let is_held = |backup: &str| is_held(files, namespace, backup, now, window_ms);
     let mut facts = Facts { key, age_ms, ..Facts::default() };
     if let Some(below) = names::fence_of(key) {
         let others = files.ages(FENCES, now)?.into_iter();
@@ -335,18 +338,16 @@ fn why_it_stays(served: &Served, key: &str, window: Duration) -> io::Result<Opti
     }
     // A recent object stays in any case, so the other facts are looked up only for older ones.
     if age_ms >= window_ms && !key.starts_with(UNFINISHED) {
-        let owner = [BACKUPS, SEGMENTS, PACKS, WRITERS, KEEPS, MARKS];
-        if let Some(owner) = owner.into_iter().find_map(|prefix| names::owner(key, prefix)) {
-            facts.is_held = is_held(files, owner, now, window_ms)?;
-            facts.is_there = files.age_ms(&names::backup(owner), now)?.is_some();
+        if let Some(owner) = OF_BACKUPS.into_iter().find_map(|prefix| names::owner(key, prefix)) {
+            facts.is_held = is_held(owner)?;
+            facts.is_there = age_of(names::backup(owner))?.is_some();
         }
         if key.starts_with(PACKS) {
             let counts = |backup: &str| {
-                let age = files.age_ms(&names::keeps(backup), now).ok().flatten();
-                age.is_none_or(|age_ms| age_ms < window_ms)
-                    || is_held(files, backup, now, window_ms).unwrap_or(true)
+                let age = age_of(names::keeps(backup)).ok().flatten();
+                age.is_none_or(|age_ms| age_ms < window_ms) || is_held(backup).unwrap_or(true)
             };
-            facts.kept_for = served.keeps.referrer_of(files.root(), key, counts)?;
+            facts.kept_for = served.keeps.referrer_of(&files.path(namespace), key, counts)?;
         }
         if let Some(epoch) = key.strip_prefix(KEYS).and_then(|rest| rest.split_once('.')) {
             let others = files.ages(KEYS, now)?;
@@ -362,8 +363,14 @@ fn why_it_stays(served: &Served, key: &str, window: Duration) -> io::Result<Opti
 
 /// Whether a backup is held. A release takes effect only after the immutability period. Otherwise
 /// anyone who can release a hold could delete the backup.
-fn is_held(files: &Files, backup: &str, now: u64, window_ms: u64) -> io::Result<bool> {
-    let marks = files.ages(&format!("{MARKS}{backup}/"), now)?;
+fn is_held(
+    files: &Files,
+    namespace: &str,
+    backup: &str,
+    now: u64,
+    window_ms: u64,
+) -> io::Result<bool> {
+    let marks = files.ages(&format!("{namespace}{MARKS}{backup}/"), now)?;
     let is_release = |name: &str| name == RELEASED || name.starts_with("released.");
     let counted = marks.iter().filter(|(name, age)| !is_release(name) || *age >= window_ms);
     Ok(is_set(counted.map(|(name, _)| name.as_str()), HELD, RELEASED))

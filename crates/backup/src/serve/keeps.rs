@@ -11,7 +11,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fmt::Write as _,
     fs,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
 };
 
@@ -88,10 +88,11 @@ impl Ranges {
 
 /// A cache of the backups' pack references.
 #[derive(Default)]
-pub(super) struct KeepsCache(Mutex<HashMap<String, Option<Ranges>>>);
+pub(super) struct KeepsCache(Mutex<HashMap<PathBuf, Option<Ranges>>>);
 
 impl KeepsCache {
-    /// A backup that references this pack, among those that `counts` accepts.
+    /// A backup that references this pack, among those that `counts` accepts. `root` is the
+    /// directory of its namespace.
     pub(super) fn referrer_of(
         &self,
         root: &Path,
@@ -106,18 +107,18 @@ impl KeepsCache {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for entry in entries {
             let name = entry?.file_name().to_string_lossy().into_owned();
+            let path = root.join(KEEPS).join(&name);
             if !counts(&name) {
-                known.remove(&name);
+                known.remove(&path);
                 continue;
             }
-            if !known.contains_key(&name) {
-                let path = root.join(KEEPS).join(&name);
+            if !known.contains_key(&path) {
                 let is_small = fs::metadata(&path).is_ok_and(|file| file.len() <= BYTES_MAX);
                 let text = if is_small { fs::read_to_string(&path).ok() } else { None };
                 // An unreadable list may reference any pack.
-                known.insert(name.clone(), text.as_deref().and_then(Ranges::read));
+                known.insert(path.clone(), text.as_deref().and_then(Ranges::read));
             }
-            let list = known.get(&name).and_then(Option::as_ref);
+            let list = known.get(&path).and_then(Option::as_ref);
             if list.is_none_or(|list| list.have(owner, number)) {
                 return Ok(Some(name));
             }

@@ -3,9 +3,7 @@
 //! The period protects *backups*, not objects. An object that a recent or held backup uses stays as
 //! long as that backup, however old the object is.
 
-use crate::names::{
-    self, BACKUPS, IDENTITY, KEEPS, KEYS, MARKS, PACKS, REPOSITORY, SEGMENTS, WRITERS,
-};
+use crate::names::{self, IDENTITY, KEYS, MARKS, OF_BACKUPS, REPOSITORY};
 use std::time::Duration;
 
 /// A half-written object may be deleted once it has been unchanged for this long.
@@ -15,6 +13,7 @@ const HISTORIES: &str = "history/";
 /// The facts about an object that is to be deleted.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Facts<'a> {
+    /// The key within its namespace.
     pub(super) key: &'a str,
     /// The time since its file's `ctime`. The file's owner can set all other timestamps.
     pub(super) age_ms: u64,
@@ -72,9 +71,7 @@ pub(super) fn must_stay(facts: &Facts<'_>, window: Duration) -> Option<String> {
             None => Some("no other key opens its epoch".to_owned()),
         };
     }
-    let owner = [BACKUPS, SEGMENTS, PACKS, WRITERS, KEEPS, MARKS]
-        .into_iter()
-        .find_map(|prefix| names::owner(key, prefix));
+    let owner = OF_BACKUPS.into_iter().find_map(|prefix| names::owner(key, prefix));
     if let Some(owner) = owner {
         if facts.is_held {
             return Some(format!("backup {owner} is under a hold, or was until recently"));

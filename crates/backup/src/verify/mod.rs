@@ -12,6 +12,7 @@
 //! that its parent's packs exist, and reads a sample (`probe`). Other damage to them is found only
 //! here. After damage, forget the affected backups or take a full backup.
 
+mod image;
 mod impact;
 mod pack;
 mod probe;
@@ -114,26 +115,35 @@ impl Repository {
             None => run.small_objects().await?,
         };
         run.found.backups = backups.len() as u64;
-        let mut bad = BTreeMap::new();
-        let mut from = None;
-        loop {
-            let references =
-                References::gather(&mut run, &backups, from.take(), options.places_max).await?;
-            let next = references.next.clone();
-            run.packs(references, options.packs_at_once, &mut bad).await?;
-            match next {
-                Some(pack) => from = Some(pack),
-                None => break,
-            }
+        match self.image_name() {
+            Some(_) => run.image(&backups, options.packs_at_once).await?,
+            None => run.files(&backups, options).await?,
         }
-        run.find_affected_backups(&backups, bad).await?;
         run.drop_forgotten().await?;
+        run.found.damages.iter_mut().for_each(|damage| damage.key = self.store_key(&damage.key));
         run.found.damages.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(run.found)
     }
 }
 
 impl Run {
+    /// Reads the file lists of database backups, and their packs.
+    async fn files(&mut self, backups: &[Backup], options: VerifyOptions) -> Result<()> {
+        let mut bad = BTreeMap::new();
+        let mut from = None;
+        loop {
+            let references =
+                References::gather(self, backups, from.take(), options.places_max).await?;
+            let next = references.next.clone();
+            self.packs(references, options.packs_at_once, &mut bad).await?;
+            match next {
+                Some(pack) => from = Some(pack),
+                None => break,
+            }
+        }
+        self.find_affected_backups(backups, bad).await
+    }
+
     fn damaged(&mut self, key: &str, why: &Error, affected: Vec<AffectedBackup>) {
         let (key, why) = (key.to_owned(), why.to_string());
         if !self.found.damages.iter().any(|known| known.key == key) {

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     Entry, Error, Result, alarm,
-    manifest::{Block, EntryContent, Stamp},
+    manifest::{Block, EntryContent, Stamp, Stats},
     source::{Source, SourceContent, stamp},
 };
 use std::{
@@ -170,7 +170,7 @@ impl Copier {
             });
             bytes += read as u64;
             self.shared.progress.advance(read as u64);
-            self.throttle(read as u64);
+            self.shared.throttle(read as u64);
         }
         let checked = inspector.map_or(Ok(0), |inspector| inspector.finish(&file));
         let checked = checked.map_err(Error::io("read", from))?;
@@ -180,11 +180,7 @@ impl Copier {
             stats.read_bytes += bytes - unread;
             stats.unread_bytes += unread;
             stats.checked_pages += checked;
-            stats.new_bytes += fresh.bytes;
-            stats.rewritten_bytes += fresh.rewritten;
-            stats.noise_bytes += fresh.noise;
-            stats.turned_bytes += fresh.turned;
-            stats.adopted_bytes += fresh.adopted;
+            fresh.add_to(stats);
         });
         Ok((bytes, blocks))
     }
@@ -193,13 +189,16 @@ impl Copier {
     fn is_adopted(&self, block: &Block) -> bool {
         matches!(block, Block::Stored { pack, .. } if self.shared.adopted.has(pack))
     }
+}
 
-    fn throttle(&self, bytes: u64) {
-        let Some(rate) = self.shared.options.max_bytes_per_s else { return };
-        let read = self.shared.progress.throttled(bytes);
+impl Shared {
+    /// Waits until the rate limit allows that `bytes` more were read.
+    pub(super) fn throttle(&self, bytes: u64) {
+        let Some(rate) = self.options.max_bytes_per_s else { return };
+        let read = self.progress.throttled(bytes);
         let due = Duration::from_secs_f64(read as f64 / rate.max(1) as f64);
-        while !self.shared.is_stopped() {
-            let early = due.saturating_sub(self.shared.began.elapsed());
+        while !self.is_stopped() {
+            let early = due.saturating_sub(self.began.elapsed());
             if early.is_zero() {
                 break;
             }
@@ -219,7 +218,7 @@ struct Before {
 
 /// The sizes of a file's new blocks, by category.
 #[derive(Default)]
-struct Fresh {
+pub(super) struct Fresh {
     bytes: u64,
     rewritten: u64,
     noise: u64,
@@ -228,8 +227,16 @@ struct Fresh {
 }
 
 impl Fresh {
+    pub(super) fn add_to(&self, stats: &mut Stats) {
+        stats.new_bytes += self.bytes;
+        stats.rewritten_bytes += self.rewritten;
+        stats.noise_bytes += self.noise;
+        stats.turned_bytes += self.turned;
+        stats.adopted_bytes += self.adopted;
+    }
+
     /// `there` is the parent's block at this offset, if it is a full one.
-    fn count(&mut self, bytes: usize, packed: u32, there: Option<&Block>) {
+    pub(super) fn count(&mut self, bytes: usize, packed: u32, there: Option<&Block>) {
         let is_incompressible = alarm::is_incompressible(bytes, packed);
         let compressed_well = match there {
             Some(Block::Stored { bytes: before, .. }) => {
@@ -258,7 +265,7 @@ fn read_full(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
     Ok(filled)
 }
 
-fn is_zero(block: &[u8]) -> bool {
-    let words = block.chunks_exact(8);
-    words.remainder().iter().all(|byte| *byte == 0) && words.into_iter().all(|word| word == [0; 8])
+pub(super) fn is_zero(block: &[u8]) -> bool {
+    static ZEROS: [u8; 4096] = [0; 4096];
+    block.chunks(ZEROS.len()).all(|part| part == &ZEROS[..part.len()])
 }

@@ -6,6 +6,7 @@
 //! flight are limited, and so are files that finish before an earlier one.
 
 mod copy;
+mod image;
 mod order;
 mod packer;
 mod rules;
@@ -21,6 +22,7 @@ use crate::{
     writer::Writer,
 };
 use copy::Copier;
+pub use image::BlockWriter;
 use order::{Jobs, Order};
 use packer::Uploads;
 pub use rules::{FileInspector, FileRules};

@@ -72,12 +72,19 @@ pub(super) struct Packer {
     compressor: Compressor,
     open: Option<(PackRef, Sealer)>,
     opened: Instant,
+    /// The size at which a pack is closed.
+    limit: usize,
 }
 
 impl Packer {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         let compressor = Compressor::new(shared.options.level);
-        Self { shared, compressor, open: None, opened: Instant::now() }
+        Self { shared, compressor, open: None, opened: Instant::now(), limit: PACK_BYTES }
+    }
+
+    /// Closes packs at this size, if it is less than the usual one.
+    pub(super) fn limit(self, bytes: usize) -> Self {
+        Self { limit: bytes.min(PACK_BYTES), ..self }
     }
 
     /// Adds a block. Returns its pack, and its offset and size there.
@@ -91,7 +98,7 @@ impl Packer {
         });
         let place = sealer.push(block, &mut self.compressor);
         let pack = pack.clone();
-        if sealer.bytes() >= PACK_BYTES || self.opened.elapsed() >= shared.options.save_every {
+        if sealer.bytes() >= self.limit || self.opened.elapsed() >= shared.options.save_every {
             self.close()?;
         }
         Ok((pack, place.offset, place.bytes))

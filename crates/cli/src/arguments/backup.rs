@@ -1,6 +1,6 @@
 //! Command-line definitions of `sempre backup`.
 
-use super::{BucketOptions, CredentialOptions, FilesTask, Location};
+use super::{BucketOptions, CredentialOptions, FilesTask, ImagesTask, Location};
 use clap::Subcommand;
 use sempre_model::MemberId;
 use std::path::PathBuf;
@@ -73,6 +73,15 @@ pub enum BackupTask {
         /// Back up this file set instead of the database (see `backup files list`)
         #[arg(long, value_name = "NAME", conflicts_with_all = ["repository", "member"])]
         files: Option<String>,
+        /// Back up this disk image instead of the database (see `backup images list`)
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["repository", "member", "files"])]
+        images: Option<String>,
+    },
+    /// Manage backups of block devices, raw files and NBD exports
+    Images {
+        /// The subcommand.
+        #[command(subcommand)]
+        task: ImagesTask,
     },
     /// Manage backups of files outside the database, such as uploads or configuration
     Files {

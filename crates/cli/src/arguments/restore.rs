@@ -14,6 +14,7 @@ pub struct RestoreArgs {
     /// then becomes the primary, and the others follow it. Commits after the recovery target are
     /// discarded
     #[arg(long, conflicts_with_all = ["target", "files", "delta", "instant", "folder", "place", "s3", "tablespaces", "original_tablespaces", "bin_dir"])]
+    #[arg(group = "confirmed")]
     pub in_place: bool,
     /// The member to restore [default: a standby that can access the repository]
     #[arg(long, value_name = "MEMBER", requires = "in_place")]
@@ -22,7 +23,7 @@ pub struct RestoreArgs {
     #[arg(long, requires = "in_place", conflicts_with_all = ["goal", "member", "backup", "timeline"])]
     pub cancel: bool,
     /// Do not ask for confirmation
-    #[arg(long, short, requires = "in_place")]
+    #[arg(long, short, requires = "confirmed")]
     pub yes: bool,
     /// Restore this file set instead of a database. Each file is restored at its original path
     /// below the target. When run as root, ownership is restored too
@@ -31,6 +32,8 @@ pub struct RestoreArgs {
     /// Snapshot of the file set: a name, or a prefix of it [default: the latest]
     #[arg(long, value_name = "ID", requires = "files")]
     pub snapshot: Option<String>,
+    #[command(flatten)]
+    pub image: super::ImageArgs,
     #[command(flatten)]
     pub target_point: TargetArgs,
     /// Delta restore over the contents of the target: keep matching files, replace differing ones,

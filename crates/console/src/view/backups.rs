@@ -14,7 +14,7 @@ use sempre_api::{
 };
 
 /// The number of backups, and of file snapshots, that the page shows for a repository.
-const ROWS_MAX: usize = 50;
+pub(super) const ROWS_MAX: usize = 50;
 /// A window that ends less than this before the present is shown as ending now.
 const CURRENT_MS: u64 = 5_000;
 
@@ -64,6 +64,11 @@ fn repository(view: &View, status: &RepositoryStatus, listed: Option<&Listed>) -
             }
             h3 { "Last restore drill" }
             (drill(view, status))
+            @for image in &status.images { (super::images::state(view, image)) }
+            @if let Some(listing) = listing.filter(|listing| !listing.images.is_empty()) {
+                h3 { "Image backups" }
+                (super::images::backups(listing))
+            }
             @if let Some(listed) = listed {
                 p.note.listed { "The repository was read " (ago(view, listed.at_unix_ms)) "." }
             }
@@ -225,7 +230,7 @@ fn files(listing: &Listing) -> Markup {
     }
 }
 
-fn older(count: usize) -> Markup {
+pub(super) fn older(count: usize) -> Markup {
     html! {
         @if count > ROWS_MAX {
             p.empty { code { "sempre backup list" } " shows all " (count) "." }

@@ -78,6 +78,7 @@ pub(super) const KEYS: &[&str] = &[
     "timeout_ms",
     "drill",
     "checks",
+    "image_checks",
     "repository",
     "folder",
     "window_days",

@@ -147,6 +147,8 @@ impl Backups {
         self.orders.retain(|_, order| order.member != *member);
         let sets = self.files.values_mut().filter(|kept| kept.set.member == *member);
         sets.for_each(|kept| kept.order = None);
+        let images = self.images.values_mut().filter(|state| state.image.member == *member);
+        images.for_each(|state| (state.order, state.drill) = (None, None));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Handles the backup requests of the REST API.
 
 mod files;
+mod images;
 mod in_place;
 mod repository;
 mod rotate;
@@ -96,20 +97,22 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
                 Ok(json!({"repositories": listings}))
             }
             BackupRequest::Forget { repository, backup } => {
-                let opened = self.open(record, repository.as_deref()).await?;
+                let (opened, scope) =
+                    self.open_holder(record, repository.as_deref(), &backup).await?;
                 opened.forget(&backup).await.map_err(failed)?;
-                let name = resolve_name(record, repository.as_deref())?;
-                self.clear_alarms(record, name, &backup).await?;
-                self.check_mass_deletion(record, name, &opened, &backup).await?;
+                if let Some(scope) = &scope {
+                    self.clear_alarms(record, scope, &backup).await?;
+                    self.check_mass_deletion(record, scope, &opened, &backup).await?;
+                }
                 Ok(json!({"forgotten": backup}))
             }
             BackupRequest::Unforget { repository, backup } => {
-                let opened = self.open(record, repository.as_deref()).await?;
+                let (opened, _) = self.open_holder(record, repository.as_deref(), &backup).await?;
                 let backup = opened.unforget(&backup).await.map_err(failed)?;
                 Ok(json!({"remembered": backup}))
             }
             BackupRequest::Hold { repository, backup, release, reason } => {
-                let opened = self.open(record, repository.as_deref()).await?;
+                let (opened, _) = self.open_holder(record, repository.as_deref(), &backup).await?;
                 match release {
                     true => opened.release(&backup).await.map_err(failed)?,
                     false => opened.hold(&backup, &reason).await.map_err(failed)?,
@@ -117,8 +120,9 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
                 Ok(json!({"backup": backup, "held": !release}))
             }
             BackupRequest::Accept { repository, backup } => {
-                let name = resolve_name(record, repository.as_deref())?;
-                let opened = open(&self.location(record, name)?).await?;
+                let (opened, scope) =
+                    self.open_holder(record, repository.as_deref(), &backup).await?;
+                let name = scope.as_deref().unwrap_or_default();
                 let backup = match opened.accept(&backup).await {
                     // The backup was forgotten, but its alarm is still reported.
                     Err(sempre_backup::Error::NoBackup { .. })
@@ -145,6 +149,7 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
             }
             BackupRequest::CancelRestore {} => self.cancel_restore().await,
             BackupRequest::Files(request) => self.answer_files(&snapshot, request).await,
+            BackupRequest::Images(request) => self.answer_images(record, request).await,
             BackupRequest::Prove { repository, outcome } => {
                 let version = self.propose(BackupChange::Prove { repository, outcome }).await?;
                 Ok(json!({"version": version}))

@@ -1,0 +1,96 @@
+//! Writes the blocks, pages and segments of an image. All methods block.
+
+use super::{
+    Shared, Writing,
+    copy::{Fresh, is_zero},
+    packer::Packer,
+};
+use crate::{Block, PackRef, Result, image::encode_page, manifest::SegmentBuilder};
+use std::sync::Arc;
+
+/// The memory for the open packs of all threads.
+const OPEN_PACKS_BYTES: usize = 64 << 20;
+
+/// Stores the blocks of one thread.
+pub struct BlockWriter {
+    shared: Arc<Shared>,
+    packer: Packer,
+    fresh: Fresh,
+}
+
+impl Writing {
+    /// A writer for one of the backup's threads.
+    pub fn block_writer(&self) -> BlockWriter {
+        let limit = OPEN_PACKS_BYTES / self.shared.options.threads.max(1);
+        let packer = Packer::new(self.shared.clone()).limit(limit);
+        BlockWriter { shared: self.shared.clone(), packer, fresh: Fresh::default() }
+    }
+
+    /// Stores the segment `number` of an image. `packs` are those that the pages refer to.
+    pub fn put_pages(
+        &self,
+        number: u32,
+        pages: Vec<Block>,
+        packs: impl IntoIterator<Item = PackRef>,
+    ) -> Result<()> {
+        let mut segment = SegmentBuilder::of_blocks(pages);
+        for pack in packs {
+            segment.add_pack(pack);
+        }
+        self.shared.close_segment(&segment, number)
+    }
+}
+
+impl BlockWriter {
+    /// Stores a block, unless it is zero or equal to the parent's block at the same offset.
+    pub fn block(&mut self, content: &[u8], parent: Option<&Block>) -> Result<Block> {
+        if is_zero(content) {
+            return Ok(Block::Zero);
+        }
+        let block = self.store(content, parent)?;
+        if let (Block::Stored { bytes, .. }, true) = (&block, Some(&block) != parent) {
+            self.fresh.count(content.len(), *bytes, parent);
+        }
+        Ok(block)
+    }
+
+    /// The same for a page of the block list.
+    pub fn page(&mut self, blocks: Vec<Block>, parent: Option<&Block>) -> Result<Block> {
+        if blocks.iter().all(|block| *block == Block::Zero) {
+            return Ok(Block::Zero);
+        }
+        self.store(&encode_page(blocks), parent)
+    }
+
+    fn store(&mut self, content: &[u8], parent: Option<&Block>) -> Result<Block> {
+        let id = self.shared.repository.block_id(content);
+        match parent {
+            Some(known @ Block::Stored { id: known_id, .. }) if *known_id == id => {
+                Ok(known.clone())
+            }
+            _ => {
+                let (pack, offset, bytes) = self.packer.push(content)?;
+                Ok(Block::Stored { id, pack, offset, bytes })
+            }
+        }
+    }
+
+    /// Counts bytes of the image as done, and applies the rate limit to those that were read. Fails
+    /// if the backup was cancelled.
+    pub fn advance(&self, read: u64, unread: u64) -> Result<()> {
+        self.shared.count(|stats| {
+            stats.bytes += read + unread;
+            stats.read_bytes += read;
+            stats.unread_bytes += unread;
+        });
+        self.shared.progress.advance(read + unread);
+        self.shared.throttle(read);
+        self.shared.progress.check()
+    }
+
+    /// Starts the upload of the last pack.
+    pub fn finish(mut self) -> Result<()> {
+        self.shared.count(|stats| self.fresh.add_to(stats));
+        self.packer.close()
+    }
+}
