@@ -170,6 +170,7 @@ if [ "$for_test" = true ]; then
     "$(dirname "$0")/drivers.sh" >/dev/null || say "client drivers could not be installed; their test will fail"
     "$(dirname "$0")/linters.sh" >/dev/null || say "the script linters could not be installed; their checks are skipped"
     "$(dirname "$0")/prometheus.sh" >/dev/null || say "Prometheus could not be fetched; its tests are skipped"
+    timeout 300 "$(dirname "$0")/qemu.sh" >/dev/null || say "QEMU could not be fetched; its tests are skipped"
 fi
 if [ "$for_full" = true ]; then
     have weed || from_conda seaweedfs weed || say "SeaweedFS could not be fetched; its test is skipped"

@@ -111,6 +111,7 @@ impl Machine {
             }),
             ["SeaweedFS"] => self.weed.is_some(),
             ["Prometheus"] => is_directory("SEMPRE_PROMETHEUS_BIN", "/var/tmp/sempre-prometheus"),
+            ["QEMU"] => Path::new("/var/tmp/sempre-qemu/vmlinuz").exists(),
             ["a", "container"] => is_directory("SEMPRE_CONTAINER", "/var/tmp/sempre-container"),
             ["dpkg-deb"] => project::succeeds(Command::new("dpkg-deb").arg("--version")),
             ["mysql_native_password"] => self.mysql_native_password,

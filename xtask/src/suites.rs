@@ -42,6 +42,8 @@ const SHELL_SCRIPTS: [&str; 9] = [
     "scripts/package.sh",
     "scripts/postgresql.sh",
     "scripts/prometheus.sh",
+    "scripts/qemu.sh",
+    "packaging/qemu-export.sh",
     "packaging/debian/postinst",
     "packaging/debian/postrm",
     "packaging/debian/prerm",

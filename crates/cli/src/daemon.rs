@@ -29,6 +29,7 @@ pub fn run(global: &GlobalOptions, how: &RunArgs) -> Result<(), Fail> {
     // A reload reads the file after the working directory has changed.
     let file = path::absolute(&global.config).unwrap_or_else(|_| global.config.clone());
     privileges::raise_priority();
+    let _device_helper = crate::device_helper::start(&config, &file)?;
     let address_helper = privileges::become_agent(&config)?;
     logs::start(how.log_format);
     let name = config.name.clone();

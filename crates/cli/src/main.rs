@@ -15,6 +15,7 @@ mod config;
 mod connect;
 mod daemon;
 mod demo;
+mod device_helper;
 mod doctor;
 mod drill;
 mod engines;
@@ -42,6 +43,7 @@ mod worker;
 
 use clap::Parser;
 use fail::Fail;
+use sempre_image_backup::helper;
 use std::{path::Path, process::ExitCode};
 
 fn main() -> ExitCode {
@@ -57,6 +59,9 @@ fn main() -> ExitCode {
     }
     if std::env::args_os().nth(1).is_some_and(|word| word == sempre_virtual_ip::SUBCOMMAND) {
         return sempre_virtual_ip::main(std::env::args().skip(2));
+    }
+    if std::env::args_os().nth(1).is_some_and(|word| word == helper::SUBCOMMAND) {
+        return helper::main(std::env::args().skip(2));
     }
     let arguments = match arguments::Arguments::try_parse() {
         Ok(arguments) => arguments,

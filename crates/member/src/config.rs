@@ -4,6 +4,7 @@
 //! docs/reference/config-file.md is generated from the doc comments of the keys, so they are
 //! written for an administrator.
 
+mod devices;
 mod hooks;
 mod keys;
 mod parameters;
@@ -13,6 +14,7 @@ mod route;
 #[cfg(test)]
 mod tests;
 
+pub use devices::Device;
 pub use hooks::Hooks;
 pub use route::{Route, RouteStyle};
 
@@ -93,6 +95,11 @@ pub struct Config {
     /// `window_days` is allowed only on a witness.
     #[serde(default)]
     pub repository: Vec<Rule>,
+    /// A source of [image backups](../guides/image-backup.md#devices-and-mounted-file-systems) that
+    /// is opened, frozen or snapshotted with the privileges with which the agent was started. Repeat
+    /// the table for each source. If that is root, only root may be able to change the config file.
+    #[serde(default)]
+    pub device: Vec<Device>,
 }
 
 /// The `[drill]` table. Only the local config file, not the cluster state, can name commands that
@@ -272,6 +279,7 @@ impl Config {
             }
         }
         config.hooks.check()?;
+        devices::check(&config.device)?;
         config.check_witness()?;
         config.check_delay()?;
         config.check_repositories()?;

@@ -163,6 +163,7 @@ fn needs_restart(started: &Config, read: &Config) -> Vec<&'static str> {
         hooks: _,
         drill,
         repository,
+        device,
     } = read;
     let Route {
         enabled,
@@ -200,6 +201,7 @@ fn needs_restart(started: &Config, read: &Config) -> Vec<&'static str> {
         ("[rest]", *rest != started.rest),
         ("[drill]", *drill != started.drill),
         ("[[repository]]", *repository != started.repository),
+        ("[[device]]", *device != started.device),
         ("[route] enabled", *enabled != was.enabled),
         ("[route] unix_socket_dir", *unix_socket_dir != was.unix_socket_dir),
         ("[route] proxy_protocol_from", *proxy_protocol_from != was.proxy_protocol_from),

@@ -83,4 +83,12 @@ pub(super) const KEYS: &[&str] = &[
     "window_days",
     "quota_bytes",
     "confirm_clock",
+    "device",
+    "path",
+    "freeze",
+    "freeze_timeout_ms",
+    "snapshot_create",
+    "snapshot_path",
+    "snapshot_remove",
+    "snapshot_timeout_ms",
 ];

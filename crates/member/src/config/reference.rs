@@ -12,6 +12,7 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/co
 /// The files that define the types of the config file.
 const SOURCES: &[&str] = &[
     include_str!("../config.rs"),
+    include_str!("devices.rs"),
     include_str!("hooks.rs"),
     include_str!("route.rs"),
     include_str!("../../../model/src/member.rs"),
@@ -22,6 +23,7 @@ const SOURCES: &[&str] = &[
 
 /// A config that contains every type of table and sets only the required keys.
 const MINIMAL: &str = "name = 'a'\ndir = '/a'\naddresses = ['a']\nrepository = [{ folder = '/b' }]
+    device = [{ path = '/c' }]
     route.pool = { databases.a = {}, users.a = {} }";
 
 /// A field of a struct, or a variant of an enum.
