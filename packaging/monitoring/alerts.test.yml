@@ -328,6 +328,23 @@ tests:
     alert_rule_test:
       - {alertname: SempreFileBackupFailed, eval_time: 1m}
       - {alertname: SempreFileBackupFailed, eval_time: 10m}
+  - name: SempreImageBackupFailed fires
+    interval: 1m
+    input_series:
+      - {series: 'sempre_image_last_failed{scope="shop",name="db1",repository="main",image="vm1"}', values: '1x20'}
+    alert_rule_test:
+      - alertname: SempreImageBackupFailed
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {scope: 'shop', repository: 'main', image: 'vm1', severity: 'warning'}
+            exp_annotations: {summary: 'The last backup of the image vm1 failed.'}
+  - name: SempreImageBackupFailed stays quiet
+    interval: 1m
+    input_series:
+      - {series: 'sempre_image_last_failed{scope="shop",name="db1",repository="main",image="vm1"}', values: '0x20'}
+    alert_rule_test:
+      - {alertname: SempreImageBackupFailed, eval_time: 1m}
+      - {alertname: SempreImageBackupFailed, eval_time: 10m}
   - name: one isolated member does not make the cluster count as down
     interval: 1m
     input_series:

@@ -104,7 +104,7 @@ groups:
         annotations:
           summary: 'The newest base backup in {{ $labels.repository }} of {{ $labels.scope }} is more than two days old.'
       - alert: SempreBackupAnomaly
-        expr: max by (scope, repository) (sempre_backup_alarms) > 0
+        expr: max by (scope, repository) (sempre_backup_alarms or sempre_image_alarms) > 0
         labels: {severity: warning}
         annotations:
           summary: 'A backup anomaly in {{ $labels.repository }} of {{ $labels.scope }} needs review.'
@@ -114,3 +114,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The last backup of the file set {{ $labels.files }} failed.'
+      - alert: SempreImageBackupFailed
+        expr: max by (scope, repository, image) (sempre_image_last_failed) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The last backup of the image {{ $labels.image }} failed.'

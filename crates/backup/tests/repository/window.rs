@@ -320,3 +320,27 @@ async fn wal_is_archived_although_partials_are_retained() -> Result<()> {
     assert!(fs::read_dir(serving.rule.folder.join("wal/00000001"))?.next().is_none());
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holds_and_pack_references_of_an_image_protect_only_its_own_objects() -> Result<()> {
+    let (dir, _folder, serving) = serving().await?;
+    let store = serving.store();
+    let image = Fixture::on(dir, store.clone()).await?.repository.image("vm")?;
+    for key in ["packs/a/00000000", "packs/a/00000001", "backups/b", "marks/b/held"] {
+        image.store.put_new(key, bytes("image")).await?;
+    }
+    image.store.put_new("keeps/b", bytes("a 0\n")).await?;
+    for key in ["packs/a/00000000", "backups/b"] {
+        store.put_new(key, bytes("database")).await?;
+    }
+    stays(&store, "images/vm/packs/a/00000001").await;
+    serving.pass(WINDOW + DAY);
+    assert_eq!(stays(&store, "images/vm/packs/a/00000000").await, "backup b uses it");
+    for key in ["backups/b", "keeps/b", "marks/b/held"] {
+        assert!(stays(&store, &format!("images/vm/{key}")).await.contains("hold"), "{key}");
+    }
+    for key in ["images/vm/packs/a/00000001", "packs/a/00000000", "backups/b"] {
+        store.delete(key).await?;
+    }
+    Ok(())
+}

@@ -15,7 +15,7 @@ fn json(text: &str) -> Value {
 }
 
 /// A directory that every member can use.
-fn open_folder(cluster: &Cluster, name: &str) -> PathBuf {
+pub fn open_folder(cluster: &Cluster, name: &str) -> PathBuf {
     let folder = cluster.folder.path().join(name);
     fs::create_dir(&folder).unwrap();
     fs::set_permissions(&folder, Permissions::from_mode(0o777)).unwrap();

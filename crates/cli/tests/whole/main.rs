@@ -21,6 +21,7 @@ mod drills;
 mod durability;
 mod files;
 mod from_backup;
+mod images;
 mod in_place;
 mod local_socket;
 mod logical;
