@@ -64,8 +64,10 @@ async fn check(
 ) -> Result<(Option<(Lsn, Lsn)>, u32)> {
     let backups = repository.backups().await?;
     let mut unprotected = 0;
-    // Only S3 has Object Lock, and listing the images elsewhere would be wasted.
-    if repository.store.as_s3().is_some() {
+    // Listing is billed, so the images are listed only in a bucket with Object Lock.
+    if let Some(s3) = repository.store.as_s3()
+        && s3.object_lock().await?.is_some()
+    {
         for name in repository.image_names().await? {
             let image = repository.image(&name)?;
             unprotected += count_unprotected(&image, &image.backups().await?).await?;

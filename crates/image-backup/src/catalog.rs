@@ -161,7 +161,8 @@ pub async fn select(
         )));
     }
     if catalog.backups.is_empty() {
-        let names = Vec::from_iter(repository.image_names().await?).join(", ");
+        let others = repository.image_names().await?.into_iter().filter(|other| other != name);
+        let names = Vec::from_iter(others).join(", ");
         let known = if names.is_empty() { names } else { format!("; its images are {names}") };
         let store = repository.store.name();
         return Err(Error::Refused(format!("{store} has no backup of image `{name}`{known}")));

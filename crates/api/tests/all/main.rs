@@ -8,6 +8,7 @@ mod generated;
 mod encrypted;
 mod group;
 mod health;
+mod images;
 mod metrics;
 mod metrics_reference;
 mod render;

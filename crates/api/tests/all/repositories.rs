@@ -54,7 +54,7 @@ pub fn proof(rto_ms: u64) -> Result<DrillReport, String> {
 }
 
 /// All warnings, as text.
-fn warnings(snapshot: &Snapshot) -> Vec<String> {
+pub fn warnings(snapshot: &Snapshot) -> Vec<String> {
     status(snapshot).oddities.iter().map(|warning| format!("{warning:?}")).collect()
 }
 
