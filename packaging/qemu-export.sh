@@ -1,18 +1,18 @@
 #!/bin/sh
 # Exports a point-in-time view of a running QEMU guest's disk by NBD, for `snapshot_create` and
-# `snapshot_remove`. It needs socat, and a QMP socket that no other program uses.
+# `snapshot_remove`. Run it as QEMU's user. It needs socat, qemu-img, and a QMP socket that no other
+# program uses.
 #
-#     qemu-export.sh create QMP_SOCKET NODE DIRECTORY GROUP
-#     qemu-export.sh remove QMP_SOCKET NODE DIRECTORY
+#     qemu-export.sh create|remove QMP_SOCKET NODE DIRECTORY
 #
-# NODE is the `node-name` of a qcow2 disk. DIRECTORY belongs to QEMU's user, and receives the socket
-# and the old content of the blocks that the guest overwrites meanwhile. GROUP may use the socket.
+# NODE is the `node-name` of a qcow2 disk. DIRECTORY receives the socket, and the old content of the
+# blocks that the guest overwrites meanwhile. If it is setgid, its group can use the socket.
 # The export is nbd+unix:///disk?socket=DIRECTORY/nbd.sock, and its dirty bitmap is `sempre`.
 set -eu
 
 case "${1:-} $#" in
-    "create 5" | "remove 4") ;;
-    *) echo "usage: $0 create|remove QMP_SOCKET NODE DIRECTORY [GROUP]" >&2; exit 2 ;;
+    "create 4" | "remove 4") ;;
+    *) echo "usage: $0 create|remove QMP_SOCKET NODE DIRECTORY" >&2; exit 2 ;;
 esac
 qmp=$2 node=$3 dir=$4
 case "$node$dir" in
@@ -48,7 +48,6 @@ if [ "$1" = create ]; then
     [ -n "$bytes" ] || { echo "QEMU has no node $node" >&2; exit 1; }
     rm -f "$dir/old.qcow2"
     (umask 077 && qemu-img create -q -f qcow2 "$dir/old.qcow2" "$bytes")
-    chown -h --reference="$dir" "$dir/old.qcow2"
     # This fails if the bitmap exists. It is never cleared.
     ask block-dirty-bitmap-add "\"node\":\"$node\",\"name\":\"sempre\",\"persistent\":true" >/dev/null
     must blockdev-add "\"driver\":\"qcow2\",\"node-name\":\"sempre-view\",\"backing\":\"$node\",
@@ -62,7 +61,6 @@ if [ "$1" = create ]; then
         {\"type\":\"block-dirty-bitmap-merge\",\"data\":{\"node\":\"sempre-view\",\"target\":\"sempre\",
             \"bitmaps\":[{\"node\":\"$node\",\"name\":\"sempre\"}]}}]"
     must nbd-server-start "\"addr\":{\"type\":\"unix\",\"data\":{\"path\":\"$dir/nbd.sock\"}}"
-    chgrp -h "$5" "$dir/nbd.sock"
     chmod 660 "$dir/nbd.sock"
     must block-export-add '"type":"nbd","id":"sempre-export","name":"disk","node-name":"sempre-view",
         "bitmaps":["sempre"]'

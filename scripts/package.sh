@@ -31,6 +31,7 @@ chmod 755 "$usr/bin/sempre"
 install -D -m 644 -t "$usr/lib/systemd/system" packaging/*.service
 install -D -m 644 -t "$usr/share/sempre" packaging/{sempre.toml,router.env} \
     packaging/monitoring/{alerts.yml,dashboard.json}
+install -m 755 -t "$usr/share/sempre" packaging/qemu-export.sh
 # Messages name pages of the manual.
 cp -R --no-preserve=mode docs README.md CHANGELOG.md "$doc"
 cat LICENSE-MIT LICENSE-APACHE >"$doc/copyright"

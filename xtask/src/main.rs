@@ -49,6 +49,8 @@ enum Task {
     Fuzz(fuzz::Arguments),
     /// Compare backup and restore with pgBackRest
     Backups(backups::Arguments),
+    /// Compare image backups and restores with restic
+    BackupImages(backups::images::Arguments),
     /// Run simulated clusters, one per seed
     Sim(sim::Arguments),
     /// Run the version-dependent tests with each given PostgreSQL installation
@@ -67,6 +69,7 @@ fn main() -> ExitCode {
         Task::Conformance(arguments) => conformance::main(&arguments),
         Task::Fuzz(arguments) => fuzz::main(&arguments),
         Task::Backups(arguments) => backups::main(&arguments),
+        Task::BackupImages(arguments) => backups::images::main(&arguments),
         Task::Sim(arguments) => sim::main(&arguments),
         Task::Versions(arguments) => versions::main(&arguments),
         Task::VirtualIp(arguments) => virtual_ip::main(&arguments),

@@ -80,7 +80,7 @@ struct Bench<'a> {
 }
 
 /// Generates incompressible bytes or text.
-fn contents(seed: u64, bytes: u64, is_text: bool) -> Vec<u8> {
+pub(super) fn contents(seed: u64, bytes: u64, is_text: bool) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut next = || {
         state ^= state << 13;
@@ -141,37 +141,10 @@ impl Bench<'_> {
 
     /// Creates empty repositories.
     fn begin(&self) -> Result<()> {
-        for tool in [0, 1] {
-            let repository = self.repository(tool);
-            if repository.exists() {
-                fs::remove_dir_all(&repository)?;
-            }
+        if self.repository(0).exists() {
+            fs::remove_dir_all(self.repository(0))?;
         }
-        let (repository, cache) = (self.repository(1), self.server.root().join("restic-cache"));
-        if cache.exists() {
-            fs::remove_dir_all(&cache)?;
-        }
-        for folder in [&repository, &cache] {
-            fs::create_dir(folder)?;
-            if tool::is_root() {
-                sempre_lab::rig::own(folder, tool::USER)?;
-            }
-        }
-        tool::done(&mut self.restic(true, &["init"])).map(drop)
-    }
-
-    fn restic(&self, as_user: bool, words: &[&str]) -> Command {
-        let mut command = match as_user {
-            true => {
-                let mut command = tool::as_user(Path::new("/bin/sh"));
-                command.args(["-c", NICE, "sh", RESTIC]);
-                command
-            }
-            false => Command::new(RESTIC),
-        };
-        command.env("RESTIC_PASSWORD", "benchmark").env("RESTIC_REPOSITORY", self.repository(1));
-        command.env("RESTIC_CACHE_DIR", self.server.root().join("restic-cache")).args(words);
-        command
+        init_restic(self.server)
     }
 
     fn back_up(&self, tool: usize) -> Result<Cost> {
@@ -182,7 +155,9 @@ impl Bench<'_> {
                     self.server.sempre(&["--json", "backup", "run", "--files", "uploads"]);
                 watch::run(&mut command, Some(self.server.agent()), "sempre")?.1
             }
-            _ => watch::run(&mut self.restic(true, &["backup", &source]), None, "restic")?.1,
+            _ => {
+                watch::run(&mut restic(self.server, true, &["backup", &source]), None, "restic")?.1
+            }
         })
     }
 
@@ -196,10 +171,41 @@ impl Bench<'_> {
             }
             _ => {
                 let words = ["restore", "latest", "--target", target];
-                watch::run(&mut self.restic(false, &words), None, "restic")?.1
+                watch::run(&mut restic(self.server, false, &words), None, "restic")?.1
             }
         })
     }
+}
+
+/// Creates an empty repository and an empty cache for restic.
+pub(super) fn init_restic(server: &Server) -> Result<()> {
+    for dir in ["restic", "restic-cache"].map(|name| server.root().join(name)) {
+        if dir.exists() {
+            fs::remove_dir_all(&dir)?;
+        }
+        fs::create_dir(&dir)?;
+        if tool::is_root() {
+            sempre_lab::rig::own(&dir, tool::USER)?;
+        }
+    }
+    tool::done(&mut restic(server, true, &["init"])).map(drop)
+}
+
+/// A command of restic. With `as_user`, it has the user and the niceness of sempre's backups.
+pub(super) fn restic(server: &Server, as_user: bool, words: &[&str]) -> Command {
+    let mut command = match as_user {
+        true => {
+            let mut command = tool::as_user(Path::new("/bin/sh"));
+            command.args(["-c", NICE, "sh", RESTIC]);
+            command
+        }
+        false => Command::new(RESTIC),
+    };
+    command
+        .env("RESTIC_PASSWORD", "benchmark")
+        .env("RESTIC_REPOSITORY", server.root().join("restic"));
+    command.env("RESTIC_CACHE_DIR", server.root().join("restic-cache")).args(words);
+    command
 }
 
 fn table(costs: &BTreeMap<(usize, usize), Vec<Cost>>) -> Table {

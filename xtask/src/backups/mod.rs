@@ -11,6 +11,7 @@
 mod commits;
 mod figures;
 mod files;
+pub mod images;
 mod peer;
 mod server;
 mod tool;
