@@ -1,13 +1,25 @@
 //! Backups of block devices, raw files and NBD exports.
 
+mod back_up;
+mod catalog;
+mod copy;
 mod error;
 pub mod helper;
 mod local;
 mod mounts;
 mod nbd;
 mod open;
+mod reader;
+mod restore;
 mod source;
+mod target;
+mod threads;
 
+pub use back_up::{BackupSettings, back_up};
+pub use catalog::{ImageBackup, backups, select};
 pub use error::{Error, Result};
 pub use open::{OpenSource, SourceSettings, check_source, open_source};
+pub use reader::ImageReader;
+pub use restore::restore;
 pub use source::{Extent, ExtentState, ImageSource};
+pub use target::Target;
