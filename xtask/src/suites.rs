@@ -35,7 +35,7 @@ const ENGINE_FAULTS: &str =
 const MONGODB_FAULTS: &str = "switchover db-killed cut-off hung";
 
 /// The scripts that shellcheck checks.
-const SHELL_SCRIPTS: [&str; 9] = [
+const SHELL_SCRIPTS: [&str; 11] = [
     "scripts/mongodb.sh",
     "scripts/linters.sh",
     "scripts/container.sh",

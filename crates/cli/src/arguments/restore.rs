@@ -42,7 +42,8 @@ pub struct RestoreArgs {
     pub delta: bool,
     /// Instant restore: start the server immediately on a FUSE mount of the backup, and copy the
     /// files in the background. Keep this command running until it reports that the server uses its
-    /// own files
+    /// own files. With --images, show the backup as a file with a temporary write overlay, until
+    /// Ctrl-C
     #[arg(long, conflicts_with = "delta")]
     pub instant: bool,
     /// Port of the server that --instant starts

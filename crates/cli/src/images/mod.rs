@@ -1,5 +1,6 @@
 //! `sempre backup images`, and the parts of other commands that concern disk images.
 
+mod instant;
 mod listed;
 mod restore;
 

@@ -53,8 +53,7 @@ pub fn restore(global: &GlobalOptions, how: &RestoreArgs, name: &str) -> Result<
         let backup = select(&repository, name, point.backup.as_deref(), to_time).await;
         let backup = backup.map_err(failed)?;
         if how.instant {
-            let why = "--instant does not apply to images";
-            return Err(Fail::usage("nothing was restored", why, "Remove the option."));
+            return super::instant::serve(global, backup, name, &path).await;
         }
         copy(global, &backup, name, &path, how.yes).await
     })

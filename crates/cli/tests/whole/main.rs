@@ -21,6 +21,7 @@ mod drills;
 mod durability;
 mod files;
 mod from_backup;
+mod image_sources;
 mod in_place;
 mod local_socket;
 mod logical;
