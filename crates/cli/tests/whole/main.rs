@@ -22,6 +22,7 @@ mod durability;
 mod files;
 mod from_backup;
 mod image_sources;
+mod images;
 mod in_place;
 mod local_socket;
 mod logical;
