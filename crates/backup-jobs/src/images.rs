@@ -9,7 +9,7 @@ use crate::{
 };
 use sempre_backup::{Progress, Repository, Retention, Verdict};
 use sempre_image_backup::{BackupSettings, ImageBackup, SourceSettings, Target, open_source};
-use sempre_model::backup::{BackupResult, DiskImage, DrillReport, PendingImageBackup, StoreAt};
+use sempre_model::backup::{BackupResult, DiskImage, DrillReport, PendingImageBackup};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
@@ -37,6 +37,8 @@ pub struct ImageTask {
     pub request: PendingImageBackup,
     /// The repository.
     pub location: RepositoryLocation,
+    /// The directories of the cluster's repositories on this host, which must not be frozen.
+    pub local_repositories: Vec<PathBuf>,
     /// The limit of the read rate.
     pub max_bytes_per_s: Option<u64>,
     /// The retention rules to apply afterwards.
@@ -72,11 +74,7 @@ pub(crate) async fn back_up(task: &ImageTask, progress: Arc<Progress>) -> Result
         max_bytes_per_s: task.max_bytes_per_s,
         clock: unix_ms,
     };
-    let needed = match &location.store {
-        StoreAt::Folder(folder) => vec![folder.clone()],
-        StoreAt::Member(on) if on.member == image.member => vec![on.folder.clone()],
-        StoreAt::Member(_) | StoreAt::S3(_) => Vec::new(),
-    };
+    let needed = task.local_repositories.clone();
     let (path, bitmap) = (image.path.clone(), image.bitmap.clone());
     let open = |parent_state| open_source(&SourceSettings { path, bitmap, parent_state, needed });
     let (made, notes) =

@@ -25,6 +25,9 @@ pub fn start(config: &Config, file: &Path) -> Result<Option<HelperProcess>, Fail
     let temporary = env::temp_dir().join("sempre");
     let mut needed = vec![config.dir.clone(), file.to_owned(), temporary];
     needed.extend(env::current_exe());
+    // An agent that cannot write its log cannot renew its lease.
+    needed.extend(fs::read_link("/proc/self/fd/2").ok().filter(|log| log.is_file()));
+    needed.extend(env::var_os("JOURNAL_STREAM").map(|_| "/var/log/journal".into()));
     needed.extend(config.data_dir().map(Path::to_owned));
     needed.extend(config.repository.iter().map(|served| served.folder.clone()));
     let settings =

@@ -9,7 +9,7 @@ use sempre_backup_jobs::{
 };
 use sempre_model::{
     ClusterState,
-    backup::{BackupChange, ImageChange},
+    backup::{BackupChange, ImageChange, StoreAt},
 };
 
 impl BackupSupervisor {
@@ -27,6 +27,13 @@ impl BackupSupervisor {
                     image: state.image.clone(),
                     request: request.clone(),
                     location,
+                    local_repositories: Vec::from_iter(
+                        record.backups.repositories.values().filter_map(|r| match &r.store {
+                            StoreAt::Folder(folder) => Some(folder.clone()),
+                            // The device helper knows the directories that this member serves.
+                            StoreAt::Member(_) | StoreAt::S3(_) => None,
+                        }),
+                    ),
                     max_bytes_per_s: Some(record.policy.backup_max_bytes_per_s).filter(|r| *r > 0),
                     retention: retention(&record.policy),
                 };

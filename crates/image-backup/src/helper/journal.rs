@@ -54,11 +54,8 @@ pub(super) struct Journal {
     entries: Entries,
     /// The frozen file systems stay open, because their mount points can be covered or detached.
     held: Vec<(u64, File)>,
-}
-
-pub(super) fn create_directory(dir: &Path) -> io::Result<()> {
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    created.map_err(|error| io::Error::other(Error::io("create", dir)(error)))
+    /// When the first file system was frozen.
+    pub frozen_at: Option<Instant>,
 }
 
 /// Applies `undo` to the journals of sessions that have died.
@@ -73,6 +70,11 @@ pub(super) fn recover(dir: &Path, undo: fn(&mut Journal) -> Result<()>) {
 impl Journal {
     /// Locks the journal of a device, and undoes what an earlier session has left.
     pub fn open(dir: &Path, device: &str) -> Result<Self> {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(dir)
+            .map_err(Error::io("create", dir))?;
         let path = dir.join(blake3::hash(device.as_bytes()).to_hex().as_str());
         let deadline = Instant::now() + LOCK_TIMEOUT;
         while Instant::now() < deadline {
@@ -95,7 +97,7 @@ impl Journal {
         }
         let entries = serde_json::Deserializer::from_reader(&file).into_iter().next();
         let entries = entries.and_then(serde_json::Result::ok).unwrap_or_default();
-        Ok(Some(Self { path: path.to_owned(), file, entries, held: Vec::new() }))
+        Ok(Some(Self { path: path.to_owned(), file, entries, held: Vec::new(), frozen_at: None }))
     }
 
     /// Overwrites the file in one step. A reader ignores what remains of longer content.
@@ -115,6 +117,7 @@ impl Journal {
             return Ok(());
         }
         let root = open_root(mount.file_system)?;
+        self.frozen_at.get_or_insert_with(Instant::now);
         self.entries.frozen.push(mount.file_system);
         let frozen = self.save().map(|()| control(&root, FREEZE));
         let error = match frozen {
@@ -145,6 +148,7 @@ impl Journal {
     pub fn thaw(&mut self) -> Result<()> {
         let mut outcome = Ok(());
         let held = std::mem::take(&mut self.held);
+        self.frozen_at = None;
         // An entry is dropped even after an error: later, another program may own a freeze.
         for file_system in std::mem::take(&mut self.entries.frozen) {
             let thaw = |root: &File| match control(root, THAW) {

@@ -58,7 +58,6 @@ pub(super) fn socket() -> io::Result<OwnedFd> {
 
 pub(super) fn serve(settings: &HelperSettings, name: &str) -> io::Result<()> {
     block_signals()?;
-    journal::create_directory(&settings.journals)?;
     let listener = socket()?;
     net::bind(&listener, &SocketAddrUnix::new_abstract_name(name.as_bytes())?)?;
     net::listen(&listener, BACKLOG)?;

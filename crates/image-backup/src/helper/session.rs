@@ -38,10 +38,10 @@ pub(super) fn serve(settings: &HelperSettings) -> io::Result<()> {
         Ok(journal) => journal,
         Err(error) => return send(Err::<(), _>(error), None),
     };
-    let deadline = Instant::now() + Duration::from_millis(device.freeze_timeout_ms);
     let served = prepare(settings, device, &request, &mut journal).and_then(|file| {
         let (frozen, snapshot) = (journal.frozen().to_vec(), device.snapshot_path.clone());
-        let deadline = (!frozen.is_empty()).then_some(deadline);
+        let deadline =
+            journal.frozen_at.map(|at| at + Duration::from_millis(device.freeze_timeout_ms));
         // If the worker has died, the wait ends immediately.
         let _ = send(Ok(Some(Preparation { frozen, snapshot })), file);
         wait_for_close(device, deadline)
