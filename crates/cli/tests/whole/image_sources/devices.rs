@@ -26,7 +26,8 @@ const SLOW: u64 = 1 << 20;
 
 /// Creates an ext4 file system on a loop device, with an image for each name of the device.
 fn disk(host: &Host) -> Cleanup {
-    let cleanup = host.cleanup("fsfreeze -u mnt; umount -l mnt; losetup -d $(readlink plain)");
+    let cleanup = host
+        .cleanup("mountpoint mnt && fsfreeze -u mnt; umount -l mnt; losetup -d $(readlink plain)");
     host.sh("truncate -s 16M disk.img; mkfs.ext4 -q disk.img; mkdir mnt
         device=$(losetup -f --show disk.img)
         for name in plain frozen brief copied unlisted; do ln -s $device $name; done");
@@ -48,8 +49,10 @@ impl Writer {
         host.sh("mount plain mnt");
         let script = "for n in $(seq 99999); do
             echo $n >>mnt/numbers; sync mnt/numbers; echo $n; sleep 0.05; done";
-        let writer =
-            Self { _thaw: host.cleanup("fsfreeze -u mnt"), process: host.spawn("writer", script) };
+        let writer = Self {
+            _thaw: host.cleanup("mountpoint mnt && fsfreeze -u mnt"),
+            process: host.spawn("writer", script),
+        };
         writer.until_it_writes();
         writer
     }

@@ -7,6 +7,7 @@ const INIT: &str = r#"#!/bin/busybox sh
 /bin/busybox mount -t proc proc /proc
 /bin/busybox --install -s /bin
 echo "booted with $(cat /counter)."
+[ -z "$work" ] || cp /bin/busybox /written-once
 n=0
 while [ -n "$work" ]; do
     n=$((n + 1))
@@ -86,20 +87,20 @@ mod full {
         ));
         root_image(&host);
         host.sh(
-            "$q/qemu-img convert -O qcow2 root.img vm.qcow2; install -d -g postgres -m 2750 export",
+            "$q/qemu-img convert -O qcow2 root.img vm.qcow2; $q/qemu-img bitmap --add vm.qcow2 sempre
+            install -d -g postgres -m 2750 export",
         );
         let qemu = boot("file=vm.qcow2,format=qcow2,node-name=disk0", "work=1");
         let mut guest =
             host.spawn("guest", &format!("exec {qemu} -qmp unix:qmp,server=on,wait=off"));
         host.add("vm", url, &["--bitmap", "sempre"]);
-        // The first backup creates the bitmap, and the second one is the first to find it dirty.
         let mut counter = 0;
         for round in 0..3 {
             guest.until_it_prints(&format!("wrote {}.", counter + 5));
             let before = last_number(&guest, "wrote ");
             let notes = host.back_up("vm");
             counter = last_number(&guest, "wrote ");
-            assert_eq!(notes.is_empty(), round != 1, "{round}: {notes}");
+            assert_eq!(notes, "", "the bitmap is used from the second backup");
             assert_eq!(host.sh("ls export"), "");
             host.restore("vm");
             host.sh("e2fsck -p -E journal_only restored.img; e2fsck -fn restored.img");

@@ -108,7 +108,7 @@ fn export_that_changes_or_disappears_fails_the_backup() {
         host.sh(&format!("kill -STOP {}", workers.join(" ")));
         (run, host.cleanup(&format!("kill -CONT {}", workers.join(" "))))
     };
-    host.limit(16 * MIB);
+    host.limit(8 * MIB);
     let (mut run, resume) = pause();
     host.sh("$q/qemu-io -f raw -c 'write -P 1 0 4k' \"nbd+unix:///?socket=$PWD/nbd.sock\"");
     drop(resume);
