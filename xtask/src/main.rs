@@ -53,6 +53,8 @@ enum Task {
     BackupMariadb(backups::mariadb::Arguments),
     /// Compare the restore of MongoDB with mongorestore
     BackupMongodb(backups::mongodb::Arguments),
+    /// Compare image backups and restores with restic
+    BackupImages(backups::images::Arguments),
     /// Run simulated clusters, one per seed
     Sim(sim::Arguments),
     /// Run the version-dependent tests with each given PostgreSQL installation
@@ -73,6 +75,7 @@ fn main() -> ExitCode {
         Task::Backups(arguments) => backups::main(&arguments),
         Task::BackupMariadb(arguments) => backups::mariadb::main(&arguments),
         Task::BackupMongodb(arguments) => backups::mongodb::main(&arguments),
+        Task::BackupImages(arguments) => backups::images::main(&arguments),
         Task::Sim(arguments) => sim::main(&arguments),
         Task::Versions(arguments) => versions::main(&arguments),
         Task::VirtualIp(arguments) => virtual_ip::main(&arguments),

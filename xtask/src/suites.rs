@@ -35,13 +35,15 @@ const ENGINE_FAULTS: &str =
 const MONGODB_FAULTS: &str = "switchover db-killed cut-off hung";
 
 /// The scripts that shellcheck checks.
-const SHELL_SCRIPTS: [&str; 9] = [
+const SHELL_SCRIPTS: [&str; 11] = [
     "scripts/mongodb.sh",
     "scripts/linters.sh",
     "scripts/container.sh",
     "scripts/package.sh",
     "scripts/postgresql.sh",
     "scripts/prometheus.sh",
+    "scripts/qemu.sh",
+    "packaging/qemu-export.sh",
     "packaging/debian/postinst",
     "packaging/debian/postrm",
     "packaging/debian/prerm",

@@ -1,8 +1,10 @@
 //! Requests and responses of `/v1/backups`, and the status of repositories.
 
 mod files;
+mod images;
 
 pub use files::{FilesRequest, FilesStatus, ListedSnapshot};
+pub use images::{ImageStatus, ImagesRequest, ListedImageBackup};
 
 use sempre_model::{
     Engine, Lsn, MemberId, Timeline,
@@ -142,6 +144,8 @@ pub enum BackupRequest {
     CancelRestore {},
     /// Runs a file backup operation.
     Files(FilesRequest),
+    /// Runs an operation on a disk image.
+    Images(ImagesRequest),
     /// Records the result of a restore drill.
     Prove {
         /// The repository.
@@ -197,6 +201,9 @@ pub struct RepositoryStatus {
     /// The file sets that are backed up to this repository.
     #[serde(default)]
     pub files: Vec<FilesStatus>,
+    /// The disk images that are backed up to this repository.
+    #[serde(default)]
+    pub images: Vec<ImageStatus>,
 }
 
 /// A base backup.
@@ -293,6 +300,9 @@ pub struct Listing {
     /// The engine whose backups the repository has.
     #[serde(default)]
     pub engine: Engine,
+    /// The backups of disk images, sorted by image and then by age.
+    #[serde(default)]
+    pub images: Vec<ListedImageBackup>,
     /// The ranges of the log that are missing after a backup.
     #[serde(default)]
     pub gaps: Vec<(Lsn, Lsn)>,

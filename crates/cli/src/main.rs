@@ -15,12 +15,14 @@ mod config;
 mod connect;
 mod daemon;
 mod demo;
+mod device_helper;
 mod doctor;
 mod drill;
 mod engines;
 mod fail;
 mod files;
 mod from_backup;
+mod images;
 mod import;
 mod in_place;
 mod location;
@@ -43,6 +45,7 @@ mod worker;
 
 use clap::Parser;
 use fail::Fail;
+use sempre_image_backup::helper;
 use std::{path::Path, process::ExitCode};
 
 fn main() -> ExitCode {
@@ -58,6 +61,9 @@ fn main() -> ExitCode {
     }
     if std::env::args_os().nth(1).is_some_and(|word| word == sempre_virtual_ip::SUBCOMMAND) {
         return sempre_virtual_ip::main(std::env::args().skip(2));
+    }
+    if std::env::args_os().nth(1).is_some_and(|word| word == helper::SUBCOMMAND) {
+        return helper::main(std::env::args().skip(2));
     }
     let arguments = match arguments::Arguments::try_parse() {
         Ok(arguments) => arguments,

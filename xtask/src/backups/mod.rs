@@ -13,6 +13,7 @@ mod figures;
 mod files;
 pub mod mariadb;
 pub mod mongodb;
+pub mod images;
 mod peer;
 mod server;
 mod tool;
