@@ -209,8 +209,12 @@ fn version(file: &File, device: Option<u64>) -> io::Result<Version> {
         let text = fs::read_to_string(mounts::sysfs(device).join(name))?;
         text.split_whitespace().map(|word| word.parse().map_err(io::Error::other)).collect()
     };
-    // A write is counted when it completes, so the writes in progress are read first.
-    let is_being_written = numbers("inflight")?.get(1).is_some_and(|writes| *writes > 0);
+    // A write is counted when it completes. The flush above is briefly listed as one, too.
+    let (mut is_being_written, deadline) = (true, Instant::now() + CHECK_INTERVAL);
+    while is_being_written && Instant::now() < deadline {
+        is_being_written = numbers("inflight")?.get(1).is_some_and(|writes| *writes > 0);
+        thread::sleep(Duration::from_millis(is_being_written.into()));
+    }
     let counters = numbers("stat")?;
     let is_partition = mounts::sysfs(device).join("partition").exists();
     let backing = mounts::backing_file(device).filter(|_| !is_partition);
