@@ -11,9 +11,9 @@
 mod commits;
 mod figures;
 mod files;
+pub mod images;
 pub mod mariadb;
 pub mod mongodb;
-pub mod images;
 mod peer;
 mod server;
 mod tool;
