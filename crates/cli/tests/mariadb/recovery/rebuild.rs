@@ -1,7 +1,7 @@
 //! Clusters and members that are built from a repository.
 
 use super::fixture::{Setup, text};
-use crate::rig::{Writer, administer, has_rows};
+use crate::rig::{Writer, administer};
 
 /// Deletes the cluster, and builds it again from the repository and its key. One member joins from
 /// the backup.
@@ -29,8 +29,9 @@ pub fn from_repository(mut setup: Setup) {
     setup.until_streaming();
     let event = setup.until_event("MB fetched");
     assert!(event.starts_with("b "), "{event}");
-    has_rows(&setup.cluster, "b", &writer.stop());
-    setup.all_have(&["b"], &setup.rows());
+    let (written, rows) = (writer.stop().rows, setup.rows());
+    assert!(written.iter().all(|row| rows.contains(&(*row as i64))));
+    setup.all_have(&["b"], &rows);
     setup.expect_no_clone("b");
 }
 
