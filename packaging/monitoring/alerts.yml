@@ -78,19 +78,19 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: 'No member archives WAL to {{ $labels.repository }} of {{ $labels.scope }}.'
+          summary: 'No member archives the log to {{ $labels.repository }} of {{ $labels.scope }}.'
       - alert: SempreArchiveBehind
         expr: min by (scope, repository) (sempre_archive_lag_seconds) > 300
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'The WAL in {{ $labels.repository }} of {{ $labels.scope }} is more than 5 minutes behind.'
+          summary: 'The archive in {{ $labels.repository }} of {{ $labels.scope }} is more than 5 minutes behind.'
       - alert: SempreArchiveGap
         expr: max by (scope, repository) (sempre_archive_gap) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: 'WAL is missing in {{ $labels.repository }} of {{ $labels.scope }}.'
+          summary: 'A part of the log is missing in {{ $labels.repository }} of {{ $labels.scope }}.'
       - alert: SempreBackupFailed
         expr: max by (scope, repository) (sempre_backup_last_failed) == 1
         for: 1m
@@ -104,7 +104,7 @@ groups:
         annotations:
           summary: 'The newest base backup in {{ $labels.repository }} of {{ $labels.scope }} is more than two days old.'
       - alert: SempreBackupAnomaly
-        expr: max by (scope, repository) (sempre_backup_alarms) > 0
+        expr: max by (scope, repository) (sempre_backup_alarms or sempre_image_alarms) > 0
         labels: {severity: warning}
         annotations:
           summary: 'A backup anomaly in {{ $labels.repository }} of {{ $labels.scope }} needs review.'
@@ -114,3 +114,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The last backup of the file set {{ $labels.files }} failed.'
+      - alert: SempreImageBackupFailed
+        expr: max by (scope, repository, image) (sempre_image_last_failed) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The last backup of the image {{ $labels.image }} failed.'

@@ -4,7 +4,7 @@
 use crate::{BackupEngine, DrillTask, Error, Recovered, RestoreRequest, Result, ScratchServer};
 use sempre_backup::{RestoreOptions, check_target};
 use sempre_model::{
-    Lsn,
+    Engine, Lsn,
     backup::{DrillReport, TargetPoint},
 };
 use std::{
@@ -18,7 +18,7 @@ use tokio::process::Command;
 /// checks write.
 const EXTRA_SPACE_DIVISOR: u64 = 4;
 /// A restored database of any size needs this much in addition.
-const EXTRA_SPACE_BYTES: u64 = 256 << 20;
+pub(crate) const EXTRA_SPACE_BYTES: u64 = 256 << 20;
 /// The number of lines of a failed check's output that the error shows.
 const OUTPUT_LINES: usize = 20;
 
@@ -36,8 +36,10 @@ pub struct DrillResult {
 impl DrillResult {
     /// The result as the cluster state stores it. `primary` is the primary's position and the
     /// archive's lag in ms, both at the start of the drill.
-    pub fn summary(&self, primary: Option<(Lsn, u64)>) -> DrillReport {
-        let lost_bytes = primary.map(|(end, _)| end.bytes_since(self.recovered.end));
+    pub fn summary(&self, engine: Engine, primary: Option<(Lsn, u64)>) -> DrillReport {
+        let end = self.recovered.end;
+        let lost = |primary| if primary <= end { Some(0) } else { engine.lag_bytes(primary, end) };
+        let lost_bytes = primary.and_then(|(primary, _)| lost(primary));
         DrillReport {
             backup: self.recovered.backup.id.clone(),
             at_unix_ms: 0,
@@ -71,12 +73,7 @@ pub(crate) async fn run_scheduled(
     let bytes = newest.map_or(0, |backup| backup.stats.bytes);
     let needed = bytes + bytes / EXTRA_SPACE_DIVISOR + EXTRA_SPACE_BYTES;
     let path = &task.directory;
-    fs::create_dir_all(path).map_err(Error::io("create", path))?;
-    // If the data directory is a separate volume, this one may hold the cluster state.
-    let free = sempre_fs_util::free_bytes(path).map_err(Error::io("stat", path))?;
-    if free < needed {
-        return Err(Error::NoSpace { path: path.clone(), needed, free });
-    }
+    make_directory(path, needed)?;
     let target = drill_data_dir(path);
     let bin_dir = engine.bin_dir(&task.server)?;
     let request = RestoreRequest {
@@ -89,7 +86,20 @@ pub(crate) async fn run_scheduled(
         program: crate::worker::program(),
     };
     let start = engine.start_scratch(&request, Default::default());
-    Ok(run_drill(&target, start, &task.checks, false).await?.summary(task.primary))
+    Ok(run_drill(&target, start, &task.checks, false)
+        .await?
+        .summary(repository.identity().engine, task.primary))
+}
+
+/// Creates the directory of a scheduled drill, and checks its free space.
+pub(crate) fn make_directory(path: &Path, needed: u64) -> Result<()> {
+    fs::create_dir_all(path).map_err(Error::io("create", path))?;
+    // If the data directory is a separate volume, this one may hold the cluster state.
+    let free = sempre_fs_util::free_bytes(path).map_err(Error::io("stat", path))?;
+    if free < needed {
+        return Err(Error::NoSpace { path: path.to_owned(), needed, free });
+    }
+    Ok(())
 }
 
 /// Runs a drill. `start` restores into `target` and starts a server there. The engine's consistency
@@ -107,11 +117,12 @@ pub async fn run_drill(
     let drill = async {
         let (recovered, server) = start.await?;
         let rto = began.elapsed();
-        let mut passed = Vec::new();
-        for (name, command) in
+        let mut passed = Vec::from_iter(server.check_data().await?);
+        for (name, mut command) in
             server.consistency_check().into_iter().chain(checks.iter().cloned().map(shell))
         {
-            run_check(&*server, command, &name).await?;
+            server.set_environment(&mut command);
+            run_check(command, &name).await?;
             passed.push(name);
         }
         server.stop().await?;
@@ -124,14 +135,13 @@ pub async fn run_drill(
     result
 }
 
-fn shell(line: String) -> (String, Command) {
+pub(crate) fn shell(line: String) -> (String, Command) {
     let mut command = Command::new("sh");
     command.arg("-c").arg(&line);
     (line, command)
 }
 
-async fn run_check(server: &dyn ScratchServer, mut command: Command, name: &str) -> Result<()> {
-    server.set_environment(&mut command);
+pub(crate) async fn run_check(mut command: Command, name: &str) -> Result<()> {
     let output = command.kill_on_drop(true).output().await.map_err(Error::io("run", name))?;
     if output.status.success() {
         return Ok(());

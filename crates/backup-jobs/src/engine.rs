@@ -7,7 +7,7 @@ use crate::{
 use async_trait::async_trait;
 use sempre_backup::{Backup, Progress, Repository, RestoreOptions, Restored};
 use sempre_model::{
-    ClusterState, Lsn, Timeline, Topology,
+    ClusterState, Generation, Lsn, Member, Timeline, Topology,
     backup::{ArchiveView, RecoveryTarget},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -91,6 +91,18 @@ pub trait BackupEngine: Send + Sync {
         progress: Arc<Progress>,
     ) -> Result<Recovered>;
 
+    /// Like [`Self::restore`], for the first member of a new cluster. The repository has seen only
+    /// generations below `generation`.
+    async fn restore_first_member(
+        &self,
+        request: &RestoreRequest<'_>,
+        _member: &Member,
+        _generation: Generation,
+        progress: Arc<Progress>,
+    ) -> Result<Recovered> {
+        self.restore(request, progress).await
+    }
+
     /// Restores into a directory, and starts a private server there.
     async fn start_scratch(
         &self,
@@ -135,6 +147,11 @@ pub trait LogCoverage: Send + Sync {
     /// The position up to which the log after a backup has no gap.
     fn end_after(&self, backup: &Backup) -> Lsn;
 
+    /// The position of a backup in the engine's terms, if its `start` and `stop` are not that.
+    fn position(&self, _backup: &Backup) -> Option<String> {
+        None
+    }
+
     /// Each range that is missing after one of these backups, with the backups that it follows.
     fn gaps(&self, backups: &[Backup]) -> BTreeMap<(Lsn, Lsn), Vec<String>>;
 
@@ -160,6 +177,11 @@ pub trait LogCoverage: Send + Sync {
 pub trait ScratchServer: Send + Sync {
     /// The engine's consistency check and its description, if the check is installed.
     fn consistency_check(&self) -> Option<(String, Command)>;
+
+    /// Runs the engine's consistency check, if that is no program. Returns its description.
+    async fn check_data(&self) -> Result<Option<String>> {
+        Ok(None)
+    }
 
     /// Sets the environment in which a command's database clients connect to this server.
     fn set_environment(&self, command: &mut Command);

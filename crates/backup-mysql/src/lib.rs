@@ -1,5 +1,39 @@
 //! Backup and restore of MariaDB and MySQL.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `engine`, `server` | the [`BackupEngine`](sempre_backup_jobs::BackupEngine), and its connections |
+//! | `event`, `state` | binary log events, and sets of transactions (pure) |
+//! | `dump`, `source`, `galera` | reading the primary's binary log |
+//! | `base`, `xbstream`, `clone`, `staging` | base backups |
+//! | `options` | the server options that a backup records |
+//! | `restore`, `replay`, `relocate`, `scratch` | restores and drills |
+//! | `seed` | the restore of a member's data |
+//! | `undo` | finding a mistake, and restoring one table or database |
+//! | `private`, `process` | temporary servers and tools |
 
+mod base;
+mod clone;
+mod dump;
+mod engine;
+mod event;
+mod galera;
+mod options;
+mod private;
+mod process;
+mod relocate;
+mod replay;
+mod restore;
+mod scratch;
+mod seed;
 mod server;
+mod source;
+mod staging;
+mod state;
+mod undo;
+mod xbstream;
 
+pub use engine::MysqlBackup;
+pub use seed::Seed;
 pub use server::{MysqlServer, Primary};
+pub use staging::remove_abandoned_staging;

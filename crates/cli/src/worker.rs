@@ -21,6 +21,7 @@ pub fn run() -> Result<(), Fail> {
     privileges::set_nice(match &task {
         Task::Archive(_) | Task::Fence(_) => ARCHIVE_NICE,
         Task::BaseBackup(_) | Task::Seed(_) | Task::Drill(_) | Task::Files(_) => BACKUP_NICE,
+        Task::Image(_) | Task::ImageDrill(_) => BACKUP_NICE,
     });
     let (sender, commits_wait) = tokio::sync::watch::channel(true);
     thread::spawn(move || {
@@ -42,6 +43,14 @@ pub fn run() -> Result<(), Fail> {
         true => connect::block_on_one_thread(work),
         false => connect::block_on_threads(work),
     }
+}
+
+/// Runs the consistency check of a MongoDB drill.
+pub fn validate_mongodb(socket: &std::path::Path) -> Result<(), Fail> {
+    connect::block_on(async {
+        let validated = sempre_engine_mongodb::validate_server(socket).await;
+        validated.map_err(|error| Fail::usage("the validation failed", format!("{error:#}"), ""))
+    })
 }
 
 fn read_job() -> std::io::Result<Job> {

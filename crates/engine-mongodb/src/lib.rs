@@ -8,22 +8,27 @@
 
 mod adopt;
 mod audit;
+mod backup;
 mod client;
+mod cursor;
 mod data_dir;
 mod demo;
 mod driver;
+mod in_place;
 mod installation;
 mod instance;
 mod observe;
 mod private;
 mod relay;
 mod rotation;
+mod seeding;
 mod server;
 mod set_config;
 mod settings;
 mod start;
 mod steps;
 
+pub use backup::validate_server;
 pub use client::Connection;
 pub use driver::MONGODB;
 

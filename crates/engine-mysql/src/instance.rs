@@ -10,13 +10,15 @@ use anyhow::Result;
 use async_trait::async_trait;
 use bytes::Bytes;
 use sempre_api::ActionError;
+use sempre_backup_jobs::ServerSpec;
+use sempre_backup_mysql::Primary;
 use sempre_engine::{
     Audit, Auditor, Candidate, DataState, Hint, Instance, Job, JobContext, LOG_LINES, Observer,
     Outcome, RouteOptions, peer_call,
     validate::{UNCHANGED, unchecked},
 };
 use sempre_model::{ClusterState, MemberId, Topology, observation::Database};
-use sempre_mysql::{Error, GroupWatch, Watch};
+use sempre_mysql::{Error, GroupWatch, RESTORE_ACCOUNT_CALL, Watch};
 use sempre_net::RpcError;
 use sempre_route::{Frontend, LostCommit};
 use std::{path::Path, sync::Arc};
@@ -105,6 +107,32 @@ impl Instance for MysqlServer {
         self.configuration.error()
     }
 
+    fn backup_spec(
+        &self,
+        state: &ClusterState,
+        primary: Option<&MemberId>,
+        logs_in: bool,
+    ) -> Option<ServerSpec> {
+        let secrets = &state.cluster.as_ref()?.secrets;
+        let primary = match primary {
+            Some(name) => Some(Primary::of(state.member(name)?)),
+            None => None,
+        };
+        let server = sempre_backup_mysql::MysqlServer {
+            engine: state.engine(),
+            topology: state.topology(),
+            me: self.instance.me.clone(),
+            node: self.instance.node,
+            bin_dir: self.config.mariadb.bin_dir.clone(),
+            layout: self.instance.layout.clone(),
+            port: self.instance.port,
+            admin_password: if logs_in { secrets.admin.clone() } else { String::new() },
+            replication_password: secrets.replication.clone(),
+            primary,
+        };
+        ServerSpec::encode(&server).ok()
+    }
+
     async fn peer_call(
         &self,
         method: &str,
@@ -112,12 +140,13 @@ impl Instance for MysqlServer {
         body: &[u8],
     ) -> Option<Result<Bytes, RpcError>> {
         Some(match method {
-            COPY | HISTORY | GROUP if !self.has_database() => {
+            COPY | HISTORY | GROUP | RESTORE_ACCOUNT_CALL if !self.has_database() => {
                 Err(RpcError::Failed("this member has no database".into()))
             }
             COPY => async { self.serve_chunk(from, &peer_call::read(body)?).await }.await,
             HISTORY => self.serve_history().await,
             GROUP => self.serve_group().await,
+            RESTORE_ACCOUNT_CALL => self.serve_restore_account(body).await,
             _ => return None,
         })
     }

@@ -67,6 +67,9 @@ pub(crate) fn build(
         zeros: Vec::new(),
     };
     skeleton.own(target)?;
+    if let Some(name) = &options.subdirectory {
+        skeleton.make_dir(name, 0o700)?;
+    }
     skeleton.make_all()?;
     skeleton.finish(lock)
 }
@@ -87,7 +90,13 @@ impl Skeleton<'_> {
             }
             let Some(next) = ahead.pop_front() else { return Ok(()) };
             let segment = self.source.runtime.block_on(next);
-            let segment = segment.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))?;
+            let mut segment =
+                segment.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))?;
+            if let Some(name) = &self.options.subdirectory {
+                for entry in &mut segment.entries {
+                    entry.path = format!("{name}/{}", entry.path);
+                }
+            }
             self.make_segment(&segment, made)?;
             made += 1;
         }
@@ -124,7 +133,8 @@ impl Skeleton<'_> {
 
     /// The index of the location that holds a file.
     fn location(&mut self, path: &str, bytes: u64) -> Result<u32> {
-        let Some(prefix) = location::prefix_of(path) else { return Ok(0) };
+        let prefix = location::prefix_of(path).filter(|_| !self.options.mount_target);
+        let Some(prefix) = prefix else { return Ok(0) };
         *self.bytes_of.entry(prefix.to_owned()).or_default() += bytes;
         if let Some(known) = self.location_of.get(prefix) {
             return Ok(*known);
@@ -246,7 +256,7 @@ impl Skeleton<'_> {
     fn finish(mut self, lock: File) -> Result<State> {
         let mounted = location::mounted(&self.bytes_of, self.options.mount_above_bytes);
         for location in &mut self.header.places {
-            location.mounted = mounted.contains(&location.prefix);
+            location.mounted = self.options.mount_target || mounted.contains(&location.prefix);
         }
         let files = self.writer.finish()?;
         let places = open_locations(&self.header)?;

@@ -1,6 +1,12 @@
 //! A minimal MySQL protocol client for statements without parameters. Results are small and in text
 //! format. The agent connects through the server's private socket, without encryption.
 
+mod packets;
+mod stream;
+
+pub use packets::Packets;
+pub use stream::RowStream;
+
 use crate::{Error, Flavour, Repairs, Result, access::session_settings};
 use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
@@ -35,8 +41,8 @@ impl Rows {
 }
 
 /// The transport of a session.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Stream for T {}
 
 /// A connection to a server.
 pub struct Session {
@@ -47,6 +53,7 @@ pub struct Session {
     /// The server process, if connected through its Unix-domain socket.
     pub(crate) process: Option<Pid>,
     pub(crate) repairs: Repairs,
+    pub(crate) is_encrypted: bool,
     /// A result was not read completely, so further input does not belong to the next statement.
     is_broken: bool,
 }
@@ -62,6 +69,7 @@ impl Session {
             flavour: Flavour::Mariadb,
             process: None,
             repairs,
+            is_encrypted: false,
             is_broken: false,
         }
     }
@@ -87,7 +95,7 @@ impl Session {
     }
 
     /// Sets the session variables that the agent's statements rely on.
-    pub(crate) async fn set_up(&mut self) -> Result<()> {
+    pub async fn set_up(&mut self) -> Result<()> {
         self.run([session_settings(self.flavour)]).await
     }
 
@@ -104,7 +112,7 @@ impl Session {
     }
 
     /// Like [`Session::query`], for a statement in a character set other than UTF-8.
-    pub(crate) async fn query_bytes(&mut self, statement: &[u8]) -> Result<Rows> {
+    pub async fn query_bytes(&mut self, statement: &[u8]) -> Result<Rows> {
         // The flag stays set if the caller drops this future.
         if std::mem::replace(&mut self.is_broken, true) {
             return Err(broken("an earlier result was not read completely"));

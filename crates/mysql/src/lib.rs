@@ -18,6 +18,7 @@
 //! | `client`, `login` | a minimal protocol client |
 //! | `access` | the agent's connections, and its reserve connection |
 //! | `accounts` | repairs of the agent's and the replication accounts |
+//! | `restore_account` | the account that restores a table into the primary |
 //! | `addresses` | trusted proxies, and accounts that depend on a client address |
 //! | `observe`, `health` | monitoring, and the state that the periodic audit reads |
 //! | `primary`, `standby` | operations in each role |
@@ -34,6 +35,7 @@
 //! | `salvage` | export of diverged transactions |
 //! | `copy`, `clone` | cloning with `mariadb-backup` and with `CLONE INSTANCE` |
 //! | `adopt`, `running` | adoption of existing servers |
+//! | `restored` | a restored backup as the data directory |
 //! | `options`, `effective` | the settings of a server before adoption |
 //! | `private`, `orphans` | temporary servers, and their cleanup after an agent crash |
 //! | `group`, `galera`, `group_replication` | the group topology |
@@ -73,6 +75,8 @@ mod primary;
 mod private;
 mod relay;
 mod reset;
+mod restore_account;
+mod restored;
 mod running;
 mod salvage;
 mod schedule;
@@ -86,9 +90,9 @@ mod validate;
 pub use access::{Repairs, Shared};
 pub use accounts::Definitions;
 pub use addresses::{PROXY_NETWORKS, proxy_networks};
-pub use adopt::Old;
+pub use adopt::{Old, server_on};
 pub use busy::Busy;
-pub use client::{Rows, Session};
+pub use client::{Packets, RowStream, Rows, Session};
 pub use commit_markers::CommitMarkers;
 pub use copy::{Source, Target};
 pub use disk::{Data, MarkerFile};
@@ -101,11 +105,13 @@ pub use gtid::History;
 pub use gtid_set::Set;
 pub use health::{Health, StandbyHealth};
 pub use installation::Installation;
-pub use instance::{Command, Instance, Layout};
-pub use observe::{Watch, flushed};
+pub use instance::{Command, Instance, Layout, error_lines};
+pub use observe::{Watch, flushed, version};
 pub use options::{Options, filters, outside, shared};
 pub use parameters::{Outcome, check_parameter};
-pub use schedule::{EventPlan, scheduler_wanted};
+pub use restore_account::{RESTORE_ACCOUNT, RESTORE_ACCOUNT_CALL};
+pub use restored::{Staged, mark_restored};
+pub use schedule::{EventPlan, SCHEDULER, scheduler_wanted};
 pub use settings::{Recovery, Settings};
 pub use standby::{ReplicationState, Upstream};
 
@@ -113,6 +119,10 @@ use sempre_model::MemberId;
 
 /// The agent's account.
 pub const ADMIN: &str = "sempre";
+
+/// The account that reads the binary log for backups. It belongs to no member, so it is never
+/// locked or counted as a standby. Its name keeps it from being counted as a client.
+pub const ARCHIVER: &str = "sempre_nosync_archiver";
 
 /// The replication account of a member. The account shows whether the member is in the sync set
 /// (`counts`), so the primary can refuse a login that does not match.
@@ -133,6 +143,6 @@ const SYNC: &str = "sempre_sync_";
 const ASYNC: &str = "sempre_async_";
 
 /// Quotes text as an SQL string literal.
-pub(crate) fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }

@@ -11,6 +11,9 @@
 mod commits;
 mod figures;
 mod files;
+pub mod images;
+pub mod mariadb;
+pub mod mongodb;
 mod peer;
 mod server;
 mod tool;

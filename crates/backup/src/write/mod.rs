@@ -6,9 +6,11 @@
 //! flight are limited, and so are files that finish before an earlier one.
 
 mod copy;
+mod image;
 mod order;
 mod packer;
 mod rules;
+mod stream;
 
 use crate::{
     Adopted, Backup, Error, Repository, Result,
@@ -21,6 +23,7 @@ use crate::{
     writer::Writer,
 };
 use copy::Copier;
+pub use image::BlockWriter;
 use order::{Jobs, Order};
 use packer::Uploads;
 pub use rules::{FileInspector, FileRules};
@@ -31,6 +34,7 @@ use std::{
     },
     time::{Duration, Instant},
 };
+pub use stream::FileSink;
 use tokio::runtime::Handle;
 
 /// The size of a block. Relation pages do not shift, so blocks of a fixed size find the unchanged

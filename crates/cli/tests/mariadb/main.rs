@@ -5,6 +5,7 @@ mod common;
 
 mod adopted_group;
 mod adoption;
+mod backups;
 mod bad_input;
 mod cascade;
 mod commits;
@@ -15,7 +16,9 @@ mod group;
 mod mysql;
 mod old;
 mod operations;
+mod recovery;
 mod rig;
 mod rolling;
 mod rotation;
 mod routing;
+mod undo;

@@ -3,11 +3,16 @@
 
 mod administration;
 mod adoption;
+mod backups;
 #[path = "../common/mod.rs"]
 mod common;
 mod doctor;
 mod failover;
+mod in_place;
+mod ledger;
+mod recovery;
 mod repairs;
 mod rig;
 mod rolling;
 mod rotation;
+mod undo;

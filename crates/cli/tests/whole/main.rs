@@ -21,6 +21,8 @@ mod drills;
 mod durability;
 mod files;
 mod from_backup;
+mod image_sources;
+mod images;
 mod in_place;
 mod local_socket;
 mod logical;

@@ -6,9 +6,11 @@ mod common;
 
 mod archive_table;
 mod errant_table;
+mod group_in_place_table;
 mod group_table;
 mod in_place_table;
 mod leader_table;
 mod member_table;
 mod operations_table;
+mod replica_set_restore_table;
 mod replica_set_table;

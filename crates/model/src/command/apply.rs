@@ -17,7 +17,9 @@ impl ClusterState {
     pub fn apply(&mut self, command: &Command) -> Result<(), Rejected> {
         let mut next = self.clone();
         let event = next.change(command.at_unix_ms, &command.change)?;
-        next.settle_in_place(&command.change, &self.phase);
+        if let Some(text) = next.settle_in_place(&command.change, &self.phase) {
+            next.push_event(command.at_unix_ms, "restore-in-place".into(), text);
+        }
         next.queue_notifications(self, command.at_unix_ms);
         if let Some(text) = next.settle_upgrade() {
             next.push_event(command.at_unix_ms, "upgrade".into(), text);
@@ -296,6 +298,7 @@ impl ClusterState {
                     return Err(stale("the sync set was changed concurrently"));
                 }
                 let restoring = self.backups.in_place.as_ref().filter(|order| order.has_begun());
+                let restoring = restoring.filter(|_| !self.is_replica_set());
                 if let Some(order) = restoring.filter(|o| wanted.members.contains(&o.member)) {
                     return Err(stale(format!("{} is being restored in place", order.member)));
                 }
