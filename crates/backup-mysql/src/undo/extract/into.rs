@@ -9,6 +9,7 @@ use super::{
     output::{Output, STATEMENT_BYTES, Sink},
     rows::copy_rows,
     table::{Changes, ForeignKeys, rewrite},
+    uninterrupted,
 };
 use crate::{
     MysqlServer,
@@ -63,7 +64,7 @@ impl<'a> Import<'a> {
         progress: &Progress,
     ) -> Result<u64> {
         let loaded = self.load(source, catalog, progress).await;
-        let discarded = discard(&self.server, &self.unfinished).await;
+        let discarded = uninterrupted(discard(&self.server, &self.unfinished));
         self.unfinished.clear();
         match (loaded, discarded) {
             (Err(error), Err(left)) => Err(Error::Refused(format!("{error}. {left}"))),
@@ -157,8 +158,8 @@ impl<'a> Import<'a> {
         }
         catalog.notes.append(&mut notes);
         match self.is_table {
-            true => self.publish_table(&mut output, catalog).await?,
-            false => self.publish_database(&mut output, catalog).await?,
+            true => uninterrupted(self.publish_table(&mut output, catalog))?,
+            false => uninterrupted(self.publish_database(&mut output, catalog))?,
         }
         Ok(rows)
     }
@@ -285,7 +286,7 @@ impl Drop for Import<'_> {
             runtime.map_err(|e| e.to_string())?.block_on(discard(&self.server, &self.unfinished))
         };
         if let Ok(Err(why)) = std::thread::scope(|scope| scope.spawn(remove).join()) {
-            tracing::warn!("{why}");
+            eprintln!("warning: {why}");
         }
     }
 }

@@ -62,8 +62,15 @@ pub(crate) async fn extract(
     };
     let copied = copied.await.map_err(|error| source.explain(error));
     let mut notes = restore.plan.notes.clone();
-    let fetched_bytes = source.stop().await;
+    let fetched_bytes = uninterrupted(source.stop());
     let (rows, more) = copied?;
     notes.extend(more);
     Ok(Extracted { backup: restore.plan.backup.id.clone(), rows: Some(rows), fetched_bytes, notes })
+}
+
+/// Runs work without yielding, so that the caller cannot cancel it. From the moment at which the new
+/// name may exist, a cancellation would report a failure and leave the copy. The runtime must have
+/// several threads.
+fn uninterrupted<T>(work: impl Future<Output = T>) -> T {
+    sempre_fs_util::run_blocking(|| tokio::runtime::Handle::current().block_on(work))
 }

@@ -118,11 +118,14 @@ fn interrupted_restores_leave_nothing_under_the_new_name() {
     command.env("FUSERMOUNT_PATH", "/nonexistent");
     command.args(["restore", "--yes", "--database", "t", "--table", "small", "--into", "copy"]);
     command.args(["--before-gtid", before["before"][1].as_str().unwrap()]);
-    let (code, _, err) = told(command.output().unwrap());
-    assert!(code == 0 && err.contains("run DROP TABLE `t`.`sempre_restoring_"), "{err}");
-    assert!(err.contains("the whole backup was fetched"), "{err}");
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     until("the copy is replicated", || {
         (!site.sql("SHOW TABLES FROM t LIKE 'copy'").is_empty()).then_some(())
     });
+    // Once the copy exists, an interruption is too late.
+    signal(Pid::from_raw(child.id() as i32), Signal::SIGINT);
+    let (code, _, err) = told(child.wait_with_output().unwrap());
+    assert!(code == 0 && err.contains("run DROP TABLE `t`.`sempre_restoring_"), "{err}");
+    assert!(err.contains("the whole backup was fetched"), "{err}");
     assert_eq!(checksum("copy"), expected);
 }
