@@ -1,7 +1,9 @@
 //! In-place restores of a replica set.
 
 use crate::{
-    backups::{Plain, init_repository, json_of, restore, run, shared_dir, until_archived},
+    backups::{
+        Plain, alone, defaults, init_repository, json_of, restore, run, shared_dir, until_archived,
+    },
     common::cluster::{Cluster, data, witness},
     ledger::{STORED, Target, Writers},
     rig::{self, READ_WRITE, eval, on, primary, until_event, until_on, uri},
@@ -32,7 +34,7 @@ fn make_mistake(cluster: &Cluster) -> String {
 }
 
 fn until_rows(cluster: &Cluster, rows: &Value) {
-    cluster.until_healthy();
+    rig::until_electable(cluster);
     for member in cluster.members.iter().filter(|member| !member.spec.witness) {
         until_on(cluster, &member.spec.name, ROWS, rows.clone());
         assert!(!member.dir.join("data.sempre-restore").exists());
@@ -117,7 +119,7 @@ mod full {
     #[test]
     #[ignore = "needs MongoDB"]
     fn cancelled_or_failed_restore_leaves_the_old_data_serving() {
-        let mut cluster = rig::start(vec![data("m1")]);
+        let mut cluster = alone(defaults(), "");
         let before = make_mistake(&cluster);
         let generation = cluster.status().unwrap()["generation"].clone();
         let request = ["restore", "--in-place", "--yes", "--to-oplog"];

@@ -2,7 +2,7 @@
 
 use crate::{
     backups::{
-        Plain, during_backup, init_repository, json_of, restore, run, shared_dir, text,
+        Plain, alone, during_backup, init_repository, json_of, restore, run, shared_dir, text,
         until_archived,
     },
     common::cluster::{Cluster, data, signal},
@@ -51,8 +51,7 @@ fn fail_over_during_backup(cluster: &mut Cluster) {
         }
     };
     cluster.ok(&["config", "set", "backup_max_bytes_per_s=4000000"]);
-    let (code, _, error) = during_backup(cluster, ("m3", &uri(cluster, "m3", 0)), |worker, _| {
-        signal(worker, Signal::SIGSTOP);
+    let (code, _, error) = during_backup(cluster, ("m3", &uri(cluster, "m3", 0)), |_, _| {
         stop_replication(cluster, "alwaysOn");
         let local = "app.rows.with_options(write_concern=pymongo.WriteConcern(1, j=True))";
         on(cluster, "m1", &format!("{local}.insert_one({{'_id': 'unreplicated'}}).acknowledged"));
@@ -62,7 +61,6 @@ fn fail_over_during_backup(cluster: &mut Cluster) {
         cluster.until("another primary serves", |cluster| {
             cluster.status_at("m2").filter(|s| s["writable"] == true && s["primary"] != "m1")
         });
-        signal(worker, Signal::SIGCONT);
     });
     assert_eq!(code, 0, "{error}");
     cluster.kill_members(&["m1"]);
@@ -152,7 +150,7 @@ fn acknowledged_writes_are_restored_across_a_failover_and_into_a_new_cluster() {
     until_event(&cluster, "n2 was seeded from main");
     run(&n1, &["app.rows.insert_one({'_id': 'replicated'})"]);
     until_on(&cluster, "n2", HASH, on(&cluster, "n1", HASH));
-    cluster.until_healthy();
+    rig::until_electable(&cluster);
     assert_eq!(clones(&cluster, "n2"), 0);
 }
 
@@ -169,9 +167,7 @@ mod full {
     #[test]
     #[ignore = "needs MongoDB"]
     fn copy_of_a_running_cluster_is_separate_and_has_its_storage_layout() {
-        let mut original = Cluster::configure(vec![data("m1")]);
-        rig::set_own_file(&mut original, "m1", &json!({"storage": {"directoryPerDB": true}}), "");
-        rig::form(&mut original);
+        let original = alone(json!({"storage": {"directoryPerDB": true}}), "");
         init_repository(&original);
         original.ok(&["backup", "run"]);
         let m1 = uri(&original, "m1", 0);
@@ -202,8 +198,8 @@ mod full {
             assert_eq!(standbys(&cluster), ["m2"]);
             cluster.ok(&["reinit", "m2", "--from-backup", "--yes"]);
             until_event(&cluster, event);
-            cluster.until_healthy();
             until_on(&cluster, "m2", HASH, on(&cluster, "m1", HASH));
+            rig::until_electable(&cluster);
             clones(&cluster, "m2") - before
         };
         assert!(reinit("m2 could not be seeded from main: the repository has no backup") > 0);

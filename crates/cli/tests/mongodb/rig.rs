@@ -128,6 +128,14 @@ pub fn standbys(cluster: &Cluster) -> Vec<String> {
     data.map(|spec| spec.name.clone()).filter(|name| *name != primary).collect()
 }
 
+/// Waits until every member with data can be elected. The status may still have warnings.
+pub fn until_electable(cluster: &Cluster) {
+    let electable =
+        "sum(m['priority'] > 0 for m in admin.command('replSetGetConfig')['config']['members'])";
+    let expected = cluster.members.iter().filter(|member| !member.spec.witness).count();
+    until_on(cluster, &primary(cluster), electable, expected);
+}
+
 /// The process of a member's server.
 pub fn server(cluster: &Cluster, name: &str) -> Pid {
     let lock = fs::read_to_string(cluster.data_dir(name).join("mongod.lock")).unwrap();
