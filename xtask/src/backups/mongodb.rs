@@ -165,13 +165,9 @@ impl Bench<'_> {
 
     /// Returns how many times as fast the restore was, and sempre's highest peak of memory.
     fn measure(&self, size: u64, agent: u32, figures: &mut Table) -> Result<(f64, f64)> {
-        let name = self.binary.file_name().unwrap_or_default().to_string_lossy();
         let run = |command: &mut Command| -> Result<(Value, Cost)> {
             tool::output("sync", &[])?;
-            // A worker runs as /proc/self/exe.
-            let is_worker = command.get_args().any(|word| word == "backup");
-            let (helper, name) = if is_worker { (Some(agent), "exe") } else { (None, &*name) };
-            let (out, cost) = watch::run(command.arg("--json"), helper, name)?;
+            let (out, cost) = watch::run(command.arg("--json"), Some(agent), "sempre")?;
             Ok((serde_json::from_str(&out)?, cost))
         };
         let (_, backup) = run(&mut self.sempre(&["backup", "run", "--full"]))?;
@@ -184,10 +180,10 @@ impl Bench<'_> {
         fs::remove_file(&file)?;
         let theirs = self.mongorestore()?;
         let ratio = theirs.seconds / restore.seconds;
-        let archiver = Cost { peak_mb: watch::largest_peak_mb(agent, "exe"), ..Cost::default() };
+        let archiver = Cost { peak_mb: watch::largest_peak_mb(agent, "sempre"), ..Cost::default() };
         let fetched = extracted["fetched_bytes"].as_u64().unwrap_or_default() >> 20;
         let rows = [
-            ("archiver", &archiver, String::new()),
+            ("agent or archiver", &archiver, String::new()),
             ("full backup", &backup, String::new()),
             ("restore of a 1 MB collection", &extract, format!("{fetched} MB fetched")),
             ("restore", &restore, format!("{ratio:.2} times as fast")),
