@@ -117,7 +117,7 @@ impl Import {
                 true => format!("tmp.sempre_restore_{:016x}", rand::random::<u64>()),
                 false => name.clone(),
             };
-            self.create(from, &filled, is_temporary).await?;
+            self.create(source, from, &filled, is_temporary).await?;
             if from.kind == "view" {
                 continue;
             }
@@ -145,12 +145,24 @@ impl Import {
         self.primary.admin(wait).await.map(drop)
     }
 
-    async fn create(&mut self, from: &Collection, name: &str, is_temporary: bool) -> Result<()> {
+    async fn create(
+        &mut self,
+        source: &mut Connection,
+        from: &Collection,
+        name: &str,
+        is_temporary: bool,
+    ) -> Result<()> {
         let mut create = doc! { "create": name };
         create.extend(from.options.clone());
         if is_temporary {
             // Only `applyOps` accepts this option.
             create.insert("temp", true);
+            // By default, `applyOps` builds an old kind of index, without the collation.
+            let is_id =
+                |index: &Document| text(index, "name") == "_id_" && !flag(index, "clustered");
+            if let Some(index) = from.indexes(source).await?.into_iter().find(is_id) {
+                create.insert("idIndex", index);
+            }
             let operation =
                 doc! { "op": "c", "ns": format!("{}.$cmd", self.database), "o": create };
             self.created.push(name.to_owned());
