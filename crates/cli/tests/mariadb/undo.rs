@@ -167,11 +167,13 @@ fn mistakes_are_found_and_undone(engine: &EngineSetup, topology: &str, names: &[
     assert!(done["rows"] == 4 && done["notes"].to_string().contains("to_shop"), "{done}");
     let copy = "shop.`x``; y.z`";
     assert_eq!(site.rows("a", copy), rows);
-    let definition = site.sql(&format!("SHOW CREATE TABLE {copy}"));
-    for (part, is_there) in [("by_text", true), ("CHECK", true), ("=901", true), ("FOREIGN", false)]
-    {
-        assert_eq!(definition.contains(part), is_there, "{part}: {definition}");
-    }
+    let of_copy = |columns: &str, view: &str| {
+        let view = format!("information_schema.{view} WHERE TABLE_NAME = 'x`; y.z'");
+        site.sql(&format!("SELECT DISTINCT {columns} FROM {view} ORDER BY 1"))
+    };
+    assert!(of_copy("INDEX_NAME", "STATISTICS").contains("by_text"));
+    assert_eq!(of_copy("CONSTRAINT_TYPE", "TABLE_CONSTRAINTS"), "CHECK\nPRIMARY KEY\n");
+    assert_eq!(of_copy("AUTO_INCREMENT", "TABLES"), "901\n");
     until("the copy is replicated", || {
         let exists = !site.sql_at("b", "SHOW TABLES FROM shop LIKE 'x%'").is_empty();
         (exists && site.rows("b", copy) == rows).then_some(())
