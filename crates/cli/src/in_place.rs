@@ -90,7 +90,10 @@ async fn wait(
         };
         last_seen = Instant::now();
         if let Some(order) = &status.in_place {
-            discarded = archived_timeline(&status, repository).or(discarded);
+            // The archiver begins the next timeline while the restored member is promoted.
+            if status.has_serving_primary() {
+                discarded = archived_timeline(&status, repository).or(discarded);
+            }
             let member = status.members.iter().find(|m| m.name == order.member);
             let busy = member.and_then(|m| m.busy.clone());
             progress.note(format!("{}: {}", order.member, busy.unwrap_or(status.phase)));
