@@ -12,6 +12,7 @@ use sempre_member::clock::now_unix_ms;
 use serde_json::{Value, json};
 
 const ROWS: &str = "sorted(app.rows.distinct('_id'))";
+const TERM: &str = "admin.command('replSetGetStatus')['term']";
 
 fn in_place(cluster: &Cluster, options: &[&str]) -> Value {
     json_of(cluster, &[&["restore", "--in-place", "--yes"], options].concat())
@@ -65,7 +66,7 @@ fn restore_in_place_is_not_undone_by_a_member_that_missed_it() {
     assert_eq!(cluster.last_change()["cause"], "restored_in_place");
     until_on(&cluster, "m1", ROWS, json!([1, 2, 3]));
     assert!(eval(&uri(&cluster, "m3", 0), "admin.command('replSetStepUp')").is_err());
-    assert_eq!(on(&cluster, "m3", ROWS), json!([3, 4]));
+    assert!(on(&cluster, "m3", TERM).as_u64() < result["generation"].as_u64());
     writers.until_progress();
 
     // It returns after a power failure, with the cluster state from before the restore.
