@@ -19,12 +19,15 @@ use std::{
     path::{Path, PathBuf},
     process::Stdio,
     sync::Arc,
+    time::Duration,
 };
-use tokio::process::Command;
+use tokio::{process::Command, time::timeout};
 
 /// The databases that hold the state of the server.
 pub const INTERNAL: [&str; 3] = ["admin", "config", "local"];
 const DATA: &str = "data";
+/// How long the detached mount may stay in use.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The checked destination.
 enum Output<'a> {
@@ -78,7 +81,8 @@ pub async fn extract(request: &Extraction<'_>, progress: Arc<Progress>) -> Resul
     let rows = copy(request, &plan, &files, output, &mut notes).await;
     if let Some(serving) = serving {
         fetched_bytes = serving.progress().waited_for_bytes;
-        if let Err(error) = serving.stop().await {
+        // A mount namespace that was created meanwhile keeps its copy of the mount in use.
+        if let Ok(Err(error)) = timeout(UNMOUNT_TIMEOUT, serving.stop()).await {
             notes.push(format!("the backup was not unmounted: {error}"));
         }
     }
