@@ -325,7 +325,8 @@ async fn wal_is_archived_although_partials_are_retained() -> Result<()> {
 async fn holds_and_pack_references_of_an_image_protect_only_its_own_objects() -> Result<()> {
     let (dir, _folder, serving) = serving().await?;
     let store = serving.store();
-    let image = Fixture::on(dir, store.clone()).await?.repository.image("vm")?;
+    let fixture = Fixture::on(dir, store.clone()).await?;
+    let image = fixture.repository.image("vm")?;
     for key in ["packs/a/00000000", "packs/a/00000001", "backups/b", "marks/b/held"] {
         image.store.put_new(key, bytes("image")).await?;
     }
