@@ -21,10 +21,13 @@ use std::{
     os::unix::fs::DirBuilderExt,
     path::Path,
     sync::Arc,
+    time::Duration,
 };
 
 /// The copy is thrown away, and autovacuum would fetch tables that are not needed.
 const SETTINGS: &str = "autovacuum = off\nfsync = off\n";
+/// A mount namespace that was created meanwhile keeps a copy of the mounts for as long as it exists.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Private {
     pub client: Client,
@@ -131,7 +134,7 @@ impl Private {
             Ok(serving) => {
                 let progress = serving.progress();
                 // The caller detaches what remains when it removes the directory.
-                let _ = serving.stop().await;
+                let _ = tokio::time::timeout(UNMOUNT_TIMEOUT, serving.stop()).await;
                 progress.total_bytes.saturating_sub(progress.left_bytes)
             }
             Err(bytes) => bytes,

@@ -23,7 +23,10 @@ impl Shop {
         cluster.run("m1");
         cluster.primary_is("m1");
         names[1..].iter().for_each(|name| cluster.join(name));
-        cluster.until_healthy();
+        // A single member has a permanent warning.
+        if names.len() > 1 {
+            cluster.until_healthy();
+        }
         let repository = shared_folder(&cluster, "repository");
         cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
         let scratch = shared_folder(&cluster, "scratch").to_str().unwrap().to_owned();
