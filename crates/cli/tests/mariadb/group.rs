@@ -175,8 +175,12 @@ pub fn waits(cluster: &Cluster) -> Option<()> {
 
 /// `kill -9` of the database alone.
 pub fn kill_database(cluster: &Cluster, member: &str) {
+    signal_database(cluster, member, Signal::SIGKILL);
+}
+
+pub fn signal_database(cluster: &Cluster, member: &str, kind: Signal) {
     let run = cluster.member(member).dir.join("run");
     let pid = ["mariadb.pid", "mysql.pid"].map(|name| std::fs::read_to_string(run.join(name)));
     let pid = pid.into_iter().find_map(Result::ok).unwrap();
-    signal(Pid::from_raw(pid.trim().parse().unwrap()), Signal::SIGKILL);
+    signal(Pid::from_raw(pid.trim().parse().unwrap()), kind);
 }

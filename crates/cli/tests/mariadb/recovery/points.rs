@@ -3,9 +3,10 @@
 use super::fixture::{Rows, Setup, time_text};
 use crate::{
     common::until,
-    group::kill_database,
+    group::{kill_database, signal_database},
     rig::{Writer, administer, try_to_administer},
 };
+use nix::sys::signal::Signal;
 use sempre_member::clock::now_unix_ms;
 
 /// MariaDB's binary log has times in seconds. A restore may leave out commits of the target's second.
@@ -111,10 +112,10 @@ pub fn without_discarded_transaction(mut setup: Setup) {
     let before = flushed(&setup).unwrap();
     let timeline =
         setup.cluster.status().unwrap()["repositories"][0]["archive"]["timeline"].clone();
-    // A paused cluster does not restart the standbys' servers.
+    // A paused cluster does not restart standbys that hang.
     setup.cluster.ok(&["pause"]);
     for standby in ["b", "c"] {
-        kill_database(&setup.cluster, standby);
+        signal_database(&setup.cluster, standby, Signal::SIGSTOP);
     }
     std::thread::scope(|scope| {
         let insert = || try_to_administer(&setup.cluster, "a", "INSERT INTO t.w VALUES (666)");
@@ -124,7 +125,10 @@ pub fn without_discarded_transaction(mut setup: Setup) {
         assert!(client.join().unwrap().is_err(), "the transaction was acknowledged");
     });
     setup.cluster.kill_members(&["a"]);
-    setup.cluster.ok(&["resume"]);
+    for standby in ["b", "c"] {
+        kill_database(&setup.cluster, standby);
+    }
+    setup.cluster.until("the cluster resumes", |c| (c.at("b", &["resume"]).0 == 0).then_some(()));
     let primary = setup.cluster.until("another member serves", |cluster| {
         let status = cluster.status().filter(|status| status["writable"] == true)?;
         status["primary"].as_str().filter(|primary| *primary != "a").map(str::to_owned)
