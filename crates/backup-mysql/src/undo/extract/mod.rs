@@ -62,7 +62,7 @@ pub(crate) async fn extract(
     };
     let copied = copied.await.map_err(|error| source.explain(error));
     let mut notes = restore.plan.notes.clone();
-    let fetched_bytes = uninterrupted(source.stop());
+    let fetched_bytes = source.stop();
     let (rows, more) = copied?;
     notes.extend(more);
     Ok(Extracted { backup: restore.plan.backup.id.clone(), rows: Some(rows), fetched_bytes, notes })

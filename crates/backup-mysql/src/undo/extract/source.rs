@@ -6,7 +6,7 @@
 use crate::{private::PrivateServer, restore::Restore};
 use sempre_backup::Progress;
 use sempre_backup_jobs::{Error, Result};
-use sempre_instant_restore::{Instant, Options, Serving};
+use sempre_instant_restore::{Instant, Options, Serving, detach_below};
 use std::{fs, sync::Arc};
 
 /// A server at the recovery target.
@@ -43,7 +43,7 @@ impl Source {
         match server.and_then(|server| files.failure().map_or(Ok(server), Err)) {
             Ok(server) => Ok(Self { server, files }),
             Err(error) => {
-                files.release().await;
+                files.release();
                 Err(error)
             }
         }
@@ -55,9 +55,9 @@ impl Source {
     }
 
     /// Kills the server, and returns the number of fetched bytes.
-    pub async fn stop(self) -> u64 {
+    pub fn stop(self) -> u64 {
         drop(self.server);
-        self.files.release().await
+        self.files.release()
     }
 }
 
@@ -73,12 +73,13 @@ impl Files {
         self.failure().unwrap_or(error)
     }
 
-    async fn release(self) -> u64 {
+    /// It does not wait for the end of the mount, which another mount namespace can keep alive.
+    fn release(self) -> u64 {
         match self {
             Files::Restored(fetched_bytes) => fetched_bytes,
             Files::Mounted(serving) => {
                 let fetched_bytes = serving.progress().waited_for_bytes;
-                if let Err(error) = serving.stop().await {
+                if let Err(error) = serving.mounted().into_iter().try_for_each(detach_below) {
                     tracing::warn!("the backup was not unmounted: {error}");
                 }
                 fetched_bytes
