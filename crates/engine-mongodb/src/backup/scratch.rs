@@ -51,8 +51,7 @@ impl Files {
     }
 
     async fn start_with(&self, mut settings: Settings) -> Result<Scratch> {
-        let mut work = tempfile::Builder::new();
-        let work = work.prefix("sempre-").permissions(Permissions::from_mode(0o700)).tempdir()?;
+        let work = work_dir()?;
         let (socket, file) = (work.path().join(SOCKET), work.path().join("mongod.conf"));
         settings.extend(self.storage.clone());
         settings.extend(pairs([
@@ -111,6 +110,16 @@ impl Scratch {
     pub async fn kill(self) -> Result<()> {
         self.server.kill().await
     }
+}
+
+/// Creates a private directory. MongoDB's tools convert the path of a socket to lower case.
+fn work_dir() -> std::io::Result<TempDir> {
+    let default = std::env::temp_dir();
+    let is_usable = !default.to_string_lossy().contains(char::is_uppercase);
+    let parent = if is_usable { default } else { PathBuf::from("/tmp") };
+    let name = format!("sempre-{:016x}", rand::random::<u64>());
+    let mode = Permissions::from_mode(0o700);
+    tempfile::Builder::new().prefix(&name).rand_bytes(0).permissions(mode).tempdir_in(parent)
 }
 
 fn uri(socket: &Path) -> String {
