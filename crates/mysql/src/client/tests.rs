@@ -14,7 +14,7 @@ fn runtime() -> Runtime {
 }
 
 /// A connection to a server that sends these bytes and ignores its input.
-fn stream(input: impl AsyncRead + Unpin + Send + 'static) -> Box<dyn Stream> {
+fn stream(input: impl AsyncRead + Unpin + Send + Sync + 'static) -> Box<dyn Stream> {
     Box::new(join(input, sink()))
 }
 
