@@ -7,7 +7,7 @@ use crate::{
         cluster::{Cluster, Spec, data, witness},
         told, until,
     },
-    rig::{EngineSetup, MARIADB, Writer, administer, cluster_with, mysql},
+    rig::{EngineSetup, MARIADB, Writer, administer, cluster_with},
 };
 use serde_json::Value;
 use std::{
@@ -251,13 +251,4 @@ fn backup_restores_to_a_time_and_to_a_gtid() {
     rig.is_not_restored(&["--to-gtid", "0-77-1'; --"], "has no transaction");
     rig.is_not_restored(&["--to-lsn", "0/1"], "MariaDB");
     rig.is_not_restored(&["--bin-dir", "/nonexistent/bin"], "`mariadbd` was not found");
-}
-
-#[test]
-#[ignore = "needs MySQL"]
-fn mysql_backup_restores_to_a_time_and_to_a_gtid() {
-    let make = mysql();
-    let rig = Rig::start(&make, "standbys", vec![data("a"), data("b"), witness("w")]);
-    rig.sql("SET gtid_next = 'AUTOMATIC:tagged'; INSERT INTO t.w VALUES (-2)");
-    restores_to_each_target(&rig);
 }

@@ -1,11 +1,23 @@
 //! The variants and the edge cases that only `make test-full` runs.
 
 use super::*;
-use crate::common::{cluster::signal, processes_below};
+use crate::{
+    common::{cluster::signal, processes_below},
+    rig::mysql,
+};
 use nix::{sys::signal::Signal, unistd::Pid};
 
 fn group(make: &EngineSetup) -> Rig<'_> {
     Rig::start(make, "group", vec![data("a"), data("b"), data("c")])
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_backup_restores_to_a_time_and_to_a_gtid() {
+    let make = mysql();
+    let rig = Rig::start(&make, "standbys", vec![data("a"), data("b"), witness("w")]);
+    rig.sql("SET gtid_next = 'AUTOMATIC:tagged'; INSERT INTO t.w VALUES (-2)");
+    restores_to_each_target(&rig);
 }
 
 #[test]
