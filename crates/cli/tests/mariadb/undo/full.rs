@@ -90,7 +90,9 @@ fn work_is_independent_of_the_database_size_in_mysql() {
 #[test]
 fn interrupted_restores_leave_nothing_under_the_new_name() {
     let site = Site::start(&MARIADB, "standbys", &["a", "b"]);
-    site.sql("SET GLOBAL max_allowed_packet = 67108864");
+    for member in ["a", "b"] {
+        site.sql_at(member, "SET GLOBAL max_allowed_packet = 67108864");
+    }
     site.fill("t.small", 50);
     // This value needs more than one packet of the protocol.
     site.sql("ALTER TABLE t.small MODIFY v LONGBLOB; UPDATE t.small SET v = REPEAT(v, 20000) WHERE id = 1");
