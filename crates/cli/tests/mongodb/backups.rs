@@ -365,7 +365,12 @@ while writer.is_alive():
             hang("alwaysOn");
             thread::scope(|scope| {
                 scope.spawn(|| run(&primary, &[&format!("app.c.create_index('{key}')")]));
-                until_on(&cluster, "m1", "client.config.system.indexBuilds.count_documents({})", 1);
+                until_on(
+                    &cluster,
+                    "m1",
+                    "sum('buildUUID' in index for index in app.command('listIndexes', 'c', includeBuildUUIDs=True)['cursor']['firstBatch'])",
+                    1,
+                );
                 meanwhile();
                 hang("off");
             });
