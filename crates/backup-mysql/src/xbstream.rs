@@ -35,6 +35,8 @@ const SEEK: u8 = b'S';
 const PATH_MAX: u64 = 512;
 /// The capacity of the pipe. The default costs a context switch for each 64 KiB.
 const PIPE_BYTES: i32 = 1 << 20;
+/// The highest `max_allowed_packet`.
+const PACKET_MAX: &str = "1073741824";
 /// The file that has the position in the binary log: since MariaDB 11.1, and before.
 const POSITIONS: [&str; 2] = ["mariadb_backup_binlog_info", "xtrabackup_binlog_info"];
 
@@ -102,7 +104,17 @@ async fn position(source: &mut Source<'_>, dir: &Path) -> Result<State> {
     let mut words = text.split_whitespace();
     let (log, offset) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
     let statement = format!("SELECT BINLOG_GTID_POS({}, {})", quoted(log), quoted(offset));
-    let found = query(&mut source.session, &statement).await?;
+    let mut found = query(&mut source.session, &statement).await?;
+    if found.value().is_empty() {
+        // The function fails at an event that is longer than the session's packet limit. A session
+        // takes that limit from the global one when it begins.
+        let usual = query(&mut source.session, "SELECT @@global.max_allowed_packet").await?;
+        let set = |bytes: &str| format!("SET GLOBAL max_allowed_packet = {bytes}");
+        query(&mut source.session, &set(PACKET_MAX)).await?;
+        let session = source.server.connect_local().await;
+        query(&mut source.session, &set(usual.value())).await?;
+        found = query(&mut session?, &statement).await?;
+    }
     let Some(last) = found.rows.first().and_then(|row| row.first()?.as_deref()) else {
         return Err(Error::Refused(format!(
             "the binary log {log} was purged or reset during the backup. Run the backup again"

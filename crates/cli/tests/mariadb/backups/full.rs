@@ -103,7 +103,11 @@ fn restore_handles_unusual_settings_tables_and_transactions() {
     rig.sql(&create("plain", "MyISAM"));
     rig.sql(&create("rebuilt", "InnoDB"));
     rig.sql(&prepare(2));
+    // The event of the update is longer than `max_allowed_packet`.
+    rig.sql("CREATE TABLE t.wide (b LONGBLOB) SELECT REPEAT('a', 9000000) AS b");
+    rig.sql("UPDATE t.wide SET b = REPEAT('b', 9000000)");
     rig.json(&["backup", "run"]);
+    assert_eq!(rig.sql("SELECT @@global.max_allowed_packet"), "16777216\n");
     rig.sql(&format!("XA COMMIT '2'; {}; {}", create("New", "InnoDB"), create("later", "MyISAM")));
     rig.sql("SET GLOBAL binlog_checksum = NONE, GLOBAL log_bin_compress = 1");
     rig.sql(&format!("CREATE TABLE t.copied COMMENT '{}' SELECT * FROM t.Old", "x".repeat(300)));
