@@ -18,7 +18,7 @@ fn stream(input: impl AsyncRead + Unpin + Send + Sync + 'static) -> Box<dyn Stre
     Box::new(join(input, sink()))
 }
 
-fn ask(input: impl AsyncRead + Unpin + Send + 'static) -> Result<Rows> {
+fn ask(input: impl AsyncRead + Unpin + Send + Sync + 'static) -> Result<Rows> {
     runtime().block_on(Session::begin(stream(input)).query("SELECT 1"))
 }
 
