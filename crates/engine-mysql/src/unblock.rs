@@ -32,6 +32,7 @@ impl Unblocker {
         if self.blocked >= if is_primary { CHECKS_ON_PRIMARY } else { CHECKS_ON_STANDBY } {
             self.blocked = 0;
             session.disconnect_clients().await?;
+            session.end_blocking_backups().await;
             let text = "clients were disconnected because their locks held up a change of primary";
             session.repairs().report("disconnect-clients", text.into());
         }

@@ -8,7 +8,24 @@ const WAITS: &str = "STATE LIKE 'Waiting%lock' OR STATE = 'Waiting for table flu
 const WAITS_FOR_ROW: &str = "ID IN (SELECT trx_mysql_thread_id FROM information_schema.INNODB_TRX \
     WHERE trx_state = 'LOCK WAIT')";
 
+/// The sessions of `mariadb-backup` that block DDL or commits.
+const BACKUPS: &str = "SELECT THREAD_ID FROM information_schema.METADATA_LOCK_INFO \
+    WHERE LOCK_MODE IN ('MDL_BACKUP_WAIT_DDL', 'MDL_BACKUP_WAIT_COMMIT')";
+
 impl Session {
+    /// Ends a copy by `mariadb-backup` that blocks DDL or commits. It would never end by itself once
+    /// `SET GLOBAL gtid_slave_pos` waits for its lock, because that statement blocks the tool's own
+    /// queries of variables.
+    pub async fn end_blocking_backups(&mut self) {
+        if self.flavour != Flavour::Mariadb {
+            return;
+        }
+        // A server that an earlier release started lacks the plugin for this table.
+        if let Ok(found) = self.query(BACKUPS).await {
+            self.kill(&found.rows).await;
+        }
+    }
+
     /// Whether a replication thread or a session of the agent waits for a lock. With `rows`, row
     /// locks count too; InnoDB refreshes that list only if it was not read for 100 ms.
     pub async fn is_blocked(&mut self, rows: bool) -> Result<bool> {

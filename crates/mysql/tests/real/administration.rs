@@ -35,6 +35,26 @@ async fn reserve_admits_the_agent_when_privileged_clients_use_every_connection()
     assert_eq!(sessions[1].health().await.unwrap().max_connections, 10);
 }
 
+/// A standby changes its upstream while `mariadb-backup` blocks commits.
+#[tokio::test]
+async fn backup_that_blocks_a_change_of_upstream_is_ended() {
+    let root = temp_dir();
+    let server = Server::first(root.path()).await;
+    let (mut backup, mut job) = (server.session().await, server.session().await);
+    let mut unblocker = server.session().await;
+    backup.run(["BACKUP STAGE START", "BACKUP STAGE BLOCK_COMMIT"]).await.unwrap();
+    let change = job.run(["SET GLOBAL gtid_slave_pos = @@global.gtid_binlog_pos"]);
+    let unblock = async {
+        while !unblocker.is_blocked(false).await.unwrap() {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+        unblocker.end_blocking_backups().await;
+    };
+    let both = tokio::time::timeout(WITHIN, async { tokio::join!(change, unblock) });
+    both.await.expect("the change is still blocked").0.unwrap();
+    assert!(backup.run(["BACKUP STAGE END"]).await.is_err());
+}
+
 /// The former standby still has its position from that time, which `mariadb-backup` then reports.
 #[tokio::test]
 async fn clone_of_a_reset_primary_is_refused_until_its_history_is_restored() {
