@@ -4,6 +4,7 @@
 mod tests;
 
 use sempre_engine::Driver;
+pub use sempre_engine_mongodb::validate_server as validate_mongodb;
 use sempre_model::Engine;
 
 /// The driver of an engine.

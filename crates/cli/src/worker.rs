@@ -48,7 +48,7 @@ pub fn run() -> Result<(), Fail> {
 /// Runs the consistency check of a MongoDB drill.
 pub fn validate_mongodb(socket: &std::path::Path) -> Result<(), Fail> {
     connect::block_on(async {
-        let validated = sempre_engine_mongodb::validate_server(socket).await;
+        let validated = crate::engines::validate_mongodb(socket).await;
         validated.map_err(|error| Fail::usage("the validation failed", format!("{error:#}"), ""))
     })
 }

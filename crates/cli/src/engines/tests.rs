@@ -29,14 +29,17 @@ fn settings_without_effect_are_refused() {
     assert_eq!(unsupported_policy(driver(Engine::Mysql), &two), None);
     for (policy, key) in [
         (Policy { durability: Durability::Sync, ..Policy::default() }, "durability"),
-        (Policy { backup_keep_last: 3, ..Policy::default() }, "backup_*"),
-        (Policy { drill_interval_ms: 1, ..Policy::default() }, "drill_interval_ms"),
+        (Policy { archive_in_sync_set: true, ..Policy::default() }, "archive_in_sync_set"),
         (Policy { recover_from_backup: true, ..Policy::default() }, "recover_from_backup"),
     ] {
         for engine in [Engine::Mariadb, Engine::Mysql] {
             assert!(unsupported_policy(driver(engine), &policy).unwrap().contains(key), "{key}");
         }
         assert_eq!(unsupported_policy(driver(Engine::Postgresql), &policy), None);
+    }
+    let scheduled = Policy { backup_keep_last: 3, drill_interval_ms: 1, ..Policy::default() };
+    for engine in [Engine::Mariadb, Engine::Mysql, Engine::Mongodb] {
+        assert_eq!(unsupported_policy(driver(engine), &scheduled), None);
     }
     let all = Policy { write_anywhere: true, ..Policy::default() };
     assert_eq!(unsupported_topology(Engine::Mariadb, Topology::Group, &all), None);
@@ -58,8 +61,8 @@ fn existing_unsupported_setting_does_not_block_other_changes() {
     let other = Policy { strict: true, ..old.clone() };
     assert_eq!(unsupported_change(driver(Engine::Mysql), &old, &other), None);
     assert_eq!(unsupported_change(driver(Engine::Mysql), &old, &Policy::default()), None);
-    let more = Policy { backup_interval_ms: 3_600_000, ..old.clone() };
-    assert!(unsupported_change(driver(Engine::Mysql), &old, &more).unwrap().contains("backup_*"));
+    let more = Policy { archive_in_sync_set: true, ..old.clone() };
+    assert!(unsupported_change(driver(Engine::Mysql), &old, &more).unwrap().contains("archive"));
     assert!(unsupported_change(driver(Engine::Mysql), &Policy::default(), &old).is_some());
 }
 
