@@ -161,7 +161,7 @@ fn switches_over(engine: &str, topology: &str, mysql: Option<&Path>) {
     demo.console_shows("", "Accepting writes on m2");
     demo.console_shows("", "lag 0 txns");
     demo.console_shows("/history", "m1 → m2");
-    demo.console_shows("/backups", "sempre does not back up");
+    demo.console_shows("/backups", "This cluster has no backup repository");
     demo.signal(nix::sys::signal::Signal::SIGINT);
     assert!(demo.child.wait().unwrap().success());
     assert_eq!(processes_below(demo.folder.path()), Vec::<String>::new());
