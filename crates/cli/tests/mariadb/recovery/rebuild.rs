@@ -29,7 +29,10 @@ pub fn from_repository(mut setup: Setup) {
     setup.until_streaming();
     let event = setup.until_event("MB fetched");
     assert!(event.starts_with("b "), "{event}");
-    let (written, rows) = (writer.stop().rows, setup.rows());
+    let written = writer.stop().rows;
+    // A commit for which the writer stopped waiting ends before this one.
+    setup.insert(-5);
+    let rows = setup.rows();
     assert!(written.iter().all(|row| rows.contains(&(*row as i64))));
     setup.all_have(&["b"], &rows);
     setup.expect_no_clone("b");
