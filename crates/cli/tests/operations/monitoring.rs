@@ -94,6 +94,10 @@ fn dashboard_and_alerts_work_with_a_real_cluster() {
     cluster.ok(&["backup", "run"]);
     cluster.ok(&["backup", "files", "add", "uploads", "--member", "w1", "--path", &uploads]);
     cluster.ok(&["backup", "run", "--files", "uploads"]);
+    let image = format!("{uploads}/disk.img");
+    fs::write(&image, [1; 4096]).unwrap();
+    cluster.ok(&["backup", "images", "add", "disk", "--member", "w1", "--path", &image]);
+    cluster.ok(&["backup", "run", "--images", "disk"]);
 
     let both = read("alerts.yml") + &read("dashboard.json");
     let words = both.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
