@@ -5,6 +5,7 @@ use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
 use sempre_model::{
     MemberId,
+    engine::Positions,
     observation::{ProcessState, Role},
 };
 use std::collections::BTreeMap;
@@ -23,6 +24,9 @@ pub(super) fn live_members(snapshot: &AgentSnapshot, repository: &str) -> BTreeM
 
 /// The default source of a base backup: an idle streaming standby with the highest position,
 /// otherwise the primary. A delayed standby is never the source.
+///
+/// Only physical replication gives all members the same blocks. With the other engines, a backup of
+/// another member would store everything again, so the previous source is preferred.
 pub(super) fn backup_source(snapshot: &AgentSnapshot, repository: &str) -> Option<MemberId> {
     let record = &snapshot.record;
     let stored = record.backups.repositories.get(repository)?;
@@ -36,13 +40,16 @@ pub(super) fn backup_source(snapshot: &AgentSnapshot, repository: &str) -> Optio
             && !record.is_restoring(name)
             && now.saturating_sub(heard.at) < record.policy.detect_ms * SILENT
     });
+    let is_physical = record.engine().capabilities().positions == Positions::Bytes;
+    let previous = record.backups.ended.get(repository).filter(|ended| ended.outcome.is_ok());
+    let previous = previous.filter(|_| !is_physical).map(|ended| &ended.member);
     let rank = |(name, heard): &(&MemberId, &sempre_decide::LastHeartbeat)| {
         let database = heard.observation.database.as_ref();
         let follows =
             database.is_some_and(|d| d.role == Role::Standby && d.streaming_from.is_some());
         let busy = !heard.observation.backing_up.is_empty();
         let lsn = database.map_or(0, |d| d.lsn.0);
-        (!follows, busy, std::cmp::Reverse(lsn), (*name).clone())
+        (!follows, previous != Some(*name), busy, std::cmp::Reverse(lsn), (*name).clone())
     };
     usable.min_by_key(rank).map(|(name, _)| name.clone())
 }
