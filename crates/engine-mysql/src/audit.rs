@@ -123,7 +123,9 @@ impl Auditor {
 impl Audited<'_> {
     async fn check_primary(&self, session: &mut Session) -> Option<Warning> {
         let instance = &self.server.instance;
-        if self.health.connections > self.health.max_connections && self.lacks_standbys() {
+        // A standby needs a second connection to repeat an acknowledgement.
+        let needs_login = self.lacks_standbys() || self.health.commits_wait;
+        if self.health.connections > self.health.max_connections && needs_login {
             instance.admit_member(STANDBY_LOGIN).await;
         }
         // The first check after a start belongs to the job that starts the primary.

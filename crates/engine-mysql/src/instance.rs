@@ -51,7 +51,7 @@ impl Instance for MysqlServer {
     async fn observer(self: Arc<Self>, _hang_ms: u64) -> Result<Box<dyn Observer>> {
         Ok(match self.record().topology() {
             Topology::Standbys | Topology::ReplicaSet => {
-                Box::new(StandbysObserver(self.watch().await?))
+                Box::new(StandbysObserver(self.watch().await?.acknowledging(self.credentials())))
             }
             Topology::Group => {
                 let watch = GroupWatch::new(&self.instance, &self.secrets()?.admin).await?;

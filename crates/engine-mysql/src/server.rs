@@ -6,7 +6,11 @@ use sempre_api::{Code, codes};
 use sempre_decide::member::DataDir;
 use sempre_engine::{DataState, Host};
 use sempre_model::Topology;
-use sempre_mysql::{CommitMarkers, Data, Flavour, Installation, Instance, Layout, Session, Watch};
+use sempre_mysql::{
+    CommitMarkers, Credentials, Data, Error, Flavour, Installation, Instance, Layout, Session,
+    Watch,
+};
+use sempre_net::Identity;
 use std::{ops::Deref, sync::Arc};
 
 /// The MariaDB or MySQL server of this member. It dereferences to its [`Host`].
@@ -160,6 +164,19 @@ impl MysqlServer {
             session.close().await;
         });
         Ok(())
+    }
+
+    /// The credentials for a login to the primary. They are read for each login, because they are
+    /// rotated.
+    pub(crate) fn credentials(&self) -> Credentials {
+        let host = self.host.clone();
+        let read = move || {
+            let identity = Identity::load(&host.dir.tls())?;
+            let mut tls = sempre_net::client_config(Arc::new(identity))?;
+            tls.alpn_protocols.clear();
+            anyhow::Ok((Arc::new(tls), host.secrets()?.replication))
+        };
+        Arc::new(move || read().map_err(|error| Error::InvalidState(format!("{error:#}"))))
     }
 
     /// Opens a separate connection for observations.

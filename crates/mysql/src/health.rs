@@ -23,6 +23,8 @@ pub struct Health {
     pub is_closed: bool,
     /// Writes wait for `FLUSH TABLES WITH READ LOCK` or a backup lock.
     pub writes_are_blocked: bool,
+    /// A commit has waited for an acknowledgement for a second or longer.
+    pub commits_wait: bool,
     /// The number of connections that receive the binary log, without those of archivers.
     pub receivers: usize,
     /// Whether the event scheduler is on. None if it was disabled at server start.
@@ -56,7 +58,9 @@ impl Session {
                 "SELECT SUM(COMMAND LIKE 'Binlog Dump%' AND USER NOT IN ('{ADMIN}', '{ARCHIVER}')) \
                  AS receivers, SUM(TIME >= {BLOCKED_S} AND \
                  STATE IN ('Waiting for backup lock', 'Waiting for global read lock', \
-                 'Waiting for commit lock')) AS blocked FROM information_schema.PROCESSLIST"
+                 'Waiting for commit lock')) AS blocked, SUM(TIME >= 1 AND \
+                 STATE LIKE 'Waiting for semi-sync ACK%') AS waiting \
+                 FROM information_schema.PROCESSLIST"
             ))
             .await?;
         let is_on = |name: &str| !is_same(now.get(name), "OFF");
@@ -67,6 +71,7 @@ impl Session {
             read_only_by: switches.iter().copied().find(|name| is_on(name)),
             is_closed: now.get("init_connect") == CLOSED,
             writes_are_blocked: threads.get("blocked").parse::<u64>().is_ok_and(|n| n > 0),
+            commits_wait: threads.get("waiting").parse::<u64>().is_ok_and(|n| n > 0),
             receivers: threads.get("receivers").parse().unwrap_or_default(),
             scheduler: (now.get("event_scheduler") != "DISABLED").then(|| is_on("event_scheduler")),
         })

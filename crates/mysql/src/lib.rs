@@ -22,6 +22,7 @@
 //! | `addresses` | trusted proxies, and accounts that depend on a client address |
 //! | `observe`, `health` | monitoring, and the state that the periodic audit reads |
 //! | `primary`, `standby` | operations in each role |
+//! | `acknowledge` | acknowledgements that a MariaDB standby does not repeat |
 //! | `stop` | stopping replication without waiting for the primary |
 //! | `blockers` | locks and delays that hold up a standby |
 //! | `busy` | detection of active client statements and transactions |
@@ -42,6 +43,7 @@
 
 mod access;
 mod accounts;
+mod acknowledge;
 mod addresses;
 mod adopt;
 mod binlog;
@@ -89,6 +91,7 @@ mod validate;
 
 pub use access::{Repairs, Shared};
 pub use accounts::Definitions;
+pub use acknowledge::{Credentials, SourcePosition};
 pub use addresses::{PROXY_NETWORKS, proxy_networks};
 pub use adopt::{Old, server_on};
 pub use busy::Busy;

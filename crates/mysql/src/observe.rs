@@ -1,7 +1,10 @@
 //! Monitors a primary or standby by polling over one connection.
 
 use crate::{
-    Flavour, History, Instance, ReplicationState, Result, Session, account, enforced,
+    Credentials, Flavour, History, Instance, ReplicationState, Result, Session, SourcePosition,
+    account,
+    acknowledge::Acknowledger,
+    enforced,
     gtid::STANDBY_IDS,
     member_of,
     standby::{self, Status},
@@ -15,6 +18,7 @@ use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
 };
+use tokio::task::JoinHandle;
 
 /// A standby that enters or leaves the sync set reconnects with another account. It counts as
 /// disconnected only after this time.
@@ -67,6 +71,9 @@ pub struct Watch {
     tables: Tables,
     /// The last GTIDs outside the main domain.
     other_domains: String,
+    /// The last marker transaction that requested an acknowledgement.
+    marker: Option<JoinHandle<Result<()>>>,
+    acknowledger: Option<Acknowledger>,
 }
 
 impl Watch {
@@ -89,12 +96,32 @@ impl Watch {
             receivers: BTreeMap::new(),
             tables: Tables::new(instance, password, Topology::Standbys),
             other_domains: String::new(),
+            marker: None,
+            acknowledger: None,
         })
+    }
+
+    /// Makes a synchronous MariaDB standby release commits that wait for transactions that it
+    /// already has.
+    pub fn acknowledging(mut self, credentials: Credentials) -> Self {
+        let is_needed = self.session.flavour() == Flavour::Mariadb;
+        self.acknowledger = is_needed.then(|| Acknowledger::new(credentials));
+        self
     }
 
     /// Reads the server's current state. A primary does not know the positions of its standbys;
     /// they report those themselves.
     pub async fn observe(&mut self) -> Result<Database> {
+        let mut position = None;
+        let database = self.read(&mut position).await;
+        if let Some(acknowledger) = &mut self.acknowledger {
+            acknowledger.update(position);
+        }
+        database
+    }
+
+    /// Sets `position` if this server may acknowledge it.
+    async fn read(&mut self, position: &mut Option<SourcePosition>) -> Result<Database> {
         let own = self.session.query(&self.own).await?;
         let history: History = own.get("history").parse()?;
         let (timeline, lsn) = history.end();
@@ -134,6 +161,7 @@ impl Watch {
             database.replication_error = self.instance.fault().or_else(|| status.error());
             database.replay.paused = status.is_paused() && status.is_receiver_running();
             database.replay.last_commit_unix_ms = self.last_commit().await?;
+            let reached = status.synchronous_position(&self.instance.me);
             self.receives(status, heartbeats.get("Value"), &mut database);
             if self.instance.has_errant_transactions(&mut self.session).await? {
                 // This keeps it out of the sync set and causes a new clone.
@@ -144,6 +172,8 @@ impl Watch {
                     let received = self.instance.received(&mut self.session).await?;
                     (database.timeline, database.lsn) = received.end();
                 }
+            } else {
+                *position = reached;
             }
         }
         Ok(database)
@@ -176,7 +206,8 @@ impl Watch {
     }
 
     /// Releases commits whose acknowledgement will never arrive by writing another transaction. An
-    /// acknowledgement covers all earlier transactions.
+    /// acknowledgement covers all earlier transactions. MariaDB cannot write it while two commit
+    /// groups wait; the standby's [`Acknowledger`] releases those.
     async fn release_commits(&mut self, timeline: Timeline) -> Result<()> {
         let found = self.session.query(&self.session.translate(COMMITS)).await?;
         let number = |name: &str| {
@@ -196,14 +227,17 @@ impl Watch {
         if done != self.commits.0 {
             self.commits = (done, Instant::now());
         }
+        // In MariaDB, another marker would only occupy a connection while it waits for a row lock.
+        let is_marking = self.session.flavour() == Flavour::Mariadb
+            && self.marker.as_ref().is_some_and(|marker| !marker.is_finished());
         if !waits {
             self.commits.1 = Instant::now();
-        } else if came || is_stuck {
+        } else if (came || is_stuck) && !is_marking {
             self.commits.1 = Instant::now();
             tracing::info!(
                 "commits are waiting for an acknowledgement; writing a transaction to request one"
             );
-            self.spawn_marker(timeline);
+            self.marker = Some(self.spawn_marker(timeline));
         }
         Ok(())
     }
@@ -224,11 +258,9 @@ impl Watch {
     }
 
     /// Writes a marker transaction in the background. It waits for standbys like any commit.
-    fn spawn_marker(&self, timeline: Timeline) {
+    fn spawn_marker(&self, timeline: Timeline) -> JoinHandle<Result<()>> {
         let (instance, password) = (self.instance.clone(), self.password.clone());
-        tokio::spawn(
-            async move { instance.session(&password).await?.write_marker(timeline).await },
-        );
+        tokio::spawn(async move { instance.session(&password).await?.write_marker(timeline).await })
     }
 
     async fn downstreams(&mut self) -> Result<BTreeMap<MemberId, Downstream>> {

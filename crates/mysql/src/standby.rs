@@ -1,6 +1,8 @@
 //! Operations on a standby: its replication source, status and relay log.
 
-use crate::{Error, Flavour, History, Instance, Result, Session, account, member_of, quoted};
+use crate::{
+    Error, Flavour, History, Instance, Result, Session, SourcePosition, account, member_of, quoted,
+};
 use sempre_model::MemberId;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -65,6 +67,9 @@ pub(crate) struct Status {
     applying: (u32, String),
     pub(crate) user: String,
     pub(crate) host: String,
+    port: u16,
+    /// The source's binary log and the offset up to which it is in the relay log.
+    read: (String, Option<u32>),
     /// The server has received by GTID since it started, so its relay logs are not left from a
     /// crash.
     has_received: bool,
@@ -123,6 +128,8 @@ impl Session {
             applying: (number("Last_SQL_Errno"), get("Last_SQL_Error")),
             user: get("Master_User"),
             host: get("Master_Host"),
+            port: get("Master_Port").parse().unwrap_or_default(),
+            read: (get("Master_Log_File"), get("Read_Master_Log_Pos").parse().ok()),
             has_received: get("Master_Server_Id") != "0" && rows.get("Auto_Position") == "1",
             progress: received.clone() + " " + &get("Read_Master_Log_Pos"),
             received: received.parse()?,
@@ -171,6 +178,21 @@ pub(crate) fn history_of(flavour: Flavour) -> &'static str {
 impl Status {
     pub(crate) fn is_receiver_running(&self) -> bool {
         self.receives != "No"
+    }
+
+    /// The receiver's position, if it is connected with the synchronous account of `me`.
+    pub(crate) fn synchronous_position(&self, me: &MemberId) -> Option<SourcePosition> {
+        if self.receives != "Yes" || self.user != account(me, true) {
+            return None;
+        }
+        Some(SourcePosition {
+            host: self.host.clone(),
+            port: self.port,
+            user: self.user.clone(),
+            file: self.read.0.clone(),
+            offset: self.read.1?,
+            received: self.received.clone(),
+        })
     }
 
     /// An operator stopped the applier.

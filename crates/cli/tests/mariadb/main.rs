@@ -22,3 +22,4 @@ mod rolling;
 mod rotation;
 mod routing;
 mod undo;
+mod waiting_commits;

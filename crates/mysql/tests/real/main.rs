@@ -1,5 +1,6 @@
 //! Tests against real MariaDB and MySQL servers.
 
+mod acknowledging;
 mod administration;
 mod cloning;
 mod galera;
