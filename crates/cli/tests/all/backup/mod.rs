@@ -1,0 +1,15 @@
+//! Backups and restores of PostgreSQL, of files and of disk images.
+
+mod archive;
+mod backups;
+mod drills;
+mod files;
+mod from_backup;
+mod image_sources;
+mod images;
+mod in_place;
+mod recovery;
+mod repositories;
+mod s3_costs;
+pub mod served;
+mod undo;

@@ -1,0 +1,343 @@
+//! `sempre upgrade`: major upgrades of PostgreSQL under writes.
+
+use crate::common::{
+    cluster::{Cluster, data, query},
+    sempre, until,
+};
+use serde_json::Value;
+use std::{
+    fs,
+    os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink},
+    path::{Path, PathBuf},
+    process::{Child, Stdio},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
+    },
+    thread::JoinHandle,
+    time::{Duration, Instant},
+};
+
+/// The installations of `scripts/postgresql.sh`.
+const V17: &str = "/var/tmp/sempre-postgresql-17/bin";
+const V18: &str = "/var/tmp/sempre-postgresql-18/bin";
+const MEMBERS: [&str; 3] = ["m1", "m2", "m3"];
+
+/// One session that never reconnects. It writes with a prepared statement and checks a setting.
+struct Session(Arc<(AtomicBool, AtomicI64)>, JoinHandle<Duration>);
+
+impl Session {
+    fn start(cluster: &Cluster) -> Self {
+        let shared = Arc::new((AtomicBool::new(false), AtomicI64::new(0)));
+        let (dsn, seen) = (cluster.member("m3").read_write(), shared.clone());
+        let write = async move {
+            let (client, link) =
+                tokio_postgres::connect(&dsn, tokio_postgres::NoTls).await.unwrap();
+            tokio::spawn(link);
+            client.batch_execute("set work_mem = '7MB'").await.unwrap();
+            let sql = "insert into w values ($1) returning current_setting('work_mem')";
+            let (insert, mut longest) = (client.prepare(sql).await.unwrap(), Duration::ZERO);
+            while !seen.0.load(Relaxed) {
+                let (row, began) = (seen.1.load(Relaxed) + 1, Instant::now());
+                let answer = client.query_one(&insert, &[&row]).await.unwrap();
+                assert_eq!(answer.get::<_, &str>(0), "7MB");
+                longest = longest.max(began.elapsed());
+                seen.1.store(row, Relaxed);
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            longest
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let session = Self(shared, std::thread::spawn(move || runtime.block_on(write)));
+        session.goes_on();
+        session
+    }
+
+    fn goes_on(&self) -> i64 {
+        let before = self.0.1.load(Relaxed);
+        until("the session writes", || {
+            assert!(!self.1.is_finished(), "the session was cut");
+            Some(self.0.1.load(Relaxed)).filter(|rows| *rows > before + 2)
+        })
+    }
+
+    /// Asserts that every member has this version and every row. Returns the longest pause.
+    fn finish(self, cluster: &Cluster, major: &str) -> Duration {
+        self.goes_on();
+        self.0.0.store(true, Relaxed);
+        let longest = self.1.join().unwrap();
+        let expected = format!("{}|{major}", self.0.1.load(Relaxed));
+        for name in MEMBERS {
+            let sql = "select count(*), current_setting('server_version_num')::int / 10000 from w";
+            let direct = cluster.member(name).direct();
+            until("all rows are there", || (query(&direct, sql).ok()? == expected).then_some(()));
+        }
+        longest
+    }
+}
+
+fn start(bin_dir: Option<&str>) -> Cluster {
+    let lines = bin_dir.map_or(String::new(), |dir| format!("bin_dir = '{dir}'"));
+    let specs = MEMBERS.map(|name| data(name).postgres(&lines));
+    Cluster::start(specs.into(), &["route_hold_timeout_ms=300000"])
+}
+
+fn sql(cluster: &Cluster, statement: &str) -> String {
+    query(&cluster.member("m3").read_write(), statement).unwrap()
+}
+
+fn upgrade(cluster: &Cluster, bin_dir: &str) -> Value {
+    serde_json::from_str(&cluster.ok(&["--json", "upgrade", "--bin-dir", bin_dir, "--yes"]))
+        .unwrap()
+}
+
+fn has_event(cluster: &Cluster, text: &str) -> Option<()> {
+    cluster.events().iter().any(|e| e["text"].as_str().unwrap().contains(text)).then_some(())
+}
+
+fn open_dir(cluster: &Cluster, name: &str) -> PathBuf {
+    let dir = cluster.folder.path().join(name);
+    fs::create_dir(&dir).unwrap();
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
+    dir
+}
+
+/// Version 18 with a `pg_upgrade` that runs the script `after` once it has converted the real data.
+fn wrapped(cluster: &Cluster, name: &str, after: &str) -> String {
+    let dir = open_dir(cluster, name);
+    for entry in fs::read_dir(V18).unwrap().flatten().filter(|e| e.file_name() != "pg_upgrade") {
+        symlink(entry.path(), dir.join(entry.file_name())).unwrap();
+    }
+    let script = format!(
+        "#!/bin/sh\n{V18}/pg_upgrade \"$@\" || exit\ncase \"$*\" in */schema*) exit ;; esac\ncd {}\n{after}\n",
+        dir.display()
+    );
+    fs::write(dir.join("pg_upgrade"), script).unwrap();
+    fs::set_permissions(dir.join("pg_upgrade"), fs::Permissions::from_mode(0o755)).unwrap();
+    dir.display().to_string()
+}
+
+/// Starts an upgrade that waits for the file `go` after the old data directory has been disabled.
+fn suspended(cluster: &Cluster, name: &str) -> (Child, PathBuf) {
+    let script =
+        "touch linked; home=$PWD; cd \"$OLDPWD\"; until [ -e \"$home/go\" ]; do sleep 0.1; done";
+    let dir = wrapped(cluster, name, script);
+    let mut command = sempre();
+    command.arg("--config").arg(&cluster.member("m3").config).stdout(Stdio::null());
+    let mut child = command.args(["upgrade", "--yes", "--bin-dir", &dir]).spawn().unwrap();
+    until("the files are linked", || {
+        assert!(child.try_wait().unwrap().is_none());
+        Path::new(&dir).join("linked").exists().then_some(())
+    });
+    (child, Path::new(&dir).join("go"))
+}
+
+#[test]
+#[ignore = "needs PostgreSQL 16 or earlier and newer PostgreSQL versions: upgrades to 17"]
+fn upgrade_keeps_sessions_rows_standbys_and_backups() {
+    let mut cluster = start(None);
+    let repository = open_dir(&cluster, "repository");
+    cluster.ok(&["backup", "init", "main", "--folder", repository.to_str().unwrap()]);
+    cluster.ok(&["backup", "run"]);
+    sql(&cluster, "create unlogged table u as select 1 as one");
+    let session = Session::start(&cluster);
+    let before = sql(&cluster, "select pg_current_wal_lsn()");
+    let seen = cluster.events().len();
+
+    upgrade(&cluster, V17);
+    session.goes_on();
+    let events = cluster.events();
+    let is_degraded = |e: &Value| e["text"].as_str().unwrap().contains("0 of {");
+    assert!(!events[seen..].iter().any(is_degraded), "{events:?}");
+    assert!(sql(&cluster, "show synchronous_standby_names").starts_with("ANY 1"));
+    assert_eq!(sql(&cluster, "select one from u"), "1");
+    cluster.until("the statistics are new", |c| has_event(c, "statistics are refreshed"));
+    cluster.until("the new version is backed up", |c| {
+        let listed: Value = serde_json::from_str(&c.ok(&["--json", "backup", "list"])).unwrap();
+        let newest = listed["repositories"][0]["backups"].as_array()?.last()?;
+        (newest["timeline"].as_u64()? > 1).then_some(())
+    });
+    cluster.until_healthy();
+    cluster.ok(&["backup", "verify"]);
+    let target = cluster.folder.path().join("restored");
+    cluster.ok(&["restore", "--target", target.to_str().unwrap(), "--to-lsn", &before]);
+    assert!(fs::read_to_string(target.join("PG_VERSION")).unwrap().trim() < "17");
+    let target = cluster.folder.path().join("latest");
+    cluster.ok(&["restore", "--target", target.to_str().unwrap(), "--bin-dir", V17]);
+
+    // A restarted member finds the new binaries, and can become the primary.
+    cluster.kill_members(&["m2"]);
+    cluster.run("m2");
+    session.goes_on();
+    cluster.until("m2 runs", |c| query(&c.member("m2").direct(), "select 1").ok());
+    cluster.until_healthy();
+    cluster.switchover(&["--to", "m2"]);
+    session.finish(&cluster, "17");
+}
+
+#[test]
+#[ignore = "needs newer PostgreSQL versions: upgrades from 17 to 18"]
+fn failures_return_to_the_old_version_and_a_later_upgrade_succeeds() {
+    let mut cluster = start(Some(V17));
+    let session = Session::start(&cluster);
+    let is_back = |cluster: &Cluster| {
+        session.goes_on();
+        assert!(sql(cluster, "show server_version").starts_with("17"));
+        cluster.until_healthy();
+    };
+    let failing = wrapped(&cluster, "failing", "echo out of order; exit 1");
+    let (code, _, error) = cluster.at("m3", &["upgrade", "--yes", "--bin-dir", &failing]);
+    assert!(code != 0 && error.contains("aborted") && error.contains("out of order"), "{error}");
+    is_back(&cluster);
+
+    let (mut command, go) = suspended(&cluster, "command-killed");
+    command.kill().unwrap();
+    command.wait().unwrap();
+    fs::write(go, "").unwrap();
+    cluster.until("it is aborted", |c| has_event(c, "the command was interrupted"));
+    is_back(&cluster);
+
+    let (mut command, _) = suspended(&cluster, "agent-killed");
+    cluster.kill_agent("m1");
+    assert!(!command.wait().unwrap().success());
+    cluster.run("m1");
+    is_back(&cluster);
+
+    upgrade(&cluster, V18);
+    // The config file still names version 17.
+    let standby = if cluster.last_change()["primary"] == "m1" { "m2" } else { "m1" };
+    cluster.kill_members(&[standby]);
+    cluster.run(standby);
+    session.finish(&cluster, "18");
+}
+
+#[test]
+#[ignore = "needs newer PostgreSQL versions: upgrades from 17 to 18"]
+fn lost_member_aborts_before_the_commit_and_is_replaced_after_it() {
+    let mut cluster = start(Some(V17));
+    let session = Session::start(&cluster);
+    let (mut command, go) = suspended(&cluster, "standby-lost");
+    cluster.kill_members(&["m2"]);
+    fs::write(go, "").unwrap();
+    assert!(!command.wait().unwrap().success());
+    session.goes_on();
+    assert!(sql(&cluster, "show server_version").starts_with("17"));
+    cluster.run("m2");
+    cluster.until_healthy();
+
+    let (mut command, go) = suspended(&cluster, "primary-lost");
+    fs::write(go, "").unwrap();
+    cluster.until("it is committed", |c| has_event(c, "version 18 committed"));
+    cluster.kill_members(&["m1"]);
+    println!("the command ended with {}", command.wait().unwrap());
+    session.goes_on();
+    assert_ne!(cluster.last_change()["primary"], "m1");
+    cluster.run("m1");
+    session.finish(&cluster, "18");
+}
+
+/// Prints the pause. It asserts that the data is not copied, on which the pause depends.
+#[test]
+#[ignore = "needs newer PostgreSQL versions: upgrades from 17 to 18"]
+fn upgrade_copies_no_table_at_any_size() {
+    for megabytes in [20, 200] {
+        let cluster = start(Some(V17));
+        cluster.write_local("m1", megabytes * 900);
+        sql(&cluster, "checkpoint");
+        let session = Session::start(&cluster);
+        cluster.until_healthy();
+        let inodes = || {
+            let file = sql(&cluster, "select pg_relation_filepath('filler')");
+            MEMBERS.map(|m| fs::metadata(cluster.data_dir(m).join(&file)).unwrap().ino())
+        };
+        let before = inodes();
+        upgrade(&cluster, V18);
+        assert_eq!(inodes(), before);
+        println!("{megabytes} MB: the longest pause was {:?}", session.finish(&cluster, "18"));
+    }
+}
+
+#[test]
+#[ignore = "needs PostgreSQL 16 or earlier and newer PostgreSQL versions: checks 17"]
+fn check_refuses_bad_input_and_changes_nothing() {
+    let mut cluster = Cluster::configure(vec![data("m3")]);
+    cluster.form(&[]);
+    let refused = |bin_dir: &str, why: &str| {
+        let (code, _, error) = cluster.at("m3", &["upgrade", "--yes", "--bin-dir", bin_dir]);
+        assert!(code == 3 && error.contains(why), "{code}: {error}");
+    };
+    refused("/nonexistent", "has no `postgres`");
+    refused(crate::common::program("postgres").parent().unwrap().to_str().unwrap(), "not newer");
+    sql(&cluster, "select pg_create_physical_replication_slot('mine')");
+    refused(V17, "replication slot mine");
+    sql(&cluster, "select pg_drop_replication_slot('mine')");
+    let location = open_dir(&cluster, "tablespace");
+    let owner = fs::metadata(cluster.data_dir("m3")).unwrap().uid();
+    chown(&location, Some(owner), None).unwrap();
+    sql(&cluster, &format!("create tablespace fast location '{}'", location.display()));
+    refused(V17, "tablespace fast");
+    sql(&cluster, "drop tablespace fast");
+    // Version 17 removed this extension and this parameter.
+    sql(&cluster, "create extension adminpack");
+    refused(V17, "extension adminpack");
+    sql(&cluster, "drop extension adminpack");
+    sql(&cluster, "alter system set old_snapshot_threshold = -1");
+    refused(V17, "old_snapshot_threshold");
+    sql(&cluster, "alter system reset old_snapshot_threshold");
+    sql(&cluster, "create table unsupported (function regproc)");
+    refused(V17, "public.unsupported.function");
+    assert!(has_event(&cluster, "upgrade").is_none());
+}
+
+#[test]
+#[ignore = "needs root and PostgreSQL 16 or earlier and newer PostgreSQL versions: mounts a file system"]
+fn check_refuses_a_small_disk() {
+    struct Mount(PathBuf);
+    impl Drop for Mount {
+        fn drop(&mut self) {
+            let _ = std::process::Command::new("umount").arg("-l").arg(&self.0).status();
+        }
+    }
+    let disk = tempfile::tempdir_in("/tmp").unwrap();
+    let mut mount = std::process::Command::new("mount");
+    mount.args(["-t", "tmpfs", "-o", "size=280m", "tmpfs"]).arg(disk.path());
+    assert!(mount.status().unwrap().success());
+    let _mount = Mount(disk.path().to_owned());
+    let lines = format!("data_dir = '{}/data'", disk.path().display());
+    let mut cluster = Cluster::configure(vec![data("m3").postgres(&lines)]);
+    cluster.form(&[]);
+    let (code, _, error) = cluster.at("m3", &["upgrade", "--check", "--bin-dir", V17]);
+    cluster.stop("m3");
+    assert!(code == 3 && error.contains("MB are needed"), "{code}: {error}");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL 16 or earlier and newer PostgreSQL versions: checks 18"]
+fn check_refuses_a_member_with_other_binaries() {
+    let cluster = Cluster::start(vec![data("m3"), data("m2")], &[]);
+    let dir = wrapped(&cluster, "differing", "");
+    let postgres = Path::new(&dir).join("postgres");
+    // The script behaves differently when the agent of m2 runs it.
+    let refused = |on_m2: &str, why: &str| {
+        let script = format!(
+            "#!/bin/sh\n[ \"$1\" = --version ] && grep -q m2.toml /proc/$PPID/cmdline && {on_m2} && exit\nexec {V18}/postgres \"$@\"\n"
+        );
+        fs::remove_file(&postgres).unwrap();
+        fs::write(&postgres, script).unwrap();
+        fs::set_permissions(&postgres, fs::Permissions::from_mode(0o755)).unwrap();
+        let (code, _, error) = cluster.at("m3", &["upgrade", "--check", "--bin-dir", &dir]);
+        assert!(code == 3 && error.contains(why), "{code}: {error}");
+    };
+    refused("echo 'postgres (PostgreSQL) 18.0'", "18.0 on m2");
+    refused("echo broken", "m2: ");
+}
+
+#[test]
+fn upgrade_is_refused_for_another_engine() {
+    let mut cluster = Cluster::configure(vec![data("m3")]);
+    cluster.ok_at("m3", &["init", "--engine", "mariadb"]);
+    cluster.run("m3");
+    cluster.until("the agent answers", |c| c.status().filter(|s| s["writable"] == true));
+    let (code, _, error) = cluster.at("m3", &["upgrade", "--check", "--bin-dir", V17]);
+    assert!(code != 0 && error.contains("SEMPRE-0080"), "{code}: {error}");
+}

@@ -1,0 +1,16 @@
+//! Membership, failover, upgrades and secrets of PostgreSQL clusters.
+
+mod administration;
+mod adoption;
+mod alone;
+mod disaster;
+mod durability;
+mod encrypted;
+mod logical;
+mod major_upgrade;
+mod restarts;
+mod rotation;
+mod switchover;
+mod tags;
+mod witness;
+mod zones;

@@ -1,0 +1,108 @@
+//! Helpers shared by the integration tests.
+#![allow(dead_code)]
+
+pub mod bucket;
+pub mod cluster;
+pub mod demo;
+pub mod doctor;
+pub mod plain_server;
+pub mod rotation;
+pub mod site;
+pub mod writer;
+pub mod zones;
+
+use sempre_postgres::Installation;
+use std::{
+    fs,
+    os::unix::ffi::OsStrExt,
+    path::{Path, PathBuf},
+    process::{Command, Output},
+    time::{Duration, Instant},
+};
+
+/// The binary under test.
+pub fn sempre() -> Command {
+    sempre_at(env!("CARGO_BIN_EXE_sempre").as_ref())
+}
+
+/// This binary of sempre, unaffected by the caller's environment.
+pub fn sempre_at(binary: &Path) -> Command {
+    let mut command = Command::new(binary);
+    command.env_remove("SEMPRE_CONFIG").env_remove("SEMPRE_LOG").env("NO_COLOR", "1");
+    command
+}
+
+/// Runs `sempre`. Returns exit code, standard output and standard error.
+pub fn run(arguments: &[&str]) -> (i32, String, String) {
+    told(sempre().args(arguments).output().unwrap())
+}
+
+pub fn told(output: Output) -> (i32, String, String) {
+    (
+        output.status.code().unwrap_or(-1),
+        String::from_utf8(output.stdout).unwrap(),
+        String::from_utf8(output.stderr).unwrap(),
+    )
+}
+
+/// The status has no warning, except the one that every cluster of two members has.
+pub fn has_no_warnings(status: &serde_json::Value) -> bool {
+    let is_expected =
+        |warning: &serde_json::Value| warning["what"] == "two voters tolerate no failure";
+    status["oddities"].as_array().is_some_and(|warnings| warnings.iter().all(is_expected))
+}
+
+/// Polls until the condition returns a value.
+pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    loop {
+        let began = Instant::now();
+        if let Some(seen) = look() {
+            return seen;
+        }
+        assert!(Instant::now() < deadline, "waited too long until {what}");
+        // Polling must not take CPU time from the work that it waits for. One slow poll must not
+        // hide a state that lasts a few seconds.
+        let pause = (began.elapsed() * 4).clamp(Duration::from_millis(50), Duration::from_secs(1));
+        std::thread::sleep(pause);
+    }
+}
+
+/// The first of 100 ports that are reserved for this process.
+pub fn base_port() -> u16 {
+    sempre_test_ports::base_port()
+}
+
+/// A PostgreSQL binary from the installation that the members use.
+pub fn program(name: &str) -> PathBuf {
+    Installation::find(None, None).unwrap().program(name)
+}
+
+/// PostgreSQL's `psql`, which may be installed without a server.
+pub fn psql() -> Command {
+    let named = std::env::var_os("SEMPRE_PG_BIN").map(|bin| PathBuf::from(bin).join("psql"));
+    let mut command = Command::new(named.filter(|p| p.exists()).unwrap_or_else(|| "psql".into()));
+    command.args(["-XAtq", "-v", "ON_ERROR_STOP=1"]);
+    command
+}
+
+/// Processes whose arguments name this directory, or that run in it.
+pub fn processes_below(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir("/proc").unwrap().flatten();
+    entries
+        .filter(|entry| entry.file_name().to_string_lossy().bytes().all(|b| b.is_ascii_digit()))
+        .filter(|entry| entry.file_name().to_string_lossy() != std::process::id().to_string())
+        .filter_map(|entry| {
+            let words = fs::read(entry.path().join("cmdline")).ok()?;
+            let named = words
+                .split(|byte| *byte == 0)
+                .any(|word| Path::new(std::ffi::OsStr::from_bytes(word)).starts_with(dir));
+            let lives =
+                fs::read_link(entry.path().join("cwd")).is_ok_and(|cwd| cwd.starts_with(dir));
+            (named || lives).then(|| {
+                let words = String::from_utf8_lossy(&words).replace('\0', " ");
+                format!("{} {words}", entry.file_name().to_string_lossy())
+            })
+        })
+        .collect()
+}

@@ -1,0 +1,19 @@
+//! Tests of the whole program, with one module for each area.
+//!
+//! A test runs in `make test` if it is in a module named `smoke`. All of them run in
+//! `make test-full`.
+
+mod common;
+
+mod backup;
+mod bad_input;
+mod cluster;
+mod demo;
+mod manual;
+mod mariadb;
+mod mongodb;
+mod operations;
+mod plans;
+mod routing;
+mod sites;
+mod upgrade;

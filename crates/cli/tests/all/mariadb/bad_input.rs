@@ -1,0 +1,130 @@
+//! Administrative changes that would break a MariaDB or MySQL cluster are refused, reverted or
+//! reported.
+
+use crate::{
+    common::{
+        cluster::{Cluster, Spec, data},
+        until,
+    },
+    mariadb::{
+        old::Old,
+        rig::{
+            EngineSetup, MARIADB, administer, cluster, connect, mysql, routed, trust,
+            try_to_administer,
+        },
+    },
+};
+
+#[test]
+fn essential_mariadb_settings_are_enforced() {
+    settings_stay(&MARIADB);
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn essential_mysql_settings_are_enforced() {
+    settings_stay(&mysql());
+}
+
+/// Checks the settings for binary logging and the server id.
+fn settings_stay(make: &EngineSetup) {
+    let cluster = cluster(make, &["a", "b"]);
+    for setting in ["binlog_format=STATEMENT", "server_id=1"] {
+        let (code, _, said) = cluster.at("a", &["config", "set", &format!("postgresql.{setting}")]);
+        assert!(code == 2 && said.contains("managed by sempre"), "exit {code}: {said}");
+    }
+    // These change quoting and clone compatibility. The clone below must work with them.
+    for setting in ["sql_mode=NO_BACKSLASH_ESCAPES,ANSI_QUOTES", "collation_server=utf8mb4_bin"] {
+        cluster.ok(&["config", "set", &format!("postgresql.{setting}")]);
+    }
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let refused = runtime.block_on(async {
+        let mut client = connect(&routed(&cluster, "a"), &trust(&cluster)).await.unwrap();
+        client.query("SET SESSION binlog_format = STATEMENT").await.unwrap_err()
+    });
+    assert!(refused.to_string().contains("1227"), "no client may do that: {refused}");
+
+    administer(&cluster, "a", "SET GLOBAL binlog_format = STATEMENT");
+    until("rows are logged again", || {
+        let now = administer(&cluster, "a", "SELECT @@global.binlog_format");
+        (now == "ROW\n").then_some(())
+    });
+
+    // Settings that allow commits without a standby or without a disk sync.
+    let waits = match make.name {
+        "mariadb" => "rpl_semi_sync_master_enabled",
+        _ => "rpl_semi_sync_source_enabled",
+    };
+    let patience = waits.replace("enabled", "timeout");
+    let disk = "innodb_flush_log_at_trx_commit";
+    let mut changed = vec![(waits, 0), (&patience, 10), (disk, 2)];
+    if make.name == "mysql" {
+        changed.push(("rpl_semi_sync_source_wait_for_replica_count", 2));
+    }
+    for (setting, bad) in changed {
+        let ask = format!("SELECT @@global.{setting}");
+        let due = administer(&cluster, "a", &ask);
+        administer(&cluster, "a", &format!("SET GLOBAL {setting} = {bad}"));
+        until(&format!("{setting} is as it was"), || {
+            (administer(&cluster, "a", &ask) == due).then_some(())
+        });
+    }
+
+    // A standby gets the primary's server id.
+    let id = administer(&cluster, "a", "SELECT @@global.server_id");
+    administer(&cluster, "b", &format!("SET GLOBAL server_id = {id}"));
+    until("b has a number of its own", || {
+        let now = try_to_administer(&cluster, "b", "SELECT @@global.server_id").ok()?;
+        (now != id).then_some(())
+    });
+    // The standby may have skipped transactions undetectably, so the log gives advice.
+    let log = std::fs::read_to_string(&cluster.member("b").log).unwrap();
+    assert!(log.contains("sempre reinit"), "{log}");
+    cluster.until_healthy();
+    cluster.ok(&["reinit", "b", "--yes"]);
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (1)");
+    until("b follows", || {
+        (try_to_administer(&cluster, "b", "SELECT id FROM t.w").ok()? == "1\n").then_some(())
+    });
+    cluster.until_healthy();
+}
+
+#[test]
+fn unsupported_tables_are_reported() {
+    let cluster = cluster(&MARIADB, &["a", "b"]);
+    administer(&cluster, "a", "CREATE TABLE t.old (id INT PRIMARY KEY) ENGINE = MyISAM");
+    cluster.until("it is named", |cluster| {
+        let status = cluster.status()?.to_string();
+        (status.contains("t.old") && !status.contains("t.w")).then_some(())
+    });
+}
+
+/// A replica of a server outside the cluster cannot be adopted as an independent database.
+#[test]
+fn replica_of_external_server_is_not_adopted() {
+    let mut cluster = Cluster::configure(Vec::new());
+    let mut old = Old::make(&cluster.folder.path().join("old"), &MARIADB);
+    let options = old.home.join("my.cnf");
+    std::fs::write(&options, "[mysqld]\nskip-networking\nskip-slave-start\nlog-bin=binlog")
+        .unwrap();
+    let mut alone = |statement: &str| {
+        old.start(&options);
+        old.run(statement).unwrap();
+        old.stop();
+        old.data_dir()
+    };
+    let data_dir = alone("CHANGE MASTER TO MASTER_HOST = 'elsewhere.example', MASTER_USER = 'x'");
+    let more = format!("[mariadb]\ndata_dir = \"{}\"", data_dir.display());
+    cluster.place(Spec { more, ..data("a") });
+    cluster.ok_at("a", &["init", "--engine", "mariadb"]);
+    cluster.run("a");
+    cluster.until("it is said why", |cluster| {
+        let status = cluster.status()?.to_string();
+        (status.contains("elsewhere.example") && status.contains("RESET SLAVE ALL")).then_some(())
+    });
+
+    cluster.stop("a");
+    alone("RESET SLAVE ALL");
+    cluster.run("a");
+    cluster.primary_is("a");
+}

@@ -1,0 +1,167 @@
+//! Tests of failover with MariaDB and MySQL.
+
+use crate::{
+    common::{cluster::Cluster, until},
+    mariadb::{
+        operations::LockHolder,
+        rig::{EngineSetup, MARIADB, Writer, administer, cluster, has_rows, try_to_administer},
+    },
+};
+use std::path::PathBuf;
+
+#[test]
+fn no_acknowledged_row_is_lost() {
+    lost_and_back(&MARIADB);
+}
+
+#[test]
+fn killed_mariadb_loses_no_acknowledged_row() {
+    killed(&MARIADB);
+}
+
+#[test]
+fn mariadb_standby_with_errant_transactions_is_cloned() {
+    written_to(&MARIADB);
+}
+
+/// An administrator writes on a standby, which creates an errant transaction.
+pub fn written_to(make: &EngineSetup) {
+    let cluster = cluster(make, &["a", "b", "c"]);
+    let unlock = if make.name == "mysql" { "super_read_only" } else { "read_only" };
+    administer(&cluster, "b", &format!("SET GLOBAL {unlock} = 0; INSERT INTO t.w VALUES (66)"));
+    // The primary is idle, so no conflict can reveal the transaction.
+    until("b has what a has", || {
+        (try_to_administer(&cluster, "b", "SELECT COUNT(*) FROM t.w").ok()? == "0\n").then_some(())
+    });
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (1)");
+    comes_to(&cluster, "b", "1\n");
+    cluster.until_healthy();
+    was_saved(&cluster, "b", 66);
+
+    // The standby lacks a row that the primary then changes.
+    let behind = format!(
+        "SET GLOBAL {unlock} = 0; SET SESSION sql_log_bin = 0; DELETE FROM t.w WHERE id = 1"
+    );
+    administer(&cluster, "b", &behind);
+    administer(&cluster, "a", "UPDATE t.w SET id = 2 WHERE id = 1");
+    comes_to(&cluster, "b", "2\n");
+    comes_to(&cluster, "c", "2\n");
+    cluster.until_healthy();
+    passed_over(cluster, unlock);
+}
+
+/// The primary is lost while b has an errant transaction. Commits waited for b or c, and c has
+/// everything that b received, so c is promoted.
+fn passed_over(mut cluster: Cluster, unlock: &str) {
+    cluster.until("commits wait for either", |cluster| {
+        let members = cluster.status()?["sync"]["record"]["members"].as_array()?.len();
+        (members == 2).then_some(())
+    });
+    // While the cluster is paused, no member is promoted and b has no clone source.
+    cluster.ok(&["pause"]);
+    cluster.kill_members(&["a"]);
+    cluster.until("the loss is noted", |cluster| {
+        cluster.events().iter().any(|event| event["rule"] == "lost-in-pause").then_some(())
+    });
+    administer(&cluster, "b", &format!("SET GLOBAL {unlock} = 0; INSERT INTO t.w VALUES (67)"));
+    cluster.ok(&["resume"]);
+    cluster.primary_is("c");
+    administer(&cluster, "c", "INSERT INTO t.w VALUES (3)");
+    cluster.run("a");
+    cluster.until_healthy();
+    for member in ["a", "b", "c"] {
+        comes_to(&cluster, member, "2\n3\n");
+    }
+    was_saved(&cluster, "b", 67);
+}
+
+/// Waits until this member has exactly these rows.
+fn comes_to(cluster: &Cluster, member: &str, rows: &str) {
+    cluster.until(&format!("{member} has {rows:?}"), |cluster| {
+        let found = try_to_administer(cluster, member, "SELECT id FROM t.w ORDER BY id").ok()?;
+        (found == rows).then_some(())
+    });
+}
+
+/// Asserts that this row was salvaged to a file, and that an event names the file.
+fn was_saved(cluster: &Cluster, member: &str, row: u64) {
+    let saved = std::fs::read_dir(cluster.member(member).dir.join("salvage")).unwrap();
+    let has_row =
+        |path: &PathBuf| std::fs::read_to_string(path).unwrap().contains(&format!("@1={row}"));
+    let file = saved.map(|file| file.unwrap().path()).find(has_row).expect("it was saved");
+    let name = file.file_name().unwrap().to_str().unwrap();
+    cluster.until(&format!("an event names {name}"), |cluster| {
+        let names = |text: &str| text.starts_with(member) && text.contains(name);
+        cluster.events().iter().any(|event| event["text"].as_str().is_some_and(names)).then_some(())
+    });
+}
+
+/// The primary's host fails under writes and returns. A switchover follows.
+pub fn lost_and_back(make: &EngineSetup) {
+    let mut cluster = cluster(make, &["a", "b", "c"]);
+    let writer = Writer::start(&cluster, 0);
+    writer.goes_on(50);
+    cluster.kill_members(&["a"]);
+    writer.goes_on(50);
+    let written = writer.stop();
+    written.tell("member lost");
+    let change = cluster.last_change();
+    let second = change["primary"].as_str().unwrap().to_owned();
+    assert_ne!(second, "a");
+    has_rows(&cluster, &second, &written);
+
+    // The old primary's first login fails, and its retry must not restore its primary state. The
+    // read lock keeps the new primary's agent from unlocking the accounts.
+    let lock = "SET SESSION sql_log_bin = 0; ALTER USER sempre_async_a@'%' ACCOUNT LOCK; FLUSH TABLES WITH READ LOCK";
+    let lock = LockHolder::start(&cluster, make, &second, lock);
+    cluster.run("a");
+    until("a has failed once", || {
+        let log = std::fs::read_to_string(&cluster.member("a").log).ok()?;
+        log.contains("job=\"rejoin\"").then_some(())
+    });
+    lock.release(&cluster, &second);
+    cluster.until_healthy();
+    has_rows(&cluster, "a", &written);
+    // `read_only` alone does not stop a privileged user.
+    let locks = if make.name == "mysql" { "super_read_only" } else { "read_only" };
+    assert_eq!(administer(&cluster, "a", &format!("SELECT @@global.{locks}")), "1\n");
+
+    let writer = Writer::start(&cluster, 1_000_000);
+    writer.goes_on(50);
+    cluster.switchover(&["--to", "a"]);
+    cluster.primary_is("a");
+    writer.goes_on(50);
+    let written = writer.stop();
+    written.tell("switchover");
+    cluster.until_healthy();
+    for member in ["a", "b", "c"] {
+        has_rows(&cluster, member, &written);
+    }
+}
+
+/// `kill -9` of the database alone.
+pub fn killed(make: &EngineSetup) {
+    let cluster = cluster(make, &["a", "b", "c"]);
+    let writer = Writer::start(&cluster, 0);
+    writer.goes_on(50);
+    let pid =
+        std::fs::read_to_string(cluster.member("a").dir.join(format!("run/{}.pid", make.name)))
+            .unwrap();
+    let pid = nix::unistd::Pid::from_raw(pid.trim().parse().unwrap());
+    crate::common::cluster::signal(pid, nix::sys::signal::Signal::SIGKILL);
+    writer.goes_on(50);
+    let written = writer.stop();
+    written.tell("database killed");
+    let status = cluster.until_healthy();
+
+    // Operator commands on the healthy cluster.
+    let standby = if status["primary"] == "b" { "c" } else { "b" };
+    cluster.ok(&["restart", standby]);
+    cluster.until_healthy();
+    cluster.ok(&["failover", "--to", standby, "--yes"]);
+    cluster.primary_is(standby);
+    cluster.until_healthy();
+    for member in ["a", "b", "c"] {
+        has_rows(&cluster, member, &written);
+    }
+}

@@ -1,0 +1,189 @@
+//! The group topology.
+
+use crate::{
+    common::cluster::{Cluster, signal},
+    mariadb::rig::{
+        EngineSetup, MARIADB, Writer, administer, cluster_of, has_rows, try_to_administer,
+    },
+};
+use nix::{sys::signal::Signal, unistd::Pid};
+
+const ALL: [&str; 3] = ["a", "b", "c"];
+
+#[test]
+fn a_group_loses_no_acknowledged_row() {
+    survives_failures(&MARIADB);
+}
+
+/// Runs one group through a failure and return of the primary, a switchover, and a power failure of
+/// all members.
+pub fn survives_failures(make: &EngineSetup) {
+    let mut cluster = cluster_of(make, "group", &ALL);
+    let writer = Writer::start(&cluster, 0);
+    writer.goes_on(50);
+    kill_database(&cluster, "a");
+    writer.goes_on(50);
+    let first = writer.stop();
+    first.tell("database killed");
+    cluster.until_healthy();
+    for member in ALL {
+        has_rows(&cluster, member, &first);
+    }
+    handed_to_one_that_is_late(&cluster);
+
+    let writer = Writer::start(&cluster, 1_000_000);
+    // The member that had applied the most is the new primary.
+    let to = if cluster.status().unwrap()["primary"] == "c" { "b" } else { "c" };
+    let others: Vec<_> = ALL.into_iter().filter(|member| *member != to).collect();
+    cluster.switchover(&["--to", to]);
+    cluster.primary_is(to);
+    writer.goes_on(50);
+    cluster.kill_members(&[to]);
+    writer.goes_on(50);
+    // Only the remaining members receive the following writes.
+    cluster.kill_members(&others);
+    let second = writer.stop();
+    second.tell("member lost, then all");
+
+    // The group is not formed while members that may have more transactions are down.
+    cluster.run(to);
+    cluster.run(others[0]);
+    cluster.until("it is said who is waited for", waits);
+    cluster.run(others[1]);
+    cluster.until_healthy();
+    for member in ALL {
+        has_rows(&cluster, member, &first);
+        has_rows(&cluster, member, &second);
+    }
+
+    // An operator can force it. Members that return later are not part of the new history.
+    cluster.kill_members(&ALL);
+    cluster.run("a");
+    cluster.run("b");
+    cluster.until("it is said who is waited for", waits);
+    cluster.ok_at("a", &["failover", "--to", "a", "--allow-data-loss", "--yes"]);
+    cluster.primary_is("a");
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (-1)");
+    cluster.run("c");
+    cluster.until_healthy();
+    let rows = |member| administer(&cluster, member, "SELECT COUNT(*), MIN(id), SUM(id) FROM t.w");
+    assert_eq!(rows("c"), rows("a"));
+    assert!(rows("c").contains("-1"));
+}
+
+/// The next primary cannot apply acknowledged commits for some seconds. Clients must still see them
+/// after the switchover.
+fn handed_to_one_that_is_late(cluster: &Cluster) {
+    let status = cluster.until_healthy();
+    let from = status["primary"].as_str().unwrap();
+    let to = *ALL.iter().find(|member| **member != from).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| try_to_administer(cluster, to, "LOCK TABLES t.w READ; DO SLEEP(150)"));
+        let holder = cluster.until("the table is locked", |cluster| {
+            let holds = "SELECT ID FROM information_schema.PROCESSLIST WHERE STATE = 'User sleep'";
+            administer(cluster, to, holds).trim().parse::<u64>().ok()
+        });
+        administer(cluster, from, "INSERT INTO t.w VALUES (900000)");
+        scope.spawn(move || administer(cluster, to, &format!("DO SLEEP(4); KILL {holder}")));
+        cluster.switchover(&["--to", to]);
+        cluster.primary_is(to);
+        assert_eq!(administer(cluster, to, "SELECT id FROM t.w WHERE id = 900000"), "900000\n");
+    });
+}
+
+/// With `write_anywhere`, clients write to all members concurrently, including to the same row, and
+/// no update is lost. One member is cloned again meanwhile.
+pub fn written_anywhere(cluster: &Cluster) {
+    administer(cluster, "a", "CREATE TABLE t.c (id INT PRIMARY KEY, n INT)");
+    administer(cluster, "a", "INSERT INTO t.c VALUES (1, 0), (2, 0)");
+    cluster.ok(&["config", "set", "write_anywhere=true"]);
+    let writers = [
+        Writer::only(cluster, "a", 0),
+        Writer::only(cluster, "b", 1_000_000),
+        Writer::spread(cluster, "a", 2_000_000),
+    ];
+    writers.iter().for_each(|writer| writer.goes_on(50));
+
+    // Each transaction holds its change briefly, so that it overlaps with one on another member.
+    let add = "BEGIN; UPDATE t.c SET n = n + 1 WHERE id = 1; DO SLEEP(0.1); COMMIT";
+    let add_on =
+        |member| (0..20).filter(|_| try_to_administer(cluster, member, add).is_ok()).count();
+    let added: usize = std::thread::scope(|scope| {
+        let clients = ALL.map(|member| scope.spawn(move || add_on(member)));
+        clients.into_iter().map(|client| client.join().unwrap()).sum()
+    });
+    assert!((1..60).contains(&added), "{added} of 60 changes of one row");
+    // MySQL counts only conflicts between transactions that commit at the same time.
+    let meet = "UPDATE t.c SET n = n + 1 WHERE id = 2;".repeat(20);
+    cluster.until("conflicts are counted", |cluster| {
+        std::thread::scope(|scope| {
+            let _all = ALL.map(|member| scope.spawn(|| try_to_administer(cluster, member, &meet)));
+        });
+        let members = cluster.status()?["members"].as_array()?.clone();
+        let counted = members.iter().map(|m| m["database"]["group"]["conflicts"].as_u64());
+        counted.sum::<Option<u64>>().filter(|conflicts| *conflicts > 0)
+    });
+    assert!(cluster.ok(&["status"]).contains(" conflicts"));
+
+    cluster.ok(&["reinit", "c", "--yes"]);
+    cluster.until("c was reinitialized", |cluster| {
+        let text = "c was reinitialized";
+        cluster.events().iter().any(|event| event["text"] == text).then_some(())
+    });
+    cluster.until_healthy();
+    let written = writers.map(Writer::stop);
+    for member in ALL {
+        written.iter().for_each(|written| has_rows(cluster, member, written));
+        let n = administer(cluster, member, "SELECT n FROM t.c WHERE id = 1");
+        assert_eq!(n.trim(), added.to_string(), "on {member}");
+    }
+}
+
+/// Both checks share one cluster, because it is slow to create.
+#[test]
+fn galera_tolerates_keyless_table_and_multi_primary_writes() {
+    let cluster = without_a_key(&MARIADB);
+    administer(&cluster, "a", "INSERT INTO t.plain VALUES (1), (1), (2)");
+    administer(
+        &cluster,
+        "a",
+        "DELETE FROM t.plain WHERE w = 1 LIMIT 1; UPDATE t.plain SET w = 3 WHERE w = 2",
+    );
+    for member in ALL {
+        cluster.until(&format!("{member} has the same"), |cluster| {
+            let rows = administer(cluster, member, "SELECT w FROM t.plain ORDER BY w");
+            (rows == "1\n3\n").then_some(())
+        });
+    }
+    administer(&cluster, "a", "ALTER TABLE t.plain ADD PRIMARY KEY (w)");
+    cluster.until_healthy();
+    written_anywhere(&cluster);
+}
+
+/// A group with a table that has no primary key, which `status` names.
+pub fn without_a_key(make: &EngineSetup) -> Cluster {
+    let cluster = cluster_of(make, "group", &ALL);
+    administer(&cluster, "a", "CREATE TABLE t.plain (w INT)");
+    cluster.until("the table is named", |cluster| {
+        cluster.status()?.to_string().contains("t.plain").then_some(())
+    });
+    cluster
+}
+
+/// Checks that the group is not formed, because a member that may have more transactions is down.
+pub fn waits(cluster: &Cluster) -> Option<()> {
+    let notes = cluster.status()?["members"].to_string();
+    notes.contains("may have the newest commits").then_some(())
+}
+
+/// `kill -9` of the database alone.
+pub fn kill_database(cluster: &Cluster, member: &str) {
+    signal_database(cluster, member, Signal::SIGKILL);
+}
+
+pub fn signal_database(cluster: &Cluster, member: &str, kind: Signal) {
+    let run = cluster.member(member).dir.join("run");
+    let pid = ["mariadb.pid", "mysql.pid"].map(|name| std::fs::read_to_string(run.join(name)));
+    let pid = pid.into_iter().find_map(Result::ok).unwrap();
+    signal(Pid::from_raw(pid.trim().parse().unwrap()), kind);
+}

@@ -1,0 +1,24 @@
+//! End-to-end tests on real MariaDB, and on real MySQL if it is installed.
+
+mod adopted_group;
+mod adoption;
+mod backups;
+mod bad_input;
+mod cascade;
+mod commits;
+mod cut_off;
+mod doctor;
+mod failover;
+mod group;
+mod mysql;
+mod old;
+mod operations;
+mod recovery;
+pub mod rig;
+mod rolling;
+mod rotation;
+mod routing;
+mod sites;
+mod undo;
+mod waiting_commits;
+mod zones;

@@ -1,0 +1,139 @@
+//! The MySQL variants of the MariaDB tests.
+
+use crate::{
+    common::cluster::Cluster,
+    mariadb::{
+        cascade, commits, failover, group,
+        operations::LockHolder,
+        rig::{administer, cluster_of, mysql, try_to_administer},
+        routing,
+    },
+};
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_failover_loses_no_acknowledged_row() {
+    failover::lost_and_back(&mysql());
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn killed_mysql_loses_no_acknowledged_row() {
+    failover::killed(&mysql());
+}
+
+/// Standbys acknowledge transactions on receipt. The primary is lost while they are still applying
+/// them.
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_failover_keeps_unapplied_transactions() {
+    let make = mysql();
+    let mut cluster = cluster_of(&make, "standbys", &["a", "b", "c"]);
+    let _holders =
+        ["b", "c"].map(|name| LockHolder::start(&cluster, &make, name, "LOCK TABLES t.w READ"));
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (7)");
+    cluster.kill_members(&["a"]);
+    let primary = cluster.until("another one serves", |cluster| {
+        let status = cluster.status()?;
+        let primary = status["primary"].as_str().filter(|_| status["writable"] == true)?;
+        (primary != "a").then(|| primary.to_owned())
+    });
+    assert_eq!(administer(&cluster, &primary, "SELECT id FROM t.w"), "7\n");
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_sessions_survive_change_of_primary() {
+    routing::carried(&mysql());
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn status_warns_about_mysql_accounts_that_depend_on_an_address() {
+    let cluster = cluster_of(&mysql(), "standbys", &["a", "b"]);
+    administer(&cluster, "a", "CREATE USER ann@'10.%'");
+    cluster.until("the account is named", |cluster| {
+        let warnings = cluster.status()?["oddities"].to_string();
+        warnings.contains("depend on the client's address: ann@10.%").then_some(())
+    });
+    administer(&cluster, "a", "DROP USER ann@'10.%'");
+    cluster.until_healthy();
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn a_group_of_mysql_loses_no_acknowledged_row() {
+    group::survives_failures(&mysql());
+}
+
+/// In a group, MySQL refuses writes to a table without a primary key, and everything else
+/// continues. The same cluster then takes writes on all members.
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_group_refuses_writes_to_keyless_table() {
+    let make = mysql();
+    let cluster = group::without_a_key(&make);
+    let refused = try_to_administer(&cluster, "a", "INSERT INTO t.plain VALUES (1)").unwrap_err();
+    assert!(refused.contains("3098"), "{refused}");
+    administer(
+        &cluster,
+        "a",
+        "ALTER TABLE t.plain ADD PRIMARY KEY (w); INSERT INTO t.plain VALUES (1)",
+    );
+    for member in ["a", "b", "c"] {
+        cluster.until(&format!("{member} has the row"), |cluster| {
+            (administer(cluster, member, "SELECT w FROM t.plain") == "1\n").then_some(())
+        });
+    }
+    cluster.until_healthy();
+    group::written_anywhere(&cluster);
+}
+
+/// An operator continues without the transactions of some members. Those members salvage them and
+/// are cloned again.
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_group_salvages_abandoned_transactions() {
+    let make = mysql();
+    let mut cluster = cluster_of(&make, "group", &["a", "b", "c"]);
+    cluster.kill_members(&["b"]);
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (66)");
+    cluster.kill_members(&["a", "c"]);
+    cluster.run("a");
+    cluster.run("b");
+    cluster.until("c is waited for", group::waits);
+    cluster.ok_at("a", &["failover", "--to", "b", "--allow-data-loss", "--yes"]);
+    cluster.primary_is("b");
+    cluster.run("c");
+    cluster.until_healthy();
+    for member in ["a", "b", "c"] {
+        assert_eq!(administer(&cluster, member, "SELECT id FROM t.w"), "", "on {member}");
+    }
+    assert!(was_saved(&cluster, "a") && was_saved(&cluster, "c"));
+}
+
+/// Whether row 66 was salvaged to a file.
+fn was_saved(cluster: &Cluster, member: &str) -> bool {
+    let saved = std::fs::read_dir(cluster.member(member).dir.join("salvage")).unwrap();
+    let mut texts = saved.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap());
+    texts.any(|text| text.contains("@1=66"))
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn in_flight_mysql_commit_outcome_is_resolved() {
+    commits::found_out(&mysql());
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn cascaded_mysql_standby_survives_loss_of_upstream() {
+    cascade::survives_failures(&mysql());
+}
+
+/// MySQL itself keeps replicating to such a standby.
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_standby_with_errant_transactions_is_cloned() {
+    failover::written_to(&mysql());
+}

@@ -1,0 +1,88 @@
+//! Statements that interfere with replication. The primary is `b` after the first check.
+
+use super::{LockHolder, spelled, wait_for_event, wait_for_value, wait_for_warning};
+use crate::{
+    common::{
+        cluster::{Cluster, signal},
+        until,
+    },
+    mariadb::rig::{EngineSetup, Writer, administer, has_rows},
+};
+use nix::sys::signal::Signal;
+
+fn reset(make: &EngineSetup) -> &'static str {
+    if make.name == "mysql" { "RESET BINARY LOGS AND GTIDS" } else { "RESET MASTER" }
+}
+
+fn all_stream(cluster: &Cluster) {
+    until("commits wait for either standby", || {
+        (cluster.until_healthy()["sync"]["record"]["members"].as_array()?.len() == 2).then_some(())
+    });
+}
+
+/// The primary has been a standby, so MariaDB still has its position from that time.
+pub fn reset_of_the_primary_loses_no_row(cluster: &Cluster, make: &EngineSetup) {
+    let writer = Writer::start(cluster, 0);
+    writer.goes_on(50);
+    cluster.switchover(&["--to", "b"]);
+    all_stream(cluster);
+    writer.goes_on(20);
+    administer(cluster, "b", &format!("FLUSH LOCAL BINARY LOGS; {}", reset(make)));
+    wait_for_event(cluster, "b", "binary log of the primary was reset");
+    for member in ["a", "c"] {
+        wait_for_event(cluster, member, "cloned again");
+    }
+    writer.goes_on(20);
+    let written = writer.stop();
+    all_stream(cluster);
+    for member in ["a", "b", "c"] {
+        has_rows(cluster, member, &written);
+    }
+}
+
+pub fn damaged_standbys_are_cloned_again(cluster: &Cluster, make: &EngineSetup) {
+    administer(cluster, "a", reset(make));
+    wait_for_event(cluster, "a", "its binary log was reset");
+    all_stream(cluster);
+
+    // The primary purges what c has not received. The agent of c is paused meanwhile.
+    let agent = cluster.agent("c");
+    signal(agent, Signal::SIGSTOP);
+    administer(cluster, "c", &spelled(make, "STOP SLAVE"));
+    administer(cluster, "b", "INSERT INTO t.w VALUES (-1); FLUSH LOCAL BINARY LOGS");
+    let logs = administer(cluster, "b", "SHOW BINARY LOGS");
+    let newest = logs.lines().last().unwrap().split('\t').next().unwrap().to_owned();
+    until("the older logs are purged", || {
+        let logs =
+            administer(cluster, "b", &format!("PURGE BINARY LOGS TO '{newest}'; SHOW BINARY LOGS"));
+        logs.starts_with(&newest).then_some(())
+    });
+    signal(agent, Signal::SIGCONT);
+    wait_for_event(cluster, "c", "no longer has");
+    wait_for_value(cluster, "c", "SELECT MIN(id) FROM t.w", "-1");
+    all_stream(cluster);
+}
+
+/// Both standbys have acknowledged a row that they cannot apply, and both must be fenced.
+pub fn failover_removes_what_blocks_the_applier(cluster: &mut Cluster, make: &EngineSetup) {
+    let delay = match make.name {
+        "mysql" => {
+            "STOP REPLICA SQL_THREAD; CHANGE REPLICATION SOURCE TO SOURCE_DELAY = 3600; START REPLICA"
+        }
+        _ => "STOP SLAVE; CHANGE MASTER TO MASTER_DELAY = 3600; START SLAVE",
+    };
+    administer(cluster, "a", delay);
+    wait_for_warning(cluster, "a has a replication delay");
+    let _lock = LockHolder::start(cluster, make, "c", "FLUSH TABLES WITH READ LOCK");
+    administer(cluster, "b", "INSERT INTO t.w VALUES (-2)");
+
+    cluster.kill_members(&["b"]);
+    until("another member serves", || {
+        let status = cluster.status()?;
+        (status["writable"] == true && status["primary"] != "b").then_some(())
+    });
+    for member in ["a", "c"] {
+        wait_for_value(cluster, member, "SELECT MIN(id) FROM t.w", "-2");
+    }
+    wait_for_event(cluster, "c", "clients were disconnected");
+}

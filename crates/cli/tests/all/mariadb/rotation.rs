@@ -1,0 +1,66 @@
+//! The rotation of secrets in MariaDB and MySQL clusters.
+
+use crate::{
+    common::{
+        cluster::{Cluster, data},
+        rotation::secrets,
+    },
+    mariadb::rig::{EngineSetup, MARIADB, Writer, administer, cluster, has_rows, mysql},
+};
+use sempre_mysql::Session;
+
+#[test]
+fn mariadb_rotation_causes_no_client_error() {
+    rotates(&MARIADB);
+}
+
+#[test]
+fn group_replaces_only_the_token() {
+    let cluster = crate::mariadb::rig::cluster_of(&MARIADB, "group", &["a"]);
+    let token = || crate::common::rotation::read(&cluster, "a", "rest.token");
+    let old = token();
+    let (code, _, err) = cluster.at("a", &["rotate", "--yes"]);
+    assert!(code != 0 && err.contains("ca cannot be replaced") && token() == old, "{err}");
+    cluster.ok(&["rotate", "token", "--yes"]);
+    assert_ne!(token(), old);
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_rotation_causes_no_client_error() {
+    rotates(&mysql());
+}
+
+fn rotates(make: &EngineSetup) {
+    let mut cluster = cluster(make, &["a", "b"]);
+    let old = secrets(&mut cluster, "b");
+    let accounts = "SELECT HEX(authentication_string) FROM mysql.user WHERE User LIKE 'sempre_%'";
+    let before = administer(&cluster, "b", accounts);
+    let socket = cluster.member("a").dir.join(format!("run/{}.sock", make.name));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let logs_in =
+        |password: &str| runtime.block_on(Session::connect(&socket, "sempre", password)).is_ok();
+    assert!(logs_in(&old.admin));
+
+    cluster.ok(&["rotate", "--prepare"]);
+    let writer = Writer::through(&cluster, "b", 0);
+    writer.goes_on(20);
+    cluster.ok(&["rotate", "--yes"]);
+    writer.goes_on(20);
+    let written = writer.stop();
+    assert!(written.errors.is_empty(), "{:?}", written.errors);
+    assert!(!logs_in(&old.admin));
+    for member in ["a", "b"] {
+        let after = administer(&cluster, member, accounts);
+        assert!(after.lines().all(|hash| !before.contains(hash)), "{member}: {after}");
+    }
+
+    cluster.place(crate::common::cluster::Spec { more: make.config.clone(), ..data("c") });
+    cluster.join("c");
+    cluster.until_healthy();
+    cluster.kill_members(&["a"]);
+    let writer = Writer::through(&cluster, "b", 1_000_000);
+    writer.goes_on(20);
+    writer.stop();
+    has_rows(&cluster, Cluster::last_change(&cluster)["primary"].as_str().unwrap(), &written);
+}

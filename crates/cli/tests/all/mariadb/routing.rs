@@ -1,0 +1,82 @@
+//! Tests of routing in MariaDB and MySQL clusters.
+
+use crate::common::until;
+use crate::mariadb::rig::{
+    EngineSetup, MARIADB, Writer, administer, cluster, connect, has_rows, routed, trust,
+};
+use sempre_mysql::{Error, Session};
+use std::net::IpAddr;
+use tokio::net::TcpSocket;
+
+#[test]
+fn sessions_outlive_their_primary() {
+    carried(&MARIADB);
+}
+
+/// The agent lists the members as proxies.
+#[test]
+fn the_account_is_chosen_by_the_clients_address() {
+    let cluster = cluster(&MARIADB, &["a", "b"]);
+    administer(
+        &cluster,
+        "a",
+        "CREATE USER ann@'127.0.0.77' IDENTIFIED BY 'x'; \
+         CREATE USER bob@localhost IDENTIFIED BY 'x', bob@'127.0.0.1' IDENTIFIED BY 'x'",
+    );
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let account = |user: &'static str| {
+        let (host, port) = routed(&cluster, "a");
+        runtime.block_on(async move {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, 77], 0).into()).unwrap();
+            let stream = socket.connect((host.parse::<IpAddr>().unwrap(), port).into()).await;
+            let mut session = Session::over(stream.unwrap(), None, user, "x").await?;
+            Ok::<_, Error>(session.query("SELECT CURRENT_USER()").await?.value().to_owned())
+        })
+    };
+    assert_eq!(account("ann").unwrap(), "ann@127.0.0.77");
+    assert!(account("bob").is_err() && account("root").is_err());
+    let networks = || administer(&cluster, "a", "SELECT @@proxy_protocol_networks");
+    let listed = networks();
+    administer(&cluster, "a", "SET GLOBAL proxy_protocol_networks = ''");
+    until("the agent has restored the list", || (networks() == listed).then_some(()));
+    administer(&cluster, "a", "SELECT * FROM information_schema.METADATA_LOCK_INFO");
+    cluster.until_healthy();
+}
+
+/// One session on one address survives a switchover without errors, and a crash.
+pub fn carried(make: &EngineSetup) {
+    let mut cluster = cluster(make, &["a", "b", "c"]);
+    let address = routed(&cluster, "b");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut idle = runtime.block_on(async {
+        let mut session = connect(&address, &trust(&cluster)).await.unwrap();
+        session.run(["SET @who = 'ann'", "USE t"]).await.unwrap();
+        session
+    });
+    let writer = Writer::through(&cluster, "b", 0);
+    writer.goes_on(50);
+    let repairs: Vec<_> = cluster.events().into_iter().map(|e| e["text"].to_string()).collect();
+    let repairs: Vec<_> = repairs.iter().filter(|text| text.contains("been restored")).collect();
+    assert!(repairs.is_empty(), "a member that joins needs no repair: {repairs:?}");
+    cluster.switchover(&["--to", "c"]);
+    writer.goes_on(50);
+    let written = writer.stop();
+    written.tell("switchover");
+    assert!(written.errors.is_empty(), "a planned switchover is a pause: {:?}", written.errors);
+
+    let writer = Writer::through(&cluster, "b", 1_000_000);
+    writer.goes_on(50);
+    cluster.kill_members(&["c"]);
+    writer.goes_on(50);
+    let after = writer.stop();
+    after.tell("member lost");
+    let found = runtime.block_on(idle.query("SELECT @who, DATABASE()")).unwrap();
+    let values: Vec<_> = found.rows[0].iter().flatten().map(String::as_str).collect();
+    assert_eq!(values, ["ann", "t"]);
+    let primary = cluster.last_change()["primary"].as_str().unwrap().to_owned();
+    assert_ne!(primary, "c");
+    for written in [&written, &after] {
+        has_rows(&cluster, &primary, written);
+    }
+}

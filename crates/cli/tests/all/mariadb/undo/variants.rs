@@ -1,0 +1,133 @@
+//! The other servers and topologies, large data, and interruptions.
+
+use super::{Site, mistakes_are_found_and_undone};
+use crate::{
+    common::{cluster::signal, told, until},
+    mariadb::rig::{EngineSetup, MARIADB, mysql},
+};
+use nix::{sys::signal::Signal, unistd::Pid};
+use serde_json::Value;
+use std::process::{Child, Stdio};
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mistakes_are_found_and_undone_in_mysql() {
+    mistakes_are_found_and_undone(&mysql(), "standbys", &["a", "b"]);
+}
+
+#[test]
+fn mistakes_are_found_and_undone_in_galera() {
+    mistakes_are_found_and_undone(&MARIADB, "group", &["a", "b", "c"]);
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mistakes_are_found_and_undone_in_group_replication() {
+    mistakes_are_found_and_undone(&mysql(), "group", &["a", "b", "c"]);
+}
+
+impl Site {
+    /// Adds a table with this many thousand rows of 1 kB, which do not compress.
+    fn fill(&self, table: &str, thousands: u32) {
+        self.sql(&format!("CREATE TABLE {table} (id INT AUTO_INCREMENT PRIMARY KEY, v BLOB)"));
+        let numbers =
+            "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 100)";
+        let rows = "SELECT RANDOM_BYTES(1000) FROM n x, n y WHERE y.i <= 50";
+        for _ in 0..thousands / 5 {
+            self.sql(&format!("INSERT INTO {table} (v) {numbers} {rows}"));
+        }
+    }
+
+    /// Takes a backup, empties `t.small`, and returns that operation.
+    fn back_up_and_truncate(&self, earlier: usize) -> Value {
+        self.cluster.ok(&["backup", "run"]);
+        self.sql("TRUNCATE t.small");
+        self.find(earlier + 1, &["--table", "small"]).remove(earlier)
+    }
+
+    /// Starts a restore of `t.small` as `t.copy`, and waits until it loads rows.
+    fn begin_restore(&self, before: &Value) -> Child {
+        let mut command = self.cluster.member("b").command();
+        command.args(["restore", "--yes", "--database", "t", "--table", "small", "--into", "copy"]);
+        command.args(["--before-gtid", before["before"][1].as_str().unwrap()]);
+        let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let child = child.spawn().unwrap();
+        until("the restore loads rows", || {
+            (!self.sql("SHOW TABLES FROM t LIKE 'sempre%'").is_empty()).then_some(())
+        });
+        child
+    }
+}
+
+fn work_is_independent_of_the_database_size(engine: &EngineSetup) {
+    let site = Site::start(engine, "standbys", &["a"]);
+    site.fill("t.small", 5);
+    let mut fetched = Vec::new();
+    for (round, (added, total)) in [(50, 50), (450, 500)].into_iter().enumerate() {
+        site.fill(&format!("t.large{round}"), added);
+        let (before, copy) = (site.back_up_and_truncate(round), format!("copy{round}"));
+        let done = site.restore("a", &before, &["t", "--table", "small", "--into", &copy]);
+        assert_eq!(done["rows"], 5000);
+        eprintln!("{}, {total} MB of other rows: {done}", engine.name);
+        fetched.push(done["fetched_bytes"].as_u64().unwrap());
+        site.sql(&format!("INSERT INTO t.small SELECT * FROM t.{copy}"));
+    }
+    // A tenth of the added data allows for the redo log that a backup happens to have.
+    assert!(fetched[1] < fetched[0] + 45_000_000, "{fetched:?}");
+}
+
+#[test]
+fn work_is_independent_of_the_database_size_in_mariadb() {
+    work_is_independent_of_the_database_size(&MARIADB);
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn work_is_independent_of_the_database_size_in_mysql() {
+    work_is_independent_of_the_database_size(&mysql());
+}
+
+#[test]
+fn interrupted_restores_leave_nothing_under_the_new_name() {
+    let site = Site::start(&MARIADB, "standbys", &["a", "b"]);
+    for member in ["a", "b"] {
+        site.sql_at(member, "SET GLOBAL max_allowed_packet = 67108864");
+    }
+    site.fill("t.small", 50);
+    // This value needs more than one packet of the protocol.
+    site.sql("ALTER TABLE t.small MODIFY v LONGBLOB; UPDATE t.small SET v = REPEAT(v, 20000) WHERE id = 1");
+    let checksum =
+        |table: &str| site.sql(&format!("SELECT SUM(CRC32(v)), COUNT(*) FROM t.{table}"));
+    let (expected, before) = (checksum("small"), site.back_up_and_truncate(0));
+
+    let child = site.begin_restore(&before);
+    signal(Pid::from_raw(child.id() as i32), Signal::SIGINT);
+    let (code, _, err) = told(child.wait_with_output().unwrap());
+    assert!(code != 0 && err.contains("interrupted"), "{err}");
+    site.has_no_staging_objects();
+
+    // A primary that becomes read-only takes no further row, and no cleanup.
+    let child = site.begin_restore(&before);
+    site.cluster.switchover(&["--to", "b"]);
+    let (code, _, err) = told(child.wait_with_output().unwrap());
+    assert!(code != 0 && err.contains("Run on the primary: DROP TABLE"), "{err}");
+    site.cluster.until_healthy();
+    assert_eq!(site.sql_at("b", "SHOW TABLES FROM t LIKE 'copy'"), "");
+
+    // The next restore names what was left. It restores all files, because it cannot mount.
+    site.sql_at("b", "SET GLOBAL max_allowed_packet = 67108864");
+    let mut command = site.cluster.member("a").command();
+    command.env("FUSERMOUNT_PATH", "/nonexistent");
+    command.args(["restore", "--yes", "--database", "t", "--table", "small", "--into", "copy"]);
+    command.args(["--before-gtid", before["before"][1].as_str().unwrap()]);
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    until("the copy is replicated", || {
+        (!site.sql("SHOW TABLES FROM t LIKE 'copy'").is_empty()).then_some(())
+    });
+    // Once the copy exists, an interruption is too late.
+    signal(Pid::from_raw(child.id() as i32), Signal::SIGINT);
+    let (code, _, err) = told(child.wait_with_output().unwrap());
+    assert!(code == 0 && err.contains("run DROP TABLE `t`.`sempre_restoring_"), "{err}");
+    assert!(err.contains("the whole backup was fetched"), "{err}");
+    assert_eq!(checksum("copy"), expected);
+}

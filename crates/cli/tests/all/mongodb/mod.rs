@@ -1,0 +1,17 @@
+//! Clusters of real MongoDB servers, with real clients. `make test` sets `SEMPRE_MONGODB_BIN`,
+//! `SEMPRE_PYMONGO_PYTHON` and `SEMPRE_MONGODB_NODE`.
+
+mod administration;
+mod adoption;
+mod backups;
+mod doctor;
+mod failover;
+mod in_place;
+mod ledger;
+mod recovery;
+mod repairs;
+pub mod rig;
+mod rolling;
+mod rotation;
+mod undo;
+mod zones;

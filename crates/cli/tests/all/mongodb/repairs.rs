@@ -1,0 +1,94 @@
+//! Members whose data is rolled back, too old, or gone.
+
+use crate::{
+    common::cluster::{Cluster, data},
+    mongodb::rig::{self, on, primary, standbys, successor, until_event, until_on, until_warning},
+};
+use serde_json::json;
+use std::fs;
+
+const KEPT: &str = "app.rows.count_documents({'_id': 'kept'})";
+
+#[test]
+#[ignore = "needs MongoDB"]
+fn rolled_back_emptied_and_stale_members_are_repaired() {
+    let mut cluster = Cluster::configure(vec![data("m1"), data("m2"), data("m3")]);
+    // The oplog is truncated only up to the last checkpoint.
+    let own = json!({
+        "replication": { "oplogSizeMB": 5 },
+        "storage": { "syncPeriodSecs": 1 },
+        "setParameter": { "enableTestCommands": 1 },
+    });
+    for name in ["m1", "m2", "m3"] {
+        rig::set_own_file(&mut cluster, name, &own, "");
+    }
+    rig::form(&mut cluster);
+    on(&cluster, "m1", "app.rows.insert_one({'_id': 'kept'}).acknowledged");
+    rolled_back_write_is_salvaged(&mut cluster);
+    emptied_member_waits_for_a_primary(&mut cluster);
+    stale_member_is_cloned(&mut cluster);
+}
+
+fn rolled_back_write_is_salvaged(cluster: &mut Cluster) {
+    let stop_replication = |cluster: &Cluster, mode: &str| {
+        for name in ["m2", "m3"] {
+            on(
+                cluster,
+                name,
+                &format!("admin.command('configureFailPoint', 'stopReplProducer', mode='{mode}')"),
+            );
+        }
+    };
+    stop_replication(cluster, "alwaysOn");
+    let local = "app.rows.with_options(write_concern=pymongo.WriteConcern(1, j=True))";
+    on(cluster, "m1", &format!("{local}.insert_one({{'_id': 'unreplicated'}}).acknowledged"));
+    cluster.kill_members(&["m1"]);
+    stop_replication(cluster, "off");
+    successor(cluster, "m1");
+    cluster.run("m1");
+    let event = until_event(cluster, "were rolled back");
+    let dir = event.split(' ').find(|word| word.contains("/salvage/")).unwrap();
+    let collection = fs::read_dir(dir).unwrap().next().unwrap().unwrap().path();
+    let file = fs::read_dir(collection).unwrap().next().unwrap().unwrap().path();
+    assert!(String::from_utf8_lossy(&fs::read(file).unwrap()).contains("unreplicated"));
+    cluster.until_healthy();
+}
+
+/// The first member is the one that may form a set.
+fn emptied_member_waits_for_a_primary(cluster: &mut Cluster) {
+    cluster.kill_members(&["m1", "m2", "m3"]);
+    fs::remove_dir_all(cluster.data_dir("m1")).unwrap();
+    cluster.run("m1");
+    cluster.run("m2");
+    until_warning(cluster, "m1 has no data, and there is no primary to clone");
+    cluster.until("m2 runs", |c| (c.status()?["members"][1]["role"] == "standby").then_some(()));
+    assert!(!cluster.data_dir("m1").exists());
+    cluster.run("m3");
+    cluster.until_healthy();
+    until_on(cluster, "m1", KEPT, 1);
+
+    let standby = standbys(cluster).remove(1);
+    cluster.ok(&["reinit", &standby, "--yes"]);
+    until_event(cluster, &format!("{standby} was reinitialized"));
+    until_on(cluster, &standby, KEPT, 1);
+    cluster.until_healthy();
+}
+
+fn stale_member_is_cloned(cluster: &mut Cluster) {
+    let (primary, standbys) = (primary(cluster), standbys(cluster));
+    let oldest = "client.local['oplog.rs'].find_one()['ts'].time";
+    let newest = "client.local['oplog.rs'].find_one(sort=[('$natural', -1)])['ts'].time";
+    cluster.stop(&standbys[1]);
+    let stopped_at = on(cluster, &primary, newest).as_u64();
+    cluster.until("the oplogs are short, and do not reach back to the stopped member", |cluster| {
+        let filler = "[app.filler.replace_one({}, {'x': str(i) * 500000}, True).acknowledged for i in range(4)]";
+        on(cluster, &primary, filler);
+        let is_past = |name: &String| on(cluster, name, oldest).as_u64() > stopped_at;
+        let warns = cluster.status()?["oddities"].to_string().contains("covers less than");
+        (warns && [&primary, &standbys[0]].into_iter().all(is_past)).then_some(())
+    });
+    cluster.run(&standbys[1]);
+    until_event(cluster, "cloning it again");
+    until_on(cluster, &standbys[1], "app.filler.count_documents({})", 1);
+    until_on(cluster, &standbys[1], KEPT, 1);
+}

@@ -1,0 +1,18 @@
+//! PostgreSQL clusters under ordinary administration.
+
+mod adoption;
+mod configuration;
+mod console;
+mod control;
+mod doctor;
+mod import;
+mod manual;
+mod monitoring;
+mod notifications;
+mod package;
+mod patroni;
+mod rolling;
+mod routing;
+mod status;
+mod stops;
+mod virtual_ip;

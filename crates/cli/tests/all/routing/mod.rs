@@ -1,0 +1,12 @@
+//! Client routing in PostgreSQL clusters.
+
+pub mod beside;
+mod cancels;
+pub mod certificates;
+mod draining;
+mod drivers;
+mod local_socket;
+mod measured;
+mod passwords;
+mod reload;
+mod warm;

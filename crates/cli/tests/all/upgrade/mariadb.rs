@@ -1,0 +1,73 @@
+//! Rolling upgrades of MariaDB clusters, whose servers the old agents configured.
+
+use crate::{
+    common::cluster::data,
+    mariadb::rig::{self, MARIADB, Writer},
+    upgrade::released::{POLICY, released, upgrade, wait_for_level, wait_for_sync_set},
+};
+use std::{fs, os::unix::fs::PermissionsExt};
+
+#[test]
+#[ignore = "needs the released binary"]
+fn rolling_upgrade_of_mariadb_with_mixed_failover_loses_no_row() {
+    let members = ["m1", "m2", "m3"];
+    let mut cluster =
+        rig::cluster_with(&MARIADB, "standbys", members.map(data).map(released).into());
+    cluster.ok(&["config", "set", POLICY[0], POLICY[1]]);
+    let writer = Writer::start(&cluster, 1);
+    writer.goes_on(10);
+
+    upgrade(&mut cluster, "m2");
+    upgrade(&mut cluster, "m3");
+    wait_for_sync_set(&cluster, 2);
+    cluster.kill_members(&["m1"]);
+    writer.goes_on(10);
+
+    // The old member rejoins below a new primary.
+    cluster.run("m1");
+    cluster.until_healthy();
+    upgrade(&mut cluster, "m1");
+    wait_for_level(&cluster, 2);
+    writer.goes_on(10);
+    let written = writer.stop();
+    for name in members {
+        rig::has_rows(&cluster, name, &written);
+    }
+}
+
+#[test]
+#[ignore = "needs the released binary"]
+fn upgraded_galera_group_is_backed_up_after_a_restart() {
+    let members = ["m1", "m2", "m3"];
+    let mut cluster = rig::cluster_with(&MARIADB, "group", members.map(data).map(released).into());
+    for name in members {
+        upgrade(&mut cluster, name);
+    }
+    wait_for_level(&cluster, 2);
+    let repository = cluster.folder.path().join("repository");
+    fs::create_dir(&repository).unwrap();
+    fs::set_permissions(&repository, fs::Permissions::from_mode(0o777)).unwrap();
+    cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
+    // The servers still run without a binary log.
+    let (code, _, error) = cluster.at("m1", &["backup", "run"]);
+    assert!(code != 0 && error.contains("restart"), "{error}");
+
+    let writer = Writer::start(&cluster, 1);
+    for name in members {
+        writer.goes_on(10);
+        cluster.ok(&["restart", name]);
+    }
+    writer.goes_on(10);
+    cluster.ok(&["backup", "run"]);
+    writer.goes_on(10);
+    let written = writer.stop();
+    for name in members {
+        rig::has_rows(&cluster, name, &written);
+    }
+    let dump = cluster.folder.path().join("w.sql");
+    let restore = ["--json", "restore", "--database", "t", "--table", "w", "--dump"];
+    let done = cluster.ok(&[&restore[..], &[dump.to_str().unwrap()]].concat());
+    let done: serde_json::Value = serde_json::from_str(&done).unwrap();
+    let rows = rig::administer(&cluster, "m1", "SELECT COUNT(*) FROM t.w");
+    assert_eq!(done["rows"].to_string(), rows.trim());
+}

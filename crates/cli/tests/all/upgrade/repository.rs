@@ -1,0 +1,73 @@
+//! A backup repository that the released binary wrote.
+
+use crate::{
+    common::{
+        cluster::{Cluster, Spec, data, query},
+        writer::Writer,
+    },
+    upgrade::released::released,
+};
+use serde_json::Value;
+use std::{
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt,
+};
+
+fn single_member(member: Spec) -> Cluster {
+    let mut cluster = Cluster::configure(vec![member]);
+    cluster.form(&[]);
+    cluster
+}
+
+fn back_up(cluster: &Cluster) -> Value {
+    serde_json::from_str(&cluster.ok(&["--json", "backup", "run"])).unwrap()
+}
+
+/// Writes rows before and after a base backup, and kills the member once all WAL is archived.
+fn back_up_and_crash(cluster: &mut Cluster, first_row: i64) -> (Value, Vec<i64>) {
+    let direct = cluster.member("m1").direct();
+    let writer = Writer::start(&direct, first_row);
+    let backup = back_up(cluster);
+    writer.goes_on();
+    let rows = writer.stop();
+    let end = query(&direct, "select pg_current_wal_flush_lsn() - '0/0'").unwrap();
+    cluster.until("the last commit is archived", |cluster| {
+        let archived = cluster.status()?["repositories"][0]["archive"]["flushed"].as_u64();
+        (archived >= end.parse().ok()).then_some(())
+    });
+    cluster.kill_members(&["m1"]);
+    (backup, rows)
+}
+
+#[test]
+#[ignore = "needs the released binary"]
+fn old_repository_restores_and_takes_incremental_backups() {
+    let mut cluster = single_member(released(data("m1")));
+    let shared = cluster.folder.path().join("shared");
+    let path = |name: &str| shared.join(name).display().to_string();
+    for directory in [&shared, &shared.join("repository")] {
+        fs::create_dir(directory).unwrap();
+        fs::set_permissions(directory, Permissions::from_mode(0o777)).unwrap();
+    }
+    cluster.ok(&["backup", "init", "main", "--folder", &path("repository")]);
+    fs::write(path("key"), cluster.ok(&["backup", "key"])).unwrap();
+    let assert_restores = |cluster: &Cluster, target: &str, rows: &[i64]| {
+        let (target, repository, key) = (path(target), path("repository"), path("key"));
+        let restore = ["restore", "--target", &target, "--folder", &repository, "--key-file", &key];
+        cluster.ok_at("m1", &restore);
+        let member = data("m1").postgres(&format!("data_dir = \"{target}\""));
+        single_member(member).has_rows(rows);
+    };
+
+    let (old_backup, mut rows) = back_up_and_crash(&mut cluster, 0);
+    cluster.member_mut("m1").spec.binary = None;
+    assert_restores(&cluster, "old", &rows);
+
+    cluster.run("m1");
+    cluster.primary_is("m1");
+    let (new_backup, new_rows) = back_up_and_crash(&mut cluster, 1_000_000);
+    let stored = |backup: &Value| backup["stored_bytes"].as_u64().unwrap();
+    assert!(stored(&new_backup) < stored(&old_backup) / 2, "{new_backup} after {old_backup}");
+    rows.extend(new_rows);
+    assert_restores(&cluster, "mixed", &rows);
+}

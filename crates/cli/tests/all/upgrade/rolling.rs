@@ -1,0 +1,160 @@
+//! Rolling upgrades of a running cluster under writes.
+
+use crate::{
+    common::{
+        cluster::{Cluster, data, witness},
+        writer::Writer,
+    },
+    upgrade::released::{self, POLICY, released, upgrade, wait_for_level, wait_for_sync_set},
+};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
+
+/// Writes through the router of the first member that answers.
+fn start_writer(cluster: &Cluster) -> Writer {
+    let routers: Vec<_> =
+        cluster.members.iter().map(|m| format!("{}:{}", m.address, m.port + 1)).collect();
+    Writer::start(&format!("postgresql://postgres@{}/postgres", routers.join(",")), 0)
+}
+
+/// Kills everything on the primary, and starts it again after the failover. Returns the new primary.
+fn fail_over(cluster: &mut Cluster, primary: &str, writer: &Writer) -> String {
+    wait_for_sync_set(cluster, 2);
+    cluster.kill_members(&[primary]);
+    let successor = cluster.until("a standby is promoted", |cluster| {
+        let status = cluster.status().filter(|status| status["writable"] == true)?;
+        status["primary"].as_str().filter(|name| *name != primary).map(str::to_owned)
+    });
+    writer.goes_on();
+    cluster.run(primary);
+    cluster.until_healthy();
+    successor
+}
+
+/// At `asked`, the level is 1, and a command of level 2 names exactly the members in `old`.
+fn assert_mixed(cluster: &Cluster, asked: &str, old: &[&str]) {
+    assert_eq!(cluster.status_at(asked).unwrap()["feature_level"], 1);
+    let (code, _, error) = cluster.at(asked, &["maintenance", "on"]);
+    assert!(code == 3 && error.contains("feature level 2"), "{code}: {error}");
+    for name in cluster.members.iter().map(|member| member.spec.name.as_str()) {
+        assert_eq!(error.contains(name), old.contains(&name), "{name}: {error}");
+    }
+}
+
+/// The content of every regular file below `directory`.
+fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut found = BTreeMap::new();
+    for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            found.extend(files(&path));
+        } else if path.is_file() {
+            found.insert(path.clone(), fs::read(path).unwrap());
+        }
+    }
+    found
+}
+
+fn assert_downgrade_is_refused(cluster: &mut Cluster, name: &str) {
+    cluster.stop(name);
+    let before = files(&cluster.member(name).dir);
+    cluster.member_mut(name).spec.binary = Some(released::binary());
+    for command in [["run", "--stop-with-input"], ["recover", "--yes"]] {
+        let (code, _, error) = cluster.at(name, &command);
+        assert!(code != 0 && error.contains("needs a newer sempre"), "{command:?}: {error}");
+    }
+    assert!(files(&cluster.member(name).dir) == before, "the member directory was changed");
+    cluster.member_mut(name).spec.binary = None;
+    cluster.run(name);
+    cluster.until_healthy();
+}
+
+fn assert_old_binary_cannot_join(cluster: &mut Cluster) {
+    let token = cluster.ok(&["token"]);
+    cluster.place(released(data("m4")));
+    let (code, _, error) = cluster.at("m4", &["join", token.trim()]);
+    assert!(code != 0 && error.contains("feature level"), "{code}: {error}");
+    assert_eq!(cluster.until_healthy()["members"].as_array().unwrap().len(), 3);
+}
+
+#[test]
+#[ignore = "needs the released binary"]
+fn rolling_upgrade_with_failovers_between_versions_loses_no_row() {
+    let mut cluster = Cluster::start(["m1", "m2", "m3"].map(data).map(released).into(), &POLICY);
+    let writer = start_writer(&cluster);
+
+    upgrade(&mut cluster, "m2");
+    assert_mixed(&cluster, "m2", &["m1", "m3"]);
+
+    // An old member takes over from the new one.
+    wait_for_sync_set(&cluster, 2);
+    cluster.switchover(&["--to", "m2"]);
+    cluster.primary_is("m2");
+    writer.goes_on();
+    let last_old = fail_over(&mut cluster, "m2", &writer);
+
+    // A new member takes over from the last old one, which rejoins as a standby.
+    upgrade(&mut cluster, if last_old == "m1" { "m3" } else { "m1" });
+    let primary = fail_over(&mut cluster, &last_old, &writer);
+    assert_mixed(&cluster, &primary, &[&last_old]);
+
+    // The old member reads the policy that a new one wrote.
+    cluster.ok_at(&primary, &["config", "set", "lease_ttl_ms=9s"]);
+    cluster.until("the old member has the policy", |cluster| {
+        let status = cluster.status_at(&last_old)?;
+        (status["answered_by"] == last_old && status["lease"]["ttl_ms"] == 9_000).then_some(())
+    });
+
+    upgrade(&mut cluster, &last_old);
+    wait_for_level(&cluster, 2);
+    assert_downgrade_is_refused(&mut cluster, &last_old);
+    writer.goes_on();
+    cluster.has_rows(&writer.stop());
+    assert_old_binary_cannot_join(&mut cluster);
+}
+
+/// The binary of the guard, which is the parent of the database.
+fn guard_binary(cluster: &Cluster, name: &str) -> Option<PathBuf> {
+    let status = fs::read_to_string(format!("/proc/{}/status", cluster.postmaster(name)?)).ok()?;
+    let guard = status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim();
+    fs::read_link(format!("/proc/{guard}/exe")).ok()
+}
+
+#[test]
+#[ignore = "needs the released binary"]
+fn new_agent_renews_fences_and_promotes_through_old_guard() {
+    let members = [data("m1"), data("m2"), witness("w1")];
+    let mut cluster = Cluster::start(members.map(released).into(), &POLICY);
+    let writer = start_writer(&cluster);
+    let old = Some(released::binary());
+
+    for name in ["w1", "m2", "m1"] {
+        upgrade(&mut cluster, name);
+    }
+    wait_for_level(&cluster, 2);
+    cluster.primary_is("m1");
+    assert_eq!(guard_binary(&cluster, "m1"), old);
+
+    // Without renewals the old guard stops the primary. The standby is promoted under its old guard.
+    wait_for_sync_set(&cluster, 1);
+    cluster.kill_agent("m1");
+    cluster.primary_is("m2");
+    assert_eq!(cluster.postmaster("m1"), None, "two primaries run");
+    assert_eq!(guard_binary(&cluster, "m2"), old);
+    writer.goes_on();
+    cluster.run("m1");
+    cluster.until_healthy();
+
+    // Maintenance mode needs the new guard, which a restart of the database brings.
+    let error = cluster.refused(&["maintenance", "on"], "older release");
+    assert!(error.contains("sempre restart m2"), "{error}");
+    cluster.ok(&["restart", "m2"]);
+    cluster.primary_is("m2");
+    assert!(guard_binary(&cluster, "m2").is_some_and(|binary| binary != released::binary()));
+    cluster.ok(&["maintenance", "on"]);
+    cluster.ok(&["maintenance", "off"]);
+    writer.goes_on();
+    cluster.has_rows(&writer.stop());
+}

@@ -1,3 +1,0 @@
-//! Migration from Patroni.
-
-mod full;
