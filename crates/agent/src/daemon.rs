@@ -221,7 +221,7 @@ pub async fn run(
 fn read_member(config: &Config, dir: &MemberDir) -> Result<MemberIdentity> {
     let Some(member_identity) = dir.identity()? else {
         let what = format!("{} is not an initialised member directory", dir.root().display());
-        let why = "neither `sempre init` nor `sempre join` was completed there";
+        let why = "neither `sempre init` nor `sempre join TOKEN` was completed there";
         let next = "Create a cluster with `sempre init`, or join one with `sempre join TOKEN`.";
         return Err(codes::NOT_INITIALISED.error(what, why).next(next).into());
     };

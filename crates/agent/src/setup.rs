@@ -58,11 +58,11 @@ pub fn check_first(config: &Config) -> Result<()> {
     refuse_existing_member(&MemberDir::new(config))?;
     crate::hooks::check(&config.hooks)?;
     if config.kind == sempre_model::MemberKind::Witness {
-        bail!("the first member needs a database; add a witness later with `sempre join`");
+        bail!("the first member needs a database; add a witness later with `sempre join TOKEN`");
     }
     if config.tags.is_delayed() {
         bail!(
-            "the first member becomes the primary; add a delayed standby later with `sempre join`"
+            "the first member becomes the primary; add a delayed standby later with `sempre join TOKEN`"
         );
     }
     Ok(())
@@ -181,7 +181,7 @@ pub async fn join(
         feature_level: sempre_model::FeatureLevel::SUPPORTED,
     })?;
     let what = format!("{} cannot join", config.name);
-    let bytes = call_with_token(token, (METHOD_JOIN, body), &what, ("join", "token")).await?;
+    let bytes = call_with_token(token, (METHOD_JOIN, body), &what, "token").await?;
     let answer: JoinAnswer = serde_json::from_slice(&bytes).context(
         "could not parse the answer to the join request; check the other member's version",
     )?;
@@ -196,13 +196,13 @@ pub async fn join(
     Ok(answer.node)
 }
 
-/// Calls the members that a token names, until one answers. For the advice in errors, `command` is
-/// the caller's command and `issuer` the command that creates such a token.
+/// Calls the members that a token names, until one answers. For the advice in errors, `issuer` is
+/// the command that creates such a token.
 async fn call_with_token(
     token: &JoinToken,
     (method, body): (&str, Vec<u8>),
     what: &str,
-    (command, issuer): (&str, &str),
+    issuer: &str,
 ) -> Result<Bytes> {
     let mut tried = Vec::new();
     for (host, port) in token.hosts() {
@@ -219,9 +219,7 @@ async fn call_with_token(
                 let code = Code::named_in(&why).unwrap_or(codes::REFUSED);
                 let error = code.error(what, why.trim_end_matches(&format!(" ({code})")));
                 return Err(match code {
-                    codes::REFUSED => {
-                        error.next(format!("Remove the cause, then run `sempre {command}` again."))
-                    }
+                    codes::REFUSED => error.next("Remove the cause, then repeat the command."),
                     codes::TOKEN_UNKNOWN | codes::TOKEN_USED => error
                         .next(format!("Create a new token with `sempre {issuer}` on a member.")),
                     _ => error,

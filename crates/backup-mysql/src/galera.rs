@@ -34,7 +34,7 @@ pub(crate) async fn check(session: &mut Session, member: &MemberId) -> Result<St
     let is_logged = "SELECT @@log_bin AND @@log_slave_updates AND @@global.wsrep_gtid_mode";
     if query(session, is_logged).await?.value() != "1" {
         return Err(Error::Refused(format!(
-            "{member} runs without the binary log that backups of Galera need. Restart each member with `sempre restart`"
+            "{member} runs without the binary log that backups of Galera need. Restart each member with `sempre restart MEMBER`"
         )));
     }
     let group = query(session, "SHOW GLOBAL STATUS LIKE 'wsrep_cluster_state_uuid'").await?;
@@ -96,7 +96,7 @@ pub(crate) async fn compare_numbers(server: &MysqlServer, local: &mut Session) -
         return Ok(());
     }
     Err(Error::Refused(format!(
-        "the GTID {last} names different transactions on {me} and on the primary {}, so the archived log does not fit a backup of {me}. Run `sempre reinit` for each member but the primary",
+        "the GTID {last} names different transactions on {me} and on the primary {}, so the archived log does not fit a backup of {me}. Run `sempre reinit MEMBER` for each member but the primary",
         primary.name
     )))
 }

@@ -66,7 +66,9 @@ pub enum Error {
     #[error("this is not a backup key (`sempre-backup-key-1:` and 43 characters)")]
     BadKey,
     /// There is no repository.
-    #[error("there is no repository in {repository}: create one with `sempre backup init`")]
+    #[error(
+        "there is no repository in {repository}: create one with `sempre backup init NAME --dir PATH`"
+    )]
     NoRepository {
         /// The store.
         repository: String,
@@ -151,7 +153,7 @@ pub enum Error {
     },
     /// Another cluster has taken the repository over.
     #[error(
-        "the repository {repository} was taken over by the cluster with ID {owner}, so this cluster no longer writes to it. Detach it with `sempre backup detach`, and create a new one"
+        "the repository {repository} was taken over by the cluster with ID {owner}, so this cluster no longer writes to it. Detach it with `sempre backup detach NAME`, and create a new one"
     )]
     TakenOver {
         /// The repository.

@@ -94,7 +94,7 @@ impl Repository {
         let name = store.name();
         if there.iter().any(|key| key == REPOSITORY) {
             return Err(Error::Refused(format!(
-                "{name} is not empty: it has a repository. Use `sempre backup attach` to continue in it"
+                "{name} is not empty: it has a repository. Use `sempre backup attach NAME --repository-file FILE` to continue in it"
             )));
         }
         if let Some(there) = there.into_iter().find(|key| !begun(key)) {

@@ -169,7 +169,7 @@ fn next_of(error: &anyhow::Error) -> &'static str {
             "Run the command as root or as the member's system user (`user` in the config file). If you already did, make that user the owner of the file."
         }
         (true, _) => {
-            "Restore the file from a copy. Without a copy, run `sempre remove` on another member, then join this member again with an empty `dir`."
+            "Restore the file from a copy. Without a copy, run `sempre remove MEMBER` on another member, then join this member again with an empty `dir`."
         }
         _ => "Correct the cause shown above. Set `SEMPRE_LOG=debug` for details.",
     }

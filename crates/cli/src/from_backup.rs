@@ -110,7 +110,7 @@ pub fn init(
         match how.take_over {
             true => "`sempre backup run`, and `sempre token` for each further member",
             false =>
-                "`sempre backup init` for a new repository, or `sempre backup attach --take-over` for this one",
+                "`sempre backup init NAME --dir PATH` for a new repository, or `sempre backup attach NAME --repository-file FILE --take-over` for this one",
         }
     );
     Ok(())
@@ -170,7 +170,7 @@ fn check_engine(
     engine: Engine,
 ) -> Result<(), Fail> {
     moment.goal.check_engine(engine).map_err(not_made)?;
-    if engine != Engine::Postgresql && !how.tablespaces.is_empty() {
+    if !how.tablespaces.is_empty() && !location::backup_engine(engine)?.relocates_tablespaces() {
         let why = format!("--tablespace does not apply to backups of {}", engine.name());
         return Err(Fail::usage(NOT_MADE, why, "Remove the option."));
     }

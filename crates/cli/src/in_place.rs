@@ -105,7 +105,7 @@ async fn wait(
         }
         if status.generation > before.generation && status.has_serving_primary() {
             drop(progress);
-            return print_result(global, client, &status, discarded).await;
+            return print_result(global, client, &status, repository, discarded).await;
         }
     }
 }
@@ -126,6 +126,7 @@ async fn print_result(
     global: &GlobalOptions,
     client: &Client,
     status: &Status,
+    repository: &str,
     discarded: Option<Timeline>,
 ) -> Result<(), Fail> {
     let history = client.history().await.unwrap_or_default();
@@ -143,10 +144,15 @@ async fn print_result(
         Positions::Bytes => format!(", on timeline {timeline} from {lsn}"),
         Positions::Transactions | Positions::Timestamps => String::new(),
     };
-    let previous = discarded.map_or("N".to_owned(), |timeline| timeline.to_string());
+    let advice = match discarded {
+        Some(timeline) => format!(
+            "`sempre restore --timeline {timeline} --repository {repository} --target DIR` restores them"
+        ),
+        None => "restore them with --timeline; `sempre backup show ID` gives the timeline of an earlier backup".to_owned(),
+    };
     let text = format!(
         "{primary} is the primary{start}; the cluster had no primary for {}. The other members follow automatically\n\
-         the discarded commits are still in the repository: `sempre restore --timeline {previous}` restores them",
+         the discarded commits are still in the repository: {advice}",
         show_ms(stall_ms)
     );
     done(global, result, &text)

@@ -114,7 +114,7 @@ fn advice(global: &GlobalOptions, secrets: &BTreeSet<Secret>, token: &str) -> Re
     if secrets.contains(&Secret::Ca) {
         text += &format!(
             "Clients that verify the cluster's CA (sslrootcert, --ssl-ca, tlsCAFile, \
-             `sempre route run --ca`) need a new copy of {}\n",
+             a standalone router with --ca) need a new copy of {}\n",
             dir.tls().join(sempre_net::CA_FILE).display()
         );
     }

@@ -62,7 +62,7 @@ fn failed_configuration(view: &LeaderView, except: Option<&MemberId>) -> Option<
 /// Why the database of `member` must not be restarted now, and the remedy.
 pub fn restart_refusal(view: &LeaderView, member: &MemberId) -> Option<(String, String)> {
     if let Some(why) = failed_configuration(view, Some(member)) {
-        return Some((why, "Correct the configuration with `sempre config` first.".into()));
+        return Some((why, "Correct the configuration with `sempre config edit` first.".into()));
     }
     let first = standbys_first(view, member);
     let next = format!("Run `sempre restart {}` first.", first.first()?);

@@ -30,7 +30,9 @@ pub fn check(driver: &dyn Driver, tags: &Tags, table: &Parameters) -> Result<Par
 
 /// The reason why a member may not have its own value of a parameter.
 pub fn must_be_equal(name: &str) -> String {
-    format!("`{name}` must be the same on all members; set it with `sempre config set`")
+    format!(
+        "`{name}` must be the same on all members; set it with `sempre config set parameters.{name}=VALUE`"
+    )
 }
 
 /// The cluster's parameters, overridden by a member's.

@@ -138,9 +138,9 @@ impl Watch {
             let id = self.instance.standby_id();
             self.session.run([format!("SET GLOBAL server_id = {id}")]).await?;
             tracing::error!(
-                "restored the changed `server_id` of this standby. A standby skips events with its own id, so it may lack rows; clone it again with `sempre reinit`"
+                "restored the changed `server_id` of this standby. A standby skips events with its own id, so it may lack rows; clone it again with `sempre reinit MEMBER`"
             );
-            let text = "`server_id` of this standby was changed and has been set back; the standby may lack rows, so clone it again with `sempre reinit`";
+            let text = "`server_id` of this standby was changed and has been set back; the standby may lack rows, so clone it again with `sempre reinit MEMBER`";
             self.session.repairs().report("restore-setting", text.into());
             writes = false;
         }

@@ -182,7 +182,7 @@ impl Instance {
             return Err(Error::DataDir {
                 doing: "use the control file of",
                 data_dir: data_dir.to_owned(),
-                why: "its checksum does not match; clone the member again with `sempre reinit`"
+                why: "its checksum does not match; clone the member again with `sempre reinit MEMBER`"
                     .into(),
             });
         }

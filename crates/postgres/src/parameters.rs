@@ -51,8 +51,8 @@ const POLICY: &str =
 const REPLICATION: &str = "it depends on which member is the primary";
 const REWIND: &str = "it must be on, or pg_rewind could not rejoin a former primary";
 const LOSS: &str = "it must be on, or acknowledged commits could be lost";
-const RECOVERY: &str = "restores are done by `sempre restore`";
-const HBA: &str = "client lines of pg_hba.conf are set with `sempre config`";
+const RECOVERY: &str = "restores are done by `sempre restore --target DIR`";
+const HBA: &str = "client lines of pg_hba.conf are set with `sempre config edit`";
 
 /// Parameters a user cannot set, with the reason.
 const MANAGED: [(&str, &str); 33] = [

@@ -321,7 +321,7 @@ impl Instance {
                 doing: "read the WAL of",
                 data_dir: self.layout.data_dir.clone(),
                 why: format!(
-                    "the latest checkpoint record at {at} is missing or damaged; clone the member again with `sempre reinit`"
+                    "the latest checkpoint record at {at} is missing or damaged; clone the member again with `sempre reinit MEMBER`"
                 ),
             });
         }

@@ -60,7 +60,7 @@ impl ControlLoop {
         self.state.clean_end = None;
         self.state.retry_at = 0;
         let text = format!(
-            "killed a server (process {pid}) that sempre did not start; use `sempre restart`"
+            "killed a server (process {pid}) that sempre did not start; use `sempre restart MEMBER`"
         );
         self.note("unmanaged-server", &text);
     }

@@ -193,6 +193,6 @@ fn check_members(snapshot: &AgentSnapshot) -> Result<(), ActionError> {
         return Ok(());
     }
     let next = "Every member must take part. Start the missing ones, or remove them with \
-                `sempre remove`.";
+                `sempre remove MEMBER`.";
     Err(codes::REFUSED.error(UNCHANGED, problems.join("; ")).next(next))
 }

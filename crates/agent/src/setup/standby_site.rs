@@ -31,7 +31,7 @@ async fn call<A: DeserializeOwned>(
         member: config.member(1),
         feature_level: FeatureLevel::SUPPORTED,
     })?;
-    let answer = call_with_token(&token.0, (method, body), WHAT, ("init", "site token")).await?;
+    let answer = call_with_token(&token.0, (method, body), WHAT, "site token").await?;
     serde_json::from_slice(&answer).context("could not parse the primary site's answer")
 }
 

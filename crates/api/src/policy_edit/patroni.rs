@@ -34,7 +34,10 @@ const IGNORED: [(&[&str], &str); 12] = [
     (&["maximum_lag_on_syncnode"], "a standby leaves the sync set after sync_timeout_ms"),
     (&["failsafe_mode"], "there is no external configuration store that could fail"),
     (&["check_timeline", "max_timelines_history"], "sempre manages timelines itself"),
-    (&["standby_cluster"], "the role of a site changes only with `sempre site`"),
+    (
+        &["standby_cluster"],
+        "the role of a site changes only with `sempre site switchover` or `sempre site failover`",
+    ),
     (
         &["slots", "ignore_slots"],
         "declare physical slots with physical_slots, and create logical slots with SQL; see docs/guides/logical-replication.md",

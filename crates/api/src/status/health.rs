@@ -59,7 +59,7 @@ pub(super) fn database(name: &MemberId, database: &Database, found: &mut Vec<War
         found.push(warning(
             format!("{name} did not start with the current configuration"),
             why,
-            "correct it with `sempre config`, or in `[parameters]` of the member; restarts and switchovers are refused until then",
+            "correct it with `sempre config edit`, or in `[parameters]` of the member; restarts and switchovers are refused until then",
         ));
     }
     if database.process != ProcessState::Running {

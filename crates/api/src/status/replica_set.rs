@@ -48,7 +48,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
             false => warning(
                 format!("{host} is in the replica set, but is not a member of the cluster"),
                 "sempre does not supervise it, and routes no clients to it even if it is the primary",
-                "adopt it with `sempre join`, or remove it with rs.remove()",
+                "adopt it with `sempre join TOKEN`, or remove it with rs.remove()",
             ),
         });
     }

@@ -92,7 +92,7 @@ pub(super) fn warnings(
             found.push(warning(
                 format!("Object Lock no longer protects all backups in {name}"),
                 format!("{count} of them depend on objects whose retention has expired"),
-                "run `sempre backup run --full`, and forget the backups that `sempre backup list` names, or lengthen the bucket's retention",
+                format!("run `sempre backup run --full --repository {name}`, and forget the backups that `sempre backup list` names, or lengthen the bucket's retention"),
             ));
         }
         if let Some(ended) = &repository.ended
@@ -101,7 +101,7 @@ pub(super) fn warnings(
             found.push(warning(
                 format!("the last backup in {name} failed"),
                 format!("{}, at {} UTC: {why}", ended.member, show_time_short(ended.at_unix_ms)),
-                "fix the cause, then run `sempre backup run`",
+                format!("fix the cause, then run `sempre backup run --repository {name}`"),
             ));
         }
         let newest = repository.newest_unix_ms.unwrap_or(made);
@@ -110,7 +110,7 @@ pub(super) fn warnings(
             found.push(warning(
                 format!("the newest backup in {name} is {} old", show_ms(age)),
                 format!("the policy requires one every {}", show_ms(policy.backup_interval_ms)),
-                "run `sempre backup run`, which makes a backup or reports the error",
+                format!("run `sempre backup run --repository {name}`, which makes a backup or reports the error"),
             ));
         }
         last_drill(policy.backup_rto_ms, repository, found);
@@ -123,7 +123,7 @@ pub(super) fn warnings(
             found.push(warning(
                 format!("no restore drill from {name} has run for {}{never}", show_ms(age)),
                 format!("the policy requires one every {}", show_ms(policy.drill_interval_ms)),
-                "check the members' logs, or run `sempre drill restore`",
+                format!("check the members' logs, or run `sempre drill restore --repository {name} --target DIR`"),
             ));
         }
         alarms_and_key(repository, found);
@@ -168,7 +168,7 @@ fn alarms_and_key(repository: &RepositoryStatus, found: &mut Vec<Warning>) {
         found.push(warning(
             format!("the key rotation of repository {name} is incomplete"),
             "the rotation was started and has not finished; either the old key or the new key opens the repository".to_owned(),
-            "run `sempre backup key --rotate` to finish it",
+            format!("run `sempre backup key --rotate --repository {name}` to finish it"),
         ));
     }
 }
@@ -179,7 +179,7 @@ fn last_drill(target_ms: u64, repository: &RepositoryStatus, found: &mut Vec<War
         Some(Err(why)) => found.push(warning(
             format!("the last drill could not restore from {name}"),
             why.clone(),
-            "fix the cause, then run `sempre drill restore`",
+            format!("fix the cause, then run `sempre drill restore --repository {name} --target DIR`"),
         )),
         Some(Ok(proof)) if target_ms > 0 && proof.rto_ms > target_ms => found.push(warning(
             format!("a restore from {name} takes {}", show_ms(proof.rto_ms)),
@@ -189,7 +189,7 @@ fn last_drill(target_ms: u64, repository: &RepositoryStatus, found: &mut Vec<War
         None if target_ms > 0 => found.push(warning(
             format!("no restore from {name} has been tested"),
             format!("the policy requires a restore to finish within {} (backup_rto_ms)", show_ms(target_ms)),
-            "run `sempre drill restore`",
+            format!("run `sempre drill restore --repository {name} --target DIR`"),
         )),
         _ => {}
     }

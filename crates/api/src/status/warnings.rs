@@ -77,7 +77,7 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
         found.push(warning(
             "the cluster is not initialised",
             "this member has no cluster state yet",
-            "run `sempre init` on the first member and `sempre join` on the others",
+            "run `sempre init` on the first member and `sempre join TOKEN` on the others",
         ));
         return;
     }
@@ -376,9 +376,9 @@ fn database_warnings(
         )),
         ProcessState::Crashed | ProcessState::Hung | ProcessState::Stopped if member.busy.is_none() => {
             let advice = if status.paused {
-                "a paused cluster does not restart it; run `sempre resume` or `sempre restart`"
+                format!("a paused cluster does not restart it; run `sempre resume` or `sempre restart {name}`")
             } else {
-                "wait for the automatic restart or failover"
+                "wait for the automatic restart or failover".to_owned()
             };
             found.push(warning(
                 format!("the database of {name}: {}", member.state),

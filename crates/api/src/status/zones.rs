@@ -64,14 +64,14 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
         found.push(warning(
             format!("preferred_zone = {zone} has no effect"),
             "no member in that zone can become primary",
-            "add a member to the zone, or change the key with `sempre config set`",
+            "add a member to the zone, or run `sempre config set preferred_zone=ZONE`",
         ));
     }
     if !member.is_empty() && !eligible().any(|m| record.preference(&m.name) == Preference::Member) {
         found.push(warning(
             format!("preferred_member = {member} has no effect"),
             "no member of that name can become primary",
-            "add the member, or change the key with `sempre config set`",
+            "add the member, or run `sempre config set preferred_member=MEMBER`",
         ));
     }
     let Some(primary) = record.primary.as_ref().filter(|_| policy.sync_across_zones) else {

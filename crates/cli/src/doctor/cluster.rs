@@ -32,7 +32,8 @@ pub struct View {
 impl View {
     /// The view of a machine that knows no cluster.
     pub fn of_new_member(report: &mut Report) -> Self {
-        let fix = "before `sempre join`, add --token TOKEN to check the peers, clocks and versions";
+        let fix =
+            "before this member joins, add --token TOKEN to check the peers, clocks and versions";
         report.add(Level::Skipped, "peers", "this member belongs to no cluster yet", fix);
         Self::default()
     }
@@ -86,7 +87,7 @@ impl View {
         let status = clocks(&client, rest, report).await;
         if status.is_none() {
             let what = format!("no member sent its status on port {}", config.ports.rest);
-            let fix = "open the members' REST port, or run the command again after `sempre join`";
+            let fix = "open the members' REST port, or run the command again after joining";
             report.add(Level::Skipped, "versions", what, fix);
         }
         Self { status, agent_pid: None }
@@ -198,7 +199,7 @@ fn backups(status: &Status, report: &mut Report) {
         return report.add(Level::Skipped, "backups", what, "use the database's own backup tools");
     }
     if status.repositories.is_empty() {
-        let fix = "run `sempre backup init`, unless another tool makes the backups";
+        let fix = "run `sempre backup init NAME --dir PATH`, unless another tool makes the backups";
         report.add(Level::Warning, "backups", "the cluster has no backup repository", fix);
     }
     for repository in &status.repositories {
@@ -207,7 +208,7 @@ fn backups(status: &Status, report: &mut Report) {
             report.problem(
                 "backups",
                 format!("{name} has no base backup"),
-                "run `sempre backup run`",
+                &format!("run `sempre backup run --repository {name}`"),
             );
             continue;
         };
@@ -217,7 +218,8 @@ fn backups(status: &Status, report: &mut Report) {
         );
         if repository.proved.is_none() {
             let what = format!("no restore from {name} has been tested");
-            report.add(Level::Warning, "backups", what, "run `sempre drill restore`");
+            let fix = format!("run `sempre drill restore --repository {name} --target DIR`");
+            report.add(Level::Warning, "backups", what, &fix);
         }
     }
 }

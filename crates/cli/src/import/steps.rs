@@ -139,7 +139,7 @@ fn steps(
         ),
         (
             "the primary",
-            "lock the roles of sempre. Repeat in Patroni what ALTER SYSTEM or `sempre config` had set.",
+            "lock the roles of sempre. Repeat in Patroni what ALTER SYSTEM or sempre had set.",
             vec![psql("ALTER ROLE sempre NOLOGIN; ALTER ROLE sempre_replication NOLOGIN")],
         ),
     ];

@@ -22,7 +22,7 @@ const REASONS: [(&str, &str); 12] = [
     ),
     ("bootstrap", "it applies only to a new cluster; the running configuration was read instead"),
     ("ttl", "sempre keeps its much shorter lease; see lease_ttl_ms"),
-    ("log", "the agent logs to standard error; see `sempre run --log-format`"),
+    ("log", "the agent logs to standard error; see `sempre run --log-format json`"),
     ("watchdog", "the guard stops a primary whose lease expires"),
     (
         "ctl restapi.authentication restapi.auth restapi.verify_client restapi.allowlist",

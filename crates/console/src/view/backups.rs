@@ -34,7 +34,7 @@ pub fn render(view: &View, listings: &ByRepository) -> Markup {
                     }
                     _ => {
                         h2 { "This cluster has no backup repository" }
-                        p { code { "sempre backup init" } " creates one, in a directory or in S3." }
+                        p { code { "sempre backup init NAME --dir PATH" } " creates one. It can also be in S3." }
                     }
                 }
             }
@@ -277,7 +277,8 @@ fn drill(view: &View, status: &RepositoryStatus) -> Markup {
             Some(Err(why)) => { (problem(Tone::Bad, "The restore drill failed", why, "")) }
             None => {
                 p.empty {
-                    "No restore has been tested. " code { "sempre drill restore" } " tests one."
+                    "No restore has been tested. "
+                    code { "sempre drill restore --target DIR" } " tests one."
                 }
             }
         }

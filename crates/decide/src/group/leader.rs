@@ -101,7 +101,7 @@ fn choose(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
     let to = if late.is_empty() { newest.or(by_hand) } else { by_hand };
     let Some(to) = to.map(|f| f.member.clone()) else {
         why_not.push(match late.is_empty() {
-            true if fenced.iter().any(|f| has_data(&f)) => "no group: the reachable members have only the data from before the in-place restore; run `sempre restore --in-place` again, or continue with these data: `sempre failover --to MEMBER --allow-data-loss`".into(),
+            true if fenced.iter().any(|f| has_data(&f)) => "no group: the reachable members have only the data from before the in-place restore; run `sempre restore --in-place` again with a recovery target, or continue with these data: `sempre failover --to MEMBER --allow-data-loss`".into(),
             true => "no group: no reachable member has data".into(),
             false => format!(
                 "no group: the member with the newest commits must form it, and the position of {} is not known yet; to continue without waiting, run `sempre failover --to MEMBER --allow-data-loss`",

@@ -15,7 +15,7 @@ use std::{path::PathBuf, time::Duration};
 /// The timeout of a question to the other site. A site failover waits for the step that asks.
 pub(crate) const SITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The advice for a member whose diverged transactions could not be saved.
-const DISCARD: &str = "its data are kept until `sempre reinit` discards them";
+const DISCARD: &str = "its data are kept until `sempre reinit MEMBER` discards them";
 
 /// The members that have replication accounts on every server.
 pub(crate) fn account_owners(record: &ClusterState) -> Vec<MemberId> {

@@ -151,7 +151,7 @@ impl Server<'_> {
         let names = list(own.filter(differs).map(|setting| setting.name.clone()))?;
         Some(Warning::new(
             format!("on {}, ALTER SYSTEM overrides the cluster's value of {names}", self.me),
-            "postgresql.auto.conf takes precedence over `sempre config set`, on this member only",
+            "postgresql.auto.conf takes precedence over the cluster's parameters, on this member only",
             format!("on {}, run ALTER SYSTEM RESET for it, and SELECT pg_reload_conf()", self.me),
         ))
     }

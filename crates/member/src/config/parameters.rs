@@ -15,7 +15,7 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(
     flatten(Table::deserialize(deserializer)?, "", &mut all).map_err(D::Error::custom)?;
     if all.len() > PARAMETERS_MAX {
         return Err(D::Error::custom(format!(
-            "a member can have at most {PARAMETERS_MAX} parameters; set the others with `sempre config set`"
+            "a member can have at most {PARAMETERS_MAX} parameters; set the others with `sempre config edit`"
         )));
     }
     Ok(all)

@@ -266,6 +266,6 @@ fn unseen() -> ErrorResponse {
         sqlstate::INVALID_AUTHORIZATION,
         "routing cannot apply pg_hba.conf to a session that is encrypted up to the server",
         "The rules for this client's address differ from those for the router's.",
-        "Give routing a certificate of its own: `[route] cert_file`, or `sempre route run --cert`.",
+        "Give routing a certificate of its own: `[route] cert_file`, or `--cert` for a standalone router.",
     )
 }

@@ -75,7 +75,7 @@ impl BackupRequestHandler {
                 )),
             };
             if let Some(why) = conflict {
-                let next = "Create a new repository, or restore this one with `sempre init --from-backup`.";
+                let next = "Create a new repository, or restore this one with `sempre init --from-backup --repository-file FILE`.";
                 return Err(codes::REFUSED.error(what, why).next(next));
             }
             if !take_over {

@@ -48,7 +48,7 @@ fn mariadb_that_does_not_start_falls_back_to_its_last_parameters() {
     member.until_warning(&[
         "m1 did not start with the current configuration",
         "uses page size 16384, but the innodb_page_size",
-        "correct it with `sempre config`",
+        "correct it with `sempre config edit`",
     ]);
     member.sempre(&["config", "set", "postgresql.innodb_page_size="]).ok();
     is_whole(&member);
