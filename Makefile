@@ -7,28 +7,22 @@ ARGS ?=
 # A finished binary for `make package`, which then builds none.
 BINARY ?=
 
-.PHONY: help demo test test-full build build-test package setup setup-test setup-full
+.PHONY: help demo test test-full build package setup setup-test setup-full
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
+# With one small test program selected, the dependencies get the features that they have in the
+# tests, so that `make test` reuses this build.
 demo: setup ## three real members on this machine; Ctrl-C ends it all
-	@if [ -n "$(filter mongodb --engine=mongodb,$(ARGS))" ] && [ -z "$$SEMPRE_MONGODB_BIN" ] && ! command -v mongod >/dev/null; then \
-		SEMPRE_MONGODB_BIN=$$(scripts/mongodb.sh) || exit; export SEMPRE_MONGODB_BIN; \
-	fi; \
-	exec cargo run --release --package sempre -- demo $(ARGS)
+	@cargo build --workspace --bin sempre --test tables
+	@exec scripts/demo.sh "$${CARGO_TARGET_DIR:-target}/debug/sempre" $(ARGS)
 
-test: setup ## the tests that CI runs; ends with `N passed, N failed, N skipped`
-# One waits for the network, the other for the processors.
-	@$(MAKE) --no-print-directory --jobs=2 setup-test build-test
-	@$${CARGO_TARGET_DIR:-target}/debug/xtask test $(ARGS)
+test: ## the quick tier; ends with `N passed, N failed, N skipped`
+	@exec scripts/test.sh $(ARGS)
 
-test-full: setup-full ## the same with the long runs, fuzzing and the upgrade from the previous release
-	@$(MAKE) --no-print-directory test ARGS="--full $(ARGS)"
-
-# As the tests are built, so that nothing is built twice. With all processors, not with make's two jobs.
-build-test:
-	@MAKEFLAGS= MFLAGS= cargo build --workspace --lib --bins --tests
+test-full: ## all tests; ARGS takes --area NAME, --shard K/N, --resume and --report
+	@exec scripts/test.sh --full $(ARGS)
 
 build: ## target/release/sempre
 	@cargo build --release --package sempre

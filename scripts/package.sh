@@ -9,7 +9,7 @@ for program in dpkg-deb objdump strip; do
     command -v "$program" >/dev/null || fail "$program is not installed; install dpkg and binutils"
 done
 binary=$(realpath -m "$1") out=$(realpath -m "$2")
-read -r name version < <("$binary" --version) || true
+read -r name version _ < <("$binary" --version) || true
 [ "${name:-}" = sempre ] || fail "$1 is not a binary of sempre that runs on this machine"
 cd "$(dirname "$0")/.."
 umask 022

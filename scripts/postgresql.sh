@@ -2,15 +2,15 @@
 # Installs a major version of PostgreSQL from conda-forge into a directory of its own, and prints the
 # directory of its binaries. It needs micromamba, but not root. An existing installation is reused.
 #
-#   scripts/postgresql.sh 17|18
+#   scripts/postgresql.sh 14|15|16|17|18
 #
-# The tests of `sempre upgrade` need both versions.
+# The tests of `sempre upgrade` need 17 and 18.
 set -eu
 
 version=${1:-}
 case "$#:$version" in
-    1:17 | 1:18) ;;
-    *) echo "usage: $0 17|18" >&2; exit 2 ;;
+    1:1[4-8]) ;;
+    *) echo "usage: $0 14|15|16|17|18" >&2; exit 2 ;;
 esac
 
 # Members run as system users, so the directory cannot be below a private home.

@@ -2,20 +2,23 @@
 # Installs what this machine lacks, from its own packages. Does nothing the second time, and never
 # touches a PostgreSQL cluster that is there.
 #
-#   scripts/setup.sh          what `make demo` needs: PostgreSQL, and tools to build
-#   scripts/setup.sh --test   and what `make test` needs
-#   scripts/setup.sh --full   and what `make test-full` and `cargo xtask conformance` need
+#   scripts/setup.sh            what `make demo` needs: PostgreSQL, and tools to build
+#   scripts/setup.sh --mariadb  and MariaDB with Galera
+#   scripts/setup.sh --test     and what `make test` needs
+#   scripts/setup.sh --full     and the packages that `make test-full` and `cargo xtask conformance` need
 #
 # SEMPRE_PG_BIN=/path/bin names a PostgreSQL that is installed elsewhere.
 set -euo pipefail
 
+for_mariadb=false
 for_test=false
 for_full=false
 case "${1:-}" in
     "") ;;
-    --test) for_test=true ;;
-    --full) for_test=true for_full=true ;;
-    *) echo "usage: $0 [--test|--full]" >&2; exit 2 ;;
+    --mariadb) for_mariadb=true ;;
+    --test) for_mariadb=true for_test=true ;;
+    --full) for_mariadb=true for_test=true for_full=true ;;
+    *) echo "usage: $0 [--mariadb|--test|--full]" >&2; exit 2 ;;
 esac
 
 export PATH="$PATH:/usr/sbin:/sbin:$HOME/.cargo/bin"
@@ -59,15 +62,17 @@ if [ "$for_test" = true ]; then
     have faketime || missing+=(faketime)
     have fusermount3 || missing+=(fuse3)
     have restic || missing+=(restic)
+    have shellcheck || missing+=(shellcheck)
+fi
+if [ "$for_mariadb" = true ]; then
     have mariadbd || { missing+=(mariadb-server); new_mariadb=true; }
     have mariadb-backup || missing+=(mariadb-backup)
-    have shellcheck || missing+=(shellcheck)
-    # Ubuntu has Chromium only as a snap. The browser test is skipped there.
-    have chromium || ! grep -qs '^ID=debian' /etc/os-release || missing+=(chromium)
     have socat || missing+=(socat)
     [ -e /usr/lib/galera/libgalera_smm.so ] || missing+=(galera-4)
 fi
 if [ "$for_full" = true ]; then
+    # Ubuntu has Chromium only as a snap.
+    have chromium || ! grep -qs '^ID=debian' /etc/os-release || missing+=(chromium)
     have c++ || missing+=(g++)
     have bzip2 || missing+=(bzip2)
     have debootstrap || missing+=(debootstrap)
@@ -127,16 +132,14 @@ fi
 
 # A program that conda-forge has built already, where micromamba is: seconds instead of minutes.
 from_conda() {
-    local program="${2:-$1}"
     have micromamba || return
     local folder="${XDG_CACHE_HOME:-$HOME/.cache}/sempre/$1" bin="$HOME/.cargo/bin"
     say "fetching $1"
     timeout 120 micromamba create --yes --quiet --prefix "$folder" --override-channels --channel conda-forge "$1" </dev/null >&2 &&
-        mkdir -p "$bin" && ln -sf "$folder/bin/$program" "$bin/$program"
+        mkdir -p "$bin" && ln -sf "$folder/bin/$1" "$bin/$1"
 }
 
-# Tools of the tests that no Debian package has. cargo-nextest is required. Without cargo-deny, the
-# check of the dependencies counts as skipped.
+# Tools of the tests that no Debian package has. cargo-nextest is required.
 cargo_tool() {
     have "cargo-$1" && return
     from_conda "cargo-$1" && return
@@ -155,25 +158,12 @@ if [ "$for_test" = true ]; then
     cargo_tool deny 0.20.2
     # cargo-deny runs offline, and before 0.20 it reads the crates of all platforms.
     cargo fetch --quiet --locked --manifest-path "$(dirname "$0")/../Cargo.toml" >&2
-    # Where no packages have it, and Debian's can be fetched.
-    timeout 300 "$(dirname "$0")/mysql.sh" >/dev/null || say "MySQL could not be fetched; its tests are skipped"
-    # Since 11.4 MariaDB's client checks certificates in a way of its own.
-    timeout 120 "$(dirname "$0")/unstable.sh" /var/tmp/sempre-mariadb mariadb-client-core usr/bin/mariadb >/dev/null ||
-        say "MariaDB's newest client could not be fetched; its test is skipped"
-    [ -n "${SEMPRE_MONGODB_BIN:-}" ] || timeout 300 "$(dirname "$0")/mongodb.sh" >/dev/null ||
-        say "MongoDB could not be fetched; its tests are skipped"
-    for major in 17 18; do
-        timeout 300 "$(dirname "$0")/postgresql.sh" "$major" >/dev/null ||
-            say "PostgreSQL $major could not be fetched; the tests of major upgrades are skipped"
-    done
-    # Clients of other languages, for the tests of what they see.
-    "$(dirname "$0")/drivers.sh" >/dev/null || say "client drivers could not be installed; their test will fail"
-    "$(dirname "$0")/linters.sh" >/dev/null || say "the script linters could not be installed; their checks are skipped"
-    "$(dirname "$0")/prometheus.sh" >/dev/null || say "Prometheus could not be fetched; its tests are skipped"
-    timeout 300 "$(dirname "$0")/qemu.sh" >/dev/null || say "QEMU could not be fetched; its tests are skipped"
-fi
-if [ "$for_full" = true ]; then
-    have weed || from_conda seaweedfs weed || say "SeaweedFS could not be fetched; its test is skipped"
-    "$(dirname "$0")/peers.sh" >/dev/null || say "Patroni could not be installed; the test of the import is skipped"
-    "$(dirname "$0")/container.sh" >/dev/null || say "no container could be made; the package's systemd test is skipped"
+    # The test runner names whatever is still missing, and decides whether that fails the run.
+    fetch() { timeout --foreground 600 "$(dirname "$0")/$1" "${@:2}" >/dev/null || say "scripts/$* failed"; }
+    [ -n "${SEMPRE_MYSQLD:-}" ] || fetch mysql.sh
+    [ -n "${SEMPRE_MONGODB_BIN:-}" ] || fetch mongodb.sh
+    fetch postgresql.sh 17
+    fetch postgresql.sh 18
+    fetch drivers.sh
+    fetch linters.sh
 fi

@@ -27,6 +27,8 @@ const FLAPS: u32 = 4;
 
 /// How long the zones stay distant without another fault.
 const DISTANT_FOR: Duration = Duration::from_secs(600);
+/// The same with the other engines, which share the failure detection with PostgreSQL.
+const DISTANT_BRIEFLY_FOR: Duration = Duration::from_secs(120);
 /// How long the writers work over the distance before a zone is lost.
 const BEFORE_ZONE_LOSS: Duration = Duration::from_secs(10);
 
@@ -166,13 +168,7 @@ const FACTS: [Facts; 26] = [
     facts(Fault::DiskFull, "disk-full", Some(1_000), 4_000, "primary's disk full"),
     facts(Fault::DiskFrozen, "disk-frozen", Some(3_000), 4_000, "primary's disk frozen (MongoDB)"),
     // These need a cluster in zones, and run only by name.
-    facts(
-        Fault::ZonesDistant,
-        "zones-distant",
-        None,
-        0,
-        "10 minutes of delay and loss between zones",
-    ),
+    facts(Fault::ZonesDistant, "zones-distant", None, 0, "minutes of delay and loss between zones"),
     facts(Fault::ZoneLost, "zone-lost", Some(10_000), 0, "primary's distant zone loses power"),
 ];
 
@@ -228,7 +224,12 @@ impl Fault {
 
     /// Whether the fault is defined for this engine.
     pub fn applies_to(self, engine: Engine) -> bool {
-        self != Fault::DiskFrozen || engine == Engine::Mongodb
+        match self {
+            Fault::DiskFrozen => engine == Engine::Mongodb,
+            // MongoDB replicates only over each member's first address.
+            Fault::NetworkALost => engine != Engine::Mongodb,
+            _ => true,
+        }
     }
 
     /// Whether the members need dedicated disks.
@@ -315,9 +316,6 @@ impl Fault {
         let engine = rig.base().engine;
         match self {
             _ if !self.applies_to(engine) => Some("not defined for this engine"),
-            Fault::NetworkALost if engine == Engine::Mongodb => {
-                Some("MongoDB replicates only over each member's first address")
-            }
             Fault::GuardKilled if rig.guard(primary).is_none() => Some("there is no guard"),
             Fault::GuardPaused if rig.guard(primary).is_none() => Some("there is no guard"),
             Fault::WardenKilled if rig.warden(primary).is_none() => {
@@ -452,7 +450,8 @@ async fn stay_distant(rig: &dyn Rig, primary: &str) -> Result<()> {
     let generation = || rig.generation(primary).context("could not read the generation");
     let before = generation()?;
     rig.base().topology.distance()?.set_distant(true);
-    sleep(DISTANT_FOR).await;
+    let is_postgresql = rig.base().engine == Engine::Postgresql;
+    sleep(if is_postgresql { DISTANT_FOR } else { DISTANT_BRIEFLY_FOR }).await;
     let after = generation()?;
     ensure!(before == after, "a false failover raised the generation from {before} to {after}");
     Ok(())

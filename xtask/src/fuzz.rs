@@ -3,7 +3,7 @@
 //! The targets are built with coverage instrumentation but without a sanitizer, so a stable
 //! toolchain is sufficient and cargo-fuzz is not needed.
 
-use crate::{project, tally::Tally};
+use crate::project;
 use anyhow::{Context, Result, ensure};
 use sempre_lab::shell;
 use std::{
@@ -35,12 +35,12 @@ pub struct Arguments {
 }
 
 /// The workspace of the fuzz targets.
-pub fn directory() -> PathBuf {
+fn directory() -> PathBuf {
     project::root().join("crates/wire/fuzz")
 }
 
 /// Whether a C++ compiler is installed. libFuzzer is written in C++.
-pub fn has_compiler() -> bool {
+fn has_compiler() -> bool {
     let compiler = env::var_os("CXX").unwrap_or_else(|| "c++".into());
     project::succeeds(Command::new(compiler).arg("--version"))
 }
@@ -48,19 +48,16 @@ pub fn has_compiler() -> bool {
 pub fn main(arguments: &Arguments) -> Result<bool> {
     let targets = select(&arguments.only)?;
     let binaries = build()?;
-    let mut tally = Tally::default();
+    let mut failed = 0;
     for target in &targets {
-        match run(&binaries.join(target), target, arguments.seconds)? {
-            true => tally.passed += 1,
-            false => tally.failed += 1,
-        }
+        failed += usize::from(!run(&binaries.join(target), target, arguments.seconds)?);
     }
-    println!("{tally}");
-    Ok(tally.failed == 0)
+    println!("{} passed, {failed} failed, 0 skipped", targets.len() - failed);
+    Ok(failed == 0)
 }
 
 /// The targets that `only` names, or all targets if it is empty.
-fn select(only: &[String]) -> Result<Vec<String>> {
+pub fn select(only: &[String]) -> Result<Vec<String>> {
     let mut targets = project::file_stems(&directory().join("fuzz_targets"), "rs")?;
     for name in only {
         ensure!(

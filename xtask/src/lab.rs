@@ -1,6 +1,6 @@
 //! `cargo xtask lab`: injects faults into a running cluster, and reports their effect on clients.
 
-use crate::project;
+use crate::{project, tiers::print_status};
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 use sempre_lab::{
@@ -20,7 +20,10 @@ use sempre_lab::{
     scope,
     sempre::{self, Cluster},
 };
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 /// The command gives up after this many clusters fail to form, which indicates a basic problem.
 const FORM_FAILURES_MAX: usize = 2;
@@ -309,6 +312,7 @@ pub async fn all(arguments: &Arguments, start: &Start, faults: &[Fault]) -> Resu
     let mut cluster: Option<Box<dyn Rig>> = None;
     let times = faults.iter().flat_map(|fault| (0..arguments.runs).map(move |_| *fault));
     for (index, fault) in times.enumerate() {
+        let began = Instant::now();
         let disks = fault.needs_disks();
         // The guard's supervisor returns only with a new guard.
         let no_warden = fault == Fault::WardenKilled && index % arguments.runs > 0;
@@ -329,6 +333,7 @@ pub async fn all(arguments: &Arguments, start: &Start, faults: &[Fault]) -> Resu
                 }
                 Err(error) => {
                     failures += 1;
+                    print_status(fault.name(), false, began);
                     if failures >= FORM_FAILURES_MAX {
                         return Err(error);
                     }
@@ -340,6 +345,9 @@ pub async fn all(arguments: &Arguments, start: &Start, faults: &[Fault]) -> Resu
         };
         let run = runner::run(rig.as_mut(), fault, index + 1, options).await;
         eprintln!("{}", report::line(&run));
+        if run.skipped.is_none() {
+            print_status(fault.name(), run.passed(), began);
+        }
         if !run.passed() {
             eprintln!("{}", rig.status());
             let base = rig.base_mut();

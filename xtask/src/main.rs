@@ -8,19 +8,13 @@ mod conformance;
 mod fuzz;
 mod lab;
 mod mongodb;
-mod needs;
-mod nextest;
 mod overhead;
 mod project;
 mod proxies;
-mod released;
 mod sim;
 mod sites;
-mod suites;
-mod tally;
-mod versions;
+mod tiers;
 mod virtual_ip;
-mod watch;
 
 use clap::{Parser, Subcommand};
 use std::process::ExitCode;
@@ -35,7 +29,7 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Task {
     /// Run the tests of `make test` or `make test-full`; ends with `N passed, N failed, N skipped`
-    Test(suites::Arguments),
+    Test(tiers::Arguments),
     /// Inject faults into a real cluster in network namespaces (needs root)
     Lab(lab::Arguments),
     /// Inject faults into a cluster with a standby site (needs root)
@@ -62,15 +56,13 @@ enum Task {
     BackupImages(backups::images::Arguments),
     /// Run simulated clusters, one per seed
     Sim(sim::Arguments),
-    /// Run the version-dependent tests with each given PostgreSQL installation
-    Versions(versions::Arguments),
     /// Compare the move of a virtual IP with keepalived (needs root)
     VirtualIp(virtual_ip::Arguments),
 }
 
 fn main() -> ExitCode {
     let done = match Arguments::parse().task {
-        Task::Test(arguments) => suites::main(&arguments),
+        Task::Test(arguments) => tiers::main(&arguments),
         Task::Lab(arguments) => lab::main(&arguments),
         Task::Sites(arguments) => sites::main(&arguments),
         Task::BenchSites(arguments) => sites::bench::main(&arguments),
@@ -84,7 +76,6 @@ fn main() -> ExitCode {
         Task::BackupMongodb(arguments) => backups::mongodb::main(&arguments),
         Task::BackupImages(arguments) => backups::images::main(&arguments),
         Task::Sim(arguments) => sim::main(&arguments),
-        Task::Versions(arguments) => versions::main(&arguments),
         Task::VirtualIp(arguments) => virtual_ip::main(&arguments),
     };
     match done {

@@ -2,7 +2,7 @@
 
 pub mod bench;
 
-use crate::project;
+use crate::{project, tiers::print_status};
 use anyhow::Result;
 use sempre_lab::{
     engine::Engine,
@@ -89,15 +89,15 @@ async fn run_all(runs: &[Fault], options: &Options, keep: bool) -> Result<usize>
         let began = Instant::now();
         let outcome = fault.run(&mut cluster, number).await;
         cluster.base_mut().keep = keep || outcome.is_err();
-        let head = format!("{:24} {:4} s", fault.name, began.elapsed().as_secs());
+        print_status(fault.name, outcome.is_ok(), began);
         match outcome {
             Ok((report, notes)) => {
-                eprintln!("{head} ok      {}", [vec![summary(&report)], notes].concat().join("; "));
+                eprintln!("    {}", [vec![summary(&report)], notes].concat().join("; "));
                 healthy = Some(cluster);
             }
             Err(error) => {
                 failed += 1;
-                eprintln!("{head} FAILED  {error:#}");
+                eprintln!("    {error:#}");
                 for host in cluster.base().topology.hosts().iter().step_by(MEMBERS) {
                     let status = cluster.sempre(host, &["status"]);
                     eprintln!("{}", status.unwrap_or_else(|error| format!("{error:#}")));

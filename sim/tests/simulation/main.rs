@@ -2,9 +2,11 @@
 //! again.
 #![allow(missing_docs)]
 
-mod bugs;
 mod clock;
-mod coverage;
+mod full {
+    mod bugs;
+    mod coverage;
+}
 mod record;
 mod replay;
 mod replica_set;

@@ -1,0 +1,214 @@
+//! The list of all units.
+
+use super::{
+    ignored::Reasons,
+    lints,
+    needs::{self, Need},
+    nextest::{self, Workspace},
+    unit::{Unit, Work},
+};
+use crate::{fuzz, lab, project, sim};
+use anyhow::{Context, Result, ensure};
+use sempre_lab::{engine::Engine, faults::Fault, sites};
+use std::process::Command;
+
+/// The test program of the whole product. Its modules are areas.
+const WHOLE_PROGRAM: &str = "sempre::all";
+
+/// The further versions with which each engine's scenarios run. The default MariaDB is the oldest
+/// supported one, and the default MySQL is the newest.
+const VERSIONS: [(&str, &str, &Need); 6] = [
+    ("postgresql", "14", &needs::POSTGRESQL_14),
+    ("postgresql", "18", &needs::POSTGRESQL_18),
+    ("mariadb", "newest", &needs::MARIADB_NEWEST),
+    ("mysql", "8.4", &needs::MYSQL_8_4),
+    ("mongodb", "7.0", &needs::MONGODB_7_0),
+    ("mongodb", "8.3", &needs::MONGODB_8_3),
+];
+
+/// The faults that MariaDB and MySQL handle differently from PostgreSQL.
+const MYSQL_FAULTS: &str =
+    "switchover db-killed host-lost agent-paused host-paused agent-restarted";
+/// For each engine, the faults of the full tier, those of the quick tier, and their requirements.
+const LAB: [(Engine, &str, &str, &[&Need]); 4] = [
+    (Engine::Postgresql, "all", "switchover db-killed host-lost cut-off hung", &[]),
+    (Engine::Mongodb, "all", "cut-off", &[&needs::MONGODB, &needs::DRIVERS]),
+    (Engine::Mariadb, MYSQL_FAULTS, "", &[]),
+    (Engine::Mysql, MYSQL_FAULTS, "", &[&needs::MYSQL]),
+];
+
+/// For each simulation, its option and the number of seeds in a batch.
+const SIMULATIONS: [(&str, &str, u64); 4] = [
+    ("clusters", "", 250),
+    ("raft", "--raft", 32),
+    ("sites", "--sites", 250),
+    ("replica_sets", "--replica-sets", 250),
+];
+const BATCHES: u64 = 8;
+
+/// Builds the tests and lists the units, in the order of their stages.
+pub fn all(first_seed: u64) -> Result<Vec<Unit>> {
+    let tests_of_main = tests(Workspace::Main)?;
+    let versions = versions(&tests_of_main)?;
+    let simulator = tests(Workspace::Simulator)?;
+    let all =
+        [tests_of_main, versions, faults()?, lints::all(), simulator, seeds(first_seed), fuzz()?];
+    Ok(all.into_iter().flatten().collect())
+}
+
+fn tests(workspace: Workspace) -> Result<Vec<Unit>> {
+    let postgres_major = needs::postgres_major();
+    let mut units = Vec::new();
+    for program in nextest::list(workspace)? {
+        let (binary, reasons) = (program.binary_id, Reasons::read(&program.cwd)?);
+        for (test, case) in program.testcases {
+            let needs = match case.ignored {
+                true => needs::parse(reasons.of(&test).unwrap_or_default(), postgres_major)
+                    .with_context(|| format!("test {test} of {binary} is ignored"))?,
+                false => Some(Vec::new()),
+            };
+            let Some(needs) = needs else { continue };
+            let server = needs.iter().copied().find(|need| need.selects.is_some());
+            let stage = match server {
+                Some(server) => server_stage(server),
+                None if workspace == Workspace::Simulator => "tests of the simulator".into(),
+                None if binary == WHOLE_PROGRAM => "tests of the whole program".into(),
+                None => "tests of single crates".into(),
+            };
+            let (name, is_quick) = classify(&program.package_name, &binary, &test);
+            let work = Work::Test { workspace, binary: binary.clone(), test, server };
+            units.push(Unit { name, is_quick, needs, stage, work });
+        }
+    }
+    Ok(units)
+}
+
+fn server_stage(server: &Need) -> String {
+    format!("tests with {}", server.name)
+}
+
+/// The name of a test's unit, and whether it is in the quick tier. The name does not depend on the
+/// tier.
+fn classify(package: &str, binary: &str, test: &str) -> (String, bool) {
+    let is_in = |module| test.split("::").any(|segment| segment == module);
+    let path = test.split("::").filter(|segment| !matches!(*segment, "smoke" | "full"));
+    let path = Vec::from_iter(path).join("::");
+    match package {
+        _ if binary == WHOLE_PROGRAM => (path, is_in("smoke")),
+        "sempre" => (format!("cli::{path}"), !is_in("full")),
+        _ => (format!("{}::{path}", package.trim_start_matches("sempre-")), !is_in("full")),
+    }
+}
+
+fn versions(tests: &[Unit]) -> Result<Vec<Unit>> {
+    let mut units = Vec::new();
+    for (engine, version, server) in VERSIONS {
+        let (prefix, before) = (format!("scenario::{engine}_"), units.len());
+        for unit in tests {
+            if let Some(rest) = unit.name.strip_prefix(&prefix)
+                && let Work::Test { workspace, binary, test, .. } = &unit.work
+            {
+                let (workspace, binary, test) = (*workspace, binary.clone(), test.clone());
+                units.push(Unit {
+                    name: format!("versions::{engine}::{version}::{rest}"),
+                    is_quick: false,
+                    needs: [&unit.needs[..], &[server]].concat(),
+                    stage: server_stage(server),
+                    work: Work::Test { workspace, binary, test, server: Some(server) },
+                });
+            }
+        }
+        ensure!(units.len() > before, "no test begins with {prefix}");
+    }
+    Ok(units)
+}
+
+fn faults() -> Result<Vec<Unit>> {
+    let unit = |group: &str, options: &str, fault, needs: &[&'static Need]| Unit {
+        name: format!("lab::{group}::{fault}"),
+        is_quick: false,
+        needs: [needs, &[&needs::SUDO]].concat(),
+        stage: format!("lab::{group}"),
+        work: Work::Fault { options: options.into(), fault },
+    };
+    let (mut units, mut zones) = (Vec::new(), Vec::new());
+    for (engine, full, quick, needs) in LAB {
+        let parse = |names: &str| lab::parse(&words(names), engine);
+        let (name, quick) = (engine.name(), parse(quick)?);
+        let options = format!("lab --engine {name}");
+        for fault in parse(full)? {
+            let is_quick = quick.contains(&fault);
+            units.push(Unit { is_quick, ..unit(name, &options, fault.name(), needs) });
+        }
+        let (group, options) = (format!("zones::{name}"), options + " --members 5 --period-ms 100");
+        for fault in Fault::all().filter(|fault| fault.needs_zones()) {
+            zones.push(unit(&group, &options, fault.name(), needs));
+        }
+    }
+    units.extend(sites::faults::Fault::all().map(|fault| unit("sites", "sites", fault.name, &[])));
+    units.extend(zones);
+    Ok(units)
+}
+
+fn words(text: &str) -> Vec<String> {
+    text.split_whitespace().map(str::to_owned).collect()
+}
+
+fn seeds(first: u64) -> Vec<Unit> {
+    let batch = |name: &str, option: &str, from: u64, count: u64| {
+        let options = words(&format!("{option} --from {from}"));
+        Unit::command(&format!("sim::{name}"), move || sim::command(count, None, false, &options))
+    };
+    let mut units = vec![
+        batch("fixed_seeds::clusters", "", 0, 100).quick(),
+        batch("fixed_seeds::raft", "--raft", 0, 10).quick(),
+    ];
+    for number in 0..BATCHES {
+        for (name, option, count) in SIMULATIONS {
+            let name = format!("new_seeds::{name}::{}", number + 1);
+            units.push(batch(&name, option, first + number * count, count));
+        }
+    }
+    units
+}
+
+fn fuzz() -> Result<Vec<Unit>> {
+    let unit = |target: String| {
+        Unit::command(&format!("fuzz::{target}"), move || {
+            let mut command = Command::new(project::target_dir().join("debug/xtask"));
+            command.args(["fuzz", "--only", &target]);
+            command
+        })
+    };
+    Ok(fuzz::select(&[])?.into_iter().map(|name| unit(name).needs(&[&needs::COMPILER])).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn module_states_the_tier_and_is_not_part_of_the_name() {
+        for (package, binary, test, name, is_quick) in [
+            ("sempre", WHOLE_PROGRAM, "sites::smoke::t", "sites::t", true),
+            ("sempre", WHOLE_PROGRAM, "sites::smoke_t", "sites::smoke_t", false),
+            ("sempre", "sempre::bin/sempre", "tests::t", "cli::tests::t", true),
+            ("sempre-net", "sempre-net::all", "calls::full::t", "net::calls::t", false),
+            ("sempre-net", "sempre-net::all", "full_disk", "net::full_disk", true),
+        ] {
+            assert_eq!(classify(package, binary, test), (name.into(), is_quick));
+        }
+    }
+
+    #[test]
+    fn only_the_seeds_of_the_full_tier_depend_on_the_commit() {
+        let command = |unit: &Unit| match &unit.work {
+            Work::Command(command) => format!("{:?}", command()),
+            _ => panic!("{} is not a command", unit.name),
+        };
+        for (a, b) in seeds(1_000_000).iter().zip(&seeds(2_000_000)) {
+            assert_eq!(a.name, b.name);
+            assert_eq!(command(a) == command(b), a.is_quick, "{}", a.name);
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The units that check the source without running it.
+
+use super::{
+    needs::{self, CARGO_DENY, DRIVERS, LINTERS, SHELLCHECK},
+    nextest::Workspace::{self, Main, Simulator},
+    unit::Unit,
+};
+
+const SHELL: &str = "shellcheck .ci/run scripts/*.sh packaging/qemu-export.sh \
+    packaging/debian/post* packaging/debian/prerm";
+/// mypy checks only programs, not tests. It reads PyMongo's types from the drivers' environment.
+const PYTHON: &str = r#"
+    "$SEMPRE_LINTERS/bin/ruff" check --no-cache lab/src/mongodb crates/cli/tests/all/mongodb
+    "$SEMPRE_LINTERS/bin/mypy" --strict --cache-dir "${CARGO_TARGET_DIR:-target}/mypy" \
+        --python-executable "$SEMPRE_PYMONGO_PYTHON" lab/src/mongodb/client.py"#;
+const JAVASCRIPT: &str = r#"
+    export NODE_PATH="$SEMPRE_LINTERS/node_modules"
+    "$NODE_PATH/.bin/eslint" --config scripts/eslint.config.cjs \
+        scripts/*.cjs crates/cli/tests/all/*/*.cjs crates/console/assets/console.js"#;
+const FUZZ: &str = "--manifest-path crates/wire/fuzz/Cargo.toml";
+
+fn cargo(name: &str, workspace: Workspace, words: &str) -> Unit {
+    let words = words.to_owned();
+    Unit::command(&format!("lints::{name}"), move || {
+        let mut command = workspace.cargo(&words);
+        command.env("RUSTDOCFLAGS", "-D warnings");
+        command
+    })
+}
+
+fn script(name: &str, text: &'static str) -> Unit {
+    Unit::command(&format!("lints::{name}"), move || needs::script(text))
+}
+
+pub fn all() -> Vec<Unit> {
+    // `--examples` selects the same features of the dependencies as clippy does.
+    let doc = "doc --no-deps --lib --examples";
+    let binaries = "--bin sempre --bin sempre-fetch-wal --bin xtask";
+    vec![
+        cargo("format::workspace", Main, "fmt --all --check").quick(),
+        cargo("format::simulator", Simulator, "fmt --check").quick(),
+        cargo("format::fuzz", Main, &format!("fmt --check {FUZZ}")).quick(),
+        script("shell", SHELL).needs(&[&SHELLCHECK]).quick(),
+        script("python", PYTHON).needs(&[&LINTERS, &DRIVERS]).quick(),
+        script("javascript", JAVASCRIPT).needs(&[&LINTERS]).quick(),
+        cargo("dependencies", Main, "deny --offline check bans licenses sources")
+            .needs(&[&CARGO_DENY])
+            .quick(),
+        cargo("clippy::workspace", Main, "clippy --workspace --all-targets -- -D warnings").quick(),
+        // With `--release`, the macros of the simulator's build are reused.
+        cargo("clippy::simulator", Simulator, "clippy --release --all-targets -- -D warnings")
+            .quick(),
+        cargo("fuzz_targets", Main, &format!("check --no-default-features {FUZZ}")).quick(),
+        cargo("rustdoc::workspace", Main, &format!("{doc} --workspace {binaries}")),
+        cargo("rustdoc::simulator", Simulator, &format!("{doc} --release")),
+        cargo("rustdoc::examples", Main, "test --workspace --doc --no-fail-fast"),
+    ]
+}
