@@ -1,13 +1,11 @@
 //! File backup tests, including compatibility with `restic` in both directions.
 
 mod common;
-#[allow(dead_code)]
-#[path = "../../backup/tests/common/wrapped.rs"]
-mod wrapped;
 
 use common::{Tree, files, progress, set};
 use sempre_backup::{DirStore, Retention, Secret};
 use sempre_file_backup::{Error, Files, SnapshotSettings};
+use sempre_test_support::wrapped::{Then, Wrapped};
 use std::{
     fs,
     os::unix::{
@@ -19,7 +17,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use wrapped::{Then, Wrapped};
 
 /// Size of the hard-linked file, which is restored only once.
 const LINKED: u64 = 6;

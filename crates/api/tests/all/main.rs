@@ -1,10 +1,11 @@
-//! Tests of the REST API, metrics and status output. They share one binary to save link time.
+//! Tests of the REST API, console, metrics and status output, which share one fake agent.
 
 #[path = "../common/mod.rs"]
 mod common;
 #[path = "../common/generated.rs"]
 mod generated;
 
+mod console;
 mod encrypted;
 mod group;
 mod health;

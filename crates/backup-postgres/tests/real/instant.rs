@@ -41,7 +41,7 @@ async fn instant_restore_replays_all_wal_and_switches_to_local_files() -> Result
 
     let target = rig.dir.path().join("again");
     let restore = rig.latest(&server, &target);
-    let port = sempre_test_ports::free_port();
+    let port = sempre_test_support::free_port();
     let listen = Listen { addresses: "127.0.0.1".into(), port };
     // An interrupted restore resumes.
     let first = restore.run_instantly(&listen).await?;

@@ -5,19 +5,18 @@ mod archiver;
 mod delta;
 mod drills;
 mod gaps;
-mod hundred;
-mod in_place;
 mod instant;
 mod isolation;
 mod recovery_targets;
 mod resumed;
 mod rig;
 mod seeding;
-#[path = "../../../postgres/tests/real/servers.rs"]
-#[allow(dead_code)]
-mod servers;
-mod summaries;
-#[path = "../../../backup/tests/common/wrapped.rs"]
-#[allow(dead_code)]
-mod wrapped;
 mod wrong_pages;
+
+mod full {
+    mod hundred;
+    mod in_place;
+    mod summaries;
+}
+
+use sempre_test_support::{postgres::managed as servers, wrapped};

@@ -4,8 +4,8 @@
 pub mod member;
 pub mod promises;
 pub mod proxy;
-pub mod s3;
-pub mod wrapped;
+
+pub use sempre_test_support::{s3, wrapped};
 
 use anyhow::{Result, ensure};
 use sempre_backup::{

@@ -206,49 +206,53 @@ async fn interrupted_repository_creation_resumes() -> Result<()> {
     Ok(())
 }
 
-/// The same on S3 with a failing server, with and without retries.
-#[tokio::test(flavor = "multi_thread")]
-async fn failing_s3_server_damages_nothing_and_is_retried() -> Result<()> {
-    let impatient = RetryPolicy { tries: 1, timeout: Duration::from_millis(300), ..HASTE };
-    let patient = RetryPolicy { timeout: Duration::from_millis(300), ..HASTE };
-    for (retry, fault) in [
-        (impatient, Fault::Busy),
-        (impatient, Fault::DoneBusy),
-        (impatient, Fault::DoneSilent),
-        (patient, Fault::Busy),
-        (patient, Fault::DoneBusy),
-        (patient, Fault::DoneSilent),
-    ] {
-        let dir = quick_dir()?;
-        let server = Server::start(&dir.path().join("s3")).await?;
-        let sound = Arc::new(S3::new(&server.config(), HASTE)?);
-        let mut fixture = with_one_backup(Fixture::on(dir, sound).await?).await?;
-        for at in 0.. {
-            fixture.put("base/5/2", &noise(100 + at as u64, 200_000));
-            fixture.now += 10_000;
-            let before = server.requests();
-            server.faults((0..at).map(|_| Fault::None).chain([fault]));
-            let written = async {
-                let store = Arc::new(S3::new(&server.config(), retry)?);
-                let through = Repository::open(store, &fixture.key).await?;
-                back_up(&through, &fixture.data(), fixture.now).await
-            };
-            let written = written.await;
-            let ended = server.requests() - before <= at;
-            server.no_faults();
-            let what = format!("{fault:?} at request {at}: {written:?}");
-            ensure!(retry.tries == 1 || written.is_ok(), "{what}");
-            holds(&mut fixture, &what).await?;
-            if ended {
-                assert!(at > 10, "{what}");
-                break;
+mod full {
+    use super::*;
+
+    /// The same on S3 with a failing server, with and without retries.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn failing_s3_server_damages_nothing_and_is_retried() -> Result<()> {
+        let impatient = RetryPolicy { tries: 1, timeout: Duration::from_millis(300), ..HASTE };
+        let patient = RetryPolicy { timeout: Duration::from_millis(300), ..HASTE };
+        for (retry, fault) in [
+            (impatient, Fault::Busy),
+            (impatient, Fault::DoneBusy),
+            (impatient, Fault::DoneSilent),
+            (patient, Fault::Busy),
+            (patient, Fault::DoneBusy),
+            (patient, Fault::DoneSilent),
+        ] {
+            let dir = quick_dir()?;
+            let server = Server::start(&dir.path().join("s3")).await?;
+            let sound = Arc::new(S3::new(&server.config(), HASTE)?);
+            let mut fixture = with_one_backup(Fixture::on(dir, sound).await?).await?;
+            for at in 0.. {
+                fixture.put("base/5/2", &noise(100 + at as u64, 200_000));
+                fixture.now += 10_000;
+                let before = server.requests();
+                server.faults((0..at).map(|_| Fault::None).chain([fault]));
+                let written = async {
+                    let store = Arc::new(S3::new(&server.config(), retry)?);
+                    let through = Repository::open(store, &fixture.key).await?;
+                    back_up(&through, &fixture.data(), fixture.now).await
+                };
+                let written = written.await;
+                let ended = server.requests() - before <= at;
+                server.no_faults();
+                let what = format!("{fault:?} at request {at}: {written:?}");
+                ensure!(retry.tries == 1 || written.is_ok(), "{what}");
+                holds(&mut fixture, &what).await?;
+                if ended {
+                    assert!(at > 10, "{what}");
+                    break;
+                }
+                // Keeps the list of backups short.
+                for backup in fixture.repository.backups().await?.iter().skip(1) {
+                    fixture.repository.forget(&backup.id).await?;
+                }
+                fixture.repository.collect(crate::common::real_now()).await?;
             }
-            // Keeps the list of backups short.
-            for backup in fixture.repository.backups().await?.iter().skip(1) {
-                fixture.repository.forget(&backup.id).await?;
-            }
-            fixture.repository.collect(crate::common::real_now()).await?;
         }
+        Ok(())
     }
-    Ok(())
 }

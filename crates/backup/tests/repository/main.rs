@@ -13,8 +13,11 @@ mod resume;
 mod rotate;
 mod s3;
 mod s3_wal;
-mod seaweedfs;
 mod statistics;
 mod verify;
 mod wal;
 mod window;
+
+mod full {
+    mod seaweedfs;
+}

@@ -39,12 +39,8 @@ async fn leftovers(folder: &std::path::Path) -> Result<usize> {
     Ok(DirStore::new(folder).leftovers().await?.len())
 }
 
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let began = Instant::now();
-    while !holds().await {
-        assert!(began.elapsed() < Duration::from_secs(60), "waited too long for: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+async fn until(what: &str, holds: impl AsyncFnMut() -> bool) {
+    sempre_test_support::poll::within(Duration::from_secs(60), what, holds).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,7 @@
 #![allow(dead_code, reason = "each test file uses its part")]
 
 use sempre_guard::{GuardClient, GuardStatus, SpawnBinary, StartRequest};
-use sempre_postgres::Installation;
+use sempre_test_support::{poll::within, postgres, user};
 use std::{
     ffi::OsStr,
     os::unix::process::CommandExt,
@@ -15,10 +15,6 @@ use tempfile::TempDir;
 /// A generous timeout, so that a loaded host does not fail a test.
 pub const WITHIN: Duration = Duration::from_secs(20);
 
-fn postgres_bin() -> PathBuf {
-    Installation::find(None, None).unwrap().bin_dir
-}
-
 pub struct Home {
     pub dir: TempDir,
     pub user: Option<nix::unistd::User>,
@@ -27,25 +23,14 @@ pub struct Home {
 impl Home {
     pub fn new() -> Home {
         let dir = tempfile::Builder::new().prefix("guard").tempdir_in("/tmp").unwrap();
-        let user = nix::unistd::geteuid()
-            .is_root()
-            .then(|| nix::unistd::User::from_name("postgres").unwrap().unwrap());
-        if let Some(user) = &user {
-            nix::unistd::chown(dir.path(), Some(user.uid), Some(user.gid)).unwrap();
-        }
-        Home { dir, user }
+        user::give(dir.path(), "postgres");
+        Home { dir, user: user::instead_of_root("postgres") }
     }
 
     /// A fixture with an initialised data directory.
     pub fn with_postgres() -> Home {
         let home = Home::new();
-        let done = home
-            .command(postgres_bin().join("initdb"))
-            .args(["-A", "trust", "-U", "postgres", "--no-sync", "-D"])
-            .arg(home.data())
-            .output()
-            .unwrap();
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+        postgres::prepare(&home.data(), &[]);
         home
     }
 
@@ -82,7 +67,7 @@ impl Home {
     pub fn postgres(&self) -> StartRequest {
         let socket = self.path().display();
         StartRequest {
-            program: postgres_bin().join("postgres"),
+            program: postgres::program("postgres"),
             args: [
                 "-D".to_owned(),
                 self.data().display().to_string(),
@@ -217,9 +202,5 @@ pub async fn wait(client: &GuardClient, what: impl Fn(&GuardStatus) -> bool) -> 
 
 /// Waits until a condition holds.
 pub async fn until(what: &str, holds: impl Fn() -> bool) {
-    let began = std::time::Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < WITHIN, "not within {WITHIN:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    within(WITHIN, what, async || holds()).await;
 }

@@ -85,19 +85,6 @@ fn finish(prepared: &Prepared, postgres: &Postgres, acknowledged: u64) -> Result
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root: mounts a file system"]
-async fn acknowledged_commits_survive_process_kill() -> Result<()> {
-    let prepared = prepare().await?;
-    prepared.make_target()?;
-    let postgres = Postgres::at(&prepared.target)?;
-    let mut acknowledged = 0;
-    for _ in 0..rounds() {
-        acknowledged = round(&prepared, &postgres, acknowledged, Server::kill)?;
-    }
-    finish(&prepared, &postgres, acknowledged)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root: mounts a file system"]
 async fn acknowledged_commits_survive_power_failure() -> Result<()> {
     let mut prepared = prepare().await?;
     let disk = Disk::new(prepared.scratch.path("image"), prepared.scratch.path("disk"))?;
@@ -169,4 +156,21 @@ async fn kill_after_switch_causes_errors_but_no_data_loss() -> Result<()> {
     postgres.start()?;
     numbers::check(&postgres, acknowledged)?;
     postgres.check()
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs root: mounts a file system"]
+    async fn acknowledged_commits_survive_process_kill() -> Result<()> {
+        let prepared = prepare().await?;
+        prepared.make_target()?;
+        let postgres = Postgres::at(&prepared.target)?;
+        let mut acknowledged = 0;
+        for _ in 0..rounds() {
+            acknowledged = round(&prepared, &postgres, acknowledged, Server::kill)?;
+        }
+        finish(&prepared, &postgres, acknowledged)
+    }
 }

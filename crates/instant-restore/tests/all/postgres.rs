@@ -107,43 +107,48 @@ async fn database_runs_on_backup_and_switches_to_local_files() -> Result<()> {
     Ok(())
 }
 
-/// A whole cluster including its WAL is in a mounted directory, so all its file operations use the
-/// mount.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root: mounts a file system"]
-async fn cluster_created_on_a_mount_survives_the_switch() -> Result<()> {
-    let scratch = Scratch::new()?;
-    let dir = scratch.path("original/base");
-    fs::create_dir_all(&dir)?;
-    fs::write(dir.join("1"), vec![7; 1 << 20])?;
-    let (repository, _) = scratch.repository().await?;
-    let backup = common::back_up(&repository, &scratch.path("original")).await?;
-    let options = Options { mount_above_bytes: 0, background_fetch: false, ..Options::default() };
-    let target = scratch.path("data");
-    let mut serving = Instant::mount(repository, backup, &target, options).await?;
-    for dir in [&target, &target.join("base")] {
-        fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
+mod full {
+    use super::*;
+
+    /// A whole cluster including its WAL is in a mounted directory, so all its file operations use the
+    /// mount.
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs root: mounts a file system"]
+    async fn cluster_created_on_a_mount_survives_the_switch() -> Result<()> {
+        let scratch = Scratch::new()?;
+        let dir = scratch.path("original/base");
+        fs::create_dir_all(&dir)?;
+        fs::write(dir.join("1"), vec![7; 1 << 20])?;
+        let (repository, _) = scratch.repository().await?;
+        let backup = common::back_up(&repository, &scratch.path("original")).await?;
+        let options =
+            Options { mount_above_bytes: 0, background_fetch: false, ..Options::default() };
+        let target = scratch.path("data");
+        let mut serving = Instant::mount(repository, backup, &target, options).await?;
+        for dir in [&target, &target.join("base")] {
+            fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
+        }
+        let place = scratch.path("sockets");
+        let inside = target.join("base/cluster");
+        sempre_test_support::postgres::initdb(&inside, &["--data-checksums"]);
+        let postgres = Postgres::with_sockets(&inside, place)?;
+        postgres.start()?;
+        postgres.bench(&["-i", "-q", "-s", "5"])?;
+        postgres.bench(&["-c", "4", "-T", "4"])?;
+        postgres.query("select pg_switch_wal()")?;
+        postgres.query("checkpoint")?;
+        // The server's working directory is in the mount, so it uses the mount until it is restarted.
+        postgres.crash();
+        postgres.start()?;
+        postgres.check()?;
+        serving.start_background_fetch()?;
+        serving.switch().await?;
+        postgres.bench(&["-n", "-c", "4", "-T", "3"])?;
+        postgres.check()?;
+        postgres.stop("fast")?;
+        serving.unused().await;
+        postgres.checksums()?;
+        postgres.start()?;
+        postgres.check()
     }
-    let place = scratch.path("sockets");
-    let inside = target.join("base/cluster");
-    Postgres::init(&inside)?;
-    let postgres = Postgres::with_sockets(&inside, place)?;
-    postgres.start()?;
-    postgres.bench(&["-i", "-q", "-s", "5"])?;
-    postgres.bench(&["-c", "4", "-T", "4"])?;
-    postgres.query("select pg_switch_wal()")?;
-    postgres.query("checkpoint")?;
-    // The server's working directory is in the mount, so it uses the mount until it is restarted.
-    postgres.crash();
-    postgres.start()?;
-    postgres.check()?;
-    serving.start_background_fetch()?;
-    serving.switch().await?;
-    postgres.bench(&["-n", "-c", "4", "-T", "3"])?;
-    postgres.check()?;
-    postgres.stop("fast")?;
-    serving.unused().await;
-    postgres.checksums()?;
-    postgres.start()?;
-    postgres.check()
 }

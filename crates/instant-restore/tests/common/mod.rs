@@ -123,7 +123,7 @@ impl Prepared {
     pub async fn new(scale: u32, fill: impl FnOnce(&Postgres) -> Result<()>) -> Result<Self> {
         let scratch = Scratch::new()?;
         let (repository, key) = scratch.repository().await?;
-        let original = Postgres::init(&scratch.path("original"))?;
+        let original = Postgres::from_template(&scratch.path("original"))?;
         original.start()?;
         original.bench(&["-i", "-q", "-s", &scale.to_string()])?;
         fill(&original)?;

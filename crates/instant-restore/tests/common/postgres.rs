@@ -1,14 +1,14 @@
 //! A private PostgreSQL server that runs as the user `postgres` on a Unix socket.
 
 use anyhow::{Context, Result, ensure};
-use sempre_postgres::Installation;
+use sempre_test_support::postgres::{command, prepare};
 use std::{
     fs,
     io::Write,
     path::{Path, PathBuf},
     process::{Child, Command, Output, Stdio},
     sync::{
-        LazyLock, Mutex,
+        Mutex,
         atomic::{AtomicU32, Ordering},
     },
     thread,
@@ -24,19 +24,10 @@ pub struct Postgres {
     postmaster: Mutex<Option<String>>,
 }
 
-fn program(name: &str) -> PathBuf {
-    static FOUND: LazyLock<Installation> =
-        LazyLock::new(|| Installation::find(None, None).unwrap());
-    FOUND.program(name)
-}
-
 /// The user and group ID of `postgres`.
 pub fn user() -> Result<(u32, u32)> {
-    let id = |what| -> Result<u32> {
-        let id = Command::new("id").args([what, "postgres"]).output()?;
-        String::from_utf8(id.stdout)?.trim().parse().context("there is no user postgres")
-    };
-    Ok((id("-u")?, id("-g")?))
+    let user = nix::unistd::User::from_name("postgres")?.context("there is no user postgres")?;
+    Ok((user.uid.as_raw(), user.gid.as_raw()))
 }
 
 /// Creates a directory owned by `postgres`.
@@ -44,13 +35,6 @@ pub fn make_dir(path: &Path) -> Result<()> {
     fs::create_dir(path)?;
     let user = user()?;
     Ok(std::os::unix::fs::chown(path, Some(user.0), Some(user.1))?)
-}
-
-fn as_user(name: &str) -> Command {
-    let mut command = Command::new("setpriv");
-    command.args(["--reuid=postgres", "--regid=postgres", "--clear-groups"]).arg(program(name));
-    command.current_dir("/").stdin(Stdio::null());
-    command
 }
 
 fn done(mut command: Command) -> Result<String> {
@@ -77,18 +61,13 @@ impl Postgres {
         Ok(Self { data: data.to_owned(), sockets, port, postmaster })
     }
 
-    pub fn init(data: &Path) -> Result<Self> {
-        fs::create_dir(data)?;
-        let user = user()?;
-        std::os::unix::fs::chown(data, Some(user.0), Some(user.1))?;
-        let mut initdb = as_user("initdb");
-        initdb.args(["--no-sync", "-k", "-A", "trust", "-D"]).arg(data);
-        done(initdb)?;
+    pub fn from_template(data: &Path) -> Result<Self> {
+        prepare(data, &["--data-checksums"]);
         Self::at(data)
     }
 
     pub fn start(&self) -> Result<()> {
-        let mut start = as_user("pg_ctl");
+        let mut start = command("pg_ctl");
         let sockets = self.sockets.display();
         let options = format!(
             "-c listen_addresses='' -c unix_socket_directories={sockets} -p {} -c max_wal_size=256MB \
@@ -112,7 +91,7 @@ impl Postgres {
     }
 
     pub fn stop(&self, how: &str) -> Result<()> {
-        let mut stop = as_user("pg_ctl");
+        let mut stop = command("pg_ctl");
         stop.args(["-w", "-t", "120", "-m", how, "stop", "-D"]).arg(&self.data);
         done(stop)?;
         self.postmaster.lock().unwrap().take();
@@ -120,7 +99,7 @@ impl Postgres {
     }
 
     fn client(&self, name: &str) -> Command {
-        let mut client = as_user(name);
+        let mut client = command(name);
         client.arg("-h").arg(&self.sockets).args(["-p", &self.port]);
         client
     }
@@ -190,7 +169,7 @@ impl Postgres {
 
     /// Verifies the page checksums of a stopped database.
     pub fn checksums(&self) -> Result<()> {
-        let mut checksums = as_user("pg_checksums");
+        let mut checksums = command("pg_checksums");
         checksums.arg("--check").arg("-D").arg(&self.data);
         done(checksums).map(drop)
     }

@@ -48,36 +48,40 @@ async fn writes_in_another_domain_are_cloned_and_replicated() {
     assert!(on_b.observe().await.unwrap().streaming_from.is_some());
 }
 
-/// An interrupted clone starts over, whether or not the data directory can be renamed.
-#[tokio::test]
-#[ignore = "needs MySQL"]
-async fn interrupted_mysql_clone_starts_over() {
-    let installation = mysql();
-    let root = temp_dir();
-    let a = Server::place(root.path(), "a", 1).of(&installation).begin().await;
-    a.write(1).await;
-    for mut server in Server::places(root.path(), &installation) {
-        let data_dir = server.instance.layout.data_dir.clone();
-        let socket = server.instance.layout.run_dir.join("fetcher.sock");
-        let grows = async {
-            until("there is a server that fetches", async || socket.exists()).await;
-            wait_for_staging(&data_dir).await;
-        };
-        tokio::select! {
-            fetched = server.fetch(&a) => panic!("finished before the interruption: {fetched:?}"),
-            () = grows => {}
-        }
-        assert_eq!(server.instance.inspect().unwrap(), Data::Missing);
+mod full {
+    use super::*;
 
-        server.instance.kill_orphans();
-        fs::create_dir_all(&data_dir).unwrap();
-        let old = data_dir.join("of-the-old-data");
-        fs::write(&old, "").unwrap();
-        server.fetch(&a).await.unwrap();
-        assert!(!old.exists(), "the copy replaces what was there");
-        server.start(None, Recovery::Keep).await;
-        assert_eq!(server.rows().await, ["1"]);
-        let left = ["copy", "fetcher"].map(|name| beside(&data_dir, name).exists());
-        assert_eq!(left, [false; 2], "the staging directory is removed");
+    /// An interrupted clone starts over, whether or not the data directory can be renamed.
+    #[tokio::test]
+    #[ignore = "needs MySQL"]
+    async fn interrupted_mysql_clone_starts_over() {
+        let installation = mysql();
+        let root = temp_dir();
+        let a = Server::place(root.path(), "a", 1).of(&installation).begin().await;
+        a.write(1).await;
+        for mut server in Server::places(root.path(), &installation) {
+            let data_dir = server.instance.layout.data_dir.clone();
+            let socket = server.instance.layout.run_dir.join("fetcher.sock");
+            let grows = async {
+                until("there is a server that fetches", async || socket.exists()).await;
+                wait_for_staging(&data_dir).await;
+            };
+            tokio::select! {
+                fetched = server.fetch(&a) => panic!("finished before the interruption: {fetched:?}"),
+                () = grows => {}
+            }
+            assert_eq!(server.instance.inspect().unwrap(), Data::Missing);
+
+            server.instance.kill_orphans();
+            fs::create_dir_all(&data_dir).unwrap();
+            let old = data_dir.join("of-the-old-data");
+            fs::write(&old, "").unwrap();
+            server.fetch(&a).await.unwrap();
+            assert!(!old.exists(), "the copy replaces what was there");
+            server.start(None, Recovery::Keep).await;
+            assert_eq!(server.rows().await, ["1"]);
+            let left = ["copy", "fetcher"].map(|name| beside(&data_dir, name).exists());
+            assert_eq!(left, [false; 2], "the staging directory is removed");
+        }
     }
 }

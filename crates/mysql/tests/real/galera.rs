@@ -31,7 +31,7 @@ fn alone(instance: &Instance) -> GroupSettings {
 /// Starts a writable single-member group.
 async fn first_of_group(root: &Path) -> (Server, Session) {
     let mut server = Server::place(root, "a", 1);
-    server.instance.init_db(ADMIN).await.unwrap();
+    server.prepare().await;
     server.instance.write_group_config(&alone(&server.instance)).unwrap();
     let mut session = server.run(&["--wsrep-new-cluster"]).await;
     until("it takes writes", async || session.run(["CREATE DATABASE t"]).await.is_ok()).await;

@@ -1,6 +1,6 @@
 //! Tests of the queries that monitor a Group Replication member.
 
-use crate::servers::{ADMIN, Server, mysql, temp_dir, until};
+use crate::servers::{Server, mysql, temp_dir, until};
 use sempre_mysql::Recovery;
 
 /// This query detects hung commits. The performance schema is off, as it is in a cluster.
@@ -11,7 +11,7 @@ async fn mysql_threads_are_counted_by_state() {
     let root = temp_dir();
     let mut server = Server::place(root.path(), "a", 1);
     server.instance.installation = installation;
-    server.instance.init_db(ADMIN).await.unwrap();
+    server.prepare().await;
     let mut session = server.start(None, Recovery::Keep).await;
     assert_eq!(session.count_in_state("User sleep").await.unwrap(), 0);
     let mut other = server.session().await;

@@ -30,13 +30,6 @@ async fn interrupted_mariadb_initialization_starts_over() {
     begins_again(&Installation::find(Flavour::Mariadb, None).unwrap()).await;
 }
 
-#[tokio::test]
-#[ignore = "needs MySQL"]
-async fn interrupted_mysql_initialization_starts_over() {
-    let installation = mysql();
-    begins_again(&installation).await;
-}
-
 /// Data that is meant for adoption may arrive late.
 #[tokio::test]
 async fn files_created_during_initialization_are_kept() {
@@ -82,4 +75,15 @@ fn directory_with_only_the_marker_file_has_no_data() {
     assert_eq!(server.instance.inspect().unwrap(), Data::Missing);
     fs::write(data_dir.join("thesis.txt"), "mine").unwrap();
     assert!(matches!(server.instance.inspect().unwrap(), Data::Foreign(_)));
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs MySQL"]
+    async fn interrupted_mysql_initialization_starts_over() {
+        let installation = mysql();
+        begins_again(&installation).await;
+    }
 }

@@ -1,6 +1,6 @@
 //! Tests of making a group member read-only.
 
-use crate::servers::{ADMIN, Server, WITHIN, mysql, temp_dir, until};
+use crate::servers::{Server, WITHIN, mysql, temp_dir, until};
 use sempre_mysql::{Flavour, Installation, Recovery, Session};
 use tokio::time::timeout;
 
@@ -9,7 +9,7 @@ async fn closes_in_time(installation: Installation) {
     let root = temp_dir();
     let mut server = Server::place(root.path(), "a", 1);
     server.instance.installation = installation;
-    server.instance.init_db(ADMIN).await.unwrap();
+    server.prepare().await;
     let mut session = server.start(None, Recovery::Keep).await;
     session.open_in_group(true).await.unwrap();
     let statements = [

@@ -1,52 +1,44 @@
 //! Test servers. Each has its own port and stops with its test.
 
+pub use sempre_test_support::{
+    identity::member,
+    poll::{PATIENCE as WITHIN, until_async as until},
+};
+
 use nix::{
     sys::signal::{Signal, kill},
-    unistd::{Pid, Uid, User, geteuid, setgid, setgroups, setuid},
+    unistd::Pid,
 };
 use sempre_fs_util::beside;
-use sempre_model::{Generation, MemberId, SyncSet};
+use sempre_model::{Generation, SyncSet};
 use sempre_mysql::{
     Flavour, Installation, Instance, Layout, Recovery, ReplicationState, Session, Settings,
     Upstream,
 };
-use sempre_net::{Authority, Identity, MEMBER_LIFETIME};
+use sempre_net::MEMBER_LIFETIME;
+use sempre_test_support::{
+    identity::{authority, identity},
+    template::Template,
+    user::drop_root,
+};
 use std::{
     collections::BTreeMap,
     fs::{self, File},
     os::unix::fs::symlink,
     path::{Path, PathBuf},
     process::{Child, Command},
-    sync::{LazyLock, Once},
     time::{Duration, Instant},
 };
 use tempfile::TempDir;
 
-/// A timeout that only a failure reaches.
-pub const WITHIN: Duration = Duration::from_secs(30);
 /// The password of the agent's account.
 pub const ADMIN: &str = "adm'in:\\1";
 /// The password of the replication accounts.
 pub const REPLICATION: &str = "repl'1";
 
-/// Switches all threads to the system user `mysql`, because MariaDB refuses to run as root.
-fn drop_root() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        if geteuid() != Uid::from_raw(0) {
-            return;
-        }
-        let user = User::from_name("mysql").unwrap().expect("a system user `mysql`");
-        setgroups(&[user.gid]).unwrap();
-        setgid(user.gid).unwrap();
-        setuid(user.uid).unwrap();
-        std::env::set_current_dir("/").unwrap();
-    });
-}
-
 /// A temporary directory for one test.
 pub fn temp_dir() -> TempDir {
-    drop_root();
+    drop_root("mysql");
     tempfile::Builder::new().prefix("sm").tempdir_in("/tmp").unwrap()
 }
 
@@ -56,10 +48,6 @@ pub fn mysql() -> Installation {
     let mysqld = named.unwrap_or_else(|| "/var/tmp/sempre-mysql/usr/sbin/mysqld".into());
     assert!(mysqld.is_file(), "MySQL is not installed; scripts/mysql.sh installs it");
     Installation::find(Flavour::Mysql, mysqld.parent()).unwrap()
-}
-
-pub fn member(name: &str) -> MemberId {
-    MemberId::new(name).unwrap()
 }
 
 pub fn sync(k: usize, members: &[&str]) -> SyncSet {
@@ -75,8 +63,6 @@ pub struct Server {
 impl Server {
     /// A server without data.
     pub fn place(root: &Path, name: &str, node: u64) -> Self {
-        static AUTHORITY: LazyLock<Authority> =
-            LazyLock::new(|| Authority::new("tests", "0123456789abcdef").unwrap());
         let root = root.join(name);
         let layout = Layout {
             data_dir: root.join("data"),
@@ -87,11 +73,8 @@ impl Server {
             tls_dir: root.join("tls"),
         };
         fs::create_dir_all(&layout.tls_dir).unwrap();
-        let addresses = ["127.0.0.1", "localhost"].map(String::from);
-        let identity =
-            Identity::issue_for(&AUTHORITY, &member(name), &addresses, MEMBER_LIFETIME).unwrap();
-        identity.save(&layout.tls_dir).unwrap();
-        let port = sempre_test_ports::free_port();
+        identity(authority(), name, MEMBER_LIFETIME).save(&layout.tls_dir).unwrap();
+        let port = sempre_test_support::free_port();
         let instance = Instance {
             installation: Installation::find(Flavour::Mariadb, None).unwrap(),
             layout,
@@ -127,9 +110,18 @@ impl Server {
         Self::place(root, "a", 1).begin().await
     }
 
+    /// Creates the data directory from a template.
+    pub async fn prepare(&self) {
+        let instance = &self.instance;
+        let server = if instance.flavour() == Flavour::Mysql { "mysqld" } else { "mariadbd" };
+        let template = Template::of(&instance.installation.program(server).unwrap(), &["managed"]);
+        let initialize = async { instance.init_db(ADMIN).await.unwrap() };
+        template.copy_or_await(&instance.layout.data_dir, initialize).await;
+    }
+
     /// Initializes and starts this server as the primary of generation 1.
     pub async fn begin(mut self) -> Self {
-        self.instance.init_db(ADMIN).await.unwrap();
+        self.prepare().await;
         self.instance.mark(7, true).unwrap();
         let mut session = self.start(Some(1), Recovery::Keep).await;
         session.make_accounts(&["a", "b", "c"].map(member), REPLICATION).await.unwrap();
@@ -247,15 +239,6 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.end(Signal::SIGKILL);
-    }
-}
-
-/// Waits until a condition holds.
-pub async fn until(what: &str, mut is: impl AsyncFnMut() -> bool) {
-    let ends = Instant::now() + WITHIN;
-    while !is().await {
-        assert!(Instant::now() < ends, "in vain: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 

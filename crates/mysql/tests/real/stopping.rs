@@ -69,35 +69,6 @@ async fn a_standby_stops_without_waiting_for_a_primary_that_is_lost() {
     timeout(WITHIN, a.write(1)).await.expect("the standby no longer acknowledges");
 }
 
-#[tokio::test]
-#[ignore = "needs MySQL"]
-async fn mysql_standby_stops_during_a_partial_transaction() {
-    let root = temp_dir();
-    let (a, b) = two_of_mysql(root.path()).await;
-    while_it_reads_its_relay_logs_again(&a, &b).await;
-
-    a.session().await.run(["CREATE TABLE t.noise (id SERIAL, bytes BLOB)"]).await.unwrap();
-    let mut session = b.session().await;
-    // Of a compressed transaction only the GTID has arrived; otherwise a worker has some rows.
-    for compressed in [true, false] {
-        receive_a_part(&a, &b, compressed).await;
-        timeout(WITHIN, b.follow(&mut session, &a, true)).await.expect("it waits for the rest");
-        until("b has all of it", async || noise(&b).await == noise(&a).await).await;
-    }
-
-    let threads = replicators(&b).await;
-    b.follow(&mut session, &a, true).await;
-    let new = replicators(&b).await.into_iter().filter(|id| !threads.contains(id));
-    assert_eq!(new.count(), 1, "between two transactions only the receiver is started again");
-
-    let before = noise(&b).await;
-    receive_a_part(&a, &b, false).await;
-    let none = sync(0, &[]);
-    let promoted = b.instance.promote(&mut session, ADMIN, Generation(2), &none);
-    timeout(WITHIN, promoted).await.expect("it waits for the rest").unwrap();
-    assert_eq!(noise(&b).await, before, "the part is thrown away");
-}
-
 /// After a crash, the applier resumes at an older position and dispatches transactions that are
 /// already applied.
 async fn while_it_reads_its_relay_logs_again(a: &Server, b: &Server) {
@@ -149,4 +120,37 @@ async fn noise(server: &Server) -> String {
 async fn replicators(server: &Server) -> Vec<Vec<Option<String>>> {
     let ids = "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = 'system user'";
     server.session().await.query(ids).await.unwrap().rows
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs MySQL"]
+    async fn mysql_standby_stops_during_a_partial_transaction() {
+        let root = temp_dir();
+        let (a, b) = two_of_mysql(root.path()).await;
+        while_it_reads_its_relay_logs_again(&a, &b).await;
+
+        a.session().await.run(["CREATE TABLE t.noise (id SERIAL, bytes BLOB)"]).await.unwrap();
+        let mut session = b.session().await;
+        // Of a compressed transaction only the GTID has arrived; otherwise a worker has some rows.
+        for compressed in [true, false] {
+            receive_a_part(&a, &b, compressed).await;
+            timeout(WITHIN, b.follow(&mut session, &a, true)).await.expect("it waits for the rest");
+            until("b has all of it", async || noise(&b).await == noise(&a).await).await;
+        }
+
+        let threads = replicators(&b).await;
+        b.follow(&mut session, &a, true).await;
+        let new = replicators(&b).await.into_iter().filter(|id| !threads.contains(id));
+        assert_eq!(new.count(), 1, "between two transactions only the receiver is started again");
+
+        let before = noise(&b).await;
+        receive_a_part(&a, &b, false).await;
+        let none = sync(0, &[]);
+        let promoted = b.instance.promote(&mut session, ADMIN, Generation(2), &none);
+        timeout(WITHIN, promoted).await.expect("it waits for the rest").unwrap();
+        assert_eq!(noise(&b).await, before, "the part is thrown away");
+    }
 }

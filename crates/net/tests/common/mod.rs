@@ -16,7 +16,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicU8, AtomicUsize, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 use tokio::sync::Notify;
 
@@ -31,11 +31,7 @@ pub fn id(name: &str) -> MemberId {
 
 /// Waits until `holds`.
 pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < PATIENCE, "waited too long for: {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    sempre_test_support::poll::within(PATIENCE, what, async || holds()).await;
 }
 
 /// A test handler whose behaviour depends on the method name.
@@ -91,7 +87,7 @@ impl Cluster {
             node: u64::from(host),
             kind: MemberKind::Data,
             paths: hosts.iter().map(|h| Path { host: h.to_string() }).collect(),
-            ports: Ports { peer: sempre_test_ports::free_port(), ..Ports::default() },
+            ports: Ports { peer: sempre_test_support::free_port(), ..Ports::default() },
             zone: None,
             tags: Tags::default(),
             own_certificate: false,

@@ -6,9 +6,11 @@ mod controlling;
 mod encrypting;
 mod external_dirs;
 mod fencing;
+mod initializing;
 mod inspecting;
 mod logical;
 mod rejoining;
-mod servers;
 mod timelines;
 mod wal_ends;
+
+use sempre_test_support::postgres::managed as servers;

@@ -181,15 +181,19 @@ async fn a_migrated_mariadb_session_equals_a_direct_one_or_is_refused() {
     Rig { routed, target, reference: reference.address(), is_mysql: false }.run().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs MySQL"]
-async fn a_migrated_mysql_session_equals_a_direct_one_or_is_refused() {
-    let [server, reference] = two().await;
-    for server in [&server, &reference] {
-        server.administer(&[corpus::SCHEMA, corpus::SCHEMA_OF_MYSQL].concat());
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs MySQL"]
+    async fn a_migrated_mysql_session_equals_a_direct_one_or_is_refused() {
+        let [server, reference] = two().await;
+        for server in [&server, &reference] {
+            server.administer(&[corpus::SCHEMA, corpus::SCHEMA_OF_MYSQL].concat());
+        }
+        let routed = routed_with(MySqlSettings::default(), server.target());
+        Rig { routed, target: server.target(), reference: reference.address(), is_mysql: true }
+            .run()
+            .await;
     }
-    let routed = routed_with(MySqlSettings::default(), server.target.clone());
-    Rig { routed, target: server.target.clone(), reference: reference.address(), is_mysql: true }
-        .run()
-        .await;
 }

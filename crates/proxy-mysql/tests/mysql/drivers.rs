@@ -47,11 +47,13 @@ fn check_driver(script: &str, interpreter: &Path) {
 }
 
 #[test]
+#[ignore = "needs client drivers"]
 fn pymysql_works_and_keeps_its_session() {
     check_driver("pymysql_driver.py", &drivers().join("bin").join("python"));
 }
 
 #[test]
+#[ignore = "needs client drivers"]
 fn mysql2_works_and_keeps_its_session() {
     check_driver("mysql2_driver.js", Path::new("node"));
 }
@@ -94,7 +96,7 @@ ask();";
     assert_eq!(server_of(&mut connect(routed.address).await).await, "only");
 
     let asks = MySqlSettings { ask_passwords: true, ..MySqlSettings::default() };
-    let routed = routed_with(asks, server.target.clone());
+    let routed = routed_with(asks, server.target());
     let node = |script: &str| {
         let mut node = Command::new("node");
         node.args(["-e", script]).env("NODE_PATH", drivers().join("node_modules"));
@@ -111,7 +113,7 @@ ask();";
         {
             std::thread::yield_now();
         }
-        fail_over_to(&routed, server.target.clone());
+        fail_over_to(&routed, server.target());
         assert_eq!(fetches.join().unwrap(), "only");
     });
 }

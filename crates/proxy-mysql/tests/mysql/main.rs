@@ -1,8 +1,5 @@
 //! Tests of the MySQL proxy with real MariaDB and MySQL servers and clients.
 
-#[path = "../../../route/tests/support/mod.rs"]
-mod common;
-
 mod addresses;
 mod corpus;
 mod deferred_begin;
@@ -20,3 +17,5 @@ mod raw_client;
 mod servers;
 mod sessions;
 mod termination;
+
+use sempre_test_support::route as common;

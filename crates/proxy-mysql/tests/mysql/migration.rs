@@ -89,12 +89,12 @@ async fn crash_preserves_or_reports_state_from_stored_code() {
 async fn mysql_names_a_lock_or_variable_of_a_routine_at_a_switchover() {
     let server = tokio::task::spawn_blocking(|| MySql::new("only")).await.unwrap();
     server.administer(&[corpus::SCHEMA, corpus::SCHEMA_OF_MYSQL].concat());
-    let routed = routed_with(MySqlSettings::default(), server.target.clone());
+    let routed = routed_with(MySqlSettings::default(), server.target());
     let mut admin = Plain::connect(server.address(), "tester").await;
     for (statement, lost) in [("call d.take_lock()", "GET_LOCK"), ("do d.assign()", "@assigned")] {
         let mut session = Plain::connect(routed.address, "tester").await;
         session.run(statement).await;
-        switch_over(&routed, &mut admin, server.target.clone()).await;
+        switch_over(&routed, &mut admin, server.target()).await;
         let answer = session.query("select @assigned").await;
         assert!(answer.starts_with("ERROR 1053") && answer.contains(lost), "{answer}");
     }

@@ -3,23 +3,17 @@
 
 use crate::{
     common::{
-        PATIENCE, Routed, fail_over_to, free_port, nix_is_root, stderr, stdout,
+        Routed, fail_over_to, stderr, stdout,
         tls::{served, trusting},
     },
     raw_client::read_packet,
-    servers::{Client, administer, one, program, routed_with, server_of, try_connect},
+    servers::{Client, one, program, routed_with, server_of, try_connect},
 };
-use sempre_model::MemberId;
 use sempre_proxy_mysql::MySqlSettings;
-use sempre_route::{ClientTls, ServerTls, Target};
+use sempre_route::{ClientTls, ServerTls};
+use sempre_test_support::mysql::Server;
 use sempre_wire::my::{Greeting, auth::CACHING_SHA2};
-use std::{
-    net::SocketAddr,
-    os::unix::net::UnixStream,
-    process::{Child, Command, Stdio},
-    sync::Arc,
-    time::Instant,
-};
+use std::{ops::Deref, sync::Arc};
 
 /// Two servers.
 pub async fn two() -> [MySql; 2] {
@@ -31,93 +25,44 @@ pub async fn two() -> [MySql; 2] {
 }
 
 /// A server. Stopped and removed when dropped.
-pub struct MySql {
-    pub target: Target,
-    pub certificate: rustls::pki_types::CertificateDer<'static>,
-    process: Child,
-    directory: tempfile::TempDir,
-}
+pub struct MySql(Server);
 
-impl Drop for MySql {
-    fn drop(&mut self) {
-        self.process.kill().unwrap();
-        self.process.wait().unwrap();
+impl Deref for MySql {
+    type Target = Server;
+
+    fn deref(&self) -> &Server {
+        &self.0
     }
 }
 
 impl MySql {
-    pub fn new(name: &str) -> Self {
-        let directory = tempfile::Builder::new().prefix("sempre-my-").tempdir().unwrap();
-        let path = directory.path();
-        let made = rcgen::generate_simple_self_signed(vec!["127.0.0.1".into()]).unwrap();
-        std::fs::write(path.join("server.crt"), made.cert.pem()).unwrap();
-        std::fs::write(path.join("server.key"), made.signing_key.serialize_pem()).unwrap();
-        let option = |name: &str, file: &str| format!("{name}={}", path.join(file).display());
-        let port = free_port();
-        let server = || {
-            let mysqld = std::env::var_os("SEMPRE_MYSQLD").expect("SEMPRE_MYSQLD names a mysqld");
-            let mut command = Command::new(mysqld);
-            command.args(["--no-defaults", &option("--datadir", "data")]);
-            if nix_is_root() {
-                command.arg("--user=root");
-            }
-            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-            command
-        };
-        assert!(server().arg("--initialize-insecure").status().unwrap().success());
-        let process = server()
-            .args([option("--socket", "socket"), option("--log-error", "log.err")])
-            .args([option("--ssl-cert", "server.crt"), option("--ssl-key", "server.key")])
-            .args([format!("--port={port}"), format!("--report-host={name}")])
-            .args(["--bind-address=127.0.0.1", "--mysqlx=OFF", "--local-infile=ON"])
+    pub fn new(name: &'static str) -> Self {
+        let options = [
+            "--mysqlx=OFF",
+            "--performance-schema=OFF",
+            "--secure-file-priv=NULL",
             // As in a cluster.
-            .arg("--skip-name-resolve")
-            .args(["--log-bin=binlog", "--gtid-mode=ON", "--enforce-gtid-consistency=ON"])
-            .args([
-                "--performance-schema=OFF",
-                "--innodb-buffer-pool-size=16M",
-                "--secure-file-priv=NULL",
-            ])
-            .spawn()
-            .unwrap();
-        let start = Instant::now();
-        while UnixStream::connect(path.join("socket")).is_err() {
-            let log = std::fs::read_to_string(path.join("log.err")).unwrap_or_default();
-            assert!(start.elapsed() < PATIENCE, "{name} does not start: {log}");
-            std::thread::sleep(std::time::Duration::from_millis(20));
-        }
+            "--log-bin=binlog",
+            "--gtid-mode=ON",
+            "--enforce-gtid-consistency=ON",
+        ];
+        let server = Server::mysql(name, &options);
         let setup = "create user app@'%' identified by 'secret'; grant all on *.* to app@'%'; \
                      create user open@'%' identified by 'secret'; grant all on app.* to open@'%'; \
                      create database app";
-        administer(&path.join("socket"), setup);
-        let target = Target {
-            member: MemberId::new(name).unwrap(),
-            hosts: vec!["127.0.0.1".into()],
-            port,
-            rest_port: None,
-        };
-        Self { target, certificate: made.cert.der().clone(), process, directory }
-    }
-
-    /// Runs statements as root.
-    pub fn administer(&self, sql: &str) {
-        administer(&self.directory.path().join("socket"), sql);
+        server.administer(setup);
+        Self(server)
     }
 
     /// The file with the server's RSA public key.
     pub fn public_key(&self) -> String {
-        self.directory.path().join("data/public_key.pem").display().to_string()
-    }
-
-    /// The server's direct address.
-    pub fn address(&self) -> SocketAddr {
-        ([127, 0, 0, 1], self.target.port).into()
+        self.path("data/public_key.pem").display().to_string()
     }
 }
 
 /// A router for the first server that trusts all of them. TLS clients also get TLS to the server.
 pub fn before<const N: usize>(servers: [&MySql; N]) -> Routed {
-    routed_with(encrypting(servers), servers[0].target.clone())
+    routed_with(encrypting(servers), servers[0].target())
 }
 
 fn encrypting<const N: usize>(servers: [&MySql; N]) -> MySqlSettings {
@@ -137,7 +82,7 @@ const ENCRYPTED: [&str; 3] = ["--ssl", "-uapp", "-psecret"];
 async fn mysql_transaction_begins_on_server_of_first_statement() {
     let servers = two().await;
     let routed = before(servers.each_ref());
-    let [old, new] = servers.each_ref().map(|server| server.target.clone());
+    let [old, new] = servers.each_ref().map(|server| server.target());
     let mut client = Client::new(routed.address, &ENCRYPTED);
     assert_eq!(client.ask("select @@report_host"), "old");
     fail_over_to(&routed, new.clone());
@@ -158,7 +103,7 @@ async fn session_with_caching_sha2_password_migrates() {
     let client_tls = ClientTls { config: Arc::new(served().0), always: true, required: false };
     // A password received over TLS is not forwarded unencrypted.
     let open = MySqlSettings { client_tls: Some(client_tls), ..MySqlSettings::default() };
-    let open = routed_with(open, old.target.clone());
+    let open = routed_with(open, old.target());
     let out = program("mariadb", open.address, &["--ssl", "-uapp", "-psecret"]).await;
     assert!(stderr(&out).contains("needs an encrypted connection"), "{out:?}");
     let routed = before([&old, &new]);
@@ -182,7 +127,7 @@ async fn session_with_caching_sha2_password_migrates() {
         assert!(!out.status.success(), "{out:?}");
         plain.push(try_connect(routed.address, "open").await.unwrap());
     }
-    fail_over_to(&routed, new.target.clone());
+    fail_over_to(&routed, new.target());
     for client in &mut plain {
         assert_eq!(server_of(client).await, "new");
     }

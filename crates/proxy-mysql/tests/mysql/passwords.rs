@@ -172,21 +172,25 @@ async fn unix_socket_clients_need_no_tls() {
     assert_eq!(server_of(&mut client).await, "new");
 }
 
-/// Clients since 11.4 use TLS by default. If they do not trust the certificate, the server must
-/// bind it to the password hash.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a MariaDB 11.4 client"]
-async fn new_mariadb_client_accepts_self_signed_certificate() {
-    let client = std::env::var("SEMPRE_MARIADB").expect("SEMPRE_MARIADB names the client");
-    let pair = pair();
-    let tls = ClientTls { config: Arc::new(served().0), always: true, required: true };
-    let settings = MySqlSettings {
-        client_tls: Some(tls),
-        server_tls: ServerTls::AsClient(Arc::new(trusting([&pair.old.certificate]))),
-        accounts: Some(Arc::new(accounts(&pair.old))),
-        ..MySqlSettings::default()
-    };
-    let routed = routed_with(settings, pair.old.target());
-    let arguments = ["-uapp", "-psecret", "-N", "-e", "select current_user()"];
-    assert_eq!(stdout(&program(&client, routed.address, &arguments).await), "app@%");
+mod full {
+    use super::*;
+
+    /// Clients since 11.4 use TLS by default. If they do not trust the certificate, the server must
+    /// bind it to the password hash.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs a MariaDB 11.4 client"]
+    async fn new_mariadb_client_accepts_self_signed_certificate() {
+        let client = std::env::var("SEMPRE_MARIADB").expect("SEMPRE_MARIADB names the client");
+        let pair = pair();
+        let tls = ClientTls { config: Arc::new(served().0), always: true, required: true };
+        let settings = MySqlSettings {
+            client_tls: Some(tls),
+            server_tls: ServerTls::AsClient(Arc::new(trusting([&pair.old.certificate]))),
+            accounts: Some(Arc::new(accounts(&pair.old))),
+            ..MySqlSettings::default()
+        };
+        let routed = routed_with(settings, pair.old.target());
+        let arguments = ["-uapp", "-psecret", "-N", "-e", "select current_user()"];
+        assert_eq!(stdout(&program(&client, routed.address, &arguments).await), "app@%");
+    }
 }

@@ -1,16 +1,15 @@
 //! Test fixtures: two independent MariaDB servers ("old" and "new"), a router for them, and
 //! clients.
 
-use crate::common::{PATIENCE, Routed, free_port, nix_is_root, table};
+use crate::common::{PATIENCE, Routed, table};
 use mysql_async::{Conn, OptsBuilder, prelude::Queryable};
-use sempre_model::MemberId;
 use sempre_proxy_mysql::{Accounts, MySqlSettings, QueryAccounts};
 use sempre_route::{Mode, Table, Target};
+use sempre_test_support::mysql::Server;
 use std::{
     io::{BufRead, BufReader, Write},
     net::SocketAddr,
-    os::unix::net::UnixStream,
-    path::Path,
+    ops::Deref,
     process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio},
     sync::{Arc, Mutex, Weak},
     time::Instant,
@@ -22,15 +21,14 @@ pub const USER: &str = "app";
 pub const PASSWORD: &str = "secret";
 
 /// A MariaDB server. Stopped and removed when dropped.
-pub struct MariaDb {
-    pub name: &'static str,
-    pub port: u16,
-    /// Its certificate.
-    pub certificate: rustls::pki_types::CertificateDer<'static>,
-    directory: tempfile::TempDir,
-    /// The option that enables or disables the binary log.
-    log: &'static str,
-    process: Mutex<Option<Child>>,
+pub struct MariaDb(Server);
+
+impl Deref for MariaDb {
+    type Target = Server;
+
+    fn deref(&self) -> &Server {
+        &self.0
+    }
 }
 
 /// The initial users and tables.
@@ -59,94 +57,23 @@ impl MariaDb {
     }
 
     fn with(name: &'static str, log: &'static str) -> Self {
-        let directory = tempfile::Builder::new().prefix("sempre-my-").tempdir().unwrap();
-        let path = directory.path();
-        std::fs::create_dir(path.join("tmp")).unwrap();
-        let made = rcgen::generate_simple_self_signed(vec!["127.0.0.1".into()]).unwrap();
-        std::fs::write(path.join("server.crt"), made.cert.pem()).unwrap();
-        std::fs::write(path.join("server.key"), made.signing_key.serialize_pem()).unwrap();
-        let mut install = Command::new("mariadb-install-db");
-        // Concurrent installations need separate directories for temporary tables.
-        install.args(["--no-defaults", "--force", "--skip-test-db", "--skip-name-resolve"]);
-        install.arg("--auth-root-authentication-method=normal");
-        install.arg(argument("--datadir", &path.join("data")));
-        install.arg(argument("--tmpdir", &path.join("tmp")));
-        let out = install.stdin(Stdio::null()).output().expect("mariadb-server is installed");
-        assert!(out.status.success(), "{out:?}");
-        let server = Self {
-            name,
-            port: free_port(),
-            certificate: made.cert.der().clone(),
-            directory,
+        let options = [
             log,
-            process: Mutex::new(None),
-        };
-        server.start();
+            "--innodb-flush-log-at-trx-commit=0",
+            "--plugin-load-add=auth_ed25519",
+            // As in a cluster.
+            "--plugin-load-add=metadata_lock_info",
+            "--proxy-protocol-networks=127.0.0.0/8",
+        ];
+        let server = Server::mariadb(name, &options);
         server.administer(SETUP);
-        server
+        Self(server)
     }
 
     /// Servers that no other test uses.
     pub async fn own<const N: usize>(names: [&'static str; N]) -> [Self; N] {
         let start = move || names.map(|name| std::thread::spawn(move || Self::new(name)));
         tokio::task::spawn_blocking(move || start().map(|each| each.join().unwrap())).await.unwrap()
-    }
-
-    /// Runs statements as root.
-    pub fn administer(&self, sql: &str) {
-        administer(&self.directory.path().join("socket"), sql);
-    }
-
-    pub fn address(&self) -> SocketAddr {
-        ([127, 0, 0, 1], self.port).into()
-    }
-
-    pub fn start(&self) {
-        let path = self.directory.path();
-        let log = std::fs::File::create(path.join("log")).unwrap();
-        let mut command = Command::new("mariadbd");
-        command.arg("--no-defaults").arg(argument("--datadir", &path.join("data")));
-        command.arg(argument("--tmpdir", &path.join("tmp")));
-        command.arg(argument("--socket", &path.join("socket")));
-        command.arg(argument("--ssl-cert", &path.join("server.crt")));
-        command.arg(argument("--ssl-key", &path.join("server.key")));
-        command.arg(format!("--port={}", self.port)).arg(format!("--report-host={}", self.name));
-        command.args(["--bind-address=127.0.0.1", "--skip-name-resolve", self.log]);
-        command.args(["--innodb-buffer-pool-size=16M", "--innodb-flush-log-at-trx-commit=0"]);
-        command.args(["--plugin-load-add=auth_ed25519", "--local-infile=1"]);
-        // As in a cluster.
-        command.args([
-            "--plugin-load-add=metadata_lock_info",
-            "--proxy-protocol-networks=127.0.0.0/8",
-        ]);
-        if nix_is_root() {
-            command.arg("--user=root");
-        }
-        let child = command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-        *self.process.lock().unwrap() = Some(child.spawn().unwrap());
-        let start = Instant::now();
-        // The server opens its Unix-domain socket last.
-        while UnixStream::connect(path.join("socket")).is_err() {
-            let log = std::fs::read_to_string(path.join("log")).unwrap_or_default();
-            assert!(start.elapsed() < PATIENCE, "{} does not start: {log}", self.name);
-            std::thread::sleep(std::time::Duration::from_millis(20));
-        }
-    }
-
-    /// Kills the server with SIGKILL, so that it sends no error.
-    pub fn kill(&self) {
-        let Some(mut child) = self.process.lock().unwrap().take() else { return };
-        child.kill().unwrap();
-        child.wait().unwrap();
-    }
-
-    pub fn target(&self) -> Target {
-        Target {
-            member: MemberId::new(self.name).unwrap(),
-            hosts: vec!["127.0.0.1".into()],
-            port: self.port,
-            rest_port: None,
-        }
     }
 
     /// Connects to the server itself.
@@ -191,24 +118,6 @@ impl MariaDb {
             );
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         }
-    }
-}
-
-/// Runs statements as root on the server with this socket.
-pub fn administer(socket: &Path, sql: &str) {
-    let mut client = Command::new("mariadb");
-    client.args(["--no-defaults", "-uroot", "-e", sql]).arg(argument("--socket", socket));
-    let out = client.stdin(Stdio::null()).output().unwrap();
-    assert!(out.status.success(), "{out:?}");
-}
-
-fn argument(name: &str, path: &Path) -> String {
-    format!("{name}={}", path.display())
-}
-
-impl Drop for MariaDb {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 

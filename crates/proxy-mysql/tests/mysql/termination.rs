@@ -95,7 +95,7 @@ async fn mariadb_ends_a_routed_session_like_a_direct_one() {
 async fn mysql_ends_a_routed_session_like_a_direct_one() {
     let server = tokio::task::spawn_blocking(|| MySql::new("only")).await.unwrap();
     server.administer(SETUP);
-    let routed = routed_with(MySqlSettings::default(), server.target.clone());
+    let routed = routed_with(MySqlSettings::default(), server.target());
     compare(&routed, server.address(), &ENDINGS).await;
 }
 

@@ -2,160 +2,23 @@
 
 #![allow(dead_code)] // each test file uses its part
 
-#[path = "../../../route/tests/support/mod.rs"]
-mod support;
 pub mod tls;
 
-pub use support::*;
+pub use sempre_test_support::{
+    postgres::{Server, program},
+    route::*,
+};
 
-use sempre_model::MemberId;
-use sempre_postgres::Installation;
 use sempre_proxy_postgres::{PassThrough, ProxySettings};
 use sempre_route::{Frontend, Mode, Standby, Table, Target, Threads};
 use std::{
     net::SocketAddr,
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-    process::{Child, Command, Output, Stdio},
-    sync::{Arc, LazyLock, Mutex, Weak},
+    path::Path,
+    process::{Command, Output, Stdio},
+    sync::{Arc, Mutex, Weak},
     time::{Duration, Instant},
 };
 use tokio::{io::AsyncReadExt, net::TcpStream};
-
-/// The path of a PostgreSQL binary.
-pub fn program(name: &str) -> PathBuf {
-    static FOUND: LazyLock<Installation> =
-        LazyLock::new(|| Installation::find(None, None).unwrap());
-    FOUND.program(name)
-}
-
-/// PostgreSQL refuses to run as root, so root runs its binaries as the user `postgres`.
-fn command(name: &str) -> Command {
-    let program = program(name);
-    let mut command = if nix_is_root() {
-        let mut command = Command::new("setpriv");
-        command.args(["--reuid=postgres", "--regid=postgres", "--init-groups"]).arg(program);
-        command
-    } else {
-        Command::new(program)
-    };
-    command.current_dir("/").env("LC_ALL", "C");
-    command
-}
-
-fn own(path: &Path) {
-    if nix_is_root() {
-        let status = Command::new("chown").arg("-R").arg("postgres:postgres").arg(path).status();
-        assert!(status.unwrap().success());
-    }
-}
-
-/// A PostgreSQL server. Stopped and removed when dropped.
-pub struct Server {
-    pub name: &'static str,
-    pub port: u16,
-    folder: tempfile::TempDir,
-    process: Mutex<Option<Child>>,
-}
-
-impl Server {
-    pub fn new(name: &'static str) -> Self {
-        let folder = tempfile::Builder::new().prefix("sempre-route-").tempdir().unwrap();
-        own(folder.path());
-        let data = folder.path().join("data");
-        let out = command("initdb")
-            .args(["--no-sync", "-A", "trust", "-U", "postgres", "--no-instructions", "-D"])
-            .arg(&data)
-            .output()
-            .unwrap();
-        assert!(out.status.success(), "{out:?}");
-        let made = tls::of_servers();
-        for (file, text) in
-            [("server.crt", made.cert.pem()), ("server.key", made.signing_key.serialize_pem())]
-        {
-            let file = data.join(file);
-            std::fs::write(&file, text).unwrap();
-            std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).unwrap();
-            own(&file);
-        }
-        let server = Self { name, port: free_port(), folder, process: Mutex::new(None) };
-        server.start();
-        server
-    }
-
-    /// A streaming standby of `primary`.
-    pub fn standby(name: &'static str, primary: &Server) -> Self {
-        let folder = tempfile::Builder::new().prefix("sempre-route-").tempdir().unwrap();
-        own(folder.path());
-        let out = command("pg_basebackup")
-            .args(["-R", "-X", "stream", "-c", "fast", "--no-sync", "-h", "127.0.0.1"])
-            .args(["-U", "postgres", "-p", &primary.port.to_string(), "-D"])
-            .arg(folder.path().join("data"))
-            .output()
-            .unwrap();
-        assert!(out.status.success(), "{out:?}");
-        let server = Self { name, port: free_port(), folder, process: Mutex::new(None) };
-        server.start();
-        server
-    }
-
-    pub fn start(&self) {
-        let log = std::fs::File::create(self.folder.path().join("log")).unwrap();
-        let child = command("postgres")
-            .arg("-D")
-            .arg(self.folder.path().join("data"))
-            .args(["-p", &self.port.to_string(), "-c", &format!("cluster_name={}", self.name)])
-            .args(["-c", "listen_addresses=127.0.0.1", "-c", "unix_socket_directories="])
-            .args(["-c", "fsync=off", "-c", "ssl=on", "-c", "max_connections=60"])
-            .args(["-c", "shared_buffers=16MB", "-c", "autovacuum=off"])
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        *self.process.lock().unwrap() = Some(child);
-        let start = Instant::now();
-        let mut ready = command("pg_isready");
-        ready.args(["-q", "-h", "127.0.0.1", "-p", &self.port.to_string()]);
-        while !ready.status().unwrap().success() {
-            let log = std::fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
-            assert!(start.elapsed() < PATIENCE, "{} does not start: {log}", self.name);
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    }
-
-    /// Replaces a file in the data directory.
-    pub fn write(&self, file: &str, text: &str) {
-        let file = self.folder.path().join("data").join(file);
-        std::fs::write(&file, text).unwrap();
-        own(&file);
-    }
-
-    /// SIGQUIT: an immediate shutdown; SIGKILL would leave children of the postmaster behind.
-    pub fn signal(&self, signal: &str) {
-        let mut process = self.process.lock().unwrap();
-        let Some(mut child) = process.take() else { return };
-        let pid = child.id().to_string();
-        let sent = Command::new("kill").args([signal, &pid]).status();
-        assert!(sent.unwrap().success());
-        child.wait().unwrap();
-    }
-
-    pub fn target(&self) -> Target {
-        Target {
-            member: MemberId::new(self.name).unwrap(),
-            hosts: vec!["127.0.0.1".into()],
-            port: self.port,
-            rest_port: None,
-        }
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.signal("-QUIT");
-    }
-}
 
 /// Two servers.
 pub struct Pair {
@@ -177,27 +40,32 @@ pub fn pair() -> Arc<Pair> {
     pair
 }
 
-impl Routed {
-    pub fn start(mode: Mode, table: Table) -> Self {
-        Self::start_in(PassThrough, mode, table)
+/// Routers for PostgreSQL.
+pub trait PostgresRouter {
+    fn start(mode: Mode, table: Table) -> Routed {
+        Routed::start_in(PassThrough, mode, table)
     }
 
     /// A router that migrates sessions.
-    pub fn proxy(table: Table) -> Self {
-        Self::start_in(ProxySettings::default(), Mode::ReadWrite, table)
+    fn proxy(table: Table) -> Routed {
+        Routed::start_in(ProxySettings::default(), Mode::ReadWrite, table)
     }
 
     /// A router that also listens on a Unix-domain socket in this directory, and its connection
     /// string.
-    pub fn by_socket(folder: &Path, style: impl Frontend, server: Target) -> (Self, String) {
+    fn by_socket(folder: &Path, style: impl Frontend, server: Target) -> (Routed, String) {
         let (threads, table) = (Threads::current(), table(1, Some(server)));
-        let routed = Self::start_with(Some(folder), &threads, style, Mode::ReadWrite, table);
+        let routed = Routed::start_with(Some(folder), &threads, style, Mode::ReadWrite, table);
         let (folder, port) = (folder.display(), routed.address.port());
         (routed, format!("host={folder} port={port} user=postgres dbname=postgres"))
     }
 
     /// A connection string without TLS.
-    pub fn plain(&self) -> String {
+    fn plain(&self) -> String;
+}
+
+impl PostgresRouter for Routed {
+    fn plain(&self) -> String {
         dsn(self.address, "disable")
     }
 }

@@ -3,17 +3,14 @@
 use rustls::pki_types::CertificateDer;
 use sempre_proxy_postgres::{ALPN, ProxySettings};
 use sempre_route::{ClientTls, ServerTls};
-use std::{
-    net::SocketAddr,
-    sync::{Arc, LazyLock},
-};
+use std::{net::SocketAddr, sync::Arc};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
 };
 use tokio_rustls::TlsConnector;
 
-pub use super::support::tls::*;
+pub use sempre_test_support::tls::*;
 
 /// A client connection, with or without TLS.
 pub trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -51,15 +48,6 @@ pub fn offered() -> (ClientTls, CertificateDer<'static>) {
     let (mut config, certificate) = served();
     config.alpn_protocols = vec![ALPN.to_vec()];
     (ClientTls { config: Arc::new(config), always: false, required: false }, certificate)
-}
-
-/// The certificate of all PostgreSQL servers here, and its key.
-pub fn of_servers() -> &'static rcgen::CertifiedKey<rcgen::KeyPair> {
-    static MADE: LazyLock<rcgen::CertifiedKey<rcgen::KeyPair>> = LazyLock::new(|| {
-        let addresses = ["127.0.0.1", "127.0.0.2"].map(String::from);
-        rcgen::generate_simple_self_signed(addresses).unwrap()
-    });
-    &MADE
 }
 
 /// Uses TLS to these servers for clients that use TLS.

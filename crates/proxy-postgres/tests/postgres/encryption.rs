@@ -1,8 +1,8 @@
 //! TLS between clients and the proxy, and between the proxy and servers.
 
 use crate::common::{
-    PATIENCE, Routed, connect, dsn, moves_to, pair, program, psql, server_of, startup, stderr,
-    stdout, table,
+    PATIENCE, PostgresRouter, Routed, connect, dsn, moves_to, pair, program, psql, server_of,
+    startup, stderr, stdout, table,
     tls::{NAME, as_client, offered, trusting},
 };
 use sempre_proxy_postgres::{ALPN, ProxySettings};

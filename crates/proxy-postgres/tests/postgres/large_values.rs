@@ -79,30 +79,34 @@ async fn binds(to: &mut OwnedWriteHalf) {
     to.write_all(&[0, 0]).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_of_1_gb_passes_both_ways() {
-    let server = tokio::task::spawn_blocking(|| Server::new("large")).await.unwrap();
-    let routed = Routed::proxy(table(1, Some(server.target())));
-    let mut stream = TcpStream::connect(routed.address).await.unwrap();
-    stream.write_all(&startup()).await.unwrap();
-    let (mut from, mut to) = stream.into_split();
-    next(&mut from, b'Z').await;
-    let before = resident_bytes();
+mod full {
+    use super::*;
 
-    let mut says = Vec::new();
-    write::parse(&mut says, b"", b"select $1::text", &[]);
-    to.write_all(&says).await.unwrap();
-    binds(&mut to).await;
-    says.clear();
-    write::execute(&mut says, b"", 0);
-    write::sync(&mut says);
-    to.write_all(&says).await.unwrap();
-    for answers in *b"12" {
-        assert_eq!(head(&mut from).await, (answers, 0));
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_value_of_1_gb_passes_both_ways() {
+        let server = tokio::task::spawn_blocking(|| Server::new("large")).await.unwrap();
+        let routed = Routed::proxy(table(1, Some(server.target())));
+        let mut stream = TcpStream::connect(routed.address).await.unwrap();
+        stream.write_all(&startup()).await.unwrap();
+        let (mut from, mut to) = stream.into_split();
+        next(&mut from, b'Z').await;
+        let before = resident_bytes();
+
+        let mut says = Vec::new();
+        write::parse(&mut says, b"", b"select $1::text", &[]);
+        to.write_all(&says).await.unwrap();
+        binds(&mut to).await;
+        says.clear();
+        write::execute(&mut says, b"", 0);
+        write::sync(&mut says);
+        to.write_all(&says).await.unwrap();
+        for answers in *b"12" {
+            assert_eq!(head(&mut from).await, (answers, 0));
+        }
+        reads(&mut from).await;
+        next(&mut from, b'Z').await;
+
+        let growth = resident_bytes().saturating_sub(before);
+        assert!(growth < GROWTH_MAX, "{growth} bytes");
     }
-    reads(&mut from).await;
-    next(&mut from, b'Z').await;
-
-    let growth = resident_bytes().saturating_sub(before);
-    assert!(growth < GROWTH_MAX, "{growth} bytes");
 }

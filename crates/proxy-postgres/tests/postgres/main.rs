@@ -1,13 +1,10 @@
 //! Integration tests of PostgreSQL routing. They share one binary, because each binary is linked
 //! separately.
 
-#[path = "../common/cluster.rs"]
 mod cluster;
 #[path = "../common/mod.rs"]
 mod common;
-#[path = "../common/raw.rs"]
 mod raw;
-#[path = "../common/script.rs"]
 mod script;
 
 mod admin;
@@ -17,6 +14,7 @@ mod commits;
 mod encryption;
 mod identity;
 mod large_values;
+mod memory;
 mod migration;
 mod misbehaving_pass_through;
 mod misbehaving_proxied;

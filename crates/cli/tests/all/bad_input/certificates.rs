@@ -2,7 +2,7 @@
 
 use crate::{
     bad_input::rig::{self, Member},
-    common::until,
+    common::{cluster::witness, until},
 };
 use sempre_model::{MemberId, Path as NetPath};
 use sempre_net::{Authority, Identity, MEMBER_LIFETIME, Peers, call_unauthenticated};
@@ -18,7 +18,7 @@ const WITHIN: Duration = Duration::from_secs(5);
 
 /// The cluster's CA, read from the cluster state of a stopped member.
 fn authority(member: &Member) -> Authority {
-    let config = sempre_member::Config::read(&member.config()).unwrap();
+    let config = sempre_member::Config::read(&member.config).unwrap();
     let record = sempre_agent::setup::recover::preview(&config).unwrap().record;
     let cluster = record.cluster.unwrap();
     Authority::from_pem(&cluster.ca_certificate, &cluster.ca_key).unwrap()
@@ -30,7 +30,7 @@ fn id(name: &str) -> MemberId {
 
 /// Calls `member` as the holder of this identity.
 fn call(member: &Member, identity: Identity) -> Result<(), String> {
-    let known = sempre_member::Config::read(&member.config()).unwrap().member(1);
+    let known = sempre_member::Config::read(&member.config).unwrap().member(1);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mine = vec![NetPath { host: "127.0.0.1".into() }];
@@ -44,9 +44,8 @@ fn call(member: &Member, identity: Identity) -> Result<(), String> {
 
 #[test]
 fn invalid_peer_certificates_are_refused_and_logged() {
-    let folder = rig::folder();
-    let mut member = Member::new(folder.path(), "m1", "").serving(&[]);
-    let second = Member::new(folder.path(), "m2", "kind = \"witness\"\n");
+    let mut member = Member::new("m1").serving(&[]);
+    let second = Member::with(witness("m2"));
     let token = member.sempre(&["token"]).ok().out.clone();
     second.sempre(&["join", token.trim()]).ok();
     member.stop();
@@ -110,9 +109,8 @@ fn invalid_peer_certificates_are_refused_and_logged() {
 /// At startup, a member replaces a certificate that is about to expire or has expired.
 #[test]
 fn expiring_certificate_is_renewed_at_startup() {
-    let folder = rig::folder();
-    let mut member = Member::new(folder.path(), "m1", "").serving(&[]);
-    let mut second = Member::new(folder.path(), "m2", "kind = \"witness\"\n");
+    let mut member = Member::new("m1").serving(&[]);
+    let mut second = Member::with(witness("m2"));
     let token = member.sempre(&["token"]).ok().out.clone();
     second.sempre(&["join", token.trim()]).ok();
     second.start();
@@ -123,9 +121,9 @@ fn expiring_certificate_is_renewed_at_startup() {
     for (member, lifetime) in
         [(&mut member, Duration::ZERO), (&mut second, Duration::from_secs(30))]
     {
-        let old = Identity::issue(&authority, &id(&member.name), lifetime).unwrap();
+        let old = Identity::issue(&authority, &id(&member.spec.name), lifetime).unwrap();
         until("it is due", || old.due_for_renewal(SystemTime::now()).then_some(()));
-        let tls = member.root.join("tls");
+        let tls = member.dir.join("tls");
         old.save(&tls).unwrap();
         let (uid, gid) = rig::member_ids();
         for file in fs::read_dir(&tls).unwrap() {

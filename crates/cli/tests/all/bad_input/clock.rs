@@ -1,8 +1,15 @@
 //! Wall-clock jumps. Leases, elections and failover do not depend on the wall clock.
 
-use crate::bad_input::rig::{self, Member};
+use crate::{
+    bad_input::rig::{self, Member},
+    common::{
+        cluster::{Spec, data},
+        sempre,
+    },
+};
 use std::{
     fs,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
@@ -26,16 +33,15 @@ fn wall_clock_jumps_do_not_affect_the_cluster() {
         fs::write(&next, jump_to).unwrap();
         fs::rename(next, &jump).unwrap();
     };
-    let mut member = Member::new(folder.path(), "m1", "");
-    member.env = [
-        ("LD_PRELOAD", library.as_os_str()),
-        ("FAKETIME_TIMESTAMP_FILE", jump.as_os_str()),
-        ("FAKETIME_NO_CACHE", "1".as_ref()),
-        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".as_ref()),
-    ]
-    .map(|(name, value)| (name.into(), value.to_owned()))
-    .into();
-    let member = member.serving(&[]);
+    let wrapper = folder.path().join("sempre");
+    let script = format!(
+        "#!/bin/sh\nexport LD_PRELOAD={library:?} FAKETIME_TIMESTAMP_FILE={jump:?}\n\
+         export FAKETIME_NO_CACHE=1 FAKETIME_DONT_FAKE_MONOTONIC=1\nexec {:?} \"$@\"\n",
+        sempre().get_program()
+    );
+    fs::write(&wrapper, script).unwrap();
+    fs::set_permissions(&wrapper, PermissionsExt::from_mode(0o755)).unwrap();
+    let member = Member::with(Spec { binary: Some(wrapper), ..data("m1") }).serving(&[]);
     member.open();
     member.sql("create table kept (i int); insert into kept values (42)");
     let before = member.status().unwrap();

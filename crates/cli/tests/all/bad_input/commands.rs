@@ -1,17 +1,15 @@
 //! Unsafe or currently invalid commands are refused and change nothing.
 
 use crate::{
-    bad_input::rig::{self, Member},
-    common::until,
+    bad_input::rig::Member,
+    common::{cluster::data, until},
 };
 use serde_json::Value;
-use std::path::Path;
 
 /// m1 is the primary, m2 is a standby, and m3 may never be promoted.
-fn three(folder: &Path) -> [Member; 3] {
-    let first = Member::new(folder, "m1", "").serving(&[]);
-    let tags = "[tags]\nnever_primary = true\n";
-    let others = [Member::new(folder, "m2", ""), Member::new(folder, "m3", tags)];
+fn three() -> [Member; 3] {
+    let first = Member::new("m1").serving(&[]);
+    let others = [Member::new("m2"), Member::with(data("m3").tags("never_primary = true"))];
     let [second, third] = others.map(|mut member| {
         let token = first.sempre(&["token"]).ok().out.clone();
         member.sempre(&["join", token.trim()]).ok();
@@ -33,8 +31,7 @@ fn serving(status: &Value) -> bool {
 
 #[test]
 fn unsafe_commands_are_refused() {
-    let folder = rig::folder();
-    let [first, second, mut third] = three(folder.path());
+    let [first, second, mut third] = three();
     first.open();
     first.sql("create table kept (i int); insert into kept values (42)");
     let generation = first.status().unwrap()["generation"].clone();
@@ -60,9 +57,9 @@ fn unsafe_commands_are_refused() {
     order("switchover --at noon --yes").refused(2, "", &["2026-01-31T03:00:00Z"]);
     order("switchover --at 2026-01-31T03:00:00 --yes").refused(2, "", &["no time zone"]);
     // A wrong REST token.
-    std::fs::rename(second.root.join("rest.token"), second.root.join("aside")).unwrap();
+    std::fs::rename(second.dir.join("rest.token"), second.dir.join("aside")).unwrap();
     order("pause").refused(3, "SEMPRE-0001", &["--config"]);
-    std::fs::rename(second.root.join("aside"), second.root.join("rest.token")).unwrap();
+    std::fs::rename(second.dir.join("aside"), second.dir.join("rest.token")).unwrap();
 
     // The target lags, because its WAL receiver is stopped while the primary writes.
     let standby_pid: i32 = {
@@ -150,15 +147,13 @@ fn two_of_three_gone([first, mut second, mut third]: [Member; 3]) {
 
 #[test]
 fn without_a_majority_nothing_changes() {
-    let folder = rig::folder();
-    two_of_three_gone(three(folder.path()));
+    two_of_three_gone(three());
 }
 
 /// No standby is promoted while the cluster is paused, so the same primary must resume.
 #[test]
 fn primary_resumes_after_lease_expiry_while_paused() {
-    let folder = rig::folder();
-    let members = three(folder.path());
+    let members = three();
     members[0].sempre(&["pause"]).ok();
     two_of_three_gone(members);
 }

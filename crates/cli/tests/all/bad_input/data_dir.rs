@@ -2,10 +2,11 @@
 //! left unchanged, and the member recovers once the problem is fixed.
 
 use crate::{
-    bad_input::rig::{self, Member, as_member},
+    bad_input::rig::{self, Member},
     common::until,
 };
 use sempre_model::Engine;
+use sempre_test_support::postgres;
 use std::{
     fs,
     os::unix::fs::{MetadataExt, chown, lchown, symlink},
@@ -20,13 +21,13 @@ fn control(data: &Path) -> (Vec<u8>, i64) {
     (fs::read(&file).unwrap(), fs::metadata(&file).unwrap().mtime_nsec())
 }
 
-fn with_a_row(folder: &Path, name: &str) -> Member {
-    with_a_row_in(Engine::Postgresql, folder, name)
+fn with_a_row(name: &str) -> Member {
+    with_a_row_in(Engine::Postgresql, name)
 }
 
 /// A single-member cluster with a row that must not be lost.
-pub fn with_a_row_in(engine: Engine, folder: &Path, name: &str) -> Member {
-    let member = Member::new(folder, name, "").of(engine).serving(&[]);
+pub fn with_a_row_in(engine: Engine, name: &str) -> Member {
+    let member = Member::new(name).of(engine).serving(&[]);
     member.open();
     member.sql("create table kept (i int); insert into kept values (42)");
     member
@@ -40,8 +41,7 @@ pub fn is_whole(member: &Member) {
 
 #[test]
 fn data_directory_of_another_major_version_is_refused() {
-    let folder = rig::folder();
-    let mut member = with_a_row(folder.path(), "m1");
+    let mut member = with_a_row("m1");
     member.stop();
     let file = member.data().join("PG_VERSION");
     let version = fs::read_to_string(&file).unwrap();
@@ -62,8 +62,8 @@ fn data_directory_of_another_cluster_is_refused() {
 /// The data directories of two clusters are swapped.
 pub fn swapped_directories_are_refused(engine: Engine) {
     let folder = rig::folder();
-    let mut here = with_a_row_in(engine, folder.path(), "m1");
-    let mut there = with_a_row_in(engine, folder.path(), "x1");
+    let mut here = with_a_row_in(engine, "m1");
+    let mut there = with_a_row_in(engine, "x1");
     here.stop();
     there.stop();
     let before = control(&there.data());
@@ -86,13 +86,11 @@ pub fn swapped_directories_are_refused(engine: Engine) {
 /// A new member never overwrites existing data.
 #[test]
 fn joining_member_never_overwrites_foreign_data() {
-    let folder = rig::folder();
-    let first = Member::new(folder.path(), "m1", "").serving(&[]);
-    let mut other = with_a_row(folder.path(), "x1");
+    let first = Member::new("m1").serving(&[]);
+    let mut other = with_a_row("x1");
     other.stop();
-    let data = format!("[postgres]\ndata_dir = \"{}\"\n", other.data().display());
     let before = control(&other.data());
-    let mut second = Member::new(folder.path(), "m2", &data);
+    let mut second = Member::with_data_dir("m2", Engine::Postgresql, &other.data());
     let token = first.sempre(&["token"]).ok().out.clone();
     second.sempre(&["join", token.trim()]).ok();
     second.start();
@@ -117,8 +115,7 @@ fn unrelated_files_in_data_directory_are_kept() {
 
 /// The directory contains unrelated files instead of a database.
 pub fn unrelated_files_are_kept(engine: Engine, why: &str) {
-    let folder = rig::folder();
-    let mut member = Member::new(folder.path(), "m1", "").of(engine);
+    let mut member = Member::new("m1").of(engine);
     member.init(&[]);
     fs::create_dir(member.data()).unwrap();
     let (uid, gid) = rig::member_ids();
@@ -139,8 +136,7 @@ fn data_directory_of_another_user_is_refused() {
 
 /// The data directory belongs to another user, and the error names the owner.
 pub fn foreign_owner_is_refused(engine: Engine) {
-    let folder = rig::folder();
-    let mut member = with_a_row_in(engine, folder.path(), "m1");
+    let mut member = with_a_row_in(engine, "m1");
     member.stop();
     let (uid, gid) = rig::member_ids();
     chown(member.data(), Some(0), Some(0)).unwrap();
@@ -155,35 +151,10 @@ pub fn foreign_owner_is_refused(engine: Engine) {
     is_whole(&member);
 }
 
-/// Root transfers an empty root-owned directory to the member's user, but not through that user's
-/// symbolic link.
-#[test]
-#[ignore = "needs root: makes a link of another user"]
-fn root_does_not_follow_symlink_of_member_user() {
-    let folder = rig::folder();
-    let [above, ours] = ["above", "ours"].map(|name| folder.path().join(name));
-    let (uid, gid) = rig::member_ids();
-    fs::create_dir(&ours).unwrap();
-    fs::create_dir(&above).unwrap();
-    chown(&above, Some(uid), Some(gid)).unwrap();
-    let link = above.join("data");
-    symlink(&ours, &link).unwrap();
-    lchown(&link, Some(uid), Some(gid)).unwrap();
-    let data = format!("[postgres]\ndata_dir = \"{}\"\n", link.display());
-    let member = Member::new(folder.path(), "m1", &data);
-    member.sempre(&["init"]).refused(1, "", &["above/data", "symbolic link of user id"]);
-    assert_eq!(fs::metadata(&ours).unwrap().uid(), 0);
-    // A link that root owns is trusted.
-    lchown(&link, Some(0), Some(0)).unwrap();
-    member.init(&[]);
-    assert_eq!(fs::metadata(&ours).unwrap().uid(), uid);
-}
-
 /// PostgreSQL's own error is shown, whatever prevents the start.
 #[test]
 fn postgresql_startup_error_is_reported() {
-    let folder = rig::folder();
-    let mut member = with_a_row(folder.path(), "m1");
+    let mut member = with_a_row("m1");
     member.stop();
     let own = member.data().join("postgresql.conf");
     let good = fs::read_to_string(&own).unwrap();
@@ -203,8 +174,7 @@ fn postgresql_startup_error_is_reported() {
 
 #[test]
 fn invalid_pg_hba_falls_back_to_last_working_rules() {
-    let folder = rig::folder();
-    let mut member = with_a_row(folder.path(), "m1");
+    let mut member = with_a_row("m1");
     member.stop();
     let own = member.data().join("pg_hba.conf");
     let good = fs::read_to_string(&own).unwrap();
@@ -220,8 +190,7 @@ fn invalid_pg_hba_falls_back_to_last_working_rules() {
 
 #[test]
 fn corrupt_control_file_is_reported() {
-    let folder = rig::folder();
-    let mut member = with_a_row(folder.path(), "m1");
+    let mut member = with_a_row("m1");
     member.stop();
     let file = member.data().join("global/pg_control");
     let good = fs::read(&file).unwrap();
@@ -243,8 +212,7 @@ fn database_starts_once_its_port_is_free() {
 /// Another process uses the database port. The member reports it, and starts the database once the
 /// port is free.
 pub fn port_is_taken(engine: Engine) {
-    let folder = rig::folder();
-    let mut member = with_a_row_in(engine, folder.path(), "m1");
+    let mut member = with_a_row_in(engine, "m1");
     member.stop();
     let taken = std::net::TcpListener::bind((member.address.as_str(), member.port)).unwrap();
     member.start();
@@ -257,9 +225,9 @@ pub fn port_is_taken(engine: Engine) {
 #[test]
 fn a_running_server_is_adopted() {
     let folder = rig::folder();
-    let mut member = Member::new(folder.path(), "m1", "");
+    let mut member = Member::new("m1");
     member.sempre(&["init"]).ok();
-    let made = as_member("initdb")
+    let made = postgres::command("initdb")
         .arg("-D")
         .arg(member.data())
         .args(["-U", "postgres", "--auth=trust", "--no-sync"])
@@ -273,7 +241,7 @@ fn a_running_server_is_adopted() {
     chown(&run, Some(uid), Some(gid)).unwrap();
     let options = format!("-p {port} -k {}", run.display());
     let log = run.join("log");
-    let started = as_member("pg_ctl")
+    let started = postgres::command("pg_ctl")
         .arg("-D")
         .arg(member.data())
         .args(["-w", "-o", &options, "-l"])
@@ -295,7 +263,7 @@ fn a_running_server_is_adopted() {
 #[test]
 fn tablespace_locations_are_recorded() {
     let folder = rig::folder();
-    let member = with_a_row(folder.path(), "m1");
+    let member = with_a_row("m1");
     let place = folder.path().join("place");
     fs::create_dir(&place).unwrap();
     let (uid, gid) = rig::member_ids();
@@ -303,7 +271,34 @@ fn tablespace_locations_are_recorded() {
     let place = place.to_str().unwrap();
     member.sql(&format!("create tablespace there location '{place}'"));
     until("it is noted", || {
-        let note = fs::read_to_string(member.root.join("postgres/outside.json")).ok()?;
+        let note = fs::read_to_string(member.dir.join("postgres/outside.json")).ok()?;
         note.contains(place).then_some(())
     });
+}
+
+mod smoke {
+    use super::*;
+
+    /// Root transfers an empty root-owned directory to the member's user, but not through that user's
+    /// symbolic link.
+    #[test]
+    #[ignore = "needs root: makes a link of another user"]
+    fn root_does_not_follow_symlink_of_member_user() {
+        let folder = rig::folder();
+        let [above, ours] = ["above", "ours"].map(|name| folder.path().join(name));
+        let (uid, gid) = rig::member_ids();
+        fs::create_dir(&ours).unwrap();
+        fs::create_dir(&above).unwrap();
+        chown(&above, Some(uid), Some(gid)).unwrap();
+        let link = above.join("data");
+        symlink(&ours, &link).unwrap();
+        lchown(&link, Some(uid), Some(gid)).unwrap();
+        let member = Member::with_data_dir("m1", Engine::Postgresql, &link);
+        member.sempre(&["init"]).refused(1, "", &["above/data", "symbolic link of user id"]);
+        assert_eq!(fs::metadata(&ours).unwrap().uid(), 0);
+        // A link that root owns is trusted.
+        lchown(&link, Some(0), Some(0)).unwrap();
+        member.init(&[]);
+        assert_eq!(fs::metadata(&ours).unwrap().uid(), uid);
+    }
 }

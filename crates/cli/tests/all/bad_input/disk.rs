@@ -5,7 +5,7 @@ use crate::{
         data_dir::{is_whole, with_a_row_in},
         rig::{self, Member},
     },
-    common::until,
+    common::{cluster::witness, until},
 };
 use sempre_model::Engine;
 use std::{
@@ -50,20 +50,6 @@ impl Drop for Small {
 
 #[test]
 #[ignore = "needs root: mounts a small file system"]
-fn initially_full_disk_is_reported() {
-    let folder = rig::folder();
-    let small = Small::mount(&folder.path().join("small"), 20);
-    small.fill();
-    let member = Member::new(folder.path(), "m0", "");
-    let text = fs::read_to_string(member.config()).unwrap();
-    let inside = small.0.join("m0");
-    let text = text.replace(member.root.to_str().unwrap(), inside.to_str().unwrap());
-    fs::write(member.config(), text).unwrap();
-    member.sempre(&["init"]).refused(1, "SEMPRE-0055", &["No space left on device"]);
-}
-
-#[test]
-#[ignore = "needs root: mounts a small file system"]
 fn full_disk_is_reported_without_data_loss() {
     fills_up(Engine::Postgresql, 200);
 }
@@ -73,9 +59,7 @@ pub fn fills_up(engine: Engine, mib: u32) {
     let folder = rig::folder();
     let small = Small::mount(&folder.path().join("small"), mib);
     let data = small.0.join("data");
-    let table = if engine == Engine::Mariadb { "mariadb" } else { "postgres" };
-    let more = format!("[{table}]\ndata_dir = \"{}\"\n", data.display());
-    let member = Member::new(folder.path(), "m1", &more).of(engine).serving(&[]);
+    let member = Member::with_data_dir("m1", engine, &data).serving(&[]);
     member.open_in(&data);
     member.sql("create table kept (i int); insert into kept values (42)");
     let filler = small.fill();
@@ -98,15 +82,13 @@ fn mount_point_data_directory_can_be_cloned() {
 /// replaced.
 pub fn is_a_volume(engine: Engine, mib: u32) {
     let folder = rig::folder();
-    let first = with_a_row_in(engine, folder.path(), "m1");
+    let first = with_a_row_in(engine, "m1");
     let small = Small::mount(&folder.path().join("small"), mib);
     // A new ext4 file system has this directory.
     let own = small.0.join("lost+found");
     fs::create_dir(&own).unwrap();
     fs::set_permissions(&own, fs::Permissions::from_mode(0o700)).unwrap();
-    let table = if engine == Engine::Mariadb { "mariadb" } else { "postgres" };
-    let more = format!("[{table}]\ndata_dir = \"{}\"\n", small.0.display());
-    let mut second = Member::new(folder.path(), "m2", &more).of(engine);
+    let mut second = Member::with_data_dir("m2", engine, &small.0);
     let token = first.sempre(&["token"]).ok().out.clone();
     second.sempre(&["join", token.trim()]).ok();
     second.start();
@@ -136,14 +118,13 @@ fn damage(path: &Path) {
 }
 
 fn record_file(member: &Member) -> PathBuf {
-    member.root.join("record/record.redb")
+    member.dir.join("record/record.redb")
 }
 
 /// A single member cannot repair its cluster state. It reports the file and leaves it unchanged.
 #[test]
 fn corrupt_state_of_single_member_is_reported() {
-    let folder = rig::folder();
-    let mut member = Member::new(folder.path(), "m1", "").serving(&[]);
+    let mut member = Member::new("m1").serving(&[]);
     member.stop();
     let file = record_file(&member);
     let good = fs::read(&file).unwrap();
@@ -161,10 +142,9 @@ fn corrupt_state_of_single_member_is_reported() {
 /// A member repairs its cluster state from the other members, and keeps the corrupt file.
 #[test]
 fn corrupt_state_is_repaired_from_peers() {
-    let folder = rig::folder();
-    let first = Member::new(folder.path(), "m1", "").serving(&[]);
+    let first = Member::new("m1").serving(&[]);
     let mut others = ["m2", "m3"].map(|name| {
-        let mut member = Member::new(folder.path(), name, "kind = \"witness\"\n");
+        let mut member = Member::with(witness(name));
         let token = first.sempre(&["token"]).ok().out.clone();
         member.sempre(&["join", token.trim()]).ok();
         member.start();
@@ -182,18 +162,17 @@ fn corrupt_state_is_repaired_from_peers() {
     broken.until_logged("was set aside");
     broken.until("it votes again", all_vote);
     first.until("all vote again", all_vote);
-    let kept = broken.root.join("record/record.redb.corrupt-1");
+    let kept = broken.dir.join("record/record.redb.corrupt-1");
     assert!(kept.exists(), "the damaged record is kept beside the new one");
 }
 
 /// Corruption of the other files in the member directory.
 #[test]
 fn corrupt_member_files_are_reported() {
-    let folder = rig::folder();
-    let mut member = Member::new(folder.path(), "m1", "").serving(&[]);
+    let mut member = Member::new("m1").serving(&[]);
     member.stop();
     for name in ["member.json", "tls/member.pem", "tls/ca.pem"] {
-        let file = member.root.join(name);
+        let file = member.dir.join(name);
         let good = fs::read(&file).unwrap();
         for bad in [&b""[..], b"\0\0\0", &good[..good.len() / 2]] {
             fs::write(&file, bad).unwrap();
@@ -205,39 +184,56 @@ fn corrupt_member_files_are_reported() {
     }
     // These two files are recreated.
     for name in ["applied.json", "members.json"] {
-        fs::write(member.root.join(name), "{").unwrap();
+        fs::write(member.dir.join(name), "{").unwrap();
     }
     member.start();
     member.until("it serves again", |status| status["writable"] == true);
 }
 
-/// An uninitialised directory, one of another member, and one that cannot be created.
-#[test]
-fn unusable_member_directories_are_reported() {
-    let folder = rig::folder();
-    let member = Member::new(folder.path(), "m1", "");
-    member.run_until_exit().refused(4, "SEMPRE-0010", &["sempre init", "sempre join"]);
-    member.sempre(&["init"]).ok();
-    let text = fs::read_to_string(member.config()).unwrap();
-    fs::write(member.config(), text.replace("name = \"m1\"", "name = \"m2\"")).unwrap();
-    member.run_until_exit().refused(2, "SEMPRE-0057", &["m1", "m2"]);
-    fs::write(member.config(), &text).unwrap();
+mod smoke {
+    use super::*;
 
-    fs::write(folder.path().join("file"), "").unwrap();
-    let below = folder.path().join("file/dir");
-    let inside = text.replace(member.root.to_str().unwrap(), below.to_str().unwrap());
-    fs::write(member.config(), inside).unwrap();
-    member.sempre(&["init"]).refused(1, "", &["file/dir"]);
-}
+    #[test]
+    #[ignore = "needs root: mounts a small file system"]
+    fn initially_full_disk_is_reported() {
+        let folder = rig::folder();
+        let small = Small::mount(&folder.path().join("small"), 20);
+        small.fill();
+        let member = Member::new("m0");
+        let text = fs::read_to_string(&member.config).unwrap();
+        let inside = small.0.join("m0");
+        let text = text.replace(member.dir.to_str().unwrap(), inside.to_str().unwrap());
+        fs::write(&member.config, text).unwrap();
+        member.sempre(&["init"]).refused(1, "SEMPRE-0055", &["No space left on device"]);
+    }
 
-#[test]
-#[ignore = "needs root: makes a folder of another user"]
-fn member_directory_of_another_user_is_refused() {
-    let folder = rig::folder();
-    let member = Member::new(folder.path(), "m1", "");
-    fs::create_dir(&member.root).unwrap();
-    fs::write(member.root.join("mine"), "x").unwrap();
-    fs::set_permissions(&member.root, fs::Permissions::from_mode(0o700)).unwrap();
-    member.sempre(&["init"]).refused(1, "SEMPRE-0053", &["belongs to user id 0", "`postgres`"]);
-    assert_eq!(fs::read_dir(&member.root).unwrap().count(), 1);
+    /// An uninitialised directory, one of another member, and one that cannot be created.
+    #[test]
+    fn unusable_member_directories_are_reported() {
+        let folder = rig::folder();
+        let member = Member::new("m1");
+        member.run_until_exit().refused(4, "SEMPRE-0010", &["sempre init", "sempre join"]);
+        member.sempre(&["init"]).ok();
+        let text = fs::read_to_string(&member.config).unwrap();
+        fs::write(&member.config, text.replace("name = \"m1\"", "name = \"m2\"")).unwrap();
+        member.run_until_exit().refused(2, "SEMPRE-0057", &["m1", "m2"]);
+        fs::write(&member.config, &text).unwrap();
+
+        fs::write(folder.path().join("file"), "").unwrap();
+        let below = folder.path().join("file/dir");
+        let inside = text.replace(member.dir.to_str().unwrap(), below.to_str().unwrap());
+        fs::write(&member.config, inside).unwrap();
+        member.sempre(&["init"]).refused(1, "", &["file/dir"]);
+    }
+
+    #[test]
+    #[ignore = "needs root: makes a folder of another user"]
+    fn member_directory_of_another_user_is_refused() {
+        let member = Member::new("m1");
+        fs::create_dir(&member.dir).unwrap();
+        fs::write(member.dir.join("mine"), "x").unwrap();
+        fs::set_permissions(&member.dir, fs::Permissions::from_mode(0o700)).unwrap();
+        member.sempre(&["init"]).refused(1, "SEMPRE-0053", &["belongs to user id 0", "`postgres`"]);
+        assert_eq!(fs::read_dir(&member.dir).unwrap().count(), 1);
+    }
 }

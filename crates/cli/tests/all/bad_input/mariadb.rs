@@ -7,7 +7,6 @@ use crate::bad_input::{
         unrelated_files_are_kept, with_a_row_in,
     },
     disk::{fills_up, is_a_volume},
-    rig,
 };
 use sempre_model::Engine::Mariadb;
 
@@ -36,8 +35,7 @@ fn database_starts_once_its_port_is_free() {
 /// startup.
 #[test]
 fn mariadb_that_does_not_start_falls_back_to_its_last_parameters() {
-    let folder = rig::folder();
-    let mut member = with_a_row_in(Mariadb, folder.path(), "m1");
+    let mut member = with_a_row_in(Mariadb, "m1");
     for name in ["max_connections", "innodb_buffer_pool_size"] {
         let set = format!("postgresql.{name}=lots");
         member.sempre(&["config", "set", &set]).refused(2, "SEMPRE-0033", &["'lots'"]);

@@ -10,7 +10,7 @@ mod commands;
 mod config_file;
 mod data_dir;
 mod disk;
-mod errors;
 mod mariadb;
 mod ports;
+mod smoke;
 mod tokens;

@@ -1,7 +1,7 @@
 //! Ports in use, and malformed input on the agent's ports.
 
 use crate::{
-    bad_input::rig::{self, Member, http},
+    bad_input::rig::{Member, http},
     common::until,
 };
 use std::{
@@ -17,8 +17,7 @@ const GROWTH_MAX_KIB: u64 = 64 << 10;
 
 #[test]
 fn port_in_use_is_reported() {
-    let folder = rig::folder();
-    let member = Member::new(folder.path(), "m1", "");
+    let member = Member::new("m1");
     member.sempre(&["init"]).ok();
     for (what, address) in member.addresses() {
         let taken = TcpListener::bind(address).unwrap();
@@ -104,12 +103,11 @@ fn send(address: SocketAddr, bytes: &[u8]) {
 /// Every port except the database's keeps working, and the agent survives.
 #[test]
 fn agent_survives_malformed_input_on_every_port() {
-    let folder = rig::folder();
     let set = ["route_read_only_fallback=true"];
-    let mut member = Member::new(folder.path(), "m1", "").serving(&set);
+    let member = Member::new("m1").serving(&set);
     member.open();
     member.sql("create table kept (i int); insert into kept values (42)");
-    let pid = member.agent_pid();
+    let pid = member.agent_pid().unwrap();
     let before = resident_kib(pid);
     let generation = member.status().unwrap()["generation"].clone();
 
@@ -187,7 +185,7 @@ fn agent_survives_malformed_input_on_every_port() {
     assert_eq!(member.sql("select i from kept"), "42");
     assert!(!member.log().contains("panicked"));
     assert!(member.agent_lives());
-    assert_eq!(member.agent_pid(), pid);
+    assert_eq!(member.agent_pid().unwrap(), pid);
 }
 
 /// Asserts that both routing ports, the REST port and the peer port work.

@@ -1,17 +1,20 @@
-//! Test fixture: members that are created and run through the command line.
+//! Assertions about errors, and a member that a test creates and runs step by step.
 
-use crate::common::{self, processes_below, psql, run, sempre, told, until};
+use crate::common::{
+    cluster::{self, Cluster, Spec, data},
+    psql, run, told, until,
+};
 use sempre_model::Engine;
+use sempre_test_support::user::instead_of_root;
 use serde_json::Value;
 use std::{
-    ffi::OsString,
-    fs::{self, File},
+    fs,
     io::{Read, Write},
-    net::{SocketAddr, TcpListener, TcpStream},
-    os::unix::{fs::PermissionsExt, process::CommandExt},
+    net::{SocketAddr, TcpStream},
+    ops::Deref,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    sync::atomic::{AtomicU16, Ordering},
+    process::{Command, Stdio},
     time::Duration,
 };
 use tempfile::TempDir;
@@ -72,72 +75,54 @@ pub fn folder() -> TempDir {
     folder
 }
 
-pub fn is_root() -> bool {
-    nix::unistd::geteuid().is_root()
-}
-
 /// The user and group that own the members' files.
 pub fn member_ids() -> (u32, u32) {
-    if !is_root() {
-        return (nix::unistd::getuid().as_raw(), nix::unistd::getgid().as_raw());
-    }
-    let user = nix::unistd::User::from_name("postgres").unwrap().expect("the user `postgres`");
-    (user.uid.as_raw(), user.gid.as_raw())
+    let own = (nix::unistd::getuid(), nix::unistd::getgid());
+    let (uid, gid) = instead_of_root("postgres").map_or(own, |user| (user.uid, user.gid));
+    (uid.as_raw(), gid.as_raw())
 }
 
-/// Runs a PostgreSQL binary as the members' user.
-pub fn as_member(program: &str) -> Command {
-    let mut command = Command::new(common::program(program));
-    if is_root() {
-        let (uid, gid) = member_ids();
-        command.uid(uid).gid(gid);
-    }
-    command.current_dir("/").env("LC_ALL", "C");
-    command
-}
-
-/// One member: its config file and its running agent. Dropping it stops all its processes.
+/// The only member of its own [`Cluster`] fixture. It may create a cluster or join any other.
 pub struct Member {
-    pub name: String,
-    pub root: PathBuf,
-    /// The engine of the cluster that it creates.
-    pub engine: Engine,
-    pub address: String,
-    /// The database port. The next four are read-write, read-only, REST and peer.
-    pub port: u16,
-    pub env: Vec<(OsString, OsString)>,
-    agent: Option<Child>,
+    fixture: Cluster,
+    name: String,
+    engine: Engine,
+    external_data: Option<PathBuf>,
+}
+
+impl Deref for Member {
+    type Target = cluster::Member;
+
+    fn deref(&self) -> &cluster::Member {
+        &self.fixture.members[0]
+    }
 }
 
 impl Member {
-    /// Writes only the config file, with `more` appended.
-    pub fn new(folder: &Path, name: &str, more: &str) -> Self {
-        static NEXT: AtomicU16 = AtomicU16::new(0);
-        let pid = std::process::id();
-        let (address, port) = loop {
-            let number = NEXT.fetch_add(1, Ordering::Relaxed);
-            // The address is unique to this process, and the ports are below the ephemeral range.
-            let address = format!("127.{}.{}.{}", 20 + number % 200, pid >> 8 & 255, pid & 255);
-            let port = 10_000 + (u16::try_from(pid % 3_600).unwrap() + number * 7) % 3_600 * 6;
-            let free = (port..port + 5).all(|port| {
-                TcpListener::bind(("127.0.0.1", port)).is_ok()
-                    && TcpListener::bind((address.as_str(), port)).is_ok()
-            });
-            if free {
-                break (address, port);
-            }
-        };
-        let root = folder.join(name);
-        let member = Self {
-            name: name.into(),
-            root,
+    /// Writes only the config file of a data member.
+    pub fn new(name: &str) -> Self {
+        Self::with(data(name))
+    }
+
+    pub fn with(spec: Spec) -> Self {
+        let name = spec.name.clone();
+        Self {
+            fixture: Cluster::configure(vec![spec]),
+            name,
             engine: Engine::Postgresql,
-            address,
-            port,
-            env: vec![],
-            agent: None,
+            external_data: None,
+        }
+    }
+
+    /// A member whose data directory is outside of its member directory.
+    pub fn with_data_dir(name: &str, engine: Engine, data_dir: &Path) -> Self {
+        let line = format!("data_dir = \"{}\"", data_dir.display());
+        let spec = match engine {
+            Engine::Mariadb => Spec { more: format!("[mariadb]\n{line}"), ..data(name) },
+            _ => data(name).postgres(&line),
         };
-        member.write_config(more);
+        let mut member = Self::with(spec).of(engine);
+        member.external_data = Some(data_dir.to_owned());
         member
     }
 
@@ -147,27 +132,8 @@ impl Member {
         self
     }
 
-    pub fn write_config(&self, more: &str) {
-        let Self { name, root, address, port, .. } = self;
-        let text = format!(
-            "name = \"{name}\"\ndir = \"{}\"\naddresses = [\"{address}\"]\n\
-             {}[ports]\ndatabase = {port}\nread_write = {}\nread_only = {}\nrest = {}\npeer = {}\n",
-            root.display(),
-            more,
-            port + 1,
-            port + 2,
-            port + 3,
-            port + 4
-        );
-        fs::write(self.config(), text).unwrap();
-    }
-
-    pub fn config(&self) -> PathBuf {
-        self.root.with_extension("toml")
-    }
-
     pub fn data(&self) -> PathBuf {
-        self.root.join("data")
+        self.fixture.data_dir(&self.name)
     }
 
     /// Read-write, read-only, REST and peer address.
@@ -178,14 +144,7 @@ impl Member {
 
     /// Runs a command with this member's config file.
     pub fn sempre(&self, arguments: &[&str]) -> CommandOutput {
-        let mut command = self.command();
-        told(command.args(arguments).stdin(Stdio::null()).output().unwrap()).into()
-    }
-
-    fn command(&self) -> Command {
-        let mut command = sempre();
-        command.arg("--config").arg(self.config()).envs(self.env.iter().cloned());
-        command
+        self.fixture.at(&self.name, arguments).into()
     }
 
     /// Creates a cluster with this member.
@@ -205,10 +164,7 @@ impl Member {
 
     /// Starts the agent. It stops its database and exits when its standard input closes.
     pub fn start(&mut self) {
-        let log = File::options().create(true).append(true).open(self.log_file()).unwrap();
-        let mut command = self.command();
-        command.args(["run", "--stop-with-input"]).stdin(Stdio::piped()).stderr(log);
-        self.agent = Some(command.stdout(Stdio::null()).spawn().unwrap());
+        self.fixture.run(&self.name);
     }
 
     /// Runs the agent, which must exit by itself.
@@ -223,33 +179,19 @@ impl Member {
             child.try_wait().unwrap().is_some()
         });
         drop(input);
-        let said = told(child.wait_with_output().unwrap()).into();
-        assert!(ended, "it ran until it was stopped: {}", CommandOutput::err_of(&said));
+        let said: CommandOutput = told(child.wait_with_output().unwrap()).into();
+        assert!(ended, "it ran until it was stopped: {}", said.err);
         said
     }
 
-    pub fn agent_pid(&self) -> u32 {
-        self.agent.as_ref().expect("a running agent").id()
-    }
-
-    pub fn agent_lives(&mut self) -> bool {
-        self.agent.as_mut().is_some_and(|agent| agent.try_wait().unwrap().is_none())
+    pub fn agent_lives(&self) -> bool {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.fixture.agent(&self.name)));
+        !stat.unwrap().contains(") Z ")
     }
 
     /// Stops agent, guard and database.
     pub fn stop(&mut self) {
-        if let Some(mut agent) = self.agent.take() {
-            drop(agent.stdin.take());
-            agent.wait().unwrap();
-        }
-    }
-
-    pub fn log_file(&self) -> PathBuf {
-        self.root.with_extension("log")
-    }
-
-    pub fn log(&self) -> String {
-        fs::read_to_string(self.log_file()).unwrap_or_default()
+        self.fixture.stop(&self.name);
     }
 
     /// Waits until the agent's log contains this text.
@@ -266,7 +208,7 @@ impl Member {
     /// Waits until the status satisfies a condition.
     #[track_caller]
     pub fn until(&self, what: &str, mut holds: impl FnMut(&Value) -> bool) -> Value {
-        until(&format!("{what}; the log says: {}", self.log_file().display()), || {
+        until(what, || {
             self.status().filter(|status| status["answered_by"] == *self.name && holds(status))
         })
     }
@@ -301,7 +243,7 @@ impl Member {
     }
 
     pub fn try_sql(&self, statement: &str) -> Result<String, String> {
-        let run = self.root.join("run");
+        let run = self.dir.join("run");
         let mut command = if self.engine == Engine::Mariadb {
             let mut mariadb = Command::new("mariadb");
             mariadb.args(["--no-defaults", "--batch", "--skip-column-names", "--socket"]);
@@ -324,25 +266,12 @@ impl Member {
     }
 }
 
-impl CommandOutput {
-    fn err_of(said: &CommandOutput) -> &str {
-        &said.err
-    }
-}
-
 impl Drop for Member {
+    /// The fixture stops only the processes in its own directory.
     fn drop(&mut self) {
-        self.stop();
-        // Kill the processes that a killed agent left behind.
-        let left = processes_below(&self.root);
-        for line in left {
-            if let Some(pid) = line.split(' ').next().and_then(|pid| pid.parse().ok()) {
-                let pid = nix::unistd::Pid::from_raw(pid);
-                let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
-            }
-        }
-        if std::thread::panicking() {
-            eprintln!("---- log of {}\n{}", self.name, self.log());
+        if let Some(data_dir) = &self.external_data {
+            self.fixture.kill_members(&[&self.name]);
+            let _ = sempre_guard::kill_orphans(data_dir, Duration::from_secs(30));
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Joins with invalid tokens or duplicate members.
 
 use crate::{
-    bad_input::rig::{self, Member},
-    common::until,
+    bad_input::rig::Member,
+    common::{cluster::witness, until},
 };
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -12,10 +12,9 @@ fn token(member: &Member, ttl: &str) -> String {
 
 #[test]
 fn token_admits_exactly_one_member() {
-    let folder = rig::folder();
-    let first = Member::new(folder.path(), "m1", "").serving(&[]);
-    let second = Member::new(folder.path(), "m2", "kind = \"witness\"\n");
-    let third = Member::new(folder.path(), "m3", "kind = \"witness\"\n");
+    let first = Member::new("m1").serving(&[]);
+    let second = Member::with(witness("m2"));
+    let third = Member::with(witness("m3"));
 
     // Malformed tokens are refused without any network request.
     let good = token(&first, "10min");
@@ -26,7 +25,7 @@ fn token_admits_exactly_one_member() {
     {
         second.sempre(&["join", bad]).refused(2, "SEMPRE-0040", &["token"]);
     }
-    assert!(!second.root.join("member.json").exists());
+    assert!(!second.dir.join("member.json").exists());
 
     // A token that was already used.
     second.sempre(&["join", &good]).ok();
@@ -42,9 +41,7 @@ fn token_admits_exactly_one_member() {
     second.sempre(&["init"]).refused(3, "SEMPRE-0042", &["m2", "already"]);
 
     // The cluster already has a member of this name.
-    let twin_folder = folder.path().join("twin");
-    std::fs::create_dir(&twin_folder).unwrap();
-    let twin = Member::new(&twin_folder, "m2", "kind = \"witness\"\n");
+    let twin = Member::with(witness("m2"));
     twin.sempre(&["join", &next]).refused(3, "SEMPRE-0042", &["m2", "sempre remove"]);
 
     // An expired token.
@@ -68,10 +65,9 @@ fn token_admits_exactly_one_member() {
 
 #[test]
 fn a_token_of_another_cluster_is_refused() {
-    let folder = rig::folder();
-    let here = Member::new(folder.path(), "a1", "").serving(&[]);
-    let there = Member::new(folder.path(), "b1", "").serving(&[]);
-    let newcomer = Member::new(folder.path(), "x1", "kind = \"witness\"\n");
+    let here = Member::new("a1").serving(&[]);
+    let there = Member::new("b1").serving(&[]);
+    let newcomer = Member::with(witness("x1"));
     // A token of `here` with the addresses of `there`.
     let mut token: sempre_net::JoinToken = token(&here, "10min").parse().unwrap();
     let mut other: sempre_net::JoinToken = self::token(&there, "10min").parse().unwrap();

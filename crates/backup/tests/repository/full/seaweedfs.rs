@@ -10,7 +10,7 @@ use crate::{
 };
 use anyhow::{Result, ensure};
 use sempre_backup::{S3, S3Config};
-use sempre_test_ports::free_port;
+use sempre_test_support::free_port;
 use std::{
     process::{Child, Command, Stdio},
     sync::Arc,

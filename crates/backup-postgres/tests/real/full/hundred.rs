@@ -77,7 +77,7 @@ async fn incrementals_restore_after_others_are_forgotten() -> Result<()> {
     proved(15, 5, 3).await
 }
 
-/// The same at full length, about two minutes. Only `make test-full` runs it.
+/// The same at full length, about two minutes.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rest_of_a_hundred_incrementals_come_back_whichever_ten_are_forgotten() -> Result<()> {
     proved(100, 10, 8).await

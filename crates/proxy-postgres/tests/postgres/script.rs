@@ -1,6 +1,5 @@
 //! Scripts of protocol messages, generated deterministically from a seed.
 
-#[path = "script_texts.rs"]
 mod texts;
 
 use sempre_wire::pg::write;

@@ -1,38 +1,26 @@
-//! Test servers. Each is copied from one template, has its own port, and stops with its test.
+//! Servers that `sempre-postgres` initializes and configures, as it does for a member.
 
-use anyhow::{Context, Result, bail};
-use nix::unistd::{Uid, User, geteuid, setgid, setgroups, setuid};
-use sempre_model::{MemberId, cluster_state::Secrets};
-use sempre_net::{Authority, Identity, MEMBER_LIFETIME};
-use sempre_postgres::{
-    Base, Encryption, Installation, Instance, Layout, Session, Settings, Upstream,
+pub use crate::{
+    identity::{authority, identity, member},
+    poll::try_until as until,
 };
+
+use crate::{poll::PATIENCE, template::Template};
+use anyhow::{Result, bail};
+use sempre_model::cluster_state::Secrets;
+use sempre_net::MEMBER_LIFETIME;
+use sempre_postgres::{Base, Encryption, Instance, Layout, Session, Settings, Upstream};
 use std::{
     fs::{self, File},
     path::Path,
     process::{Child, Command, Stdio},
-    sync::{LazyLock, Once, OnceLock},
     time::{Duration, Instant},
 };
 use tempfile::TempDir;
 
-/// A timeout that only a failure reaches.
-const WITHIN: Duration = Duration::from_secs(30);
-
 /// Switches all threads to the system user `postgres`, because PostgreSQL refuses to run as root.
 pub fn drop_root() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        if geteuid() != Uid::from_raw(0) {
-            return;
-        }
-        let user = User::from_name("postgres").unwrap().expect("a system user `postgres`");
-        setgroups(&[user.gid]).unwrap();
-        setgid(user.gid).unwrap();
-        setuid(user.uid).unwrap();
-        // That user may have no access to the initial working directory.
-        std::env::set_current_dir("/").unwrap();
-    });
+    crate::user::drop_root(super::USER);
 }
 
 /// A temporary directory for one test.
@@ -45,30 +33,13 @@ pub fn secrets() -> Secrets {
     Secrets { admin: "adm'in:1".into(), replication: "repl\\1:x".into(), rest: "rest".into() }
 }
 
-pub fn member(name: &str) -> MemberId {
-    MemberId::new(name).unwrap()
-}
-
-/// The CA of the test cluster.
-pub fn authority() -> &'static Authority {
-    static AUTHORITY: LazyLock<Authority> =
-        LazyLock::new(|| Authority::new("tests", "0123456789abcdef").unwrap());
-    &AUTHORITY
-}
-
-/// A member's key and certificate.
-pub fn identity(authority: &Authority, name: &str, lifetime: Duration) -> Identity {
-    let addresses = ["127.0.0.1", "localhost"].map(String::from);
-    Identity::issue_for(authority, &member(name), &addresses, lifetime).unwrap()
-}
-
 /// An instance below `root`, without any files yet.
 pub fn instance(root: &Path, name: &str) -> Instance {
     drop_root();
     let root = root.join(name);
     fs::create_dir_all(&root).unwrap();
     Instance {
-        installation: Installation::find(None, None).unwrap(),
+        installation: super::INSTALLATION.clone(),
         layout: Layout {
             data_dir: root.join("data"),
             config_dir: root.join("config"),
@@ -78,38 +49,11 @@ pub fn instance(root: &Path, name: &str) -> Instance {
             tls_dir: root.join("tls"),
         },
         base: Base::default(),
-        port: sempre_test_ports::free_port(),
+        port: crate::free_port(),
         listen_addresses: vec!["127.0.0.1".into()],
         socket_dirs: Vec::new(),
         me: member(name),
     }
-}
-
-/// A data directory that is initialized once. Also tests the remains of an interrupted
-/// initialization.
-async fn template() -> &'static Path {
-    static LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-    static TEMPLATE: OnceLock<TempDir> = OnceLock::new();
-    let _held = LOCK.lock().await;
-    if TEMPLATE.get().is_none() {
-        drop_root();
-        let dir = tempfile::tempdir().unwrap();
-        let instance = instance(dir.path(), "template");
-        let secrets = secrets();
-        let init = instance.init_db(&secrets);
-        tokio::time::timeout(Duration::from_millis(300), init).await.unwrap_err();
-        assert_eq!(instance.inspect(), sempre_postgres::DataDir::Missing);
-        instance.init_db(&secrets).await.unwrap();
-        let _ = TEMPLATE.set(dir);
-        // Statics are not dropped.
-        extern "C" fn remove() {
-            if let Some(dir) = TEMPLATE.get() {
-                let _ = fs::remove_dir_all(dir.path());
-            }
-        }
-        unsafe { nix::libc::atexit(remove) };
-    }
-    TEMPLATE.get().unwrap().path()
 }
 
 /// One server of a test.
@@ -131,14 +75,10 @@ impl Server {
     /// A stopped server with a new data directory.
     pub async fn new(root: &Path, name: &str) -> Self {
         let server = Self::empty(root, name);
-        let from = template().await.join("template/data");
-        let status = Command::new("cp")
-            .arg("-a")
-            .arg(from)
-            .arg(&server.instance.layout.data_dir)
-            .status()
-            .unwrap();
-        assert!(status.success());
+        let instance = &server.instance;
+        let initialize = async { instance.init_db(&secrets()).await.unwrap() };
+        let template = Template::of(&super::program("postgres"), &["managed"]);
+        template.copy_or_await(&instance.layout.data_dir, initialize).await;
         server
     }
 
@@ -197,7 +137,7 @@ impl Server {
 
     /// Connects as soon as the server accepts connections.
     pub async fn session(&mut self) -> Result<Session> {
-        let until = Instant::now() + WITHIN;
+        let until = Instant::now() + PATIENCE;
         loop {
             match self.instance.session(&secrets().admin).await {
                 Ok(session) => {
@@ -253,25 +193,6 @@ pub async fn client(server: &Server, user: &str) -> Result<tokio_postgres::Clien
     let (client, connection) = config.connect(tokio_postgres::NoTls).await?;
     tokio::spawn(connection);
     Ok(client)
-}
-
-/// Waits until a condition holds.
-pub async fn until<F: Future<Output = Result<bool>>>(
-    what: &str,
-    mut condition: impl FnMut() -> F,
-) -> Result<()> {
-    let end = Instant::now() + WITHIN;
-    loop {
-        let last = condition().await;
-        if matches!(last, Ok(true)) {
-            return Ok(());
-        }
-        if Instant::now() > end {
-            last.context(format!("waiting until {what}"))?;
-            bail!("timed out waiting until {what}");
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 /// Waits until a standby has all that a primary has flushed by now.

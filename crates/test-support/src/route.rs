@@ -1,9 +1,6 @@
-//! Test fixtures that are independent of the wire protocol. The tests of each proxy crate include
-//! this module by its path.
+//! A router whose table a test writes, for any wire protocol.
 
-#![allow(dead_code)] // each test file uses its part
-
-pub mod tls;
+pub use crate::{poll::PATIENCE, tls};
 
 use sempre_model::{Generation, MemberId};
 use sempre_route::{
@@ -13,34 +10,24 @@ use sempre_route::{
 use std::{
     net::SocketAddr,
     path::Path,
-    process::{Command, Output},
+    process::Output,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
-    time::{Duration, Instant},
+    time::Instant,
 };
 use tokio::{net::TcpSocket, sync::watch};
 
-/// Timeout for a test condition. It is generous, because test machines can stall.
-pub const PATIENCE: Duration = Duration::from_secs(30);
-
 /// Waits for a condition.
 pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < PATIENCE, "timed out waiting until: {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    crate::poll::until_async(what, async || holds()).await;
 }
 
-pub fn nix_is_root() -> bool {
-    let out = Command::new("id").arg("-u").output().expect("id runs");
-    out.stdout.starts_with(b"0")
-}
-
-pub fn free_port() -> u16 {
-    sempre_test_ports::free_port()
+/// A server on 127.0.0.1.
+pub fn target(name: &str, port: u16) -> Target {
+    let member = MemberId::new(name).unwrap();
+    Target { member, hosts: vec!["127.0.0.1".into()], port, rest_port: None }
 }
 
 /// A verifier with fixed results for verification and for lost commits.

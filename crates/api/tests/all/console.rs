@@ -1,9 +1,6 @@
 //! Tests of the console over HTTP, without a browser. A fake agent supplies the cluster's state.
 
-#[path = "../../api/tests/common/mod.rs"]
-mod common;
-
-use common::{FakeAgent, TOKEN, change_record, change_seen, id, pair, silence, snapshot};
+use crate::common::{FakeAgent, TOKEN, change_record, change_seen, id, pair, silence, snapshot};
 use sempre_api::{Action, ApiServer, Clear, Transport, codes, http::serve_with_pages};
 use sempre_console::{STREAMS_MAX, router};
 use serde_json::{Value, json};

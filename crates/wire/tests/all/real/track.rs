@@ -1,8 +1,5 @@
 //! Tests that the tracker stays synchronized with a real server for any message sequence.
 
-#[path = "../bodies/script.rs"]
-mod script;
-
 use std::cell::{Cell, RefCell};
 use std::io::{ErrorKind, Read, Write};
 use std::time::{Duration, Instant};
@@ -14,6 +11,7 @@ use sempre_wire::pg::{Backend, Frontend, Piece, Scanner, Side, TransactionStatus
 
 use super::postgres::{PATIENCE, Postgres};
 use super::shell::Shell;
+use crate::bodies::script;
 
 /// The client's possible steps. A COPY includes its data, because any other message during a COPY
 /// ends the session. It is closed afterwards, or the next Execute would start it again.

@@ -123,6 +123,24 @@ fn only_the_registry_names_a_driver_crate() {
     assert_eq!(names, ["engines.rs"]);
 }
 
+/// A choice by engine belongs in `Driver` or `BackupEngine`. Patroni manages only PostgreSQL.
+#[test]
+fn only_the_registry_and_the_patroni_import_name_an_engine() {
+    let variants = ["Postgresql", "Mariadb", "Mysql", "Mongodb", "{", "*"];
+    let (crates, mut naming) = (root().join("crates"), BTreeSet::new());
+    for name in ["agent", "api", "cli", "decide"] {
+        for (path, text) in sources(&crates.join(name).join("src")) {
+            let path = path.strip_prefix(&crates).unwrap();
+            let is_test = path.iter().any(|part| part == "tests" || part == "tests.rs");
+            let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+            if !is_test && variants.iter().any(|name| code.contains(&format!("Engine::{name}"))) {
+                naming.insert(path.display().to_string());
+            }
+        }
+    }
+    assert_eq!(Vec::from_iter(naming), ["cli/src/engines.rs", "cli/src/import/translate.rs"]);
+}
+
 #[test]
 fn agent_modules_import_only_lower_layers() {
     assert_eq!(imported_modules("use crate::{a::{B, C}, d,}; crate::e()"), ["a", "d", "e"].into());

@@ -1,7 +1,7 @@
 //! TLS configurations for routers and their clients.
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// The subject name of router certificates.
 pub const NAME: &str = "localhost";
@@ -23,6 +23,15 @@ pub fn served() -> (rustls::ServerConfig, CertificateDer<'static>) {
         .with_single_cert(vec![certificate.clone()], key)
         .unwrap();
     (config, certificate)
+}
+
+/// The certificate of all PostgreSQL servers, and its key.
+pub fn of_servers() -> &'static rcgen::CertifiedKey<rcgen::KeyPair> {
+    static MADE: LazyLock<rcgen::CertifiedKey<rcgen::KeyPair>> = LazyLock::new(|| {
+        let addresses = ["127.0.0.1", "127.0.0.2"].map(String::from);
+        rcgen::generate_simple_self_signed(addresses).unwrap()
+    });
+    &MADE
 }
 
 /// A client configuration that trusts these certificates.

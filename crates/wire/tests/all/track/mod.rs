@@ -1,11 +1,12 @@
 //! Tests of the session tracker.
 
-#[path = "../bodies/mod.rs"]
-mod bodies;
 mod conversations;
 mod lost;
 
-use bodies::script::{message, pieces, run};
+use crate::bodies::{
+    self,
+    script::{message, pieces, run},
+};
 use sempre_wire::pg::track::{
     Full, Hints, InFlightOutcome, Originator, PENDING_MAX, ResponseContent, Settled, Tracker, Xid,
 };

@@ -1,8 +1,6 @@
 //! Property tests of the PostgreSQL protocol. The assertions are shared with the fuzz targets.
 
-mod bodies;
-
-use bodies::scan::drive;
+use crate::bodies::{self, scan::drive};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use sempre_wire::pg::{

@@ -1,8 +1,6 @@
 //! Property tests of the MySQL protocol. The assertions are shared with the fuzz targets.
 
-mod bodies;
-
-use bodies::my::follow;
+use crate::bodies::{self, my::follow};
 use proptest::{collection::vec, prelude::*};
 use sempre_wire::my::{
     Done, Failure, Piece,

@@ -1,7 +1,9 @@
-//! Measurement of the memory that an idle session uses.
+//! Measurement of the memory that an idle session uses. Each test needs its own process, which
+//! nextest gives it.
 
-use super::common::*;
-use sempre_route::{Frontend, Mode, Target};
+use crate::common::*;
+use sempre_proxy_postgres::{PassThrough, ProxySettings};
+use sempre_route::{Frontend, Mode};
 use std::net::SocketAddr;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -34,19 +36,18 @@ const SESSIONS: usize = 1_000;
 /// server need more, and their limit is 60 MB.
 const BYTES_A_SESSION: usize = 7_000;
 
-/// Measures the sessions of a frontend. The process must do nothing else.
-pub async fn measure(frontend: impl Frontend, proxied: bool) {
-    let server = silent_server().await;
-    let target = Target {
-        member: sempre_model::MemberId::new("silent").unwrap(),
-        hosts: vec!["127.0.0.1".into()],
-        port: server.port(),
-        rest_port: None,
-    };
-    idle_sessions(frontend, proxied, target).await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_pass_through_sessions_need_little_memory() {
+    measure(PassThrough, false).await;
 }
 
-async fn idle_sessions(frontend: impl Frontend, proxied: bool, target: Target) {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_proxied_sessions_need_little_memory() {
+    measure(ProxySettings::default(), true).await;
+}
+
+async fn measure(frontend: impl Frontend, proxied: bool) {
+    let target = target("silent", silent_server().await.port());
     let routed = Routed::start_in(frontend, Mode::ReadWrite, table(1, Some(target)));
     // A proxied session also gets BackendKeyData.
     let answer_size = if proxied { 15 + 13 } else { 15 };

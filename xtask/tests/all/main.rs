@@ -1,0 +1,4 @@
+//! Checks of the source tree and the manual.
+
+mod architecture;
+mod docs;
