@@ -81,6 +81,21 @@ pub trait BackupEngine: Send + Sync {
     /// The directory of the binaries of `server`, if it is configured or known.
     fn bin_dir(&self, server: &ServerSpec) -> Result<Option<PathBuf>>;
 
+    /// Whether a restore without a `bin_dir` finds the binaries of the backup's major version.
+    fn finds_binaries_by_version(&self) -> bool {
+        false
+    }
+
+    /// Whether a restore can choose the directories of tablespaces.
+    fn relocates_tablespaces(&self) -> bool {
+        false
+    }
+
+    /// Whether a server can start on a backup before its files are copied.
+    fn restores_instantly(&self) -> bool {
+        false
+    }
+
     /// Fails if a program that the restore needs is missing or has the wrong version.
     async fn check_binaries(&self, request: &RestoreRequest<'_>) -> Result<()>;
 

@@ -205,20 +205,9 @@ pub(crate) const CRC_OF_INTACT_EVENT: u32 = 0x2144_df1c;
 
 /// Continues the CRC-32 `crc` over further bytes.
 pub(crate) fn crc32(crc: u32, bytes: &[u8]) -> u32 {
-    static TABLE: [u32; 256] = {
-        let (mut table, mut step) = ([0; 256], 0);
-        while step < 256 * 8 {
-            let value = if step % 8 == 0 { step as u32 / 8 } else { table[step / 8] };
-            table[step / 8] = (value >> 1) ^ if value & 1 == 1 { 0xedb8_8320 } else { 0 };
-            step += 1;
-        }
-        table
-    };
-    let mut crc = !crc;
-    for byte in bytes {
-        crc = TABLE[usize::from(crc as u8 ^ byte)] ^ (crc >> 8);
-    }
-    !crc
+    let mut hasher = crc32fast::Hasher::new_with_initial(crc);
+    hasher.update(bytes);
+    hasher.finalize()
 }
 
 #[cfg(test)]

@@ -134,6 +134,18 @@ impl BackupEngine for PostgresBackup {
         Ok(Some(server.decode::<PostgresServer>()?.instance.installation.bin_dir))
     }
 
+    fn finds_binaries_by_version(&self) -> bool {
+        true
+    }
+
+    fn relocates_tablespaces(&self) -> bool {
+        true
+    }
+
+    fn restores_instantly(&self) -> bool {
+        true
+    }
+
     async fn check_binaries(&self, request: &RestoreRequest<'_>) -> Result<()> {
         Ok(installation_for(request).await.map(drop)?)
     }

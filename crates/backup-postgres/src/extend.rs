@@ -7,10 +7,10 @@ use sempre_model::{Lsn, Timeline};
 use sempre_postgres::History;
 use std::{
     collections::BTreeSet,
-    fs::{self, File, OpenOptions},
+    fs::{File, OpenOptions},
     io::ErrorKind,
-    os::unix::fs::{FileExt, OpenOptionsExt},
-    path::{Path, PathBuf},
+    os::unix::fs::FileExt,
+    path::Path,
 };
 
 /// A position on a timeline.
@@ -142,15 +142,7 @@ fn write_segment(path: &Path, fetched: &Fetched, known: u64, end: u64) -> Result
 
 /// Writes a file atomically.
 fn put_whole(path: &Path, content: &[u8]) -> Result<()> {
-    let unfinished = PathBuf::from(format!("{}.sempre", path.display()));
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create(true).truncate(true).mode(0o600).open(&unfinished);
-    let written = file.and_then(|file| {
-        file.write_all_at(content, 0)?;
-        file.sync_all()
-    });
-    written.map_err(Error::io("write", &unfinished))?;
-    fs::rename(&unfinished, path).map_err(Error::io("rename", path))
+    sempre_fs_util::write_durably(path, content, 0o600).map_err(Error::io("write", path))
 }
 
 fn sync_dir(dir: &Path) -> Result<()> {
@@ -164,6 +156,7 @@ fn as_usize(bytes: u64) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     const SEGMENT: u64 = 1 << 20;
 

@@ -4,7 +4,7 @@ use crate::{
     act,
     arguments::{RestoreArgs, TargetArgs},
     connect::{self, GlobalOptions},
-    daemon,
+    daemon, engines,
     fail::Fail,
     files, in_place, location, privileges, show,
     terminal::Bar,
@@ -76,7 +76,8 @@ pub fn run(global: &GlobalOptions, how: &RestoreArgs) -> Result<(), Fail> {
     check_options(how, &moment, engine)?;
     let config = global.read_config().ok();
     let configured = config.as_ref().and_then(|config| config.bin_dir(engine));
-    let bin_dir = how.bin_dir.as_deref().or(configured.filter(|_| engine != Engine::Postgresql));
+    let finds_binaries = location::backup_engine(engine)?.finds_binaries_by_version();
+    let bin_dir = how.bin_dir.as_deref().or(configured.filter(|_| !finds_binaries));
     if Uid::effective().is_root() {
         let user = config.as_ref().map(|config| config.user.as_str()).or(how.user.as_deref());
         let user = privileges::find(user.unwrap_or(default_user(engine)))?;
@@ -101,17 +102,10 @@ pub fn run(global: &GlobalOptions, how: &RestoreArgs) -> Result<(), Fail> {
         let restored = restore(&place, &request).await?;
         print_result(global, &request, &restored);
         if !global.json {
-            let (inspect, init) = match engine {
-                Engine::Postgresql => (format!("pg_ctl -D {} start", target.display()), ""),
-                Engine::Mariadb => {
-                    (format!("mariadbd --datadir={}", target.display()), " --engine mariadb")
-                }
-                Engine::Mysql => {
-                    (format!("mysqld --datadir={}", target.display()), " --engine mysql")
-                }
-                Engine::Mongodb => {
-                    (format!("mongod --dbpath {}", target.display()), " --engine mongodb")
-                }
+            let inspect = engines::driver(engine).tools().start_command(&show::shell_word(&target));
+            let init = match engine == Engine::default() {
+                true => String::new(),
+                false => format!(" --engine {}", engine.capabilities().key),
             };
             eprintln!(
                 "next: inspect it (`{inspect}`), or create a cluster from it: set `data_dir` in a new member's config file, and run `sempre init{init}`"
@@ -136,12 +130,13 @@ async fn restore(
 /// Refuses options that do not apply to the repository's engine.
 fn check_options(how: &RestoreArgs, moment: &RecoveryTarget, engine: Engine) -> Result<(), Fail> {
     moment.goal.check_engine(engine).map_err(|why| failed(Error::Refused(why)))?;
-    let postgresql_only = [
-        ("--instant", how.instant),
-        ("--tablespace", !how.tablespaces.is_empty()),
-        ("--original-tablespaces", how.original_tablespaces),
+    let backups = location::backup_engine(engine)?;
+    let options = [
+        ("--instant", how.instant && !backups.restores_instantly()),
+        ("--tablespace", !how.tablespaces.is_empty() && !backups.relocates_tablespaces()),
+        ("--original-tablespaces", how.original_tablespaces && !backups.relocates_tablespaces()),
     ];
-    match postgresql_only.iter().find(|(_, is_given)| *is_given && engine != Engine::Postgresql) {
+    match options.iter().find(|(_, is_refused)| *is_refused) {
         None => Ok(()),
         Some((option, _)) => Err(Fail::usage(
             "nothing was restored",
@@ -153,11 +148,7 @@ fn check_options(how: &RestoreArgs, moment: &RecoveryTarget, engine: Engine) -> 
 
 /// The system user that the engine's packages create.
 pub fn default_user(engine: Engine) -> &'static str {
-    match engine {
-        Engine::Postgresql => "postgres",
-        Engine::Mariadb | Engine::Mysql => "mysql",
-        Engine::Mongodb => "mongodb",
-    }
+    engines::driver(engine).tools().system_user()
 }
 
 /// The repository that the options select.

@@ -7,6 +7,7 @@ use serde_json::json;
 use std::{
     io::{IsTerminal, Write},
     os::fd::AsFd,
+    path::Path,
     time::Duration,
 };
 
@@ -31,6 +32,12 @@ pub fn print_json(value: &impl Serialize) {
         Ok(text) => print(&(text + "\n")),
         Err(error) => print(&format!("{}\n", json!({"error": error.to_string()}))),
     }
+}
+
+/// A path as one word of a shell command.
+pub fn shell_word(path: &Path) -> String {
+    // Only a NUL byte cannot be quoted, and no path has one.
+    shlex::try_quote(&path.to_string_lossy()).unwrap_or_default().into_owned()
 }
 
 /// `sempre status`.

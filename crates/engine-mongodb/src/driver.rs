@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use sempre_api::{ActionError, codes};
 use sempre_engine::{
     BackupEngine, Driver, Host, Instance, Reader, RestoredCluster, RouteOption, RouteOptions,
-    StoredParameter, demo::Demo, member_settings::must_be_equal,
+    StoredParameter, demo::Demo, member_settings::must_be_equal, tools::Tools,
 };
 use sempre_member::{Config, MemberDir};
 use sempre_model::Engine;
@@ -113,6 +113,10 @@ impl Driver for MongoDriver {
 
     fn backup(&self) -> Option<&'static dyn BackupEngine> {
         Some(&crate::backup::MongoBackup)
+    }
+
+    fn tools(&self) -> &dyn Tools {
+        self
     }
 
     fn demo(&self) -> &dyn Demo {

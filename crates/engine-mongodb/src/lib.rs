@@ -27,6 +27,7 @@ mod set_config;
 mod settings;
 mod start;
 mod steps;
+mod tools;
 
 pub use backup::validate_server;
 pub use client::Connection;

@@ -60,7 +60,8 @@ impl State {
 
 /// The parameters of the server, with a fallback to the last ones that worked.
 pub struct Configuration {
-    file: PathBuf,
+    /// Locked during a write, because both the audit and a job save the state.
+    file: Mutex<PathBuf>,
     state: Mutex<State>,
 }
 
@@ -69,7 +70,7 @@ impl Configuration {
     pub fn open(file: PathBuf) -> Self {
         let saved = fs::read(&file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let state = State { saved: saved.unwrap_or_default(), ..State::default() };
-        Self { file, state: Mutex::new(state) }
+        Self { file: Mutex::new(file), state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -82,16 +83,18 @@ impl Configuration {
         let mut state = self.state();
         let before = state.saved.clone();
         let result = change(&mut state);
-        let saved = state.saved.clone();
+        let has_changed = state.saved != before;
         drop(state);
-        if saved != before {
-            let new = self.file.with_extension("new");
-            let bytes = serde_json::to_vec(&saved).unwrap_or_default();
-            if let Err(error) = fs::write(&new, bytes).and_then(|()| fs::rename(&new, &self.file)) {
-                tracing::warn!(%error, "the last working parameters could not be saved");
-            }
+        if has_changed && let Err(error) = sempre_fs_util::run_blocking(|| self.save()) {
+            tracing::warn!(%error, "the last working parameters could not be saved");
         }
         result
+    }
+
+    fn save(&self) -> std::io::Result<()> {
+        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let bytes = serde_json::to_vec(&self.state().saved)?;
+        sempre_fs_util::write_durably(&file, &bytes, 0o666)
     }
 
     /// Why the server did not start with the cluster's parameters.
@@ -204,5 +207,10 @@ mod tests {
         }
         assert_eq!(state.choose(&parameters("8k")), parameters("8k"));
         assert!(state.saved.failed.is_none());
+    }
+
+    #[test]
+    fn saved_state_of_release_0_2_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<Saved>("f1aa77d5", "mariadb-parameters");
     }
 }

@@ -6,7 +6,8 @@ use async_trait::async_trait;
 use sempre_api::{ActionError, codes};
 use sempre_engine::{
     BackupEngine, Driver, Host, Instance, Reader, RestoredCluster, RouteOption, RouteOptions,
-    StoredParameter, demo::Demo, member_settings::must_be_equal, unmanaged::PreparedSource,
+    StoredParameter, demo::Demo, member_settings::must_be_equal, tools::Tools,
+    unmanaged::PreparedSource,
 };
 use sempre_model::{Engine, Lsn, Timeline, observation::Database};
 use sempre_model::{Topology, cluster_state::Secrets, command::Change, rotation::Secret};
@@ -159,6 +160,10 @@ impl Driver for MysqlDriver {
 
     fn backup(&self) -> Option<&'static dyn BackupEngine> {
         Some(&sempre_backup_mysql::MysqlBackup)
+    }
+
+    fn tools(&self) -> &dyn Tools {
+        self
     }
 
     fn demo(&self) -> &dyn Demo {

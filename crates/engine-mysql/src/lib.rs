@@ -19,6 +19,7 @@ mod routing;
 mod scheduler;
 mod server;
 mod standbys;
+mod tools;
 mod unblock;
 mod unmanaged;
 

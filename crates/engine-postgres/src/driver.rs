@@ -8,7 +8,7 @@ use sempre_backup_jobs::BackupEngine;
 use sempre_decide::restart::STANDBYS_FIRST_ON_INCREASE;
 use sempre_engine::{
     Driver, Host, Instance, Reader, RouteOption, RouteOptions, StoredParameter, demo::Demo,
-    member_settings::must_be_equal,
+    member_settings::must_be_equal, tools::Tools,
 };
 use sempre_member::Config;
 use sempre_model::{Engine, Policy};
@@ -119,6 +119,10 @@ impl Driver for PostgresDriver {
 
     fn backup(&self) -> Option<&'static dyn BackupEngine> {
         Some(&sempre_backup_postgres::PostgresBackup)
+    }
+
+    fn tools(&self) -> &dyn Tools {
+        self
     }
 
     fn demo(&self) -> &dyn Demo {

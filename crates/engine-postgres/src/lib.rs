@@ -14,6 +14,7 @@ mod rotation;
 mod routing;
 mod server;
 mod steps;
+mod tools;
 mod unmanaged;
 mod upgrade;
 

@@ -1,7 +1,8 @@
 //! The part of an engine that needs no running server.
 
 use crate::{
-    Host, Instance, Reader, RouteOption, RouteOptions, demo::Demo, unmanaged::PreparedSource,
+    Host, Instance, Reader, RouteOption, RouteOptions, demo::Demo, tools::Tools,
+    unmanaged::PreparedSource,
 };
 use anyhow::Result;
 use async_trait::async_trait;
@@ -160,6 +161,9 @@ pub trait Driver: Send + Sync {
     fn cannot_rotate(&self, secret: Secret, _topology: Topology) -> Option<&'static str> {
         (secret != Secret::Token).then_some("the engine does not support it")
     }
+
+    /// The programs that come with the database.
+    fn tools(&self) -> &dyn Tools;
 
     /// The client side of `sempre demo`.
     fn demo(&self) -> &dyn Demo;

@@ -20,6 +20,7 @@ pub mod member_settings;
 pub mod peer_call;
 mod route_options;
 mod snapshot;
+pub mod tools;
 pub mod unmanaged;
 pub mod upgrade;
 pub mod validate;

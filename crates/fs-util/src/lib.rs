@@ -8,18 +8,20 @@
 //! after a power failure.
 //!
 //! [`rotate_log`] rotates the server log, so that it does not fill the disk. [`read_input`] reads
-//! user-provided files, with a size limit.
+//! user-provided files, with a size limit. [`write_durably`] replaces a single file.
 
 pub mod fuse;
 mod held;
 mod input;
 mod log;
 mod space;
+mod write;
 
 pub use held::Held;
 pub use input::{INPUT_MAX_BYTES, read_input, read_input_no_follow};
 pub use log::{log_tail, rotate_log};
 pub use space::{free_bytes, has_space_for_copy};
+pub use write::{TEMPORARY_EXTENSION, write_durably, write_unsynced};
 
 use rustix::fs::{Access, AtFlags, CWD, StatxAttributes, StatxFlags, access, statx, syncfs};
 use std::{

@@ -10,9 +10,7 @@ use crate::error::ServeError;
 use sempre_model::Generation;
 use serde::{Deserialize, Serialize};
 use std::{
-    fs::{self, File, OpenOptions},
-    io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -59,17 +57,8 @@ impl State {
     pub fn save(&self, dir: &Path) -> io::Result<()> {
         let json = serde_json::to_string(self)?;
         let crc = crc32c::crc32c(json.as_bytes());
-        let temporary = dir.join(format!("{STATE_NAME}.new"));
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        write!(file, "{MAGIC} {VERSION} {crc:08x}\n{json}\n")?;
-        file.sync_all()?;
-        fs::rename(&temporary, dir.join(STATE_NAME))?;
-        File::open(dir)?.sync_all()
+        let text = format!("{MAGIC} {VERSION} {crc:08x}\n{json}\n");
+        sempre_fs_util::write_durably(&dir.join(STATE_NAME), text.as_bytes(), 0o600)
     }
 }
 

@@ -223,6 +223,18 @@ impl Config {
         }
     }
 
+    /// The engine that the tables of the config file imply. MariaDB and MySQL share a table.
+    pub fn implied_engine(&self) -> sempre_model::Engine {
+        use sempre_model::Engine;
+        if self.mongodb != Default::default() {
+            Engine::Mongodb
+        } else if self.mariadb != Default::default() || self.user == "mysql" {
+            Engine::Mariadb
+        } else {
+            Engine::default()
+        }
+    }
+
     /// Reads and validates a config file.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let text = sempre_fs_util::read_input(path)

@@ -27,9 +27,8 @@ use sempre_model::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
-    fs::{self, File, OpenOptions},
-    io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    fs, io,
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
@@ -325,19 +324,11 @@ pub fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), DirError> 
 
 /// Replaces a file atomically and durably.
 pub fn write_file(path: &Path, bytes: &[u8]) -> Result<(), DirError> {
-    let io = |operation| move |source| DirError::Io { operation, path: path.to_owned(), source };
-    let temporary = path.with_extension("new");
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)
-        .map_err(io("write"))?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(io("write"))?;
-    fs::rename(&temporary, path).map_err(io("replace"))?;
-    let parent = path.parent().unwrap_or(Path::new("/"));
-    File::open(parent).and_then(|d| d.sync_all()).map_err(io("sync"))
+    sempre_fs_util::write_durably(path, bytes, 0o600).map_err(|source| DirError::Io {
+        operation: "write",
+        path: path.to_owned(),
+        source,
+    })
 }
 
 #[cfg(test)]

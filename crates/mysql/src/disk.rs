@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 use std::{
     ffi::OsStr,
     fs::{self, File},
-    io::{ErrorKind, Read, Write},
+    io::{ErrorKind, Read},
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
 /// The marker file.
 pub(crate) const MARKER_FILE: &str = "sempre.json";
-/// The marker file while it is being written.
+/// The marker file while 0.2.0 or an earlier release writes it.
 const NEW_MARKER_FILE: &str = "sempre.new";
 /// The files in which MariaDB's installer and `mariadb-upgrade` record their version. Older
 /// releases use the second name.
@@ -254,7 +254,8 @@ fn release_of_data(dir: &Path) -> Option<(u32, u32)> {
 
 /// Whether the directory holds only the marker file, as it does before a state transfer.
 fn has_only_marks(dir: &Path) -> bool {
-    let ours = [MARKER_FILE, NEW_MARKER_FILE].map(OsStr::new);
+    let temporary = format!("{MARKER_FILE}.{}", sempre_fs_util::TEMPORARY_EXTENSION);
+    let ours = [MARKER_FILE, NEW_MARKER_FILE, temporary.as_str()].map(OsStr::new);
     let is_ours = |entry: fs::DirEntry| ours.contains(&entry.file_name().as_os_str());
     fs::read_dir(dir).is_ok_and(|mut found| found.all(|entry| entry.is_ok_and(is_ours)))
 }
@@ -268,15 +269,7 @@ pub(crate) fn is_in_use(log: &Path) -> Result<bool> {
 }
 
 pub(crate) fn write_durably(path: &Path, bytes: &[u8]) -> Result<()> {
-    let new = path.with_extension("new");
-    let written = File::create(&new).and_then(|mut file| {
-        file.write_all(bytes)?;
-        file.sync_all()
-    });
-    written.map_err(Error::io("write", &new))?;
-    fs::rename(&new, path).map_err(Error::io("write", path))?;
-    let parent = path.parent().unwrap_or(Path::new("/"));
-    File::open(parent).and_then(|dir| dir.sync_all()).map_err(Error::io("sync", parent))
+    sempre_fs_util::write_durably(path, bytes, 0o666).map_err(Error::io("write", path))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use crate::{
     Error, Flavour, Instance, Result, gtid, gtid_set, options::PLUGINS, schedule::SCHEDULER,
 };
 use sempre_model::Generation;
-use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf};
+use std::{collections::BTreeMap, fmt::Write as _, path::PathBuf};
 
 /// An `init_connect` value that is invalid SQL, so it disconnects every client without CONNECTION
 /// ADMIN.
@@ -178,9 +178,8 @@ impl Instance {
     pub(crate) fn replace_config(&self, text: &str) -> Result<()> {
         self.remove_staging()?;
         let path = self.config_file();
-        let new = path.with_extension("new");
-        fs::write(&new, text).map_err(Error::io("write", &new))?;
-        fs::rename(&new, &path).map_err(Error::io("write", &path))
+        sempre_fs_util::write_unsynced(&path, text.as_bytes(), 0o666)
+            .map_err(Error::io("write", &path))
     }
 
     /// The path and address options, which are the same in every role.

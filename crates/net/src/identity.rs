@@ -15,8 +15,6 @@ use rustls::{
 use sempre_model::MemberId;
 use std::{
     fs, io,
-    io::Write,
-    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex,
@@ -325,23 +323,6 @@ fn read(path: &Path) -> Result<String, IdentityError> {
 }
 
 fn write(path: &Path, text: &str) -> Result<(), IdentityError> {
-    let attempt = || -> io::Result<()> {
-        let temporary = path.with_extension("pem.new");
-        // A file left by an interrupted write may have any mode.
-        let _ = fs::remove_file(&temporary);
-        let mut file =
-            fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        match path.parent() {
-            Some(dir) => fs::File::open(dir)?.sync_all(),
-            None => Ok(()),
-        }
-    };
-    attempt().map_err(|source| IdentityError::File {
-        doing: "write",
-        path: path.to_owned(),
-        source,
-    })
+    sempre_fs_util::write_durably(path, text.as_bytes(), 0o600)
+        .map_err(|source| IdentityError::File { doing: "write", path: path.to_owned(), source })
 }

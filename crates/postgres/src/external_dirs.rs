@@ -203,7 +203,7 @@ fn is_of_wal(name: &OsStr) -> bool {
     let (first, rest) = name.split_once('.').unwrap_or((&name, ""));
     match rest {
         "" => is_hex(first, 24) || WITH_WAL.contains(&first),
-        "partial" | "sempre" => is_hex(first, 24),
+        "partial" | "sempre" | sempre_fs_util::TEMPORARY_EXTENSION => is_hex(first, 24),
         "history" | "history.tmp" | "history.sempre" | "history.sempre-tmp" => is_hex(first, 8),
         _ if first == "xlogtemp" => true,
         _ => is_hex(first, 24) && rest.strip_suffix(".backup").is_some_and(|at| is_hex(at, 8)),

@@ -3,10 +3,9 @@
 use crate::{Error, Result};
 use std::{
     collections::BTreeMap,
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
-    io::Write,
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
 };
@@ -38,11 +37,7 @@ pub(crate) fn write_atomically(path: &Path, content: &str) -> Result<bool> {
 
 /// Like [`write_atomically`], for arbitrary bytes.
 pub(crate) fn write_bytes_atomically(path: &Path, content: &[u8]) -> Result<bool> {
-    let changed = replace(path, content, true)?;
-    if changed {
-        sync_parent(path)?;
-    }
-    Ok(changed)
+    replace(path, content, true)
 }
 
 /// Like [`write_atomically`], without syncing. After a host crash the file may be stale or empty,
@@ -79,21 +74,9 @@ fn replace(path: &Path, content: &[u8], durable: bool) -> Result<bool> {
     if fs::read(path).is_ok_and(|old| old == content) {
         return Ok(false);
     }
-    let temporary = with_suffix(path, ".sempre-tmp");
-    let write = || -> std::io::Result<()> {
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(content)?;
-        if durable {
-            file.sync_all()?;
-        }
-        fs::rename(&temporary, path)
-    };
-    write().map_err(Error::io("write", path))?;
+    let write =
+        if durable { sempre_fs_util::write_durably } else { sempre_fs_util::write_unsynced };
+    write(path, content, 0o600).map_err(Error::io("write", path))?;
     Ok(true)
 }
 

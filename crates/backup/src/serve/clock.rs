@@ -146,14 +146,11 @@ impl Clock {
 
     fn keep(&self, noted: &ClockState) -> Result<(), String> {
         let text = serde_json::to_vec(noted).map_err(|error| error.to_string())?;
-        let half = self.file.with_extension("new");
         let write = || {
             if let Some(folder) = self.file.parent() {
                 fs::create_dir_all(folder)?;
             }
-            fs::write(&half, &text)?;
-            fs::File::open(&half)?.sync_all()?;
-            fs::rename(&half, &self.file)
+            sempre_fs_util::write_durably(&self.file, &text, 0o666)
         };
         write().map_err(|error: std::io::Error| {
             format!("could not save the time in {}: {error}", self.file.display())
@@ -202,5 +199,10 @@ mod tests {
         assert!(
             look(Some(confirmed), &at(1100 * DAY, 2 * DAY, "a"), Some("x"), "z").stopped.is_some()
         );
+    }
+
+    #[test]
+    fn state_of_release_0_2_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<ClockState>("f1aa77d5", "served-clock");
     }
 }

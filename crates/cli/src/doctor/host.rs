@@ -23,17 +23,6 @@ const OPEN_FILES_MIN: u64 = 8192;
 /// The longest wait for a local port or for systemd.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The engine that the tables of the config file imply. MariaDB and MySQL share a table.
-pub fn configured_engine(config: &Config) -> Engine {
-    if config.mongodb != Default::default() {
-        Engine::Mongodb
-    } else if config.mariadb != Default::default() || config.user == "mysql" {
-        Engine::Mariadb
-    } else {
-        Engine::default()
-    }
-}
-
 fn has_server(config: &Config, engine: Engine) -> bool {
     config.kind == MemberKind::Data || engine.capabilities().replica_set
 }

@@ -123,7 +123,7 @@ pub fn run(
         };
         let known = identity.as_ref().map(|identity| identity.engine);
         let engine = known.or(view.status.as_ref().map(|status| status.engine)).or(engine);
-        let engine = engine.unwrap_or_else(|| host::configured_engine(&config));
+        let engine = engine.unwrap_or_else(|| config.implied_engine());
         let major = view.status.as_ref().and_then(|status| status.major_version);
         host::database(&config, engine, major, &mut report);
         host::ports(&config, engine, view.agent_pid.is_some(), &mut report);

@@ -1,7 +1,8 @@
 //! Directs database clients to a cluster, or to its copy in a test.
 
 use super::child::options;
-use crate::connect::authority;
+use crate::{connect::authority, engines};
+use sempre_engine::tools::{Endpoint, Query, QueryClient};
 use sempre_member::MemberDir;
 use sempre_model::Engine;
 use sempre_plan::Failure;
@@ -51,36 +52,22 @@ impl Database {
             command.env_remove(name);
         }
         command.env("SEMPRE_DB_HOST", &self.host).env("SEMPRE_DB_PORT", &port);
-        match self.engine {
-            Engine::Postgresql => {
-                command.env("PGHOST", &self.host).env("PGPORT", port);
-                for (name, value) in
-                    [("PGUSER", self.user.as_deref()), ("PGDATABASE", Some("postgres"))]
-                {
-                    command.envs(value.filter(|_| env::var_os(name).is_none()).map(|v| (name, v)));
-                }
-            }
-            Engine::Mariadb | Engine::Mysql => {
-                command.env("MYSQL_HOST", &self.host).env("MYSQL_TCP_PORT", port);
-            }
-            Engine::Mongodb => {
-                let uri = format!("mongodb://{}/?directConnection=true", self.address());
-                command.env("MONGODB_URI", uri);
-            }
-        }
+        engines::driver(self.engine).tools().set_environment(command.as_std_mut(), self.endpoint());
+    }
+
+    fn endpoint(&self) -> Endpoint<'_> {
+        Endpoint { host: &self.host, port: self.port, admin: self.user.as_deref() }
+    }
+
+    fn query_client(&self) -> Result<&'static dyn QueryClient, Failure> {
+        engines::driver(self.engine).tools().query_client().map_err(|advice| {
+            Failure(format!("`wait-query` does not support {}; {advice}", self.engine.name()))
+        })
     }
 
     /// The engine's command-line client.
     pub fn client_program(&self, config: &Path) -> Result<PathBuf, Failure> {
-        let names: &[&str] = match self.engine {
-            Engine::Postgresql => &["psql"],
-            Engine::Mariadb => &["mariadb", "mysql"],
-            Engine::Mysql => &["mysql", "mariadb"],
-            Engine::Mongodb => {
-                let why = "`wait-query` does not support MongoDB; use `wait-port`, or a command that connects to $MONGODB_URI";
-                return Err(Failure(why.into()));
-            }
-        };
+        let names = self.query_client()?.programs();
         let config = options(config).read_config().ok();
         let own = config.as_ref().and_then(|config| config.bin_dir(self.engine));
         let path = env::var_os("PATH").unwrap_or_default();
@@ -92,25 +79,9 @@ impl Database {
     }
 
     /// Makes `client` print the result of a query, with tabs between the columns.
-    pub fn set_query(
-        &self,
-        client: &mut Command,
-        query: &str,
-        database: Option<&str>,
-        user: Option<&str>,
-    ) {
-        if self.engine == Engine::Postgresql {
-            client.args(["-XAtqw", "-F\t", "-Pnull=NULL"]).arg(format!("--command={query}"));
-            client.envs(database.map(|name| ("PGDATABASE", name)));
-            client.envs(user.map(|name| ("PGUSER", name))).env("PGCONNECT_TIMEOUT", "10");
-            return;
-        }
-        client.args(["--batch", "--skip-column-names", "--connect-timeout=10", "--protocol=tcp"]);
-        client.arg(format!("--host={}", self.host)).arg(format!("--port={}", self.port));
-        // The option file of a copy has only the administrator's password.
-        client.args(user.filter(|_| self.user.is_none()).map(|name| format!("--user={name}")));
-        client.args(database.map(|name| format!("--database={name}")));
-        client.arg(format!("--execute={query}"));
+    pub fn set_query(&self, client: &mut Command, query: Query<'_>) -> Result<(), Failure> {
+        self.query_client()?.set_query(client.as_std_mut(), self.endpoint(), query);
+        Ok(())
     }
 }
 

@@ -7,6 +7,7 @@ use super::{
     resolved, restore,
     workspace::Workspace,
 };
+use sempre_engine::tools::Query;
 use sempre_plan::{
     Action, Attempt, Executor, Failure, Outcome, Plan, Restore, Source, Step,
     process::{self, Group},
@@ -104,7 +105,8 @@ impl<'a> Steps<'a> {
                 let Some(database) = self.database(config)? else { return skipped(NO_COPY) };
                 let mut client = Command::new(database.client_program(config)?);
                 self.set_environment(&mut client, config, attempt.index)?;
-                database.set_query(&mut client, query, name.as_deref(), user.as_deref());
+                let asked = Query { text: query, database: name.as_deref(), user: user.as_deref() };
+                database.set_query(&mut client, asked)?;
                 wait::query(client, expect.as_deref()).await?;
                 Ok(Outcome::passed(format!("{} returns the expected result", database.address())))
             }

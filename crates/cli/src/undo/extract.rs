@@ -97,7 +97,7 @@ pub fn extract(
             program: restore::program()?,
         };
         // A backup from before a major upgrade needs other binaries than the configured ones.
-        if engine == Engine::Postgresql && backups.check_binaries(&restore).await.is_err() {
+        if backups.finds_binaries_by_version() && backups.check_binaries(&restore).await.is_err() {
             restore.bin_dir = bin_dir.as_deref();
         }
         let destination = match into {

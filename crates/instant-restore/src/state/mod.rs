@@ -23,7 +23,7 @@ use rustix::fs::{FlockOperation, XattrFlags, fgetxattr, flock, fremovexattr, fse
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, File},
-    io::{self, ErrorKind, Write},
+    io::{self, ErrorKind},
     os::fd::AsFd,
     path::{Path, PathBuf},
 };
@@ -124,13 +124,13 @@ impl State {
         let dir = target.join(STATE_DIR);
         let bits = Bitmap::create(&dir.join("local"), files.words())?;
         let json = serde_json::to_vec(&header).expect("the header is serializable");
-        write_durably(&dir, "header", &json)?;
+        write_file(&dir, "header", &json)?;
         Ok(Self { dir, header, files, bits, _lock: lock })
     }
 
     /// Records that the repository is no longer needed.
     pub(crate) fn set_complete(&self) -> Result<()> {
-        write_durably(&self.dir, "whole", b"")
+        write_file(&self.dir, "whole", b"")
     }
 
     /// The number of a file that may be incomplete.
@@ -186,14 +186,7 @@ fn lock(path: &Path) -> Result<File> {
     }
 }
 
-fn write_durably(dir: &Path, name: &str, content: &[u8]) -> Result<()> {
-    let (path, unfinished) = (dir.join(name), dir.join(format!("{name}.tmp")));
-    let write = || {
-        let mut file = File::create(&unfinished)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(&unfinished, &path)?;
-        File::open(dir)?.sync_all()
-    };
-    write().map_err(Error::io("write", &path))
+fn write_file(dir: &Path, name: &str, content: &[u8]) -> Result<()> {
+    let path = dir.join(name);
+    sempre_fs_util::write_durably(&path, content, 0o666).map_err(Error::io("write", &path))
 }

@@ -8,10 +8,7 @@ use crate::{
 use sempre_route::{CONNECTIONS_MAX, DatabaseInfo, PoolInfo, PoolSettings};
 use sempre_wire::pg::write::ColumnType;
 use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
-    sync::atomic::Ordering::Relaxed,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    collections::BTreeMap, net::SocketAddr, sync::atomic::Ordering::Relaxed, time::SystemTime,
 };
 
 type Row = Vec<Option<String>>;
@@ -468,24 +465,13 @@ fn pointer(number: u64) -> String {
 
 /// Formats a timestamp in UTC.
 fn timestamp(at: SystemTime) -> String {
-    let seconds = at.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs();
-    let (days, second) = (seconds / 86_400, seconds % 86_400);
-    // Years begin in March here, so the leap day is the last day. 400 years have 146,097 days.
-    let days = days + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let date = day - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    let year = era * 400 + year + u64::from(month <= 2);
-    let (hour, minute) = (second / 3_600, second / 60 % 60);
-    format!("{year:04}-{month:02}-{date:02} {hour:02}:{minute:02}:{:02} UTC", second % 60)
+    jiff::Timestamp::try_from(at).unwrap_or_default().strftime("%F %T UTC").to_string()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::{Duration, UNIX_EPOCH};
 
     #[test]
     fn timestamp_formats_utc_dates() {

@@ -1,0 +1,72 @@
+//! Atomic replacement of a file.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::Path,
+};
+
+/// The extension that is added to a file's name while it is written. A crash can leave such a file.
+pub const TEMPORARY_EXTENSION: &str = "sempre-tmp";
+
+/// Creates or replaces a file. After a crash or an error, it has the old or the new content.
+///
+/// The file is always a new one: it belongs to this process and has `mode`, less the umask. A
+/// symbolic link at `path` is replaced, not followed. Writes to one path must not overlap.
+pub fn write_durably(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    write(path, content, mode, File::sync_all)?;
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    crate::sync(parent.unwrap_or(Path::new(".")))
+}
+
+/// Like [`write_durably`], but does not wait for the disk. After a power failure the file may be
+/// stale or empty.
+pub fn write_unsynced(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    write(path, content, mode, |_| Ok(()))
+}
+
+fn write(
+    path: &Path,
+    content: &[u8],
+    mode: u32,
+    before_rename: fn(&File) -> io::Result<()>,
+) -> io::Result<()> {
+    let temporary = path.with_added_extension(TEMPORARY_EXTENSION);
+    // A leftover may have any mode, or be a link. If it cannot be removed, the creation fails.
+    let _ = fs::remove_file(&temporary);
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
+    file.write_all(content)?;
+    before_rename(&file)?;
+    fs::rename(&temporary, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::{MetadataExt, symlink};
+
+    #[test]
+    fn links_and_leftovers_are_replaced_by_a_private_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let [path, other] = ["key.pem", "other"].map(|name| dir.path().join(name));
+        fs::write(&other, "other").unwrap();
+        symlink(&other, &path).unwrap();
+        symlink(&other, path.with_added_extension(TEMPORARY_EXTENSION)).unwrap();
+        write_durably(&path, b"key", 0o600).unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"key");
+        assert_eq!(fs::symlink_metadata(&path).unwrap().mode() & 0o777, 0o600);
+        assert_eq!(fs::read(&other).unwrap(), b"other");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
+    }
+
+    #[test]
+    fn failed_write_keeps_the_old_content() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state");
+        write_durably(&path, b"old", 0o600).unwrap();
+        fs::create_dir(path.with_added_extension(TEMPORARY_EXTENSION)).unwrap();
+        assert!(write_durably(&path, b"new", 0o600).is_err());
+        assert_eq!(fs::read(&path).unwrap(), b"old");
+    }
+}
