@@ -1,6 +1,8 @@
 //! Command-line definitions. The doc comments are the help text and the source of
 //! docs/reference/cli.md.
 
+#[cfg(test)]
+mod advice;
 mod backup;
 mod files;
 mod images;
@@ -29,7 +31,8 @@ use std::path::PathBuf;
 
 /// High availability for PostgreSQL, MariaDB, MySQL and MongoDB: failover, client routing and backups
 #[derive(Debug, Parser)]
-#[command(name = "sempre", version, propagate_version = true, max_term_width = 100)]
+#[command(name = "sempre", version = env!("SEMPRE_VERSION"))]
+#[command(propagate_version = true, max_term_width = 100)]
 #[command(
     after_help = "Exit codes: 0 success, 1 failure, 2 invalid input, 3 refused, 4 unreachable or no quorum, 5 timeout."
 )]
@@ -428,6 +431,20 @@ pub struct DemoArgs {
     /// repeated
     #[arg(long, value_name = "NAME=VALUE")]
     pub route: Vec<String>,
+    /// Start nothing, and print a fact about the current primary of the demo that runs in --dir
+    #[arg(long, value_name = "FACT", requires = "dir")]
+    pub primary: Option<PrimaryFact>,
+}
+
+/// What `sempre demo --primary` prints.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub enum PrimaryFact {
+    /// The process ID of its database
+    DatabasePid,
+    /// The process ID of its agent
+    AgentPid,
+    /// The path of its config file
+    Config,
 }
 
 fn engine(text: &str) -> Result<Engine, String> {

@@ -3,6 +3,7 @@
 use crate::{
     Connection,
     driver::MongoDriver,
+    installation::Installation,
     server::{ADMIN, socket},
 };
 use anyhow::Result;
@@ -10,7 +11,7 @@ use async_trait::async_trait;
 use bson::doc;
 use sempre_engine::demo::{Demo, Login, USER};
 use sempre_member::{Config, MemberDir};
-use std::net::SocketAddr;
+use std::{net::SocketAddr, path::PathBuf};
 use tokio::net::{TcpStream, UnixStream};
 
 #[async_trait]
@@ -19,8 +20,9 @@ impl Demo for MongoDriver {
         format!("mongodb://{USER}:{}@{address}/{USER}?directConnection=true", login.password)
     }
 
-    fn command(&self, login: &Login, address: SocketAddr) -> String {
-        format!("mongosh '{}'", self.url(login, address))
+    fn client(&self) -> PathBuf {
+        let own = Installation::in_dir(None).map(|found| found.program.with_file_name("mongosh"));
+        own.ok().filter(|path| path.is_file()).unwrap_or_else(|| "mongosh".into())
     }
 
     async fn create(&self, config: &Config, admin_password: &str, login: &Login) -> Result<()> {

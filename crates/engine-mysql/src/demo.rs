@@ -5,8 +5,8 @@ use anyhow::Result;
 use async_trait::async_trait;
 use sempre_engine::demo::{Demo, Login, READER, USER};
 use sempre_member::{Config, MemberDir};
-use sempre_mysql::{ADMIN, Flavour, Session};
-use std::net::SocketAddr;
+use sempre_mysql::{ADMIN, Flavour, Installation, Session};
+use std::{net::SocketAddr, path::PathBuf};
 use tokio::net::TcpStream;
 
 #[async_trait]
@@ -19,9 +19,18 @@ impl Demo for MysqlDriver {
         format!("mysql://{USER}:{}@{address}/{USER}", login.password)
     }
 
-    fn command(&self, login: &Login, address: SocketAddr) -> String {
-        let (client, host, port) = (self.0.file_name(), address.ip(), address.port());
-        format!("{client} -h {host} -P {port} -u {USER} -p{} {USER}", login.password)
+    fn client(&self) -> PathBuf {
+        let name = self.0.file_name();
+        let own = Installation::find(self.0, None).and_then(|found| found.program(name));
+        own.unwrap_or_else(|_| name.into())
+    }
+
+    fn client_arguments(&self, login: &Login, address: SocketAddr) -> String {
+        let (host, port, password) = (address.ip(), address.port(), &login.password);
+        // From MariaDB 11.4 on, the client requires TLS by default.
+        let tls = if self.needs_tls() { "" } else { " --skip-ssl" };
+        // The host's option files may be those of the other flavour.
+        format!("--no-defaults{tls} -h {host} -P {port} -u {USER} -p{password} {USER}")
     }
 
     async fn create(&self, config: &Config, admin_password: &str, login: &Login) -> Result<()> {

@@ -5,7 +5,8 @@ use anyhow::Result;
 use async_trait::async_trait;
 use sempre_engine::demo::{Demo, Login, READER, USER};
 use sempre_member::{Config, MemberDir};
-use std::net::SocketAddr;
+use sempre_postgres::Installation;
+use std::{net::SocketAddr, path::PathBuf};
 use tokio_postgres::NoTls;
 
 #[async_trait]
@@ -25,8 +26,9 @@ impl Demo for PostgresDriver {
         format!("postgresql://{USER}:{}@{address}/{USER}", login.password)
     }
 
-    fn command(&self, login: &Login, address: SocketAddr) -> String {
-        format!("psql '{}'", self.url(login, address))
+    fn client(&self) -> PathBuf {
+        let own = Installation::find(None, None).map(|found| found.bin_dir.join("psql"));
+        own.ok().filter(|path| path.is_file()).unwrap_or_else(|| "psql".into())
     }
 
     async fn create(&self, config: &Config, admin_password: &str, login: &Login) -> Result<()> {

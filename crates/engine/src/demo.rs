@@ -3,7 +3,7 @@
 use anyhow::Result;
 use async_trait::async_trait;
 use sempre_member::Config;
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 /// The name of the demo's user and of its database.
 pub const USER: &str = "demo";
@@ -36,8 +36,13 @@ pub trait Demo: Send + Sync {
     /// The connection URL for an address.
     fn url(&self, login: &Login, address: SocketAddr) -> String;
 
-    /// The shell command that opens an interactive client.
-    fn command(&self, login: &Login, address: SocketAddr) -> String;
+    /// The interactive client: the path of the one that came with the server, or else its name.
+    fn client(&self) -> PathBuf;
+
+    /// The arguments with which that client connects to an address, quoted for the shell.
+    fn client_arguments(&self, login: &Login, address: SocketAddr) -> String {
+        format!("'{}'", self.url(login, address))
+    }
 
     /// Creates the users and the database through the member's private socket.
     async fn create(&self, config: &Config, admin_password: &str, login: &Login) -> Result<()>;

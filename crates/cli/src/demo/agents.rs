@@ -202,7 +202,7 @@ fn describe_exit(ended: std::io::Result<ExitStatus>) -> String {
 
 /// The sempre processes whose arguments name this directory, and the database processes that run in
 /// it.
-fn processes_below(dir: &Path) -> Vec<i32> {
+pub fn processes_below(dir: &Path) -> Vec<i32> {
     let me = std::process::id().to_string();
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     entries

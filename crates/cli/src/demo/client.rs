@@ -57,9 +57,9 @@ impl Login {
         self.demo.url(&self.login, address)
     }
 
-    /// The shell command that opens an interactive client.
-    pub fn command(&self, address: SocketAddr) -> String {
-        self.demo.command(&self.login, address)
+    /// The arguments of the interactive client, quoted for the shell.
+    pub fn client_arguments(&self, address: SocketAddr) -> String {
+        self.demo.client_arguments(&self.login, address)
     }
 
     /// The settings of the demo's router. With TLS it learns the passwords from the logins.

@@ -6,8 +6,10 @@
 
 mod agents;
 mod client;
+mod commands;
 mod directory;
 mod plan;
+mod primary;
 mod standby_site;
 mod story;
 
@@ -23,6 +25,7 @@ use crate::{
 };
 use agents::Agents;
 use client::Login;
+use commands::Programs;
 use directory::Directory;
 use plan::{DemoMember, Plan};
 use sempre_api::{Action, Client, Status, status::Warning};
@@ -38,7 +41,12 @@ const EXITS_MAX: usize = 3;
 
 /// `sempre demo`.
 pub fn run(global: &GlobalOptions, how: &DemoArgs) -> Result<(), Fail> {
+    if let (Some(fact), Some(dir)) = (how.primary, &how.dir) {
+        return connect::block_on(primary::print(global, dir, fact));
+    }
     standby_site::check(how)?;
+    // The members' user may have no access to the directories of these programs.
+    let programs = Programs::find(how.engine);
     let directory = Directory::prepare(how.dir.as_deref())?;
     let plan = match plan(&directory, how) {
         Ok(plan) => plan,
@@ -54,7 +62,7 @@ pub fn run(global: &GlobalOptions, how: &DemoArgs) -> Result<(), Fail> {
         let ended = tokio::select! {
             biased;
             () = daemon::signalled() => Ok(()),
-            ended = run_cluster(global, how, &plan, &mut agents) => ended,
+            ended = run_cluster(global, how, &plan, &programs, &mut agents) => ended,
         };
         let progress = Progress::start("stopping");
         agents.stop(&plan).await?;
@@ -85,6 +93,7 @@ async fn run_cluster(
     global: &GlobalOptions,
     how: &DemoArgs,
     plan: &Plan,
+    programs: &Programs,
     agents: &mut Agents,
 ) -> Result<(), Fail> {
     let progress = Progress::start("creating the first member (m1)");
@@ -137,10 +146,11 @@ async fn run_cluster(
     }
     let status = client(first)?.status().await?;
     drop(progress);
+    let commands = commands::suggested(plan, programs, &login);
     if global.json {
-        show::print_json(&story::ready(plan, agents, &login).await);
+        show::print_json(&story::ready(plan, agents, &login, &commands).await);
     } else {
-        show::print(&story::instructions(plan, &status, &login, agents));
+        show::print(&story::instructions(plan, &status, programs, &commands));
     }
     // Agents are restarted by their own tasks.
     std::future::pending().await

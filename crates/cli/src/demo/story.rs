@@ -3,6 +3,7 @@
 use super::{
     agents::Agents,
     client::Login,
+    commands::{Programs, Suggestion},
     plan::{Plan, Site},
 };
 use crate::{connect, terminal};
@@ -10,7 +11,7 @@ use sempre_api::{Client, Status, render};
 use serde_json::{Value, json};
 
 /// The JSON line for scripts.
-pub async fn ready(plan: &Plan, agents: &Agents, login: &Login) -> Value {
+pub async fn ready(plan: &Plan, agents: &Agents, login: &Login, commands: &[Suggestion]) -> Value {
     let (read_write, read_only) = (plan.read_write(), plan.read_only());
     let mut sites = Vec::new();
     for site in plan.sites() {
@@ -23,6 +24,7 @@ pub async fn ready(plan: &Plan, agents: &Agents, login: &Login) -> Value {
         "config": sites[0]["config"],
         "console": console_url(plan.sites()[0]),
         "members": sites[0]["members"],
+        "commands": commands,
     });
     if sites.len() > 1 {
         line["sites"] = sites.into();
@@ -59,53 +61,27 @@ async fn guard_pid(rest: &str) -> Option<u32> {
 }
 
 /// The status and the suggested commands, for interactive use.
-pub fn instructions(plan: &Plan, status: &Status, login: &Login, agents: &Agents) -> String {
+pub fn instructions(
+    plan: &Plan,
+    status: &Status,
+    programs: &Programs,
+    commands: &[Suggestion],
+) -> String {
     let bold = |text: &str| {
         console::Style::new().bold().force_styling(terminal::colours()).apply_to(text).to_string()
     };
-    let program = std::env::args().next().unwrap_or_else(|| "sempre".into());
-    let command =
-        |task: &str| format!("{program} --config {} {task}", plan.members[0].file.display());
-    let primary = status.primary.as_ref().map_or("", |name| name.as_str());
-    let database = status
-        .members
-        .iter()
-        .find(|member| member.name.as_str() == primary)
-        .and_then(|member| member.database.as_ref()?.pid);
-    let (read_write, read_only) = (plan.read_write(), plan.read_only());
-    let mut text = render::render_status(status, terminal::colours(), terminal::width());
-    text += &format!(
-        "\n{}\n  {}\n{}\n  {}\n",
-        bold("Connect to the current primary"),
-        login.command(read_write),
-        bold("Connect to a standby"),
-        login.command(read_only),
-    );
-    text += &format!(
-        "\n{}\n  {}\n  cat {}   # the token for \"Log in\"; only actions and the client list need it\n",
-        bold("Open the web console"),
-        console_url(plan.sites()[0]),
-        plan.members[0].config.dir.join(connect::TOKEN_FILE).display(),
-    );
-    text += &format!("\n{}\n  {}\n", bold("Watch the cluster"), command("status --watch"));
-    text += &format!("\n{}\n", bold("Test a switchover or a failure"));
-    text += &format!("  {}\n", command("switchover --yes"));
-    if let Some(pid) = database {
-        text += &format!("  kill -9 {pid}      # crash the database of {primary}\n");
-        text += &format!("  kill -STOP {pid}   # hang the database of {primary}\n");
+    let mut text = render::render_status(status, terminal::colours(), terminal::width()) + "\n";
+    for Suggestion { title, command } in commands {
+        text += &format!("{}\n  {command}\n", bold(title));
     }
-    let agent = agents.pid(primary);
-    text += &format!(
-        "  kill -9 {agent}      # crash the agent of {primary}; clients are not affected\n"
-    );
-    if let Some(site) = plan.sites().get(1) {
-        let (name, config) = (site.name, site.members[0].file.display());
-        text += &format!("\n{}\n", bold(&format!("Move to the standby site {name} and back")));
-        text += &format!("  {}\n  {}\n", command("site status"), command("site switchover --yes"));
-        text += &format!("  {program} --config {config} status   # the members of {name}\n");
-        text += &format!("  {}   # the web console of {name}\n", console_url(*site));
+    text += "\n";
+    for site in plan.sites() {
+        text += &format!("The web console of {} is at {}\n", site.name, console_url(site));
     }
-    text += &format!("\n{}\n  {}\n", bold("List the changes of primary"), command("history"));
+    if programs.client.is_relative() {
+        let client = programs.client.display();
+        text += &format!("`{client}` was not found. Install it, or connect with another client.\n");
+    }
     text += "\nPress Ctrl-C to stop the cluster.\n";
     text
 }
