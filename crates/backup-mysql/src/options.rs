@@ -97,3 +97,14 @@ pub(crate) fn configuration(
     let lines = text.split_inclusive('\n').filter(|line| !line.starts_with("wsrep_sst_auth"));
     Ok(Configuration { cluster, files: [(OPTION_FILE.to_owned(), lines.collect())].into() })
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn description_of_release_0_2_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<super::Description>(
+            "f1aa77d5",
+            "mysql-description",
+        );
+    }
+}

@@ -150,4 +150,9 @@ mod tests {
         assert_eq!(inspect(dir.path(), "a"), DataDir::Present { was_primary: false });
         assert!(is_foreign("b"));
     }
+
+    #[test]
+    fn marker_of_release_0_2_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<Marker>("f1aa77d5", "mongodb-marker");
+    }
 }

@@ -223,3 +223,14 @@ impl Session {
         self.run([format!("SET GLOBAL gtid_purged = {missing}")]).await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn baseline_of_release_0_2_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<super::Baseline>(
+            "f1aa77d5",
+            "binlog-baseline",
+        );
+    }
+}

@@ -141,4 +141,9 @@ mod tests {
         let elsewhere = Disk { top: "/".into(), ..disk(2, 6) };
         assert!(!disk(1, 5).is_replaced_by(&elsewhere));
     }
+
+    #[test]
+    fn note_of_release_0_2_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<Note>("f1aa77d5", "outside");
+    }
 }

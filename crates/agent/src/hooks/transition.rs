@@ -131,4 +131,9 @@ mod tests {
             assert_eq!(calls(states), expected, "{states:?}");
         }
     }
+
+    #[test]
+    fn state_of_release_0_2_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<Reported>("f1aa77d5", "hooks");
+    }
 }

@@ -56,3 +56,14 @@ impl SlotNote {
         Self { usable_after: None, why_not: why_not.into() }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn file_of_release_0_2_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<super::SlotNotes>(
+            "f1aa77d5",
+            "logical-slots",
+        );
+    }
+}

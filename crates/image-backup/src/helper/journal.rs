@@ -243,3 +243,14 @@ pub(super) fn run(key: &str, command: &str, timeout: Duration) -> Result<()> {
         Some(why) => Err(Error::Refused(format!("`{key}` failed: {why}"))),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn journal_of_release_0_2_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<super::Entries>(
+            "f1aa77d5",
+            "device-journal",
+        );
+    }
+}

@@ -101,3 +101,11 @@ impl State {
         connection.read(offset, &mut content).map(|()| content)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn state_of_release_0_2_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<super::State>("f1aa77d5", "bitmap");
+    }
+}

@@ -169,3 +169,14 @@ fn may_lack(file: &Path) -> bool {
     let name = file.file_stem().unwrap_or_default().to_string_lossy();
     name.contains('_') || file.with_file_name(format!("{name}_init")).exists()
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn manifest_of_release_0_2_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<super::Manifest>(
+            "f1aa77d5",
+            "upgrade-package",
+        );
+    }
+}

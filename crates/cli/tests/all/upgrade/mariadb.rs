@@ -1,18 +1,29 @@
 //! Rolling upgrades of MariaDB clusters, whose servers the old agents configured.
 
 use crate::{
-    common::cluster::data,
+    common::cluster::{Cluster, data},
     mariadb::rig::{self, MARIADB, Writer},
-    upgrade::released::{POLICY, released, upgrade, wait_for_level, wait_for_sync_set},
+    upgrade::released::{
+        POLICY, Release, V0_1_0, V0_2_0, upgrade, wait_for_level, wait_for_sync_set,
+    },
 };
 use std::{fs, os::unix::fs::PermissionsExt};
 
 #[test]
-#[ignore = "needs the released binary"]
-fn rolling_upgrade_of_mariadb_with_mixed_failover_loses_no_row() {
+#[ignore = "needs release 0.1.0"]
+fn upgrade_from_0_1_0_with_mixed_failover_loses_no_row() {
+    upgrade_with_mixed_failover(V0_1_0);
+}
+
+#[test]
+#[ignore = "needs release 0.2.0"]
+fn upgrade_from_0_2_0_with_mixed_failover_loses_no_row() {
+    upgrade_with_mixed_failover(V0_2_0);
+}
+
+fn upgrade_with_mixed_failover(release: Release) {
     let members = ["m1", "m2", "m3"];
-    let mut cluster =
-        rig::cluster_with(&MARIADB, "standbys", members.map(data).map(released).into());
+    let mut cluster = rig::cluster_with(&MARIADB, "standbys", release.members(members.map(data)));
     cluster.ok(&["config", "set", POLICY[0], POLICY[1]]);
     let writer = Writer::start(&cluster, 1);
     writer.goes_on(10);
@@ -36,18 +47,15 @@ fn rolling_upgrade_of_mariadb_with_mixed_failover_loses_no_row() {
 }
 
 #[test]
-#[ignore = "needs the released binary"]
-fn upgraded_galera_group_is_backed_up_after_a_restart() {
+#[ignore = "needs release 0.1.0"]
+fn galera_group_of_0_1_0_is_backed_up_after_a_restart() {
     let members = ["m1", "m2", "m3"];
-    let mut cluster = rig::cluster_with(&MARIADB, "group", members.map(data).map(released).into());
+    let mut cluster = rig::cluster_with(&MARIADB, "group", V0_1_0.members(members.map(data)));
     for name in members {
         upgrade(&mut cluster, name);
     }
     wait_for_level(&cluster, 2);
-    let repository = cluster.folder.path().join("repository");
-    fs::create_dir(&repository).unwrap();
-    fs::set_permissions(&repository, fs::Permissions::from_mode(0o777)).unwrap();
-    cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
+    create_repository(&cluster);
     // The servers still run without a binary log.
     let (code, _, error) = cluster.at("m1", &["backup", "run"]);
     assert!(code != 0 && error.contains("restart"), "{error}");
@@ -59,15 +67,42 @@ fn upgraded_galera_group_is_backed_up_after_a_restart() {
     }
     writer.goes_on(10);
     cluster.ok(&["backup", "run"]);
+    assert_members_and_restore_have_rows(&cluster, writer);
+}
+
+#[test]
+#[ignore = "needs release 0.2.0"]
+fn galera_upgrade_from_0_2_0_continues_the_log_archive() {
+    let members = ["m1", "m2", "m3"];
+    let mut cluster = rig::cluster_with(&MARIADB, "group", V0_2_0.members(members.map(data)));
+    cluster.ok(&["config", "set", POLICY[0], POLICY[1]]);
+    create_repository(&cluster);
+    cluster.ok(&["backup", "run"]);
+    let writer = Writer::start(&cluster, 1);
+    for name in members.into_iter().rev() {
+        writer.goes_on(10);
+        upgrade(&mut cluster, name);
+    }
+    assert_members_and_restore_have_rows(&cluster, writer);
+}
+
+fn create_repository(cluster: &Cluster) {
+    let repository = cluster.folder.path().join("repository");
+    fs::create_dir(&repository).unwrap();
+    fs::set_permissions(&repository, fs::Permissions::from_mode(0o777)).unwrap();
+    cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
+}
+
+fn assert_members_and_restore_have_rows(cluster: &Cluster, writer: Writer) {
     writer.goes_on(10);
     let written = writer.stop();
-    for name in members {
-        rig::has_rows(&cluster, name, &written);
+    for name in &cluster.names() {
+        rig::has_rows(cluster, name, &written);
     }
     let dump = cluster.folder.path().join("w.sql");
     let restore = ["--json", "restore", "--database", "t", "--table", "w", "--dump"];
     let done = cluster.ok(&[&restore[..], &[dump.to_str().unwrap()]].concat());
     let done: serde_json::Value = serde_json::from_str(&done).unwrap();
-    let rows = rig::administer(&cluster, "m1", "SELECT COUNT(*) FROM t.w");
+    let rows = rig::administer(cluster, "m1", "SELECT COUNT(*) FROM t.w");
     assert_eq!(done["rows"].to_string(), rows.trim());
 }

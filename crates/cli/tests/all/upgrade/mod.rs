@@ -1,10 +1,12 @@
-//! Compatibility with the previous release, commit 55e73b8.
+//! Compatibility with the releases 0.1.0 and 0.2.0.
 //!
-//! `formats` opens files that the release wrote, and runs in `make test`. The other tests run the
-//! release's binary, which `SEMPRE_RELEASED` names and `make test-full` builds.
+//! `smoke` opens files that the releases wrote. The other tests run the releases' binaries, which
+//! `scripts/released.sh` builds.
 
-mod formats;
 mod mariadb;
+mod mongodb;
 mod released;
 mod repository;
 mod rolling;
+mod sites;
+mod smoke;

@@ -1,20 +1,39 @@
-//! Members that run the released binary, and their upgrade.
+//! Members that run a released binary, and their upgrade.
 
 use crate::common::cluster::{Cluster, Spec};
+use serde_json::Value;
 use std::path::PathBuf;
 
 /// The lease must outlast the restart of an agent on a busy machine.
 pub const POLICY: [&str; 2] = ["lease_ttl_ms=8s", "detect_ms=2s"];
 
-/// The released binary.
-pub fn binary() -> PathBuf {
-    let named = std::env::var_os("SEMPRE_RELEASED").expect("SEMPRE_RELEASED names the binary");
-    std::fs::canonicalize(named).unwrap()
+/// A released version. Both binaries report the version 0.1.0.
+#[derive(Clone, Copy)]
+pub struct Release {
+    pub commit: &'static str,
+    variable: &'static str,
 }
 
-/// This member with the released binary.
-pub fn released(member: Spec) -> Spec {
-    Spec { binary: Some(binary()), ..member }
+pub const V0_1_0: Release = Release { commit: "55e73b8", variable: "SEMPRE_RELEASE_0_1_0" };
+pub const V0_2_0: Release = Release { commit: "f1aa77d5", variable: "SEMPRE_RELEASE_0_2_0" };
+
+impl Release {
+    pub fn binary(self) -> PathBuf {
+        let Self { commit, variable } = self;
+        let path = std::env::var(variable)
+            .unwrap_or_else(|_| format!("/var/tmp/sempre-released-{commit}/sempre"));
+        std::fs::canonicalize(&path)
+            .unwrap_or_else(|error| panic!("{path}: {error}; run `scripts/released.sh {commit}`"))
+    }
+
+    /// This member with the release's binary.
+    pub fn member(self, member: Spec) -> Spec {
+        Spec { binary: Some(self.binary()), ..member }
+    }
+
+    pub fn members(self, members: impl IntoIterator<Item = Spec>) -> Vec<Spec> {
+        members.into_iter().map(|member| self.member(member)).collect()
+    }
 }
 
 /// The process of a member's database, as its agent reports it. A witness has none.
@@ -28,14 +47,24 @@ fn database_pid(cluster: &Cluster, name: &str) -> Option<u64> {
     })
 }
 
-/// Replaces the binary of a member and restarts its agent. The database must keep running.
+/// Gives a member the binary under test.
 pub fn upgrade(cluster: &mut Cluster, name: &str) {
+    replace_binary(cluster, name, None, Cluster::until_healthy);
+}
+
+/// Restarts a member's agent with another binary, and calls `wait`. The database must keep running.
+pub fn replace_binary(
+    cluster: &mut Cluster,
+    name: &str,
+    release: Option<Release>,
+    wait: fn(&Cluster) -> Value,
+) {
     let database = database_pid(cluster, name);
     cluster.stop_agent(name);
-    cluster.member_mut(name).spec.binary = None;
+    cluster.member_mut(name).spec.binary = release.map(Release::binary);
     cluster.run(name);
     database_pid(cluster, name);
-    cluster.until_healthy();
+    wait(cluster);
     assert_eq!(database_pid(cluster, name), database, "the database of {name} was restarted");
 }
 

@@ -1,11 +1,11 @@
-//! A backup repository that the released binary wrote.
+//! A backup repository that a released binary wrote.
 
 use crate::{
     common::{
         cluster::{Cluster, Spec, data, query},
         writer::Writer,
     },
-    upgrade::released::released,
+    upgrade::released::{Release, V0_1_0, V0_2_0},
 };
 use serde_json::Value;
 use std::{
@@ -40,9 +40,19 @@ fn back_up_and_crash(cluster: &mut Cluster, first_row: i64) -> (Value, Vec<i64>)
 }
 
 #[test]
-#[ignore = "needs the released binary"]
-fn old_repository_restores_and_takes_incremental_backups() {
-    let mut cluster = single_member(released(data("m1")));
+#[ignore = "needs release 0.1.0"]
+fn repository_of_0_1_0_restores_and_takes_incremental_backups() {
+    restore_and_back_up(V0_1_0);
+}
+
+#[test]
+#[ignore = "needs release 0.2.0"]
+fn repository_of_0_2_0_restores_and_takes_incremental_backups() {
+    restore_and_back_up(V0_2_0);
+}
+
+fn restore_and_back_up(release: Release) {
+    let mut cluster = single_member(release.member(data("m1")));
     let shared = cluster.folder.path().join("shared");
     let path = |name: &str| shared.join(name).display().to_string();
     for directory in [&shared, &shared.join("repository")] {

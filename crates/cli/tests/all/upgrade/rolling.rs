@@ -5,7 +5,9 @@ use crate::{
         cluster::{Cluster, data, witness},
         writer::Writer,
     },
-    upgrade::released::{self, POLICY, released, upgrade, wait_for_level, wait_for_sync_set},
+    upgrade::released::{
+        POLICY, Release, V0_1_0, V0_2_0, replace_binary, upgrade, wait_for_level, wait_for_sync_set,
+    },
 };
 use std::{
     collections::BTreeMap,
@@ -14,7 +16,7 @@ use std::{
 };
 
 /// Writes through the router of the first member that answers.
-fn start_writer(cluster: &Cluster) -> Writer {
+pub fn start_writer(cluster: &Cluster) -> Writer {
     let routers: Vec<_> =
         cluster.members.iter().map(|m| format!("{}:{}", m.address, m.port + 1)).collect();
     Writer::start(&format!("postgresql://postgres@{}/postgres", routers.join(",")), 0)
@@ -60,7 +62,7 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn assert_downgrade_is_refused(cluster: &mut Cluster, name: &str) {
     cluster.stop(name);
     let before = files(&cluster.member(name).dir);
-    cluster.member_mut(name).spec.binary = Some(released::binary());
+    cluster.member_mut(name).spec.binary = Some(V0_1_0.binary());
     for command in [["run", "--stop-with-input"], ["recover", "--yes"]] {
         let (code, _, error) = cluster.at(name, &command);
         assert!(code != 0 && error.contains("needs a newer sempre"), "{command:?}: {error}");
@@ -73,16 +75,16 @@ fn assert_downgrade_is_refused(cluster: &mut Cluster, name: &str) {
 
 fn assert_old_binary_cannot_join(cluster: &mut Cluster) {
     let token = cluster.ok(&["token"]);
-    cluster.place(released(data("m4")));
+    cluster.place(V0_1_0.member(data("m4")));
     let (code, _, error) = cluster.at("m4", &["join", token.trim()]);
     assert!(code != 0 && error.contains("feature level"), "{code}: {error}");
     assert_eq!(cluster.until_healthy()["members"].as_array().unwrap().len(), 3);
 }
 
 #[test]
-#[ignore = "needs the released binary"]
-fn rolling_upgrade_with_failovers_between_versions_loses_no_row() {
-    let mut cluster = Cluster::start(["m1", "m2", "m3"].map(data).map(released).into(), &POLICY);
+#[ignore = "needs release 0.1.0"]
+fn upgrade_from_0_1_0_with_failovers_between_versions_loses_no_row() {
+    let mut cluster = Cluster::start(V0_1_0.members(["m1", "m2", "m3"].map(data)), &POLICY);
     let writer = start_writer(&cluster);
 
     upgrade(&mut cluster, "m2");
@@ -115,6 +117,35 @@ fn rolling_upgrade_with_failovers_between_versions_loses_no_row() {
     assert_old_binary_cannot_join(&mut cluster);
 }
 
+#[test]
+#[ignore = "needs release 0.2.0"]
+fn upgrade_from_0_2_0_with_failovers_and_a_downgrade_loses_no_row() {
+    let mut cluster = Cluster::start(V0_2_0.members(["m1", "m2", "m3"].map(data)), &POLICY);
+    wait_for_level(&cluster, 2);
+    let writer = start_writer(&cluster);
+
+    // The old agent holds the lease, and the new one takes it over.
+    let generation = cluster.last_change()["generation"].clone();
+    upgrade(&mut cluster, "m1");
+    assert_eq!(cluster.last_change()["generation"], generation);
+
+    // An old member takes over from the new one, and a new one from the last old one.
+    let last_old = fail_over(&mut cluster, "m1", &writer);
+    upgrade(&mut cluster, if last_old == "m2" { "m3" } else { "m2" });
+    let primary = fail_over(&mut cluster, &last_old, &writer);
+    upgrade(&mut cluster, &last_old);
+
+    // The feature level is the same, so the old binary can return and can join.
+    replace_binary(&mut cluster, &primary, Some(V0_2_0), Cluster::until_healthy);
+    cluster.place(V0_2_0.member(data("m4")));
+    cluster.join("m4");
+    cluster.until("m4 streams", |cluster| {
+        (cluster.until_healthy()["members"].as_array()?.len() == 4).then_some(())
+    });
+    writer.goes_on();
+    cluster.has_rows(&writer.stop());
+}
+
 /// The binary of the guard, which is the parent of the database.
 fn guard_binary(cluster: &Cluster, name: &str) -> Option<PathBuf> {
     let status = fs::read_to_string(format!("/proc/{}/status", cluster.postmaster(name)?)).ok()?;
@@ -122,13 +153,12 @@ fn guard_binary(cluster: &Cluster, name: &str) -> Option<PathBuf> {
     fs::read_link(format!("/proc/{guard}/exe")).ok()
 }
 
-#[test]
-#[ignore = "needs the released binary"]
-fn new_agent_renews_fences_and_promotes_through_old_guard() {
+/// Upgrades every agent, and fails over to m2. Its database stays under the old guard.
+fn promote_through_old_guard(release: Release) -> (Cluster, Writer) {
     let members = [data("m1"), data("m2"), witness("w1")];
-    let mut cluster = Cluster::start(members.map(released).into(), &POLICY);
+    let mut cluster = Cluster::start(release.members(members), &POLICY);
     let writer = start_writer(&cluster);
-    let old = Some(released::binary());
+    let old = Some(release.binary());
 
     for name in ["w1", "m2", "m1"] {
         upgrade(&mut cluster, name);
@@ -146,13 +176,31 @@ fn new_agent_renews_fences_and_promotes_through_old_guard() {
     writer.goes_on();
     cluster.run("m1");
     cluster.until_healthy();
+    (cluster, writer)
+}
+
+#[test]
+#[ignore = "needs release 0.2.0"]
+fn new_agent_renews_fences_promotes_and_holds_through_guard_of_0_2_0() {
+    let (cluster, writer) = promote_through_old_guard(V0_2_0);
+    cluster.ok(&["maintenance", "on"]);
+    cluster.ok(&["maintenance", "off"]);
+    assert_eq!(guard_binary(&cluster, "m2"), Some(V0_2_0.binary()));
+    writer.goes_on();
+    cluster.has_rows(&writer.stop());
+}
+
+#[test]
+#[ignore = "needs release 0.1.0"]
+fn new_agent_renews_fences_and_promotes_through_guard_of_0_1_0() {
+    let (cluster, writer) = promote_through_old_guard(V0_1_0);
 
     // Maintenance mode needs the new guard, which a restart of the database brings.
     let error = cluster.refused(&["maintenance", "on"], "older release");
     assert!(error.contains("sempre restart m2"), "{error}");
     cluster.ok(&["restart", "m2"]);
     cluster.primary_is("m2");
-    assert!(guard_binary(&cluster, "m2").is_some_and(|binary| binary != released::binary()));
+    assert!(guard_binary(&cluster, "m2").is_some_and(|binary| binary != V0_1_0.binary()));
     cluster.ok(&["maintenance", "on"]);
     cluster.ok(&["maintenance", "off"]);
     writer.goes_on();

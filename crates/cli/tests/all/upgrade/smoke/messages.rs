@@ -1,0 +1,42 @@
+//! Messages between members, between sites, and between an agent and its guard.
+
+#[path = "../../../../../agent/src/state/heartbeat.rs"]
+#[allow(dead_code)]
+mod heartbeat;
+
+use crate::upgrade::released::{V0_1_0, V0_2_0};
+use sempre_guard::{GuardStatus, Request};
+use sempre_model::site::{SiteDescription, SiteReport};
+use sempre_test_support::released::assert_round_trip;
+
+#[test]
+fn heartbeats_keep_every_field() {
+    for line in [V0_1_0, V0_2_0].iter().flat_map(|release| release.json_lines("heartbeats.jsonl")) {
+        match line.get("granted") {
+            None => assert_round_trip::<heartbeat::Heartbeat>(&line),
+            Some(_) => assert_round_trip::<heartbeat::Answer>(&line),
+        }
+    }
+}
+
+#[test]
+fn site_reports_keep_every_field() {
+    for line in V0_2_0.json_lines("site-reports.jsonl") {
+        assert_round_trip::<SiteReport>(&line["report"]);
+        assert_round_trip::<SiteDescription>(&line["description"]);
+    }
+}
+
+#[test]
+fn guard_messages_keep_every_field() {
+    for release in [V0_1_0, V0_2_0] {
+        let requests = release.json_lines("guard-requests.jsonl");
+        assert_eq!(requests[0]["hello"]["protocol"], sempre_guard::PROTOCOL);
+        for line in &requests[1..] {
+            assert_round_trip::<Request>(&line["request"]);
+        }
+        for line in release.json_lines("guard-answers.jsonl") {
+            assert_round_trip::<GuardStatus>(&line["status"]);
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Stored formats and messages, as the released binaries wrote them. See `fixtures/README.md`.
+
+mod members;
+mod messages;
+mod plans;
+mod repositories;
+
+use super::released::Release;
+use sempre_test_support::released::fixture;
+use serde_json::Value;
+use std::{fs, process::Command};
+use tempfile::TempDir;
+
+impl Release {
+    fn text(self, name: &str) -> String {
+        fs::read_to_string(fixture(self.commit, name)).unwrap()
+    }
+
+    fn json_lines(self, name: &str) -> Vec<Value> {
+        self.text(name).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
+
+    /// Unpacks archives into a new directory. /tmp may not support extended attributes.
+    fn unpack(self, names: &[&str]) -> TempDir {
+        let directory = tempfile::tempdir_in("/var/tmp").unwrap();
+        for name in names {
+            let mut tar = Command::new("tar");
+            tar.args(["--no-same-owner", "--xattrs", "-xzf"]);
+            tar.arg(fixture(self.commit, &format!("{name}.tar.gz")));
+            assert!(tar.current_dir(&directory).status().unwrap().success());
+        }
+        directory
+    }
+}
