@@ -103,7 +103,9 @@ async fn wait(
             drop(progress);
             return Err(Fail::coded(codes::NOT_RESTORED, "the cluster was not restored", why));
         }
-        if status.generation > before.generation && status.has_serving_primary() {
+        // Without a primary, the restored member is promoted in the current generation.
+        let is_replaced = status.generation > before.generation || before.primary.is_none();
+        if is_replaced && status.has_serving_primary() {
             drop(progress);
             return print_result(global, client, &status, repository, discarded).await;
         }
