@@ -1,7 +1,7 @@
 //! Backups and restores of PostgreSQL, of files and of disk images.
 
-mod archive;
-mod backups;
+pub mod archive;
+pub mod backups;
 mod drills;
 mod files;
 mod from_backup;

@@ -1,1 +1,19 @@
-//! Runs the commands of the manual.
+//! Runs the commands of the manual against real servers, with one test for each page.
+//!
+//! A test takes the commands from its page, and states what it substitutes for their example hosts,
+//! paths, times and IDs. It fails if it leaves a code block out. The commands of the other pages
+//! are only parsed, by `src/arguments/advice.rs`.
+
+mod adoption;
+mod backup;
+mod disaster_recovery;
+mod getting_started;
+mod install;
+mod machine;
+mod orders;
+mod page;
+mod restore;
+mod shell;
+mod sites;
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");

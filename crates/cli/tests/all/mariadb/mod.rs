@@ -11,7 +11,7 @@ mod doctor;
 mod failover;
 mod group;
 mod mysql;
-mod old;
+pub mod old;
 mod operations;
 mod recovery;
 pub mod rig;

@@ -9,7 +9,7 @@ mod import;
 mod manual;
 mod monitoring;
 mod notifications;
-mod package;
+pub mod package;
 mod patroni;
 mod rolling;
 mod routing;

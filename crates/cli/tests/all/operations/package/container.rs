@@ -36,6 +36,8 @@ pub struct Container {
 
 impl Container {
     pub fn new() -> Self {
+        let dir = tempfile::Builder::new().prefix("sempre-test-").tempdir_in("/var/tmp").unwrap();
+        let name = dir.path().file_name().unwrap().to_str().unwrap().to_owned();
         let own = fs::read_to_string("/proc/self/cgroup").unwrap();
         let is_hybrid = Path::new("/sys/fs/cgroup/systemd").exists();
         let cgroups = own.lines().filter_map(|line| {
@@ -46,12 +48,8 @@ impl Container {
                 ("", false) => "",
                 _ => return None,
             };
-            Some(
-                format!("/sys/fs/cgroup{hierarchy}{path}/sempre-test-{}", std::process::id())
-                    .into(),
-            )
+            Some(format!("/sys/fs/cgroup{hierarchy}{path}/{name}").into())
         });
-        let dir = tempfile::tempdir_in("/var/tmp").unwrap();
         Self { nspawn: None, cgroups: cgroups.collect(), dir }
     }
 
@@ -93,7 +91,7 @@ impl Container {
     pub fn sh(&self, script: &str) -> (i32, String, String) {
         let mut command = Command::new("nsenter");
         command.args(["--target", &self.init().unwrap().to_string(), "--all", "sh", "-ec", script]);
-        command.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+        command.env_clear().env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
         told(command.stdin(Stdio::null()).output().unwrap())
     }
 
