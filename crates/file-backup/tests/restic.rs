@@ -142,48 +142,6 @@ async fn incremental_snapshots_restore_their_own_contents() -> anyhow::Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root: restores into a directory of another user"]
-async fn target_owner_and_mode_are_restored_afterwards() -> anyhow::Result<()> {
-    let root = tempfile::tempdir()?;
-    let (source, target) = (root.path().join("data"), root.path().join("theirs"));
-    let tree = Tree::make(&source);
-    let files = files(root.path(), &Secret::random());
-    files.back_up(&set("data", &source), SnapshotSettings::default(), progress()).await?;
-    fs::create_dir(&target)?;
-    chown(&target, Some(4711), Some(4712))?;
-    fs::set_permissions(&target, fs::Permissions::from_mode(0o2775))?;
-    files.restore("data", None, &target, 2, progress()).await?;
-    tree.expect_at(&target.join(source.strip_prefix("/")?));
-    let now = fs::metadata(&target)?;
-    assert_eq!((now.uid(), now.gid(), now.mode() & 0o7777), (4711, 4712, 0o2775));
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn new_key_opens_repository_only_after_rotation() -> anyhow::Result<()> {
-    let root = tempfile::tempdir()?;
-    let source = root.path().join("data");
-    fs::create_dir(&source)?;
-    fs::write(source.join("a"), "a")?;
-    let (key, other) = (Secret::random(), Secret::random());
-    let (ours, theirs) = (files(root.path(), &key), files(root.path(), &other));
-    ours.back_up(&set("data", &source), SnapshotSettings::default(), progress()).await?;
-    let refused = theirs.snapshots().await;
-    assert!(matches!(refused, Err(Error::WrongKey { .. })), "{refused:?}");
-    let refused =
-        theirs.back_up(&set("data", &source), SnapshotSettings::default(), progress()).await;
-    assert!(matches!(refused, Err(Error::WrongKey { .. })), "{refused:?}");
-    assert!(!Restic::of(root.path(), &other).run(&["snapshots"]).0);
-
-    ours.change_key(&other).await?;
-    assert_eq!(theirs.snapshots().await?.len(), 1);
-    assert!(matches!(ours.snapshots().await, Err(Error::WrongKey { .. })));
-    Restic::of(root.path(), &other).expect(&["check", "--read-data"]);
-    assert!(!Restic::of(root.path(), &key).run(&["snapshots"]).0);
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn corrupt_byte_is_detected_and_never_restored() -> anyhow::Result<()> {
     let root = tempfile::tempdir()?;
     let source = root.path().join("data");
@@ -224,88 +182,6 @@ async fn corrupt_byte_is_detected_and_never_restored() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn missing_pack_is_reported_while_a_slow_store_reads_another() -> anyhow::Result<()> {
-    let root = tempfile::tempdir()?;
-    let (source, store, key) =
-        (root.path().join("data"), root.path().join("store"), Secret::random());
-    fs::create_dir(&source)?;
-    for name in ["first", "second"] {
-        fs::write(source.join(name), name)?;
-        let set = set("data", &source);
-        files(root.path(), &key).back_up(&set, SnapshotSettings::default(), progress()).await?;
-    }
-    let directory = store.clone();
-    let slow = Wrapped::new(Arc::new(DirStore::new(store.clone())), move |call| {
-        let is_slow = call.key.starts_with("files/data/") && directory.join(&call.key).is_file();
-        Box::pin(async move {
-            tokio::time::sleep(Duration::from_millis(if is_slow { 250 } else { 0 })).await;
-            Then::Go
-        })
-    });
-    let files = Files::new(slow, key);
-    let packs = common::objects(&store.join("files/data"));
-    assert!(packs.len() >= 4, "each snapshot has contents and directories: {packs:?}");
-    for pack in packs {
-        let whole = fs::read(&pack)?;
-        fs::remove_file(&pack)?;
-        assert!(!files.check(progress()).await?.damages.is_empty(), "{}", pack.display());
-        fs::write(&pack, whole)?;
-    }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn unreadable_file_fails_backup_without_snapshot() -> anyhow::Result<()> {
-    let root = tempfile::tempdir()?;
-    let source = root.path().join("data");
-    fs::create_dir(&source)?;
-    fs::write(source.join("good"), vec![3; 300_000])?;
-    let key = Secret::random();
-    let files = files(root.path(), &key);
-    let mut set = set("data", &source);
-
-    // The kernel rejects this read even for root, because a loopback interface has no speed.
-    let unreadable = Path::new("/sys/devices/virtual/net/lo/speed");
-    assert!(fs::read(unreadable).is_err() && unreadable.metadata()?.is_file());
-    let cases: [(&Path, &str); 3] = [
-        (unreadable, "speed"),
-        (&root.path().join("not-mounted"), "No such file"),
-        (&root.path().join("link"), "symbolic link"),
-    ];
-    std::os::unix::fs::symlink(&source, root.path().join("link"))?;
-    for (path, word) in cases {
-        set.paths = vec![source.clone(), path.to_owned()];
-        let made = files.back_up(&set, SnapshotSettings::default(), progress()).await;
-        let Err(Error::Unreadable { count: 1, first }) = made else {
-            panic!("{}: {made:?}", path.display())
-        };
-        assert!(first[0].contains(word), "{first:?}");
-        assert!(files.snapshots().await?.is_empty(), "no snapshot of a part");
-    }
-
-    // An inaccessible directory. Root can enter any directory.
-    if !nix::unistd::Uid::effective().is_root() {
-        let closed = source.join("closed");
-        fs::create_dir(&closed)?;
-        fs::set_permissions(&closed, std::os::unix::fs::PermissionsExt::from_mode(0o000))?;
-        set.paths = vec![source.clone()];
-        assert!(matches!(
-            files.back_up(&set, SnapshotSettings::default(), progress()).await,
-            Err(Error::Unreadable { .. })
-        ));
-        fs::remove_dir(&closed)?;
-    }
-
-    // The next backup reuses the stored data and is complete.
-    set.paths = vec![source.clone()];
-    let made = files.back_up(&set, SnapshotSettings::default(), progress()).await?;
-    assert_eq!(files.snapshots().await?.len(), 1);
-    assert_eq!(made.bytes, 300_000);
-    Restic::of(root.path(), &key).expect(&["check", "--read-data"]);
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn backup_succeeds_after_interrupted_initialization() -> anyhow::Result<()> {
     let root = tempfile::tempdir()?;
     let source = root.path().join("data");
@@ -326,4 +202,133 @@ async fn backup_succeeds_after_interrupted_initialization() -> anyhow::Result<()
     assert_eq!(common::objects(&store.join("keys")).len(), 1);
     Restic::of(root.path(), &key).expect(&["check", "--read-data"]);
     Ok(())
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn new_key_opens_repository_only_after_rotation() -> anyhow::Result<()> {
+        let root = tempfile::tempdir()?;
+        let source = root.path().join("data");
+        fs::create_dir(&source)?;
+        fs::write(source.join("a"), "a")?;
+        let (key, other) = (Secret::random(), Secret::random());
+        let (ours, theirs) = (files(root.path(), &key), files(root.path(), &other));
+        ours.back_up(&set("data", &source), SnapshotSettings::default(), progress()).await?;
+        let refused = theirs.snapshots().await;
+        assert!(matches!(refused, Err(Error::WrongKey { .. })), "{refused:?}");
+        let refused =
+            theirs.back_up(&set("data", &source), SnapshotSettings::default(), progress()).await;
+        assert!(matches!(refused, Err(Error::WrongKey { .. })), "{refused:?}");
+        assert!(!Restic::of(root.path(), &other).run(&["snapshots"]).0);
+
+        ours.change_key(&other).await?;
+        assert_eq!(theirs.snapshots().await?.len(), 1);
+        assert!(matches!(ours.snapshots().await, Err(Error::WrongKey { .. })));
+        Restic::of(root.path(), &other).expect(&["check", "--read-data"]);
+        assert!(!Restic::of(root.path(), &key).run(&["snapshots"]).0);
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn unreadable_file_fails_backup_without_snapshot() -> anyhow::Result<()> {
+        let root = tempfile::tempdir()?;
+        let source = root.path().join("data");
+        fs::create_dir(&source)?;
+        fs::write(source.join("good"), vec![3; 300_000])?;
+        let key = Secret::random();
+        let files = files(root.path(), &key);
+        let mut set = set("data", &source);
+
+        // The kernel rejects this read even for root, because a loopback interface has no speed.
+        let unreadable = Path::new("/sys/devices/virtual/net/lo/speed");
+        assert!(fs::read(unreadable).is_err() && unreadable.metadata()?.is_file());
+        let cases: [(&Path, &str); 3] = [
+            (unreadable, "speed"),
+            (&root.path().join("not-mounted"), "No such file"),
+            (&root.path().join("link"), "symbolic link"),
+        ];
+        std::os::unix::fs::symlink(&source, root.path().join("link"))?;
+        for (path, word) in cases {
+            set.paths = vec![source.clone(), path.to_owned()];
+            let made = files.back_up(&set, SnapshotSettings::default(), progress()).await;
+            let Err(Error::Unreadable { count: 1, first }) = made else {
+                panic!("{}: {made:?}", path.display())
+            };
+            assert!(first[0].contains(word), "{first:?}");
+            assert!(files.snapshots().await?.is_empty(), "no snapshot of a part");
+        }
+
+        // An inaccessible directory. Root can enter any directory.
+        if !nix::unistd::Uid::effective().is_root() {
+            let closed = source.join("closed");
+            fs::create_dir(&closed)?;
+            fs::set_permissions(&closed, std::os::unix::fs::PermissionsExt::from_mode(0o000))?;
+            set.paths = vec![source.clone()];
+            assert!(matches!(
+                files.back_up(&set, SnapshotSettings::default(), progress()).await,
+                Err(Error::Unreadable { .. })
+            ));
+            fs::remove_dir(&closed)?;
+        }
+
+        // The next backup reuses the stored data and is complete.
+        set.paths = vec![source.clone()];
+        let made = files.back_up(&set, SnapshotSettings::default(), progress()).await?;
+        assert_eq!(files.snapshots().await?.len(), 1);
+        assert_eq!(made.bytes, 300_000);
+        Restic::of(root.path(), &key).expect(&["check", "--read-data"]);
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs root: restores into a directory of another user"]
+    async fn target_owner_and_mode_are_restored_afterwards() -> anyhow::Result<()> {
+        let root = tempfile::tempdir()?;
+        let (source, target) = (root.path().join("data"), root.path().join("theirs"));
+        let tree = Tree::make(&source);
+        let files = files(root.path(), &Secret::random());
+        files.back_up(&set("data", &source), SnapshotSettings::default(), progress()).await?;
+        fs::create_dir(&target)?;
+        chown(&target, Some(4711), Some(4712))?;
+        fs::set_permissions(&target, fs::Permissions::from_mode(0o2775))?;
+        files.restore("data", None, &target, 2, progress()).await?;
+        tree.expect_at(&target.join(source.strip_prefix("/")?));
+        let now = fs::metadata(&target)?;
+        assert_eq!((now.uid(), now.gid(), now.mode() & 0o7777), (4711, 4712, 0o2775));
+        Ok(())
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn missing_pack_is_reported_while_a_slow_store_reads_another() -> anyhow::Result<()> {
+        let root = tempfile::tempdir()?;
+        let (source, store, key) =
+            (root.path().join("data"), root.path().join("store"), Secret::random());
+        fs::create_dir(&source)?;
+        for name in ["first", "second"] {
+            fs::write(source.join(name), name)?;
+            let set = set("data", &source);
+            files(root.path(), &key).back_up(&set, SnapshotSettings::default(), progress()).await?;
+        }
+        let directory = store.clone();
+        let slow = Wrapped::new(Arc::new(DirStore::new(store.clone())), move |call| {
+            let is_slow =
+                call.key.starts_with("files/data/") && directory.join(&call.key).is_file();
+            Box::pin(async move {
+                tokio::time::sleep(Duration::from_millis(if is_slow { 250 } else { 0 })).await;
+                Then::Go
+            })
+        });
+        let files = Files::new(slow, key);
+        let packs = common::objects(&store.join("files/data"));
+        assert!(packs.len() >= 4, "each snapshot has contents and directories: {packs:?}");
+        for pack in packs {
+            let whole = fs::read(&pack)?;
+            fs::remove_file(&pack)?;
+            assert!(!files.check(progress()).await?.damages.is_empty(), "{}", pack.display());
+            fs::write(&pack, whole)?;
+        }
+        Ok(())
+    }
 }

@@ -88,53 +88,57 @@ async fn restore_reaches_every_kind_of_recovery_target() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn time_before_drop_database_keeps_the_database() -> Result<()> {
-    const NOW: &str =
-        "select (extract(epoch from clock_timestamp()) * 1000)::bigint + 1, pg_sleep(0.003)";
-    let root = temp_dir();
-    let mut server = Server::new(root.path(), "a").await;
-    let session = server.start(&server.primary_settings()).await?;
-    let rig = Rig::of(&server).await?;
-    let mut archiver = rig.archive_local(&server);
-    run(&session, "create table t (i int)").await?;
-    for name in ["x", "y", "z"] {
-        run(&session, &format!("create database {name}")).await?;
-    }
-    rig.back_up(&server).await?;
-    // The first drop follows the backup directly. The second one is in the segment after the last
-    // commit, and is logged as a page image. The third one follows a commit directly.
-    let mut times = Vec::new();
-    for (name, statements) in [
-        ("x", &[][..]),
-        ("y", &["insert into t values (1)", "checkpoint", "select pg_switch_wal()"]),
-        (
-            "z",
-            &[
-                "select pg_switch_wal()",
-                "alter database z is_template false",
-                "insert into t values (2)",
-            ],
-        ),
-    ] {
-        for statement in statements {
-            run(&session, statement).await?;
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn time_before_drop_database_keeps_the_database() -> Result<()> {
+        const NOW: &str =
+            "select (extract(epoch from clock_timestamp()) * 1000)::bigint + 1, pg_sleep(0.003)";
+        let root = temp_dir();
+        let mut server = Server::new(root.path(), "a").await;
+        let session = server.start(&server.primary_settings()).await?;
+        let rig = Rig::of(&server).await?;
+        let mut archiver = rig.archive_local(&server);
+        run(&session, "create table t (i int)").await?;
+        for name in ["x", "y", "z"] {
+            run(&session, &format!("create database {name}")).await?;
+        }
+        rig.back_up(&server).await?;
+        // The first drop follows the backup directly. The second one is in the segment after the last
+        // commit, and is logged as a page image. The third one follows a commit directly.
+        let mut times = Vec::new();
+        for (name, statements) in [
+            ("x", &[][..]),
+            ("y", &["insert into t values (1)", "checkpoint", "select pg_switch_wal()"]),
+            (
+                "z",
+                &[
+                    "select pg_switch_wal()",
+                    "alter database z is_template false",
+                    "insert into t values (2)",
+                ],
+            ),
+        ] {
+            for statement in statements {
+                run(&session, statement).await?;
+            }
+            times.push(ask(&server, NOW).await?);
+            run(&session, &format!("drop database {name}")).await?;
         }
         times.push(ask(&server, NOW).await?);
-        run(&session, &format!("drop database {name}")).await?;
-    }
-    times.push(ask(&server, NOW).await?);
-    run(&session, "select pg_switch_wal()").await?;
-    archiver.until(run(&session, "insert into t values (3)").await?).await?;
+        run(&session, "select pg_switch_wal()").await?;
+        archiver.until(run(&session, "insert into t values (3)").await?).await?;
 
-    let state = format!(
-        "select concat(string_agg(datname || (datconnlimit = -1 and pg_database_size(oid) > 0), ' ' order by datname), ':', ({ROWS})) \
-        from pg_database where length(datname) = 1"
-    );
-    let expected = ["xtrue ytrue ztrue:", "ytrue ztrue:1", "ztrue:1,2", ":1,2"];
-    for (index, (time, expected)) in times.iter().zip(expected).enumerate() {
-        let goal = TargetPoint::Time(time.parse()?);
-        assert_eq!(rig.restored(&format!("r{index}"), goal, &state).await?.0, expected);
+        let state = format!(
+            "select concat(string_agg(datname || (datconnlimit = -1 and pg_database_size(oid) > 0), ' ' order by datname), ':', ({ROWS})) \
+            from pg_database where length(datname) = 1"
+        );
+        let expected = ["xtrue ytrue ztrue:", "ytrue ztrue:1", "ztrue:1,2", ":1,2"];
+        for (index, (time, expected)) in times.iter().zip(expected).enumerate() {
+            let goal = TargetPoint::Time(time.parse()?);
+            assert_eq!(rig.restored(&format!("r{index}"), goal, &state).await?.0, expected);
+        }
+        Ok(())
     }
-    Ok(())
 }

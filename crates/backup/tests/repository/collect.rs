@@ -344,41 +344,6 @@ async fn revoked_writer_leaves_a_tombstone_and_late_uploads_are_removed() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_collections_at_once_and_a_crash_at_any_point_end_the_same() -> Result<()> {
-    for crash in [false, true] {
-        for done in [false, true] {
-            for at in 0.. {
-                let (fixture, first, _) = two().await?;
-                fixture.repository.forget(&first.id).await?;
-                let store = fixture.repository.store.clone();
-                let repository = fixture.repository.clone();
-                let wrapped = match crash {
-                    true => Wrapped::failing(store, at, "the power went", done),
-                    false => Wrapped::before(store, at, async move {
-                        repository.collect(real_now()).await.unwrap();
-                    }),
-                };
-                // Opening takes calls, too.
-                if let Ok(through) = fixture.through(wrapped.clone()).await {
-                    let _ = through.collect(real_now()).await;
-                }
-                // No incomplete backup appears complete.
-                assert!(!fixture.check_all().await?.contains(&first.id));
-                fixture.repository.collect(real_now()).await?;
-                assert_eq!(fixture.check_all().await?.len(), 1);
-                let left = fixture.keys("").await?;
-                let left: Vec<_> = left.iter().filter(|k| k.contains(&first.id)).collect();
-                assert!(left.iter().all(|key| key.starts_with("packs/")), "{left:?}");
-                if wrapped.calls() <= at {
-                    break;
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn unreadable_root_blocks_pack_removal_and_is_reported() -> Result<()> {
     for (damage, remove) in [("segments/", false), ("segments/", true), ("backups/", false)] {
         let (fixture, first, second) = two().await?;
@@ -435,4 +400,43 @@ async fn a_clock_that_jumped_loses_no_backup() -> Result<()> {
     }
     assert_eq!(fixture.check_all().await?.len(), 2);
     Ok(())
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn two_collections_at_once_and_a_crash_at_any_point_end_the_same() -> Result<()> {
+        for crash in [false, true] {
+            for done in [false, true] {
+                for at in 0.. {
+                    let (fixture, first, _) = two().await?;
+                    fixture.repository.forget(&first.id).await?;
+                    let store = fixture.repository.store.clone();
+                    let repository = fixture.repository.clone();
+                    let wrapped = match crash {
+                        true => Wrapped::failing(store, at, "the power went", done),
+                        false => Wrapped::before(store, at, async move {
+                            repository.collect(real_now()).await.unwrap();
+                        }),
+                    };
+                    // Opening takes calls, too.
+                    if let Ok(through) = fixture.through(wrapped.clone()).await {
+                        let _ = through.collect(real_now()).await;
+                    }
+                    // No incomplete backup appears complete.
+                    assert!(!fixture.check_all().await?.contains(&first.id));
+                    fixture.repository.collect(real_now()).await?;
+                    assert_eq!(fixture.check_all().await?.len(), 1);
+                    let left = fixture.keys("").await?;
+                    let left: Vec<_> = left.iter().filter(|k| k.contains(&first.id)).collect();
+                    assert!(left.iter().all(|key| key.starts_with("packs/")), "{left:?}");
+                    if wrapped.calls() <= at {
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
 }

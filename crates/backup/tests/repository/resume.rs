@@ -117,83 +117,87 @@ async fn resumed_backup_reuses_blocks_of_a_failed_attempt() -> Result<()> {
     Ok(())
 }
 
-/// A collection runs before each store call of the next attempt, after the failed one's lease has
-/// expired.
-#[tokio::test(flavor = "multi_thread")]
-async fn collection_at_any_point_of_adoption_is_safe() -> Result<()> {
-    let (mut taken_over, mut at) = (0, 0);
-    loop {
-        let (mut fixture, dead, described) = with_dead_attempt().await?;
-        let collects = fixture.repository.clone();
-        let wrapped = Wrapped::before(fixture.repository.store.clone(), at, async move {
-            // The next attempt's heartbeats are recent.
-            let soon = crate::common::real_now() + LEASE.as_millis() as u64 + 60_000;
-            collects.collect(soon).await.unwrap();
-        });
-        let through = fixture.through(wrapped.clone()).await?;
-        let next = async {
-            let (writing, backup) = attempt(&through, &fixture).await?;
-            let adopted = writing.stats().adopted_bytes;
-            writing.publish(backup).await.map(|backup| (backup, adopted))
-        };
-        match next.await {
-            Ok((backup, adopted)) => {
-                taken_over += adopted;
-                fixture.expected.insert(backup.id, tree(&fixture.data()));
-            }
-            // It was revoked together with the failed attempt.
-            Err(Error::Revoked { .. } | Error::Missing { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
-        assert!(dead.publish(described).await.is_err() || wrapped.calls() <= at, "call {at}");
-        assert!(sound(&fixture).await? >= 1, "call {at}");
-        if wrapped.calls() <= at {
-            break;
-        }
-        at += 1;
-    }
-    assert!(at > 10 && taken_over > 0, "{at} calls, {taken_over} bytes");
-    Ok(())
-}
+mod full {
+    use super::*;
 
-/// The next attempt begins and copies before each store call of a collection, and publishes after
-/// it.
-#[tokio::test(flavor = "multi_thread")]
-async fn adoption_at_any_point_of_a_collection_is_safe() -> Result<()> {
-    let (mut taken_over, mut at) = (0, 0);
-    loop {
-        let (mut fixture, dead, _) = with_dead_attempt().await?;
-        drop(dead);
-        let (tell, told) = tokio::sync::oneshot::channel();
-        let (repository, now, data) = (fixture.repository.clone(), fixture.now, fixture.data());
-        let wrapped = Wrapped::before(fixture.repository.store.clone(), at, async move {
-            let begun = async {
-                let writer = Writer::announce_of(&repository, now, true, OWNER).await?;
-                let parent = writer.parent().map(|parent| parent.id.clone());
-                let mut writing = Writing::begin(writer, options(), Arc::default());
-                let sorted_segments = writing.copy(list(&data)?).await?;
-                let (id, stats) = (writing.id().to_owned(), writing.stats());
-                let backup = Backup { sorted_segments, ..described(id, parent, now, stats) };
-                Ok::<_, Error>((writing, backup))
-            };
-            let _ = tell.send(begun.await);
-        });
-        let through = fixture.through(wrapped.clone()).await?;
-        // The leases of both the failed attempt and the next one appear expired.
-        through.collect(crate::common::real_now() + LEASE.as_millis() as u64 + 60_000).await?;
-        if wrapped.calls() <= at {
-            break;
+    /// The next attempt begins and copies before each store call of a collection, and publishes after
+    /// it.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn adoption_at_any_point_of_a_collection_is_safe() -> Result<()> {
+        let (mut taken_over, mut at) = (0, 0);
+        loop {
+            let (mut fixture, dead, _) = with_dead_attempt().await?;
+            drop(dead);
+            let (tell, told) = tokio::sync::oneshot::channel();
+            let (repository, now, data) = (fixture.repository.clone(), fixture.now, fixture.data());
+            let wrapped = Wrapped::before(fixture.repository.store.clone(), at, async move {
+                let begun = async {
+                    let writer = Writer::announce_of(&repository, now, true, OWNER).await?;
+                    let parent = writer.parent().map(|parent| parent.id.clone());
+                    let mut writing = Writing::begin(writer, options(), Arc::default());
+                    let sorted_segments = writing.copy(list(&data)?).await?;
+                    let (id, stats) = (writing.id().to_owned(), writing.stats());
+                    let backup = Backup { sorted_segments, ..described(id, parent, now, stats) };
+                    Ok::<_, Error>((writing, backup))
+                };
+                let _ = tell.send(begun.await);
+            });
+            let through = fixture.through(wrapped.clone()).await?;
+            // The leases of both the failed attempt and the next one appear expired.
+            through.collect(crate::common::real_now() + LEASE.as_millis() as u64 + 60_000).await?;
+            if wrapped.calls() <= at {
+                break;
+            }
+            let (writing, backup) = told.await??;
+            taken_over += writing.stats().adopted_bytes;
+            match writing.publish(backup).await {
+                Ok(backup) => drop(fixture.expected.insert(backup.id, tree(&fixture.data()))),
+                Err(Error::Revoked { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+            assert!(sound(&fixture).await? >= 1, "call {at}");
+            at += 1;
         }
-        let (writing, backup) = told.await??;
-        taken_over += writing.stats().adopted_bytes;
-        match writing.publish(backup).await {
-            Ok(backup) => drop(fixture.expected.insert(backup.id, tree(&fixture.data()))),
-            Err(Error::Revoked { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
-        assert!(sound(&fixture).await? >= 1, "call {at}");
-        at += 1;
+        assert!(at > 8 && taken_over > 0, "{at} calls, {taken_over} bytes");
+        Ok(())
     }
-    assert!(at > 8 && taken_over > 0, "{at} calls, {taken_over} bytes");
-    Ok(())
+
+    /// A collection runs before each store call of the next attempt, after the failed one's lease has
+    /// expired.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn collection_at_any_point_of_adoption_is_safe() -> Result<()> {
+        let (mut taken_over, mut at) = (0, 0);
+        loop {
+            let (mut fixture, dead, described) = with_dead_attempt().await?;
+            let collects = fixture.repository.clone();
+            let wrapped = Wrapped::before(fixture.repository.store.clone(), at, async move {
+                // The next attempt's heartbeats are recent.
+                let soon = crate::common::real_now() + LEASE.as_millis() as u64 + 60_000;
+                collects.collect(soon).await.unwrap();
+            });
+            let through = fixture.through(wrapped.clone()).await?;
+            let next = async {
+                let (writing, backup) = attempt(&through, &fixture).await?;
+                let adopted = writing.stats().adopted_bytes;
+                writing.publish(backup).await.map(|backup| (backup, adopted))
+            };
+            match next.await {
+                Ok((backup, adopted)) => {
+                    taken_over += adopted;
+                    fixture.expected.insert(backup.id, tree(&fixture.data()));
+                }
+                // It was revoked together with the failed attempt.
+                Err(Error::Revoked { .. } | Error::Missing { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+            assert!(dead.publish(described).await.is_err() || wrapped.calls() <= at, "call {at}");
+            assert!(sound(&fixture).await? >= 1, "call {at}");
+            if wrapped.calls() <= at {
+                break;
+            }
+            at += 1;
+        }
+        assert!(at > 10 && taken_over > 0, "{at} calls, {taken_over} bytes");
+        Ok(())
+    }
 }

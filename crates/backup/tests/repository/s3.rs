@@ -35,25 +35,6 @@ async fn s3_meets_the_store_contract() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn long_listing_is_complete() -> Result<()> {
-    let (_dir, server, store) = s3().await?;
-    for first in (0..1100).step_by(50) {
-        let puts = (first..first + 50).map(|n| {
-            let store = store.clone();
-            tokio::spawn(async move { store.put_new(&format!("many/{n:08}"), bytes("x")).await })
-        });
-        for put in puts.collect::<Vec<_>>() {
-            put.await??;
-        }
-    }
-    let before = server.requests();
-    let listed = store.list("many/").await?;
-    assert_eq!((listed.len(), server.requests() - before), (1100, 2), "two pages");
-    assert!(listed.is_sorted_by(|a, b| a.key < b.key));
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn failed_operation_is_retried_a_limited_number_of_times() -> Result<()> {
     let (_dir, server, _) = s3().await?;
     let store = S3::new(&server.config(), SHORT_TIMEOUT)?;
@@ -192,4 +173,29 @@ async fn prefixes_isolate_repositories() -> Result<()> {
     assert_eq!(other.list("").await?.len(), 1);
     assert!(!fixture.keys("").await?.contains(&"x".to_owned()));
     Ok(())
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn long_listing_is_complete() -> Result<()> {
+        let (_dir, server, store) = s3().await?;
+        for first in (0..1100).step_by(50) {
+            let puts = (first..first + 50).map(|n| {
+                let store = store.clone();
+                tokio::spawn(
+                    async move { store.put_new(&format!("many/{n:08}"), bytes("x")).await },
+                )
+            });
+            for put in puts.collect::<Vec<_>>() {
+                put.await??;
+            }
+        }
+        let before = server.requests();
+        let listed = store.list("many/").await?;
+        assert_eq!((listed.len(), server.requests() - before), (1100, 2), "two pages");
+        assert!(listed.is_sorted_by(|a, b| a.key < b.key));
+        Ok(())
+    }
 }

@@ -81,56 +81,6 @@ async fn restores(fixture: &Fixture, repository: &Repository, backup: &Backup) -
     Ok(true)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn damage_to_any_object_is_detected_and_affects_only_its_users() -> Result<()> {
-    let (fixture, _at_work) = populated_repository().await?;
-    let clean = verify(&fixture.repository).await?;
-    assert_eq!((clean.backups, clean.damages.len()), (3, 0), "{:?}", clean.damages);
-    let backups = fixture.repository.backups().await?;
-    let root = fixture.dir.path().join("repository");
-    let keys = fixture.keys("").await?;
-    let is_published = |id: &str| backups.iter().any(|b| b.id == id);
-    let owners =
-        keys.iter().filter_map(|k| k.strip_prefix("writers/").or(k.strip_prefix("backups/")));
-    let owners = owners.map(|rest| rest.split('/').next().unwrap().to_owned());
-    let unpublished: Vec<String> = owners.filter(|id| !is_published(id)).collect();
-    assert_eq!(unpublished.len(), 2);
-    let (mut tried, mut partly) = (0, 0);
-    for (number, key) in keys.iter().enumerate() {
-        let path = root.join(key);
-        let object = fs::read(&path)?;
-        let other = fs::read(root.join(&keys[(number + 1) % keys.len()]))?;
-        for (fate, content) in corruptions(&object, &other) {
-            let case = format!("{key} {fate}");
-            match &content {
-                Some(content) => fs::write(&path, content)?,
-                None => fs::remove_file(&path)?,
-            }
-            tried += 1;
-            match Repository::open(fixture.repository.store.clone(), &fixture.key).await {
-                Err(error) => {
-                    let opens_with = ["repository", "identity"].contains(&key.as_str());
-                    assert!(opens_with || key.starts_with("keys/"), "{case}: {error}");
-                }
-                Ok(repository) => {
-                    let found = verify(&repository).await?;
-                    let silent = content.is_none() && is_not_missed(key, &unpublished);
-                    // Its content is unencrypted, and says only that there is a repository.
-                    let silent = silent || key == "repository";
-                    let named = found.damages.iter().any(|damage| damage.key == *key);
-                    assert!(named || silent, "{case}: not found in {:?}", found.damages);
-                    partly +=
-                        usize::from(check(&fixture, &repository, &backups, &found, &case).await?);
-                }
-            }
-            fs::write(&path, &object)?;
-        }
-    }
-    assert!(tried > 300 && partly > 50, "{tried} {partly}");
-    assert_eq!(verify(&fixture.repository).await?.damages, []);
-    Ok(())
-}
-
 /// Affected backups fail to restore, and all others succeed. Returns whether there was one of each.
 async fn check(
     fixture: &Fixture,
@@ -254,4 +204,59 @@ async fn damaged_manifest_does_not_block_new_backups() -> Result<()> {
     fixture.check(&last).await?;
     assert_eq!(last.stats.new_bytes, last.stats.bytes);
     Ok(())
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn damage_to_any_object_is_detected_and_affects_only_its_users() -> Result<()> {
+        let (fixture, _at_work) = populated_repository().await?;
+        let clean = verify(&fixture.repository).await?;
+        assert_eq!((clean.backups, clean.damages.len()), (3, 0), "{:?}", clean.damages);
+        let backups = fixture.repository.backups().await?;
+        let root = fixture.dir.path().join("repository");
+        let keys = fixture.keys("").await?;
+        let is_published = |id: &str| backups.iter().any(|b| b.id == id);
+        let owners =
+            keys.iter().filter_map(|k| k.strip_prefix("writers/").or(k.strip_prefix("backups/")));
+        let owners = owners.map(|rest| rest.split('/').next().unwrap().to_owned());
+        let unpublished: Vec<String> = owners.filter(|id| !is_published(id)).collect();
+        assert_eq!(unpublished.len(), 2);
+        let (mut tried, mut partly) = (0, 0);
+        for (number, key) in keys.iter().enumerate() {
+            let path = root.join(key);
+            let object = fs::read(&path)?;
+            let other = fs::read(root.join(&keys[(number + 1) % keys.len()]))?;
+            for (fate, content) in corruptions(&object, &other) {
+                let case = format!("{key} {fate}");
+                match &content {
+                    Some(content) => fs::write(&path, content)?,
+                    None => fs::remove_file(&path)?,
+                }
+                tried += 1;
+                match Repository::open(fixture.repository.store.clone(), &fixture.key).await {
+                    Err(error) => {
+                        let opens_with = ["repository", "identity"].contains(&key.as_str());
+                        assert!(opens_with || key.starts_with("keys/"), "{case}: {error}");
+                    }
+                    Ok(repository) => {
+                        let found = verify(&repository).await?;
+                        let silent = content.is_none() && is_not_missed(key, &unpublished);
+                        // Its content is unencrypted, and says only that there is a repository.
+                        let silent = silent || key == "repository";
+                        let named = found.damages.iter().any(|damage| damage.key == *key);
+                        assert!(named || silent, "{case}: not found in {:?}", found.damages);
+                        partly += usize::from(
+                            check(&fixture, &repository, &backups, &found, &case).await?,
+                        );
+                    }
+                }
+                fs::write(&path, &object)?;
+            }
+        }
+        assert!(tried > 300 && partly > 50, "{tried} {partly}");
+        assert_eq!(verify(&fixture.repository).await?.damages, []);
+        Ok(())
+    }
 }

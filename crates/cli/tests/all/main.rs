@@ -15,5 +15,6 @@ mod mongodb;
 mod operations;
 mod plans;
 mod routing;
+mod scenario;
 mod sites;
 mod upgrade;

@@ -72,33 +72,6 @@ async fn try_open(clean: &Path, damage: &Damage, expected: &ClusterState, what: 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn corrupt_file_is_rejected_or_complete() {
-    let dir = tempfile::tempdir().unwrap();
-    let expected = make(dir.path()).await;
-    let length = fs::metadata(dir.path().join("record.redb")).unwrap().len();
-
-    let mut damages = vec![];
-    // Each byte of the header, then odd offsets throughout the file.
-    damages.extend((0..320).step_by(5).map(Damage::Flip));
-    damages.extend((1..90).map(|n| Damage::Flip(n * length / 90 - 1)));
-    damages.extend((0..30).map(|n| Damage::Zero(n * length / 30 / 512 * 512)));
-    damages.extend((0..30).map(|n| Damage::Cut(n * length / 30)));
-    damages.extend([1, 63, 64, 511, 4095, 4096].map(Damage::Cut));
-    damages.extend([1, 2, 4096].map(|n| Damage::Cut(length - n)));
-    let mut refused = 0;
-    for damage in &damages {
-        let what = match damage {
-            Damage::Flip(at) => format!("flipped a bit at {at} of {length}"),
-            Damage::Zero(at) => format!("zeroed 512 bytes at {at} of {length}"),
-            Damage::Cut(at) => format!("cut to {at} of {length}"),
-        };
-        refused += u64::from(try_open(dir.path(), damage, &expected, &what).await);
-    }
-    println!("{} damages: {refused} refused, the others harmless", damages.len());
-    assert!(refused > 40);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolled_back_file_is_rejected() {
     let cluster = Cluster::new();
     let member = cluster.start(1).await;
@@ -212,4 +185,35 @@ fn missing_store_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     assert!(matches!(inspect(dir.path()), Err(OpenError::Missing { .. })));
     assert!(matches!(reform(dir.path(), 1), Err(OpenError::Missing { .. })));
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn corrupt_file_is_rejected_or_complete() {
+        let dir = tempfile::tempdir().unwrap();
+        let expected = make(dir.path()).await;
+        let length = fs::metadata(dir.path().join("record.redb")).unwrap().len();
+
+        let mut damages = vec![];
+        // Each byte of the header, then odd offsets throughout the file.
+        damages.extend((0..320).step_by(5).map(Damage::Flip));
+        damages.extend((1..90).map(|n| Damage::Flip(n * length / 90 - 1)));
+        damages.extend((0..30).map(|n| Damage::Zero(n * length / 30 / 512 * 512)));
+        damages.extend((0..30).map(|n| Damage::Cut(n * length / 30)));
+        damages.extend([1, 63, 64, 511, 4095, 4096].map(Damage::Cut));
+        damages.extend([1, 2, 4096].map(|n| Damage::Cut(length - n)));
+        let mut refused = 0;
+        for damage in &damages {
+            let what = match damage {
+                Damage::Flip(at) => format!("flipped a bit at {at} of {length}"),
+                Damage::Zero(at) => format!("zeroed 512 bytes at {at} of {length}"),
+                Damage::Cut(at) => format!("cut to {at} of {length}"),
+            };
+            refused += u64::from(try_open(dir.path(), damage, &expected, &what).await);
+        }
+        println!("{} damages: {refused} refused, the others harmless", damages.len());
+        assert!(refused > 40);
+    }
 }

@@ -83,81 +83,6 @@ fn finish(prepared: &Prepared, postgres: &Postgres, acknowledged: u64) -> Result
     postgres.stop("fast")
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root: mounts a file system"]
-async fn acknowledged_commits_survive_power_failure() -> Result<()> {
-    let mut prepared = prepare().await?;
-    let disk = Disk::new(prepared.scratch.path("image"), prepared.scratch.path("disk"))?;
-    prepared.target = disk.at.join("data");
-    prepared.make_target()?;
-    let postgres = Postgres::with_sockets(&prepared.target, prepared.scratch.path("sockets"))?;
-    // The WAL that the test copied must be as durable as the restored files.
-    drop(Server::start(&prepared, Some(RATE))?);
-    prepared.copy_wal()?;
-    disk.unmount()?;
-    disk.mount()?;
-    let mut acknowledged = 0;
-    for _ in 0..rounds() {
-        acknowledged = round(&prepared, &postgres, acknowledged, |server| {
-            disk.cut_power()?;
-            server.kill()
-        })?;
-        disk.unmount()?;
-        disk.mount()?;
-        // As after a reboot, nothing is mounted.
-        let refused = postgres.start().unwrap_err().to_string();
-        ensure!(refused.contains("does not contain valid data"), "{refused}");
-        let notice = std::fs::read_to_string(prepared.target.join("PG_VERSION"))?;
-        ensure!(notice.contains("sempre restore --instant"), "{notice}");
-    }
-    finish(&prepared, &postgres, acknowledged)?;
-    disk.unmount()
-}
-
-/// After the switch, the process still serves files that were opened through the mounts. If it
-/// dies, those descriptors fail until they are closed. No data is lost, and new sessions are
-/// unaffected.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root: mounts a file system"]
-async fn kill_after_switch_causes_errors_but_no_data_loss() -> Result<()> {
-    let prepared = prepare().await?;
-    prepared.make_target()?;
-    let postgres = Postgres::at(&prepared.target)?;
-    let mut server = Server::start(&prepared, None)?;
-    prepared.copy_wal()?;
-    postgres.start()?;
-    let load = postgres.bench_in_background(&["-n", "-c", "2", "-T", "600"])?;
-    let writer = Writer::start(&postgres, 1)?;
-    // Wait until the new sessions have opened files.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while postgres.query("select count(*) > 0 from pgbench_history")? != "t" {
-        ensure!(Instant::now() < deadline, "no transaction in a minute");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    server.send("switch")?;
-    let open: u64 = server.wait_for("switched")?.parse()?;
-    ensure!(open > 0, "nothing is open by the mounts");
-    std::thread::sleep(Duration::from_millis(500));
-    server.kill()?;
-    end(load)?;
-    // The checkpointer closes its files after an error and continues.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while let Err(error) = postgres.query("checkpoint") {
-        ensure!(Instant::now() < deadline, "{error}\n{}", postgres.log());
-        std::thread::sleep(Duration::from_millis(200));
-    }
-    let balances = "select (select sum(abalance) from pgbench_accounts) = (select sum(bbalance) \
-                    from pgbench_branches)";
-    ensure!(postgres.query(balances)? == "t");
-    postgres.check()?;
-    postgres.stop("fast")?;
-    let acknowledged = writer.end()?;
-    postgres.checksums()?;
-    postgres.start()?;
-    numbers::check(&postgres, acknowledged)?;
-    postgres.check()
-}
-
 mod full {
     use super::*;
 
@@ -172,5 +97,80 @@ mod full {
             acknowledged = round(&prepared, &postgres, acknowledged, Server::kill)?;
         }
         finish(&prepared, &postgres, acknowledged)
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs root: mounts a file system"]
+    async fn acknowledged_commits_survive_power_failure() -> Result<()> {
+        let mut prepared = prepare().await?;
+        let disk = Disk::new(prepared.scratch.path("image"), prepared.scratch.path("disk"))?;
+        prepared.target = disk.at.join("data");
+        prepared.make_target()?;
+        let postgres = Postgres::with_sockets(&prepared.target, prepared.scratch.path("sockets"))?;
+        // The WAL that the test copied must be as durable as the restored files.
+        drop(Server::start(&prepared, Some(RATE))?);
+        prepared.copy_wal()?;
+        disk.unmount()?;
+        disk.mount()?;
+        let mut acknowledged = 0;
+        for _ in 0..rounds() {
+            acknowledged = round(&prepared, &postgres, acknowledged, |server| {
+                disk.cut_power()?;
+                server.kill()
+            })?;
+            disk.unmount()?;
+            disk.mount()?;
+            // As after a reboot, nothing is mounted.
+            let refused = postgres.start().unwrap_err().to_string();
+            ensure!(refused.contains("does not contain valid data"), "{refused}");
+            let notice = std::fs::read_to_string(prepared.target.join("PG_VERSION"))?;
+            ensure!(notice.contains("sempre restore --instant"), "{notice}");
+        }
+        finish(&prepared, &postgres, acknowledged)?;
+        disk.unmount()
+    }
+
+    /// After the switch, the process still serves files that were opened through the mounts. If it
+    /// dies, those descriptors fail until they are closed. No data is lost, and new sessions are
+    /// unaffected.
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs root: mounts a file system"]
+    async fn kill_after_switch_causes_errors_but_no_data_loss() -> Result<()> {
+        let prepared = prepare().await?;
+        prepared.make_target()?;
+        let postgres = Postgres::at(&prepared.target)?;
+        let mut server = Server::start(&prepared, None)?;
+        prepared.copy_wal()?;
+        postgres.start()?;
+        let load = postgres.bench_in_background(&["-n", "-c", "2", "-T", "600"])?;
+        let writer = Writer::start(&postgres, 1)?;
+        // Wait until the new sessions have opened files.
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while postgres.query("select count(*) > 0 from pgbench_history")? != "t" {
+            ensure!(Instant::now() < deadline, "no transaction in a minute");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        server.send("switch")?;
+        let open: u64 = server.wait_for("switched")?.parse()?;
+        ensure!(open > 0, "nothing is open by the mounts");
+        std::thread::sleep(Duration::from_millis(500));
+        server.kill()?;
+        end(load)?;
+        // The checkpointer closes its files after an error and continues.
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while let Err(error) = postgres.query("checkpoint") {
+            ensure!(Instant::now() < deadline, "{error}\n{}", postgres.log());
+            std::thread::sleep(Duration::from_millis(200));
+        }
+        let balances = "select (select sum(abalance) from pgbench_accounts) = (select sum(bbalance) \
+                        from pgbench_branches)";
+        ensure!(postgres.query(balances)? == "t");
+        postgres.check()?;
+        postgres.stop("fast")?;
+        let acknowledged = writer.end()?;
+        postgres.checksums()?;
+        postgres.start()?;
+        numbers::check(&postgres, acknowledged)?;
+        postgres.check()
     }
 }

@@ -63,26 +63,6 @@ async fn mariadb_standby_releases_two_commit_groups_that_it_already_has() {
 }
 
 #[tokio::test]
-async fn mysql_marker_releases_two_commit_groups_that_a_standby_already_has() {
-    let (root, installation) = (temp_dir(), mysql());
-    let a = Server::place(root.path(), "a", 1).of(&installation).begin().await;
-    let mut b = Server::place(root.path(), "b", 2).of(&installation);
-    b.fetch(&a).await.unwrap();
-    let mut session = b.start(None, Recovery::Keep).await;
-    b.follow(&mut session, &a, false).await;
-    let commits = enter_with_two_waiting_groups(&a, &b).await;
-
-    let mut on_a = Watch::new(&a.instance, ADMIN).await.unwrap();
-    until("both commits return", async || {
-        on_a.observe().await.unwrap();
-        commits.iter().all(JoinHandle::is_finished)
-    })
-    .await;
-    assert_eq!(a.rows().await, ["1", "2"]);
-    assert_eq!(status(&a, "no_tx").await, "0", "a commit returned without an acknowledgement");
-}
-
-#[tokio::test]
 async fn acknowledgement_covers_only_what_a_synchronous_standby_has_received() {
     let root = temp_dir();
     let a = Server::first(root.path()).await;
@@ -125,4 +105,28 @@ async fn acknowledgement_covers_only_what_a_synchronous_standby_has_received() {
     until("the second commit waits", async || status(&a, "wait_sessions").await == "1").await;
     assert_eq!(a.rows().await, ["1"]);
     assert!(!second.is_finished());
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test]
+    async fn mysql_marker_releases_two_commit_groups_that_a_standby_already_has() {
+        let (root, installation) = (temp_dir(), mysql());
+        let a = Server::place(root.path(), "a", 1).of(&installation).begin().await;
+        let mut b = Server::place(root.path(), "b", 2).of(&installation);
+        b.fetch(&a).await.unwrap();
+        let mut session = b.start(None, Recovery::Keep).await;
+        b.follow(&mut session, &a, false).await;
+        let commits = enter_with_two_waiting_groups(&a, &b).await;
+
+        let mut on_a = Watch::new(&a.instance, ADMIN).await.unwrap();
+        until("both commits return", async || {
+            on_a.observe().await.unwrap();
+            commits.iter().all(JoinHandle::is_finished)
+        })
+        .await;
+        assert_eq!(a.rows().await, ["1", "2"]);
+        assert_eq!(status(&a, "no_tx").await, "0", "a commit returned without an acknowledgement");
+    }
 }

@@ -25,11 +25,6 @@ async fn begins_again(installation: &Installation) {
     }
 }
 
-#[tokio::test]
-async fn interrupted_mariadb_initialization_starts_over() {
-    begins_again(&Installation::find(Flavour::Mariadb, None).unwrap()).await;
-}
-
 /// Data that is meant for adoption may arrive late.
 #[tokio::test]
 async fn files_created_during_initialization_are_kept() {
@@ -85,5 +80,10 @@ mod full {
     async fn interrupted_mysql_initialization_starts_over() {
         let installation = mysql();
         begins_again(&installation).await;
+    }
+
+    #[tokio::test]
+    async fn interrupted_mariadb_initialization_starts_over() {
+        begins_again(&Installation::find(Flavour::Mariadb, None).unwrap()).await;
     }
 }

@@ -1,14 +1,12 @@
 //! Repositories in the sync set, and failovers that use archived WAL.
 
 use super::served::{folder, init_s3};
-use crate::{
-    common::{
-        cluster::{Cluster, data, query, signal, witness},
-        writer::Writer,
-    },
-    s3,
+use crate::common::{
+    cluster::{Cluster, data, query, signal, witness},
+    writer::Writer,
 };
 use nix::{sys::signal::Signal, unistd::Pid};
+use sempre_test_support::s3;
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -23,7 +21,7 @@ fn repository(cluster: &Cluster) {
 }
 
 /// Waits until both the cluster state and the database have this sync set.
-fn sync_set_is(cluster: &Cluster, members: &[&str]) {
+pub fn sync_set_is(cluster: &Cluster, members: &[&str]) {
     cluster.until(&format!("the sync set is {members:?}"), |cluster| {
         let status = cluster.status()?;
         let is = json!({"members": members, "k": 1});
@@ -69,13 +67,6 @@ fn survives_the_loss_of_the_database(cluster: &mut Cluster) {
     cluster.until_healthy();
     sync_set_is(cluster, &["m1"]);
     cluster.ok(&["backup", "detach", "main", "--yes"]);
-}
-
-#[test]
-fn one_database_and_a_repository_survive_the_loss_of_the_database() {
-    let mut cluster = one_database(|_| String::new());
-    repository(&cluster);
-    survives_the_loss_of_the_database(&mut cluster);
 }
 
 #[test]
@@ -184,5 +175,16 @@ fn random_kills_of_primary_and_archiver_lose_no_row() {
             .parse()
             .unwrap();
         cluster.run(&primary);
+    }
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn one_database_and_a_repository_survive_the_loss_of_the_database() {
+        let mut cluster = one_database(|_| String::new());
+        repository(&cluster);
+        survives_the_loss_of_the_database(&mut cluster);
     }
 }

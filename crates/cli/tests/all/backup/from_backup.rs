@@ -29,72 +29,6 @@ fn told(cluster: &Cluster, name: &str) -> Vec<String> {
     texts.filter(|t| t.starts_with(&got) || t.starts_with(&not)).map(String::from).collect()
 }
 
-#[test]
-fn standby_is_seeded_from_repository() {
-    let mut cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
-    cluster.ok(&["config", "set", "postgresql.log_replication_commands=on"]);
-    let folder = cluster.folder.path().join("repository");
-    fs::create_dir(&folder).unwrap();
-    fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).unwrap();
-
-    // Without a repository the join is refused, and the token remains valid.
-    cluster.place(data("m3"));
-    let token = cluster.ok(&["token"]);
-    let (code, _, err) = cluster.at("m3", &["join", token.trim(), "--from-backup"]);
-    assert!(code != 0 && err.contains("no repository"), "{code} {err}");
-    cluster.ok(&["backup", "init", "main", "--folder", folder.to_str().unwrap()]);
-    cluster.ok(&["backup", "run"]);
-    let direct = cluster.member("m1").direct();
-    let more = "insert into w select generate_series(1, 20000); select pg_switch_wal(); \
-                insert into w select generate_series(20001, 40000)";
-    query(&direct, more).unwrap();
-    let before = (copies(&cluster, "m1"), copies(&cluster, "m2"));
-    cluster.ok_at("m3", &["join", token.trim(), "--from-backup"]);
-    cluster.run("m3");
-    cluster.until("m3 is relied on", |cluster| {
-        let status = cluster.status()?;
-        let sync = status["sync"]["record"]["members"].as_array()?;
-        sync.iter().any(|m| m == "m3").then_some(())
-    });
-    cluster.until_healthy();
-    assert_eq!((copies(&cluster, "m1"), copies(&cluster, "m2")), before, "nobody copied for it");
-    let events = told(&cluster, "m3");
-    assert!(events.len() == 1 && events[0].contains("from main: backup"), "{events:?}");
-    let m3 = cluster.member("m3").direct();
-    let count = |dsn: &str| query(dsn, "select count(*), sum(id) from w").unwrap();
-    cluster.until("all rows are there", |_| (count(&m3) == count(&direct)).then_some(()));
-
-    // After promotion it has all data, and its indexes are valid.
-    cluster.switchover(&["--to", "m3"]);
-    cluster.primary_is("m3");
-    query(&m3, "create extension if not exists amcheck").unwrap();
-    let check = "select count(bt_index_check(c.oid, true)) from pg_class c \
-                 where c.relkind = 'i' and c.relam = 403 and c.relpersistence = 'p'";
-    assert!(query(&m3, check).unwrap().parse::<u32>().unwrap() > 100);
-    cluster.until_healthy();
-
-    // Reinitialize a member over its existing data. Without a usable backup, it reports that and
-    // clones.
-    let before = copies(&cluster, "m1") + copies(&cluster, "m3");
-    cluster.ok(&["reinit", "m2", "--from-backup", "main", "--yes"]);
-    cluster.until("m2 was filled", |cluster| (told(cluster, "m2").len() == 1).then_some(()));
-    cluster.until_healthy();
-    assert_eq!(copies(&cluster, "m1") + copies(&cluster, "m3"), before, "nobody copied for it");
-    let listed: serde_json::Value =
-        serde_json::from_str(&cluster.ok(&["--json", "backup", "list"])).unwrap();
-    for backup in listed["repositories"][0]["backups"].as_array().unwrap() {
-        cluster.ok(&["backup", "forget", backup["id"].as_str().unwrap(), "--yes"]);
-    }
-    cluster.ok(&["reinit", "m2", "--from-backup", "--yes"]);
-    cluster.until("m2 was copied", |cluster| (told(cluster, "m2").len() == 2).then_some(()));
-    cluster.until_healthy();
-    let events = told(&cluster, "m2");
-    assert!(events[1].contains("none of the 0 backups") && events[1].contains("copied from"));
-    assert!(copies(&cluster, "m1") + copies(&cluster, "m3") > before, "{events:?}");
-    let (code, _, err) = cluster.at("m1", &["reinit", "m2", "--from-backup", "other", "--yes"]);
-    assert!(code != 0 && err.contains("no repository `other`"), "{err}");
-}
-
 /// The files below a directory, sorted by name.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
@@ -187,4 +121,78 @@ fn interrupted_seeding_from_repository_is_retried() {
     let m2 = cluster.member("m2").direct();
     let count = |dsn: &str| query(dsn, "select count(*), sum(id) from w").unwrap();
     cluster.until("all rows are there", |_| (count(&m2) == count(&direct)).then_some(()));
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn standby_is_seeded_from_repository() {
+        let mut cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
+        cluster.ok(&["config", "set", "postgresql.log_replication_commands=on"]);
+        let folder = cluster.folder.path().join("repository");
+        fs::create_dir(&folder).unwrap();
+        fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).unwrap();
+
+        // Without a repository the join is refused, and the token remains valid.
+        cluster.place(data("m3"));
+        let token = cluster.ok(&["token"]);
+        let (code, _, err) = cluster.at("m3", &["join", token.trim(), "--from-backup"]);
+        assert!(code != 0 && err.contains("no repository"), "{code} {err}");
+        cluster.ok(&["backup", "init", "main", "--folder", folder.to_str().unwrap()]);
+        cluster.ok(&["backup", "run"]);
+        let direct = cluster.member("m1").direct();
+        let more = "insert into w select generate_series(1, 20000); select pg_switch_wal(); \
+                insert into w select generate_series(20001, 40000)";
+        query(&direct, more).unwrap();
+        let before = (copies(&cluster, "m1"), copies(&cluster, "m2"));
+        cluster.ok_at("m3", &["join", token.trim(), "--from-backup"]);
+        cluster.run("m3");
+        cluster.until("m3 is relied on", |cluster| {
+            let status = cluster.status()?;
+            let sync = status["sync"]["record"]["members"].as_array()?;
+            sync.iter().any(|m| m == "m3").then_some(())
+        });
+        cluster.until_healthy();
+        assert_eq!(
+            (copies(&cluster, "m1"), copies(&cluster, "m2")),
+            before,
+            "nobody copied for it"
+        );
+        let events = told(&cluster, "m3");
+        assert!(events.len() == 1 && events[0].contains("from main: backup"), "{events:?}");
+        let m3 = cluster.member("m3").direct();
+        let count = |dsn: &str| query(dsn, "select count(*), sum(id) from w").unwrap();
+        cluster.until("all rows are there", |_| (count(&m3) == count(&direct)).then_some(()));
+
+        // After promotion it has all data, and its indexes are valid.
+        cluster.switchover(&["--to", "m3"]);
+        cluster.primary_is("m3");
+        query(&m3, "create extension if not exists amcheck").unwrap();
+        let check = "select count(bt_index_check(c.oid, true)) from pg_class c \
+                 where c.relkind = 'i' and c.relam = 403 and c.relpersistence = 'p'";
+        assert!(query(&m3, check).unwrap().parse::<u32>().unwrap() > 100);
+        cluster.until_healthy();
+
+        // Reinitialize a member over its existing data. Without a usable backup, it reports that and
+        // clones.
+        let before = copies(&cluster, "m1") + copies(&cluster, "m3");
+        cluster.ok(&["reinit", "m2", "--from-backup", "main", "--yes"]);
+        cluster.until("m2 was filled", |cluster| (told(cluster, "m2").len() == 1).then_some(()));
+        cluster.until_healthy();
+        assert_eq!(copies(&cluster, "m1") + copies(&cluster, "m3"), before, "nobody copied for it");
+        let listed: serde_json::Value =
+            serde_json::from_str(&cluster.ok(&["--json", "backup", "list"])).unwrap();
+        for backup in listed["repositories"][0]["backups"].as_array().unwrap() {
+            cluster.ok(&["backup", "forget", backup["id"].as_str().unwrap(), "--yes"]);
+        }
+        cluster.ok(&["reinit", "m2", "--from-backup", "--yes"]);
+        cluster.until("m2 was copied", |cluster| (told(cluster, "m2").len() == 2).then_some(()));
+        cluster.until_healthy();
+        let events = told(&cluster, "m2");
+        assert!(events[1].contains("none of the 0 backups") && events[1].contains("copied from"));
+        assert!(copies(&cluster, "m1") + copies(&cluster, "m3") > before, "{events:?}");
+        let (code, _, err) = cluster.at("m1", &["reinit", "m2", "--from-backup", "other", "--yes"]);
+        assert!(code != 0 && err.contains("no repository `other`"), "{err}");
+    }
 }

@@ -1,14 +1,12 @@
 //! A cluster on an S3 store that answers in 20 ms: its requests, credentials and Object Lock.
 
 use super::{backups::archived, served::init_s3};
-use crate::{
-    common::{
-        cluster::{Cluster, data, query},
-        program,
-        writer::Writer,
-    },
-    s3::{Behaviour, Logged, Server},
+use crate::common::{
+    cluster::{Cluster, data, query},
+    program,
+    writer::Writer,
 };
+use sempre_test_support::s3::{Behaviour, Logged, Server};
 use std::{
     process::Command,
     time::{Duration, Instant},

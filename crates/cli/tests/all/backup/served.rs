@@ -1,14 +1,12 @@
 //! Repositories on another member and in S3, and several at a time. A hung or missing repository
 //! does not block the others.
 
-use crate::{
-    common::{
-        cluster::{Cluster, Spec, data, query, signal, witness},
-        writer::Writer,
-    },
-    s3,
+use crate::common::{
+    cluster::{Cluster, Spec, data, query, signal, witness},
+    writer::Writer,
 };
 use nix::sys::signal::Signal;
+use sempre_test_support::s3;
 use serde_json::Value;
 use std::{
     os::unix::fs::PermissionsExt,
@@ -63,71 +61,6 @@ pub fn archived(cluster: &Cluster, name: &str) {
 
 fn text(path: &Path) -> &str {
     path.to_str().unwrap()
-}
-
-#[test]
-fn a_witness_keeps_backups_that_a_stolen_credential_cannot_remove() {
-    let specs = vec![data("m1"), data("m2"), witness("w1")];
-    let (mut cluster, served) = serving(specs, "window_days = 1\nquota_bytes = 10_000_000_000");
-    let init = ["backup", "init", "main", "--on", "w1", "--dir"];
-    let other = cluster.folder.path().join("other");
-    let (_, _, err) = cluster.at("m1", &[&init[..], &[text(&other)]].concat());
-    assert!(err.contains("SEMPRE-0071") && err.contains("w1 does not serve"), "{err}");
-    let (_, _, err) = cluster.at("m1", &["backup", "init", "main", "--on", "m9", "--dir", "/x"]);
-    assert!(err.contains("SEMPRE-0020"), "{err}");
-    cluster.ok(&[&init[..], &[text(&served)]].concat());
-    let key = cluster.ok(&["backup", "key"]);
-    let writer = Writer::start(&cluster.member("m1").read_write(), 0);
-    let first = json(&cluster.ok(&["--json", "backup", "run"]));
-    writer.goes_on();
-    archived(&cluster, "main");
-
-    // The serving member fails and returns.
-    cluster.kill_members(&["w1"]);
-    writer.goes_on();
-    cluster.run("w1");
-    cluster.until_healthy();
-    writer.goes_on();
-    archived(&cluster, "main");
-    let second = json(&cluster.ok(&["--json", "backup", "run"]));
-    assert!(second["stored_bytes"].as_u64() < first["stored_bytes"].as_u64());
-
-    // An attacker with all of the cluster's credentials forgets every backup.
-    for backup in [&first, &second] {
-        cluster.ok(&["backup", "forget", backup["id"].as_str().unwrap(), "--yes"]);
-    }
-    let pruned = json(&cluster.ok(&["--json", "backup", "prune", "--yes"]));
-    assert!(pruned["too_early"].as_u64() > Some(4) && pruned["bytes"] == 0, "{pruned}");
-    let listed = json(&cluster.ok(&["--json", "backup", "list"]));
-    assert!(listed["repositories"][0]["backups"].as_array().unwrap().is_empty(), "{listed}");
-    for backup in [&first, &second] {
-        cluster.ok(&["backup", "unforget", backup["id"].as_str().unwrap()]);
-    }
-    let verified = json(&cluster.ok(&["--json", "backup", "verify"]));
-    assert_eq!((&verified["backups"], &verified["damages"]), (&2.into(), &Value::Array(vec![])));
-    let spare = folder(&cluster, "spare").join("data");
-    cluster.ok(&["--json", "drill", "restore", "--target", text(&spare)]);
-
-    // Restore through the serving member, and then, with all members lost, from its directory and
-    // the key.
-    let acknowledged = writer.stop();
-    archived(&cluster, "main");
-    let there = folder(&cluster, "there").join("data");
-    cluster.ok_at("m2", &["restore", "--target", text(&there)]);
-    cluster.kill_members(&["m1", "m2", "w1"]);
-    let key_file = cluster.folder.path().join("key");
-    std::fs::write(&key_file, key).unwrap();
-    let all = folder(&cluster, "all").join("data");
-    let from = ["--dir", text(&served), "--key-file", text(&key_file)];
-    let (code, _, err) =
-        cluster.at("w1", &[&["restore", "--target", text(&all)], &from[..]].concat());
-    assert_eq!(code, 0, "{err}");
-    for data_dir in [there, all] {
-        let lines = format!("data_dir = \"{}\"", data_dir.display());
-        let mut again = Cluster::configure(vec![data("m1").postgres(&lines)]);
-        again.form(&[]);
-        again.has_rows(&acknowledged);
-    }
 }
 
 #[test]
@@ -195,44 +128,120 @@ pub fn init_s3(cluster: &Cluster, at: &sempre_backup::S3Config, secret: &str) ->
     words.chain(["--s3-ca", text(&ca)]).map(str::to_owned).collect()
 }
 
-#[test]
-fn cluster_backs_up_to_and_restores_from_s3() {
-    let mut cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let stored = cluster.folder.path().join("s3");
-    let server = runtime.block_on(s3::Server::start_tls(&stored)).unwrap();
-    let at = server.config();
-    let init = |secret| {
-        let init = init_s3(&cluster, &at, secret);
-        cluster.at("m1", &init.iter().map(String::as_str).collect::<Vec<_>>())
-    };
-    let (_, _, err) = init("GUESSED");
-    assert!(err.contains("SEMPRE-0071") && !err.contains("GUESSED"), "{err}");
-    let (code, _, err) = init("TOPSECRET");
-    assert_eq!(code, 0, "{err}");
-    let place = cluster.folder.path().join("place");
-    std::fs::write(&place, cluster.ok(&["--json", "backup", "key"])).unwrap();
-    let writer = Writer::start(&cluster.member("m1").read_write(), 0);
-    cluster.ok(&["backup", "run"]);
-    writer.goes_on();
-    archived(&cluster, "main");
-    // The store fails for a while.
-    server.always(Some(s3::Fault::Busy));
-    writer.goes_on();
-    server.always(None);
-    cluster.ok(&["backup", "run"]);
-    let acknowledged = writer.stop();
-    archived(&cluster, "main");
-    let verified = json(&cluster.ok(&["--json", "backup", "verify"]));
-    assert_eq!((&verified["backups"], &verified["damages"]), (&2.into(), &Value::Array(vec![])));
-    // Restore from the printed location and key, without any member.
-    let target = folder(&cluster, "back").join("data");
-    cluster.kill_members(&["m1", "m2"]);
-    let words = ["restore", "--target", text(&target), "--repository-file", text(&place)];
-    let (code, _, err) = cluster.at("m1", &words);
-    assert_eq!(code, 0, "{err}");
-    let lines = format!("data_dir = \"{}\"", target.display());
-    let mut again = Cluster::configure(vec![data("m1").postgres(&lines)]);
-    again.form(&[]);
-    again.has_rows(&acknowledged);
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_witness_keeps_backups_that_a_stolen_credential_cannot_remove() {
+        let specs = vec![data("m1"), data("m2"), witness("w1")];
+        let (mut cluster, served) = serving(specs, "window_days = 1\nquota_bytes = 10_000_000_000");
+        let init = ["backup", "init", "main", "--on", "w1", "--dir"];
+        let other = cluster.folder.path().join("other");
+        let (_, _, err) = cluster.at("m1", &[&init[..], &[text(&other)]].concat());
+        assert!(err.contains("SEMPRE-0071") && err.contains("w1 does not serve"), "{err}");
+        let (_, _, err) =
+            cluster.at("m1", &["backup", "init", "main", "--on", "m9", "--dir", "/x"]);
+        assert!(err.contains("SEMPRE-0020"), "{err}");
+        cluster.ok(&[&init[..], &[text(&served)]].concat());
+        let key = cluster.ok(&["backup", "key"]);
+        let writer = Writer::start(&cluster.member("m1").read_write(), 0);
+        let first = json(&cluster.ok(&["--json", "backup", "run"]));
+        writer.goes_on();
+        archived(&cluster, "main");
+
+        // The serving member fails and returns.
+        cluster.kill_members(&["w1"]);
+        writer.goes_on();
+        cluster.run("w1");
+        cluster.until_healthy();
+        writer.goes_on();
+        archived(&cluster, "main");
+        let second = json(&cluster.ok(&["--json", "backup", "run"]));
+        assert!(second["stored_bytes"].as_u64() < first["stored_bytes"].as_u64());
+
+        // An attacker with all of the cluster's credentials forgets every backup.
+        for backup in [&first, &second] {
+            cluster.ok(&["backup", "forget", backup["id"].as_str().unwrap(), "--yes"]);
+        }
+        let pruned = json(&cluster.ok(&["--json", "backup", "prune", "--yes"]));
+        assert!(pruned["too_early"].as_u64() > Some(4) && pruned["bytes"] == 0, "{pruned}");
+        let listed = json(&cluster.ok(&["--json", "backup", "list"]));
+        assert!(listed["repositories"][0]["backups"].as_array().unwrap().is_empty(), "{listed}");
+        for backup in [&first, &second] {
+            cluster.ok(&["backup", "unforget", backup["id"].as_str().unwrap()]);
+        }
+        let verified = json(&cluster.ok(&["--json", "backup", "verify"]));
+        assert_eq!(
+            (&verified["backups"], &verified["damages"]),
+            (&2.into(), &Value::Array(vec![]))
+        );
+        let spare = folder(&cluster, "spare").join("data");
+        cluster.ok(&["--json", "drill", "restore", "--target", text(&spare)]);
+
+        // Restore through the serving member, and then, with all members lost, from its directory and
+        // the key.
+        let acknowledged = writer.stop();
+        archived(&cluster, "main");
+        let there = folder(&cluster, "there").join("data");
+        cluster.ok_at("m2", &["restore", "--target", text(&there)]);
+        cluster.kill_members(&["m1", "m2", "w1"]);
+        let key_file = cluster.folder.path().join("key");
+        std::fs::write(&key_file, key).unwrap();
+        let all = folder(&cluster, "all").join("data");
+        let from = ["--dir", text(&served), "--key-file", text(&key_file)];
+        let (code, _, err) =
+            cluster.at("w1", &[&["restore", "--target", text(&all)], &from[..]].concat());
+        assert_eq!(code, 0, "{err}");
+        for data_dir in [there, all] {
+            let lines = format!("data_dir = \"{}\"", data_dir.display());
+            let mut again = Cluster::configure(vec![data("m1").postgres(&lines)]);
+            again.form(&[]);
+            again.has_rows(&acknowledged);
+        }
+    }
+
+    #[test]
+    fn cluster_backs_up_to_and_restores_from_s3() {
+        let mut cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let stored = cluster.folder.path().join("s3");
+        let server = runtime.block_on(s3::Server::start_tls(&stored)).unwrap();
+        let at = server.config();
+        let init = |secret| {
+            let init = init_s3(&cluster, &at, secret);
+            cluster.at("m1", &init.iter().map(String::as_str).collect::<Vec<_>>())
+        };
+        let (_, _, err) = init("GUESSED");
+        assert!(err.contains("SEMPRE-0071") && !err.contains("GUESSED"), "{err}");
+        let (code, _, err) = init("TOPSECRET");
+        assert_eq!(code, 0, "{err}");
+        let place = cluster.folder.path().join("place");
+        std::fs::write(&place, cluster.ok(&["--json", "backup", "key"])).unwrap();
+        let writer = Writer::start(&cluster.member("m1").read_write(), 0);
+        cluster.ok(&["backup", "run"]);
+        writer.goes_on();
+        archived(&cluster, "main");
+        // The store fails for a while.
+        server.always(Some(s3::Fault::Busy));
+        writer.goes_on();
+        server.always(None);
+        cluster.ok(&["backup", "run"]);
+        let acknowledged = writer.stop();
+        archived(&cluster, "main");
+        let verified = json(&cluster.ok(&["--json", "backup", "verify"]));
+        assert_eq!(
+            (&verified["backups"], &verified["damages"]),
+            (&2.into(), &Value::Array(vec![]))
+        );
+        // Restore from the printed location and key, without any member.
+        let target = folder(&cluster, "back").join("data");
+        cluster.kill_members(&["m1", "m2"]);
+        let words = ["restore", "--target", text(&target), "--repository-file", text(&place)];
+        let (code, _, err) = cluster.at("m1", &words);
+        assert_eq!(code, 0, "{err}");
+        let lines = format!("data_dir = \"{}\"", target.display());
+        let mut again = Cluster::configure(vec![data("m1").postgres(&lines)]);
+        again.form(&[]);
+        again.has_rows(&acknowledged);
+    }
 }

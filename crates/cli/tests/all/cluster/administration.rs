@@ -181,105 +181,110 @@ fn parameter_changes_and_restarts_are_ordered_and_reported() {
     cluster.has_rows(&writer.stop());
 }
 
-#[test]
-fn members_are_reinitialized_removed_and_rejoined() {
-    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
-    let writer = Writer::start(&cluster.member("m1").read_write(), 0);
+mod smoke {
+    use super::*;
 
-    // Only an explicit `reinit` replaces the data directory.
-    let inode = |cluster: &Cluster| {
-        use std::os::unix::fs::MetadataExt;
-        let file = cluster.data_dir("m3").join("PG_VERSION");
-        std::fs::metadata(file).map(|m| (m.ino(), m.mtime(), m.mtime_nsec())).ok()
-    };
-    let before = inode(&cluster).unwrap();
-    cluster.refused(&["reinit", "m1", "--yes"], "SEMPRE-0028");
-    cluster.refused(&["reinit", "m9", "--yes"], "SEMPRE-0020");
-    cluster.ok(&["reinit", "m3", "--yes"]);
-    cluster.until("m3 was reinitialized", |cluster| {
-        told(cluster, "reinit").iter().any(|t| t == "m3 was reinitialized").then_some(())
-    });
-    cluster.until_healthy();
-    assert_ne!(inode(&cluster), Some(before));
-    writer.goes_on();
+    #[test]
+    fn members_are_reinitialized_removed_and_rejoined() {
+        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
+        let writer = Writer::start(&cluster.member("m1").read_write(), 0);
 
-    // An administrator promotes the standby without sempre.
-    let m3 = cluster.member("m3").direct();
-    // The agent may undo the promotion before the statement returns.
-    if let Err(error) = query(&m3, "select pg_promote()") {
-        assert!(error.contains("terminating connection"), "{error}");
+        // Only an explicit `reinit` replaces the data directory.
+        let inode = |cluster: &Cluster| {
+            use std::os::unix::fs::MetadataExt;
+            let file = cluster.data_dir("m3").join("PG_VERSION");
+            std::fs::metadata(file).map(|m| (m.ino(), m.mtime(), m.mtime_nsec())).ok()
+        };
+        let before = inode(&cluster).unwrap();
+        cluster.refused(&["reinit", "m1", "--yes"], "SEMPRE-0028");
+        cluster.refused(&["reinit", "m9", "--yes"], "SEMPRE-0020");
+        cluster.ok(&["reinit", "m3", "--yes"]);
+        cluster.until("m3 was reinitialized", |cluster| {
+            told(cluster, "reinit").iter().any(|t| t == "m3 was reinitialized").then_some(())
+        });
+        cluster.until_healthy();
+        assert_ne!(inode(&cluster), Some(before));
+        writer.goes_on();
+
+        // An administrator promotes the standby without sempre.
+        let m3 = cluster.member("m3").direct();
+        // The agent may undo the promotion before the statement returns.
+        if let Err(error) = query(&m3, "select pg_promote()") {
+            assert!(error.contains("terminating connection"), "{error}");
+        }
+        until("it is a standby again", || {
+            (query(&m3, "select pg_is_in_recovery()").ok()? == "t").then_some(())
+        });
+        cluster.until_healthy();
+        writer.goes_on();
+
+        // The quorum is protected: while m2 is down, m3 cannot be removed.
+        cluster.refused(&["remove", "m1", "--yes"], "SEMPRE-0028");
+        cluster.refused(&["remove", "m9", "--yes"], "SEMPRE-0020");
+        cluster.kill_members(&["m2"]);
+        cluster.until("m2 is missed", |cluster| {
+            (cluster.status()?["members"][1]["state"] == "silent").then_some(())
+        });
+        cluster.refused(&["remove", "m3", "--yes"], "SEMPRE-0029");
+
+        // The dead member is removed, and its host joins as a new member of the same name.
+        writer.goes_on();
+        cluster.ok(&["remove", "m2", "--yes"]);
+        let status = cluster.until_healthy();
+        assert_eq!(
+            (status["members"].as_array().unwrap().len(), &status["raft"]["voters"]),
+            (2, &2.into())
+        );
+        let slots = "select count(*) from pg_replication_slots where slot_name ~ 'm2'";
+        let primary = cluster.member("m1").direct();
+        until("its slot keeps no WAL back any more", || {
+            (query(&primary, slots).ok()? == "0").then_some(())
+        });
+        let token = cluster.ok(&["token"]);
+        let (exit, _, err) = cluster.at("m2", &["join", token.trim()]);
+        assert!(exit != 0 && err.contains("holds member m2"), "{err}");
+        // With its old directory, it is refused.
+        cluster.run("m2");
+        until("it is turned away", || {
+            let log = cluster.member("m2").log();
+            log.contains("m2 is not a member of this cluster (any more)").then_some(())
+        });
+        assert_eq!(cluster.status().unwrap()["members"].as_array().unwrap().len(), 2);
+        cluster.kill_members(&["m2"]);
+        std::fs::remove_dir_all(&cluster.member("m2").dir).unwrap();
+        cluster.join("m2");
+        assert_eq!(cluster.until_healthy()["raft"]["voters"], 3);
+
+        // A removed standby stops replicating even if its agent never learns of the removal. With
+        // --force, the primary can be removed too.
+        cluster.kill_agent("m3");
+        cluster.ok(&["remove", "m3", "--yes"]);
+        cluster.until("m3 is gone", |cluster| {
+            let sql = "select count(*) from pg_stat_replication where application_name = 'm3'";
+            (query(&cluster.member("m1").direct(), sql).ok()? == "0").then_some(())
+        });
+        cluster.kill_members(&["m3"]);
+        std::fs::remove_dir_all(&cluster.member("m3").dir).unwrap();
+        cluster.join("m3");
+        cluster.until_healthy();
+        let acknowledged = writer.stop();
+        cluster.ok_at("m2", &["remove", "m1", "--force", "--yes"]);
+        cluster.until("another is primary", |cluster| {
+            let status = cluster.status_at("m2")?;
+            (status["primary"] != "m1" && status["writable"] == true).then_some(())
+        });
+        cluster.until("the removed one takes no writes", |cluster| {
+            query(&cluster.member("m1").direct(), "insert into w values (-1)").err()
+        });
+        cluster.kill_members(&["m1"]);
+        let writer = Writer::start(&cluster.member("m2").read_write(), 1_000_000);
+        let status = cluster.until("two are left, and are whole", |cluster| {
+            let status = cluster.status_at("m2")?;
+            (crate::common::has_no_warnings(&status) && status["raft"]["voters"] == 2)
+                .then_some(status)
+        });
+        assert_eq!(status["members"].as_array().unwrap().len(), 2);
+        cluster.has_rows(&acknowledged);
+        cluster.has_rows(&writer.stop());
     }
-    until("it is a standby again", || {
-        (query(&m3, "select pg_is_in_recovery()").ok()? == "t").then_some(())
-    });
-    cluster.until_healthy();
-    writer.goes_on();
-
-    // The quorum is protected: while m2 is down, m3 cannot be removed.
-    cluster.refused(&["remove", "m1", "--yes"], "SEMPRE-0028");
-    cluster.refused(&["remove", "m9", "--yes"], "SEMPRE-0020");
-    cluster.kill_members(&["m2"]);
-    cluster.until("m2 is missed", |cluster| {
-        (cluster.status()?["members"][1]["state"] == "silent").then_some(())
-    });
-    cluster.refused(&["remove", "m3", "--yes"], "SEMPRE-0029");
-
-    // The dead member is removed, and its host joins as a new member of the same name.
-    writer.goes_on();
-    cluster.ok(&["remove", "m2", "--yes"]);
-    let status = cluster.until_healthy();
-    assert_eq!(
-        (status["members"].as_array().unwrap().len(), &status["raft"]["voters"]),
-        (2, &2.into())
-    );
-    let slots = "select count(*) from pg_replication_slots where slot_name ~ 'm2'";
-    let primary = cluster.member("m1").direct();
-    until("its slot keeps no WAL back any more", || {
-        (query(&primary, slots).ok()? == "0").then_some(())
-    });
-    let token = cluster.ok(&["token"]);
-    let (exit, _, err) = cluster.at("m2", &["join", token.trim()]);
-    assert!(exit != 0 && err.contains("holds member m2"), "{err}");
-    // With its old directory, it is refused.
-    cluster.run("m2");
-    until("it is turned away", || {
-        let log = cluster.member("m2").log();
-        log.contains("m2 is not a member of this cluster (any more)").then_some(())
-    });
-    assert_eq!(cluster.status().unwrap()["members"].as_array().unwrap().len(), 2);
-    cluster.kill_members(&["m2"]);
-    std::fs::remove_dir_all(&cluster.member("m2").dir).unwrap();
-    cluster.join("m2");
-    assert_eq!(cluster.until_healthy()["raft"]["voters"], 3);
-
-    // A removed standby stops replicating even if its agent never learns of the removal. With
-    // --force, the primary can be removed too.
-    cluster.kill_agent("m3");
-    cluster.ok(&["remove", "m3", "--yes"]);
-    cluster.until("m3 is gone", |cluster| {
-        let sql = "select count(*) from pg_stat_replication where application_name = 'm3'";
-        (query(&cluster.member("m1").direct(), sql).ok()? == "0").then_some(())
-    });
-    cluster.kill_members(&["m3"]);
-    std::fs::remove_dir_all(&cluster.member("m3").dir).unwrap();
-    cluster.join("m3");
-    cluster.until_healthy();
-    let acknowledged = writer.stop();
-    cluster.ok_at("m2", &["remove", "m1", "--force", "--yes"]);
-    cluster.until("another is primary", |cluster| {
-        let status = cluster.status_at("m2")?;
-        (status["primary"] != "m1" && status["writable"] == true).then_some(())
-    });
-    cluster.until("the removed one takes no writes", |cluster| {
-        query(&cluster.member("m1").direct(), "insert into w values (-1)").err()
-    });
-    cluster.kill_members(&["m1"]);
-    let writer = Writer::start(&cluster.member("m2").read_write(), 1_000_000);
-    let status = cluster.until("two are left, and are whole", |cluster| {
-        let status = cluster.status_at("m2")?;
-        (crate::common::has_no_warnings(&status) && status["raft"]["voters"] == 2).then_some(status)
-    });
-    assert_eq!(status["members"].as_array().unwrap().len(), 2);
-    cluster.has_rows(&acknowledged);
-    cluster.has_rows(&writer.stop());
 }

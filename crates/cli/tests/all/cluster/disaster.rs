@@ -49,72 +49,6 @@ impl Reader {
     }
 }
 
-#[test]
-fn recover_re_forms_cluster_from_last_member() {
-    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
-    let writer = Writer::start(&cluster.member("m3").read_write(), 0);
-    writer.goes_on();
-    let acknowledged = writer.stop();
-    until("m3 has all rows", || {
-        let count = query(&cluster.member("m3").direct(), "select count(*) from w").ok()?;
-        (count.parse::<usize>().unwrap() >= acknowledged.len()).then_some(())
-    });
-
-    // Two of three members are permanently lost. Reads continue, also through routing; writes stop.
-    let reader = Reader::start(cluster.member("m3").direct());
-    cluster.kill_members(&["m1", "m2"]);
-    for name in ["m1", "m2"] {
-        fs::remove_dir_all(&cluster.member(name).dir).unwrap();
-    }
-    let status = cluster.until("the majority is missed", |cluster| {
-        let status = cluster.status_at("m3")?;
-        (status["raft"]["quorum"] == false && status["writable"] == false).then_some(status)
-    });
-    assert!(status["oddities"].to_string().contains("`sempre recover`"), "{status}");
-    let read_only = cluster.member("m3").read_only();
-    assert_eq!(query(&read_only, "select pg_is_in_recovery()").unwrap(), "t");
-    let (exit, _, err) = cluster.at("m3", &["config", "set", "strict=true"]);
-    assert!(exit == 4 && err.contains("SEMPRE-0011"), "{exit}: {err}");
-
-    // `recover` requires a stopped daemon and a confirmation.
-    cluster.refused(&["recover", "--yes"], "the daemon of m3 is running");
-    cluster.kill_agent("m3");
-    let (exit, _, err) = cluster.at("m3", &["recover"]);
-    assert!(exit == 2 && err.contains("--yes"), "{exit}: {err}");
-    reader.goes_on();
-    let (exit, out, err) = cluster.at("m3", &["recover", "--yes"]);
-    assert_eq!(exit, 0, "{err}");
-    assert!(err.contains("m1 was the last known primary"), "{err}");
-    assert!(
-        err.contains("Members to be removed: m1, m2") && err.contains("remove their directories"),
-        "{err}"
-    );
-    assert!(out.contains("re-formed from m3, at generation 2"), "{out}");
-    cluster.run("m3");
-    cluster.primary_is("m3");
-    reader.goes_on();
-    // Reads may fail during the promotion, because the new primary accepts clients only when it
-    // completes.
-    let errors = reader.stop();
-    let closed = |error: &String| error.contains("pg_hba.conf rejects connection");
-    assert!(errors.iter().all(closed), "reading went on all the while: {errors:?}");
-    cluster.has_rows(&acknowledged);
-
-    // Writes resume, and the other members join again.
-    let writer = Writer::start(&cluster.member("m3").read_write(), 1_000_000);
-    for name in ["m1", "m2"] {
-        cluster.join(name);
-    }
-    cluster.until_healthy();
-    let change = cluster.last_change();
-    assert_eq!((&change["cause"], &change["primary"]), (&"recover".into(), &"m3".into()));
-    cluster.switchover(&["--to", "m1"]);
-    writer.goes_on();
-    cluster.until_healthy();
-    cluster.has_rows(&writer.stop());
-    cluster.has_rows(&acknowledged);
-}
-
 /// Flips a bit in every page of a file.
 fn corrupt(file: &Path) {
     let mut bytes = fs::read(file).unwrap();
@@ -171,4 +105,75 @@ fn corrupt_cluster_state_is_reported_and_repaired() {
     });
     let writer = Writer::start(&cluster.member("m3").read_write(), 1_000_000);
     cluster.has_rows(&writer.stop());
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn recover_re_forms_cluster_from_last_member() {
+        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
+        let writer = Writer::start(&cluster.member("m3").read_write(), 0);
+        writer.goes_on();
+        let acknowledged = writer.stop();
+        until("m3 has all rows", || {
+            let count = query(&cluster.member("m3").direct(), "select count(*) from w").ok()?;
+            (count.parse::<usize>().unwrap() >= acknowledged.len()).then_some(())
+        });
+
+        // Two of three members are permanently lost. Reads continue, also through routing; writes stop.
+        let reader = Reader::start(cluster.member("m3").direct());
+        cluster.kill_members(&["m1", "m2"]);
+        for name in ["m1", "m2"] {
+            fs::remove_dir_all(&cluster.member(name).dir).unwrap();
+        }
+        let status = cluster.until("the majority is missed", |cluster| {
+            let status = cluster.status_at("m3")?;
+            (status["raft"]["quorum"] == false && status["writable"] == false).then_some(status)
+        });
+        assert!(status["oddities"].to_string().contains("`sempre recover`"), "{status}");
+        let read_only = cluster.member("m3").read_only();
+        assert_eq!(query(&read_only, "select pg_is_in_recovery()").unwrap(), "t");
+        let (exit, _, err) = cluster.at("m3", &["config", "set", "strict=true"]);
+        assert!(exit == 4 && err.contains("SEMPRE-0011"), "{exit}: {err}");
+
+        // `recover` requires a stopped daemon and a confirmation.
+        cluster.refused(&["recover", "--yes"], "the daemon of m3 is running");
+        cluster.kill_agent("m3");
+        let (exit, _, err) = cluster.at("m3", &["recover"]);
+        assert!(exit == 2 && err.contains("--yes"), "{exit}: {err}");
+        reader.goes_on();
+        let (exit, out, err) = cluster.at("m3", &["recover", "--yes"]);
+        assert_eq!(exit, 0, "{err}");
+        assert!(err.contains("m1 was the last known primary"), "{err}");
+        assert!(
+            err.contains("Members to be removed: m1, m2")
+                && err.contains("remove their directories"),
+            "{err}"
+        );
+        assert!(out.contains("re-formed from m3, at generation 2"), "{out}");
+        cluster.run("m3");
+        cluster.primary_is("m3");
+        reader.goes_on();
+        // Reads may fail during the promotion, because the new primary accepts clients only when it
+        // completes.
+        let errors = reader.stop();
+        let closed = |error: &String| error.contains("pg_hba.conf rejects connection");
+        assert!(errors.iter().all(closed), "reading went on all the while: {errors:?}");
+        cluster.has_rows(&acknowledged);
+
+        // Writes resume, and the other members join again.
+        let writer = Writer::start(&cluster.member("m3").read_write(), 1_000_000);
+        for name in ["m1", "m2"] {
+            cluster.join(name);
+        }
+        cluster.until_healthy();
+        let change = cluster.last_change();
+        assert_eq!((&change["cause"], &change["primary"]), (&"recover".into(), &"m3".into()));
+        cluster.switchover(&["--to", "m1"]);
+        writer.goes_on();
+        cluster.until_healthy();
+        cluster.has_rows(&writer.stop());
+        cluster.has_rows(&acknowledged);
+    }
 }

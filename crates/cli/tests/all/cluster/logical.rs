@@ -48,77 +48,6 @@ fn has_copy(cluster: &Cluster, name: &str, by_itself: bool) -> bool {
     notes.is_some_and(|notes| notes["slots"]["feed"]["usable_after"].is_u64())
 }
 
-#[test]
-fn a_logical_slot_survives_failover_and_switchover() {
-    let mut cluster = Cluster::configure(vec![data("m1"), data("m2"), data("m3")]);
-    cluster.form(&[]);
-    cluster.ok(&["config", "set", "postgresql.wal_level=logical"]);
-    cluster.ok(&["restart", "m1"]);
-    let direct = cluster.member("m1").direct();
-    cluster.until("the primary decodes", |_| {
-        (query(&direct, "show wal_level").ok()? == "logical").then_some(())
-    });
-    cluster.join("m2");
-    cluster.join("m3");
-    cluster.until_healthy();
-    // PostgreSQL 17 and later synchronize slots themselves.
-    let version = query(&direct, "show server_version_num").unwrap();
-    let by_itself = version.parse::<u32>().unwrap() >= 170_000;
-    let failover = if by_itself { ", failover => true" } else { "" };
-    query(&direct, "create publication p for table w").unwrap();
-    query(
-        &direct,
-        &format!("select pg_create_logical_replication_slot('feed', 'pgoutput'{failover})"),
-    )
-    .unwrap();
-    let dsn = cluster.member("m2").read_write();
-    let mut reader = Reader { dsn, written: 0, seen: BTreeSet::new() };
-    let ready = |cluster: &Cluster, reader: &mut Reader, standbys: &[&str]| {
-        cluster.until("the standbys have copies", |cluster| {
-            reader.step().ok()?;
-            standbys.iter().all(|name| has_copy(cluster, name, by_itself)).then_some(())
-        });
-    };
-    ready(&cluster, &mut reader, &["m2", "m3"]);
-
-    // The primary's host fails while some rows are not consumed yet.
-    query(&reader.dsn, &format!("insert into w values ({})", reader.written + 1)).unwrap();
-    reader.written += 1;
-    cluster.kill_members(&["m1"]);
-    cluster.until("the reader goes on", |_| reader.step().ok());
-    reader.has_all();
-    let status = cluster.status().unwrap();
-    let second = status["primary"].as_str().unwrap().to_owned();
-    let third = if second == "m2" { "m3" } else { "m2" };
-
-    // The old primary returns and is promoted again. A further switchover finds its earlier slot.
-    cluster.run("m1");
-    cluster.until_healthy();
-    ready(&cluster, &mut reader, &["m1", third]);
-    cluster.switchover(&["--to", "m1"]);
-    cluster.until("the reader goes on", |_| reader.step().ok());
-    reader.has_all();
-    cluster.until_healthy();
-    ready(&cluster, &mut reader, &[&second, third]);
-    cluster.switchover(&["--to", &second]);
-    cluster.until("the reader goes on", |_| reader.step().ok());
-    reader.has_all();
-    let lost = |e: &Value| e.to_string().contains("was not preserved");
-    assert!(!cluster.events().iter().any(lost), "{:?}", cluster.events());
-
-    // What is dropped on the primary is dropped everywhere.
-    query(&cluster.member(&second).direct(), "select pg_drop_replication_slot('feed')").unwrap();
-    for name in ["m1", third] {
-        cluster.until("the copy is dropped", |cluster| {
-            let sql = "select count(*) from pg_replication_slots where slot_type = 'logical'";
-            (query(&cluster.member(name).direct(), sql).ok()? == "0").then_some(())
-        });
-    }
-    if !by_itself {
-        what_is_not_whole_is_not_kept(&mut cluster, &second, third);
-    }
-}
-
 /// No standby restarts to create a slot copy while another is down. The missing copy is reported.
 fn what_is_not_whole_is_not_kept(cluster: &mut Cluster, primary: &str, away: &str) {
     cluster.kill_members(&[away]);
@@ -141,4 +70,80 @@ fn what_is_not_whole_is_not_kept(cluster: &mut Cluster, primary: &str, away: &st
     });
     let sql = "select count(*) from pg_replication_slots where slot_type = 'logical'";
     assert_eq!(query(&cluster.member("m1").direct(), sql).unwrap(), "0");
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn a_logical_slot_survives_failover_and_switchover() {
+        let mut cluster = Cluster::configure(vec![data("m1"), data("m2"), data("m3")]);
+        cluster.form(&[]);
+        cluster.ok(&["config", "set", "postgresql.wal_level=logical"]);
+        cluster.ok(&["restart", "m1"]);
+        let direct = cluster.member("m1").direct();
+        cluster.until("the primary decodes", |_| {
+            (query(&direct, "show wal_level").ok()? == "logical").then_some(())
+        });
+        cluster.join("m2");
+        cluster.join("m3");
+        cluster.until_healthy();
+        // PostgreSQL 17 and later synchronize slots themselves.
+        let version = query(&direct, "show server_version_num").unwrap();
+        let by_itself = version.parse::<u32>().unwrap() >= 170_000;
+        let failover = if by_itself { ", failover => true" } else { "" };
+        query(&direct, "create publication p for table w").unwrap();
+        query(
+            &direct,
+            &format!("select pg_create_logical_replication_slot('feed', 'pgoutput'{failover})"),
+        )
+        .unwrap();
+        let dsn = cluster.member("m2").read_write();
+        let mut reader = Reader { dsn, written: 0, seen: BTreeSet::new() };
+        let ready = |cluster: &Cluster, reader: &mut Reader, standbys: &[&str]| {
+            cluster.until("the standbys have copies", |cluster| {
+                reader.step().ok()?;
+                standbys.iter().all(|name| has_copy(cluster, name, by_itself)).then_some(())
+            });
+        };
+        ready(&cluster, &mut reader, &["m2", "m3"]);
+
+        // The primary's host fails while some rows are not consumed yet.
+        query(&reader.dsn, &format!("insert into w values ({})", reader.written + 1)).unwrap();
+        reader.written += 1;
+        cluster.kill_members(&["m1"]);
+        cluster.until("the reader goes on", |_| reader.step().ok());
+        reader.has_all();
+        let status = cluster.status().unwrap();
+        let second = status["primary"].as_str().unwrap().to_owned();
+        let third = if second == "m2" { "m3" } else { "m2" };
+
+        // The old primary returns and is promoted again. A further switchover finds its earlier slot.
+        cluster.run("m1");
+        cluster.until_healthy();
+        ready(&cluster, &mut reader, &["m1", third]);
+        cluster.switchover(&["--to", "m1"]);
+        cluster.until("the reader goes on", |_| reader.step().ok());
+        reader.has_all();
+        cluster.until_healthy();
+        ready(&cluster, &mut reader, &[&second, third]);
+        cluster.switchover(&["--to", &second]);
+        cluster.until("the reader goes on", |_| reader.step().ok());
+        reader.has_all();
+        let lost = |e: &Value| e.to_string().contains("was not preserved");
+        assert!(!cluster.events().iter().any(lost), "{:?}", cluster.events());
+
+        // What is dropped on the primary is dropped everywhere.
+        query(&cluster.member(&second).direct(), "select pg_drop_replication_slot('feed')")
+            .unwrap();
+        for name in ["m1", third] {
+            cluster.until("the copy is dropped", |cluster| {
+                let sql = "select count(*) from pg_replication_slots where slot_type = 'logical'";
+                (query(&cluster.member(name).direct(), sql).ok()? == "0").then_some(())
+            });
+        }
+        if !by_itself {
+            what_is_not_whole_is_not_kept(&mut cluster, &second, third);
+        }
+    }
 }

@@ -133,49 +133,6 @@ fn suspended(cluster: &Cluster, name: &str) -> (Child, PathBuf) {
 }
 
 #[test]
-#[ignore = "needs PostgreSQL 16 or earlier and newer PostgreSQL versions: upgrades to 17"]
-fn upgrade_keeps_sessions_rows_standbys_and_backups() {
-    let mut cluster = start(None);
-    let repository = open_dir(&cluster, "repository");
-    cluster.ok(&["backup", "init", "main", "--folder", repository.to_str().unwrap()]);
-    cluster.ok(&["backup", "run"]);
-    sql(&cluster, "create unlogged table u as select 1 as one");
-    let session = Session::start(&cluster);
-    let before = sql(&cluster, "select pg_current_wal_lsn()");
-    let seen = cluster.events().len();
-
-    upgrade(&cluster, V17);
-    session.goes_on();
-    let events = cluster.events();
-    let is_degraded = |e: &Value| e["text"].as_str().unwrap().contains("0 of {");
-    assert!(!events[seen..].iter().any(is_degraded), "{events:?}");
-    assert!(sql(&cluster, "show synchronous_standby_names").starts_with("ANY 1"));
-    assert_eq!(sql(&cluster, "select one from u"), "1");
-    cluster.until("the statistics are new", |c| has_event(c, "statistics are refreshed"));
-    cluster.until("the new version is backed up", |c| {
-        let listed: Value = serde_json::from_str(&c.ok(&["--json", "backup", "list"])).unwrap();
-        let newest = listed["repositories"][0]["backups"].as_array()?.last()?;
-        (newest["timeline"].as_u64()? > 1).then_some(())
-    });
-    cluster.until_healthy();
-    cluster.ok(&["backup", "verify"]);
-    let target = cluster.folder.path().join("restored");
-    cluster.ok(&["restore", "--target", target.to_str().unwrap(), "--to-lsn", &before]);
-    assert!(fs::read_to_string(target.join("PG_VERSION")).unwrap().trim() < "17");
-    let target = cluster.folder.path().join("latest");
-    cluster.ok(&["restore", "--target", target.to_str().unwrap(), "--bin-dir", V17]);
-
-    // A restarted member finds the new binaries, and can become the primary.
-    cluster.kill_members(&["m2"]);
-    cluster.run("m2");
-    session.goes_on();
-    cluster.until("m2 runs", |c| query(&c.member("m2").direct(), "select 1").ok());
-    cluster.until_healthy();
-    cluster.switchover(&["--to", "m2"]);
-    session.finish(&cluster, "17");
-}
-
-#[test]
 #[ignore = "needs newer PostgreSQL versions: upgrades from 17 to 18"]
 fn failures_return_to_the_old_version_and_a_later_upgrade_succeeds() {
     let mut cluster = start(Some(V17));
@@ -340,4 +297,51 @@ fn upgrade_is_refused_for_another_engine() {
     cluster.until("the agent answers", |c| c.status().filter(|s| s["writable"] == true));
     let (code, _, error) = cluster.at("m3", &["upgrade", "--check", "--bin-dir", V17]);
     assert!(code != 0 && error.contains("SEMPRE-0080"), "{code}: {error}");
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs PostgreSQL 16 or earlier and newer PostgreSQL versions: upgrades to 17"]
+    fn upgrade_keeps_sessions_rows_standbys_and_backups() {
+        let mut cluster = start(None);
+        let repository = open_dir(&cluster, "repository");
+        cluster.ok(&["backup", "init", "main", "--folder", repository.to_str().unwrap()]);
+        cluster.ok(&["backup", "run"]);
+        sql(&cluster, "create unlogged table u as select 1 as one");
+        let session = Session::start(&cluster);
+        let before = sql(&cluster, "select pg_current_wal_lsn()");
+        let seen = cluster.events().len();
+
+        upgrade(&cluster, V17);
+        session.goes_on();
+        let events = cluster.events();
+        let is_degraded = |e: &Value| e["text"].as_str().unwrap().contains("0 of {");
+        assert!(!events[seen..].iter().any(is_degraded), "{events:?}");
+        assert!(sql(&cluster, "show synchronous_standby_names").starts_with("ANY 1"));
+        assert_eq!(sql(&cluster, "select one from u"), "1");
+        cluster.until("the statistics are new", |c| has_event(c, "statistics are refreshed"));
+        cluster.until("the new version is backed up", |c| {
+            let listed: Value = serde_json::from_str(&c.ok(&["--json", "backup", "list"])).unwrap();
+            let newest = listed["repositories"][0]["backups"].as_array()?.last()?;
+            (newest["timeline"].as_u64()? > 1).then_some(())
+        });
+        cluster.until_healthy();
+        cluster.ok(&["backup", "verify"]);
+        let target = cluster.folder.path().join("restored");
+        cluster.ok(&["restore", "--target", target.to_str().unwrap(), "--to-lsn", &before]);
+        assert!(fs::read_to_string(target.join("PG_VERSION")).unwrap().trim() < "17");
+        let target = cluster.folder.path().join("latest");
+        cluster.ok(&["restore", "--target", target.to_str().unwrap(), "--bin-dir", V17]);
+
+        // A restarted member finds the new binaries, and can become the primary.
+        cluster.kill_members(&["m2"]);
+        cluster.run("m2");
+        session.goes_on();
+        cluster.until("m2 runs", |c| query(&c.member("m2").direct(), "select 1").ok());
+        cluster.until_healthy();
+        cluster.switchover(&["--to", "m2"]);
+        session.finish(&cluster, "17");
+    }
 }

@@ -66,75 +66,6 @@ fn peer_check(cluster: &Cluster, pem: &Path, ca: &Path) -> impl Fn() -> bool + u
 }
 
 #[test]
-fn rotation_causes_no_client_error_and_old_secrets_are_refused() {
-    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
-    let old = secrets(&mut cluster, "w1");
-    let (old_ca, old_pem) =
-        (copy(&cluster, "tls/ca.pem", "ca0"), copy(&cluster, "tls/member.pem", "pem0"));
-    log_in(&cluster, "sempre", &old.admin, &old_pem).unwrap();
-    let join_token = cluster.ok(&["token"]);
-    assert_eq!(cluster.at("m1", &["rotate"]).0, 2);
-    assert_eq!(cluster.at("m1", &["rotate", "tokn", "--yes"]).0, 2);
-    cluster.refused(&["rotate", "--cancel"], "no rotation is in progress");
-
-    cluster.ok(&["rotate", "token", "--prepare"]);
-    let discarded = read(&cluster, "m1", "rest.token.next");
-    cluster.refused(&["rotate", "ca", "--yes"], "is not finished");
-    cluster.ok(&["rotate", "--cancel"]);
-    assert!(accepts(&cluster, "m2", &old.rest) && !accepts(&cluster, "m2", &discarded));
-
-    cluster.ok(&["rotate", "--prepare"]);
-    let (both, token) =
-        (copy(&cluster, "tls/ca.pem", "ca1"), read(&cluster, "m1", "rest.token.next"));
-    assert!(accepts(&cluster, "m2", &old.rest) && accepts(&cluster, "m2", &token));
-    let old_peer_is_answered = peer_check(&cluster, &old_pem, &both);
-    assert!(old_peer_is_answered());
-    let routed = cluster.member("w1").read_write();
-    let pinned = |ca: &Path| format!("{routed}&sslmode=verify-full&sslrootcert={}", ca.display());
-    query(&pinned(&old_ca), "select 1").unwrap();
-    let (writer, stop) = (Writer::start(&routed, 0), AtomicBool::new(false));
-    let (code, _, err) = std::thread::scope(|scope| {
-        // Each statement opens a new connection.
-        scope.spawn(|| {
-            while !stop.load(Ordering::Relaxed) {
-                query(&pinned(&both), "insert into w select least(min(id), 0) - 1 from w").unwrap();
-            }
-        });
-        let result = cluster.at("m1", &["rotate", "--yes"]);
-        stop.store(true, Ordering::Relaxed);
-        result
-    });
-    assert_eq!(code, 0, "{err}");
-    writer.goes_on();
-    let rows = writer.stop();
-    assert_eq!(rows, (1..=rows.len() as i64).collect::<Vec<_>>(), "a write failed");
-
-    assert!(!old_peer_is_answered());
-    for member in ["m1", "m2", "w1"] {
-        assert!(!accepts(&cluster, member, &old.rest) && accepts(&cluster, member, &token));
-    }
-    assert!(query(&pinned(&old_ca), "select 1").unwrap_err().contains("certificate verify failed"));
-    let (new, pem) = (secrets(&mut cluster, "w1"), copy(&cluster, "tls/member.pem", "pem1"));
-    for (user, old, new) in [
-        ("sempre", &old.admin, &new.admin),
-        ("sempre_replication", &old.replication, &new.replication),
-    ] {
-        log_in(&cluster, user, new, &pem).unwrap();
-        let error = log_in(&cluster, user, old, &pem).unwrap_err();
-        assert!(error.contains("password authentication failed"), "{error}");
-        log_in(&cluster, user, new, &old_pem).unwrap_err();
-    }
-
-    cluster.place(data("m3"));
-    assert_ne!(cluster.at("m3", &["join", join_token.trim()]).0, 0);
-    cluster.join("m3");
-    cluster.until_healthy();
-    cluster.kill_members(&["m1"]);
-    Writer::start(&routed, 1_000_000).stop();
-    cluster.has_rows(&rows);
-}
-
-#[test]
 fn rotation_waits_for_a_lost_primary_and_older_backups_stay_restorable() {
     let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
     let folder = crate::backup::served::folder(&cluster, "repository");
@@ -259,4 +190,81 @@ fn routers_delegation_and_repositories_follow_a_rotation() {
     cluster.ok(&["restore", "--in-place", "--to-time", &before, "--yes"]);
     cluster.until_healthy();
     assert_eq!(query(&standalone, "select id from w").unwrap(), "1");
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn rotation_causes_no_client_error_and_old_secrets_are_refused() {
+        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
+        let old = secrets(&mut cluster, "w1");
+        let (old_ca, old_pem) =
+            (copy(&cluster, "tls/ca.pem", "ca0"), copy(&cluster, "tls/member.pem", "pem0"));
+        log_in(&cluster, "sempre", &old.admin, &old_pem).unwrap();
+        let join_token = cluster.ok(&["token"]);
+        assert_eq!(cluster.at("m1", &["rotate"]).0, 2);
+        assert_eq!(cluster.at("m1", &["rotate", "tokn", "--yes"]).0, 2);
+        cluster.refused(&["rotate", "--cancel"], "no rotation is in progress");
+
+        cluster.ok(&["rotate", "token", "--prepare"]);
+        let discarded = read(&cluster, "m1", "rest.token.next");
+        cluster.refused(&["rotate", "ca", "--yes"], "is not finished");
+        cluster.ok(&["rotate", "--cancel"]);
+        assert!(accepts(&cluster, "m2", &old.rest) && !accepts(&cluster, "m2", &discarded));
+
+        cluster.ok(&["rotate", "--prepare"]);
+        let (both, token) =
+            (copy(&cluster, "tls/ca.pem", "ca1"), read(&cluster, "m1", "rest.token.next"));
+        assert!(accepts(&cluster, "m2", &old.rest) && accepts(&cluster, "m2", &token));
+        let old_peer_is_answered = peer_check(&cluster, &old_pem, &both);
+        assert!(old_peer_is_answered());
+        let routed = cluster.member("w1").read_write();
+        let pinned =
+            |ca: &Path| format!("{routed}&sslmode=verify-full&sslrootcert={}", ca.display());
+        query(&pinned(&old_ca), "select 1").unwrap();
+        let (writer, stop) = (Writer::start(&routed, 0), AtomicBool::new(false));
+        let (code, _, err) = std::thread::scope(|scope| {
+            // Each statement opens a new connection.
+            scope.spawn(|| {
+                while !stop.load(Ordering::Relaxed) {
+                    query(&pinned(&both), "insert into w select least(min(id), 0) - 1 from w")
+                        .unwrap();
+                }
+            });
+            let result = cluster.at("m1", &["rotate", "--yes"]);
+            stop.store(true, Ordering::Relaxed);
+            result
+        });
+        assert_eq!(code, 0, "{err}");
+        writer.goes_on();
+        let rows = writer.stop();
+        assert_eq!(rows, (1..=rows.len() as i64).collect::<Vec<_>>(), "a write failed");
+
+        assert!(!old_peer_is_answered());
+        for member in ["m1", "m2", "w1"] {
+            assert!(!accepts(&cluster, member, &old.rest) && accepts(&cluster, member, &token));
+        }
+        assert!(
+            query(&pinned(&old_ca), "select 1").unwrap_err().contains("certificate verify failed")
+        );
+        let (new, pem) = (secrets(&mut cluster, "w1"), copy(&cluster, "tls/member.pem", "pem1"));
+        for (user, old, new) in [
+            ("sempre", &old.admin, &new.admin),
+            ("sempre_replication", &old.replication, &new.replication),
+        ] {
+            log_in(&cluster, user, new, &pem).unwrap();
+            let error = log_in(&cluster, user, old, &pem).unwrap_err();
+            assert!(error.contains("password authentication failed"), "{error}");
+            log_in(&cluster, user, new, &old_pem).unwrap_err();
+        }
+
+        cluster.place(data("m3"));
+        assert_ne!(cluster.at("m3", &["join", join_token.trim()]).0, 0);
+        cluster.join("m3");
+        cluster.until_healthy();
+        cluster.kill_members(&["m1"]);
+        Writer::start(&routed, 1_000_000).stop();
+        cluster.has_rows(&rows);
+    }
 }

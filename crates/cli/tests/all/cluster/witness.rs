@@ -6,36 +6,6 @@ use crate::common::{
 };
 
 #[test]
-fn two_databases_and_a_witness_survive_the_loss_of_either() {
-    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
-    assert_eq!(cluster.until_healthy()["members"][2]["role"], "witness");
-    assert!(!cluster.data_dir("w1").exists(), "a witness has no database");
-    let writer = Writer::start(&cluster.member("w1").read_write(), 0);
-
-    // Lose the standby. Writes continue, and the status reports the reduced redundancy.
-    cluster.kill_members(&["m2"]);
-    writer.goes_on();
-    let status = cluster.until("m2 is missed", |cluster| {
-        let status = cluster.status()?;
-        (status["sync"]["record"]["k"] == 0).then_some(status)
-    });
-    assert_eq!((&status["primary"], &status["writable"]), (&"m1".into(), &true.into()));
-    let odd = status["oddities"].to_string();
-    assert!(odd.contains("commits wait for 0 standbys instead of 1"), "{odd}");
-    writer.goes_on();
-    cluster.run("m2");
-    cluster.until_healthy();
-
-    // Lose the primary.
-    cluster.kill_members(&["m1"]);
-    cluster.primary_is("m2");
-    writer.goes_on();
-    cluster.run("m1");
-    cluster.until_healthy();
-    cluster.has_rows(&writer.stop());
-}
-
-#[test]
 fn members_can_change_address() {
     let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
     let writer = Writer::start(&cluster.member("w1").read_write(), 0);
@@ -141,4 +111,38 @@ fn member_that_missed_an_election_or_lost_its_state_can_change_address() {
     cluster.relocate("w1");
     cluster.run("w1");
     until_moved(&cluster, "w1");
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn two_databases_and_a_witness_survive_the_loss_of_either() {
+        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
+        assert_eq!(cluster.until_healthy()["members"][2]["role"], "witness");
+        assert!(!cluster.data_dir("w1").exists(), "a witness has no database");
+        let writer = Writer::start(&cluster.member("w1").read_write(), 0);
+
+        // Lose the standby. Writes continue, and the status reports the reduced redundancy.
+        cluster.kill_members(&["m2"]);
+        writer.goes_on();
+        let status = cluster.until("m2 is missed", |cluster| {
+            let status = cluster.status()?;
+            (status["sync"]["record"]["k"] == 0).then_some(status)
+        });
+        assert_eq!((&status["primary"], &status["writable"]), (&"m1".into(), &true.into()));
+        let odd = status["oddities"].to_string();
+        assert!(odd.contains("commits wait for 0 standbys instead of 1"), "{odd}");
+        writer.goes_on();
+        cluster.run("m2");
+        cluster.until_healthy();
+
+        // Lose the primary.
+        cluster.kill_members(&["m1"]);
+        cluster.primary_is("m2");
+        writer.goes_on();
+        cluster.run("m1");
+        cluster.until_healthy();
+        cluster.has_rows(&writer.stop());
+    }
 }

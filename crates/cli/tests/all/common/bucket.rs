@@ -1,11 +1,7 @@
 //! A repository on a local S3 server, for the tests of MariaDB and MongoDB.
 
-#[path = "../../../../backup/tests/common/s3.rs"]
-#[allow(dead_code)]
-mod server;
-
 use crate::common::cluster::Cluster;
-use server::Server;
+use sempre_test_support::s3::Server;
 use std::{fs, time::Instant};
 use tokio::runtime::Runtime;
 

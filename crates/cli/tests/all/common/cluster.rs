@@ -1,7 +1,9 @@
 //! Test fixture: a cluster of real members, created with `init`, `token`, `join` and `run`. Each
 //! test process uses its own addresses in 127.0.0.0/8.
 
-use super::{base_port, has_no_warnings, processes_below, psql, sempre, sempre_at, told, until};
+use super::{
+    base_port, has_no_warnings, http_get, processes_below, psql, sempre, sempre_at, told, until,
+};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -350,6 +352,10 @@ impl Cluster {
 
     /// The status as this member reports it.
     pub fn status_at(&self, name: &str) -> Option<Value> {
+        // A request costs far less than a process. The command also knows TLS and the other members.
+        if let Some(body) = http_get(&self.member(name).rest(), "/v1/status") {
+            return serde_json::from_str(&body).ok();
+        }
         let (code, out, _) = self.at(name, &["status", "--json"]);
         (code == 0).then(|| serde_json::from_str(&out).unwrap())
     }

@@ -1,5 +1,4 @@
 //! Helpers shared by the integration tests.
-#![allow(dead_code)]
 
 pub mod bucket;
 pub mod cluster;
@@ -11,13 +10,17 @@ pub mod site;
 pub mod writer;
 pub mod zones;
 
+pub use sempre_test_support::{base_port, until};
+
 use sempre_postgres::Installation;
 use std::{
     fs,
+    io::{self, Write},
+    net::TcpStream,
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
     process::{Command, Output},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 /// The binary under test.
@@ -45,32 +48,22 @@ pub fn told(output: Output) -> (i32, String, String) {
     )
 }
 
+/// The body of a successful response to a GET request without TLS.
+pub fn http_get(address: &str, path: &str) -> Option<String> {
+    let mut stream = TcpStream::connect(address).ok()?;
+    // A suspended agent accepts the connection, but does not answer.
+    stream.set_read_timeout(Some(Duration::from_secs(1))).ok()?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
+    let response = io::read_to_string(stream).ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    (head.split(' ').nth(1) == Some("200")).then(|| body.into())
+}
+
 /// The status has no warning, except the one that every cluster of two members has.
 pub fn has_no_warnings(status: &serde_json::Value) -> bool {
     let is_expected =
         |warning: &serde_json::Value| warning["what"] == "two voters tolerate no failure";
     status["oddities"].as_array().is_some_and(|warnings| warnings.iter().all(is_expected))
-}
-
-/// Polls until the condition returns a value.
-pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    loop {
-        let began = Instant::now();
-        if let Some(seen) = look() {
-            return seen;
-        }
-        assert!(Instant::now() < deadline, "waited too long until {what}");
-        // Polling must not take CPU time from the work that it waits for. One slow poll must not
-        // hide a state that lasts a few seconds.
-        let pause = (began.elapsed() * 4).clamp(Duration::from_millis(50), Duration::from_secs(1));
-        std::thread::sleep(pause);
-    }
-}
-
-/// The first of 100 ports that are reserved for this process.
-pub fn base_port() -> u16 {
-    sempre_test_ports::base_port()
 }
 
 /// A PostgreSQL binary from the installation that the members use.

@@ -22,7 +22,7 @@ pub const USER: &str = "app";
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// The pause after each row of a writer that runs alongside others. Several writers at full speed
 /// leave a joining member no CPU time to catch up.
-const PAUSE: Duration = Duration::from_millis(20);
+pub const PAUSE: Duration = Duration::from_millis(20);
 
 /// The engine of a cluster.
 pub struct EngineSetup {
@@ -174,7 +174,8 @@ impl Writer {
         Self::paced(addresses, trust, from, Duration::ZERO)
     }
 
-    fn paced(
+    /// Like `at`, with a pause after each row.
+    pub fn paced(
         addresses: Vec<(String, u16)>,
         trust: Arc<ClientConfig>,
         from: u64,

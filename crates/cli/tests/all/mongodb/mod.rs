@@ -3,11 +3,11 @@
 
 mod administration;
 mod adoption;
-mod backups;
+pub mod backups;
 mod doctor;
 mod failover;
 mod in_place;
-mod ledger;
+pub mod ledger;
 mod recovery;
 mod repairs;
 pub mod rig;

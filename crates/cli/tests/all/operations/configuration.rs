@@ -38,14 +38,6 @@ fn until_logged(cluster: &Cluster, member: &str, text: &str) {
     cluster.until(text, |cluster| cluster.member(member).log().contains(text).then_some(()));
 }
 
-#[test]
-fn changes_are_checked_and_each_member_keeps_a_configuration_that_works() {
-    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &PATIENT);
-    changes_that_the_server_rejects_are_refused(&cluster);
-    names_and_values_are_read_as_the_server_reads_them(&cluster);
-    member_that_lacks_a_file_keeps_its_last_configuration(&mut cluster);
-}
-
 fn changes_that_the_server_rejects_are_refused(cluster: &Cluster) {
     let before = shared(cluster);
     for (settings, cause) in [
@@ -134,4 +126,16 @@ fn server_that_fails_to_start_uses_the_parameters_of_its_last_start() {
     restart(&mut cluster);
     until_shown(&cluster, "m1", "max_prepared_transactions", "0");
     assert_eq!(query(&server, "select id from w").unwrap(), "1");
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn changes_are_checked_and_each_member_keeps_a_configuration_that_works() {
+        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &PATIENT);
+        changes_that_the_server_rejects_are_refused(&cluster);
+        names_and_values_are_read_as_the_server_reads_them(&cluster);
+        member_that_lacks_a_file_keeps_its_last_configuration(&mut cluster);
+    }
 }

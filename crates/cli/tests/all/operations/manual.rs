@@ -3,35 +3,39 @@
 use crate::common::{run, sempre, told};
 use std::process::Command;
 
-#[test]
-fn every_error_code_is_explained_outside_the_repository() {
-    let (_, list, _) = run(&["explain"]);
-    for entry in sempre_api::codes::TABLE {
-        let code = entry.code.to_string();
-        let (exit, page, _) =
-            told(sempre().args(["explain", &code]).current_dir("/").output().unwrap());
-        assert!(exit == 0 && list.contains(&code), "{code}");
-        assert!(page.starts_with(&code) && page.contains("\nCauses\n"), "{page}");
-        assert!(page.contains(entry.next), "{page}");
-    }
-    for spelling in ["26", "0026", "sempre-26"] {
-        assert_eq!(run(&["explain", spelling]), run(&["explain", "SEMPRE-0026"]));
-    }
-    assert!(run(&["--json", "explain", "26"]).1.contains(r#""code":"SEMPRE-0026""#));
-    for unknown in ["9999", "", "SEMPRE-", "é", "+26"] {
-        let (exit, _, err) = run(&["explain", unknown]);
-        assert!(exit == 2 && err.contains("no such error code"), "{unknown}: {err}");
-    }
-}
+mod smoke {
+    use super::*;
 
-#[test]
-fn completions_complete_commands_in_bash() {
-    let script = r#"eval "$("$0" completions bash)"; COMP_WORDS=(sempre swi); COMP_CWORD=1
-        _sempre sempre swi sempre; echo "${COMPREPLY[@]}""#;
-    let bash = Command::new("bash").args(["-c", script, env!("CARGO_BIN_EXE_sempre")]).output();
-    assert_eq!(told(bash.unwrap()).1, "switchover\n");
-    for shell in ["zsh", "fish"] {
-        assert!(run(&["completions", shell]).1.contains("switchover"));
+    #[test]
+    fn every_error_code_is_explained_outside_the_repository() {
+        let (_, list, _) = run(&["explain"]);
+        for entry in sempre_api::codes::TABLE {
+            let code = entry.code.to_string();
+            let (exit, page, _) =
+                told(sempre().args(["explain", &code]).current_dir("/").output().unwrap());
+            assert!(exit == 0 && list.contains(&code), "{code}");
+            assert!(page.starts_with(&code) && page.contains("\nCauses\n"), "{page}");
+            assert!(page.contains(entry.next), "{page}");
+        }
+        for spelling in ["26", "0026", "sempre-26"] {
+            assert_eq!(run(&["explain", spelling]), run(&["explain", "SEMPRE-0026"]));
+        }
+        assert!(run(&["--json", "explain", "26"]).1.contains(r#""code":"SEMPRE-0026""#));
+        for unknown in ["9999", "", "SEMPRE-", "é", "+26"] {
+            let (exit, _, err) = run(&["explain", unknown]);
+            assert!(exit == 2 && err.contains("no such error code"), "{unknown}: {err}");
+        }
     }
-    assert_eq!(run(&["completions", "csh"]).0, 2);
+
+    #[test]
+    fn completions_complete_commands_in_bash() {
+        let script = r#"eval "$("$0" completions bash)"; COMP_WORDS=(sempre swi); COMP_CWORD=1
+        _sempre sempre swi sempre; echo "${COMPREPLY[@]}""#;
+        let bash = Command::new("bash").args(["-c", script, env!("CARGO_BIN_EXE_sempre")]).output();
+        assert_eq!(told(bash.unwrap()).1, "switchover\n");
+        for shell in ["zsh", "fish"] {
+            assert!(run(&["completions", shell]).1.contains("switchover"));
+        }
+        assert_eq!(run(&["completions", "csh"]).0, 2);
+    }
 }

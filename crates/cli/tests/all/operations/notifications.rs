@@ -47,76 +47,6 @@ fn receive(port: u16) -> Arc<Mutex<Receiver>> {
 }
 
 #[test]
-fn webhook_is_told_once_per_cluster() {
-    let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
-    let port = base_port();
-    let receiver = receive(port);
-    let received = |event: &str, text: &str| -> Vec<Value> {
-        let matches =
-            |body: &&Value| body["event"] == event && body["text"].as_str().unwrap().contains(text);
-        receiver.lock().unwrap().accepted.iter().filter(matches).cloned().collect()
-    };
-    let wait = |event: &str, text: &str| until(event, || received(event, text).pop());
-
-    let url = format!("http://127.0.0.1:{port}/s3cret");
-    for (name, url) in [("ops", "example.invalid/s3cret"), ("ops", "file:///s3cret"), (&url, "ops")]
-    {
-        let (code, _, error) = cluster.at("m1", &["webhook", "add", name, url]);
-        assert!(code == 2 && !error.contains("s3cret"), "{code}: {error}");
-    }
-    cluster.until("the feature level has risen", |c| {
-        (c.status()?["feature_level"] == 2).then_some(())
-    });
-    cluster.ok(&["webhook", "add", "ops", &url]);
-    cluster.ok(&["webhook", "test", "ops"]);
-    assert_eq!(received("test", "[test]").len(), 1);
-
-    // The queue outlasts an outage of the receiver and the loss of the Raft leader.
-    receiver.lock().unwrap().is_broken = true;
-    assert!(cluster.at("m1", &["webhook", "test", "ops"]).2.contains("503"));
-    let status = cluster.status().unwrap();
-    let leader = status["raft"]["leader"].as_str().unwrap();
-    if status["primary"] != leader {
-        cluster.switchover(&["--to", leader]);
-        cluster.until_healthy();
-    }
-    cluster.kill_members(&[leader]);
-    cluster.until("the status shows the failures", |cluster| {
-        let warnings = cluster.status()?["oddities"].to_string();
-        warnings.contains("webhook ops does not accept").then_some(())
-    });
-    let shown = cluster.ok(&["webhook", "list"]) + &cluster.ok(&["status"]);
-    assert!(shown.contains("503") && !shown.contains("s3cret"), "{shown}");
-    receiver.lock().unwrap().is_broken = false;
-    let failover = wait("failover", &format!("from {leader} to"));
-    assert_eq!(failover["details"]["generation"], cluster.last_change()["generation"]);
-    wait("warning", leader);
-
-    // A member without a quorum reports that itself.
-    let others: Vec<_> = ["m1", "m2", "m3"].into_iter().filter(|name| *name != leader).collect();
-    cluster.kill_members(&[others[0]]);
-    wait("warning", &format!("{} has no Raft quorum", others[1]));
-    cluster.run(leader);
-    cluster.run(others[0]);
-    wait("warning_cleared", "has no Raft quorum");
-    cluster.until_healthy();
-
-    let folder = cluster.folder.path().join("repository");
-    fs::create_dir(&folder).unwrap();
-    fs::set_permissions(&folder, Permissions::from_mode(0o777)).unwrap();
-    cluster.ok(&["backup", "init", "main", "--dir", folder.to_str().unwrap()]);
-    fs::rename(&folder, folder.with_extension("moved")).unwrap();
-    fs::write(&folder, "").unwrap();
-    assert_ne!(cluster.at("m1", &["backup", "run"]).0, 0);
-    wait("backup_failed", "to main failed");
-
-    wait("warning_cleared", leader);
-    assert_eq!(received("failover", &format!("from {leader} to")).len(), 1);
-    assert_eq!(received("warning", "has no Raft quorum").len(), 1);
-    assert!(cluster.members.iter().all(|member| !member.log().contains("s3cret")));
-}
-
-#[test]
 fn hooks_get_patroni_arguments_and_delay_no_failover() {
     let dir = tempfile::Builder::new().prefix("sw").tempdir_in("/tmp").unwrap();
     fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).unwrap();
@@ -185,4 +115,81 @@ fn hooks_get_patroni_arguments_and_delay_no_failover() {
 
     cluster.stop("m3");
     calls("m3", &["on_start replica", "on_stop replica", "on_start replica", "on_stop replica"]);
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn webhook_is_told_once_per_cluster() {
+        let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
+        let port = base_port();
+        let receiver = receive(port);
+        let received = |event: &str, text: &str| -> Vec<Value> {
+            let matches = |body: &&Value| {
+                body["event"] == event && body["text"].as_str().unwrap().contains(text)
+            };
+            receiver.lock().unwrap().accepted.iter().filter(matches).cloned().collect()
+        };
+        let wait = |event: &str, text: &str| until(event, || received(event, text).pop());
+
+        let url = format!("http://127.0.0.1:{port}/s3cret");
+        for (name, url) in
+            [("ops", "example.invalid/s3cret"), ("ops", "file:///s3cret"), (&url, "ops")]
+        {
+            let (code, _, error) = cluster.at("m1", &["webhook", "add", name, url]);
+            assert!(code == 2 && !error.contains("s3cret"), "{code}: {error}");
+        }
+        cluster.until("the feature level has risen", |c| {
+            (c.status()?["feature_level"] == 2).then_some(())
+        });
+        cluster.ok(&["webhook", "add", "ops", &url]);
+        cluster.ok(&["webhook", "test", "ops"]);
+        assert_eq!(received("test", "[test]").len(), 1);
+
+        // The queue outlasts an outage of the receiver and the loss of the Raft leader.
+        receiver.lock().unwrap().is_broken = true;
+        assert!(cluster.at("m1", &["webhook", "test", "ops"]).2.contains("503"));
+        let status = cluster.status().unwrap();
+        let leader = status["raft"]["leader"].as_str().unwrap();
+        if status["primary"] != leader {
+            cluster.switchover(&["--to", leader]);
+            cluster.until_healthy();
+        }
+        cluster.kill_members(&[leader]);
+        cluster.until("the status shows the failures", |cluster| {
+            let warnings = cluster.status()?["oddities"].to_string();
+            warnings.contains("webhook ops does not accept").then_some(())
+        });
+        let shown = cluster.ok(&["webhook", "list"]) + &cluster.ok(&["status"]);
+        assert!(shown.contains("503") && !shown.contains("s3cret"), "{shown}");
+        receiver.lock().unwrap().is_broken = false;
+        let failover = wait("failover", &format!("from {leader} to"));
+        assert_eq!(failover["details"]["generation"], cluster.last_change()["generation"]);
+        wait("warning", leader);
+
+        // A member without a quorum reports that itself.
+        let others: Vec<_> =
+            ["m1", "m2", "m3"].into_iter().filter(|name| *name != leader).collect();
+        cluster.kill_members(&[others[0]]);
+        wait("warning", &format!("{} has no Raft quorum", others[1]));
+        cluster.run(leader);
+        cluster.run(others[0]);
+        wait("warning_cleared", "has no Raft quorum");
+        cluster.until_healthy();
+
+        let folder = cluster.folder.path().join("repository");
+        fs::create_dir(&folder).unwrap();
+        fs::set_permissions(&folder, Permissions::from_mode(0o777)).unwrap();
+        cluster.ok(&["backup", "init", "main", "--dir", folder.to_str().unwrap()]);
+        fs::rename(&folder, folder.with_extension("moved")).unwrap();
+        fs::write(&folder, "").unwrap();
+        assert_ne!(cluster.at("m1", &["backup", "run"]).0, 0);
+        wait("backup_failed", "to main failed");
+
+        wait("warning_cleared", leader);
+        assert_eq!(received("failover", &format!("from {leader} to")).len(), 1);
+        assert_eq!(received("warning", "has no Raft quorum").len(), 1);
+        assert!(cluster.members.iter().all(|member| !member.log().contains("s3cret")));
+    }
 }

@@ -1,6 +1,6 @@
 //! The .deb and the tarball that `scripts/package.sh` writes.
 
-mod container;
+pub mod container;
 mod systemd;
 
 use crate::common::{run, told};
@@ -19,43 +19,54 @@ fn pack(dir: &Path, revision: &str) -> [String; 2] {
     ok(&mut script).lines().map(str::to_owned).collect::<Vec<_>>().try_into().unwrap()
 }
 
-#[test]
-#[ignore = "needs dpkg-deb: it builds the package"]
-fn packages_contain_a_working_installation() {
-    let dir = tempfile::tempdir().unwrap();
-    let [deb, tarball] = pack(dir.path(), "1");
-    let at = |path: &str| dir.path().join(path);
-    ok(Command::new("dpkg-deb").args(["-x", &deb]).arg(at("deb")));
-    fs::create_dir(at("local")).unwrap();
-    ok(Command::new("tar").args(["--strip-components=1", "-xf", &tarball, "-C"]).arg(at("local")));
-    for (root, prefix) in [(at("deb/usr"), "/usr"), (at("local"), "/usr/local")] {
-        assert_eq!(ok(Command::new(root.join("bin/sempre")).arg("-V")), run(&["-V"]).1);
-        for unit in ["sempre.service", "sempre-router.service"] {
-            let text = fs::read_to_string(root.join("lib/systemd/system").join(unit)).unwrap();
-            assert!(text.contains(&format!("ExecStart={prefix}/bin/sempre ")), "{text}");
+mod smoke {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs dpkg-deb: it builds the package"]
+    fn packages_contain_a_working_installation() {
+        let dir = tempfile::tempdir().unwrap();
+        let [deb, tarball] = pack(dir.path(), "1");
+        let at = |path: &str| dir.path().join(path);
+        ok(Command::new("dpkg-deb").args(["-x", &deb]).arg(at("deb")));
+        fs::create_dir(at("local")).unwrap();
+        ok(Command::new("tar")
+            .args(["--strip-components=1", "-xf", &tarball, "-C"])
+            .arg(at("local")));
+        for (root, prefix) in [(at("deb/usr"), "/usr"), (at("local"), "/usr/local")] {
+            assert_eq!(ok(Command::new(root.join("bin/sempre")).arg("-V")), run(&["-V"]).1);
+            for unit in ["sempre.service", "sempre-router.service"] {
+                let text = fs::read_to_string(root.join("lib/systemd/system").join(unit)).unwrap();
+                assert!(text.contains(&format!("ExecStart={prefix}/bin/sempre ")), "{text}");
+            }
+            for file in [
+                "man/man1/sempre.1.gz",
+                "man/man1/sempre-route-run.1.gz",
+                "bash-completion/completions/sempre",
+                "fish/vendor_completions.d/sempre.fish",
+                "sempre/alerts.yml",
+                "sempre/dashboard.json",
+                "doc/sempre/docs/guides/install.md",
+            ] {
+                assert!(
+                    fs::metadata(root.join("share").join(file)).expect(file).len() > 100,
+                    "{file}"
+                );
+            }
         }
-        for file in [
-            "man/man1/sempre.1.gz",
-            "man/man1/sempre-route-run.1.gz",
-            "bash-completion/completions/sempre",
-            "fish/vendor_completions.d/sempre.fish",
-            "sempre/alerts.yml",
-            "sempre/dashboard.json",
-            "doc/sempre/docs/guides/install.md",
-        ] {
-            assert!(fs::metadata(root.join("share").join(file)).expect(file).len() > 100, "{file}");
+        let example = fs::read_to_string(at("local/share/sempre/sempre.toml")).unwrap();
+        let with_all_keys: Vec<_> = example
+            .lines()
+            .filter(|l| !l.starts_with("# "))
+            .map(|l| l.trim_start_matches('#'))
+            .collect();
+        for text in [&example, &with_all_keys.join("\n")] {
+            sempre_member::Config::parse(text).unwrap();
         }
+        assert!(
+            ok(Command::new("dpkg-deb").args(["-f", &deb, "Depends"])).starts_with("libc6 (>= 2.")
+        );
+        let symbols = ok(Command::new("objdump").arg("-T").arg(at("local/bin/sempre")));
+        assert!(!symbols.contains("close_range"), "this function would require glibc 2.34");
     }
-    let example = fs::read_to_string(at("local/share/sempre/sempre.toml")).unwrap();
-    let with_all_keys: Vec<_> = example
-        .lines()
-        .filter(|l| !l.starts_with("# "))
-        .map(|l| l.trim_start_matches('#'))
-        .collect();
-    for text in [&example, &with_all_keys.join("\n")] {
-        sempre_member::Config::parse(text).unwrap();
-    }
-    assert!(ok(Command::new("dpkg-deb").args(["-f", &deb, "Depends"])).starts_with("libc6 (>= 2."));
-    let symbols = ok(Command::new("objdump").arg("-T").arg(at("local/bin/sempre")));
-    assert!(!symbols.contains("close_range"), "this function would require glibc 2.34");
 }

@@ -47,16 +47,6 @@ fn wait_for_work_mem(cluster: &Cluster, value: &str) {
     });
 }
 
-#[test]
-fn cluster_accepts_the_input_of_patroni_and_psql_users() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&PATIENT);
-    patroni_documents_configure_the_server(&cluster);
-    config_set_accepts_patroni_spellings(&cluster);
-    times_printed_by_psql_schedule_a_restart(&cluster);
-    unusable_token_file_is_named_as_the_cause(&cluster);
-}
-
 fn patroni_documents_configure_the_server(cluster: &Cluster) {
     let parameters = json!({"max_connections": "101"});
     let patch = json!({"loop_wait": 5, "ttl": 20, "postgresql": {"parameters": parameters}});
@@ -142,4 +132,18 @@ fn unusable_token_file_is_named_as_the_cause(cluster: &Cluster) {
     }
     fs::write(&file, format!("\u{feff}{token}\r\n")).unwrap();
     cluster.ok(&["pause"]);
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn cluster_accepts_the_input_of_patroni_and_psql_users() {
+        let mut cluster = Cluster::configure(vec![data("m1")]);
+        cluster.form(&PATIENT);
+        patroni_documents_configure_the_server(&cluster);
+        config_set_accepts_patroni_spellings(&cluster);
+        times_printed_by_psql_schedule_a_restart(&cluster);
+        unusable_token_file_is_named_as_the_cause(&cluster);
+    }
 }

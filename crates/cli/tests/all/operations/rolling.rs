@@ -64,29 +64,6 @@ fn rolling_restart_does_not_wait_for_a_delayed_standby() {
 }
 
 #[test]
-fn rolling_restart_raises_and_lowers_a_limit_without_client_errors() {
-    let mut cluster = Cluster::start(
-        vec![data("m1"), data("m2"), witness("w1")],
-        &[&PATIENT[..], &[DRAIN]].concat(),
-    );
-    let idle = cluster.ok(&["restart", "--rolling", "--pending"]);
-    assert_eq!(idle, "restarted: none; m1 is the primary\n");
-    set_max_connections(&cluster, "120");
-    assert_eq!(cluster.status().unwrap()["primary"], "m2");
-    set_max_connections(&cluster, "60");
-    assert_eq!(cluster.status().unwrap()["primary"], "m2", "lowering needs no switchover");
-
-    let before = cluster.postmaster("m2");
-    cluster.ok(&["pause"]);
-    cluster.refused(&["restart", "--rolling"], "SEMPRE-0035");
-    cluster.ok(&["resume"]);
-    cluster.stop("m1");
-    let refusal = cluster.refused(&["restart", "--rolling"], "no member was restarted");
-    assert!(refusal.contains("the state of m1"), "{refusal}");
-    assert_eq!(cluster.postmaster("m2"), before);
-}
-
-#[test]
 fn rolling_restart_runs_replaced_binaries_when_no_standby_may_be_promoted() {
     let mut cluster = Cluster::configure(vec![data("m1"), data("m2").tags("never_primary = true")]);
     // Each build of the server is a script that records the processes that it starts.
@@ -141,5 +118,32 @@ fn rolling_restart_runs_replaced_binaries_when_no_standby_may_be_promoted() {
     for name in ["m1", "m2"] {
         let line = format!("new {}.", cluster.postmaster(name).unwrap());
         assert!(fs::read_to_string(&started).unwrap().contains(&line), "{name}");
+    }
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn rolling_restart_raises_and_lowers_a_limit_without_client_errors() {
+        let mut cluster = Cluster::start(
+            vec![data("m1"), data("m2"), witness("w1")],
+            &[&PATIENT[..], &[DRAIN]].concat(),
+        );
+        let idle = cluster.ok(&["restart", "--rolling", "--pending"]);
+        assert_eq!(idle, "restarted: none; m1 is the primary\n");
+        set_max_connections(&cluster, "120");
+        assert_eq!(cluster.status().unwrap()["primary"], "m2");
+        set_max_connections(&cluster, "60");
+        assert_eq!(cluster.status().unwrap()["primary"], "m2", "lowering needs no switchover");
+
+        let before = cluster.postmaster("m2");
+        cluster.ok(&["pause"]);
+        cluster.refused(&["restart", "--rolling"], "SEMPRE-0035");
+        cluster.ok(&["resume"]);
+        cluster.stop("m1");
+        let refusal = cluster.refused(&["restart", "--rolling"], "no member was restarted");
+        assert!(refusal.contains("the state of m1"), "{refusal}");
+        assert_eq!(cluster.postmaster("m2"), before);
     }
 }

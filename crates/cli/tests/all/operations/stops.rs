@@ -97,62 +97,6 @@ fn pg_ctl(cluster: &Cluster, name: &str, arguments: &[&str]) {
 }
 
 #[test]
-fn agent_restart_and_maintenance_mode_keep_the_primary_and_its_sessions() {
-    let mut cluster = start(&["m1", "m2", "m3"]);
-    let (_router, standalone) = standalone_router(&cluster);
-    let routes = [cluster.member("m2").read_write(), standalone.clone()];
-    let (server, generation) =
-        (cluster.postmaster("m1"), cluster.until_healthy()["generation"].clone());
-
-    // Open transactions and new sessions work while the primary's agent is stopped.
-    let sessions = routes.each_ref().map(|route| Session::open(route));
-    sessions[0].run("begin; insert into w values (-1)");
-    sessions[1].run("begin; insert into w values (-2)");
-    cluster.stop_agent("m1");
-    let status = until_long_silent(&cluster, "m1");
-    assert_eq!(status["writable"], true, "{status}");
-    assert!(status["oddities"].to_string().contains("no failover is possible"), "{status}");
-    sessions.iter().for_each(|session| session.run("commit"));
-    for route in &routes {
-        assert_eq!(query(route, "select count(*) from w").unwrap(), "2");
-    }
-    cluster.refused(&["failover", "--to", "m2", "--allow-data-loss", "--yes"], "lease is held");
-    cluster.refused(&["maintenance", "off", "--force"], "still runs");
-    cluster.run("m1");
-    cluster.until_healthy();
-
-    // In maintenance mode, every agent can be stopped or killed.
-    cluster.ok(&["maintenance", "on"]);
-    cluster.refused(&["switchover", "--yes"], "maintenance mode");
-    cluster.refused(&["resume"], "maintenance off");
-    cluster.kill_agent("m1");
-    until_long_silent(&cluster, "m1");
-    cluster.refused(&["maintenance", "off"], "--force");
-    cluster.stop_agent("m2");
-    cluster.stop_agent("m3");
-    sessions[1].run("insert into w values (-3)");
-    query(&standalone, "insert into w values (-4)").unwrap();
-    for name in ["m1", "m2", "m3"] {
-        cluster.run(name);
-    }
-    cluster.until("the agents are back", |cluster| {
-        let status = cluster.status()?;
-        (status["writable"] == true && status["raft"]["quorum"] == true).then_some(())
-    });
-    cluster.ok(&["maintenance", "off"]);
-    assert_eq!(cluster.until_healthy()["generation"], generation);
-    assert_eq!(cluster.postmaster("m1"), server);
-
-    // The lease needs renewals again: without its agent, the primary is stopped and replaced.
-    cluster.kill_agent("m1");
-    cluster.until("another member serves", |c| {
-        c.status().filter(|s| s["primary"] != "m1" && s["writable"] == true)
-    });
-    assert_eq!(cluster.postmaster("m1"), None);
-    cluster.has_rows(&[-1, -2, -3, -4]);
-}
-
-#[test]
 fn agent_that_does_not_return_ends_in_a_clean_shutdown_and_a_failover() {
     let mut cluster = start(&["m1", "m2", "m3"]);
     cluster.ok(&["config", "set", "agent_restart_ms=3s"]);
@@ -245,4 +189,64 @@ fn server_started_by_hand_is_killed_and_a_hung_standby_is_restarted() {
     until("the guard kills the server", || {
         fs::read_to_string(&guard_log).ok()?.contains("that no guard started").then_some(())
     });
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn agent_restart_and_maintenance_mode_keep_the_primary_and_its_sessions() {
+        let mut cluster = start(&["m1", "m2", "m3"]);
+        let (_router, standalone) = standalone_router(&cluster);
+        let routes = [cluster.member("m2").read_write(), standalone.clone()];
+        let (server, generation) =
+            (cluster.postmaster("m1"), cluster.until_healthy()["generation"].clone());
+
+        // Open transactions and new sessions work while the primary's agent is stopped.
+        let sessions = routes.each_ref().map(|route| Session::open(route));
+        sessions[0].run("begin; insert into w values (-1)");
+        sessions[1].run("begin; insert into w values (-2)");
+        cluster.stop_agent("m1");
+        let status = until_long_silent(&cluster, "m1");
+        assert_eq!(status["writable"], true, "{status}");
+        assert!(status["oddities"].to_string().contains("no failover is possible"), "{status}");
+        sessions.iter().for_each(|session| session.run("commit"));
+        for route in &routes {
+            assert_eq!(query(route, "select count(*) from w").unwrap(), "2");
+        }
+        cluster.refused(&["failover", "--to", "m2", "--allow-data-loss", "--yes"], "lease is held");
+        cluster.refused(&["maintenance", "off", "--force"], "still runs");
+        cluster.run("m1");
+        cluster.until_healthy();
+
+        // In maintenance mode, every agent can be stopped or killed.
+        cluster.ok(&["maintenance", "on"]);
+        cluster.refused(&["switchover", "--yes"], "maintenance mode");
+        cluster.refused(&["resume"], "maintenance off");
+        cluster.kill_agent("m1");
+        until_long_silent(&cluster, "m1");
+        cluster.refused(&["maintenance", "off"], "--force");
+        cluster.stop_agent("m2");
+        cluster.stop_agent("m3");
+        sessions[1].run("insert into w values (-3)");
+        query(&standalone, "insert into w values (-4)").unwrap();
+        for name in ["m1", "m2", "m3"] {
+            cluster.run(name);
+        }
+        cluster.until("the agents are back", |cluster| {
+            let status = cluster.status()?;
+            (status["writable"] == true && status["raft"]["quorum"] == true).then_some(())
+        });
+        cluster.ok(&["maintenance", "off"]);
+        assert_eq!(cluster.until_healthy()["generation"], generation);
+        assert_eq!(cluster.postmaster("m1"), server);
+
+        // The lease needs renewals again: without its agent, the primary is stopped and replaced.
+        cluster.kill_agent("m1");
+        cluster.until("another member serves", |c| {
+            c.status().filter(|s| s["primary"] != "m1" && s["writable"] == true)
+        });
+        assert_eq!(cluster.postmaster("m1"), None);
+        cluster.has_rows(&[-1, -2, -3, -4]);
+    }
 }

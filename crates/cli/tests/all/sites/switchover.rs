@@ -60,38 +60,6 @@ impl Session {
 }
 
 #[test]
-fn sessions_survive_a_site_switchover_and_back() {
-    let (east, west) = two_sites();
-    let router = SiteRouter::start(&[&east, &west], &[]);
-    let routed = dsn("127.0.0.1", router.port);
-    until("the router serves", || query(&routed, "select 1").ok());
-    let ports = [routed, east.member("a2").read_write(), west.member("b2").read_write()];
-    let sessions: Vec<_> =
-        ports.into_iter().zip(1..).map(|(dsn, n)| Session::start(dsn, n * 1_000_000)).collect();
-    let all_go_on = || sessions.iter().for_each(Session::goes_on);
-    all_go_on();
-
-    let done = east.site(&["switchover", "--yes"]);
-    assert_eq!((&done["site"], &done["epoch"]), (&"west".into(), &2.into()));
-    all_go_on();
-    west.until_healthy();
-    east.until_following();
-    assert_eq!(west.last_change()["cause"], "switchover");
-    // A repeated command with a target does not switch back.
-    assert_eq!(east.site(&["switchover", "--to", "west", "--yes"])["epoch"], 2);
-
-    // The standby site can ask too.
-    assert_eq!(east.site(&["switchover", "--yes"])["epoch"], 3);
-    all_go_on();
-    east.until_healthy();
-    west.until_following();
-    east.has_rows(&sessions.into_iter().flat_map(Session::stop).collect::<Vec<_>>());
-    until_equal(&east, &west);
-    let rewound = |events: Vec<serde_json::Value>| events.iter().any(|e| e["rule"] == "rejoin");
-    assert!(!rewound(east.events()) && !rewound(west.events()));
-}
-
-#[test]
 fn standby_site_survives_failovers_at_both_sites() {
     let (mut east, mut west) = two_sites();
     let writer = Writer::start(&east.member("a3").read_write(), 0);
@@ -124,4 +92,40 @@ fn standby_site_survives_failovers_at_both_sites() {
     west.until_following();
     east.has_rows(&writer.stop());
     until_equal(&east, &west);
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn sessions_survive_a_site_switchover_and_back() {
+        let (east, west) = two_sites();
+        let router = SiteRouter::start(&[&east, &west], &[]);
+        let routed = dsn("127.0.0.1", router.port);
+        until("the router serves", || query(&routed, "select 1").ok());
+        let ports = [routed, east.member("a2").read_write(), west.member("b2").read_write()];
+        let sessions: Vec<_> =
+            ports.into_iter().zip(1..).map(|(dsn, n)| Session::start(dsn, n * 1_000_000)).collect();
+        let all_go_on = || sessions.iter().for_each(Session::goes_on);
+        all_go_on();
+
+        let done = east.site(&["switchover", "--yes"]);
+        assert_eq!((&done["site"], &done["epoch"]), (&"west".into(), &2.into()));
+        all_go_on();
+        west.until_healthy();
+        east.until_following();
+        assert_eq!(west.last_change()["cause"], "switchover");
+        // A repeated command with a target does not switch back.
+        assert_eq!(east.site(&["switchover", "--to", "west", "--yes"])["epoch"], 2);
+
+        // The standby site can ask too.
+        assert_eq!(east.site(&["switchover", "--yes"])["epoch"], 3);
+        all_go_on();
+        east.until_healthy();
+        west.until_following();
+        east.has_rows(&sessions.into_iter().flat_map(Session::stop).collect::<Vec<_>>());
+        until_equal(&east, &west);
+        let rewound = |events: Vec<serde_json::Value>| events.iter().any(|e| e["rule"] == "rejoin");
+        assert!(!rewound(east.events()) && !rewound(west.events()));
+    }
 }

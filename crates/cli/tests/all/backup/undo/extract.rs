@@ -104,11 +104,6 @@ pub fn tables(shop: &Shop) {
     assert_eq!((code, shop.sql("table orders order by id")), (0, rows), "{error}");
 }
 
-#[test]
-fn table_is_restored_from_a_standby_host_and_shares_nothing_with_the_original() {
-    tables(&Shop::start(vec![data("m1"), data("m2")]));
-}
-
 pub fn databases(shop: &Shop) {
     let odd = "host=x 'my\" db;";
     shop.sql(
@@ -203,4 +198,13 @@ pub fn interruptions() {
         shop.sql("select to_regclass('copy'), count(*) from pg_database where datname = 'copy'"),
         "|0"
     );
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn table_is_restored_from_a_standby_host_and_shares_nothing_with_the_original() {
+        tables(&Shop::start(vec![data("m1"), data("m2")]));
+    }
 }

@@ -160,11 +160,6 @@ pub fn scenario(shop: &Shop) {
     assert_eq!(shop.sql_in("copy", "select count(*) from a"), "0");
 }
 
-#[test]
-fn search_lists_exactly_the_destructive_transactions() {
-    scenario(&Shop::alone(None));
-}
-
 /// Removes the objects whose name contains `part`, and returns their number.
 fn remove(dir: &Path, part: &str) -> usize {
     let remove_one = |path: std::path::PathBuf| match path.is_dir() {
@@ -191,4 +186,13 @@ fn search_reports_missing_wal_and_continues_at_the_next_backup() {
     let found = shop.find(&[]);
     assert_eq!(lines(&found), ["drop_table shop public.a", "drop_table shop public.c"]);
     assert!(found["notes"].to_string().contains("is missing in the repository"), "{found}");
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn search_lists_exactly_the_destructive_transactions() {
+        scenario(&Shop::alone(None));
+    }
 }

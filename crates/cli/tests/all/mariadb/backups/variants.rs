@@ -1,4 +1,4 @@
-//! The variants and the edge cases that only `make test-full` runs.
+//! The variants and the edge cases of backups.
 
 use super::*;
 use crate::{

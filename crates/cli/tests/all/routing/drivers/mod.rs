@@ -139,15 +139,6 @@ fn programs_work(dsn: &str, read_only: &str) {
 }
 
 #[test]
-fn drivers_work_and_keep_their_sessions_across_a_switchover() {
-    let demo = Demo::start("", &[]);
-    drivers_work(demo.text("read_write"), || {
-        let (code, _, err) = demo.sempre(&["switchover", "--to", "m2", "--yes"]);
-        assert_eq!(code, 0, "{err}");
-    });
-}
-
-#[test]
 fn postgresql_client_tools_work_through_routing() {
     let demo = Demo::start("", &[]);
     programs_work(demo.text("read_write"), demo.text("read_only"));
@@ -157,6 +148,7 @@ fn postgresql_client_tools_work_through_routing() {
 /// name, `lastval()`). A session that uses LISTEN or changes settings keeps its connection from
 /// then on.
 #[test]
+#[ignore = "needs client drivers"]
 fn drivers_work_with_transaction_pooling() {
     let member = |name| data(name).route("[route.pool]\nmode = \"transaction\"");
     let cluster = Cluster::start(vec![member("m1"), member("m2")], &[]);
@@ -168,4 +160,18 @@ fn drivers_work_with_transaction_pooling() {
     drivers_work(&read_write, || {
         cluster.switchover(&["--to", "m2"]);
     });
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs client drivers"]
+    fn drivers_work_and_keep_their_sessions_across_a_switchover() {
+        let demo = Demo::start("", &[]);
+        drivers_work(demo.text("read_write"), || {
+            let (code, _, err) = demo.sempre(&["switchover", "--to", "m2", "--yes"]);
+            assert_eq!(code, 0, "{err}");
+        });
+    }
 }

@@ -1,0 +1,88 @@
+//! The clusters and the clients of all engines behind one interface.
+
+use crate::{
+    common::{
+        cluster::{Cluster, data, query},
+        writer,
+    },
+    mariadb::rig::{self as mysql, EngineSetup},
+    mongodb::{ledger, rig as mongodb},
+};
+use std::collections::BTreeSet;
+
+/// The keys of rows or documents.
+pub type Rows = BTreeSet<String>;
+
+pub enum Database {
+    Postgresql,
+    /// MariaDB or MySQL, with a topology.
+    Mysql(EngineSetup, &'static str),
+    Mongodb,
+}
+
+pub enum Writer {
+    Postgresql(writer::Writer),
+    Mysql(mysql::Writer),
+    Mongodb(ledger::Writers),
+}
+
+impl Database {
+    pub fn cluster(&self, names: &[&str]) -> Cluster {
+        let specs = names.iter().copied().map(data).collect();
+        match self {
+            Self::Postgresql => Cluster::start(specs, &[]),
+            Self::Mysql(engine, topology) => mysql::cluster_with(engine, topology, specs),
+            Self::Mongodb => mongodb::start(specs),
+        }
+    }
+
+    /// Starts a client at a member's read-write port. Numeric keys begin at `first`.
+    pub fn writer(&self, cluster: &Cluster, member: &str, first: u32) -> Writer {
+        match self {
+            Self::Postgresql => {
+                let dsn = cluster.member(member).read_write();
+                Writer::Postgresql(writer::Writer::start(&dsn, first.into()))
+            }
+            Self::Mysql(..) => {
+                let (at, trust) = (vec![mysql::routed(cluster, member)], mysql::trust(cluster));
+                Writer::Mysql(mysql::Writer::paced(at, trust, first.into(), mysql::PAUSE))
+            }
+            Self::Mongodb => {
+                let uri = mongodb::uri(cluster, member, mongodb::READ_WRITE);
+                Writer::Mongodb(ledger::Writers::start(&uri))
+            }
+        }
+    }
+
+    /// The rows of a member's own server.
+    pub fn rows(&self, cluster: &Cluster, member: &str) -> Result<Rows, String> {
+        let lines = match self {
+            Self::Postgresql => query(&cluster.member(member).direct(), "select id from w")?,
+            Self::Mysql(..) => mysql::try_to_administer(cluster, member, "SELECT id FROM t.w")?,
+            Self::Mongodb => {
+                let keys = mongodb::eval(&mongodb::uri(cluster, member, 0), ledger::STORED)?;
+                return Ok(serde_json::from_value(keys).unwrap());
+            }
+        };
+        Ok(lines.lines().map(str::to_owned).collect())
+    }
+}
+
+impl Writer {
+    pub fn until_progress(&self) {
+        match self {
+            Self::Postgresql(writer) => writer.goes_on(),
+            Self::Mysql(writer) => writer.goes_on(10),
+            Self::Mongodb(writers) => writers.until_progress(),
+        }
+    }
+
+    /// Stops the client, and returns the rows that it saw acknowledged.
+    pub fn stop(self) -> Rows {
+        match self {
+            Self::Postgresql(writer) => writer.stop().iter().map(i64::to_string).collect(),
+            Self::Mysql(writer) => writer.stop().rows.iter().map(u64::to_string).collect(),
+            Self::Mongodb(writers) => writers.finish().acknowledged(),
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! One scenario for every engine and topology: under writes, back up, switch over and kill the
+//! primary; then restore to a time, and compare the rows.
+//!
+//! The full tier repeats each test with other versions of the engine that its name begins with.
+
+mod database;
+
+use crate::{
+    common::{
+        cluster::{Cluster, Spec},
+        until,
+    },
+    mariadb::rig::{MARIADB, mysql},
+    mongodb::{
+        backups::{shared_dir, text},
+        rig::successor,
+    },
+};
+use database::{Database, Rows};
+use jiff::{SignedDuration, Timestamp};
+use std::fs;
+
+const MEMBERS: [&str; 3] = ["a", "b", "c"];
+/// This is longer than the resolution of times in MariaDB's binary log, and than the age of the
+/// positions in the status.
+const CLOCK_STEP: SignedDuration = SignedDuration::from_millis(1_500);
+
+fn later_time() -> Timestamp {
+    let time = Timestamp::now() + CLOCK_STEP;
+    until("the clock has advanced", || (Timestamp::now() > time).then_some(time))
+}
+
+/// The rows of the primary, which must include the acknowledged ones.
+fn checked_rows(database: &Database, cluster: &Cluster, acknowledged: &Rows) -> Rows {
+    let rows = database.rows(cluster, &successor(cluster, "b")).unwrap();
+    assert!(!acknowledged.is_empty());
+    assert_eq!(acknowledged - &rows, Rows::new(), "acknowledged rows are lost");
+    rows
+}
+
+fn run(database: &Database) {
+    let mut cluster = database.cluster(&MEMBERS);
+    let (repository, key) = (shared_dir(&cluster, "repository"), cluster.folder.path().join("key"));
+    let writer = database.writer(&cluster, "c", 0);
+    cluster.ok(&["backup", "init", "main", "--dir", text(&repository)]);
+    fs::write(&key, cluster.ok(&["backup", "key"])).unwrap();
+    cluster.ok(&["backup", "run"]);
+    writer.until_progress();
+
+    cluster.until_healthy();
+    cluster.switchover(&["--to", "b"]);
+    cluster.primary_is("b");
+    writer.until_progress();
+
+    cluster.until_healthy();
+    cluster.kill_members(&["b"]);
+    successor(&cluster, "b");
+    writer.until_progress();
+    cluster.run("b");
+    let at_target = checked_rows(database, &cluster, &writer.stop());
+    let target = later_time().to_string();
+    later_time();
+
+    let writer = database.writer(&cluster, "c", 1_000_000);
+    writer.until_progress();
+    let at_end = checked_rows(database, &cluster, &writer.stop());
+    assert!(at_end.is_superset(&at_target) && at_end != at_target);
+    later_time();
+    cluster.until_healthy();
+    for member in MEMBERS {
+        until(&format!("{member} has the rows of the primary"), || {
+            database.rows(&cluster, member).ok().filter(|rows| *rows == at_end)
+        });
+    }
+    until("the log is archived", || {
+        let repository = cluster.status()?["repositories"][0].take();
+        let flushed = repository["archive"]["flushed"].as_u64()?;
+        (flushed >= repository["primary_position"].as_u64()?).then_some(())
+    });
+    cluster.kill_members(&MEMBERS);
+
+    let spec = Spec { name: "r".into(), ..cluster.members[0].spec.clone() };
+    let mut copy = Cluster::configure(vec![spec]);
+    let source = ["--dir", text(&repository), "--key-file", text(&key)];
+    copy.ok_at("r", &[["init", "--from-backup", "--to-time", &target], source].concat());
+    copy.run("r");
+    copy.primary_is("r");
+    assert_eq!(until("the copy accepts clients", || database.rows(&copy, "r").ok()), at_target);
+}
+
+mod smoke {
+    use super::*;
+
+    #[test]
+    fn postgresql_standbys_fail_over_and_restore() {
+        run(&Database::Postgresql);
+    }
+
+    #[test]
+    fn mariadb_standbys_fail_over_and_restore() {
+        run(&Database::Mysql(MARIADB, "standbys"));
+    }
+
+    #[test]
+    fn mariadb_group_fails_over_and_restores() {
+        run(&Database::Mysql(MARIADB, "group"));
+    }
+
+    #[test]
+    #[ignore = "needs MySQL"]
+    fn mysql_standbys_fail_over_and_restore() {
+        run(&Database::Mysql(mysql(), "standbys"));
+    }
+
+    #[test]
+    #[ignore = "needs MySQL"]
+    fn mysql_group_fails_over_and_restores() {
+        run(&Database::Mysql(mysql(), "group"));
+    }
+
+    #[test]
+    #[ignore = "needs MongoDB"]
+    fn mongodb_replica_set_fails_over_and_restores() {
+        run(&Database::Mongodb);
+    }
+}
