@@ -98,6 +98,10 @@ pub struct Database {
     pub lsn: Lsn,
     /// Standby: the replayed position.
     pub replay_lsn: Lsn,
+    /// The position in the log that is archived, if `lsn` counts something else. Galera's sequence
+    /// number also counts changes of membership, which the binary log does not have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_lsn: Option<Lsn>,
     /// The amount of log that crash recovery would have to replay, bytes.
     pub redo_bytes: u64,
     /// Standby: the member that it replicates from.

@@ -17,6 +17,7 @@ const OVERDUE_INTERVALS: u64 = 2;
 pub(super) fn repositories(snapshot: &Snapshot) -> Vec<RepositoryStatus> {
     let backups = &snapshot.record.backups;
     let primary = snapshot.record.primary.as_ref().and_then(|name| snapshot.database(name));
+    let logged = primary.map(|database| database.log_lsn.unwrap_or(database.lsn));
     let status = |(name, repository): (&String, &sempre_model::backup::Repository)| {
         let archives = snapshot.seen.iter().filter_map(|(member, seen)| {
             Some((member, *seen.observation.archives.get(name)?, seen.age_ms))
@@ -25,7 +26,7 @@ pub(super) fn repositories(snapshot: &Snapshot) -> Vec<RepositoryStatus> {
         let archive = archives.min_by_key(|(_, _, age_ms)| *age_ms);
         let progress = snapshot.seen.values().find_map(|s| s.observation.backing_up.get(name));
         let view = archive.map(|(_, view, _)| view);
-        let primary_position = view.map(|v| primary.map_or(v.server, |d| d.lsn.max(v.server)));
+        let primary_position = view.map(|v| logged.map_or(v.server, |lsn| lsn.max(v.server)));
         let lag_bytes = view.and_then(|view| snapshot.lag_bytes(primary_position?, view.flushed));
         RepositoryStatus {
             name: name.clone(),

@@ -1,7 +1,11 @@
 //! Reads the group status of a Galera member.
 
 use super::DURABLE;
-use crate::{Error, Result, Rows, Session, group::GroupStatus, gtid::position};
+use crate::{
+    Error, Result, Rows, Session,
+    group::GroupStatus,
+    gtid::{DOMAIN, position},
+};
 use std::time::{Duration, Instant};
 
 const STATUS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_ready', 'wsrep_connected', 'wsrep_cluster_status', 'wsrep_cluster_size', 'wsrep_local_state', 'wsrep_last_committed', 'wsrep_local_recv_queue', 'wsrep_local_cert_failures', 'wsrep_local_bf_aborts', 'wsrep_flow_control_paused_ns')";
@@ -35,7 +39,9 @@ pub(crate) async fn read_status(
     }
     // Like the status query, both statements also work outside a group.
     let (name, due) = DURABLE;
-    if session.query(&format!("SELECT @@global.{name}")).await?.value() != due {
+    let select = format!("SELECT @@global.{name} AS durable, @@global.gtid_binlog_pos AS logged");
+    let variables = session.query(&select).await?;
+    if variables.get("durable") != due {
         session.restore_setting(name, due).await?;
     }
     let last = position(status.number("wsrep_last_committed"));
@@ -55,7 +61,14 @@ pub(crate) async fn read_status(
         held_up: Duration::from_nanos(status.number("wsrep_flow_control_paused_ns")),
         received: last,
         applied: last,
+        logged: last_replicated(variables.get("logged")).map(position),
     })
+}
+
+/// The number of the group's last transaction in a list of GTIDs. Other domains are local.
+fn last_replicated(gtids: &str) -> Option<u64> {
+    let gtid = gtids.split(',').find(|gtid| gtid.starts_with(&format!("{DOMAIN}-")))?;
+    gtid.rsplit('-').next()?.parse().ok()
 }
 
 /// Status variables with their values.

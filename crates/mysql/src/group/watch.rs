@@ -28,6 +28,8 @@ pub(crate) struct GroupStatus {
     /// The received position; `applied` is the applied one.
     pub received: Lsn,
     pub applied: Lsn,
+    /// See [`Database::log_lsn`].
+    pub logged: Option<Lsn>,
 }
 
 /// Monitors one server of a group.
@@ -91,6 +93,7 @@ impl GroupWatch {
             role: Role::Standby,
             lsn: status.received,
             replay_lsn: status.applied,
+            log_lsn: status.logged,
             // A placeholder: the agent knows which member is the primary.
             streaming_from: MemberId::new("upstream").ok().filter(|_| status.ready),
             group: Some(group),

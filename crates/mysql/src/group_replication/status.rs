@@ -100,6 +100,7 @@ pub(crate) async fn read_status(
         held_up: Duration::from_micros(held_up.unwrap_or(0)),
         received: received.end().1,
         applied: applied.end().1,
+        logged: None,
     })
 }
 
