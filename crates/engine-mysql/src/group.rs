@@ -161,7 +161,7 @@ impl MysqlJob {
         let program = Program {
             program: command.program,
             args: command.args.into_iter().chain(more).collect(),
-            env: Vec::new(),
+            env: instance.installation.environment(),
             // A clean shutdown spares the other members the failure detection.
             stop_signal: Some(SIGTERM),
         };

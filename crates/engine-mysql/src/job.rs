@@ -83,7 +83,7 @@ impl MysqlJob {
         let program = Program {
             program: command.program,
             args: command.args,
-            env: Vec::new(),
+            env: server.instance.installation.environment(),
             stop_signal: Some(stop_signal(server.instance.flavour())),
         };
         self.start_program(program, lease).await?;

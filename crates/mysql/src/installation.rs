@@ -103,8 +103,29 @@ impl Installation {
             }
         }
         // MySQL's programs read `~/.mylogin.cnf` even with `--no-defaults`.
-        command.env("MYSQL_TEST_LOGIN_FILE", "/nonexistent");
+        command.env("MYSQL_TEST_LOGIN_FILE", "/nonexistent").envs(self.environment());
         Ok(command)
+    }
+
+    /// The variables that a MariaDB outside `/usr` needs. Without them, the server loads plugins
+    /// from the prefix that it was built for, and Galera runs the state transfer scripts of
+    /// whichever installation is in `PATH`.
+    pub fn environment(&self) -> Vec<(String, String)> {
+        let server = self.program(self.flavour.server()).ok().and_then(|p| p.canonicalize().ok());
+        let Some(base) = server.as_ref().and_then(|server| server.ancestors().nth(2)) else {
+            return Vec::new();
+        };
+        let has_plugins =
+            ["lib/plugin", "lib/mysql/plugin"].iter().any(|dir| base.join(dir).is_dir());
+        if self.flavour != Flavour::Mariadb || base == Path::new("/usr") || !has_plugins {
+            return Vec::new();
+        }
+        let path = std::env::var("PATH").ok().filter(|path| !path.is_empty());
+        let (base, path) = (base.display(), path.as_deref().unwrap_or("/usr/bin:/bin"));
+        vec![
+            ("MY_BASEDIR_VERSION".into(), base.to_string()),
+            ("PATH".into(), format!("{base}/bin:{path}")),
+        ]
     }
 
     /// The path of a binary.
