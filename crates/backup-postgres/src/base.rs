@@ -117,7 +117,7 @@ async fn copy(
     let listed = {
         let data_dir = data_dir.clone();
         let listing = tokio::task::spawn_blocking(move || sempre_backup::list(&data_dir));
-        listing.await.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))?
+        listing.await.unwrap_or_else(sempre_backup::resume_panic)?
     };
     progress.expect(listed.iter().map(size_of).sum());
     let sorted_segments = writing.copy(listed).await?;

@@ -93,7 +93,7 @@ pub async fn extend_wal(
         let task = tokio::task::spawn_blocking(move || {
             write_segment(&path, &fetched, known, end.0 - start.0)
         });
-        task.await.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))?;
+        task.await.unwrap_or_else(sempre_backup::resume_panic)?;
     }
     sync_dir(wal_dir)?;
     Ok(history)

@@ -104,7 +104,7 @@ impl Spool {
             self.answer(wanted);
         }
         while let Some(done) = self.fetching.try_join_next() {
-            let (name, found) = done.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()));
+            let (name, found) = done.unwrap_or_else(sempre_backup::resume_panic);
             self.in_flight.remove(&name);
             let again = self.again.remove(&name);
             let found = match found {

@@ -60,7 +60,7 @@ pub(crate) async fn changes_since(
     let empty = empty.ok_or("the server has a nonstandard page or segment size")?;
     let needed = wait(server, &ranges).await?;
     let reading = tokio::task::spawn_blocking(move || read(empty, &needed));
-    let changes = reading.await.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))?;
+    let changes = reading.await.unwrap_or_else(sempre_backup::resume_panic)?;
     Ok((changes, timeline))
 }
 

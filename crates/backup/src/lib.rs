@@ -25,6 +25,7 @@ mod seal;
 pub mod serve;
 mod source;
 mod store;
+mod task;
 mod verify;
 mod wal;
 mod write;
@@ -52,6 +53,7 @@ pub use store::{
     Append, Credentials, DirStore, Listed, ObjectLock, Remote, RetryPolicy, S3, S3Config,
     StaticKey, Store,
 };
+pub use task::resume_panic;
 pub use verify::{AffectedBackup, Damage, Verified, VerifyOptions};
 pub use wal::{Fetched, PartialSegment, SegmentName, WalList, WalWriter, segment_name};
 pub use write::{BLOCK_BYTES, BlockWriter, FileInspector, FileRules, FileSink, Options, Writing};

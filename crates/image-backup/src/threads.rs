@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 /// Runs `work` on the blocking pool of the runtime.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+    done.unwrap_or_else(sempre_backup::resume_panic)
 }
 
 /// Gives each worker a thread, which takes jobs until none is left or any job has failed.

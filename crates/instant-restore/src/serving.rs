@@ -120,7 +120,7 @@ impl Instant {
         let source = Source::new(repository, backup, Handle::current());
         let target = target.to_owned();
         let mounted = tokio::task::spawn_blocking(move || startup::mount(source, &target, options));
-        mounted.await.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))
+        mounted.await.unwrap_or_else(sempre_backup::resume_panic)
     }
 }
 
@@ -195,7 +195,7 @@ impl Serving {
             shared.sync_locations()?;
             shared.state.set_complete()
         });
-        prepared.await.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))?;
+        prepared.await.unwrap_or_else(sempre_backup::resume_panic)?;
         // The interlock is detached last. Once it is open, the database can be restarted.
         for mount in &self.mounts {
             mount.detach()?;
@@ -205,7 +205,7 @@ impl Serving {
         self.shared.stopped.store(true, Ordering::Release);
         let shared = self.shared.clone();
         let cleaned = tokio::task::spawn_blocking(move || clean_up(&shared));
-        cleaned.await.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))
+        cleaned.await.unwrap_or_else(sempre_backup::resume_panic)
     }
 
     /// Suspends an unfinished restore after the database was stopped: detaches the mounts and waits
@@ -230,14 +230,14 @@ impl Serving {
         }
         let mounts = self.mounts;
         let closed = tokio::task::spawn_blocking(move || mounts.iter().for_each(Mount::close));
-        closed.await.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()));
+        closed.await.unwrap_or_else(sempre_backup::resume_panic);
         self.shared.stopped.store(true, Ordering::Release);
         // The threads poll that flag. Dropping the last reference releases the lock.
         while Arc::strong_count(&self.shared) > 1 {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         let saved = tokio::task::spawn_blocking(move || self.shared.save());
-        saved.await.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))
+        saved.await.unwrap_or_else(sempre_backup::resume_panic)
     }
 
     /// Waits, after the switch, until no file is open through the mounts. Only then may the process

@@ -90,8 +90,7 @@ impl Skeleton<'_> {
             }
             let Some(next) = ahead.pop_front() else { return Ok(()) };
             let segment = self.source.runtime.block_on(next);
-            let mut segment =
-                segment.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))?;
+            let mut segment = segment.unwrap_or_else(sempre_backup::resume_panic)?;
             if let Some(name) = &self.options.subdirectory {
                 for entry in &mut segment.entries {
                     entry.path = format!("{name}/{}", entry.path);

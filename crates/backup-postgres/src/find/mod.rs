@@ -36,7 +36,7 @@ pub(crate) async fn find(repository: &Repository, search: &Search) -> Result<Sea
         Archive { repository: &repository, coverage: &coverage, history: &history }
             .search(&backups, &search)
     });
-    searched.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+    searched.await.unwrap_or_else(sempre_backup::resume_panic)
 }
 
 struct Archive<'a> {

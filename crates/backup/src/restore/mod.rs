@@ -107,7 +107,7 @@ impl Repository {
                 shared.make_directories(&segment, &backup)?;
                 shared.restore_segment(segment)
             });
-            restored.await.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))?;
+            restored.await.unwrap_or_else(crate::resume_panic)?;
         }
         if shared.options.delta {
             let roots = shared.roots.lock().unwrap_or_else(PoisonError::into_inner);

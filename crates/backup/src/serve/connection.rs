@@ -53,7 +53,7 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+    done.unwrap_or_else(crate::resume_panic)
 }
 
 fn whole(bytes: impl Into<Bytes>) -> StreamedBody {

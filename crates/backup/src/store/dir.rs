@@ -58,12 +58,8 @@ impl DirStore {
             return work(&self.inner);
         }
         let inner = self.inner.clone();
-        match tokio::task::spawn_blocking(move || work(&inner)).await {
-            Ok(result) => result,
-            // The runtime is shutting down. This ends the caller without a panic message.
-            Err(error) if error.is_cancelled() => std::panic::resume_unwind(Box::new(error)),
-            Err(error) => std::panic::resume_unwind(error.into_panic()),
-        }
+        let done = tokio::task::spawn_blocking(move || work(&inner)).await;
+        done.unwrap_or_else(crate::resume_panic)
     }
 }
 

@@ -42,7 +42,7 @@ impl Run {
                     let failure = gather(&mut pages, number, &mut last).err();
                     (last, failure)
                 });
-                let read = read.await.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()));
+                let read = read.await.unwrap_or_else(crate::resume_panic);
                 self.count(0);
                 last = read.0;
                 if let Some(error) = read.1 {

@@ -308,7 +308,7 @@ async fn read_pack(
         let found = Ok(check_pack(&repository, &name, &object, &places));
         Checked { name, bytes, found }
     });
-    let checked = checked.await.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()));
+    let checked = checked.await.unwrap_or_else(crate::resume_panic);
     progress.advance(bytes);
     Ok(checked)
 }

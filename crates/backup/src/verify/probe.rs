@@ -36,7 +36,7 @@ impl Repository {
             let checked = tokio::task::spawn_blocking(move || {
                 check_pack(&repository, &name, &object, &BlockRefs::default())
             });
-            let bad = checked.await.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()));
+            let bad = checked.await.unwrap_or_else(crate::resume_panic);
             if let Some(bad) = bad {
                 return Ok(Some(bad.why));
             }

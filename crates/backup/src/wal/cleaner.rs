@@ -50,7 +50,7 @@ impl Cleaner {
     /// Waits until the queue is empty.
     pub async fn finish(self) {
         drop(self.queue);
-        self.task.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        self.task.await.unwrap_or_else(crate::resume_panic);
     }
 }
 

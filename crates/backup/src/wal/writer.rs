@@ -158,9 +158,7 @@ impl WalWriter {
     pub async fn finish_segment(&mut self) -> Result<()> {
         match self.closing.take() {
             None => Ok(()),
-            Some(closing) => {
-                closing.await.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))
-            }
+            Some(closing) => closing.await.unwrap_or_else(crate::resume_panic),
         }
     }
 

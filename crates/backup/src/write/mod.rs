@@ -132,7 +132,7 @@ impl Writing {
     pub async fn copy(&mut self, sources: Vec<Source>) -> Result<u32> {
         let (shared, first) = (self.shared.clone(), self.segments);
         let copied = tokio::task::spawn_blocking(move || copy_all(&shared, sources, first));
-        let copied = copied.await.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))?;
+        let copied = copied.await.unwrap_or_else(crate::resume_panic)?;
         self.segments += copied;
         Ok(copied)
     }

@@ -78,7 +78,7 @@ impl Writing {
     ) -> Result<u32> {
         let (shared, first) = (self.shared.clone(), self.segments);
         let copied = tokio::task::spawn_blocking(move || copy_all(&shared, first, fill));
-        let copied = copied.await.unwrap_or_else(|p| std::panic::resume_unwind(p.into_panic()))?;
+        let copied = copied.await.unwrap_or_else(crate::resume_panic)?;
         self.segments += copied;
         Ok(copied)
     }
