@@ -99,6 +99,10 @@ pub fn run(workspace: Workspace, server: Option<&Need>) -> Command {
     );
     command.arg("--binaries-metadata").arg(workspace.binaries());
     command.envs(needs::environment()).envs(server.and_then(|server| server.selects));
+    if server.is_some() {
+        // For members, this variable would override the server that `SEMPRE_MYSQLD` selects.
+        command.env_remove("SEMPRE_MYSQL_BIN");
+    }
     let threads = match workspace {
         // Most tests spend most of their time waiting for a server.
         Workspace::Main => thread::available_parallelism().map_or(1, |cores| cores.get()) + 1,

@@ -10,7 +10,7 @@ use super::{
     unit::{Unit, Work},
 };
 use crate::project;
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use std::{
     collections::BTreeMap,
     fs::{self, Permissions},
@@ -128,6 +128,8 @@ fn run_batch(
 ) -> Result<()> {
     for_each_line(command, |line| {
         println!("{line}");
+        // nextest reports the tests that a signal ends as failures. They must run again.
+        ensure!(!line.starts_with("  Cancelling due to"), "the tests were interrupted");
         let Some((key, passed, seconds)) = parse_status(line) else { return Ok(()) };
         expected.remove(key).map_or(Ok(()), |name| journal.append(name, passed, seconds))
     })?;
@@ -184,5 +186,15 @@ mod tests {
         let seen: Vec<_> = results.values().map(|r| (r.unit.as_str(), r.passed)).collect();
         assert_eq!(seen, [("bad", false), ("false", false), ("hung", false), ("slow", true)]);
         assert_eq!(results["slow"].seconds, 61.5);
+    }
+
+    #[test]
+    fn interrupted_test_gets_no_result() {
+        let mut command = Command::new("echo");
+        command.arg("  Cancelling due to interrupt: 1 test still running\nSIGINT [ 5.8s] b test");
+        let directory = tempfile::tempdir().unwrap();
+        let journal = Journal::open(directory.path(), "source", "").unwrap();
+        assert!(run_batch(command, [("b test".into(), "test")].into(), &journal).is_err());
+        assert!(journal.into_appended().is_empty());
     }
 }
