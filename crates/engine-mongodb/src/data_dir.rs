@@ -152,6 +152,13 @@ mod tests {
     }
 
     #[test]
+    fn interrupted_restore_of_release_0_2_0_is_refused() {
+        let data = sempre_test_support::released::fixture("f1aa77d5", "state/mongodb-restore");
+        let why = foreign(&data, "holds a restore that did not finish");
+        assert_eq!(inspect(&data, "a"), DataDir::Unusable(why));
+    }
+
+    #[test]
     fn marker_of_release_0_2_0_keeps_every_field() {
         sempre_test_support::released::assert_state_file::<Marker>("f1aa77d5", "mongodb-marker");
     }

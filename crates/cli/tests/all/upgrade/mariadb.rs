@@ -1,8 +1,8 @@
-//! Rolling upgrades of MariaDB clusters, whose servers the old agents configured.
+//! Rolling upgrades of MariaDB and MySQL clusters, whose servers the old agents configured.
 
 use crate::{
     common::cluster::{Cluster, data},
-    mariadb::rig::{self, MARIADB, Writer},
+    mariadb::rig::{self, EngineSetup, MARIADB, Writer},
     upgrade::released::{
         POLICY, Release, V0_1_0, V0_2_0, upgrade, wait_for_level, wait_for_sync_set,
     },
@@ -12,18 +12,24 @@ use std::{fs, os::unix::fs::PermissionsExt};
 #[test]
 #[ignore = "needs release 0.1.0"]
 fn upgrade_from_0_1_0_with_mixed_failover_loses_no_row() {
-    upgrade_with_mixed_failover(V0_1_0);
+    upgrade_with_mixed_failover(&MARIADB, V0_1_0);
 }
 
 #[test]
 #[ignore = "needs release 0.2.0"]
 fn upgrade_from_0_2_0_with_mixed_failover_loses_no_row() {
-    upgrade_with_mixed_failover(V0_2_0);
+    upgrade_with_mixed_failover(&MARIADB, V0_2_0);
 }
 
-fn upgrade_with_mixed_failover(release: Release) {
+#[test]
+#[ignore = "needs release 0.2.0 and MySQL"]
+fn mysql_upgrade_from_0_2_0_with_mixed_failover_loses_no_row() {
+    upgrade_with_mixed_failover(&rig::mysql(), V0_2_0);
+}
+
+fn upgrade_with_mixed_failover(engine: &EngineSetup, release: Release) {
     let members = ["m1", "m2", "m3"];
-    let mut cluster = rig::cluster_with(&MARIADB, "standbys", release.members(members.map(data)));
+    let mut cluster = rig::cluster_with(engine, "standbys", release.members(members.map(data)));
     cluster.ok(&["config", "set", POLICY[0], POLICY[1]]);
     let writer = Writer::start(&cluster, 1);
     writer.goes_on(10);

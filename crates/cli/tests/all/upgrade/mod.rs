@@ -1,7 +1,7 @@
 //! Compatibility with the releases 0.1.0 and 0.2.0.
 //!
-//! `smoke` opens files that the releases wrote. The other tests run the releases' binaries, which
-//! `scripts/released.sh` builds.
+//! `smoke` opens files that the releases wrote, and `state_files` gives some to running members.
+//! The other tests run the releases' binaries, which `scripts/released.sh` builds.
 
 mod mariadb;
 mod mongodb;
@@ -10,3 +10,4 @@ mod repository;
 mod rolling;
 mod sites;
 mod smoke;
+mod state_files;

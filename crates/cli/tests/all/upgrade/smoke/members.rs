@@ -11,7 +11,7 @@ use sempre_test_support::released::{assert_preserved, assert_round_trip, read_js
 use std::{fs, path::Path, time::Duration};
 
 /// The data members of 0.2.0.
-const MEMBERS: [&str; 9] = [
+const MEMBERS: [&str; 14] = [
     "postgresql",
     "upgrading",
     "failover",
@@ -21,6 +21,11 @@ const MEMBERS: [&str; 9] = [
     "galera",
     "mysql",
     "mongodb",
+    "cancelled",
+    "yielded",
+    "group-replication",
+    "mongodb-vacant",
+    "mongodb-reformed",
 ];
 
 fn open_with_every_field(root: &Path, config: &str) -> MemberDir {
@@ -31,9 +36,14 @@ fn open_with_every_field(root: &Path, config: &str) -> MemberDir {
     let who = directory.identity().unwrap().unwrap();
     assert_preserved(&who, &file("member.json"));
     assert_preserved(directory.members(), &file("members.json"));
-    assert_preserved(directory.applied(), &file("applied.json"));
     let identity = Identity::load(&directory.tls()).unwrap();
     assert_eq!((identity.member(), identity.cluster_id()), (&who.name, who.cluster_id.as_str()));
+    directory
+}
+
+fn open_data_member(root: &Path, config: &str) -> MemberDir {
+    let directory = open_with_every_field(root, config);
+    assert_preserved(directory.applied(), &read_json(&root.join("applied.json")));
     directory
 }
 
@@ -44,21 +54,32 @@ fn replay(root: &Path) -> ClusterState {
 #[test]
 fn member_directory_of_0_1_0_opens_with_every_field() {
     let config = "name = 'm1'\ndir = '/srv/sempre/m1'\naddresses = ['192.0.2.1']";
-    open_with_every_field(&V0_1_0.unpack(&["member"]).path().join("member"), config);
+    open_data_member(&V0_1_0.unpack(&["member"]).path().join("member"), config);
 }
 
 #[test]
 fn member_directories_of_0_2_0_open_with_every_field() {
-    let unpacked = V0_2_0.unpack(&["members"]);
+    let unpacked = V0_2_0.unpack(&["members", "more-members"]);
     let members = unpacked.path().join("members");
     for root in MEMBERS.map(|name| members.join(name)) {
         let config = fs::read_to_string(root.join("sempre.toml")).unwrap();
-        assert!(open_with_every_field(&root, &config).has_tokens_of(&replay(&root)), "{root:?}");
+        assert!(open_data_member(&root, &config).has_tokens_of(&replay(&root)), "{root:?}");
     }
     assert_round_trip::<LastGood>(&read_json(&members.join("postgresql/postgres/last-good.json")));
-    for name in ["mariadb", "galera", "mysql"] {
+    for name in ["mariadb", "galera", "mysql", "group-replication"] {
         assert_round_trip::<MarkerFile>(&read_json(&members.join(name).join("data/sempre.json")));
     }
+}
+
+#[test]
+fn witness_of_0_2_0_opens_with_the_state_of_its_cluster() {
+    let unpacked = V0_2_0.unpack(&["members"]);
+    let root = unpacked.path().join("members/witness");
+    let config = fs::read_to_string(root.join("sempre.toml")).unwrap();
+    let state = replay(&root);
+    assert!(open_with_every_field(&root, &config).has_tokens_of(&state));
+    let snapshot = read_json(&unpacked.path().join("members/postgresql/snapshot.json"));
+    assert_preserved(state, &snapshot["record"]);
 }
 
 #[test]
@@ -95,7 +116,7 @@ fn raft_snapshot_of_0_1_0_opens() {
 
 #[test]
 fn raft_logs_of_0_2_0_replay_to_the_state_that_the_release_computed() {
-    let unpacked = V0_2_0.unpack(&["members"]);
+    let unpacked = V0_2_0.unpack(&["members", "more-members"]);
     for name in MEMBERS {
         println!("{name}");
         let root = unpacked.path().join("members").join(name);

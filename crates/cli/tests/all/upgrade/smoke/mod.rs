@@ -1,9 +1,11 @@
 //! Stored formats and messages, as the released binaries wrote them. See `fixtures/README.md`.
 
+mod interrupted;
 mod members;
 mod messages;
 mod plans;
 mod repositories;
+mod served;
 
 use super::released::Release;
 use sempre_test_support::released::fixture;
@@ -21,7 +23,7 @@ impl Release {
     }
 
     /// Unpacks archives into a new directory. /tmp may not support extended attributes.
-    fn unpack(self, names: &[&str]) -> TempDir {
+    pub(super) fn unpack(self, names: &[&str]) -> TempDir {
         let directory = tempfile::tempdir_in("/var/tmp").unwrap();
         for name in names {
             let mut tar = Command::new("tar");

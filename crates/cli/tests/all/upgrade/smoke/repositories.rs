@@ -39,7 +39,7 @@ async fn open_store(store: Arc<dyn Store>, unpacked: &TempDir) -> Repository {
     Repository::open(store, &Secret::from_text(key.trim()).unwrap()).await.unwrap()
 }
 
-async fn open(unpacked: &TempDir) -> Repository {
+pub(super) async fn open(unpacked: &TempDir) -> Repository {
     open_store(Arc::new(DirStore::new(unpacked.path().join("repository"))), unpacked).await
 }
 
