@@ -2,6 +2,7 @@
 # Makes the root directory of a Debian container with systemd and PostgreSQL, for the test of the
 # package, and prints its path. It needs root and debootstrap. An existing directory is reused.
 set -eu
+umask 022
 
 where=${SEMPRE_CONTAINER:-/var/tmp/sempre-container}
 

@@ -19,7 +19,7 @@ have() { command -v "$1" >/dev/null; }
 installed_mysqld() {
     local program version
     while read -r program; do
-        version=$("$program" --no-defaults --version) || continue
+        version=$("$program" --no-defaults --version 2>/dev/null) || continue
         if [[ $version != *MariaDB* && $version =~ Ver\ ([0-9]+)\.([0-9]+) ]] &&
             ((BASH_REMATCH[1] * 100 + BASH_REMATCH[2] >= 804)); then
             echo "$program"

@@ -4,6 +4,7 @@
 # where Node.js is or can be had.
 # Prints the folder. Does nothing that is done already.
 set -eu
+umask 022
 
 where=${SEMPRE_DRIVERS:-/var/tmp/sempre-drivers}
 python=/usr/bin/python3

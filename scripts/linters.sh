@@ -2,6 +2,7 @@
 # Installs ruff and mypy (PyPI) in a virtual environment and ESLint (npm) next to them, and prints
 # the directory of the Python programs. An existing installation is reused.
 set -eu
+umask 022
 
 where=${SEMPRE_LINTERS:-/var/tmp/sempre-linters}
 

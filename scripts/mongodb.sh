@@ -27,13 +27,7 @@ describes. Then put mongod on PATH, or set SEMPRE_MONGODB_BIN to the directory t
 END
         exit 1
     fi
-    echo "$0: fetching MongoDB $version into $where" >&2
-    # `install` completes an interrupted installation.
-    if [ -d "$where/conda-meta" ]; then verb=install; else verb=create; fi
-    umask 022
-    micromamba "$verb" --quiet --yes --prefix "$where" --override-channels --channel conda-forge \
-        "mongodb=$version" mongo-tools </dev/null >&2
-    chmod -R go+rX "$where"
+    "$(dirname "$0")/conda.sh" "$where" "mongodb=$version" mongo-tools
     "$where/bin/mongod" --version >&2
 fi
 echo "$where/bin"

@@ -20,12 +20,7 @@ case "${1:-}" in
         ;;
     8.4)
         program=$where-8.4/bin/mysqld
-        if [ ! -x "$program" ]; then
-            command -v micromamba >/dev/null || { echo "$0: MySQL 8.4 is fetched by micromamba, which is not installed" >&2; exit 1; }
-            micromamba create --quiet --yes --prefix "$where-8.4" --override-channels --channel conda-forge \
-                mysql-server=8.4 mysql-client=8.4 >&2
-            chmod -R go+rX "$where-8.4"
-        fi
+        [ -x "$program" ] || "$(dirname "$0")/conda.sh" "$where-8.4" mysql-server=8.4 mysql-client=8.4
         ;;
     router) program=$("$unstable" "$where-router" mysql-router "usr/bin/mysqlrouter usr/bin/mysqlrouter_keyring") ;;
     *) echo "usage: $0 [8.4|router]" >&2; exit 2 ;;

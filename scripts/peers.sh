@@ -2,6 +2,7 @@
 # Installs what `cargo xtask bench` and `cargo xtask backups` compare with: Patroni (PyPI) in a virtual
 # environment, etcd, HAProxy, pgBackRest and Galera (Debian). Prints the bin folder of the environment. Does nothing that is done already.
 set -eu
+umask 022
 
 # User postgres must be able to read it, so it cannot be below a private home.
 where=${SEMPRE_PEERS:-/var/tmp/sempre-peers}

@@ -17,17 +17,7 @@ esac
 where=/var/tmp/sempre-postgresql-$version
 
 if ! "$where/bin/pg_upgrade" --version >/dev/null 2>&1; then
-    if ! command -v micromamba >/dev/null; then
-        echo "$0: PostgreSQL $version is fetched by micromamba, which is not installed." >&2
-        exit 1
-    fi
-    echo "$0: fetching PostgreSQL $version into $where" >&2
-    # `install` completes an interrupted installation.
-    if [ -d "$where/conda-meta" ]; then verb=install; else verb=create; fi
-    umask 022
-    micromamba "$verb" --quiet --yes --prefix "$where" --override-channels --channel conda-forge \
-        "postgresql=$version" </dev/null >&2
-    chmod -R go+rX "$where"
+    "$(dirname "$0")/conda.sh" "$where" "postgresql=$version"
     "$where/bin/pg_upgrade" --version >&2
 fi
 echo "$where/bin"

@@ -2,6 +2,7 @@
 # Unpacks QEMU, a Linux kernel and busybox from Debian's packages into a directory of their own, and
 # prints it. Installing QEMU could replace the machine's qemu-utils. An existing directory is reused.
 set -eu
+umask 022
 
 where=/var/tmp/sempre-qemu
 
@@ -11,6 +12,7 @@ where=/var/tmp/sempre-qemu
 if [ ! -f "$where/vmlinuz" ]; then
     work=$(mktemp -d "$where.XXXXXX")
     trap 'rm -rf "$work"' EXIT
+    trap 'exit 1' HUP INT TERM
     cd "$work"
     # The cloud kernel has NVMe and ext4 built in, so it boots without an initramfs.
     kernel=$(apt-cache depends linux-image-cloud-amd64 | sed -n 's/^ *Depends: \(linux-image-.*\)/\1/p')

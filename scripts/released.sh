@@ -10,6 +10,7 @@ where=/var/tmp/sempre-released-$commit
 if [ ! -x "$where/sempre" ]; then
     work=$(mktemp -d "$where.XXXXXX")
     trap 'rm -rf "$work"' EXIT
+    trap 'exit 1' HUP INT TERM
     if ! git -C "$(dirname "$0")/.." archive --output "$work/source.tar" "$commit"; then
         echo "$0: commit $commit is not in this clone; run \`git fetch --unshallow\`" >&2
         exit 1

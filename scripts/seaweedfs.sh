@@ -5,8 +5,5 @@ set -eu
 
 where=/var/tmp/sempre-seaweedfs
 
-if [ ! -x "$where/bin/weed" ]; then
-    micromamba create --quiet --yes --prefix "$where" --override-channels --channel conda-forge \
-        seaweedfs </dev/null >&2
-fi
+[ -x "$where/bin/weed" ] || "$(dirname "$0")/conda.sh" "$where" seaweedfs
 echo "$where/bin/weed"

@@ -149,7 +149,7 @@ cargo_tool() {
         cargo install --quiet --locked "cargo-$1@$2" </dev/null >&2 || say "cargo-$1 could not be built; going on without"
 }
 # Where no udev is, only root may open it; everywhere else everybody may.
-if [ "$for_test" = true ] && [ -c /dev/fuse ]; then
+if [ "$for_test" = true ] && [ -c /dev/fuse ] && [ "$(stat -c %a /dev/fuse)" != 666 ]; then
     "${root[@]}" chmod 0666 /dev/fuse || say "/dev/fuse is for root only; restoring by other users fails"
 fi
 
@@ -157,7 +157,8 @@ if [ "$for_test" = true ]; then
     cargo_tool nextest 0.9.143
     cargo_tool deny 0.20.2
     # cargo-deny runs offline, and before 0.20 it reads the crates of all platforms.
-    cargo fetch --quiet --locked --manifest-path "$(dirname "$0")/../Cargo.toml" >&2
+    cargo fetch --quiet --locked --manifest-path "$(dirname "$0")/../Cargo.toml" >&2 ||
+        say "the crates of other platforms could not be fetched; cargo-deny may fail"
     # The test runner names whatever is still missing, and decides whether that fails the run.
     fetch() { timeout --foreground 600 "$(dirname "$0")/$1" "${@:2}" >/dev/null || say "scripts/$* failed"; }
     [ -n "${SEMPRE_MYSQLD:-}" ] || fetch mysql.sh

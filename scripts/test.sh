@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs what the tests need, builds them, and runs `cargo xtask test` with the given options.
 set -euo pipefail
+unset CDPATH
 cd "$(dirname "$0")/.."
 CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CARGO_TARGET_DIR

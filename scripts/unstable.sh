@@ -4,6 +4,7 @@
 #
 #     scripts/unstable.sh /var/tmp/sempre-pgbouncer pgbouncer usr/sbin/pgbouncer
 set -eu
+umask 022
 
 if [ $# -ne 3 ]; then
     echo "usage: $0 FOLDER 'PACKAGE ...' 'PROGRAM ...'" >&2
@@ -34,11 +35,20 @@ use_own_libraries() {
 }
 
 if [ ! -x "$program" ]; then
-    work=$(mktemp -d)
-    trap 'rm -rf "$work" "$where.new"' EXIT
+    echo "$0: fetching $packages into $where" >&2
+    mkdir -p "$(dirname "$where")"
+    work=$(mktemp -d "$(realpath "$where").XXXXXX")
+    trap 'rm -rf "$work"' EXIT
+    trap 'exit 1' HUP INT TERM
     mkdir -p "$work/state/lists/partial" "$work/cache/archives/partial" "$work/none"
     : >"$work/status"
     keys=/usr/share/keyrings/debian-archive-keyring.gpg
+    if [ ! -f "$keys" ]; then
+        # Ubuntu does not install Debian's keys.
+        (cd "$work" && apt-get download -qq -o APT::Sandbox::User= debian-archive-keyring >&2)
+        dpkg-deb -x "$work"/debian-archive-keyring_*.deb "$work/keys"
+        keys=$work/keys$keys
+    fi
     echo "deb [signed-by=$keys] http://deb.debian.org/debian sid main" >"$work/sources.list"
     # As if nothing were installed: so every library comes along.
     cat >"$work/apt.conf" <<CONF
@@ -52,22 +62,24 @@ APT::Install-Recommends "false";
 APT::Sandbox::User "";
 CONF
     export APT_CONFIG="$work/apt.conf"
-    apt-get update -qq >&2
+    apt-get update -qq -o APT::Update::Error-Mode=any >&2
     # shellcheck disable=SC2086 # a list
     apt-get install -y -qq --download-only $packages patchelf >&2
-    rm -rf "$where.new"
-    mkdir -p "$where.new"
+    mkdir -p "$work/root"
     for package in "$work"/cache/archives/*.deb; do
-        dpkg-deb -x "$package" "$where.new"
+        dpkg-deb -x "$package" "$work/root"
     done
-    use_own_libraries "$where.new"
+    use_own_libraries "$work/root"
     # What MySQL Router's own libraries say of this would count for more.
-    find "$where.new/usr/lib" -path '*/mysql*router/*' -name '*.so*' -type f | while read -r file; do
+    find "$work/root/usr/lib" -path '*/mysql*router/*' -name '*.so*' -type f | while read -r file; do
         patchelf --remove-rpath "$file"
     done
-    chmod -R go+rX "$where.new"
-    rm -rf "$where"
-    mv "$where.new" "$where"
+    chmod -R go+rX "$work/root"
+    # A concurrent run may have finished first.
+    if [ ! -x "$program" ]; then
+        rm -rf "$where"
+        mv -T "$work/root" "$where" || [ -x "$program" ]
+    fi
 else
     # It may be from a time when fewer programs were wanted.
     use_own_libraries "$where"
