@@ -60,6 +60,11 @@ fn stage_time(text: &str) -> Result<(String, f64)> {
     Ok((stage.into(), seconds.parse()?))
 }
 
+/// CI services set `CI` to `true`, `True`, `1` or their own name.
+fn is_enabled(value: &str) -> bool {
+    !matches!(value.to_lowercase().as_str(), "" | "0" | "false" | "no" | "off")
+}
+
 pub fn main(arguments: &Arguments) -> Result<bool> {
     let began = Instant::now();
     let source = Source::current();
@@ -78,7 +83,7 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
     }
 
     let journal = Journal::open(&journal::directory(), &source.id(), &needs::server_versions())?;
-    let in_ci = env::var("CI").is_ok_and(|value| value == "true");
+    let in_ci = env::var("CI").is_ok_and(|value| is_enabled(&value));
     let mut report = Report {
         units: &units,
         results: journal.read(&accepted)?,
@@ -87,7 +92,10 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
         allow_missing: arguments.allow_missing || !(arguments.full || in_ci),
         stages: Vec::new(),
     };
-    if !arguments.report {
+    if arguments.report {
+        let absent = units.iter().filter(|unit| !report.results.contains_key(&unit.name));
+        report.missing = needs::missing(absent.flat_map(|unit| unit.needs.iter().copied()), false);
+    } else {
         // The source has changed since these failed, so they run again.
         report.results.retain(|_, result| result.passed || result.source == report.source);
         let mut pending: Vec<_> =
@@ -109,4 +117,15 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
     }
     println!("{report}");
     Ok(report.is_success())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ci_is_recognized_in_each_spelling() {
+        assert!(["true", "True", "1", "woodpecker"].into_iter().all(is_enabled));
+        assert!(!["", "0", "false", "False"].into_iter().any(is_enabled));
+    }
 }

@@ -16,6 +16,12 @@ fn git(arguments: &[&str]) -> Result<String> {
     shell::run(Command::new("git").current_dir(project::root()).args(arguments))
 }
 
+/// Whether an untracked file counts as a change. The log of a run, such as `nohup.out`, is usually
+/// in the top directory, and must not invalidate the results of that run.
+fn may_be_source(path: &str) -> bool {
+    path.contains('/') || path.ends_with(".toml")
+}
+
 impl Source {
     pub fn current() -> Self {
         Self::from_git().unwrap_or(Self { commit: None, changes: String::new() })
@@ -23,9 +29,10 @@ impl Source {
 
     fn from_git() -> Result<Self> {
         ensure!(project::root().join(".git").exists());
-        let changed = git(&["diff", "--name-only", "--no-renames", "-z", "HEAD"])?
-            + &git(&["ls-files", "--others", "--exclude-standard", "-z"])?;
+        let changed = git(&["diff", "--name-only", "--no-renames", "-z", "HEAD"])?;
+        let untracked = git(&["ls-files", "--others", "--exclude-standard", "-z"])?;
         let mut paths: Vec<_> = changed.split_terminator('\0').collect();
+        paths.extend(untracked.split_terminator('\0').filter(|path| may_be_source(path)));
         paths.sort_unstable();
         let mut hasher = blake3::Hasher::new();
         for path in paths {
@@ -58,5 +65,16 @@ impl Source {
             .with_context(|| format!("--since {since} is not a commit in the history of HEAD"))?;
         let commits = git(&["rev-list", "HEAD", "--not", &format!("{since}^@")])?;
         Ok(commits.lines().map(str::to_owned).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_in_the_top_directory_is_not_source() {
+        assert!(!["nohup.out", "full.log", "typescript"].into_iter().any(may_be_source));
+        assert!(["clippy.toml", "xtask/src/new.rs"].into_iter().all(may_be_source));
     }
 }

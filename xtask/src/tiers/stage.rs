@@ -144,10 +144,21 @@ fn for_each_line(mut command: Command, mut handle: impl FnMut(&str) -> Result<()
         child.with_context(|| format!("could not start {:?}", command.get_program()))?;
     // The command holds the writing end of the pipe.
     drop(command);
+    let mut terminator = terminator(&child)?;
     for line in BufReader::new(reader).split(b'\n') {
         handle(&String::from_utf8_lossy(&line?))?;
     }
+    terminator.kill()?;
+    terminator.wait()?;
     Ok(child.wait()?.success())
+}
+
+/// A process that terminates `child` when its input is closed, as it is if this process is killed.
+/// It shares the process group, so that Ctrl-C does not cause a second signal.
+fn terminator(child: &Child) -> io::Result<Child> {
+    let mut command = Command::new("sh");
+    command.args(["-c", "read -r _; kill \"$0\"", &child.id().to_string()]);
+    command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn()
 }
 
 /// Prints the result of a unit in the format of nextest.
@@ -186,6 +197,14 @@ mod tests {
         let seen: Vec<_> = results.values().map(|r| (r.unit.as_str(), r.passed)).collect();
         assert_eq!(seen, [("bad", false), ("false", false), ("hung", false), ("slow", true)]);
         assert_eq!(results["slow"].seconds, 61.5);
+    }
+
+    #[test]
+    fn command_is_terminated_when_the_runner_ends() {
+        let mut child = Command::new("sleep").arg("60").spawn().unwrap();
+        // `wait` closes the input.
+        terminator(&child).unwrap().wait().unwrap();
+        assert_eq!(child.wait().unwrap().code(), None);
     }
 
     #[test]
