@@ -1,6 +1,9 @@
 //! Supervisor of the demo's agents. It restarts an agent that exits, as systemd would.
 
-use super::plan::{DemoMember, Plan};
+use super::{
+    hangup::notice,
+    plan::{DemoMember, Plan},
+};
 use crate::fail::Fail;
 use nix::{
     sys::signal::{Signal, kill},
@@ -157,7 +160,8 @@ async fn supervise(
             tokio::select! {
                 ended = child.wait() => {
                     agent.exits.fetch_add(1, Ordering::Relaxed);
-                    eprintln!("the agent of {} exited ({}); restarting it", agent.name, describe_exit(ended));
+                    let how = describe_exit(ended);
+                    notice(&format!("the agent of {} exited ({how}); restarting it", agent.name));
                 }
                 () = stopped(&mut stop) => {
                     end(child, input).await;
@@ -173,7 +177,7 @@ async fn supervise(
         }
         match spawn(&member) {
             Ok(child) => next = Some(child),
-            Err(error) => eprintln!("cannot start the agent of {}: {error}", agent.name),
+            Err(error) => notice(&format!("cannot start the agent of {}: {error}", agent.name)),
         }
     }
 }

@@ -8,6 +8,7 @@ mod agents;
 mod client;
 mod commands;
 mod directory;
+mod hangup;
 mod plan;
 mod primary;
 mod standby_site;
@@ -28,7 +29,7 @@ use client::Login;
 use commands::Programs;
 use directory::Directory;
 use plan::{DemoMember, Plan};
-use sempre_api::{Action, Client, Status, status::Warning};
+use sempre_api::{Action, ActionError, Client, Status, status::Warning};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -62,11 +63,11 @@ pub fn run(global: &GlobalOptions, how: &DemoArgs) -> Result<(), Fail> {
         let ended = tokio::select! {
             biased;
             () = daemon::signalled() => Ok(()),
+            () = hangup::received() => Ok(()),
             ended = run_cluster(global, how, &plan, &programs, &mut agents) => ended,
         };
-        let progress = Progress::start("stopping");
+        hangup::notice("stopping");
         agents.stop(&plan).await?;
-        drop(progress);
         ended
     });
     // After a failure the directory is kept for inspection.
@@ -84,8 +85,23 @@ fn plan(directory: &Directory, how: &DemoArgs) -> Result<Plan, Fail> {
     let plan = Plan::new(directory.path(), how.base_port, how.members * how.sites, &how.route)?;
     let plan = plan.in_sites(how.sites);
     plan.check_ports()?;
+    check_server(how, &plan.members[0])?;
     plan.write()?;
     Ok(plan)
+}
+
+/// Checks that the members' user can run the database server.
+fn check_server(how: &DemoArgs, member: &DemoMember) -> Result<(), Fail> {
+    let name = how.engine.name();
+    let found = crate::engines::driver(how.engine).installation(&member.config, None);
+    found.map(drop).map_err(|error| {
+        let what = format!("the demo cannot run {name}");
+        let next = format!("Install {name}. In the source tree, `make demo` fetches it.");
+        match error.downcast_ref::<ActionError>() {
+            Some(error) => Fail::new(what, &error.why, &error.next),
+            None => Fail::new(what, format!("{error:#}"), next),
+        }
+    })
 }
 
 /// Starts the cluster, prints how to use it, and runs until the future is dropped.

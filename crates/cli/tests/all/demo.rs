@@ -161,3 +161,38 @@ fn killed_demo_leaves_no_processes() {
         assert_eq!(fs::read_link(demo.folder.path().join("private/demo/cluster")).unwrap(), home);
     }
 }
+
+#[test]
+fn hangup_with_closed_output_stops_the_demo_cleanly_unless_it_is_ignored() {
+    use nix::sys::signal::Signal::{SIGHUP, SIGTERM};
+    for (option, is_ignored) in [("--default-signal=HUP", false), ("--ignore-signal=HUP", true)] {
+        let mut command = std::process::Command::new("env");
+        command.args([option, env!("CARGO_BIN_EXE_sempre")]).stderr(std::process::Stdio::piped());
+        let mut demo = Demo::by(&mut command, "", &["--members", "1"]);
+        drop(demo.child.stderr.take());
+        demo.signal(SIGHUP);
+        if is_ignored {
+            assert_eq!(demo.sql("read_write", "select 1 from pg_sleep(1)"), "1");
+            demo.signal(SIGTERM);
+        }
+        assert!(demo.child.wait().unwrap().success(), "{option}");
+        assert_eq!(processes_below(demo.home()), Vec::<String>::new());
+    }
+}
+
+#[test]
+fn missing_server_is_reported_before_members_are_created() {
+    for (engine, variable) in [
+        ("postgresql", "SEMPRE_PG_BIN"),
+        ("mariadb", "SEMPRE_MARIADB_BIN"),
+        ("mysql", "SEMPRE_MYSQL_BIN"),
+        ("mongodb", "SEMPRE_MONGODB_BIN"),
+    ] {
+        let dir = tempfile::tempdir_in("/tmp").unwrap();
+        let (mut command, port) = (sempre(), crate::common::base_port().to_string());
+        command.args(["demo", "--engine", engine, "--base-port", &port, "--dir"]).arg(dir.path());
+        let (code, _, err) = told(command.env(variable, "/nonexistent/bin").output().unwrap());
+        assert!(code == 1 && err.contains("the demo cannot run"), "{engine}: {code}: {err}");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "{engine}: {err}");
+    }
+}
