@@ -6,7 +6,7 @@ use sempre_decide::archive::SILENT;
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
 use sempre_model::{
-    MemberId,
+    ClusterState, MemberId,
     backup::{BackupChange, InPlaceChange, RecoveryTarget},
 };
 use serde_json::json;
@@ -31,16 +31,11 @@ impl BackupRequestHandler {
         let member = match member {
             Some(member) => member,
             None => restore_member(snapshot, &name).ok_or_else(|| {
+                let kind = if needs_standby(&snapshot.record) { "standby" } else { "member" };
+                let able = format!("{kind} that can become primary");
                 codes::NOT_RESTORED
-                    .error(
-                        what,
-                        format!(
-                            "no live member that can become primary has access to repository {name}"
-                        ),
-                    )
-                    .next(
-                        "Start a member that can become primary and has access to the repository.",
-                    )
+                    .error(what, format!("no live {able} has access to repository {name}"))
+                    .next(format!("Start a {able} and has access to the repository."))
             })?,
         };
         let request =
@@ -59,6 +54,12 @@ impl BackupRequestHandler {
     }
 }
 
+/// Whether the primary must keep serving, because another member can take its place.
+fn needs_standby(state: &ClusterState) -> bool {
+    let Some(primary) = &state.primary else { return false };
+    !state.is_replica_set() && state.data_members().any(|m| m.name != *primary && m.can_lead())
+}
+
 /// The default member for a restore in place: an asynchronous standby, otherwise a synchronous one,
 /// and the primary only if there is no other.
 fn restore_member(snapshot: &AgentSnapshot, repository: &str) -> Option<MemberId> {
@@ -70,6 +71,7 @@ fn restore_member(snapshot: &AgentSnapshot, repository: &str) -> Option<MemberId
             || snapshot.heard.get(name).is_some_and(|h| now.saturating_sub(h.at) < limit)
     };
     let able = record.data_members().filter(|m| m.can_lead() && stored.is_reached_by(&m.name));
+    let able = able.filter(|m| record.primary.as_ref() != Some(&m.name) || !needs_standby(record));
     let rank = |name: &MemberId| {
         let primary = record.primary.as_ref() == Some(name);
         (primary, record.sync.members.contains(name), name.clone())

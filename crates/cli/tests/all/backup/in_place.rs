@@ -86,6 +86,20 @@ fn in_place_restore_can_be_cancelled() {
 }
 
 #[test]
+fn refusal_names_the_missing_standby() {
+    let specs = vec![data("m1"), data("m2"), data("m3").tags("never_primary = true")];
+    let mut cluster = Cluster::start(specs, &[]);
+    repository(&cluster);
+    cluster.kill_members(&["m2"]);
+    // The new agent has had no heartbeat of m2.
+    cluster.stop_agent("m1");
+    cluster.run("m1");
+    cluster.until("m1 answers", |cluster| cluster.status_at("m1"));
+    let (_, _, err) = cluster.at("m1", &["restore", "--in-place", "--to-backup", "--yes"]);
+    assert!(err.contains("no live standby that can become primary"), "{err}");
+}
+
+#[test]
 fn single_member_restores_in_place() {
     let mut cluster = Cluster::configure(vec![data("m1")]);
     cluster.form(&[]);
