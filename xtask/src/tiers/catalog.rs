@@ -94,7 +94,7 @@ fn classify(package: &str, binary: &str, test: &str) -> (String, bool) {
     let path = test.split("::").filter(|segment| !matches!(*segment, "smoke" | "full"));
     let path = Vec::from_iter(path).join("::");
     match package {
-        _ if binary == WHOLE_PROGRAM => (path, is_in("smoke")),
+        _ if binary == WHOLE_PROGRAM => (path, is_in("smoke") && !is_in("full")),
         "sempre" => (format!("cli::{path}"), !is_in("full")),
         _ => (format!("{}::{path}", package.trim_start_matches("sempre-")), !is_in("full")),
     }
@@ -192,6 +192,7 @@ mod tests {
         for (package, binary, test, name, is_quick) in [
             ("sempre", WHOLE_PROGRAM, "sites::smoke::t", "sites::t", true),
             ("sempre", WHOLE_PROGRAM, "sites::smoke_t", "sites::smoke_t", false),
+            ("sempre", WHOLE_PROGRAM, "sites::smoke::full::t", "sites::t", false),
             ("sempre", "sempre::bin/sempre", "tests::t", "cli::tests::t", true),
             ("sempre-net", "sempre-net::all", "calls::full::t", "net::calls::t", false),
             ("sempre-net", "sempre-net::all", "full_disk", "net::full_disk", true),

@@ -109,14 +109,22 @@ fn before(found: &Value) -> [&str; 2] {
     [0, 1].map(|index| found["before"][index].as_str().unwrap())
 }
 
+fn search_and_restore(major: u32) {
+    find::scenario(&Shop::alone(Some(major)));
+    extract::tables(&Shop::alone(Some(major)));
+    extract::databases(&Shop::alone(Some(major)));
+}
+
 #[test]
 #[ignore = "needs newer PostgreSQL versions: reads their WAL and catalogs"]
-fn newer_versions_are_searched_and_restored() {
-    for major in [17, 18] {
-        find::scenario(&Shop::alone(Some(major)));
-        extract::tables(&Shop::alone(Some(major)));
-        extract::databases(&Shop::alone(Some(major)));
-    }
+fn version_17_is_searched_and_restored() {
+    search_and_restore(17);
+}
+
+#[test]
+#[ignore = "needs newer PostgreSQL versions: reads their WAL and catalogs"]
+fn version_18_is_searched_and_restored() {
+    search_and_restore(18);
 }
 
 #[test]

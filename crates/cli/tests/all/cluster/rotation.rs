@@ -185,6 +185,7 @@ fn routers_delegation_and_repositories_follow_a_rotation() {
     query(&delegated, "select 1").unwrap();
     query(&standalone, "insert into w values (3)").unwrap();
     served::archived(&cluster, "main");
+    cluster.until_healthy();
 
     // The restored roles have the old passwords, and the router must verify a new primary.
     cluster.ok(&["restore", "--in-place", "--to-time", &before, "--yes"]);

@@ -41,6 +41,12 @@ fn switchover_is_validated_scheduled_and_executed() {
 
     // A lagging target.
     cluster.ok(&["config", "set", "switchover_max_lag_bytes=64kB"]);
+    // Otherwise the primary disconnects the stopped receiver, and the refusal has another reason.
+    cluster.ok(&["config", "set", "postgresql.wal_sender_timeout=0"]);
+    cluster.until("the timeout is off", |cluster| {
+        let shown = query(&cluster.member("m1").direct(), "show wal_sender_timeout").ok()?;
+        (shown == "0").then_some(())
+    });
     let receiver = cluster.backend("m2", "walreceiver").unwrap();
     signal(receiver, Signal::SIGSTOP);
     cluster.write_local("m1", 1_024);

@@ -70,29 +70,6 @@ async fn adopted_and_revoked_attempts_of_0_2_0_are_neither_backups_nor_damage() 
     }
 }
 
-#[tokio::test]
-#[ignore = "needs QEMU"]
-async fn bitmap_samples_of_0_2_0_make_the_bitmap_trusted() {
-    let unpacked = V0_2_0.unpack(&["repository-served"]);
-    let backup = open(&unpacked).await.image("vm").unwrap().backup(ACCEPTED).await.unwrap();
-    let label: serde_json::Value = serde_json::from_str(&backup.label).unwrap();
-    let socket = unpacked.path().join("nbd.sock");
-    let mut nbd = tokio::process::Command::new("/var/tmp/sempre-qemu/root/usr/bin/qemu-nbd");
-    nbd.args(["-rt", "-B", "sempre", "-k"]).arg(&socket).arg(unpacked.path().join("vm.qcow2"));
-    let _server = nbd.kill_on_drop(true).spawn().unwrap();
-    until("qemu-nbd listens", || UnixStream::connect(&socket).ok());
-
-    let settings = SourceSettings {
-        path: format!("nbd+unix:///?socket={}", socket.display()),
-        bitmap: Some("sempre".into()),
-        parent_state: label["bitmap_state"].as_str().map(str::to_owned),
-        ..Default::default()
-    };
-    let opened = open_source(&settings).unwrap();
-    assert_eq!(opened.source.extents(0, 1 << 16).unwrap()[0].state, ExtentState::Clean);
-    assert_eq!(opened.bitmap_state, settings.parent_state);
-}
-
 struct Witness(Arc<Server>);
 
 #[async_trait::async_trait]
@@ -147,4 +124,31 @@ async fn stopped_clock_of_0_2_0_refuses_deletions_until_it_is_confirmed() {
     let why = delete_pack(root, 1, None).await.unwrap_err();
     assert!(why.contains("72 hours") && why.contains("72553de2"), "{why}");
     delete_pack(root, 1, Some("72553de2")).await.unwrap();
+}
+
+mod full {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs QEMU"]
+    async fn bitmap_samples_of_0_2_0_make_the_bitmap_trusted() {
+        let unpacked = V0_2_0.unpack(&["repository-served"]);
+        let backup = open(&unpacked).await.image("vm").unwrap().backup(ACCEPTED).await.unwrap();
+        let label: serde_json::Value = serde_json::from_str(&backup.label).unwrap();
+        let socket = unpacked.path().join("nbd.sock");
+        let mut nbd = tokio::process::Command::new("/var/tmp/sempre-qemu/root/usr/bin/qemu-nbd");
+        nbd.args(["-rt", "-B", "sempre", "-k"]).arg(&socket).arg(unpacked.path().join("vm.qcow2"));
+        let _server = nbd.kill_on_drop(true).spawn().unwrap();
+        until("qemu-nbd listens", || UnixStream::connect(&socket).ok());
+
+        let settings = SourceSettings {
+            path: format!("nbd+unix:///?socket={}", socket.display()),
+            bitmap: Some("sempre".into()),
+            parent_state: label["bitmap_state"].as_str().map(str::to_owned),
+            ..Default::default()
+        };
+        let opened = open_source(&settings).unwrap();
+        assert_eq!(opened.source.extents(0, 1 << 16).unwrap()[0].state, ExtentState::Clean);
+        assert_eq!(opened.bitmap_state, settings.parent_state);
+    }
 }
