@@ -146,7 +146,7 @@ impl PreparedCopy {
         )))
     }
 
-    /// See [`Instance::take_copy`].
+    /// Gives the stopped copy the agent's account, and removes [`SOURCE_ACCOUNT`].
     pub async fn take(&self, parameters: &BTreeMap<String, String>, password: &str) -> Result<()> {
         self.copy.take_copy(parameters, password).await
     }

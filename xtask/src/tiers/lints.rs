@@ -34,7 +34,7 @@ fn script(name: &str, text: &'static str) -> Unit {
 
 pub fn all() -> Vec<Unit> {
     // `--examples` selects the same features of the dependencies as clippy does.
-    let doc = "doc --no-deps --lib --examples";
+    let doc = "doc --keep-going --no-deps --lib --examples";
     let binaries = "--bin sempre --bin sempre-fetch-wal --bin xtask";
     vec![
         cargo("format::workspace", Main, "fmt --all --check").quick(),
