@@ -41,6 +41,8 @@ pub(crate) struct Running {
     standing: watch::Sender<RaftStatus>,
     /// This node is running elections in place of a candidate that cannot win.
     campaigning: AtomicBool,
+    /// A candidate with a longer log has asked for a vote since those elections began.
+    has_better_candidate: AtomicBool,
 }
 
 /// The published Raft instance.
@@ -103,6 +105,7 @@ impl Running {
             now: watch::Sender::default(),
             standing: watch::Sender::default(),
             campaigning: AtomicBool::new(false),
+            has_better_candidate: AtomicBool::new(false),
         });
         let config = running.desired();
         let (raft, resumed) = running.make(&config).await?;
@@ -144,16 +147,26 @@ impl Running {
         if led(&current.raft) || self.campaigning.swap(true, Ordering::SeqCst) {
             return;
         }
+        self.has_better_candidate.store(false, Ordering::SeqCst);
         let (running, pause) = (self.clone(), Duration::from_millis(self.config.heartbeat_ms));
         <Types as RaftTypeConfig>::AsyncRuntime::spawn(async move {
             for _ in 0..CAMPAIGN_ATTEMPTS {
-                if led(&current.raft) || current.raft.trigger().elect().await.is_err() {
+                let yields = running.has_better_candidate.load(Ordering::SeqCst);
+                if yields || led(&current.raft) || current.raft.trigger().elect().await.is_err() {
                     break;
                 }
                 tokio::time::sleep(pause).await;
             }
             running.campaigning.store(false, Ordering::SeqCst);
         });
+    }
+
+    /// Ends the elections of [`Self::campaign_instead`] in favor of a candidate with a longer log.
+    ///
+    /// All nodes that refuse a candidate begin them at the same time. Two nodes that need each
+    /// other's vote would otherwise compete in every term.
+    pub fn yield_to_better_candidate(&self) {
+        self.has_better_candidate.store(true, Ordering::SeqCst);
     }
 
     /// Whether `old` stopped because it was replaced.

@@ -56,6 +56,8 @@ impl RaftConsensus {
                 let answer = current.raft.vote(request).await.map_err(fault)?;
                 if !answer.vote_granted && answer.last_log_id > theirs {
                     self.running.campaign_instead(current);
+                } else if answer.last_log_id < theirs {
+                    self.running.yield_to_better_candidate();
                 }
                 let answer = VoteAnswer {
                     vote: answer.vote.into(),
