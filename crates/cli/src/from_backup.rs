@@ -20,6 +20,7 @@ use sempre_model::{
     Engine, Generation, MemberId, Policy,
     backup::{self as model, BackupChange, RecoveryTarget, StoreAt, TargetPoint},
     command::Change,
+    policy::Durability,
 };
 use sempre_postgres::ISOLATION_FILE;
 use std::{fmt::Display, sync::Arc};
@@ -80,6 +81,11 @@ pub fn init(
         let saved = restored.settings.as_ref();
         let policy = apply_policy_changes(&saved_policy(engine, saved)?, &changes)
             .map_err(|error| member::policy_error(&error))?;
+        if policy.strict && policy.durability != Durability::Async {
+            eprintln!(
+                "warning: `strict` is set, so clients may have to wait until a standby has joined; `sempre config set strict=false` lets this member serve alone"
+            );
+        }
         let name =
             cluster.or(saved.map(|saved| saved.name.clone()).filter(|name| !name.is_empty()));
         let name = name.unwrap_or_else(|| repository.identity().cluster.clone());

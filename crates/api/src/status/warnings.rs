@@ -214,17 +214,19 @@ fn sync_set(status: &Status, found: &mut Vec<Warning>) {
         return;
     }
     let have = sync.record.members.len();
-    if sync.record.k < sync.wished_k {
+    // The stored number stays lower than the enforced one until enough standbys have caught up.
+    let is_blocked = have < sync.record.k.max(sync.wanted.k);
+    if is_blocked {
+        found.push(warning(
+            "writes are blocked: too few synchronous standbys are available",
+            format!("the size of the sync set is {have}, and `strict` is set"),
+            "restore or add standbys, or run `sempre config set strict=false` to continue with fewer copies",
+        ));
+    } else if sync.record.k < sync.wished_k {
         found.push(warning(
             format!("commits wait for {} standbys instead of {}", sync.record.k, sync.wished_k),
             format!("the size of the sync set is {have}"),
             "restore or add standbys; until then, the loss of the primary's disk can lose acknowledged commits",
-        ));
-    } else if have < sync.record.k {
-        found.push(warning(
-            "writes are blocked: too few synchronous standbys are available",
-            format!("the size of the sync set is {have}, and `strict` is set"),
-            "restore the standbys, or run `sempre config set strict=false` to continue with fewer copies",
         ));
     } else if have < sync.wished {
         found.push(warning(
@@ -233,7 +235,8 @@ fn sync_set(status: &Status, found: &mut Vec<Warning>) {
             "check the standbys outside the sync set; another failure can stall writes briefly",
         ));
     }
-    if let Some(database) = sync.database.as_ref().filter(|database| **database != sync.record) {
+    let expected = if is_blocked { &sync.wanted } else { &sync.record };
+    if let Some(database) = sync.database.as_ref().filter(|database| *database != expected) {
         found.push(warning(
             "the database's synchronous standbys differ from the cluster state",
             format!(

@@ -138,6 +138,17 @@ pub fn without_discarded_transaction(mut setup: Setup) {
     administer(&setup.cluster, &primary, "INSERT INTO t.w VALUES (2)");
     setup.archived();
     setup.cluster.kill_members(&["b", "c"]);
-    assert_eq!(setup.restored_rows(&[]), [1, 2].into());
-    assert_eq!(setup.restored_rows(&["--timeline", &timeline.to_string()]), [1, 666].into());
+    let discarded = ["--timeline", &timeline.to_string(), "--set", "strict=false"];
+    assert_eq!(setup.restored_rows(&discarded), [1, 666].into());
+
+    // The saved policy is strict, so a single member cannot serve.
+    let mut copy = setup.configure(&["r"]);
+    setup.init_from_backup(&copy, "r", &[]);
+    copy.run("r");
+    copy.until("the status advises strict=false", |copy| {
+        copy.status()?.to_string().contains("config set strict=false").then_some(())
+    });
+    copy.ok(&["config", "set", "strict=false"]);
+    copy.primary_is("r");
+    assert_eq!(administer(&copy, "r", "SELECT id FROM t.w ORDER BY id").trim(), "1\n2");
 }
