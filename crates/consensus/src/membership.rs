@@ -52,15 +52,17 @@ impl RaftConsensus {
         if known && self.standing().borrow().leader == Some(self.node) {
             return Ok(());
         }
-        let raft = self.running.current().await.raft;
-        change("a majority to add the learner", raft.add_learner(node, EmptyNode::new(), false))
-            .await
+        let changing = async {
+            self.running.current().await.raft.add_learner(node, EmptyNode::new(), false).await
+        };
+        change("a majority to add the learner", changing).await
     }
 
     pub(crate) async fn forget_learner(&self, node: NodeId) -> Result<(), MembershipError> {
         let remove = ChangeMembers::RemoveNodes(BTreeSet::from([node]));
-        let raft = self.running.current().await.raft;
-        change("a majority to remove the learner", raft.change_membership(remove, false)).await
+        let changing =
+            async { self.running.current().await.raft.change_membership(remove, false).await };
+        change("a majority to remove the learner", changing).await
     }
 
     pub(crate) async fn replace_voters(
@@ -70,8 +72,9 @@ impl RaftConsensus {
         if voters.is_empty() {
             return Err(MembershipError::NoVoters);
         }
-        let raft = self.running.current().await.raft;
-        change("a majority to change the voters", raft.change_membership(voters, false)).await
+        let changing =
+            async { self.running.current().await.raft.change_membership(voters, false).await };
+        change("a majority to change the voters", changing).await
     }
 
     pub(crate) async fn wait_replicated(
@@ -80,7 +83,11 @@ impl RaftConsensus {
         within: Duration,
     ) -> Result<(), MembershipError> {
         let deadline = Instant::now() + within;
-        let mut metrics = self.running.current().await.raft.metrics();
+        let timed_out =
+            |what| MembershipError::TimedOut { waited_ms: within.as_millis() as u64, what };
+        let current = self.running.current_before(deadline).await;
+        let mut metrics =
+            current.ok_or_else(|| timed_out("Raft to restart".into()))?.raft.metrics();
         let target = metrics.borrow().last_log_index;
         let over = metrics.wait_for(|m| {
             m.running_state.is_err()
@@ -101,10 +108,9 @@ impl RaftConsensus {
                 (Ok(()), Some(_)) => Ok(()),
             },
             Ok(Err(_)) => Err(MembershipError::Fault { what: "Raft was shut down".into() }),
-            Err(_) => Err(MembershipError::TimedOut {
-                waited_ms: within.as_millis() as u64,
-                what: format!("node {node} to receive entry {}", target.unwrap_or(0)),
-            }),
+            Err(_) => {
+                Err(timed_out(format!("node {node} to receive entry {}", target.unwrap_or(0))))
+            }
         }
     }
 }

@@ -44,7 +44,7 @@ impl RaftConsensus {
     /// Waits for a leader.
     async fn await_leader(&self, deadline: Instant) -> Result<NodeId, ProposeError> {
         loop {
-            let current = self.running.current().await;
+            let current = self.running.current_before(deadline).await.ok_or_else(no_leader)?;
             let mut metrics = current.raft.metrics();
             let known = timeout_at(
                 deadline,

@@ -101,7 +101,9 @@ impl RaftConsensus {
             Err(error) => return not_now(error.to_string()),
         }
         let mark = proposal.mark();
-        let current = self.running.current().await;
+        let Some(current) = self.running.current_before(deadline).await else {
+            return Submitted::NotLeader;
+        };
         let written = timeout_at(deadline, current.raft.client_write(proposal)).await;
         let appended = mark.load(Ordering::SeqCst);
         match written {
@@ -128,7 +130,9 @@ impl RaftConsensus {
     /// Confirms this node's leadership with a majority, and returns the index that a reader must
     /// have applied.
     pub(crate) async fn confirm_leadership(&self, deadline: Instant) -> ReadCheck {
-        let current = self.running.current().await;
+        let Some(current) = self.running.current_before(deadline).await else {
+            return ReadCheck::Unconfirmed;
+        };
         match timeout_at(deadline, current.raft.get_read_log_id()).await {
             Ok(Ok((read, _))) => ReadCheck::ReadAt(current.read_index(read)),
             Ok(Err(RaftError::APIError(

@@ -25,7 +25,10 @@ use std::{
     },
     time::Duration,
 };
-use tokio::sync::watch;
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
 
 /// The number of elections started in place of a candidate that cannot win: one to learn its term,
 /// one to win, and one for a lost call.
@@ -134,6 +137,12 @@ impl Running {
             // This struct owns the sender, so the channel cannot close.
             let _ = now.changed().await;
         }
+    }
+
+    /// The current instance, or `None` if a replacement lasts beyond the deadline. It can do so on
+    /// a slow disk.
+    pub async fn current_before(&self, deadline: Instant) -> Option<Current> {
+        timeout_at(deadline, self.current()).await.ok()
     }
 
     /// Starts elections immediately after a candidate with a shorter log was refused.

@@ -7,7 +7,8 @@ const SEEDS: u64 = 60;
 
 /// Regression seeds, with the bug that each found. The meaning of a seed changes whenever the
 /// shapes change.
-const FOUND: [(u64, &str); 7] = [
+const FOUND: [(u64, &str); 8] = [
+    (900657, "a proposal waited beyond its deadline while Raft restarted on a slow disk"),
     (477979061185, "two nodes that refused the same candidate competed in every term"),
     (1077, "a leader that went on after a restart let a reader see less than others had applied"),
     (1120, "the same"),
