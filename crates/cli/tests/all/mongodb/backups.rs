@@ -276,25 +276,25 @@ fn interrupted_backup_is_not_published_and_checkpoints_resume() {
 const CHURN: &str = r#"(lambda g: (exec('''
 import os, random, threading, time
 def churn(n):
-rows = app.rows
-rows.bulk_write([pymongo.UpdateOne({"_id": random.randrange(60000)}, {"$set": {"b": os.urandom(500), "v": n}}) for _ in range(200)])
-rows.delete_one({"_id": random.randrange(60000)})
-app["t%d" % (n % 7)].insert_many([{"v": i} for i in range(100)])
-app["t%d" % (n % 7)].create_index("v")
-app["t%d" % ((n + 3) % 7)].drop()
+    rows = app.rows
+    rows.bulk_write([pymongo.UpdateOne({"_id": random.randrange(60000)}, {"$set": {"b": os.urandom(500), "v": n}}) for _ in range(200)])
+    rows.delete_one({"_id": random.randrange(60000)})
+    app["t%d" % (n % 7)].insert_many([{"v": i} for i in range(100)])
+    app["t%d" % (n % 7)].create_index("v")
+    app["t%d" % ((n + 3) % 7)].drop()
 stalls = [0]
 def write():
-while not client.control.stop.find_one():
-    began = time.monotonic()
-    app.small.insert_one({})
-    stalls.append(time.monotonic() - began)
-    time.sleep(0.01)
+    while not client.control.stop.find_one():
+        began = time.monotonic()
+        app.small.insert_one({})
+        stalls.append(time.monotonic() - began)
+        time.sleep(0.01)
 writer = threading.Thread(target=write)
 writer.start()
 n = 0
 while writer.is_alive():
-n += 1
-churn(n)
+    n += 1
+    churn(n)
 ''', g), round(max(g['stalls']) * 1000))[1])({'app': app, 'client': client, 'pymongo': pymongo})"#;
 
 #[test]

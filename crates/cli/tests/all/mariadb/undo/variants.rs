@@ -38,6 +38,17 @@ impl Site {
         }
     }
 
+    /// A backup of MariaDB has the redo log since the last checkpoint, which can be most of 96 MB.
+    fn wait_for_checkpoint(&self) {
+        self.sql("SET GLOBAL innodb_max_dirty_pages_pct = 0");
+        until("the checkpoint is recent", || {
+            let row = self.sql("SHOW GLOBAL STATUS LIKE 'Innodb_checkpoint_age'");
+            let age: u64 = row.split_whitespace().nth(1).unwrap().parse().unwrap();
+            (age < 1_000_000).then_some(())
+        });
+        self.sql("SET GLOBAL innodb_max_dirty_pages_pct = DEFAULT");
+    }
+
     /// Takes a backup, empties `t.small`, and returns that operation.
     fn back_up_and_truncate(&self, earlier: usize) -> Value {
         self.cluster.ok(&["backup", "run"]);
@@ -65,6 +76,9 @@ fn work_is_independent_of_the_database_size(engine: &EngineSetup) {
     let mut fetched = Vec::new();
     for (round, (added, total)) in [(50, 50), (450, 500)].into_iter().enumerate() {
         site.fill(&format!("t.large{round}"), added);
+        if engine.name == MARIADB.name {
+            site.wait_for_checkpoint();
+        }
         let (before, copy) = (site.back_up_and_truncate(round), format!("copy{round}"));
         let done = site.restore("a", &before, &["t", "--table", "small", "--into", &copy]);
         assert_eq!(done["rows"], 5000);
