@@ -8,6 +8,7 @@
 //! |---|---|
 //! | 1 | the first release |
 //! | 2 | maintenance mode, lease holds, the policy keys `agent_restart_ms`, `route_tls` and `archive_flush_interval_ms`, S3 credential providers, sealed WAL parts, virtual IPs, webhooks, delayed standbys, physical slots, rotations, major upgrades, disk images, standby sites, zone preferences and failback |
+//! | 3 | the checks of each copy's identity, history and contents |
 
 use crate::{
     ClusterState, Policy,
@@ -48,8 +49,10 @@ impl FeatureLevel {
     pub const MAJOR_UPGRADE: Self = Self(2);
     /// The level that adds standby sites.
     pub const SITES: Self = Self(2);
+    /// The level that adds the checks of each copy's identity, history and contents.
+    pub const VERIFIED_COPIES: Self = Self(3);
     /// The highest level that this binary supports.
-    pub const SUPPORTED: Self = Self(2);
+    pub const SUPPORTED: Self = Self(3);
 
     pub(crate) fn is_first(&self) -> bool {
         *self == Self::FIRST

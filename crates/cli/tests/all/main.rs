@@ -8,6 +8,7 @@ mod common;
 mod backup;
 mod bad_input;
 mod cluster;
+mod copies;
 mod demo;
 mod manual;
 mod mariadb;

@@ -141,7 +141,7 @@ mod smoke {
             assert!(code == 2 && !error.contains("s3cret"), "{code}: {error}");
         }
         cluster.until("the feature level has risen", |c| {
-            (c.status()?["feature_level"] == 2).then_some(())
+            (c.status()?["feature_level"] == 3).then_some(())
         });
         cluster.ok(&["webhook", "add", "ops", &url]);
         cluster.ok(&["webhook", "test", "ops"]);

@@ -74,7 +74,7 @@ fn until_long_silent(cluster: &Cluster, name: &str) -> Value {
 
 fn start(names: &[&str]) -> Cluster {
     let cluster = Cluster::start(names.iter().map(|name| data(name)).collect(), &[]);
-    cluster.until("the feature level rises", |c| c.status().filter(|s| s["feature_level"] == 2));
+    cluster.until("the feature level rises", |c| c.status().filter(|s| s["feature_level"] == 3));
     cluster
 }
 

@@ -48,8 +48,8 @@ impl Lab {
         for (index, host) in ["h1", "h2", "h3", APP].into_iter().enumerate() {
             lab.ip(host, &format!("addr add fd77::{}/64 dev net-a nodad", index + 1))?;
         }
-        wait_until("the cluster has feature level 2", DEADLINE, async || {
-            lab.status("h1")["feature_level"] == 2
+        wait_until("the cluster has feature level 3", DEADLINE, async || {
+            lab.status("h1")["feature_level"] == 3
         })
         .await?;
         Ok(lab)

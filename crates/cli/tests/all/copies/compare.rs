@@ -1,0 +1,1 @@
+//! `sempre compare`.

@@ -1,0 +1,1 @@
+//! Replaced, removed and cloned members.

@@ -1,0 +1,7 @@
+//! Which copy of the data counts, and whether the copies agree.
+
+mod compare;
+mod identity;
+mod mysql;
+mod only_copy;
+mod rollback;

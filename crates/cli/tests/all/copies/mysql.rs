@@ -1,0 +1,1 @@
+//! Data that only one MariaDB or MySQL server has.

@@ -1,0 +1,1 @@
+//! Data that only one PostgreSQL or MongoDB server has.

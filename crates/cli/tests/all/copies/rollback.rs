@@ -1,0 +1,1 @@
+//! Data that was returned to a snapshot.
