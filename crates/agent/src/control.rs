@@ -9,6 +9,7 @@ mod maintenance;
 mod membership;
 mod outcome;
 mod receive_heartbeats;
+mod repair;
 mod send_heartbeats;
 mod side_tasks;
 mod site;
@@ -273,6 +274,7 @@ impl ControlLoop {
                 self.state_changed |= findings != self.state.findings;
                 self.state.findings = findings;
             }
+            Event::Unreplicated(objects) => self.state.unreplicated = objects,
             Event::HookFailures(warnings) => self.state.hook_warnings = warnings,
             Event::Disk(disk) => {
                 self.state_changed |= disk != self.state.disk;
@@ -351,6 +353,7 @@ impl ControlLoop {
         self.acted = now;
         self.state.configuration_error = self.instance.configuration_error();
         self.liveness_log.update(&self.state, now);
+        self.advance_repair_turn(now);
         self.warm_up(now);
         if self.state_changed && now >= self.last_heartbeat + CHANGE_PAUSE_MS {
             self.send_heartbeats();

@@ -322,6 +322,7 @@ fn start_tasks(
     tasks.spawn(service.clone().reload_at(reload));
     tasks.spawn(Notifier { backend: service.clone(), consensus: consensus.clone() }.run());
     tasks.spawn(service.clone().follow_rotations());
+    tasks.spawn(crate::monitor::site_removal::run(snapshot.clone(), events.clone()));
     tasks.spawn(service.virtual_ips.clone().run(events.clone()));
     let own_certificate = instance.has_own_certificate();
     let configured = Member { own_certificate, ..host.config.member(host.node) };
@@ -334,7 +335,12 @@ fn start_tasks(
         let auditor = instance.clone().auditor();
         tasks.spawn(audit::run(host.clone(), auditor, consensus.clone(), events.clone()));
         tasks.spawn(source::run(instance.clone(), snapshot.clone(), events.clone()));
-        tasks.spawn(unmanaged::run(host.clone(), events.clone()));
+        tasks.spawn(unmanaged::run(host.clone(), instance.clone(), events.clone()));
+        tasks.spawn(crate::monitor::unreplicated::run(
+            host.clone(),
+            instance.clone(),
+            events.clone(),
+        ));
         tasks.spawn(database_log::rotate_periodically(instance.log_file().to_owned()));
         tasks.spawn(Watcher::new(host.clone(), instance.clone(), hang, events.clone()).run());
         let cluster = ClusterHandle { consensus: consensus.clone(), snapshot: snapshot.clone() };

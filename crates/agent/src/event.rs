@@ -25,6 +25,8 @@ pub enum Event {
     Report(Box<Report>),
     /// The periodic audit of the database.
     Audited(Findings),
+    /// The objects whose contents only this server has.
+    Unreplicated(Vec<sempre_model::unreplicated::Unreplicated>),
     /// The hooks whose last run failed.
     HookFailures(Vec<Warning>),
     /// A planned stop begins.

@@ -4,5 +4,7 @@ pub mod audit;
 pub mod database;
 pub mod database_log;
 pub mod disk;
+pub mod site_removal;
 pub mod source;
 pub mod unmanaged;
+pub mod unreplicated;

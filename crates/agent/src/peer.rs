@@ -31,6 +31,10 @@ pub const SITE_DESCRIBE: &str = "site/describe";
 pub const SITE_PAIR: &str = "site/pair";
 /// The standby site's request for a site switchover.
 pub const SITE_SWITCHOVER: &str = "site/switchover";
+/// Asks whether the caller's site was removed.
+pub const SITE_REMOVED: &str = "site/removed";
+/// Asks for the objects whose contents only this member's server has.
+pub const UNREPLICATED: &str = "unreplicated";
 
 /// The request of a cluster that is to become the standby site.
 #[derive(Debug, Serialize, Deserialize)]
@@ -98,6 +102,9 @@ pub struct JoinAnswer {
     pub ca_certificate: String,
     /// The new member's certificate, PEM.
     pub certificate: String,
+    /// The objects whose contents the new member does not get.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreplicated: Vec<sempre_model::unreplicated::Unreplicated>,
     /// The cluster's database engine.
     #[serde(default)]
     pub engine: Engine,

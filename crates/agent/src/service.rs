@@ -8,6 +8,8 @@ mod plan_reports;
 mod reload;
 mod rotation;
 mod site;
+mod site_fence;
+mod unreplicated;
 mod upgrade;
 mod virtual_ips;
 mod visibility;
@@ -115,6 +117,7 @@ impl Service {
                 )
             }
         };
+        let message = self.with_unreplicated(message).await;
         self.commit(Change::RequestSwitchover(request), message).await
     }
 
@@ -143,6 +146,7 @@ impl Service {
             // The primary is reachable, so a switchover is possible and loses no data.
             let message =
                 format!("the primary is reachable, so a switchover to {to} was requested instead");
+            let message = self.with_unreplicated(message).await;
             return self.commit(Change::RequestSwitchover(request), message).await;
         }
         if record.is_replica_set() {

@@ -161,12 +161,13 @@ async fn create(
 }
 
 /// Joins a cluster with a token. The daemon clones the database from another member, or seeds it
-/// from the repository `from_backup` (empty: the only one).
+/// from the repository `from_backup` (empty: the only one). Returns the objects whose contents the
+/// member does not get.
 pub async fn join(
     config: &Config,
     token: &JoinToken,
     from_backup: Option<String>,
-) -> Result<NodeId> {
+) -> Result<Vec<sempre_model::unreplicated::Unreplicated>> {
     let dir = MemberDir::new(config);
     refuse_existing_member(&dir)?;
     crate::hooks::check(&config.hooks)?;
@@ -193,7 +194,7 @@ pub async fn join(
         format: answer.feature_level,
         ..member_identity.with(answer.engine)
     })?;
-    Ok(answer.node)
+    Ok(answer.unreplicated)
 }
 
 /// Calls the members that a token names, until one answers. For the advice in errors, `issuer` is

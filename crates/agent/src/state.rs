@@ -102,6 +102,10 @@ pub struct State {
     pub hba_error: Option<String>,
     /// The findings of the last audit of the running database.
     pub findings: Findings,
+    /// The objects whose contents only this server had when it last ran.
+    pub unreplicated: Vec<sempre_model::unreplicated::Unreplicated>,
+    /// This member's place in the queue for automatic repairs.
+    pub repair: Option<sempre_model::observation::RepairClaim>,
     /// Why the server did not start with the cluster's current configuration.
     pub configuration_error: Option<String>,
     /// The names in `[parameters]` of the config file.
@@ -189,6 +193,8 @@ impl State {
             pending_restart: Vec::new(),
             hba_error: None,
             findings: Default::default(),
+            unreplicated: Vec::new(),
+            repair: None,
             configuration_error: None,
             member_parameters: Vec::new(),
             configuring: false,
@@ -358,6 +364,8 @@ impl State {
         database.control_error = self.report.control_error.clone();
         database.fits = self.applied.checked_for;
         database.pending_restart = self.pending_restart.clone();
+        database.unreplicated.extend(self.unreplicated.iter().cloned());
+        database.repair = self.repair;
         database.not_writable = self.findings.not_writable.clone();
         database.configuration_error = self.configuration_error.clone();
         database.member_parameters = self.member_parameters.clone();

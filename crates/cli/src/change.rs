@@ -34,12 +34,23 @@ pub async fn request(
 ) -> Result<Status, Fail> {
     let seen = client.events(u64::MAX, Duration::ZERO).await.map_or(0, |events| events.last);
     let done = client.act(&action).await?;
+    // The member's list of unreplicated objects may be newer than the one that the caller has shown.
+    let shown = sempre_model::unreplicated::list(&before.unreplicated);
+    let warnings = done.message.lines().filter(|line| line.starts_with("warning: "));
+    for warning in warnings.filter(|line| !line.ends_with(&format!(": {shown}"))) {
+        eprintln!("{warning}");
+    }
     let progress = Progress::start(title);
     let until = Instant::now() + CHANGE_TIMEOUT;
     loop {
         if let Ok(status) = client.status().await {
             progress.note(format!("{title}: {}", status.phase));
             if status.generation > before.generation && status.has_serving_primary() {
+                if matches!(action, Action::Switchover { .. }) && status.primary == before.primary {
+                    let why = "no standby was ready with all data, so the old primary serves again";
+                    let undone = Fail::coded(codes::REFUSED, format!("{title} was undone"), why);
+                    return Err(undone.next("`sempre status` shows the state of the standbys."));
+                }
                 return Ok(status);
             }
             let unchanged = status.generation == before.generation

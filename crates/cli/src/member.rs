@@ -99,12 +99,14 @@ pub fn join(global: &GlobalOptions, token: &str, from_backup: Option<String>) ->
         ));
     }
     privileges::become_member(&config)?;
-    connect::block_on(async {
+    let unreplicated = connect::block_on(async {
         setup::join(&config, &token, from_backup)
             .await
-            .map(drop)
             .map_err(|error| Fail::agent(format!("{} could not join", config.name), &error))
     })?;
+    if config.kind == MemberKind::Data {
+        crate::terminal::warn_unreplicated(config.name.as_str(), &unreplicated);
+    }
     eprintln!("{} joined; next: `sempre run` here (or `systemctl start sempre`)", config.name);
     Ok(())
 }

@@ -66,6 +66,7 @@ async fn roll(client: &Client, first: &Status, plan: &mut Plan) -> Result<Status
         match step {
             Step::Restart(member) => restart(client, plan, member).await?,
             Step::Switchover(from) => {
+                crate::terminal::warn_unreplicated("the new primary", &status.unreplicated);
                 let action = Action::Switchover { to: None, at_unix_ms: None };
                 let title = format!("switchover from {from}");
                 let after = change::request(client, &status, action, &title).await?;

@@ -153,7 +153,7 @@ pub async fn run(global: &GlobalOptions, task: SiteTask) -> Result<(), Fail> {
         SiteTask::Failover { yes } => failover(global, &client, yes).await,
         SiteTask::Remove { yes } => {
             let question =
-                "Forget the other site? It can then neither follow this site nor be fenced by it";
+                "Forget the other site? It can then neither follow this site nor take over";
             terminal::confirm(yes, question)?;
             let status = client.site(&SiteRequest::Remove, REQUEST_TIMEOUT).await?.status;
             let text = "the other site was removed\nnext: delete its members, and run `sempre rotate`, because they have this cluster's secrets";
@@ -210,6 +210,8 @@ async fn switchover(
         }
         _ => {}
     }
+    let unreplicated = client.status().await?.unreplicated;
+    terminal::warn_unreplicated("the new primary site", &unreplicated);
     terminal::confirm(
         yes,
         &format!("Switch over from the site {} to {}?", clean(old), clean(new)),
@@ -236,9 +238,10 @@ async fn switchover(
     drop(progress);
     let took = show_ms(u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX));
     let text = format!(
-        "{} is the primary site (epoch {}), after {took}; nothing was lost",
+        "{} is the primary site (epoch {}), after {took}; nothing {}was lost",
         clean(new),
-        after.epoch
+        after.epoch,
+        if unreplicated.is_empty() { "" } else { "that is replicated " }
     );
     let nothing_lost = SiteStatus { lag_bytes: Some(0), lag_seconds: Some(0.0), ..after.clone() };
     print(global, &outcome(new, &after, &nothing_lost), &text);
@@ -279,6 +282,7 @@ async fn failover(global: &GlobalOptions, client: &Client, yes: bool) -> Result<
         "this site has everything up to {position} (timeline {timeline}); what {other} committed later is lost: {}",
         before.lag_text()
     );
+    terminal::warn_unreplicated("this site", &client.status().await?.unreplicated);
     terminal::confirm(
         yes,
         &format!("Give up the site {other}, and make this site the primary site?"),

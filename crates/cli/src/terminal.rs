@@ -55,6 +55,13 @@ pub fn confirm(yes: bool, question: &str) -> Result<(), crate::fail::Fail> {
     }
 }
 
+/// Warns that `receiver` does not get the contents of these objects, if there are any.
+pub fn warn_unreplicated(receiver: &str, objects: &[sempre_model::unreplicated::Unreplicated]) {
+    if let Some(warning) = sempre_model::unreplicated::missing_on(receiver, objects) {
+        eprintln!("warning: {warning}");
+    }
+}
+
 /// Progress on standard error: a spinner on a terminal, lines otherwise.
 #[derive(Debug)]
 pub struct Progress {

@@ -8,7 +8,7 @@ mod sync_set;
 use crate::{
     LeaderView, archive, detect, group, hold, in_place, major_upgrade,
     promote::{self, Choice, Grounds},
-    replica_set, restart, site, upgrade, zones,
+    replica_set, restart, site, unreplicated, upgrade, zones,
 };
 use sempre_model::{
     Lsn, Member, MemberId, SyncSet, Topology,
@@ -304,10 +304,13 @@ fn complete_hand_over(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> 
         target: Some(to.clone()),
         allow_data_loss: false,
         served_until_unix_ms: served_until_hand_over(view),
-        evidence: vec![match primary == to {
-            true => format!("{primary} shut down for a major upgrade"),
-            false => format!("{primary} shut down for a switchover to {to}"),
-        }],
+        evidence: match primary == to {
+            true => vec![format!("{primary} shut down for a major upgrade")],
+            false => unreplicated::added_to(
+                view,
+                vec![format!("{primary} shut down for a switchover to {to}")],
+            ),
+        },
     })
 }
 
@@ -350,7 +353,7 @@ fn replace_lost_primary(view: &LeaderView, why_not: &mut Vec<String>) -> Option<
         target: None,
         allow_data_loss: false,
         served_until_unix_ms,
-        evidence: failure.evidence,
+        evidence: unreplicated::added_to(view, failure.evidence),
     })
 }
 

@@ -16,6 +16,7 @@
 //! * [`hold`]: lease holds while agents are stopped;
 //! * [`upgrade`]: raising the feature level;
 //! * [`virtual_ip`]: the placement and the lease of virtual IPs;
+//! * [`repair`]: the queue for automatic clones and rewinds;
 //! * [`restart`]: the order and schedule of restarts;
 //! * [`archive`], [`drill`] and [`files`]: the schedules of backups and restore drills.
 //!
@@ -36,10 +37,12 @@ pub mod lease;
 pub mod major_upgrade;
 pub mod member;
 pub mod promote;
+pub mod repair;
 pub mod replica_set;
 pub mod restart;
 pub mod site;
 pub mod sync;
+pub mod unreplicated;
 pub mod upgrade;
 pub mod view;
 pub mod virtual_ip;

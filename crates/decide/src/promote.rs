@@ -180,6 +180,7 @@ pub fn choose(view: &LeaderView) -> Choice {
             by_quorum(view, &fenced, target.as_ref(), &mut why_not).map(|to| (to, Grounds::Quorum))
         })
         .or_else(|| within_lag(view, &fenced, &mut why_not).map(|to| (to, Grounds::WithinLag)))
+        .filter(|(to, grounds)| !leaves_log_behind(view, &fenced, (to, grounds), &mut why_not))
         .or_else(|| last_serving(view, &mut why_not).map(|to| (to, Grounds::LastServing)))
         .or_else(|| {
             allow_data_loss
@@ -191,6 +192,32 @@ pub fn choose(view: &LeaderView) -> Choice {
         Some((to, grounds)) => promote(view, fenced, to, grounds),
         None => Choice::Wait(why_not),
     }
+}
+
+/// Whether a switchover to `to` would lose log that the old primary could still serve. That log
+/// holds the commits which did not wait for a standby.
+fn leaves_log_behind(
+    view: &LeaderView,
+    fenced: &[Fenced],
+    (to, grounds): (&MemberId, &Grounds),
+    why_not: &mut Vec<String>,
+) -> bool {
+    let record = view.record;
+    let is_planned = matches!(record.phase, Phase::Fencing { cause: Cause::Switchover, .. });
+    let last = record.last_serving().and_then(|name| record.member(name));
+    let old =
+        last.filter(|last| is_planned && fit(view, last)).and_then(|m| view.database(&m.name));
+    let Some(old) = old.filter(|old| !matches!(old.process, ProcessState::Failing(_))) else {
+        return false;
+    };
+    // After an immediate shutdown, only the last reported position is known.
+    let end = old.clean_end_lsn.unwrap_or(old.lsn);
+    let has_end = fenced.iter().any(|f| f.member == *to && f.lsn >= end);
+    let lacks = !has_end || *grounds == Grounds::WithinLag;
+    if lacks {
+        why_not.push(format!("switchover: {to} is not known to have the old primary's whole log"));
+    }
+    lacks
 }
 
 /// Promotes `to` if the lease of the old primary has ended.

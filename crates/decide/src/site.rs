@@ -58,6 +58,12 @@ pub fn is_superseded(view: &LeaderView) -> bool {
     contact(view).is_some_and(|contact| contact.report.epoch > view.record.sites.epoch)
 }
 
+/// Whether the other site has removed this one.
+pub fn is_removed(view: &LeaderView) -> bool {
+    view.record.pair().is_some_and(|pair| pair.removed)
+        || contact(view).is_some_and(|contact| contact.report.has_removed)
+}
+
 /// Whether a primary may accept its first clients. A site that starts gives the other site time to
 /// report a site failover.
 pub(crate) fn may_admit(view: &LeaderView) -> bool {

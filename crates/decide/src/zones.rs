@@ -34,6 +34,8 @@ pub(crate) fn fail_back(view: &LeaderView, _: &mut Vec<String>) -> Option<Change
         .members
         .keys()
         .filter(|member| record.preference(member) < record.preference(primary))
+        // The wait begins again, because an agent that starts needs a moment to find such data.
+        .filter(|_| crate::unreplicated::failback_obstacle(view).is_none())
         .filter(|member| can_take_over(view, primary, member))
         .map(|member| {
             // A time far in the future means that the wall clock was set back.

@@ -63,8 +63,8 @@ fn check_host(data: &Path, member: &Member, hosts: &[&str]) -> Result<()> {
 }
 
 /// Checks what can be known without stopping the server. Returns the name of its set, if it has
-/// one.
-async fn check(config: &Config, own: &Settings) -> Result<Option<String>> {
+/// one, and the servers of that set, if it tells them.
+async fn check(config: &Config, own: &Settings) -> Result<(Option<String>, Vec<String>)> {
     let data = MemberDir::new(config).data();
     let value = |name: &str| own.get(name).and_then(Value::as_str);
     let mut set_name = value(SET_NAME).map(str::to_owned);
@@ -86,7 +86,10 @@ async fn check(config: &Config, own: &Settings) -> Result<Option<String>> {
     };
     // A server that requires TLS does not answer. It is checked after it has stopped.
     let hello = if pid.is_some() { timeout(HELLO_TIMEOUT, hello).await.ok() } else { None };
+    let mut hosts = Vec::new();
     if let Some(Ok(hello)) = hello {
+        let lists = ["hosts", "passives"].into_iter().filter_map(|key| hello.get_array(key).ok());
+        hosts.extend(lists.flatten().filter_map(|host| host.as_str()).map(str::to_owned));
         if number(&hello, "maxWireVersion") < Some(OLDEST_WIRE_VERSION) {
             return Err(unsupported(&data, "is older than MongoDB 7.0; upgrade it first"));
         }
@@ -99,14 +102,14 @@ async fn check(config: &Config, own: &Settings) -> Result<Option<String>> {
         let why = "is in a replica set without a known key file; enable `security.keyFile` on all its servers, and name the configuration file in `[mongodb] config_file`";
         return Err(unsupported(&data, why));
     }
-    Ok(set_name)
+    Ok((set_name, hosts))
 }
 
 /// See [`sempre_engine::Driver::preview_adoption`].
 pub async fn preview(config: &Config) -> Result<Vec<String>> {
     let program = Installation::find(config)?.program;
     let own = settings::read_file(&program, config.mongodb.config_file.as_deref()).await?;
-    let set_name = check(config, &own).await?;
+    let (set_name, _) = check(config, &own).await?;
     if !data_dir::has_database(&MemberDir::new(config).data()) {
         return Ok(Vec::new());
     }
@@ -135,9 +138,10 @@ impl Server {
     /// is that of the cluster's set, if it is formed.
     pub async fn adopt(&self, mut marker: Marker, identifier: Option<u64>) -> Result<Marker> {
         let (data, own) = (self.dir.data(), self.own_settings().await?);
-        let set_name = check(&self.config, &own).await?;
+        let (set_name, hosts) = check(&self.config, &own).await?;
         if let Some(pid) = running_process(&data) {
-            let is_ours = identifier.is_none() || set_name.as_ref() == Some(&marker.set_name);
+            let is_ours = identifier.is_none()
+                || set_name.as_ref() == Some(&marker.set_name) && self.shares_set(&hosts);
             let why = format!("is used by a server outside the replica set {}", marker.set_name);
             ensure!(is_ours, foreign(&data, &why));
             self.write_secrets(&own)?;
@@ -149,6 +153,15 @@ impl Server {
             self.memory().refusal = Some((self.data_stamp(), format!("{error:#}")));
         }
         examined.map(|()| marker)
+    }
+
+    /// Whether a running server whose set has these hosts is in the cluster's set. Many sets have
+    /// the same name, and the ID cannot be read without a login.
+    fn shares_set(&self, hosts: &[String]) -> bool {
+        let record = self.record();
+        let is_peer =
+            |host: &String| record.member_at(host).is_some_and(|m| m.name != self.config.name);
+        hosts.iter().any(is_peer) || hosts.is_empty() && self.memory().is_listed
     }
 
     async fn examine(

@@ -60,6 +60,18 @@ pub async fn create_admin(server: &Server, connection: &mut Connection) -> Resul
     connection.admin(admin_command(server, "createUser")?).await.map(drop)
 }
 
+/// `mongorestore` keeps the dump's users in `admin.tempusers` while it merges them. It builds the
+/// indexes afterwards.
+async fn unfinished_restore(connection: &mut Connection) -> Result<Option<Warning>> {
+    Ok(connection.find_one("admin", "tempusers", doc! {}).await?.map(|_| {
+        Warning::new(
+            "a mongorestore has not finished, so its collections may lack their indexes",
+            "with --drop, it replaces the users, which ends its own login",
+            "repeat it with `--drop --nsExclude 'admin.*'`, then drop the collection admin.tempusers",
+        )
+    }))
+}
+
 #[async_trait]
 impl sempre_engine::Auditor for Auditor {
     async fn audit(&mut self) -> Result<Audit> {
@@ -92,6 +104,7 @@ impl Auditor {
         }
         if database.role == Role::Primary {
             warnings.extend(self.oplog_window(connection, &database).await?);
+            warnings.extend(unfinished_restore(connection).await?);
         }
         let may_act = !record.paused && !record.replica_set.name.is_empty();
         if may_act && database.role == Role::Primary && set.term_committed {
@@ -135,7 +148,14 @@ impl Auditor {
                 "allow the system call pidfd_getfd (Linux 5.6); without it, a failover waits for MongoDB's own timeout",
             )
         });
-        unused.chain(sockets).collect()
+        let setting = "setParameter.createRollbackDataFiles";
+        let value = self.server.running_settings().get(setting).map(ToString::to_string);
+        let rollback =
+            value.filter(|value| ["false", "0"].contains(&value.trim_matches('"'))).map(|_| {
+                let what = format!("{me} does not save the writes that a failover rolls back");
+                Warning::new(what, format!("{setting} is off"), "remove that setting")
+            });
+        unused.chain(sockets).chain(rollback).collect()
     }
 
     /// The number of free connections with a warning, if less than a tenth is free.
@@ -192,6 +212,12 @@ impl Auditor {
             create_admin(&self.server, connection).await?;
             return Ok(Some(format!("user {ADMIN} did not exist; created it")));
         };
+        if !documents(&user, "roles").any(|role| text(role, "role") == "root") {
+            let grant =
+                doc! { "grantRolesToUser": ADMIN, "roles": ["root"], "writeConcern": { "w": 1 } };
+            connection.admin(grant).await?;
+            return Ok(Some(format!("user {ADMIN} lacked the role root; granted it")));
+        }
         let password = self.server.secrets()?.admin;
         if self.verified.as_ref().is_some_and(|known| known.0 == user && known.1 == password) {
             return Ok(None);

@@ -23,7 +23,7 @@ use sempre_engine::{
     validate::{UNCHANGED, unchecked},
 };
 use sempre_member::clock;
-use sempre_model::{ClusterState, MemberId, observation::Database};
+use sempre_model::{ClusterState, MemberId, observation::Database, unreplicated::Unreplicated};
 use sempre_route::Frontend;
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
@@ -48,6 +48,18 @@ impl Instance for Server {
         (data, None, None)
     }
 
+    async fn owns_data(&self) -> bool {
+        let marker = Marker::read(&self.dir.data()).ok().flatten();
+        marker.is_some_and(|marker| self.cluster_id().is_ok_and(|id| id == marker.cluster_id))
+    }
+
+    async fn unreplicated(&self) -> Result<Option<Vec<Unreplicated>>> {
+        match self.has_database() {
+            true => self.unreplicated_collections().await.map(Some),
+            false => Ok(None),
+        }
+    }
+
     async fn execute(self: Arc<Self>, job: &Job, context: JobContext) -> Result<Outcome> {
         MongoJob { server: self, context }.execute(job).await
     }
@@ -58,12 +70,13 @@ impl Instance for Server {
     async fn run_background(self: Arc<Self>, cluster: ClusterHandle) {
         loop {
             sleep(ADOPTION_POLL).await;
+            let snapshot = cluster.snapshot.borrow().clone();
+            self.memory().is_listed = snapshot.with_view(is_listed);
             let data = self.dir.data();
             let Ok(Some(marker)) = Marker::read(&data) else { continue };
             if !marker.is_adopting {
                 return;
             }
-            let snapshot = cluster.snapshot.borrow().clone();
             let adopted = Marker { is_adopting: false, ..marker };
             if snapshot.with_view(runs_every_server) && adopted.write(&data).is_ok() {
                 self.memory().must_reload = true;
@@ -151,6 +164,12 @@ impl Instance for Server {
     fn frontend(self: Arc<Self>, _options: RouteOptions) -> Arc<dyn Frontend> {
         Arc::new(Relay)
     }
+}
+
+fn is_listed(view: &LeaderView) -> bool {
+    let mut sets =
+        view.record.members.keys().filter_map(|m| view.database(m)?.replica_set.as_ref());
+    view.record.member(view.me).is_some_and(|me| sets.any(|set| set.entry(me).is_some()))
 }
 
 fn runs_every_server(view: &LeaderView) -> bool {

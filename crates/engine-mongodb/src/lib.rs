@@ -18,6 +18,7 @@ mod in_place;
 mod installation;
 mod instance;
 mod observe;
+mod only_copy;
 mod private;
 mod relay;
 mod rotation;

@@ -58,6 +58,10 @@ pub struct Memory {
     keys: (String, KeyCache),
     /// An idle session, and the process ID of its server.
     spare: Option<(i32, Connection)>,
+    /// The session that searches for unreplicated collections.
+    pub search_session: Option<Connection>,
+    /// The cluster's replica set lists this member's address, according to another member.
+    pub is_listed: bool,
     /// When the last connection probe began, ms.
     pub probed_at: u64,
     /// Why the server does not start with the cluster's parameters, and those parameters.

@@ -17,11 +17,13 @@ use sempre_member::member_dir::{read_json, write_json};
 use sempre_model::{command::Change, observation::Role, replica_set::SetChange};
 use serde_json::Value;
 use std::{collections::BTreeMap, time::Duration};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// The file with the cluster parameters with which the server last started.
 const WORKING_FILE: &str = "working.json";
 const POLL: Duration = Duration::from_millis(25);
+/// After this wait for its turn, a member checks again whether it may discard its data.
+const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 const OPLOG_SIZE: &str = "replication.oplogSizeMB";
 
 impl MongoJob {
@@ -176,16 +178,28 @@ impl MongoJob {
         })
     }
 
-    /// Deletes the data for a new clone.
+    /// Deletes the data for a new clone. An automatic one first saves what only this server has.
     pub async fn discard(&mut self) -> Result<Outcome> {
         let me = self.server.config.name.clone();
         self.context.refuse_foreign().await?;
+        let mut saved = String::new();
+        if !self.context.record.reinits.contains_key(&me) {
+            if timeout(TURN_TIMEOUT, self.context.wait_for_repair_turn()).await.is_err() {
+                return Ok(Outcome::default());
+            }
+            let dir = self.server.save_before_clone().await.with_context(|| format!(
+                "{me} is too stale to replicate, and keeps its data until `sempre reinit {me}`, because what only it may have could not be saved"
+            ))?;
+            saved.extend(
+                dir.map(|dir| format!("; what only it may have had is in {}", dir.display())),
+            );
+        }
         let mut propose = self.remove_data().await?;
         propose.push(match self.context.record.reinits.contains_key(&me) {
             true => Change::ReinitDone(me),
             false => Change::Note {
                 rule: "clone".into(),
-                text: format!("{me}: no oplog reaches back to its data; cloning it again"),
+                text: format!("{me}: no oplog reaches back to its data; cloning it again{saved}"),
             },
         });
         Ok(Outcome { data: Some(self.server.inspect().await), propose, ..Outcome::default() })

@@ -32,6 +32,11 @@ impl Instance for MysqlServer {
         self.inspect_data()
     }
 
+    async fn owns_data(&self) -> bool {
+        let known = self.record().cluster.as_ref().and_then(|cluster| cluster.system_identifier);
+        matches!(self.instance.inspect(), Ok(sempre_mysql::Data::Present(Some(marks))) if Some(marks.system_identifier) == known)
+    }
+
     async fn execute(self: Arc<Self>, job: &Job, context: JobContext) -> Result<Outcome> {
         MysqlJob { server: self, context }.execute(job).await
     }

@@ -5,7 +5,7 @@ mod physical_slots;
 mod warnings;
 
 use crate::PostgresServer;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use drift::Drift;
 use physical_slots::PhysicalSlots;
 use sempre_decide::sync::{enforced, others_acknowledge};
@@ -59,7 +59,15 @@ impl Auditor {
         let (session, opened_at, facts) = self.facts(server).await?;
         let mut audit = Audit::default();
 
+        if facts.database_is_needed {
+            session.vacate_database().await?;
+            bail!("a client is dropping database postgres");
+        }
+        if facts.sessions_without_role {
+            session.end_sessions_without_role().await?;
+        }
         if !facts.standby
+            && !facts.awaits_database()
             && record.primary.as_ref() == Some(me)
             && let Err(error) = self.repair_roles(server, &session, &facts, secrets).await
         {

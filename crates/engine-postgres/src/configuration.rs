@@ -84,7 +84,9 @@ pub async fn preview_adoption(config: &Config) -> Result<Vec<String>> {
     let checked = async {
         let import = instance.plan_import().await?;
         check_import(&instance, &import, &ClusterState::default()).await?;
-        anyhow::Ok(import.describe())
+        let (mut lines, unlogged) = (import.describe(), instance.unlogged_before_adoption().await);
+        lines.extend(sempre_model::unreplicated::missing_on("another member", &unlogged));
+        anyhow::Ok(lines)
     };
     checked.await.map_err(|error| {
         let refusal =

@@ -12,7 +12,7 @@ use sempre_engine::{
     Audit, Auditor, Candidate, ClusterHandle, DataState, Hint, Instance, Job, JobContext,
     LOG_LINES, Observer, Outcome, RouteOptions,
 };
-use sempre_model::{ClusterState, Lsn, MemberId};
+use sempre_model::{ClusterState, Lsn, MemberId, unreplicated::Unreplicated};
 use sempre_postgres::{ArchiveBacklog, Error};
 use sempre_route::{Access, Frontend, Login};
 use std::{collections::BTreeMap, path::Path, sync::Arc};
@@ -25,6 +25,22 @@ impl Instance for PostgresServer {
 
     async fn inspect(&self) -> DataState {
         self.inspect_data().await
+    }
+
+    async fn owns_data(&self) -> bool {
+        let known = self.record().cluster.as_ref().and_then(|cluster| cluster.system_identifier);
+        known.is_some() && self.inspect_data().await.1 == known
+    }
+
+    async fn unreplicated(&self) -> Result<Option<Vec<Unreplicated>>> {
+        Ok(Some(self.instance.unlogged(&self.secrets()?.admin).await?))
+    }
+
+    async fn source_unreplicated(&self) -> Result<Vec<Unreplicated>> {
+        let record = self.record();
+        let Some((source, _)) = record.unmanaged_source() else { return Ok(Vec::new()) };
+        let source = upstream(&record, &source.name, None)?;
+        Ok(self.instance.unlogged_on(&source, &self.secrets()?.admin).await?)
     }
 
     async fn execute(self: Arc<Self>, job: &Job, context: JobContext) -> Result<Outcome> {

@@ -59,6 +59,10 @@ pub async fn prepare(config: &Config, uri: &str, secrets: &Secrets) -> Result<Pr
     notes.extend(
         (!source.tls).then(|| "the source has no TLS, so replication is not encrypted".into()),
     );
+    match instance.unlogged_on(&upstream, &secrets.admin).await {
+        Ok(objects) => notes.extend(sempre_model::unreplicated::missing_on("this site", &objects)),
+        Err(error) => notes.push(format!("unlogged tables are not copied, and {error}")),
+    }
     notes.extend(source.import.notes);
     Ok(PreparedSource {
         host: source.host,

@@ -1,5 +1,6 @@
 //! The context of a running job, and the steps that all engines share.
 
+mod repair;
 mod stop;
 
 use crate::{GUARD_TIMEOUT, Host, Instance, Job, Outcome};
@@ -101,6 +102,10 @@ pub async fn execute(
                 host,
                 instance: instance.clone(),
             };
+            if matches!(job, Job::Step(Step::Rejoin { .. })) && !context.host.is_running() {
+                // The directory may have been replaced since its last inspection.
+                context.refuse_foreign().await?;
+            }
             instance.execute(job, context).await
         }
     }

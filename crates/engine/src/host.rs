@@ -35,6 +35,8 @@ pub struct Host {
     pub peers: Arc<Peers>,
     /// The routing table.
     pub table: watch::Receiver<Arc<Table>>,
+    /// The member's place in the queue for automatic repairs. The control loop advances it.
+    pub repair_turn: watch::Sender<sempre_decide::repair::Turn>,
     record: RwLock<Arc<ClusterState>>,
     member_parameters: Mutex<Parameters>,
     upstream_host: Mutex<Option<String>>,
@@ -58,6 +60,7 @@ impl Host {
             guard,
             peers,
             table,
+            repair_turn: watch::Sender::default(),
             record: RwLock::new(record),
             member_parameters: Mutex::default(),
             upstream_host: Mutex::default(),

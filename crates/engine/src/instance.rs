@@ -10,6 +10,7 @@ use sempre_consensus::Consensus;
 use sempre_model::{
     ClusterState, MemberId,
     observation::{Database, Warning},
+    unreplicated::Unreplicated,
 };
 use sempre_net::RpcError;
 use sempre_route::{Access, Frontend, Login, LostCommit};
@@ -28,6 +29,21 @@ pub trait Instance: Send + Sync {
 
     /// Examines the data directory.
     async fn inspect(&self) -> DataState;
+
+    /// Whether the data directory is known to hold this cluster's data. Only then is a server
+    /// killed that runs there without the guard.
+    async fn owns_data(&self) -> bool;
+
+    /// The objects whose contents only the running server has. It is called every few seconds, and
+    /// before a switchover or a join. `None` if the observations report them instead.
+    async fn unreplicated(&self) -> Result<Option<Vec<Unreplicated>>> {
+        Ok(None)
+    }
+
+    /// The objects of an unmanaged source whose contents the members do not get.
+    async fn source_unreplicated(&self) -> Result<Vec<Unreplicated>> {
+        Ok(Vec::new())
+    }
 
     /// Executes a job. The caller drops the future when the job is obsolete, so a job must leave
     /// nothing half done that the next one would not repair.

@@ -6,9 +6,10 @@ mod unmanaged;
 
 use crate::{
     boot::{BootTime, boot_now},
+    data_stamp::DataStamp,
     database::{Database, KillReason},
     disk::Disk,
-    orphans::{kill_orphans_once, orphaned_processes, unreaped_postmaster},
+    orphans::{orphaned_processes, unreaped_postmaster},
     processes::kill_descendants,
     protocol::{GuardStatus, LastExit, Refusal, RefusalCode, Request, StartRequest, StopMode},
     sockets,
@@ -180,7 +181,7 @@ impl Guard {
         if let Some(data_dir) = self.orphan_dir.clone()
             && now >= self.kill_next
         {
-            let mut strays = kill_orphans_once(&data_dir);
+            let mut strays = self.state.kill_servers(&data_dir);
             if !strays.is_empty() && self.strays.is_empty() {
                 self.disk.log(format!("killed orphaned processes of a previous guard: {strays:?}"));
             }
@@ -415,6 +416,7 @@ impl Guard {
         // Save the data directory before the start, so that the next guard can search it for
         // orphans.
         self.state.database = Some(request.data_dir.clone());
+        self.state.stamp = DataStamp::of(&request.data_dir);
         if let Err(why) = self.save_now() {
             self.state.database = None;
             return refuse(RefusalCode::NotSaved, why);

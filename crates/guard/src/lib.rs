@@ -36,6 +36,7 @@
 mod boot;
 mod client;
 mod connection;
+mod data_stamp;
 mod database;
 mod disk;
 mod error;

@@ -6,7 +6,7 @@
 //! ```
 //! The file is replaced by a rename after an fsync, so an update is atomic.
 
-use crate::error::ServeError;
+use crate::{data_stamp::DataStamp, error::ServeError, orphans::kill_orphans_once};
 use sempre_model::Generation;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -30,9 +30,21 @@ pub(crate) struct State {
     /// kills the server processes that still run there.
     #[serde(default)]
     pub database: Option<PathBuf>,
+    /// The data on which the guard last started a database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stamp: Option<DataStamp>,
 }
 
 impl State {
+    /// Makes one kill pass, unless the directory holds other data than at the last start. Only the
+    /// agent can tell whose data those are. Returns the processes that it found.
+    pub fn kill_servers(&self, data_dir: &Path) -> Vec<i32> {
+        match self.stamp.as_ref().is_some_and(|stamp| stamp.is_replaced(data_dir)) {
+            true => Vec::new(),
+            false => kill_orphans_once(data_dir),
+        }
+    }
+
     /// Reads the state. A missing file is an empty state.
     pub fn load(dir: &Path) -> Result<State, ServeError> {
         let path = dir.join(STATE_NAME);
@@ -88,7 +100,8 @@ mod tests {
     fn state_round_trips_and_damage_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(State::load(dir.path()).unwrap(), State::default());
-        let state = State { fenced_below: Generation(7), database: Some("/data".into()) };
+        let state =
+            State { fenced_below: Generation(7), database: Some("/data".into()), stamp: None };
         state.save(dir.path()).unwrap();
         assert_eq!(State::load(dir.path()).unwrap(), state);
 

@@ -113,7 +113,7 @@ impl Change {
             Change::Failback(_) => FeatureLevel::FAILBACK,
             Change::Rotation(_) => FeatureLevel::ROTATION,
             Change::Upgrade(_) => FeatureLevel::MAJOR_UPGRADE,
-            Change::Site(_) => FeatureLevel::SITES,
+            Change::Site(change) => change.feature_level(),
             Change::SetPolicy { policy, .. } => policy.feature_level(),
             Change::PutMember { member, .. } if member.tags.is_delayed() => {
                 FeatureLevel::MEMBER_SETTINGS

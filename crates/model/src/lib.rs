@@ -39,6 +39,7 @@ pub mod repository_maintenance;
 pub mod restart;
 pub mod rotation;
 pub mod site;
+pub mod unreplicated;
 pub mod virtual_ip;
 pub mod webhook;
 

@@ -152,6 +152,12 @@ pub struct Database {
     /// not use InnoDB or, in a group, have no primary key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unfit_tables: Vec<String>,
+    /// The objects whose contents only this server has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreplicated: Vec<crate::unreplicated::Unreplicated>,
+    /// The member waits for its turn to be repaired, or has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repair: Option<RepairClaim>,
     /// Standby: the state of replay.
     #[serde(default, skip_serializing_if = "Replay::is_default")]
     pub replay: Replay,
@@ -178,6 +184,15 @@ pub struct Database {
     /// Standby: it does not stream, because it first replays the log that it has, with a delay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replays_backlog: bool,
+}
+
+/// A member's place in the queue for automatic clones and rewinds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepairClaim {
+    /// When the member asked, by its own clock, Unix ms. It only orders the queue.
+    pub asked_unix_ms: u64,
+    /// The repair has begun.
+    pub active: bool,
 }
 
 /// The state of replay on a standby.

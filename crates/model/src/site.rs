@@ -36,6 +36,9 @@ pub struct Sites {
     pub tokens: Vec<JoinToken>,
     /// The pair that the cluster belongs to.
     pub pair: Option<Pair>,
+    /// The proofs with which the sites that were removed last learn of their removal.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub removals: Vec<String>,
 }
 
 impl Sites {
@@ -68,6 +71,9 @@ pub struct Pair {
     pub released_at: Option<LogPosition>,
     /// Primary site: what its first primary must have, until that primary serves.
     pub takeover: Option<Takeover>,
+    /// Standby site: the other site has removed it, so it never serves again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
 }
 
 impl Pair {

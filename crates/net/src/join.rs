@@ -42,11 +42,32 @@ pub async fn call_unauthenticated(
     body: Bytes,
     timeout: Duration,
 ) -> Result<Bytes, UnauthenticatedCallError> {
+    call(address, tls::join_config(expected_ca_fingerprint), method, body, timeout).await
+}
+
+/// Like [`call_unauthenticated`], to a member whose CA may have been replaced. Any server can read
+/// the request and answer it, so the answer must prove its own origin.
+pub async fn call_unverified(
+    address: (&str, u16),
+    method: &str,
+    body: Bytes,
+    timeout: Duration,
+) -> Result<Bytes, UnauthenticatedCallError> {
+    call(address, tls::unverified_config(), method, body, timeout).await
+}
+
+async fn call(
+    address: (&str, u16),
+    tls: Result<rustls::ClientConfig, rustls::Error>,
+    method: &str,
+    body: Bytes,
+    timeout: Duration,
+) -> Result<Bytes, UnauthenticatedCallError> {
     let shown = format!("{}:{}", address.0, address.1);
     let unreachable =
         |why: String| UnauthenticatedCallError::Unreachable { address: shown.clone(), why };
     let answered = |error| UnauthenticatedCallError::Answered { address: shown.clone(), error };
-    let tls = tls::join_config(expected_ca_fingerprint).map_err(|e| unreachable(e.to_string()))?;
+    let tls = tls.map_err(|e| unreachable(e.to_string()))?;
     // The name is not verified: a joining node knows the cluster, but not its members.
     let name =
         ServerName::try_from("member.sempre.internal").map_err(|e| unreachable(e.to_string()))?;

@@ -36,7 +36,7 @@ mod trust;
 pub use authority::{Authority, CA_LIFETIME, CertError, MEMBER_LIFETIME, fingerprint_of_pem};
 pub use delegation::common_name;
 pub use identity::{CA_FILE, Identity, IdentityError, MEMBER_FILE, create_request};
-pub use join::{UnauthenticatedCallError, call_unauthenticated};
+pub use join::{UnauthenticatedCallError, call_unauthenticated, call_unverified};
 pub use link::{Answer, Link, LinkConnection, LinkError};
 pub use path::PathState;
 pub use peers::{CallError, Peers};

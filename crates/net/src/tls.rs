@@ -121,6 +121,13 @@ pub fn join_config(ca_fingerprint: &str) -> Result<ClientConfig, Error> {
     Ok(config)
 }
 
+/// A configuration that accepts any server, for a call whose answer proves its own origin.
+pub(crate) fn unverified_config() -> Result<ClientConfig, Error> {
+    let mut config = config_of(CustomVerifier::new(|_, _, _, _| Ok(())), &[&TLS13])?;
+    config.alpn_protocols = vec![ALPN.to_vec()];
+    Ok(config)
+}
+
 /// A user-provided certificate, key or CA file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {

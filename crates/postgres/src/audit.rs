@@ -41,6 +41,12 @@ SELECT json_build_object(
    WHERE split_part(c, '=', 1) IN ('synchronous_commit', 'default_transaction_read_only')
    ORDER BY r.rolname, d.datname),
  'database_allows_connections', (SELECT datallowconn FROM pg_database WHERE datname = 'postgres'),
+ 'database_is_needed', CASE WHEN EXISTS (SELECT FROM pg_stat_activity WHERE state = 'active'
+     AND datname <> 'postgres' AND query ~* 'drop[[:space:]]+database')
+   THEN EXISTS (SELECT FROM pg_locks JOIN pg_database ON oid = objid WHERE datname = 'postgres'
+     AND classid = 'pg_database'::regclass AND mode = 'AccessExclusiveLock') ELSE false END,
+ 'sessions_without_role', EXISTS (SELECT FROM pg_stat_activity
+   WHERE application_name = 'sempre' AND usename IS NULL),
  'template_sessions', EXISTS (SELECT FROM pg_stat_activity
    WHERE datname = 'template1' AND application_name = 'sempre'),
  'roles', ARRAY(SELECT json_build_object('name', rolname, 'superuser', rolsuper,
@@ -108,6 +114,10 @@ pub struct Facts {
     pub role_defaults: Vec<RoleDefault>,
     /// Whether database `postgres` allows connections; `None` if it does not exist.
     pub database_allows_connections: Option<bool>,
+    /// A client is dropping database `postgres`.
+    pub database_is_needed: bool,
+    /// Sessions of sempre belong to a role that was dropped.
+    pub sessions_without_role: bool,
     /// Sessions of sempre are connected to `template1`, where they block `CREATE DATABASE`.
     pub template_sessions: bool,
     /// Those of sempre's roles that exist.

@@ -140,7 +140,11 @@ impl Instance {
 
     /// Signals the server to reload its configuration, if it is running.
     pub(crate) fn signal_reload(&self) {
-        if let Some(pid) = self.running_pid().and_then(|pid| i32::try_from(pid).ok()) {
+        // Only a server with sempre's configuration holds the private socket.
+        let lock = std::fs::read_to_string(crate::files::with_suffix(&self.socket(), ".lock"));
+        let holder = lock.ok().and_then(|text| text.lines().next()?.parse().ok());
+        let own = self.running_pid().filter(|pid| Some(*pid) == holder);
+        if let Some(pid) = own.and_then(|pid| i32::try_from(pid).ok()) {
             // It may have exited just now.
             let _ = kill(Pid::from_raw(pid), Signal::SIGHUP);
         }

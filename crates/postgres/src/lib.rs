@@ -54,6 +54,7 @@ mod slots;
 mod summaries;
 mod timeline;
 mod tls;
+mod unlogged;
 pub mod unmanaged;
 pub mod upgrade;
 mod wal;

@@ -1,6 +1,6 @@
 //! Creates, checks and repairs sempre's own database roles.
 
-use crate::{Facts, Result, Session};
+use crate::{Facts, Result, Session, session::vacate::is_vacated};
 use sempre_model::cluster_state::Secrets;
 use sempre_wire::pg::scram::Verifier;
 use serde::Deserialize;
@@ -64,6 +64,13 @@ pub struct RoleFacts {
     verifier: Option<String>,
     /// None: the database does not exist.
     connect: Option<bool>,
+}
+
+impl Facts {
+    /// Whether the client that dropped database `postgres` may be about to create it again.
+    pub fn awaits_database(&self) -> bool {
+        self.database_allows_connections != Some(true) && is_vacated()
+    }
 }
 
 /// Finds changes to sempre's roles.
@@ -140,6 +147,9 @@ impl Session {
 
     /// Terminates sempre's other idle sessions in `template1`. Their owners connect again.
     pub async fn leave_template(&self) -> Result<()> {
+        if is_vacated() {
+            return Ok(());
+        }
         let sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = $1 \
              AND application_name = 'sempre' AND state = 'idle' AND pid <> pg_backend_pid()";
         self.rows("terminate sessions in template1", sql, &[&FALLBACK_DATABASE]).await.map(drop)

@@ -5,13 +5,34 @@ use sempre_model::ids::{Lsn, Timeline};
 use std::{fs, path::PathBuf};
 
 /// The free space that must remain for the database after saving.
-const SPARE_BYTES: u64 = 256 << 20;
+const SPARE_BYTES: u64 = 32 << 20;
 
 impl Instance {
     /// Copies the WAL from the fork point `from` to `end` (see [`Instance::end_of_wal`]) into
     /// `salvage_dir/<time>-<timeline>-<position>/`, with the history files and a README. Returns
-    /// the directory.
+    /// the directory. Fails if a part of that WAL is gone.
     pub async fn salvage(&self, end: (Timeline, Lsn), from: Lsn) -> Result<PathBuf> {
+        let (history, bytes) =
+            (self.timeline_history(end.0)?, self.control_data()?.wal_segment_bytes);
+        let begins = history.begins();
+        for segment in from.0 / bytes..end.1.0.div_ceil(bytes) {
+            // A timeline's first segment repeats the older timeline's part of it.
+            let owner =
+                begins.iter().find(|(_, begin)| begin.0 / bytes <= segment && *begin < end.1);
+            let name = segment_name(owner.map_or(end.0, |(timeline, _)| *timeline), segment, bytes);
+            if !self.wal_dir().join(&name).exists() {
+                return Err(Error::DataDir {
+                    doing: "save the diverged WAL of",
+                    data_dir: self.layout.data_dir.clone(),
+                    why: format!("the server has already removed the segment {name}"),
+                });
+            }
+        }
+        self.salvage_remaining(end, from).await
+    }
+
+    /// Like [`Self::salvage`], for whatever is left of that WAL.
+    pub async fn salvage_remaining(&self, end: (Timeline, Lsn), from: Lsn) -> Result<PathBuf> {
         let (timeline, to) = end;
         let this = self.clone();
         let task = tokio::task::spawn_blocking(move || this.salvage_blocking(timeline, from, to));

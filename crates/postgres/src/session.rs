@@ -3,6 +3,7 @@
 mod login;
 mod rescue;
 mod text;
+pub(crate) mod vacate;
 mod walsender;
 
 use crate::{Error, History, Instance, Result};

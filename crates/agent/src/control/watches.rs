@@ -29,6 +29,11 @@ impl ControlLoop {
             || record.capabilities().sync_membership_needs_reload
                 && record.primary.as_ref().is_some_and(|primary| primary != me)
                 && waited_for(&record) != waited_for(&self.state.record);
+        // A new member inspected its data directory before it knew the cluster's identifier.
+        let identifier = |r: &ClusterState| r.cluster.as_ref().and_then(|c| c.system_identifier);
+        self.inspect_due |= identifier(&record) != identifier(&self.state.record)
+            && self.host.has_database()
+            && self.state.guard.postmaster.is_none();
         // Commands return when every member reports their result.
         self.state_changed |= record.version != self.state.record.version;
         self.peers.set_members(record.members_of_all_sites());

@@ -8,11 +8,12 @@ use sempre_model::{
     ClusterState, Lsn, MemberId,
     cluster_state::{Cause, HistoryEntry},
     site::{SiteDescription, SiteReport},
+    unreplicated::{Unreplicated, sample},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, watch},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 /// The interval between two observations.
@@ -24,6 +25,29 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn run(
     instance: Arc<dyn Instance>,
     snapshot: watch::Receiver<Arc<AgentSnapshot>>,
+    events: mpsc::Sender<Event>,
+) {
+    let (found, unreplicated) = watch::channel(Vec::new());
+    let search = async {
+        let mut next = Instant::now();
+        while snapshot.clone().wait_for(|now| now.record.unmanaged_source().is_some()).await.is_ok()
+        {
+            let objects = super::unreplicated::paced(&mut next, instance.source_unreplicated());
+            if let Some(objects) = objects.await {
+                found.send_replace(sample(objects));
+            }
+        }
+    };
+    tokio::select! {
+        () = search => {}
+        () = report(&*instance, &snapshot, unreplicated, events) => {}
+    }
+}
+
+async fn report(
+    instance: &dyn Instance,
+    snapshot: &watch::Receiver<Arc<AgentSnapshot>>,
+    unreplicated: watch::Receiver<Vec<Unreplicated>>,
     events: mpsc::Sender<Event>,
 ) {
     let mut last_error = String::new();
@@ -45,7 +69,8 @@ pub async fn run(
                 continue;
             }
         };
-        let Some(message) = message(record, &source.name, state) else { continue };
+        let Some(mut message) = message(record, &source.name, state) else { continue };
+        message.report.unreplicated = unreplicated.borrow().clone();
         let event = Event::Site { from: source.name.clone(), message: Box::new(message) };
         if events.send(event).await.is_err() {
             return;

@@ -1,8 +1,9 @@
 //! Kills a server that runs on the member's data directory without the guard, such as one that
-//! `pg_ctl restart` or an init script started. No lease limits such a server.
+//! `pg_ctl restart` or an init script started. No lease limits such a server. A server whose data
+//! are not known to be this cluster's is left alone.
 
 use crate::event::Event;
-use sempre_engine::Host;
+use sempre_engine::{Host, Instance};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
 
@@ -10,10 +11,15 @@ use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Searches until the control loop ends.
-pub async fn run(host: Arc<Host>, events: mpsc::Sender<Event>) {
+pub async fn run(host: Arc<Host>, instance: Arc<dyn Instance>, events: mpsc::Sender<Event>) {
     let mut guard = host.guard.status();
     while guard.wait_for(|status| status.nothing_runs()).await.is_ok() {
         sleep(INTERVAL).await;
+        let data = host.dir.data();
+        let found = spawn_blocking(move || sempre_guard::orphaned_processes(&data)).await;
+        if found.unwrap_or_default().is_empty() || !instance.owns_data().await {
+            continue;
+        }
         let (dir, status) = (host.dir.clone(), guard.clone());
         let killed = spawn_blocking(move || {
             // Until sempre has configured it once, a running server waits for its adoption.

@@ -6,8 +6,8 @@ use crate::{
     event::Event,
     peer::{
         ANNOUNCE, COMMITTED, JoinAnswer, JoinRequest, RAFT, REENTER, RENEW, ReenterAnswer,
-        RenewRequest, SITE_DESCRIBE, SITE_PAIR, SITE_SWITCHOVER, VERIFY, WAITING,
-        certificate::certificate_addresses,
+        RenewRequest, SITE_DESCRIBE, SITE_PAIR, SITE_REMOVED, SITE_SWITCHOVER, UNREPLICATED,
+        VERIFY, WAITING, certificate::certificate_addresses,
     },
     state::{
         heartbeat::{Answer, HEARTBEAT, Heartbeat},
@@ -48,7 +48,7 @@ impl Handler for PeerHandler {
     }
 
     fn allows_unauthenticated(&self, method: &str) -> bool {
-        [METHOD_JOIN, SITE_DESCRIBE, SITE_PAIR].contains(&method)
+        [METHOD_JOIN, SITE_DESCRIBE, SITE_PAIR, SITE_REMOVED].contains(&method)
     }
 
     async fn handle(&self, from: Caller, method: &str, body: Bytes) -> Result<Bytes, RpcError> {
@@ -57,6 +57,9 @@ impl Handler for PeerHandler {
             matches!(&from, Caller::Member(name) if consensus.record().borrow().is_remote(name));
         match (method, from) {
             (SITE_DESCRIBE, _) => write(&self.service()?.describe_site(&read(&body)?).await?),
+            (SITE_REMOVED, _) => {
+                Ok(crate::monitor::site_removal::answer(&self.service()?.record(), &body).into())
+            }
             (SITE_PAIR, _) => write(&self.service()?.pair_site(read(&body)?).await?),
             (METHOD_JOIN, _) => self.join(&**consensus, read(&body)?).await,
             (_, Caller::Unauthenticated(_)) => {
@@ -92,6 +95,7 @@ impl Handler for PeerHandler {
             }
             (ANNOUNCE, Caller::Member(name)) => self.announce(name, read(&body)?).await,
             (CHECK, _) => write(&self.service()?.check_here(&read(&body)?).await),
+            (UNREPLICATED, _) => write(&self.service()?.own_unreplicated().await),
             (CHECK_ADDRESS, _) => write(&self.service()?.check_address(read(&body)?).await),
             (GRANT, Caller::Member(from)) => {
                 write(&self.service()?.virtual_ips.leases.grant(&from, &read(&body)?))
@@ -185,7 +189,19 @@ impl PeerHandler {
         };
         let command = Command { at_unix_ms: clock::now_unix_ms(), change };
         consensus.propose(command).await.map_err(refused)?;
-        write(&JoinAnswer { node, cluster_id, ca_certificate, certificate, engine, feature_level })
+        let unreplicated = match self.service() {
+            Ok(service) => service.unreplicated().await,
+            Err(_) => Vec::new(),
+        };
+        write(&JoinAnswer {
+            unreplicated,
+            node,
+            cluster_id,
+            ca_certificate,
+            certificate,
+            engine,
+            feature_level,
+        })
     }
 
     async fn reenter(&self, name: MemberId, configured: Option<Member>) -> Result<Bytes, RpcError> {

@@ -67,7 +67,14 @@ impl Service {
                 self.ask_for_switchover(epoch).await?;
             }
             SiteRequest::Switchover { epoch } => drop(self.hand_over_site(epoch).await?),
-            SiteRequest::CheckFailover => point = Some(self.check_site_failover(None).await?),
+            SiteRequest::CheckFailover => {
+                // An unreachable repository costs no time while the signs of life expire.
+                let repositories = self.check_repositories(NO_FAILOVER);
+                let (checked, repositories) =
+                    tokio::join!(self.check_site_failover(None), repositories);
+                point = Some(checked?);
+                repositories?;
+            }
             SiteRequest::Failover(shown) => point = Some(self.site_failover(shown).await?),
             SiteRequest::Remove => self.remove_site().await?,
         }
@@ -197,6 +204,10 @@ impl Service {
             let record = &snapshot.record;
             paired(record, NO_FAILOVER)?;
             check_epoch(record, epoch.unwrap_or(record.sites.epoch), NO_FAILOVER)?;
+            if snapshot.with_view(site::is_removed) {
+                let refusal = codes::REFUSED.error(NO_FAILOVER, "this site was removed");
+                return Err(refusal.next(super::site_fence::RESTORE_INSTEAD));
+            }
             if !record.is_standby_site() {
                 let next = "No action is needed. A site failover is run at the standby site.";
                 let why = "this cluster is the primary site";
@@ -259,7 +270,7 @@ impl Service {
             let why = format!("the site {name} is reachable");
             return Err(codes::REFUSED.error(what, why).next("Stop all of its members first."));
         }
-        self.commit(SiteChange::Remove.into(), String::new()).await.map(drop)
+        self.remove_and_fence().await
     }
 }
 

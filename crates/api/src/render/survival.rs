@@ -52,7 +52,8 @@ fn survival(survival: &Survival) -> Vec<String> {
 fn failback(failback: &FailbackStatus) -> String {
     let (healthy, wait) = (show_ms(failback.healthy_ms), show_ms(failback.wait_ms));
     match (&failback.to, &failback.obstacle) {
-        (None, _) => "failback waits for a preferred member to become healthy".into(),
+        (None, Some(obstacle)) => format!("failback is postponed: {obstacle}"),
+        (None, None) => "failback waits for a preferred member to become healthy".into(),
         (Some(to), Some(obstacle)) => format!("failback to {to} is postponed: {obstacle}"),
         (Some(to), None) => format!("failback to {to}: healthy for {healthy} of {wait}"),
     }

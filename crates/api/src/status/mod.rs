@@ -12,6 +12,7 @@ mod replica_set;
 mod repositories;
 mod site;
 mod survival;
+mod unreplicated;
 mod virtual_ips;
 mod warnings;
 mod zones;
@@ -105,6 +106,10 @@ pub struct Status {
     /// The virtual IPs.
     #[serde(default)]
     pub virtual_ips: Vec<VirtualIpStatus>,
+    /// The objects whose contents only the primary has. At a standby site, that is the primary of
+    /// the other site.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreplicated: Vec<sempre_model::unreplicated::Unreplicated>,
     /// The pair of sites, if the cluster belongs to one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<crate::site::SiteStatus>,
@@ -230,6 +235,7 @@ pub fn status(snapshot: &Snapshot) -> Status {
         agent: snapshot.agent.clone(),
         oddities: Vec::new(),
         virtual_ips: virtual_ips::virtual_ips(snapshot),
+        unreplicated: snapshot.with_view(sempre_decide::unreplicated::of_primary),
         site: record.pair().map(|_| crate::site::site_status(snapshot)),
     };
     status.survives = survival::survival(snapshot, &status.members);

@@ -12,7 +12,13 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
         return;
     };
     let (name, is_standby) = (&other.name, site.role == SiteRole::Standby);
-    if !other.reachable {
+    if snapshot.with_view(sempre_decide::site::is_removed) {
+        found.push(warning(
+            "this site was removed, and its databases stay stopped",
+            format!("`sempre site remove` was run at the site {name}"),
+            "delete its members; for a test copy, use `sempre init --from-backup`",
+        ));
+    } else if !other.reachable {
         let why = match other.last_contact_seconds {
             Some(seconds) => {
                 format!("its last report arrived {} ago", show_ms((seconds * 1_000.0) as u64))

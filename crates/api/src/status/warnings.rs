@@ -64,6 +64,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status) -> Vec<Warning> {
         members(snapshot, status, member, &mut found);
     }
     group::warnings(snapshot, &mut found);
+    super::unreplicated::warnings(snapshot, status, &mut found);
     health::webhooks(snapshot, &mut found);
     certificate(snapshot, &mut found);
     found.extend(crate::rotation::warning(snapshot));

@@ -35,7 +35,10 @@ pub(super) fn failback(snapshot: &Snapshot) -> Option<FailbackStatus> {
         to: first.map(|(member, _)| member.clone()),
         healthy_ms: first.map_or(0, |(_, since)| now.saturating_sub(*since)),
         wait_ms: record.failback_wait_ms(now),
-        obstacle: record.failback_obstacle().map(str::to_owned),
+        obstacle: record
+            .failback_obstacle()
+            .or_else(|| snapshot.with_view(sempre_decide::unreplicated::failback_obstacle))
+            .map(str::to_owned),
     })
 }
 

@@ -106,6 +106,13 @@ impl Plan {
             let why = format!("{} must change on the primary first", self.lowered.join(", "));
             return Some(Step::RestartPrimary(name, why));
         }
+        if status.unreplicated.iter().any(|object| object.survives_restart) {
+            let objects = sempre_model::unreplicated::list(&status.unreplicated);
+            return Some(Step::RestartPrimary(
+                name,
+                format!("only it has the contents of {objects}"),
+            ));
+        }
         let can_take_over = |(member, database): (&MemberStatus, &DatabaseStatus)| {
             let upstream = database.streaming_from.as_ref();
             let is_cascaded = member.tags.replicate_from.is_some() && upstream != Some(&name);

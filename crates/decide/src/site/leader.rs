@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{LeaderView, leader::Rule, promote};
 use sempre_model::{
-    Member, Phase,
+    FeatureLevel, Member, Phase,
     command::Change,
     observation::{DiskState, ProcessState},
     site::{LogPosition, SiteChange, Takeover},
@@ -27,10 +27,17 @@ pub const RULES: [(&str, Rule); 7] = [
     ("expect-site-switchover", expect_switchover),
 ];
 
-/// The other site has begun an epoch of its own, by a site failover.
+/// The other site has begun an epoch of its own, by a site failover or by removing this site.
 fn yield_to_site(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
     let other = contact(view)?.report;
     let is_later = other.epoch > view.record.sites.epoch && !view.record.pair()?.owns(other.epoch);
+    let is_unmarked = view.record.is_standby_site() && !view.record.pair()?.removed;
+    if other.has_removed
+        && is_unmarked
+        && view.record.feature_level >= FeatureLevel::VERIFIED_COPIES
+    {
+        return Some(SiteChange::MarkRemoved.into());
+    }
     is_later.then(|| SiteChange::Yield { epoch: other.epoch, began: other.epoch_began }.into())
 }
 

@@ -98,6 +98,10 @@ pub(crate) fn be_standby(local: &Local) -> Option<Step> {
     if local.armed.is_some() {
         return None;
     }
+    if super::is_removed(view) {
+        // Its data would fall behind without limit.
+        return local.running.then_some(Step::EndRest);
+    }
     let upstream = upstream(local).filter(|_| is_checked(local));
     if local.running {
         if local.resting {

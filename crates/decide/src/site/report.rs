@@ -88,6 +88,7 @@ fn as_primary_site(view: &LeaderView, pair: &Pair, mut report: SiteReport) -> Si
     let entry = |entry: &HistoryEntry| HistoryEntry { evidence: Vec::new(), ..entry.clone() };
     SiteReport {
         epoch_began: pair.epoch_began,
+        unreplicated: crate::unreplicated::of_primary(view),
         serving: record.history.last().filter(|_| serves).map(entry),
         writable: serves && (accepts_clients || is_held),
         draining,

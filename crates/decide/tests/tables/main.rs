@@ -11,6 +11,7 @@ mod group_table;
 mod in_place_table;
 mod leader_table;
 mod member_table;
+mod only_copy_table;
 mod operations_table;
 mod replica_set_restore_table;
 mod replica_set_table;

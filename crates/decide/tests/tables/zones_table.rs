@@ -224,3 +224,12 @@ fn failback_is_withdrawn_if_its_target_fails_but_an_operators_request_is_not() {
         assert_eq!(requests_at(&mut all, 111), is_replaced);
     }
 }
+
+#[test]
+fn failback_waits_while_the_primary_has_unreplicated_data() {
+    let mut all = away();
+    all.database("m0").unreplicated.push(Default::default());
+    assert!(!requests_at(&mut all, 100) && !requests_at(&mut all, 200));
+    all.database("m0").unreplicated.clear();
+    assert!(!requests_at(&mut all, 200) && requests_at(&mut all, 210));
+}

@@ -74,6 +74,9 @@ impl MysqlJob {
             Some(self.donor(&others).await?)
         };
         if let Some(donor) = donor {
+            if usable {
+                self.wait_for_repair_turn().await;
+            }
             self.clone_data(&donor.member, false).await?;
             self.settle_group_replication().await?;
         }

@@ -88,6 +88,7 @@ impl MysqlJob {
             saved = format!("{saved}; what the other site lacks is saved in {}", file.display());
         }
         tracing::warn!(%upstream, kind, saved, "this member must be cloned again");
+        self.wait_for_repair_turn().await;
         self.stop(StopMode::Fast).await?;
         let me = self.server.instance.me.clone();
         let mut done = self.clone_data(upstream, false).await?;

@@ -68,6 +68,7 @@ impl MysqlJob {
         if !own.beyond(&self.source_history().await?.1).is_empty() {
             return Ok(None);
         }
+        self.wait_for_repair_turn().await;
         let (done, how) = match self.seed_beyond(name, false, Some(own.end().1)).await {
             Ok(done) => (done, format!("it was seeded from {name}")),
             Err(error) => {

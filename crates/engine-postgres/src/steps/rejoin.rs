@@ -1,11 +1,11 @@
 //! Rejoins a former primary or a diverged standby: directly if possible, else with a rewind, else
-//! with a clone. The WAL that a rewind would discard is saved first.
+//! with a clone. The WAL that a rewind would discard is saved first, or else the data are kept.
 
 use super::PostgresJob;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use sempre_engine::Outcome;
 use sempre_guard::StopMode;
-use sempre_model::{Lsn, MemberId, command::Change};
+use sempre_model::{Lsn, MemberId, Timeline, command::Change};
 use sempre_postgres::Divergence;
 use std::{
     sync::PoisonError,
@@ -36,10 +36,19 @@ impl PostgresJob {
         };
         let ours = self.instance().timeline_history(own.0)?;
         let divergence = sempre_postgres::divergence(&ours, own.1, &theirs);
+        let me = self.instance().me.clone();
+        let note = |text: String| Change::Note { rule: "rejoin".into(), text };
         let Divergence::At { lsn, bytes_discarded } = divergence else {
             if self.applied.by_hand {
                 tracing::warn!(%upstream, "the server was promoted manually to a timeline with the primary's number; cloning it again");
-                return self.clone_data(upstream, false).await;
+                let fork = ours.ancestors.last().map_or(own.1, |(_, end)| *end);
+                let saved = self.stop_and_save(own, fork).await?;
+                let mut done = self.clone_data(upstream, false).await?;
+                let text = format!(
+                    "{me} was promoted manually, and was cloned again; its WAL from {fork} is {saved}"
+                );
+                done.propose.push(note(text));
+                return Ok(done);
             }
             tracing::info!(%upstream, "the WAL is compatible with the primary's; rejoining without a rewind");
             let propose = match running {
@@ -49,17 +58,7 @@ impl PostgresJob {
             return self.checked(propose).await;
         };
         tracing::warn!(%upstream, at = %lsn, bytes_discarded, "the WAL has diverged: rewinding");
-        self.stop(StopMode::Fast).await?;
-        let saved = self.instance().salvage(own, lsn).await;
-        let saved = match saved {
-            Ok(dir) => format!("saved in {}", dir.display()),
-            Err(error) => {
-                tracing::error!(%error, "the diverged WAL could not be saved");
-                format!("not saved: {error}")
-            }
-        };
-        let me = self.instance().me.clone();
-        let note = |text: String| Change::Note { rule: "rejoin".into(), text };
+        let saved = self.stop_and_save(own, lsn).await?;
         if self.server.replay_delay_ms(&self.record) > 0 {
             if self.instance().discard_unreplayed_wal(own.0, lsn, &theirs)? {
                 let text = format!(
@@ -85,6 +84,28 @@ impl PostgresJob {
         let mut propose = vec![note(text)];
         propose.extend(self.certificate_change().await);
         self.checked(propose).await
+    }
+
+    /// Stops the server in its turn, and saves its WAL after `fork`. Describes the result. If that
+    /// WAL cannot be saved, the error keeps the data from being replaced.
+    async fn stop_and_save(&self, own: (Timeline, Lsn), fork: Lsn) -> Result<String> {
+        self.wait_for_repair_turn().await;
+        self.stop(StopMode::Fast).await?;
+        // With an in-place restore, the operator has given up the later commits.
+        let is_given_up =
+            self.record.last_restore().is_some_and(|restore| own.0 < restore.timeline);
+        let (instance, me) = (self.instance(), &self.instance().me);
+        let saved = match is_given_up {
+            true => instance.salvage_remaining(own, fork).await,
+            false => instance.salvage(own, fork).await,
+        };
+        match saved {
+            Ok(dir) => Ok(format!("saved in {}", dir.display())),
+            Err(error) if is_given_up => Ok(format!("not saved: {error}")),
+            Err(error) => bail!(
+                "{me} keeps its data, because only it has its changes after {fork}, and they could not be saved: {error}. Remove the cause; or copy the data directory, and run `sempre reinit {me}`"
+            ),
+        }
     }
 
     /// Rewinds to the fork at `lsn`. Without all WAL from the last common checkpoint on, the result
@@ -115,13 +136,19 @@ impl PostgresJob {
             true => STALL_LIMIT_WITH_ARCHIVE,
             false => STALL_LIMIT,
         };
-        let mut stalled =
-            self.server.between_jobs.stalled.lock().unwrap_or_else(PoisonError::into_inner);
-        stalled.take_if(|(known, _)| *known != end);
-        if stalled.get_or_insert((end, Instant::now())).1.elapsed() < limit {
+        {
+            let mut stalled =
+                self.server.between_jobs.stalled.lock().unwrap_or_else(PoisonError::into_inner);
+            stalled.take_if(|(known, _)| *known != end);
+            if stalled.get_or_insert((end, Instant::now())).1.elapsed() < limit {
+                return Ok(Vec::new());
+            }
+            *stalled = None;
+        }
+        self.wait_for_repair_turn().await;
+        if self.server.session().await?.position().await?.1 != end {
             return Ok(Vec::new());
         }
-        *stalled = None;
         let me = self.instance().me.clone();
         let text = format!(
             "{me} needs the WAL from {end}, but {upstream} has removed all before {oldest}; {me} is cloned again"

@@ -2,10 +2,7 @@
 //! this itself, because it runs private servers on the data directory.
 
 use super::Guard;
-use crate::{
-    boot::{BootTime, boot_now},
-    orphans::kill_orphans_once,
-};
+use crate::boot::{BootTime, boot_now};
 use std::time::Duration;
 
 /// The interval between two searches.
@@ -16,7 +13,7 @@ impl Guard {
     pub fn kill_unmanaged(&mut self) -> Option<BootTime> {
         let (data_dir, next) = self.watched.as_mut().filter(|_| self.database.is_none())?;
         if boot_now() >= *next {
-            let killed = kill_orphans_once(data_dir);
+            let killed = self.state.kill_servers(data_dir);
             if !killed.is_empty() {
                 self.disk.log(format!("killed a server that no guard started: {killed:?}"));
             }

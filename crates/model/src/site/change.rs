@@ -5,7 +5,7 @@ use super::{
     UnmanagedServer,
 };
 use crate::{
-    ClusterState, Generation, Member, MemberId, Phase, SyncSet, Topology,
+    ClusterState, FeatureLevel, Generation, Member, MemberId, Phase, SyncSet, Topology,
     backup::BackupChange,
     cluster_state::{Cause, HistoryEntry, JoinToken, TOKENS_MAX},
     command::{Change, Refusal, Rejected},
@@ -18,6 +18,11 @@ use serde::{Deserialize, Serialize};
 pub const FAILOVER_GENERATIONS: u64 = 100;
 /// The number of characters of the token's hash that identify a pair.
 const PAIR_ID_LEN: usize = 16;
+/// A removal skips this many epochs. The removed site may still take over in the next one, and yield
+/// in the one after. The number is even, so that the site owns the new epoch.
+const REMOVAL_EPOCHS: u64 = 4;
+/// The number of removed sites that the cluster remembers.
+const REMOVALS_MAX: usize = 32;
 
 /// A change of the relation to the other site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,6 +95,22 @@ pub enum SiteChange {
     },
     /// Forgets the standby site.
     Remove,
+    /// Forgets the standby site, and begins an epoch that outranks it in repositories and routers.
+    RemoveAndFence {
+        /// The proof that the removed site gets when it asks.
+        proof: String,
+    },
+    /// Records that the other site has removed this one.
+    MarkRemoved,
+}
+
+impl SiteChange {
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        match self {
+            Self::RemoveAndFence { .. } | Self::MarkRemoved => FeatureLevel::VERIFIED_COPIES,
+            _ => FeatureLevel::SITES,
+        }
+    }
 }
 
 impl From<SiteChange> for Change {
@@ -252,6 +273,18 @@ impl ClusterState {
                 self.take_over(*planned, *other_generation, takeover, times).map(Some)
             }
             SiteChange::Yield { epoch, began } => self.yield_to(*epoch, *began).map(Some),
+            SiteChange::RemoveAndFence { proof } => {
+                let text = self.change_sites(at, &SiteChange::Remove)?;
+                self.sites.epoch += REMOVAL_EPOCHS;
+                self.sites.removals.insert(0, proof.clone());
+                self.sites.removals.truncate(REMOVALS_MAX);
+                Ok(text)
+            }
+            SiteChange::MarkRemoved => {
+                let pair = self.standby_pair()?;
+                pair.removed = true;
+                Ok(Some(format!("{} has removed this site; its databases stop", pair.other.name)))
+            }
             SiteChange::Remove => {
                 if self.phase != Phase::Serving {
                     return Err(refused("only a serving primary site can remove the other site"));
@@ -392,6 +425,9 @@ impl ClusterState {
         let generation = Generation(self.generation.max(other_generation).0 + step);
         let position = self.position_text(takeover.position.timeline, takeover.position.lsn);
         let pair = self.standby_pair()?;
+        if pair.removed {
+            return Err(refused(format!("{} has removed this site", pair.other.name)));
+        }
         // A name of the other site makes the promotion wait for the leases of this site's voters.
         let from = pair.source.take().map(|source| source.primary);
         let from = from.or_else(|| pair.other.members.keys().next().cloned());

@@ -45,6 +45,12 @@ pub struct SiteReport {
     pub secured: Option<Lsn>,
     /// Standby site: why it cannot take over in a site switchover.
     pub not_ready: Option<String>,
+    /// Primary site: the objects whose contents only its primary has.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreplicated: Vec<crate::unreplicated::Unreplicated>,
+    /// The reporting site has removed the receiving one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_removed: bool,
 }
 
 /// What a member knows of the other site.

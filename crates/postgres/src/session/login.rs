@@ -145,6 +145,13 @@ impl Server<'_> {
         };
         let login = async {
             let mut fallback = config.get_user() != Some(ADMIN_ROLE);
+            if instance.is_some()
+                && config.get_dbname() == Some(DATABASE)
+                && super::vacate::is_vacated()
+            {
+                fallback = true;
+                config.dbname(FALLBACK_DATABASE);
+            }
             let (client, walsender) = match self.connect(&config).await {
                 Err(first)
                     if first.concerns_database() && config.get_dbname() == Some(DATABASE) =>
@@ -216,7 +223,7 @@ impl Instance {
         other: Option<&str>,
     ) -> Result<Session> {
         for password in other.into_iter().flat_map(|other| [password, other]) {
-            match self.remote_login(upstream, password).await {
+            match self.remote_login(upstream, password, DATABASE).await {
                 Err(refusal) if refusal.concerns_role() => {}
                 session => return session.map_err(|refusal| refusal.error),
             }
@@ -255,7 +262,21 @@ impl Instance {
         upstream: &Upstream,
         admin_password: &str,
     ) -> Result<Session> {
-        self.remote_login(upstream, admin_password).await.map_err(|refusal| refusal.error)
+        self.remote_login(upstream, admin_password, DATABASE).await.map_err(|refusal| refusal.error)
+    }
+
+    /// Connects to one database of this server or of another, without the login of last resort.
+    pub(crate) async fn plain_session(
+        &self,
+        server: Option<&Upstream>,
+        password: &str,
+        database: &str,
+    ) -> Result<Session> {
+        let session = match server {
+            Some(server) => self.remote_login(server, password, database).await,
+            None => self.login(ADMIN_ROLE, Some(password), database).await,
+        };
+        session.map_err(|refusal| refusal.error)
     }
 
     /// Connects to a server that sempre does not manage, with its administrator's login.
@@ -269,8 +290,13 @@ impl Instance {
         Server::Remote { at, connector }.session(config).await.map_err(|refusal| refusal.error)
     }
 
-    async fn remote_login(&self, upstream: &Upstream, admin_password: &str) -> Attempt<Session> {
-        let mut config = self.login_config(ADMIN_ROLE, Some(admin_password), DATABASE);
+    async fn remote_login(
+        &self,
+        upstream: &Upstream,
+        admin_password: &str,
+        database: &str,
+    ) -> Attempt<Session> {
+        let mut config = self.login_config(ADMIN_ROLE, Some(admin_password), database);
         for host in &upstream.hosts {
             config.host(host);
         }

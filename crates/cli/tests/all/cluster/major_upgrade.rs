@@ -310,6 +310,7 @@ mod smoke {
         cluster.ok(&["backup", "init", "main", "--folder", repository.to_str().unwrap()]);
         cluster.ok(&["backup", "run"]);
         sql(&cluster, "create unlogged table u as select 1 as one");
+        sql(&cluster, "comment on table u is 'sempre:disposable'");
         let session = Session::start(&cluster);
         let before = sql(&cluster, "select pg_current_wal_lsn()");
         let seen = cluster.events().len();

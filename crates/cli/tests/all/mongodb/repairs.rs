@@ -78,6 +78,8 @@ fn stale_member_is_cloned(cluster: &mut Cluster) {
     let (primary, standbys) = (primary(cluster), standbys(cluster));
     let oldest = "client.local['oplog.rs'].find_one()['ts'].time";
     let newest = "client.local['oplog.rs'].find_one(sort=[('$natural', -1)])['ts'].time";
+    let local = "client.local.notes.with_options(write_concern=pymongo.WriteConcern(1))";
+    on(cluster, &standbys[1], &format!("{local}.insert_one({{'_id': 'only here'}}).acknowledged"));
     cluster.stop(&standbys[1]);
     let stopped_at = on(cluster, &primary, newest).as_u64();
     cluster.until("the oplogs are short, and do not reach back to the stopped member", |cluster| {
@@ -88,7 +90,9 @@ fn stale_member_is_cloned(cluster: &mut Cluster) {
         (warns && [&primary, &standbys[0]].into_iter().all(is_past)).then_some(())
     });
     cluster.run(&standbys[1]);
-    until_event(cluster, "cloning it again");
+    let event = until_event(cluster, "cloning it again");
+    let saved = fs::read(format!("{}/notes.bson", event.rsplit(' ').next().unwrap())).unwrap();
+    assert!(String::from_utf8_lossy(&saved).contains("only here"));
     until_on(cluster, &standbys[1], "app.filler.count_documents({})", 1);
     until_on(cluster, &standbys[1], KEPT, 1);
 }

@@ -1,0 +1,25 @@
+//! The objects whose contents a change of primary leaves behind.
+
+use crate::{LeaderView, site};
+use sempre_model::unreplicated::{Unreplicated, missing_on};
+
+/// The objects that the primary last reported. A standby site returns those of the other site.
+pub fn of_primary(view: &LeaderView) -> Vec<Unreplicated> {
+    if view.record.is_standby_site() {
+        return site::contact(view).map(|contact| contact.report.unreplicated).unwrap_or_default();
+    }
+    let heard = view.record.primary.as_ref().and_then(|primary| view.heard.get(primary));
+    let database = heard.and_then(|heard| heard.observation.database.as_ref());
+    database.map(|database| database.unreplicated.clone()).unwrap_or_default()
+}
+
+/// Adds the objects to the evidence of a change of primary, so that the history names them.
+pub(crate) fn added_to(view: &LeaderView, mut evidence: Vec<String>) -> Vec<String> {
+    evidence.extend(missing_on("another primary", &of_primary(view)));
+    evidence
+}
+
+/// Why no failback begins. Only an operator's request or a failure may give up data.
+pub fn failback_obstacle(view: &LeaderView) -> Option<&'static str> {
+    (!of_primary(view).is_empty()).then_some("the primary has data that is not replicated")
+}
