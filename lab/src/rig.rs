@@ -281,6 +281,10 @@ pub trait Rig {
         });
         last.collect()
     }
+    /// Checks that all members hold the same data, if this product can.
+    async fn compare(&self) -> Result<()> {
+        Ok(())
+    }
     /// Runs a switchover as an operator would. With `None`, the product chooses the target.
     async fn switchover(&self, from: &str, to: Option<&str>) -> Result<()>;
 }

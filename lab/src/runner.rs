@@ -221,6 +221,7 @@ async fn attempt(rig: &mut dyn Rig, run: &mut Run, options: Options) -> Result<(
             false => converged(rig, &table).await?,
         }
         run.primary.1 = rig::wait_whole(rig, WHOLE_DEADLINE).await?;
+        rig.compare().await?;
     }
     // A group and `fast_promotion` replace a silent primary without waiting for its lease.
     let waits_for_lease = options.acceptance == Acceptance::Local;

@@ -1,6 +1,7 @@
 //! The sempre rig, set up as an operator would: `init` on the first host, `token` and `join` for
 //! the others, `run` on each, and `route run` on the application host.
 
+mod compare;
 mod sites;
 
 use crate::{
@@ -172,6 +173,7 @@ impl Cluster {
             return self.admit_mongodb_application(&options.settings).await;
         }
         self.make_role(first)?;
+        self.reset_probe(first)?;
         self.start_route(&options.settings)?;
         rig::wait_reachable(&self.base, self.endpoint(), START_DEADLINE).await
     }
@@ -423,6 +425,10 @@ impl Rig for Cluster {
             }
         }
         last
+    }
+
+    async fn compare(&self) -> Result<()> {
+        self.compare_members().await
     }
 
     async fn switchover(&self, from: &str, to: Option<&str>) -> Result<()> {

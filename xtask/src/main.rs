@@ -3,6 +3,7 @@
 
 mod backups;
 mod bench;
+mod checksums;
 mod compare;
 mod conformance;
 mod fuzz;
@@ -54,6 +55,8 @@ enum Task {
     BackupMongodb(backups::mongodb::Arguments),
     /// Compare image backups and restores with restic
     BackupImages(backups::images::Arguments),
+    /// Measure `sempre compare` and pt-table-checksum on MariaDB (needs root)
+    BenchCompare(checksums::Arguments),
     /// Run simulated clusters, one per seed
     Sim(sim::Arguments),
     /// Compare the move of a virtual IP with keepalived (needs root)
@@ -75,6 +78,7 @@ fn main() -> ExitCode {
         Task::BackupMariadb(arguments) => backups::mariadb::main(&arguments),
         Task::BackupMongodb(arguments) => backups::mongodb::main(&arguments),
         Task::BackupImages(arguments) => backups::images::main(&arguments),
+        Task::BenchCompare(arguments) => checksums::main(&arguments),
         Task::Sim(arguments) => sim::main(&arguments),
         Task::VirtualIp(arguments) => virtual_ip::main(&arguments),
     };

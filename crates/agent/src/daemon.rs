@@ -12,6 +12,7 @@ pub use stop::Stop;
 
 use crate::{
     backups::{BackupSupervisor, RepositoryAccess, serve_spec},
+    compare::Comparer,
     control::{ControlLoop, EVENTS_MAX, Parts},
     hooks::{self, HookRunner},
     monitor::{audit, database::Watcher, database_log, disk, source, unmanaged},
@@ -125,6 +126,12 @@ pub async fn run(
         standalone_routers: standalone_routers.clone(),
         repositories,
         commits: CommitStatus { instance: instance.clone(), snapshot: snapshot.clone() },
+        comparer: Comparer::new(
+            host.clone(),
+            instance.clone(),
+            consensus.clone(),
+            snapshot.clone(),
+        ),
         config_file: ConfigFile::new(file, config.clone()),
         plan_reports: crate::service::PlanReportStore::open(&sempre_member::MemberDir::new(
             &config,
@@ -334,6 +341,7 @@ fn start_tasks(
         tasks.spawn(disk::watch_disk(host.dir.data(), data_file, hang.clone(), events.clone()));
         let auditor = instance.clone().auditor();
         tasks.spawn(audit::run(host.clone(), auditor, consensus.clone(), events.clone()));
+        tasks.spawn(service.comparer.clone().run_automatic());
         tasks.spawn(source::run(instance.clone(), snapshot.clone(), events.clone()));
         tasks.spawn(unmanaged::run(host.clone(), instance.clone(), events.clone()));
         tasks.spawn(crate::monitor::unreplicated::run(

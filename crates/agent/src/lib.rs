@@ -21,12 +21,14 @@
 //! | [`routing`] | the routing table, and the lookups that routers need |
 //! | [`backups`] | backup workers and backup requests |
 //! | `virtual_ip` | the placement, leases and holding of virtual IPs |
+//! | `compare` | the comparison of the members' data |
 //! | `control` | the control loop |
 //! | `service` | the handlers of REST requests and peer calls |
 //! | [`setup`] | `init`, `join` and `recover`, which run without the daemon |
 //! | [`daemon`] | start and stop |
 
 pub mod backups;
+mod compare;
 mod control;
 pub mod daemon;
 mod event;

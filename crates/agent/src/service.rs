@@ -72,6 +72,7 @@ pub struct Service {
     /// Commit status lookups for routers.
     pub commits: CommitStatus,
     pub config_file: ConfigFile,
+    pub comparer: Arc<crate::compare::Comparer>,
     pub plan_reports: PlanReportStore,
     pub virtual_ips: Arc<crate::virtual_ip::VirtualIps>,
 }
@@ -396,6 +397,14 @@ impl Backend for Service {
         request: sempre_api::upgrade::UpgradeRequest,
     ) -> Result<sempre_api::upgrade::UpgradeState, ActionError> {
         self.upgrade_step(request).await
+    }
+
+    async fn compare(
+        &self,
+        request: sempre_api::compare::CompareRequest,
+    ) -> Result<sempre_api::compare::CompareReport, ActionError> {
+        self.check_feature_level(sempre_model::FeatureLevel::VERIFIED_COPIES)?;
+        self.comparer.clone().answer(request).await
     }
 
     async fn site(

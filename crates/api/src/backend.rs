@@ -53,6 +53,14 @@ pub trait Backend: Send + Sync + 'static {
         Err(crate::codes::ENGINE_CANNOT.error("nothing was changed", "there is no database"))
     }
 
+    /// Starts or polls a comparison of the members' data.
+    async fn compare(
+        &self,
+        _request: crate::compare::CompareRequest,
+    ) -> Result<crate::compare::CompareReport, ActionError> {
+        Err(crate::codes::ENGINE_CANNOT.error("nothing was compared", "there is no database"))
+    }
+
     /// The reports of recovery plans that this member has.
     fn plan_reports(&self) -> Arc<PlanReports> {
         Arc::default()

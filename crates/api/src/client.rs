@@ -237,6 +237,15 @@ impl Client {
         self.get("/v1/site", READ_TIME).await
     }
 
+    /// Starts or polls a comparison of the members' data.
+    pub async fn compare(
+        &self,
+        request: &crate::compare::CompareRequest,
+    ) -> Result<crate::compare::CompareReport, ClientError> {
+        let body = serde_json::to_value(request).unwrap_or_default();
+        read(&self.send(Method::POST, "/v1/compare", &body, ACT_TIME).await?)
+    }
+
     /// Executes a request about the pair of sites.
     pub async fn site(
         &self,

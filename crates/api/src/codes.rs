@@ -149,6 +149,10 @@ codes! {
         "Correct the cause, and repeat the command. `sempre plan run FILE` continues at this step."
     97 PLAN_CONFLICT 409 "Recovery plan conflicts with an earlier run"
         "`sempre plan report FILE` shows the earlier run."
+    130 DATA_DIFFERS 500 "Members hold different data"
+        "Find out which copy is correct, then replace the other with `sempre reinit MEMBER`. See docs/guides/compare.md."
+    131 COMPARE_INCOMPLETE 500 "Comparison is incomplete"
+        "Remove the cause, and run `sempre compare` again. `--table` limits it to one table."
 }
 
 impl Code {

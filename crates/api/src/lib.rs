@@ -18,6 +18,7 @@ pub mod backup;
 pub mod client;
 pub mod clients;
 pub mod codes;
+pub mod compare;
 pub mod http;
 pub mod metrics;
 mod patroni_terms;

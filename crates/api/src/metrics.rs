@@ -7,6 +7,7 @@
 //! The text format is written directly, because `prometheus-client` appends `_total` to every
 //! counter. That would rename counters such as `patroni_xlog_location` and `sempre_generation`.
 
+mod compare;
 mod files;
 mod group;
 mod images;
@@ -45,6 +46,7 @@ pub fn render(snapshot: &Snapshot, pools: &[PoolView]) -> String {
     cluster(snapshot, &status, &mut page);
     members(snapshot, &status, &mut page);
     replay::write(snapshot, &mut page);
+    compare::write(snapshot, &mut page);
     group::write(snapshot, &mut page);
     site::write(&status, &mut page);
     agent(snapshot, &mut page);

@@ -71,6 +71,7 @@ pub(crate) fn as_map(policy: &Policy) -> Map<String, Value> {
         Ok(Value::Object(mut map)) => {
             map.insert("agent_restart_ms".into(), policy.agent_restart_ms.into());
             map.insert("archive_flush_interval_ms".into(), policy.archive_flush_interval_ms.into());
+            map.insert("compare_interval_ms".into(), policy.compare_interval_ms.into());
             map.insert("failback_after_ms".into(), policy.failback_after_ms.into());
             map.insert("preferred_member".into(), policy.preferred_member.as_str().into());
             map.insert("preferred_zone".into(), policy.preferred_zone.as_str().into());
@@ -202,6 +203,7 @@ mod tests {
             preferred_zone: "a".into(),
             preferred_member: "a".into(),
             failback_after_ms: 1,
+            compare_interval_ms: 1,
             agent_restart_ms: 0,
             route_tls: true,
             physical_slots: "a".into(),

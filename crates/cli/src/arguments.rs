@@ -208,6 +208,11 @@ pub enum Task {
     /// The members first accept the new secrets besides the old ones. The command then says what
     /// clients need, and asks before the old secrets are dropped. Repeat it to resume a rotation.
     Rotate(crate::rotate::RotateArgs),
+    /// Check that the members hold the same rows, definitions and accounts
+    ///
+    /// The application can keep writing. The exit code is 0 if the members agree, and 1 if they
+    /// differ or something is undecided. Nothing is repaired.
+    Compare(crate::compare::CompareArgs),
     /// Show or change the cluster-wide configuration: policy, database parameters and access rules
     Config {
         /// The subcommand.

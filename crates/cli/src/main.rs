@@ -11,6 +11,7 @@ mod arguments;
 mod backup;
 mod backup_requests;
 mod change;
+mod compare;
 mod config;
 mod connect;
 mod daemon;
@@ -149,6 +150,7 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
             match task {
                 Task::Status { watch } => show::status(&global, watch).await,
                 Task::Rotate(how) => rotate::run(&global, how).await,
+                Task::Compare(how) => compare::run(&global, how).await,
                 Task::Clients => show::clients(&global).await,
                 Task::History => show::history(&global).await,
                 Task::Events { follow } => show::events(&global, follow).await,

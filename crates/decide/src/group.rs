@@ -53,6 +53,7 @@ fn able<'a>(view: &LeaderView<'a>) -> Vec<&'a MemberId> {
             let observation = view.observation(name)?;
             let group = part(view, observation.database.as_ref()?)?;
             (observation.disk == DiskState::Healthy).then_some((
+                view.record.comparisons.differs(name),
                 !group.synced,
                 zones::rank(view.record, name),
                 -tags.priority,

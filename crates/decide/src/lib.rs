@@ -23,6 +23,7 @@
 //! Times are [`Millis`] of the deciding member's monotonic clock.
 
 pub mod archive;
+pub mod compare;
 pub mod detect;
 pub mod drill;
 pub mod files;

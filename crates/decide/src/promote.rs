@@ -90,7 +90,8 @@ pub fn fenced(view: &LeaderView) -> Vec<Fenced> {
         let replayed = view.database(&f.member).map_or(Lsn(0), |d| d.replay_lsn);
         let is_current = is_replay_current(view, &f.member);
         let zone = Reverse(zones::rank(view.record, &f.member));
-        (served(view, f), f.timeline, f.lsn, is_current, zone, priority(f), replayed)
+        let is_equal = !view.record.comparisons.differs(&f.member);
+        (served(view, f), f.timeline, f.lsn, is_equal, is_current, zone, priority(f), replayed)
     };
     list.sort_by(|a, b| rank(b).cmp(&rank(a)).then_with(|| a.member.cmp(&b.member)));
     list

@@ -11,10 +11,12 @@ use sempre_model::{
 use std::collections::BTreeMap;
 
 /// The rank of a member as the next primary. Lower is better: the zone of the last primary comes
-/// first, because the clients are likely to be there, and then the policy's preference.
-pub(crate) fn rank(record: &ClusterState, member: &MemberId) -> (bool, Preference) {
+/// first, because the clients are likely to be there, and then the policy's preference. A member
+/// whose data differs comes after all others.
+pub(crate) fn rank(record: &ClusterState, member: &MemberId) -> (bool, bool, Preference) {
     let home = record.last_serving().and_then(|primary| record.zone(primary));
-    (home.is_some() && record.zone(member) != home, record.preference(member))
+    let is_away = home.is_some() && record.zone(member) != home;
+    (record.comparisons.differs(member), is_away, record.preference(member))
 }
 
 /// Tracks how long the preferred members have been healthy, and requests a switchover to the best
@@ -69,6 +71,7 @@ pub(crate) fn fail_back(view: &LeaderView, _: &mut Vec<String>) -> Option<Change
 fn can_take_over(view: &LeaderView, primary: &MemberId, member: &MemberId) -> bool {
     let wish = Switchover { to: Some(member.clone()), at_unix_ms: None };
     leader::target(view, primary, &wish).is_ok()
+        && !view.record.comparisons.differs(member)
         && view.observation(member).is_some_and(|o| o.disk == DiskState::Healthy)
         && view.database(member).is_some_and(|database| !database.replay.is_stale())
 }

@@ -110,6 +110,10 @@ impl Instance for Server {
         Box::new(audit::Auditor::new(self))
     }
 
+    fn data_reader(self: Arc<Self>) -> Box<dyn sempre_engine::compare::DataReader> {
+        Box::new(crate::compare::Reader::new(self))
+    }
+
     fn log_file(&self) -> &Path {
         &self.log_file
     }

@@ -10,6 +10,7 @@ mod adopt;
 mod audit;
 mod backup;
 mod client;
+mod compare;
 mod cursor;
 mod data_dir;
 mod demo;

@@ -81,6 +81,10 @@ impl Instance for MysqlServer {
         Box::new(ServerAuditor(self, audit::Auditor::default()))
     }
 
+    fn data_reader(self: Arc<Self>) -> Box<dyn sempre_engine::compare::DataReader> {
+        Box::new(crate::compare::Reader::new(self))
+    }
+
     fn log_file(&self) -> &Path {
         &self.instance.layout.log_file
     }

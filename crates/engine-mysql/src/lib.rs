@@ -7,6 +7,7 @@
 mod adopt;
 mod audit;
 mod clone;
+mod compare;
 mod configuration;
 mod demo;
 mod driver;

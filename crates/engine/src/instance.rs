@@ -86,6 +86,9 @@ pub trait Instance: Send + Sync {
     /// Creates the state of the periodic audit.
     fn auditor(self: Arc<Self>) -> Box<dyn Auditor>;
 
+    /// Creates a reader for a comparison of the members' data.
+    fn data_reader(self: Arc<Self>) -> Box<dyn crate::compare::DataReader>;
+
     /// The server's log.
     fn log_file(&self) -> &Path;
 

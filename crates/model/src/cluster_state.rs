@@ -326,6 +326,9 @@ pub struct ClusterState {
     /// The replica set, in that topology.
     #[serde(default, skip_serializing_if = "ReplicaSet::is_default")]
     pub replica_set: ReplicaSet,
+    /// The results of comparisons of the members' data.
+    #[serde(default, skip_serializing_if = "crate::compare::Comparisons::is_default")]
+    pub comparisons: crate::compare::Comparisons,
     /// The webhooks and their pending notifications.
     #[serde(default, skip_serializing_if = "Webhooks::is_default")]
     pub webhooks: Webhooks,

@@ -195,6 +195,8 @@ pub enum Change {
     IssueToken(JoinToken),
     /// Changes the webhooks or their queue.
     Webhook(WebhookChange),
+    /// Stores the result of a comparison of the members' data.
+    Compared(Box<crate::compare::Compared>),
     /// Changes the backup state.
     Backup(Box<BackupChange>),
     /// Every member has prepared for a higher feature level.

@@ -84,6 +84,9 @@ pub struct Features {
 impl Policy {
     /// The level that a member needs to read this policy.
     pub fn feature_level(&self) -> FeatureLevel {
+        if self.compare_interval_ms != 0 {
+            return FeatureLevel::VERIFIED_COPIES;
+        }
         let has_defaults = Self::is_default_agent_restart(&self.agent_restart_ms)
             && Self::is_default_flush_interval(&self.archive_flush_interval_ms)
             && !self.sync_across_zones
@@ -130,6 +133,7 @@ impl Change {
                 _ => FeatureLevel::FIRST,
             },
             Change::Webhook(_) => FeatureLevel::WEBHOOKS,
+            Change::Compared(_) => FeatureLevel::VERIFIED_COPIES,
             Change::Together(changes) => {
                 changes.iter().map(Change::feature_level).max().unwrap_or_default()
             }

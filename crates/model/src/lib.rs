@@ -6,6 +6,7 @@
 //! * [`policy`] and [`member`]: the settings of the cluster and of each member;
 //! * [`cluster_state`]: the state that Raft replicates;
 //! * [`command`] and [`restart`]: the commands that change that state;
+//! * [`compare`]: the known differences between the members' data;
 //! * [`engine`]: the database engines and their capabilities;
 //! * [`failback`]: the preferred place of the primary, and its return there;
 //! * [`feature`] and [`hold`]: the feature level, lease holds and maintenance mode;
@@ -20,6 +21,7 @@
 pub mod backup;
 pub mod cluster_state;
 pub mod command;
+pub mod compare;
 pub mod engine;
 pub mod failback;
 pub mod feature;

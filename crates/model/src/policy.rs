@@ -167,6 +167,9 @@ pub struct Policy {
     pub backup_rto_ms: u64,
     /// The interval between restore drills from each repository, ms. 0: no schedule.
     pub drill_interval_ms: u64,
+    /// The interval between comparisons of the members' data, ms. 0: no schedule.
+    #[serde(skip_serializing_if = "crate::member::is_zero")]
+    pub compare_interval_ms: u64,
     /// The addresses on which one member's routing ports answer, at most one per network.
     #[serde(skip_serializing_if = "VirtualIps::is_empty")]
     pub virtual_ips: VirtualIps,
@@ -232,6 +235,7 @@ impl Default for Policy {
             backup_rpo_ms: 0,
             backup_rto_ms: 0,
             drill_interval_ms: 0,
+            compare_interval_ms: 0,
             virtual_ips: VirtualIps::default(),
             virtual_ip_follows_primary: false,
         }

@@ -144,6 +144,15 @@ impl Session {
         Ok(rows.filter_map(row).collect())
     }
 
+    /// Runs a query with text parameters. NULL is returned as the empty string.
+    pub async fn texts(&self, sql: &str, values: &[&str]) -> Result<Vec<Vec<String>>> {
+        let values: Vec<_> = values.iter().map(|value| value as &dyn Parameter).collect();
+        let texts = |row: &Row| {
+            (0..row.len()).map(|at| row.get(at).unwrap_or_default().to_owned()).collect()
+        };
+        Ok(self.rows("run a query", sql, &values).await?.iter().map(texts).collect())
+    }
+
     /// Runs a query whose result is one JSON value.
     pub(crate) async fn json<T: DeserializeOwned>(
         &self,

@@ -9,7 +9,7 @@
 //! overstates the real peak.
 
 mod commits;
-mod figures;
+pub mod figures;
 mod files;
 pub mod images;
 pub mod mariadb;
@@ -17,7 +17,7 @@ pub mod mongodb;
 mod peer;
 mod server;
 mod tool;
-mod watch;
+pub mod watch;
 
 use anyhow::{Result, ensure};
 use figures::{Figures, Phase};

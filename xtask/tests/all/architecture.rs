@@ -39,6 +39,7 @@ const AGENT_LAYERS: &[&str] = &[
     "routing",
     "backups",
     "virtual_ip",
+    "compare",
     "control",
     "service",
     "setup",

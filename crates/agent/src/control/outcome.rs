@@ -73,6 +73,7 @@ impl ControlLoop {
             self.job = None;
         }
         self.state.busy = None;
+        crate::compare::note_job(&self.host.dir, &job);
         self.state_changed = true;
         let began = if is_fence(&job) { now } else { self.job_began };
         // A failed start has a longer delay of its own, and is reported with the database's state.

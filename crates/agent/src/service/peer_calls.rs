@@ -3,6 +3,7 @@
 use super::{CHECK, Service, virtual_ips::CHECK_ADDRESS};
 use crate::{
     backups,
+    compare::COMPARE,
     event::Event,
     peer::{
         ANNOUNCE, COMMITTED, JoinAnswer, JoinRequest, RAFT, REENTER, RENEW, ReenterAnswer,
@@ -104,6 +105,7 @@ impl Handler for PeerHandler {
                 self.service()?.virtual_ips.leases.release(&from, read(&body)?);
                 write(&true)
             }
+            (COMPARE, _) => write(&self.service()?.comparer.readers.call(read(&body)?).await),
             (COMMITTED, _) => write(&self.service()?.commits.has_committed(&read(&body)?).await),
             (WAITING, _) => write(&self.service()?.commits.waits_for_standbys(read(&body)?).await),
             (method, Caller::Member(from)) => {

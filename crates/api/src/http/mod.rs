@@ -8,6 +8,7 @@
 mod actions;
 mod auth;
 mod backups;
+mod compare;
 mod gateway;
 mod health;
 mod metrics;

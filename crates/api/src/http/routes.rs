@@ -155,6 +155,13 @@ routes! {
         .body::<BackupRequest>()
         .json::<serde_json::Value>(200, "The result, whose format depends on the operation.")
         .repository_errors();
+    /// Returns the known differences between the members' data.
+    get "/v1/compare" => super::compare::stored, read()
+        .json::<sempre_model::compare::Comparisons>(200, "The stored results.");
+    /// Starts a comparison of the members' data, or returns its progress.
+    post "/v1/compare" => super::compare::submit, change()
+        .body::<crate::compare::CompareRequest>()
+        .json::<crate::compare::CompareReport>(200, "The progress or the result.");
     /// Lists the reports of recovery plans that this member has received.
     get "/v1/plans" => super::plans::list, read()
         .json::<crate::plan::PlanReports>(200, "The reports.");

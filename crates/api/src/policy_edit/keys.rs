@@ -169,6 +169,8 @@ keys! {
         "The recovery time objective (RTO). `sempre status` warns when the last restore drill took longer. 0 means no objective."
     drill_interval_ms BACKUPS Milliseconds,
         "The interval between scheduled restore drills from each repository. A member other than the primary runs the drill if possible, and its duration is recorded. 0 disables the schedule."
+    compare_interval_ms DURABILITY Milliseconds,
+        "The interval between scheduled [comparisons of the members' data](../guides/compare.md). 0 disables the schedule. Needs feature level 3."
     virtual_ips ROUTING Addresses,
         "The [virtual IPs](../guides/virtual-ip.md) on which one member's routing ports answer, such as `10.0.0.100/24,fd00::100/64`. At most one per network, and 8 in all. Needs feature level 2."
     virtual_ip_follows_primary ROUTING Flag,

@@ -3,6 +3,7 @@
 //! The JSON format is stable: fields are added, but never renamed or removed. Times are in
 //! milliseconds and sizes in bytes. Positions use PostgreSQL's LSN notation for every engine.
 
+mod compare;
 mod files;
 mod group;
 mod health;

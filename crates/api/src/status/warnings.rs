@@ -58,6 +58,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status) -> Vec<Warning> {
     super::site::warnings(snapshot, status, &mut found);
     super::zones::warnings(snapshot, &mut found);
     health::cluster(snapshot, &mut found);
+    super::compare::warnings(snapshot, &mut found);
     super::virtual_ips::warnings(snapshot, &mut found);
     for member in &status.members {
         scheduled_restart(snapshot, member, &mut found);
@@ -232,7 +233,7 @@ fn sync_set(status: &Status, found: &mut Vec<Warning>) {
     } else if have < sync.wished {
         found.push(warning(
             format!("the sync set has {have} of {} members", sync.wished),
-            "the other standbys are unreachable, lagging or still catching up",
+            "the other standbys are unreachable, lagging or still catching up, or their data differs",
             "check the standbys outside the sync set; another failure can stall writes briefly",
         ));
     }

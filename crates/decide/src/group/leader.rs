@@ -89,10 +89,11 @@ fn choose(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
     let newest = fenced.iter().filter(has_data).filter(is_valid);
     let newest = newest.max_by_key(|f| {
         let requested = target.as_ref() == Some(&f.member);
+        let is_equal = !view.record.comparisons.differs(&f.member);
         let stays = !view.record.reinits.contains_key(&f.member);
         let priority = view.record.member(&f.member).map_or(0, |m| m.tags.priority);
         // If the member cannot be primary, another takes over as soon as it has joined.
-        (f.timeline, f.lsn, may_lead(view, &f.member), requested, stays, priority)
+        (f.timeline, f.lsn, may_lead(view, &f.member), requested, stays, is_equal, priority)
     });
     // Wait for the positions of reachable members, even if a loss is accepted.
     let answering = late.iter().any(|m| MemberId::new(*m).is_ok_and(|m| view.fresh(&m)));

@@ -151,6 +151,7 @@ pub(super) fn trim(view: &LeaderView, primary: &MemberId, able: BTreeSet<MemberI
         Durability::Sync => -priority(m),
         _ => 0,
     };
+    let able = crate::compare::without_differing(record, primary, able);
     let mut ranked: Vec<MemberId> = able.into_iter().collect();
     ranked.sort_by_key(|m| {
         let present = record.sync.members.contains(m);

@@ -139,6 +139,7 @@ impl ClusterState {
                 self.scheduled_restarts.remove(name);
                 self.reinits.remove(name);
                 self.backups.fills.remove(name);
+                self.comparisons.differences.retain(|difference| difference.member != *name);
                 self.backups.forget_orders_of(name);
                 event("remove", format!("{name} removed"))
             }
@@ -433,6 +434,7 @@ impl ClusterState {
                 event("lease-hold", self.begin_hold(*generation, *limit_ms)?)
             }
             Change::EndHold { version, why } => event("lease-hold", self.end_hold(*version, why)?),
+            Change::Compared(result) => event("compare", self.store_comparison(at, result)),
             Change::Webhook(change) => {
                 Ok(self.webhooks.change(at, change)?.map(|text| ("webhook".into(), text)))
             }

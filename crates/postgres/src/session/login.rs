@@ -232,7 +232,7 @@ impl Instance {
     }
 
     /// Connects to one database of the running server.
-    pub(crate) async fn session_of(&self, admin_password: &str, database: &str) -> Result<Session> {
+    pub async fn session_of(&self, admin_password: &str, database: &str) -> Result<Session> {
         match self.login(ADMIN_ROLE, Some(admin_password), database).await {
             Err(refusal) if refusal.concerns_role() => {
                 self.rescue(database).await.ok_or(refusal.error)

@@ -3,7 +3,7 @@
 //!
 //! The full tier repeats each test with other versions of the engine that its name begins with.
 
-mod database;
+pub mod database;
 
 use crate::{
     common::{

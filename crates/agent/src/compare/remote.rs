@@ -1,0 +1,146 @@
+//! Sends the calls of one comparison to the members, and throttles them.
+
+use super::{
+    Comparer,
+    protocol::{COMPARE, Call, Cause, Reply, Request},
+};
+use futures_util::future::join_all;
+use sempre_model::{Generation, MemberId};
+use serde::de::DeserializeOwned;
+use std::{
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
+use tokio::time::sleep;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause before a call is repeated, for a member that answers "not yet" immediately.
+const REPEAT_AFTER: Duration = Duration::from_millis(2);
+/// The work between two pauses, so that a small database is compared without any.
+const BURST_US: u64 = 200_000;
+
+/// A failed request.
+#[derive(Debug)]
+pub struct Failure {
+    pub member: MemberId,
+    pub cause: Cause,
+    pub why: String,
+}
+
+/// The members' readers, as the coordinator sees them.
+pub struct Remote<'a> {
+    comparer: &'a Comparer,
+    run: u32,
+    generation: Generation,
+    pub primary: MemberId,
+    duty_percent: u64,
+    calls: AtomicU64,
+    /// The work since the last pause, and the work of the last request on its slowest member.
+    owed_us: AtomicU64,
+    last_us: AtomicU64,
+}
+
+impl<'a> Remote<'a> {
+    pub fn new(
+        comparer: &'a Comparer,
+        run: u32,
+        (generation, primary): (Generation, MemberId),
+        duty_percent: u8,
+    ) -> Self {
+        let (calls, owed_us, last_us) = Default::default();
+        let duty_percent = duty_percent.into();
+        Self { comparer, run, generation, primary, duty_percent, calls, owed_us, last_us }
+    }
+
+    /// Sends a request to these members concurrently. Standbys first apply the log up to `after`.
+    pub async fn ask_each<T: DeserializeOwned>(
+        &self,
+        members: &[&MemberId],
+        after: Option<&str>,
+        request: Request,
+    ) -> Result<Vec<T>, Failure> {
+        let replies = self.exchange(members, after, request).await;
+        let parse = |(member, reply): (&&MemberId, Reply)| {
+            let parsed = reply.result.and_then(|value| {
+                serde_json::from_value(value).map_err(|e| (Cause::Unavailable, e.to_string()))
+            });
+            parsed.map_err(|(cause, why)| Failure { member: (*member).clone(), cause, why })
+        };
+        members.iter().zip(replies).map(parse).collect()
+    }
+
+    /// Sends a request to one member.
+    pub async fn ask<T: DeserializeOwned>(
+        &self,
+        member: &MemberId,
+        after: Option<&str>,
+        request: Request,
+    ) -> Result<T, Failure> {
+        Ok(self.ask_each(&[member], after, request).await?.remove(0))
+    }
+
+    /// The primary's position.
+    pub async fn position(&self, strict: bool) -> Result<String, Failure> {
+        self.ask(&self.primary, None, Request::Position { strict }).await
+    }
+
+    /// How long the slowest server worked for the last request.
+    pub fn last_duration(&self) -> Duration {
+        Duration::from_micros(self.last_us.load(Relaxed))
+    }
+
+    /// Pauses in proportion to the work since the last pause.
+    pub async fn throttle(&self) {
+        if self.owed_us.load(Relaxed) >= BURST_US {
+            let work = self.owed_us.swap(0, Relaxed);
+            sleep(Duration::from_micros(work * (100 - self.duty_percent) / self.duty_percent))
+                .await;
+        }
+    }
+
+    async fn exchange(
+        &self,
+        members: &[&MemberId],
+        after: Option<&str>,
+        request: Request,
+    ) -> Vec<Reply> {
+        let (run, generation) = (self.run, self.generation);
+        let number = self.calls.fetch_add(1, Relaxed) + 1;
+        let mut calls = Vec::new();
+        for member in members {
+            let after = after.filter(|_| **member != self.primary).map(str::to_owned);
+            let call = Call { run, number, generation, after, request: request.clone() };
+            calls.push(self.reply(member, call));
+        }
+        let replies = join_all(calls).await;
+        let busy_us = replies.iter().map(|reply| reply.busy_us).max().unwrap_or_default();
+        self.last_us.store(busy_us, Relaxed);
+        // The time of a position is a wait for commits.
+        if !matches!(request, Request::Position { .. }) {
+            self.owed_us.fetch_add(busy_us, Relaxed);
+        }
+        replies
+    }
+
+    async fn reply(&self, member: &MemberId, call: Call) -> Reply {
+        loop {
+            match self.send(member, &call).await {
+                Ok(Some(reply)) => return reply,
+                Ok(None) => sleep(REPEAT_AFTER).await,
+                Err(error) => {
+                    let result = Err((Cause::Unavailable, error.to_string()));
+                    return Reply { result, busy_us: 0 };
+                }
+            }
+        }
+    }
+
+    async fn send(&self, member: &MemberId, call: &Call) -> anyhow::Result<Option<Reply>> {
+        let Comparer { host, readers, .. } = self.comparer;
+        if *member == host.config.name {
+            return Ok(readers.call(call.clone()).await);
+        }
+        let body = serde_json::to_vec(call)?.into();
+        Ok(serde_json::from_slice(&host.peers.call(member, COMPARE, body, CALL_TIMEOUT).await?)?)
+    }
+}

@@ -1,0 +1,38 @@
+//! Warnings about the results of `sempre compare`.
+
+use super::{Warning, warnings::warning};
+use crate::Snapshot;
+
+pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
+    let state = &snapshot.record;
+    let stored = &state.comparisons;
+    for name in state.members.keys() {
+        let Some(primary) = stored.of(name).next().map(|first| &first.primary) else { continue };
+        let objects: Vec<_> = stored.of(name).map(|each| each.object.to_string()).collect();
+        let is_outvoted =
+            state.data_members().any(|m| m.name != *primary && !stored.differs(&m.name));
+        let advice = if is_outvoted && state.primary.as_ref() != Some(name) {
+            format!(
+                "save any rows that only {name} has, then run `sempre reinit {name}`; after a manual repair, run `sempre compare`"
+            )
+        } else {
+            "find out which copy is correct before you replace one, because it may not be the primary's; see docs/guides/compare.md".into()
+        };
+        let what = match primary == name {
+            true => format!("the data of {name} is damaged"),
+            false => format!("the data of {name} differs from that of {primary}"),
+        };
+        found.push(warning(
+            what,
+            format!("a comparison found differences in {}", objects.join(", ")),
+            advice,
+        ));
+    }
+    if state.policy.compare_interval_ms > 0 && stored.attempted_unix_ms > stored.completed_unix_ms {
+        found.push(warning(
+            "the last comparison of the members was incomplete",
+            "a member or a table could not be read, or the primary changed",
+            "run `sempre compare`, which lists what is undecided",
+        ));
+    }
+}

@@ -1,0 +1,86 @@
+//! The decisions of a comparison of the members' data.
+
+use sempre_model::{ClusterState, MemberId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The rounds for which both copies of an item must keep their different values. Three suffice for
+/// values that cannot recur. The others make it improbable that a recurring value is missed.
+pub const STABLE_ROUNDS: u32 = 8;
+/// A scheduled comparison that left something undecided is repeated after at most this time, ms.
+const RETRY_MS: u64 = 6 * 3_600_000;
+
+/// The digests that each item had in one round. `None` means that the item did not exist.
+pub type Samples = BTreeMap<String, BTreeSet<Option<u64>>>;
+
+#[derive(Default)]
+struct History {
+    /// All values on the primary, and on the other member.
+    seen: [BTreeSet<Option<u64>>; 2],
+    last: [BTreeSet<Option<u64>>; 2],
+    stable_rounds: u32,
+}
+
+/// Items, such as rows, that had different values on two members while the application wrote.
+///
+/// Both members are sampled in rounds. Every read of a round must be later in the log than every
+/// read of the round before. An item is equal once both members have shown the same value.
+pub struct Suspects(BTreeMap<String, History>);
+
+impl Suspects {
+    /// Begins to track these items.
+    pub fn new(items: impl IntoIterator<Item = String>) -> Self {
+        Self(items.into_iter().map(|item| (item, History::default())).collect())
+    }
+
+    /// Adds the samples of one round.
+    pub fn observe(&mut self, primary: &Samples, member: &Samples) {
+        self.0.retain(|item, history| {
+            let now = [primary, member].map(|all| all.get(item).cloned().unwrap_or_default());
+            let is_stable = now == history.last && now.iter().all(|values| values.len() == 1);
+            history.stable_rounds = if is_stable { history.stable_rounds + 1 } else { 1 };
+            for (seen, values) in history.seen.iter_mut().zip(&now) {
+                seen.extend(values);
+            }
+            history.last = now;
+            history.seen[0].is_disjoint(&history.seen[1])
+        });
+    }
+
+    /// The items that are not known to be equal.
+    pub fn open(&self) -> Vec<String> {
+        self.0.keys().cloned().collect()
+    }
+
+    /// The items that have kept different values, each with the primary's and the member's.
+    pub fn stable(&self) -> Vec<(String, [Option<u64>; 2])> {
+        let stable = self.0.iter().filter(|(_, history)| history.stable_rounds >= STABLE_ROUNDS);
+        let only = |values: &BTreeSet<Option<u64>>| values.first().copied().flatten();
+        stable.map(|(item, history)| (item.clone(), history.last.each_ref().map(only))).collect()
+    }
+}
+
+/// Whether the schedule asks for a comparison of all data.
+pub fn is_due(state: &ClusterState, now_unix_ms: u64) -> bool {
+    let (interval, past) = (state.policy.compare_interval_ms, &state.comparisons);
+    // A time far in the future means that the wall clock was set back.
+    interval > 0
+        && !state.paused
+        && now_unix_ms.abs_diff(past.completed_unix_ms) >= interval
+        && now_unix_ms.abs_diff(past.attempted_unix_ms) >= interval.min(RETRY_MS)
+}
+
+/// Removes the members whose data differs from the candidates for the sync set, unless durability
+/// depends on them. A failover must promote the most advanced member of the set.
+pub(crate) fn without_differing(
+    state: &ClusterState,
+    primary: &MemberId,
+    able: BTreeSet<MemberId>,
+) -> BTreeSet<MemberId> {
+    let strength = |set: &BTreeSet<MemberId>| {
+        let standbys = || set.iter().filter(|name| state.member(name).is_some());
+        let elsewhere = standbys().filter(|name| state.in_different_zones(primary, name));
+        [standbys().count(), elsewhere.count()].map(|count| count.min(state.policy.sync_count))
+    };
+    let equal = able.iter().filter(|name| !state.comparisons.differs(name)).cloned().collect();
+    if strength(&equal) == strength(&able) { equal } else { able }
+}
