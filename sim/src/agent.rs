@@ -194,6 +194,7 @@ impl World {
         self.watch_group(m);
         self.keep_written(m);
         self.keep_archive(m);
+        self.run_outsiders(m);
         self.hello(m, false);
         self.act(m);
         let interval = self.members[m].agent.record.policy.heartbeat_ms.max(20) * MS;

@@ -29,6 +29,10 @@ impl World {
             self.site_fault(m);
             return;
         }
+        if self.scenario.outsiders && self.rng.chance(250) {
+            self.add_outsider(m);
+            return;
+        }
         if self.scenario.restores && self.rng.chance(100) {
             self.order_restore();
             return;

@@ -14,6 +14,7 @@
 //! | [`replica_set`] | MongoDB, in a simulation of its own | the oplog can be truncated up to the commit point at any time |
 //! | [`sites`] | a pair of sites | operators give up a site that is only cut off, and faults follow the steps of a change |
 //! | [`archive`] | a repository and its archiver | the archiver outlives its agent and runs as long as it can |
+//! | [`outsiders`] | clones, replaced members and outside replicas | they reach every member and never stop |
 //! | [`net`] | two networks | each direction of each path is cut, delayed or duplicated independently |
 //! | [`clients`] | routing and clients | some clients bypass routing |
 //! | [`oracle`] | | sees the whole cluster at one instant |
@@ -51,6 +52,7 @@ pub mod in_place;
 pub mod net;
 pub mod observe;
 pub mod oracle;
+pub mod outsiders;
 pub mod raft;
 pub mod record;
 pub mod replica_set;

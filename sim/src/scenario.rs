@@ -54,6 +54,12 @@ pub enum Bug {
     HideWriting,
     /// An agent ends the hold of its lease, and its guard keeps the long deadline.
     EndHoldWithoutRelease,
+    /// An agent accepts every caller that has a member's certificate.
+    TrustCertificate,
+    /// A replacement replicates under the names of the machine that it replaces.
+    ReuseIncarnation,
+    /// A primary accepts acknowledgements under a member's plain name.
+    AcknowledgeByName,
     /// The least advanced member forms a group.
     FormFromLeast,
     /// A group is formed without waiting for its last members.
@@ -124,6 +130,8 @@ pub struct Scenario {
     pub written_on: bool,
     /// Planned agent stops and maintenance mode occur occasionally.
     pub planned_stops: bool,
+    /// Machines outside the cluster use the names of members.
+    pub outsiders: bool,
     /// The member that has no copy of the data until it is needed.
     pub spare: Option<usize>,
     /// The group implementation, for the group topology.
@@ -192,6 +200,10 @@ impl Scenario {
         }
         let usual = Self {
             planned_stops,
+            outsiders: matches!(
+                bug,
+                Some(Bug::TrustCertificate | Bug::ReuseIncarnation | Bug::AcknowledgeByName)
+            ),
             seed,
             kind,
             members,

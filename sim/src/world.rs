@@ -125,6 +125,8 @@ pub struct World {
     pub repository: Repository,
     /// Groups of databases.
     pub groups: Groups,
+    /// The machines outside the cluster.
+    pub outsiders: Vec<crate::outsiders::Outsider>,
     /// Network.
     pub net: Net,
     /// Clients.
@@ -197,6 +199,7 @@ impl World {
             archiver_name: archiver_name(),
             repository: Repository::default(),
             groups: Groups::default(),
+            outsiders: Vec::new(),
             names,
             members,
             clients,
@@ -563,6 +566,12 @@ fn first_log(scenario: &Scenario, names: &[MemberId]) -> Vec<Entry> {
     if scenario.archive {
         payloads
             .extend(first_backup(names).map(|change| command(Change::Backup(Box::new(change)))));
+    }
+    if scenario.outsiders {
+        let level = sempre_model::FeatureLevel::VERIFIED_COPIES;
+        // Every entry but the first is a command.
+        let expect_version = payloads.len() as u64 - 1;
+        payloads.push(command(Change::RaiseFeatureLevel { level, expect_version }));
     }
     payloads.into_iter().map(|p| Entry { term: 1, payload: Rc::new(p) }).collect()
 }

@@ -247,6 +247,10 @@ impl ControlLoop {
                 // Only after an answer. Otherwise a dead member would cause endless resends to all.
                 self.state_changed |= answer.is_some() && self.missed.remove(&from);
                 let Some(answer) = answer else { return };
+                // A removed machine may run at the address of its replacement.
+                if answer.node.is_some_and(|node| self.state.record.was_removed(&from, node)) {
+                    return;
+                }
                 self.state.unanswered_since.remove(&(from.clone(), path));
                 self.state.mark_path_alive(&from, path, now);
                 let count = self.state.record.member(&from).map_or(1, |m| m.paths.len());
@@ -276,6 +280,7 @@ impl ControlLoop {
             }
             Event::Unreplicated(objects) => self.state.unreplicated = objects,
             Event::HookFailures(warnings) => self.state.hook_warnings = warnings,
+            Event::OtherMachines(warnings) => self.state.identity_warnings = warnings,
             Event::Disk(disk) => {
                 self.state_changed |= disk != self.state.disk;
                 self.state.disk = disk;

@@ -15,6 +15,7 @@ use crate::{
     compare::Comparer,
     control::{ControlLoop, EVENTS_MAX, Parts},
     hooks::{self, HookRunner},
+    identity::{Admission, Refusal, SelfCheck, send_claims, watch_other_machines},
     monitor::{audit, database::Watcher, database_log, disk, source, unmanaged},
     peer::{certificate::Renewal, transport::PeerTransport},
     routing::{
@@ -65,6 +66,7 @@ pub async fn run(
     sempre_route::raise_file_limit();
     let dir = MemberDir::new(&config);
     let mut member_identity = read_member(&config, &dir)?;
+    Refusal::check(&dir, &member_identity)?;
     hooks::check(&config.hooks)?;
     let driver = drivers(member_identity.engine);
     let parameters =
@@ -84,13 +86,18 @@ pub async fn run(
     let repositories =
         RepositoryAccess { me: config.name.clone(), tls: dir.tls(), server: Arc::new(served) };
 
+    send_claims(&identity, member_identity.node, Arc::default);
     let transport = Arc::new(PeerTransport { peers: peers.clone(), nodes: RwLock::default() });
     let consensus =
         store::open_store(&config, &dir, &mut member_identity, &peers, &transport).await?;
     let record = consensus.record().borrow().clone();
     transport.set_nodes(&record);
     peers.set_members(record.members_of_all_sites());
+    let latest = consensus.record();
+    send_claims(&identity, member_identity.node, move || latest.borrow().clone());
+    let admission = Arc::new(Admission::new(config.name.clone(), peers.clone(), consensus.clone()));
     let handler = Arc::new(PeerHandler {
+        admission: admission.clone(),
         driver,
         events: events_in.clone(),
         consensus: consensus.clone(),
@@ -102,9 +109,28 @@ pub async fn run(
     let guard_dir = dir.run();
     let guard =
         GuardClient::connect_or_spawn(&guard_dir, SpawnBinary::this_program(&guard_dir)).await?;
+    let me = member_identity.clone();
+    let runs_database = guard.status().borrow().postmaster.is_some();
+    let network = (peers.clone(), identity.clone());
+    let self_check =
+        SelfCheck::new(config.member(me.node), consensus.clone(), network, runs_database)?;
+    let accepted = tokio::select! {
+        accepted = self_check.before_start() => Some(accepted),
+        _ = stop.wait_for(Option::is_some) => None,
+    };
+    let record = consensus.record().borrow().clone();
+    peers.set_members(record.members_of_all_sites());
     let (table_in, table) = watch::channel(Arc::new(Table::default()));
     let host =
         Arc::new(Host::new(&config, member_identity.node, guard, peers, table.clone(), record));
+    if !matches!(accepted, Some(Ok(()))) {
+        let refusal = accepted.and_then(Result::err);
+        if refusal.is_some() || matches!(*stop.borrow(), Some(Stop::Member | Stop::Cluster)) {
+            host.shut_down().await;
+        }
+        consensus.shutdown().await;
+        return refusal.map_or(Ok(()), |refusal| Err(refusal.store(&dir, &me)));
+    }
     host.set_member_parameters(parameters);
     let instance = driver.open(host.clone())?;
     let state = initial_state(driver, &host, &*instance, &*consensus, member_identity).await;
@@ -152,6 +178,7 @@ pub async fn run(
     *service.routers.lock().unwrap_or_else(|e| e.into_inner()) = routers;
 
     let mut tasks = start_tasks(&service, transport, reload);
+    tasks.spawn(watch_other_machines(admission, snapshot.clone(), events_in.clone()));
     tracing::info!(member = %config.name, node = host.node, "running");
     let hook_task = HookRunner {
         hooks: service.config_file.hooks.subscribe(),
@@ -183,9 +210,10 @@ pub async fn run(
     let alive = (manager.clone(), service.snapshot.clone());
     tasks.spawn(async move { alive.0.feed_watchdog(alive.1).await });
     let record_dir = dir.record();
-    let broken = tokio::select! {
-        _ = stop.wait_for(Option::is_some) => None,
-        why = store::wait_for_store_failure(consensus.standing(), &record_dir) => Some(why),
+    let (broken, refusal) = tokio::select! {
+        _ = stop.wait_for(Option::is_some) => (None, None),
+        refusal = self_check.until_refused() => (None, Some(refusal)),
+        why = store::wait_for_store_failure(consensus.standing(), &record_dir) => (Some(why), None),
     };
     tracing::info!("stopping");
     manager.stopping();
@@ -215,13 +243,13 @@ pub async fn run(
     server.shutdown().await;
     // The supervisor may have ended during a stop of the agent alone.
     let how = *stop.borrow();
-    let stops_database = matches!(how, Some(Stop::Member | Stop::Cluster));
+    let stops_database = refusal.is_some() || matches!(how, Some(Stop::Member | Stop::Cluster));
     if stops_database {
         host.shut_down().await;
     }
     consensus.shutdown().await;
     hook_task.finish(stops_database).await;
-    Ok(())
+    refusal.map_or(Ok(()), |refusal| Err(refusal.store(&dir, &me)))
 }
 
 /// Reads the member's identity, which must match the config file.

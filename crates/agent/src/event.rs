@@ -29,6 +29,8 @@ pub enum Event {
     Unreplicated(Vec<sempre_model::unreplicated::Unreplicated>),
     /// The hooks whose last run failed.
     HookFailures(Vec<Warning>),
+    /// The machines that recently used a member's identity.
+    OtherMachines(Vec<Warning>),
     /// A planned stop begins.
     Stopping(Stopping),
     /// An attempt to begin or end the hold of the lease ended.

@@ -17,6 +17,7 @@
 //! | `proposal` | proposals on behalf of an operator |
 //! | `hooks`, `webhooks` | the commands and HTTP requests that report events |
 //! | `peer` | the calls between members, and the member's certificate |
+//! | `identity` | the checks that keep out removed machines and copies of machines |
 //! | `monitor` | tasks that watch the database and its disk |
 //! | [`routing`] | the routing table, and the lookups that routers need |
 //! | [`backups`] | backup workers and backup requests |
@@ -33,6 +34,7 @@ mod control;
 pub mod daemon;
 mod event;
 mod hooks;
+mod identity;
 mod monitor;
 mod peer;
 mod proposal;

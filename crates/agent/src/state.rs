@@ -118,6 +118,8 @@ pub struct State {
     pub config_warnings: Vec<Warning>,
     /// Warnings about failed hooks.
     pub hook_warnings: Vec<Warning>,
+    /// Warnings about machines that used a member's identity.
+    pub identity_warnings: Vec<Warning>,
     /// The planned stop that is in progress.
     pub stopping: Option<Stopping>,
     /// Jobs that failed.
@@ -201,6 +203,7 @@ impl State {
             crash_log: None,
             config_warnings: Vec::new(),
             hook_warnings: Vec::new(),
+            identity_warnings: Vec::new(),
             stopping: None,
             backoff: Backoff::default(),
             rejected: Backoff::default(),
@@ -253,6 +256,8 @@ impl State {
             // The reinit is complete.
             self.retry_at = 0;
         }
+        // The reports of a replaced machine say nothing about its successor.
+        self.heard.retain(|name, h| h.observation.node >= record.incarnation(name).first_node);
         self.record = record;
         changed
     }
@@ -335,7 +340,8 @@ impl State {
         }
         let granted =
             renewal.filter(|r| self.voter.renew(r.generation, r.ttl_ms, &self.record.policy, now));
-        Answer { granted: granted.map(|r| r.id), promised: self.voter.promised() }
+        let node = Some(self.node());
+        Answer { granted: granted.map(|r| r.id), promised: self.voter.promised(), node }
     }
 
     /// Keeps a member's last known position. A restarted agent does not know the position of a

@@ -13,6 +13,7 @@
 //! * [`group`]: both rule tables for the group topology;
 //! * [`replica_set`]: both rule tables for the replica set topology;
 //! * [`site`]: the rules for a standby cluster at a second site;
+//! * [`identity`]: whether an agent is the member that it claims to be;
 //! * [`hold`]: lease holds while agents are stopped;
 //! * [`upgrade`]: raising the feature level;
 //! * [`virtual_ip`]: the placement and the lease of virtual IPs;
@@ -31,6 +32,7 @@ pub mod files;
 mod fixtures;
 pub mod group;
 pub mod hold;
+pub mod identity;
 pub mod images;
 mod in_place;
 pub mod leader;

@@ -58,6 +58,7 @@ impl Auditor {
         let name =
             |(rule, text): (&'static str, String)| (rule, format!("{}: {text}", instance.me));
         Ok(Audit {
+            propose: Vec::new(),
             findings,
             repairs: instance.shared.repairs.take().into_iter().map(name).collect(),
             rewrite: server.configuration.take_needs_reload(),

@@ -63,7 +63,7 @@ impl MysqlJob {
             .record
             .member_of_any_site(member)
             .with_context(|| format!("{member} is not a member"))?;
-        let (port, password) = (known.ports.database, self.server.secrets()?.replication);
+        let (port, password) = (known.ports.database, self.server.password_at(member)?);
         let host = self
             .hosts
             .get(member)

@@ -12,6 +12,7 @@ mod configuration;
 mod demo;
 mod driver;
 mod group;
+mod incarnations;
 mod instance;
 mod job;
 mod restore;

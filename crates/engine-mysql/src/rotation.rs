@@ -1,7 +1,7 @@
 //! Applies the phases of a rotation to a server. Accounts are not replicated, so each member
 //! changes its own. A standby reconnects after its upstream has the new password.
 
-use crate::MysqlServer;
+use crate::{MysqlServer, incarnations};
 use anyhow::{Result, ensure};
 use sempre_model::{ClusterState, MemberId, rotation::Secret};
 use sempre_mysql::ReplicationState;
@@ -14,6 +14,8 @@ pub struct AppliedPasswords {
     pub accounts: Option<String>,
     /// In the connection to the upstream. A job sets it.
     pub upstream: Option<String>,
+    /// A job has set the passwords of new incarnations since the last audit.
+    pub were_renewed: bool,
 }
 
 impl MysqlServer {
@@ -24,10 +26,16 @@ impl MysqlServer {
     /// Whether this standby must reconnect to `upstream` with the new password.
     pub(crate) fn must_reconnect(&self, upstream: &MemberId) -> bool {
         let record = self.record();
-        let password = record.cluster.as_ref().map(|cluster| &cluster.secrets.replication);
-        record.rotations.is_switching(Secret::ReplicationPassword)
-            && record.rotations.current.as_ref().is_some_and(|r| r.ready.contains(upstream))
-            && self.applied_passwords().upstream.as_ref() != password
+        let may_differ = match record.rotations.is_switching(Secret::ReplicationPassword) {
+            true => record.rotations.current.as_ref().is_some_and(|r| r.ready.contains(upstream)),
+            false => incarnations::renewed(&record).contains_key(&self.instance.me),
+        };
+        may_differ && self.applied_passwords().upstream != self.password_at(upstream).ok()
+    }
+
+    /// The password with which this member replicates from `upstream`.
+    pub(crate) fn password_at(&self, upstream: &MemberId) -> Result<String> {
+        incarnations::password(&self.record(), &self.instance.me, upstream)
     }
 }
 
@@ -49,6 +57,7 @@ pub async fn apply(server: &MysqlServer, record: &ClusterState) -> Result<()> {
     if server.dir.applied().upstream.is_some_and(|upstream| server.must_reconnect(&upstream)) {
         server.configuration.request_reload();
     }
+    let password = server.dir.applied().upstream.and_then(|from| server.password_at(&from).ok());
     let has_reconnected = server.applied_passwords().upstream == password;
     ensure!(
         has_reconnected && session.link().await? == ReplicationState::Streams,

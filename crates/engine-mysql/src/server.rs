@@ -190,7 +190,9 @@ impl MysqlServer {
             let identity = Identity::load(&host.dir.tls())?;
             let mut tls = sempre_net::client_config(Arc::new(identity))?;
             tls.alpn_protocols.clear();
-            anyhow::Ok((Arc::new(tls), host.secrets()?.replication))
+            // Only a primary of this site waits for acknowledgements.
+            let me = &host.config.name;
+            anyhow::Ok((Arc::new(tls), crate::incarnations::password(&host.record(), me, me)?))
         };
         Arc::new(move || read().map_err(|error| Error::InvalidState(format!("{error:#}"))))
     }

@@ -148,6 +148,7 @@ impl MysqlJob {
     }
 
     pub(crate) async fn make_member_accounts(&self, session: &mut Session) -> Result<()> {
+        self.server.admit_incarnations(session, &self.record).await?;
         let members = account_owners(&self.record);
         Ok(session.make_accounts(&members, &self.server.secrets()?.replication).await?)
     }

@@ -2,6 +2,7 @@
 
 mod drift;
 mod physical_slots;
+mod replicas;
 mod warnings;
 
 use crate::PostgresServer;
@@ -34,6 +35,7 @@ pub struct Auditor {
     files: Option<Files>,
     roles: RoleCheck,
     drift: Drift,
+    replicas: replicas::OutsideReplicas,
     slots: PhysicalSlots,
     /// Since when this standby holds up the primary.
     needed_since: Option<Instant>,
@@ -58,6 +60,7 @@ impl Auditor {
         let (instance, me) = (&*server.instance, &server.instance.me);
         let (session, opened_at, facts) = self.facts(server).await?;
         let mut audit = Audit::default();
+        self.replicas.check((me, &record), &session, &facts.replicas, &mut audit).await?;
 
         if facts.database_is_needed {
             session.vacate_database().await?;

@@ -198,7 +198,7 @@ impl SlotSynchronizer {
         let (mut held, mut theirs) = (None, Vec::new());
         if is_logical(record) && record.policy.logical_slots && !record.is_delayed(&snapshot.me) {
             let primary = self.primary(record).await?;
-            held = primary.held_catalog_xmin(&snapshot.me.slot_name()).await?;
+            held = primary.held_catalog_xmin(&record.replica_names().slot(&snapshot.me)).await?;
             theirs = primary.logical_slots().await?;
             theirs.retain(|slot| !slot.lost);
         }

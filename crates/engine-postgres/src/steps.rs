@@ -308,8 +308,10 @@ impl PostgresJob {
         let next = self.applied.clone();
         self.configure(role, next).await?;
         self.reload().await?;
-        let slots =
-            async { anyhow::Ok(self.server.session().await?.ensure_slots(&self.others()).await?) };
+        let (others, names) = (self.others(), self.record.replica_names());
+        let slots = async {
+            anyhow::Ok(self.server.session().await?.ensure_slots_of(&others, &names).await?)
+        };
         if let Err(error) = slots.await {
             // Housekeeping follows each reload, and tries again.
             tracing::warn!(error = format!("{error:#}"), "could not check the replication slots");
@@ -332,7 +334,8 @@ impl PostgresJob {
     async fn housekeeping(&self, positions: &BTreeMap<MemberId, Lsn>) -> Result<Outcome> {
         self.server.close_spare();
         let session = self.server.session().await?;
-        session.ensure_slots(&self.others()).await?;
+        let names = self.record.replica_names();
+        session.ensure_slots_of(&self.others(), &names).await?;
         let mut positions = positions.clone();
         if session.is_primary().await? {
             // Only one member of the other site uses its slot here.
@@ -349,7 +352,7 @@ impl PostgresJob {
             positions.insert(source.name.clone(), Lsn(u64::MAX));
         }
         if !positions.is_empty() {
-            session.advance_slots(&positions).await?;
+            session.advance_slots(&positions, &names).await?;
         }
         let pending_restart = Some(session.pending_restart().await?);
         let hba_error = Some(session.hba_error().await?);

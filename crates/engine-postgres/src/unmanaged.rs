@@ -94,7 +94,7 @@ impl PostgresServer {
         }
         if let Some(positions) = positions {
             session.ensure_slots(&record.data_members().map(|m| m.name.clone()).collect()).await?;
-            session.advance_slots(positions).await?;
+            session.advance_slots(positions, &Default::default()).await?;
         }
         let (timeline, lsn) = (session.history().await?.timeline, session.flush_lsn().await?);
         *self.source_session.lock().await = Some(session);

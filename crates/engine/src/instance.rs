@@ -220,6 +220,8 @@ pub struct Audit {
     pub repairs: Vec<(&'static str, String)>,
     /// The control loop must write and reload the configuration.
     pub rewrite: bool,
+    /// The changes of the cluster state that the findings require.
+    pub propose: Vec<sempre_model::command::Change>,
 }
 
 /// The configuration that would result from a change. Members send it to each other.

@@ -8,6 +8,8 @@
 //! | `data/` | the data directory, unless the config file names another one |
 //! | `run/` | the private sockets of the database and the guard |
 //! | `members.json` | the addresses of all members, used when the cluster state is damaged |
+//! | `refused.json` | why the cluster refused this machine, if it did |
+//! | `incarnations.json` | the incarnations whose passwords a MariaDB or MySQL server has |
 //! | `rest.token` | the token that authorizes local commands at the REST API |
 //! | `rest.token.next` | the new token, in the first phase of a rotation |
 //! | `applied.json` | the settings last applied to the database |

@@ -287,6 +287,9 @@ pub struct ClusterState {
     pub hba: Vec<String>,
     /// All members, by name.
     pub members: BTreeMap<MemberId, Member>,
+    /// The incarnations of present and removed members. A missing entry is a first incarnation.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub incarnations: BTreeMap<MemberId, crate::incarnation::Incarnation>,
     /// The highest Raft node ID ever assigned.
     pub last_node: NodeId,
     /// The epoch of the primary. It increases with every change of primary.

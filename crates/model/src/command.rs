@@ -73,6 +73,15 @@ pub enum Change {
         /// Remove the member even if it is the primary.
         force: bool,
     },
+    /// Gives a member new replication names, because another replica uses the present ones.
+    RenewIncarnation {
+        /// The member.
+        member: MemberId,
+        /// The number of the incarnation that ends.
+        expect: u32,
+        /// The cause, for the event.
+        why: String,
+    },
     /// Replaces the whole policy.
     SetPolicy {
         /// The new policy.

@@ -121,6 +121,7 @@ impl Change {
             Change::PutMember { member, .. } if member.tags.is_delayed() => {
                 FeatureLevel::MEMBER_SETTINGS
             }
+Change::RenewIncarnation { .. } => FeatureLevel::VERIFIED_COPIES,
             Change::PlaceVirtualIp(_) => FeatureLevel::VIRTUAL_IPS,
             Change::Backup(change) => match &**change {
                 BackupChange::PutRepository {

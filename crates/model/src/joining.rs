@@ -70,6 +70,7 @@ impl ClusterState {
             }
             Some(_) => format!("member {} changed", member.name),
         };
+        self.begin_incarnation(member)?;
         self.last_node = self.last_node.max(member.node);
         self.retire_hosts(&member.name, Some(member));
         self.members.insert(member.name.clone(), member.clone());

@@ -4,6 +4,7 @@
 //!
 //! * [`ids`]: member names, generations, LSNs and timelines;
 //! * [`policy`] and [`member`]: the settings of the cluster and of each member;
+//! * [`incarnation`] and [`claim`]: the machine that holds a member's name;
 //! * [`cluster_state`]: the state that Raft replicates;
 //! * [`command`] and [`restart`]: the commands that change that state;
 //! * [`compare`]: the known differences between the members' data;
@@ -19,6 +20,7 @@
 //! * [`path_timeout`]: the adaptive timeout for declaring a network path down.
 
 pub mod backup;
+pub mod claim;
 pub mod cluster_state;
 pub mod command;
 pub mod compare;
@@ -28,6 +30,7 @@ pub mod feature;
 pub mod group;
 pub mod hold;
 pub mod ids;
+pub mod incarnation;
 mod joining;
 pub mod major_upgrade;
 pub mod member;

@@ -30,19 +30,23 @@ const MARK: [&str; 4] = [
 ];
 
 impl Session {
-    /// Creates the replication accounts of `members`, and drops those of former members.
+    /// Creates the replication accounts of `members`, and drops those of former members. Their
+    /// connections are killed, because they would outlast the accounts and still acknowledge.
     pub async fn make_accounts(&mut self, members: &[MemberId], password: &str) -> Result<()> {
         let known = self.accounts().await?;
         let mut statements = Vec::new();
         for (_, account) in accounts(members).filter(|(_, a)| !known.contains_key(a)) {
             statements.extend(replication_account(self.flavour, &account, password, false));
         }
+        let mut former = Vec::new();
         for account in known.keys() {
             if member_of(account).is_some_and(|member| !members.contains(&member)) {
                 statements.push(format!("DROP USER {}@'%'", quoted(account)));
+                former.push(account.clone());
             }
         }
-        self.run_unlogged(statements).await
+        self.run_unlogged(statements).await?;
+        self.kill_and_wait(&former).await
     }
 
     /// Runs account statements on this server only. They bypass the binary log and also work on a
@@ -155,7 +159,7 @@ impl Session {
 
     /// Kills all connections of these users and waits until they are gone. Until then, the server
     /// can still read an acknowledgement.
-    async fn kill_and_wait(&mut self, users: &[String]) -> Result<()> {
+    pub async fn kill_and_wait(&mut self, users: &[String]) -> Result<()> {
         let ends = Instant::now() + DISCONNECT_TIMEOUT;
         if users.is_empty() {
             return Ok(());

@@ -82,7 +82,11 @@ pub struct Identity {
     current: watch::Sender<Arc<Current>>,
     /// Counts renewals, so that connections with an older certificate can be recognized.
     epoch: AtomicU64,
+    claim: Mutex<Option<ClaimSource>>,
 }
+
+/// Returns the caller's description of itself, which must be valid in an HTTP header.
+type ClaimSource = Box<dyn Fn() -> Vec<u8> + Send + Sync>;
 
 /// Creates a private key and a certificate signing request, both as PEM. The key never leaves the
 /// member.
@@ -111,6 +115,7 @@ impl Identity {
             cluster_id,
             current: watch::Sender::new(Arc::new(current)),
             epoch: AtomicU64::new(0),
+            claim: Mutex::default(),
         })
     }
 
@@ -194,6 +199,16 @@ impl Identity {
         self.current.send_replace(Arc::new(next));
         self.epoch.fetch_add(1, Ordering::AcqRel);
         Ok(())
+    }
+
+    /// Sends a claim with each later call. The receiver finds it in [`crate::Origin`].
+    pub fn set_claim(&self, source: ClaimSource) {
+        *self.claim.lock().unwrap_or_else(|e| e.into_inner()) = Some(source);
+    }
+
+    pub(crate) fn claim(&self) -> Option<http::HeaderValue> {
+        let claim = self.claim.lock().unwrap_or_else(|e| e.into_inner()).as_ref()?();
+        http::HeaderValue::from_bytes(&claim).ok()
     }
 
     /// The name of this member.

@@ -14,7 +14,7 @@
 //!   [`Streamed`] serves them.
 //!
 //! Limits: every call must be idempotent, because it may arrive once per path. Certificates cannot
-//! be revoked; a removed member is refused by name instead.
+//! be revoked; a removed member is refused by its name and its [`Origin`] instead.
 
 mod authority;
 mod certificate_files;
@@ -40,7 +40,9 @@ pub use join::{UnauthenticatedCallError, call_unauthenticated, call_unverified};
 pub use link::{Answer, Link, LinkConnection, LinkError};
 pub use path::PathState;
 pub use peers::{CallError, Peers};
-pub use rpc::{BODY_MAX, Caller, Handler, METHOD_JOIN, RpcError, STREAMED, Streamed, StreamedBody};
+pub use rpc::{
+    BODY_MAX, Caller, Handler, METHOD_JOIN, Origin, RpcError, STREAMED, Streamed, StreamedBody,
+};
 pub use server::{IsMember, PeerServer, ServerError};
 pub use tls::{
     FOREIGN_AUTHORITY, TrustError, client_config, https_client, https_client_by, https_client_of,

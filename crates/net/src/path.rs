@@ -169,8 +169,11 @@ impl PeerPath {
         loop {
             let (open, fresh) = self.open().await.map_err(|why| broken(*sent, why))?;
             *used = Some(open.clone());
-            let request =
+            let mut request =
                 request(&call.method, call.body.clone()).map_err(PathFailure::Answered)?;
+            if let Some(claim) = self.identity.claim() {
+                request.headers_mut().insert(crate::rpc::CLAIM, claim);
+            }
             let sent_at = Instant::now();
             let sent_before = std::mem::replace(sent, true);
             let response = open.connection.sender().send_request(request).await;

@@ -75,7 +75,8 @@ impl CallError {
 /// The other members and the connections to them. There is one connection per member and path,
 /// opened by the first call.
 pub struct Peers {
-    me: MemberId,
+    /// The member that is never called.
+    me: Option<MemberId>,
     my_paths: RwLock<Vec<Path>>,
     identity: Arc<Identity>,
     tls: Arc<ClientConfig>,
@@ -91,10 +92,15 @@ impl Peers {
         my_paths: Vec<Path>,
         identity: Arc<Identity>,
     ) -> Result<Self, CertError> {
+        Ok(Self { me: Some(me), ..Self::including_self(my_paths, identity)? })
+    }
+
+    /// Like [`Peers::new`], for a client that can also call another machine with this member's name.
+    pub fn including_self(my_paths: Vec<Path>, identity: Arc<Identity>) -> Result<Self, CertError> {
         let tls = tls::client_config(identity.clone())
             .map_err(|e| CertError::Unmakeable { what: "TLS settings", why: e.to_string() })?;
         let (my_paths, peers) = (RwLock::new(my_paths), RwLock::default());
-        Ok(Self { me, my_paths, identity, tls: Arc::new(tls), peers })
+        Ok(Self { me: None, my_paths, identity, tls: Arc::new(tls), peers })
     }
 
     /// Updates this member's addresses. If they changed, all connections are reopened.
@@ -113,7 +119,7 @@ impl Peers {
         let mut peers = self.peers.write().unwrap_or_else(|e| e.into_inner());
         let mut next = BTreeMap::new();
         for member in members {
-            if member.name == self.me {
+            if self.me.as_ref() == Some(&member.name) {
                 continue;
             }
             let Ok(name) = server_name(&member.name, self.identity.cluster_id()) else {

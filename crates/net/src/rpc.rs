@@ -25,12 +25,40 @@ pub enum Caller {
     Unauthenticated(SocketAddr),
 }
 
+/// The header that carries [`Origin::claim`].
+pub(crate) const CLAIM: &str = "sempre-claim";
+
+/// The details that tell apart two machines with the same member's certificate.
+#[derive(Clone, Debug)]
+pub struct Origin {
+    /// The source address of the connection.
+    pub address: SocketAddr,
+    /// The caller's description of itself: see [`crate::Identity::set_claim`].
+    pub claim: Option<Vec<u8>>,
+}
+
 /// Handles calls. A call runs to completion even if its caller disconnects, so a handler is never
 /// interrupted. A call may arrive twice.
 #[async_trait]
 pub trait Handler: Send + Sync + 'static {
     /// Answers one call.
     async fn handle(&self, from: Caller, method: &str, body: Bytes) -> Result<Bytes, RpcError>;
+
+    /// Like [`Handler::handle`], for a handler that checks the origin of a call.
+    async fn handle_from(
+        &self,
+        from: Caller,
+        _origin: Origin,
+        method: &str,
+        body: Bytes,
+    ) -> Result<Bytes, RpcError> {
+        self.handle(from, method, body).await
+    }
+
+    /// Whether a certificate of the cluster suffices for this method, even if it names no member.
+    fn allows_former_members(&self, _method: &str) -> bool {
+        false
+    }
 
     /// The handler for requests below [`STREAMED`] on one member connection, if they are supported.
     fn streamed(&self) -> Option<Arc<dyn Streamed>> {

@@ -30,10 +30,11 @@ SELECT json_build_object(
      - restart_lsn))
    FROM pg_get_replication_slots() WHERE NOT active AND restart_lsn IS NOT NULL
    AND NOT starts_with(slot_name::text, 'sempre_') ORDER BY slot_name),
- 'foreign_sync_standbys', ARRAY(SELECT application_name FROM pg_stat_replication
-   WHERE sync_priority > 0 AND usename NOT IN ('sempre', 'sempre_replication') AND NOT EXISTS (
-     SELECT FROM pg_get_replication_slots() WHERE active_pid = pid
-     AND starts_with(slot_name::text, 'sempre_')) ORDER BY 1),
+ 'replicas', ARRAY(SELECT json_build_object('pid', pid, 'name', application_name, 'role', usename,
+     'address', host(client_addr), 'slot', slot_name, 'synchronous', sync_priority > 0,
+     'logical', slot_type IS NOT DISTINCT FROM 'logical')
+   FROM pg_stat_replication LEFT JOIN pg_get_replication_slots() ON active_pid = pid
+   WHERE state IN ('catchup', 'streaming') ORDER BY application_name),
  'role_defaults', ARRAY(SELECT json_build_object('role', r.rolname, 'database', d.datname,
      'name', split_part(c, '=', 1), 'value', split_part(c, '=', 2))
    FROM pg_db_role_setting s CROSS JOIN unnest(s.setconfig) c
@@ -74,6 +75,25 @@ pub struct InactiveSlot {
     pub retained_bytes: u64,
 }
 
+/// A client of a walsender.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Replica {
+    /// The walsender.
+    pub pid: i32,
+    /// Its `application_name`.
+    pub name: String,
+    /// Its role, unless that was dropped.
+    pub role: Option<String>,
+    /// None: a Unix-domain socket.
+    pub address: Option<String>,
+    /// The slot that it holds.
+    pub slot: Option<String>,
+    /// `synchronous_standby_names` lists it.
+    pub synchronous: bool,
+    /// It uses logical decoding.
+    pub logical: bool,
+}
+
 /// A setting made by `ALTER ROLE` or `ALTER DATABASE`.
 #[derive(Clone, Debug, Deserialize)]
 pub struct RoleDefault {
@@ -108,8 +128,8 @@ pub struct Facts {
     pub archiving: bool,
     /// Unmanaged replication slots that have no consumer.
     pub inactive_slots: Vec<InactiveSlot>,
-    /// Unmanaged replication clients whose `application_name` is in `synchronous_standby_names`.
-    pub foreign_sync_standbys: Vec<String>,
+    /// The clients that receive WAL.
+    pub replicas: Vec<Replica>,
     /// Role and database settings of `synchronous_commit` and `default_transaction_read_only`.
     pub role_defaults: Vec<RoleDefault>,
     /// Whether database `postgres` allows connections; `None` if it does not exist.

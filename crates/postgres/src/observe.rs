@@ -4,6 +4,7 @@ use crate::{Error, ReplayWait, Result, Session, parse_sync, replay::STARTUP_WAIT
 use sempre_model::{
     cluster_state::SyncSet,
     ids::{Lsn, MemberId, Timeline},
+    incarnation::ReplicaNames,
     observation::{Database, Downstream, ProcessState, Role},
 };
 use serde::Deserialize;
@@ -33,8 +34,8 @@ const DELAY_LASTS: Duration = Duration::from_secs(2);
 const RECOVERY_ENDED: &str = "55000";
 
 /// The query, which returns one JSON value. CASE guards the functions that work only in or out of
-/// recovery. Connections of clones are ignored later, because their names have a colon. A walsender
-/// whose role was dropped or renamed is recognized by its slot.
+/// recovery. A walsender counts as a member's or an archiver's only if it holds the slot that
+/// belongs to its name.
 fn query() -> String {
     format!(
         "\
@@ -59,11 +60,9 @@ SELECT json_build_object(
    FROM pg_stat_wal_receiver w) END,
  'downstreams', (SELECT json_agg(json_build_object(
    'name', s.application_name, 'state', s.state, 'flush', s.flush_lsn, 'replay', s.replay_lsn,
-   'sync_state', s.sync_state, 'replied', s.reply_time, 'addr', host(s.client_addr)))
-   FROM pg_stat_replication s WHERE s.usename = 'sempre_replication'
-   OR s.usename = 'sempre' AND s.application_name LIKE 'archive-%'
-   OR s.pid IN (SELECT active_pid FROM pg_get_replication_slots()
-     WHERE NOT temporary AND starts_with(slot_name::text, 'sempre_')))
+   'sync_state', s.sync_state, 'replied', s.reply_time, 'addr', host(s.client_addr),
+   'slot', l.slot_name))
+   FROM pg_stat_replication s JOIN pg_get_replication_slots() l ON l.active_pid = s.pid)
 )::text FROM (SELECT pg_is_in_recovery() AS recovery OFFSET 0) r"
     )
 }
@@ -111,6 +110,7 @@ struct Sender {
     sync_state: Option<String>,
     replied: Option<String>,
     addr: Option<String>,
+    slot: String,
 }
 
 /// The state that a session keeps between observations.
@@ -223,7 +223,10 @@ impl Session {
         }
         database.redo_bytes = database.lsn.bytes_since(position(answer.redo.as_deref())?);
         for sender in answer.downstreams.unwrap_or_default() {
-            let Some(Ok(member)) = sender.name.map(MemberId::new) else { continue };
+            let named = sender.name.as_deref().and_then(ReplicaNames::parse);
+            let Some((member, _)) = named.filter(|(_, slot)| *slot == sender.slot) else {
+                continue;
+            };
             let downstream = Downstream {
                 state: sender.state.unwrap_or_default(),
                 flush_lsn: position(sender.flush.as_deref())?,

@@ -342,7 +342,8 @@ impl Session {
     ) -> Result<i64> {
         let doing = "terminate a walsender";
         let sql = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_replication \
-             WHERE application_name = $1 AND ($2::text IS NULL OR host(client_addr) = $2)";
+             WHERE split_part(application_name, '.', 1) = $1 \
+             AND ($2::text IS NULL OR host(client_addr) = $2)";
         let row = self.row(doing, sql, &[&member.as_str(), &client_address]).await?;
         get(&row, 0, doing)
     }

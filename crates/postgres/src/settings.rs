@@ -4,7 +4,9 @@ use crate::{
     Encryption, Instance, Upstream,
     parameters::{FLOORED, MIN_SENDERS, canonical, check_parameter, parse_integer},
 };
-use sempre_model::{cluster_state::SyncSet, ids::MemberId, policy::Durability};
+use sempre_model::{
+    cluster_state::SyncSet, ids::MemberId, incarnation::ReplicaNames, policy::Durability,
+};
 use std::{
     collections::BTreeMap,
     fmt::Write,
@@ -34,6 +36,8 @@ pub struct Settings {
     pub durability: Durability,
     /// The priority order for `Sync`. Unlisted members come last, sorted by name.
     pub sync_order: Vec<MemberId>,
+    /// The names under which the members replicate.
+    pub names: ReplicaNames,
     /// Whether clients may connect. sempre's own roles always may.
     pub admitted: bool,
     /// The cluster's PostgreSQL parameters.
@@ -59,6 +63,7 @@ impl Settings {
             sync: SyncSet::default(),
             durability: Durability::Quorum,
             sync_order: Vec::new(),
+            names: ReplicaNames::default(),
             admitted: false,
             parameters: BTreeMap::new(),
             hba: Vec::new(),
@@ -80,13 +85,19 @@ impl Settings {
 const NOBODY: &str = "(nobody)";
 
 /// `synchronous_standby_names` for this set.
-pub fn render_sync(sync: &SyncSet, durability: Durability, order: &[MemberId]) -> String {
+pub fn render_sync(
+    sync: &SyncSet,
+    durability: Durability,
+    order: &[MemberId],
+    names: &ReplicaNames,
+) -> String {
     if sync.k == 0 {
         return String::new();
     }
     let mut members: Vec<&MemberId> = sync.members.iter().collect();
     members.sort_by_key(|m| (order.iter().position(|o| o == *m).unwrap_or(usize::MAX), *m));
-    let mut names: Vec<String> = members.iter().map(|m| format!("\"{m}\"")).collect();
+    let mut names: Vec<String> =
+        members.iter().map(|m| format!("\"{}\"", names.application_name(m))).collect();
     if names.len() < sync.k {
         names.push(format!("\"{NOBODY}\""));
     }
@@ -107,9 +118,8 @@ pub fn parse_sync(names: &str) -> Option<SyncSet> {
         .split(',')
         .map(|name| name.trim().trim_matches('"'))
         .filter(|name| *name != NOBODY)
-        .map(MemberId::new)
-        .collect::<Result<_, _>>()
-        .ok()?;
+        .map(|name| Some(ReplicaNames::parse(name)?.0))
+        .collect::<Option<_>>()?;
     Some(SyncSet { members, k: k.trim().parse().ok()? })
 }
 
@@ -280,10 +290,11 @@ impl Settings {
         let sync_slots =
             self.is_logical() && runs_logical && major >= 17 && self.replay_delay_ms == 0;
         let database = sync_slots.then_some(crate::roles::DATABASE);
+        let name = self.names.application_name(&instance.me);
         let (conninfo, slot) = match &self.upstream {
             Some(upstream) => (
-                upstream.conninfo(instance, instance.me.as_str(), &instance.pass_file(), database),
-                instance.me.slot_name(),
+                upstream.conninfo(instance, &name, &instance.pass_file(), database),
+                self.names.slot(&instance.me),
             ),
             None => (String::new(), String::new()),
         };
@@ -303,7 +314,7 @@ impl Settings {
             ("primary_slot_name", slot),
             (
                 "synchronous_standby_names",
-                render_sync(&self.sync, self.durability, &self.sync_order),
+                render_sync(&self.sync, self.durability, &self.sync_order, &self.names),
             ),
             ("max_slot_wal_keep_size", slot_limit),
             ("hot_standby", "on".into()),
@@ -323,7 +334,7 @@ impl Settings {
         if sync_slots {
             lines.push(("sync_replication_slots", "on".into()));
             // No consumer of such a slot gets ahead of a standby that may be promoted.
-            let slots: Vec<String> = self.sync.members.iter().map(MemberId::slot_name).collect();
+            let slots: Vec<String> = self.sync.members.iter().map(|m| self.names.slot(m)).collect();
             lines.push(("synchronized_standby_slots", slots.join(",")));
         } else if major >= 17 {
             lines.push(("sync_replication_slots", "off".into()));
@@ -429,7 +440,7 @@ mod tests {
             (set(&[], 1), Durability::Quorum, r#"ANY 1 ("(nobody)")"#),
         ] {
             let order = [MemberId::new("c").unwrap()];
-            assert_eq!(render_sync(&sync, durability, &order), text);
+            assert_eq!(render_sync(&sync, durability, &order, &ReplicaNames::default()), text);
             assert_eq!(parse_sync(text), Some(sync));
         }
         for foreign in ["*", "b, c", "2 (a, b)", "ANY x (a)", "ANY 1 (A b)", "ANY 1 (a"] {

@@ -5,7 +5,10 @@ use crate::{
     Error, Result, Session,
     session::{get, lsn},
 };
-use sempre_model::ids::{Lsn, MemberId};
+use sempre_model::{
+    ids::{Lsn, MemberId},
+    incarnation::ReplicaNames,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -66,8 +69,35 @@ impl Session {
     /// If an unwanted slot is active, its connection is terminated. The former member does not know
     /// that it was removed and soon reconnects, so the slot is dropped as soon as it is free.
     pub async fn ensure_slots(&self, wanted: &BTreeSet<MemberId>) -> Result<Vec<String>> {
-        let wanted: BTreeSet<String> = wanted.iter().map(MemberId::slot_name).collect();
-        let present = self.slots().await?;
+        self.ensure_slots_of(wanted, &ReplicaNames::default()).await
+    }
+
+    /// Like [`Session::ensure_slots`], for the incarnations in `names`. The slot of a new incarnation
+    /// begins as a copy of the previous one, because a member that has moved still needs that WAL.
+    pub async fn ensure_slots_of(
+        &self,
+        wanted: &BTreeSet<MemberId>,
+        names: &ReplicaNames,
+    ) -> Result<Vec<String>> {
+        let mut present = self.slots().await?;
+        for member in wanted {
+            let name = names.slot(member);
+            let find = |name: &String| present.iter().find(|slot| slot.name == *name);
+            let earlier = names.earlier_slots(member).iter().find_map(find);
+            if let (None, Some(earlier)) =
+                (find(&name), earlier.filter(|slot| slot.restart_lsn.0 > 0))
+            {
+                let sql =
+                    "SELECT pg_copy_physical_replication_slot($1::text::name, $2::text::name)";
+                if let Err(error) =
+                    self.row("copy a replication slot", sql, &[&earlier.name, &name]).await
+                {
+                    tracing::warn!(%error, "the member gets a new replication slot instead");
+                }
+                present = self.slots().await?;
+            }
+        }
+        let wanted: BTreeSet<String> = wanted.iter().map(|member| names.slot(member)).collect();
         let mut changed = Vec::new();
         for slot in &present {
             let keep = wanted.contains(&slot.name);
@@ -135,10 +165,14 @@ impl Session {
     /// Advances inactive slots to their members' flush `positions`, so that they do not retain WAL
     /// forever. This is for a standby, whose slots have no consumers. No slot moves backward or
     /// past the local replay position. Returns the number of slots that moved.
-    pub async fn advance_slots(&self, positions: &BTreeMap<MemberId, Lsn>) -> Result<usize> {
+    pub async fn advance_slots(
+        &self,
+        positions: &BTreeMap<MemberId, Lsn>,
+        names: &ReplicaNames,
+    ) -> Result<usize> {
         let doing = "advance a replication slot";
         let by_name: BTreeMap<String, Lsn> =
-            positions.iter().map(|(member, lsn)| (member.slot_name(), *lsn)).collect();
+            positions.iter().map(|(member, lsn)| (names.slot(member), *lsn)).collect();
         let sql = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() \
              ELSE pg_current_wal_flush_lsn() END::text";
         let reached = lsn(&self.row(doing, sql, &[]).await?, 0, doing)?;

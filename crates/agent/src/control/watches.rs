@@ -25,6 +25,7 @@ impl ControlLoop {
         let password = |r: &ClusterState| r.cluster.as_ref().map(|c| c.secrets.replication.clone());
         let differ = settings(&record) != settings(&self.state.record)
             || password(&record) != password(&self.state.record)
+            || record.replica_names() != self.state.record.replica_names()
             || record.policy != self.state.record.policy
             || record.capabilities().sync_membership_needs_reload
                 && record.primary.as_ref().is_some_and(|primary| primary != me)

@@ -49,9 +49,12 @@ pub async fn run(
         if audit.rewrite {
             let _ = events.send(Event::Rewrite).await;
         }
+        let mut changes = audit.propose;
         for (rule, text) in audit.repairs {
             tracing::warn!(rule, "{text}");
-            let change = Change::Note { rule: rule.into(), text };
+            changes.push(Change::Note { rule: rule.into(), text });
+        }
+        for change in changes {
             let command = Command { at_unix_ms: clock::now_unix_ms(), change };
             if let Err(error) = consensus.propose(command).await {
                 tracing::warn!(%error, "could not store the event");

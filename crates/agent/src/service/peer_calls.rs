@@ -5,6 +5,7 @@ use crate::{
     backups,
     compare::COMPARE,
     event::Event,
+    identity::{Admission, IDENTIFY, INQUIRE, RUN},
     peer::{
         ANNOUNCE, COMMITTED, JoinAnswer, JoinRequest, RAFT, REENTER, RENEW, ReenterAnswer,
         RenewRequest, SITE_DESCRIBE, SITE_PAIR, SITE_REMOVED, SITE_SWITCHOVER, UNREPLICATED,
@@ -26,8 +27,12 @@ use sempre_engine::{
     validate,
 };
 use sempre_member::clock;
-use sempre_model::{ClusterState, Command, Generation, Member, MemberId, command::Change};
-use sempre_net::{Authority, Caller, Handler, MEMBER_LIFETIME, METHOD_JOIN, RpcError, Streamed};
+use sempre_model::{
+    ClusterState, Command, Generation, Member, MemberId, claim::Inquiry, command::Change,
+};
+use sempre_net::{
+    Authority, Caller, Handler, MEMBER_LIFETIME, METHOD_JOIN, Origin, RpcError, Streamed,
+};
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::{mpsc, oneshot};
 
@@ -36,6 +41,7 @@ pub struct PeerHandler {
     pub driver: &'static dyn Driver,
     pub events: mpsc::Sender<Event>,
     pub consensus: Arc<dyn Consensus>,
+    pub admission: Arc<Admission>,
     /// Serves directories of this machine as repositories.
     pub repositories: Arc<Server>,
     /// The peer port opens before the service exists, because consensus needs it.
@@ -50,6 +56,36 @@ impl Handler for PeerHandler {
 
     fn allows_unauthenticated(&self, method: &str) -> bool {
         [METHOD_JOIN, SITE_DESCRIBE, SITE_PAIR, SITE_REMOVED].contains(&method)
+    }
+
+    fn allows_former_members(&self, method: &str) -> bool {
+        [IDENTIFY, INQUIRE].contains(&method)
+    }
+
+    async fn handle_from(
+        &self,
+        from: Caller,
+        origin: Origin,
+        method: &str,
+        body: Bytes,
+    ) -> Result<Bytes, RpcError> {
+        match (method, &from) {
+            (IDENTIFY, _) => return write(&*RUN),
+            (INQUIRE, Caller::Member(name)) => {
+                let mut inquiry: Inquiry = read(&body)?;
+                inquiry.member.name = name.clone();
+                let snapshot = || Some(self.service().ok()?.snapshot.borrow().clone());
+                return write(
+                    &self.admission.answer(&inquiry, origin.address.ip(), snapshot).await,
+                );
+            }
+            (_, Caller::Member(name)) => {
+                let claim = origin.claim.as_deref().map(read).transpose()?;
+                self.admission.admit(name, claim, method).await?;
+            }
+            (_, Caller::Unauthenticated(_)) => {}
+        }
+        self.handle(from, method, body).await
     }
 
     async fn handle(&self, from: Caller, method: &str, body: Bytes) -> Result<Bytes, RpcError> {

@@ -22,7 +22,8 @@ impl State {
             let what = format!("{} repeatedly fails at: {job}", self.me);
             Warning::new(what, error, "remove the cause; the agent keeps trying")
         });
-        let own = self.config_warnings.iter().chain(&self.hook_warnings);
+        let own =
+            self.config_warnings.iter().chain(&self.hook_warnings).chain(&self.identity_warnings);
         own.chain(&self.findings.warnings).cloned().chain(failing).collect()
     }
 

@@ -1,6 +1,6 @@
 //! The heartbeat messages, which members exchange on every network path.
 
-use sempre_model::{Generation, Observation};
+use sempre_model::{Generation, NodeId, Observation};
 use serde::{Deserialize, Serialize};
 
 /// The name of the peer call that carries a heartbeat.
@@ -40,4 +40,7 @@ pub struct Answer {
     pub granted: Option<u64>,
     /// The generation that the voter has promised. It tells a stale primary why it was refused.
     pub promised: Generation,
+    /// The voter's Raft node ID. Older releases do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
 }

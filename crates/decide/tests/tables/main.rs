@@ -9,6 +9,7 @@ mod compare_table;
 mod errant_table;
 mod group_in_place_table;
 mod group_table;
+mod identity_table;
 mod in_place_table;
 mod leader_table;
 mod member_table;

@@ -106,10 +106,14 @@ impl Repairer {
         let is_applied = audited.server.applied_passwords().accounts.as_deref() == Some(password);
         if !is_applied && audited.record.rotations.is_switching(Secret::ReplicationPassword) {
             now.retain(|_, definition| !definition.is_empty());
-            session.restore_accounts(&now.into_keys().collect::<Vec<_>>(), password).await?;
+            let names: Vec<_> = now.into_keys().collect();
+            audited.server.restore_member_accounts(session, &audited.record, &names).await?;
             self.accounts = session.replication_accounts(&members).await?;
             audited.server.applied_passwords().accounts = Some(password.to_owned());
             return Ok(());
+        }
+        if std::mem::take(&mut audited.server.applied_passwords().were_renewed) {
+            self.accounts.clear();
         }
         let was_changed = |name: &&String| {
             self.accounts.get(*name).is_some_and(|known| !known.is_empty() && *known != now[*name])
@@ -122,7 +126,7 @@ impl Repairer {
             names = now.keys().cloned().collect();
         }
         if !names.is_empty() {
-            session.restore_accounts(&names, password).await?;
+            audited.server.restore_member_accounts(session, &audited.record, &names).await?;
             now = session.replication_accounts(&members).await?;
         }
         if !changed.is_empty() {

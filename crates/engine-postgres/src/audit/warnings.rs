@@ -63,7 +63,6 @@ impl Server<'_> {
         let Facts { connections, walsenders, slots, .. } = *self.facts;
         let all = [
             self.weak_commits(),
-            self.foreign_sync_standbys(),
             self.file_error(),
             self.alter_system(),
             self.usage(connections, "connections", "max_connections", "new clients"),
@@ -114,15 +113,6 @@ impl Server<'_> {
             format!("on {}, synchronous_commit is {names}", self.me),
             "a failover or a crash can lose acknowledged commits of those sessions",
             "run ALTER ROLE or ALTER DATABASE with RESET synchronous_commit, and reconnect the sessions",
-        ))
-    }
-
-    fn foreign_sync_standbys(&self) -> Option<Warning> {
-        let names = list(self.facts.foreign_sync_standbys.iter().cloned())?;
-        Some(Warning::new(
-            format!("on {}, another replication client uses the name of member {names}", self.me),
-            "its acknowledgements count for commits, which a failover can then lose",
-            "give that client another application_name",
         ))
     }
 

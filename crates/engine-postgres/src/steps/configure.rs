@@ -37,7 +37,13 @@ impl PostgresJob {
         order.sort_by_key(|m| (-m.tags.priority, m.name.clone()));
         let host = upstream.as_ref().and_then(|u| u.hosts.first().cloned());
         let chosen = self.choose_configuration().await;
+        let mut names = self.record.replica_names();
+        if upstream.as_ref().is_some_and(|upstream| self.record.is_remote(&upstream.member)) {
+            // The other site knows this member by its name only.
+            names.0.remove(&self.instance().me);
+        }
         let settings = Settings {
+            names,
             role,
             upstream,
             sync: next.sync.clone(),

@@ -132,6 +132,7 @@ impl ClusterState {
                 }
                 self.retire_hosts(name, None);
                 self.members.remove(name);
+                self.end_incarnation(name);
                 if let Some(pair) = &mut self.sites.pair {
                     pair.leader.take_if(|leader| leader == name);
                 }
@@ -142,6 +143,9 @@ impl ClusterState {
                 self.comparisons.differences.retain(|difference| difference.member != *name);
                 self.backups.forget_orders_of(name);
                 event("remove", format!("{name} removed"))
+            }
+            Change::RenewIncarnation { member, expect, why } => {
+                event("incarnation", self.renew_incarnation(member, *expect, why)?)
             }
             Change::SetPolicy { policy, expect_version } => {
                 if expect_version.is_some_and(|v| v != self.version) {

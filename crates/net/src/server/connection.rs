@@ -9,8 +9,8 @@ use crate::{
     log_limit::LogLimit,
     names::read_certificate,
     rpc::{
-        BODY_MAX, BodyError, Caller, Handler, RpcError, STREAMED, Streamed, StreamedBody, collect,
-        is_method,
+        BODY_MAX, BodyError, CLAIM, Caller, Handler, Origin, RpcError, STREAMED, Streamed,
+        StreamedBody, collect, is_method,
     },
 };
 use bytes::Bytes;
@@ -243,6 +243,7 @@ async fn work(
     let permit = permits
         .try_acquire_owned()
         .map_err(|_| RpcError::Busy("too many calls from this caller are in progress".into()))?;
+    let claim = request.headers().get(CLAIM).map(|claim| claim.as_bytes().to_vec());
     let body = match timeout(BODY_TIMEOUT, collect(request.into_body(), body_max)).await {
         Ok(Ok(body)) => body,
         Ok(Err(BodyError::TooLarge)) => {
@@ -258,7 +259,7 @@ async fn work(
     let handler = shared.handler.clone();
     let handled = tokio::spawn(async move {
         let _permit = permit;
-        handler.handle(caller, &method, body).await
+        handler.handle_from(caller, Origin { address, claim }, &method, body).await
     });
     handled.await.unwrap_or_else(|_| Err(RpcError::Failed("the request handler panicked".into())))
 }
@@ -285,7 +286,7 @@ fn admit(
             if now.as_secs() > u64::try_from(*not_after).unwrap_or(0) {
                 return refused(format!("the certificate of {name} has expired"));
             }
-            if !(shared.is_member)(name) {
+            if !(shared.is_member)(name) && !shared.handler.allows_former_members(method) {
                 return refused(format!("{name} is not a member of this cluster (any more)"));
             }
             Ok((Caller::Member(name.clone()), BODY_MAX))

@@ -100,8 +100,8 @@ fn member_that_missed_an_election_or_lost_its_state_can_change_address() {
     cluster.stop(other);
     cluster.relocate(&mover);
     cluster.run(&mover);
-    cluster.until("the first announcement has failed", |cluster| {
-        cluster.member(&mover).log().contains("could not update this member").then_some(())
+    cluster.until("the move waits for the stopped member", |cluster| {
+        cluster.member(&mover).log().contains("waiting for the other members").then_some(())
     });
     cluster.run(other);
     until_moved(&cluster, &mover);

@@ -16,7 +16,7 @@ const RIGHTS: &str = "{m['host']: [m['votes'], m['priority'] > 0] \
 #[ignore = "needs MongoDB"]
 fn manual_changes_are_healed_or_reported() {
     let never = data("m3").tags("never_primary = true");
-    let mut cluster = rig::start(vec![data("m1"), data("m2"), never]);
+    let cluster = rig::start(vec![data("m1"), data("m2"), never]);
     let [m1, m2, m3] = ["m1", "m2", "m3"].map(|name| rig::host(&cluster, name));
     assert_eq!(
         on(&cluster, "m1", RIGHTS),
@@ -29,7 +29,6 @@ fn manual_changes_are_healed_or_reported() {
     index_build_outlives_a_switchover(&cluster);
 
     cluster.ok(&["remove", "m3", "--yes"]);
-    cluster.stop("m3");
     until_on(&cluster, "m1", RIGHTS, json!({ &m1: [1, true], &m2: [1, true] }));
     let routed = uri(&cluster, "m1", READ_WRITE);
     assert_eq!(eval(&routed, "app.rows.count_documents({'_id': 'kept'})").unwrap(), 1);

@@ -44,7 +44,16 @@ fn upgrade_with_mixed_failover(engine: &EngineSetup, release: Release) {
     cluster.run("m1");
     cluster.until_healthy();
     upgrade(&mut cluster, "m1");
-    wait_for_level(&cluster, 2);
+    wait_for_level(&cluster, 3);
+
+    // The accounts that the old release created get the password of a new incarnation.
+    cluster.stop("m1");
+    cluster.relocate("m1");
+    cluster.run("m1");
+    cluster.until("m1 has moved", |c| {
+        c.status().filter(|s| s["members"][0]["paths"][0]["host"] == c.member("m1").address)
+    });
+    wait_for_sync_set(&cluster, 2);
     writer.goes_on(10);
     let written = writer.stop();
     for name in members {
@@ -60,7 +69,7 @@ fn galera_group_of_0_1_0_is_backed_up_after_a_restart() {
     for name in members {
         upgrade(&mut cluster, name);
     }
-    wait_for_level(&cluster, 2);
+    wait_for_level(&cluster, 3);
     create_repository(&cluster);
     // The servers still run without a binary log.
     let (code, _, error) = cluster.at("m1", &["backup", "run"]);

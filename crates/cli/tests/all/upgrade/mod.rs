@@ -5,7 +5,7 @@
 
 mod mariadb;
 mod mongodb;
-mod released;
+pub mod released;
 mod repository;
 mod rolling;
 mod sites;

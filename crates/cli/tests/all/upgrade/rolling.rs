@@ -2,7 +2,7 @@
 
 use crate::{
     common::{
-        cluster::{Cluster, data, witness},
+        cluster::{Cluster, data, query, witness},
         writer::Writer,
     },
     upgrade::released::{
@@ -110,7 +110,7 @@ fn upgrade_from_0_1_0_with_failovers_between_versions_loses_no_row() {
     });
 
     upgrade(&mut cluster, &last_old);
-    wait_for_level(&cluster, 2);
+    wait_for_level(&cluster, 3);
     assert_downgrade_is_refused(&mut cluster, &last_old);
     writer.goes_on();
     cluster.has_rows(&writer.stop());
@@ -133,15 +133,26 @@ fn upgrade_from_0_2_0_with_failovers_and_a_downgrade_loses_no_row() {
     let last_old = fail_over(&mut cluster, "m1", &writer);
     upgrade(&mut cluster, if last_old == "m2" { "m3" } else { "m2" });
     let primary = fail_over(&mut cluster, &last_old, &writer);
-    upgrade(&mut cluster, &last_old);
 
-    // The feature level is the same, so the old binary can return and can join.
+    // The feature level has not risen yet, so the old binary can return and can join.
     replace_binary(&mut cluster, &primary, Some(V0_2_0), Cluster::until_healthy);
     cluster.place(V0_2_0.member(data("m4")));
     cluster.join("m4");
     cluster.until("m4 streams", |cluster| {
         (cluster.until_healthy()["members"].as_array()?.len() == 4).then_some(())
     });
+
+    // With the last upgrade, the standbys change their names and keep their slots.
+    for name in [&last_old, &primary, "m4"] {
+        upgrade(&mut cluster, name);
+    }
+    wait_for_level(&cluster, 3);
+    let migrated = "select count(*) from pg_stat_replication join pg_replication_slots \
+        on active_pid = pid where 'sempre_' || application_name = slot_name || '.1'";
+    cluster.until("every standby streams as its first incarnation", |cluster| {
+        query(&cluster.member(&primary).direct(), migrated).ok().filter(|count| count == "3")
+    });
+    fail_over(&mut cluster, &primary, &writer);
     writer.goes_on();
     cluster.has_rows(&writer.stop());
 }
@@ -163,7 +174,7 @@ fn promote_through_old_guard(release: Release) -> (Cluster, Writer) {
     for name in ["w1", "m2", "m1"] {
         upgrade(&mut cluster, name);
     }
-    wait_for_level(&cluster, 2);
+    wait_for_level(&cluster, 3);
     cluster.primary_is("m1");
     assert_eq!(guard_binary(&cluster, "m1"), old);
 

@@ -1,0 +1,70 @@
+//! The note in the member directory that the cluster has refused this machine.
+//!
+//! Without it, a copy could take the member's place while the real machine restarts, and a removed
+//! member could serve its old data whenever it reaches no other member.
+
+use anyhow::Result;
+use sempre_api::codes;
+use sempre_member::{
+    MemberDir, MemberIdentity,
+    member_dir::{read_json, write_json},
+};
+use sempre_model::NodeId;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+
+/// Why this machine is not the member.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Refusal {
+    Removed,
+    /// The member is the machine at these addresses.
+    Duplicate(String),
+}
+
+/// `init`, `join` and `recover` change the cluster or the node, which makes the note void.
+#[derive(Serialize, Deserialize)]
+struct Note {
+    cluster_id: String,
+    node: NodeId,
+    refusal: Refusal,
+}
+
+fn path(dir: &MemberDir) -> PathBuf {
+    dir.root().join("refused.json")
+}
+
+impl Refusal {
+    /// Fails if the cluster has refused this machine before.
+    pub fn check(dir: &MemberDir, me: &MemberIdentity) -> Result<()> {
+        let note = read_json::<Note>(&path(dir))?;
+        let note = note.filter(|note| note.node == me.node && note.cluster_id == me.cluster_id);
+        note.map_or(Ok(()), |note| Err(note.refusal.error(dir, me)))
+    }
+
+    /// Writes the note, and returns the error with which the agent exits. The database must have
+    /// stopped, because no later agent gets far enough to stop it.
+    pub fn store(self, dir: &MemberDir, me: &MemberIdentity) -> anyhow::Error {
+        let note = Note { cluster_id: me.cluster_id.clone(), node: me.node, refusal: self };
+        if let Err(error) = write_json(&path(dir), &note) {
+            tracing::warn!(%error, "could not record that the cluster refused this machine");
+        }
+        note.refusal.error(dir, me)
+    }
+
+    fn error(&self, dir: &MemberDir, me: &MemberIdentity) -> anyhow::Error {
+        let name = &me.name;
+        let kept = format!("nothing is served here, and {} is kept", dir.data().display());
+        match self {
+            Self::Removed => codes::MEMBER_REMOVED.error(
+                format!("{name} is not a member of this cluster (any more)"),
+                format!("this machine was removed; {kept}"),
+            ),
+            Self::Duplicate(at) => codes::DUPLICATE_MEMBER.error(
+                format!("this machine is a copy of the member {name}"),
+                format!("{name} is the machine at {at}; {kept}"),
+            ),
+        }
+        .into()
+    }
+}

@@ -1,0 +1,64 @@
+//! Reports refused machines, and shuts out a replica that streams in this member's place.
+
+use super::Admission;
+use crate::event::Event;
+use sempre_decide::{Millis, identity::replica_in_my_place};
+use sempre_engine::AgentSnapshot;
+use sempre_member::clock;
+use sempre_model::{Command, Topology, command::Change, observation::Warning};
+use std::{sync::Arc, time::Duration};
+use tokio::sync::{mpsc, watch};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// How long status shows a machine that was shut out, ms. The event remains.
+const WARN_MS: u64 = 60_000;
+/// Another replica must be seen in this many checks in a row.
+const CHECKS: u32 = 6;
+
+/// Runs until the control loop ends.
+pub async fn watch_other_machines(
+    admission: Arc<Admission>,
+    snapshot: watch::Receiver<Arc<AgentSnapshot>>,
+    events: mpsc::Sender<Event>,
+) {
+    let mut shown: Vec<(Millis, Warning)> = Vec::new();
+    let mut seen = 0;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let mut found = admission.take_refusals();
+        let note = |w: &Warning| Change::Note { rule: "refuse-copy".into(), text: w.what.clone() };
+        let mut changes: Vec<_> = found.iter().map(note).collect();
+
+        let snapshot = snapshot.borrow().clone();
+        let (record, me) = (&snapshot.record, &snapshot.me);
+        let applies = record.has_incarnations() && record.topology() == Topology::Standbys;
+        let replica = snapshot.with_view(replica_in_my_place).filter(|_| applies);
+        seen = if replica.is_some() { seen % CHECKS + 1 } else { 0 };
+        if let Some(address) = replica.filter(|_| seen == CHECKS) {
+            let why = format!("another server, at {address}, replicated as {me}");
+            found.push(Warning::new(
+                &why,
+                format!(
+                    "it has a copy of the settings of {me}, which now replicates under new ones"
+                ),
+                "stop that server, or give it a replication account of its own",
+            ));
+            let expect = record.incarnation(me).number;
+            changes.push(Change::RenewIncarnation { member: me.clone(), expect, why });
+        }
+
+        let (now, before) = (clock::now_ms(), shown.clone());
+        shown.retain(|(since, warning)| now < since + WARN_MS && !found.contains(warning));
+        shown.extend(found.into_iter().map(|warning| (now, warning)));
+        let warnings = shown.iter().map(|(_, warning)| warning.clone()).collect();
+        if shown != before && events.send(Event::OtherMachines(warnings)).await.is_err() {
+            return;
+        }
+        for change in changes {
+            let command = Command { at_unix_ms: clock::now_unix_ms(), change };
+            if let Err(error) = admission.consensus.propose(command).await {
+                tracing::warn!(%error, "could not record a machine that uses a member's identity");
+            }
+        }
+    }
+}

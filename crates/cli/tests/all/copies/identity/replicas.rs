@@ -1,0 +1,107 @@
+//! A server that replicates under a member's name acknowledges nothing.
+
+use super::{place_as, until_refused, until_warning};
+use crate::{
+    common::cluster::{Cluster, data, query, witness},
+    mariadb::rig::{MARIADB, mysql},
+    mongodb::rig::successor,
+    scenario::database::Database,
+    upgrade::released::{wait_for_level, wait_for_sync_set},
+};
+use std::{
+    fs,
+    process::{Child, Command, Stdio},
+};
+
+/// The old machine has no agent, so only the primary can keep its server out.
+fn replaced_server_receives_nothing(database: &Database) {
+    let mut cluster = database.cluster(&["a", "b", "c"]);
+    wait_for_level(&cluster, 3);
+    cluster.kill_agent("c");
+    cluster.until("c is removed", |c| (c.at("a", &["remove", "c", "--yes"]).0 == 0).then_some(()));
+    place_as(&mut cluster, "new", "c");
+    cluster.join("new");
+    cluster.until("the new machine has the table", |c| database.rows(c, "new").ok());
+    wait_for_sync_set(&cluster, 2);
+
+    let writer = database.writer(&cluster, "b", 0);
+    writer.until_progress();
+    cluster.kill_members(&["a"]);
+    successor(&cluster, "a");
+    writer.until_progress();
+    let acknowledged = writer.stop();
+    cluster.until("the new machine has every row", |cluster| {
+        database.rows(cluster, "new").ok().filter(|rows| rows.is_superset(&acknowledged))
+    });
+    assert!(database.rows(&cluster, "c").unwrap().is_disjoint(&acknowledged));
+    cluster.run("c");
+    until_refused(&mut cluster, "c", "SEMPRE-0110");
+}
+
+#[test]
+fn postgresql_replaced_server_receives_nothing() {
+    replaced_server_receives_nothing(&Database::Postgresql);
+}
+
+#[test]
+fn mariadb_replaced_server_receives_nothing() {
+    replaced_server_receives_nothing(&Database::Mysql(MARIADB, "standbys"));
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_replaced_server_receives_nothing() {
+    replaced_server_receives_nothing(&Database::Mysql(mysql(), "standbys"));
+}
+
+/// `pg_receivewal`, which acknowledges and reconnects like a standby.
+struct Receiver(Child);
+
+impl Receiver {
+    fn start(cluster: &Cluster, name: &str, options: &[&str]) -> Self {
+        let primary = cluster.member("a").direct();
+        let bin = query(&primary, "select setting from pg_config where name = 'BINDIR'").unwrap();
+        let directory = cluster.folder.path().join(format!("wal-{name}"));
+        fs::create_dir(&directory).unwrap();
+        let mut command = Command::new(format!("{bin}/pg_receivewal"));
+        command.args(["--synchronous", "-s1", "-d", &format!("{primary}&application_name={name}")]);
+        Self(command.args(options).arg("-D").arg(directory).stderr(Stdio::null()).spawn().unwrap())
+    }
+}
+
+impl Drop for Receiver {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn outside_replica_with_the_name_of_a_member_is_named_and_not_waited_for() {
+    let mut cluster = Cluster::start(vec![data("a"), data("b"), witness("w")], &[]);
+    cluster.add_hba(r#""host replication postgres 127.0.0.0/8 trust""#);
+    let primary = cluster.member("a").direct();
+    let until_senders = |cluster: &Cluster, expected: &str| {
+        let sql = "select string_agg(application_name || ' ' || sync_state, ', ' \
+            order by application_name) from pg_stat_replication";
+        cluster.until(expected, |_| query(&primary, sql).ok().filter(|found| found == expected));
+    };
+    until_senders(&cluster, "b.1 quorum");
+    let plain = Receiver::start(&cluster, "b", &[]);
+    until_senders(&cluster, "b async, b.1 quorum");
+    until_warning(&cluster, "the replica `b` at");
+    drop(plain);
+
+    let exact = Receiver::start(&cluster, "b.1", &[]);
+    until_senders(&cluster, "b.1 async, b.2 quorum");
+    until_warning(&cluster, "the replica `b.1` at");
+    drop(exact);
+
+    // With the slot too, only the member itself can tell that the replica is another.
+    cluster.stop("b");
+    let _with_slot = Receiver::start(&cluster, "b.2", &["--slot=sempre_b__2"]);
+    until_senders(&cluster, "b.2 async");
+    cluster.run("b");
+    until_warning(&cluster, "replicated as b");
+    until_senders(&cluster, "b.3 quorum");
+}
