@@ -17,6 +17,8 @@ const ANNOUNCE_HEARTBEATS: u64 = 3;
 const RESULT_MS: u64 = 1_000;
 /// A member that makes no attempt for this long loses its turn, ms. Retries are at most 30 s apart.
 const IDLE_MS: u64 = 35_000;
+/// A server that never completes its recovery holds the others up for this long, ms.
+const RECOVERY_MS: u64 = 600_000;
 /// The claim of a silent member counts for this long, ms. A clone can delay its heartbeats.
 const SILENT_MS: u64 = 5_000;
 
@@ -57,12 +59,15 @@ impl Turn {
         // An operator's request does not wait.
         let is_requested = view.record.reinits.contains_key(view.me);
         if self.is_granted() {
-            if self.is_asked || is_requested || is_recovering(database, job_runs) {
+            if self.is_asked || is_requested || is_copying(database, job_runs) {
                 self.since = view.now;
             }
-            let serves =
-                database.process == ProcessState::Running && database.role != Role::Unknown;
-            if view.now.saturating_sub(self.since) >= if serves { RESULT_MS } else { IDLE_MS } {
+            let limit_ms = match database.process {
+                ProcessState::Running if database.role != Role::Unknown => RESULT_MS,
+                ProcessState::Starting => RECOVERY_MS,
+                _ => IDLE_MS,
+            };
+            if view.now.saturating_sub(self.since) >= limit_ms {
                 *self = Self::default();
             }
             return;
@@ -92,10 +97,8 @@ impl Turn {
     }
 }
 
-/// Whether the member is still getting its data, or recovering them.
-fn is_recovering(database: &Database, job_runs: bool) -> bool {
+/// Whether the member is still getting its data.
+fn is_copying(database: &Database, job_runs: bool) -> bool {
     let clones = database.replica_set.as_ref().is_some_and(|set| set.state == ServerState::Cloning);
-    database.process == ProcessState::Starting
-        || database.process == ProcessState::Running && clones
-        || job_runs && !database.has_data
+    database.process == ProcessState::Running && clones || job_runs && !database.has_data
 }

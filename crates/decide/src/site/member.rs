@@ -35,7 +35,9 @@ fn is_checked(local: &Local) -> bool {
 fn upstream(local: &Local) -> Option<MemberId> {
     let view = &local.view;
     let (source, leader) = (source(local)?, view.record.standby_leader()?);
-    if leader == view.me {
+    // A rewound member needs more log to finish its repair, for which the leader may be waiting.
+    let leader_waits = view.database(leader).and_then(|d| d.repair).is_some_and(|c| !c.active);
+    if leader == view.me || leader_waits {
         return Some(source.clone());
     }
     standbys(view).any(|(m, d)| m.name == *leader && has_followed(view, d)).then(|| leader.clone())

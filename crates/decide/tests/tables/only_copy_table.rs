@@ -71,6 +71,7 @@ fn turn_lasts_until_the_member_serves_or_gives_up() {
     let starting = Database { process: ProcessState::Starting, ..Database::default() };
     for (database, ms, is_kept) in [
         (&starting, 600_000, true),
+        (&starting, 700_000, false),
         (&stopped, 30_000, true),
         (&stopped, 40_000, false),
         (&serving, 3_000, false),

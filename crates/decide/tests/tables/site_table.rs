@@ -11,7 +11,7 @@ use sempre_model::{
     ClusterState, Command, FeatureLevel, Generation, Lsn, Phase, SyncSet, Timeline,
     cluster_state::{JoinToken, Switchover},
     command::Change,
-    observation::Database,
+    observation::{Database, RepairClaim},
     site::{
         FAILOVER_GENERATIONS, LogPosition, OtherSite, Pair, SiteChange, SiteContact, SiteReport,
         Source,
@@ -238,4 +238,15 @@ fn pairing_needs_an_unused_token_and_distinct_names() {
     assert_refused(apply(&mut record, pair("valid", "west", "m1")), "has a member `m1` too");
     apply(&mut record, pair("valid", "west", "r0")).unwrap();
     assert_refused(apply(&mut record, pair("valid", "north", "s0")), "already used by r0");
+}
+
+#[test]
+fn member_follows_the_source_while_the_leader_waits_for_its_repair() {
+    let mut site = standby_site();
+    site.database("m0").fits = Generation(0);
+    site.database("m0").repair = Some(RepairClaim { asked_unix_ms: 0, active: false });
+    let database = Database::default();
+    let mut local = local(&site, &database, DataDir::Present { was_primary: false });
+    (local.running, local.promised, local.checked_for) = (true, G, G);
+    assert_eq!(next(&local).unwrap().step, Step::Follow { upstream: Some(name("r0")) });
 }
