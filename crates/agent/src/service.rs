@@ -196,6 +196,14 @@ impl Service {
             let why = format!("only {alive} of the {} remaining members are reachable", left.len());
             return Err(codes::BREAKS_MAJORITY.error(what, why));
         }
+        // Raft needs both of two voters to drop one, and the calls of a removed member are refused.
+        let voters = &snapshot.standing.voters;
+        let votes = snapshot.record.member(&name).is_some_and(|m| voters.contains(&m.node));
+        if !force && votes && voters.len() == 2 {
+            let why = "the cluster has two voters, and the remaining one would have no majority";
+            let next = "Join another member or a witness first. To keep a single member, stop both, and run `sempre recover` on the primary.";
+            return Err(codes::BREAKS_MAJORITY.error(what, why).next(next));
+        }
         let change = Change::RemoveMember { name: name.clone(), force };
         self.commit(change, format!("{name} removed")).await
     }

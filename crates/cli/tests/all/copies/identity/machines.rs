@@ -95,6 +95,12 @@ fn copies_of_an_only_member_and_of_a_witness_are_refused() {
     assert_copy_is_refused(&mut cluster, "w");
 }
 
+#[test]
+fn removal_of_one_of_two_voters_is_refused() {
+    let cluster = Cluster::start(vec![data("a"), data("b")], &[]);
+    assert!(cluster.refused(&["remove", "b", "--yes"], "SEMPRE-0029").contains("two voters"));
+}
+
 fn member_moves_and_its_old_machine_is_refused(database: &Database) {
     let mut cluster = database.cluster(&["a", "b", "c"]);
     let writer = database.writer(&cluster, "a", 0);
