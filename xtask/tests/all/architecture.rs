@@ -35,6 +35,7 @@ const AGENT_LAYERS: &[&str] = &[
     "hooks",
     "webhooks",
     "peer",
+    "identity",
     "monitor",
     "routing",
     "backups",
