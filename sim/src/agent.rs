@@ -74,6 +74,7 @@ pub struct Agent {
     pub life: u64,
     pub(crate) seq: u64,
     pub(crate) started: Millis,
+    pub(crate) log_end: Option<(Option<sempre_model::site::LogPosition>, Millis)>,
     /// The newest observation of each member.
     pub heard: BTreeMap<MemberId, LastHeartbeat>,
     /// The time of the last heartbeat, by member and path, on the local clock.

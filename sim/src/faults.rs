@@ -5,6 +5,7 @@ mod machines;
 mod network;
 mod operator;
 mod replaced;
+pub(crate) mod rollback;
 mod stranded;
 
 use crate::{
@@ -31,6 +32,10 @@ impl World {
         }
         if self.scenario.outsiders && self.rng.chance(250) {
             self.add_outsider(m);
+            return;
+        }
+        if self.scenario.rollbacks && self.rng.chance(500) {
+            self.rollback_fault(m);
             return;
         }
         if self.scenario.restores && self.rng.chance(100) {

@@ -212,6 +212,7 @@ impl World {
         self.members[m].agent.seq += 1;
         let database = self.members[m].has_database.then(|| self.report(m));
         let fenced = self.fenced(m);
+        let history = self.history_report(m, now);
         let lease = self.lease_until(m);
         let machine = &self.members[m];
         let astray = machine.data.astray && self.scenario.bug != Some(Bug::HideWriting);
@@ -250,6 +251,7 @@ impl World {
             disk: if noticed { machine.disk.state.clone() } else { Default::default() },
             fenced: fenced.clone().filter(|_| !astray),
             fenced_astray: fenced.filter(|_| astray),
+            history,
             attests_below: if answers { guard.fenced_below } else { Generation(0) },
             voters: machine.raft.voters().1,
             promised: voter.promised(),

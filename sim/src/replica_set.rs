@@ -102,7 +102,14 @@ pub fn unreached(stats: &Stats) -> Vec<String> {
     let member = member::RULES.iter().map(|(rule, _)| *rule);
     let leader = leader.filter(|rule| !stats.leader_rules.contains_key(rule));
     let member = member.filter(|rule| !stats.member_rules.contains_key(rule));
-    let others = ["restart-on-schedule", "reform-set", "reload", "restore-in-place", "seed"];
+    let others = [
+        "restart-on-schedule",
+        "reform-set",
+        "begin-history",
+        "reload",
+        "restore-in-place",
+        "seed",
+    ];
     let is_simulated = |rule: &&str| !others.contains(rule);
     leader.chain(member).filter(is_simulated).map(str::to_owned).collect()
 }

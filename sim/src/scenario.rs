@@ -11,6 +11,9 @@ const GROUP_SEEDS: [u64; 2] = [4, 7];
 const WRITTEN_ON_SEEDS: u64 = 5;
 /// Seeds that end in this digit have planned stops.
 const PLANNED_STOP_SEEDS: u64 = 1;
+/// Of each 20 seeds, the first of these compares the copies, and the second also has a rollback.
+/// No older regression seed is among them.
+const ROLLBACK_SEEDS: [u64; 2] = [13, 16];
 /// The duration of the fault phase, ms.
 const STORM_MS: u64 = 25_000;
 
@@ -52,6 +55,10 @@ pub enum Bug {
     FollowUnseen,
     /// A standby does not report its errant transactions.
     HideWriting,
+    /// A primary starts without a comparison of its log, after its data alone went back.
+    StartWithoutComparing,
+    /// Heartbeats do not carry the watermark, so it goes back with the member directory.
+    KeepWatermarkLocal,
     /// An agent ends the hold of its lease, and its guard keeps the long deadline.
     EndHoldWithoutRelease,
     /// An agent accepts every caller that has a member's certificate.
@@ -126,6 +133,10 @@ pub struct Scenario {
     pub archive: bool,
     /// An operator occasionally restores the cluster in place.
     pub restores: bool,
+    /// The agents keep a watermark, and compare the copies with it.
+    pub compares: bool,
+    /// A member is returned to a snapshot.
+    pub rollbacks: bool,
     /// Standbys occasionally get errant transactions, as on MariaDB and MySQL.
     pub written_on: bool,
     /// Planned agent stops and maintenance mode occur occasionally.
@@ -198,7 +209,14 @@ impl Scenario {
             policy.preferred_zone = format!("z{}", placement.index(2));
             policy.failback_after_ms = [0, 1_000, 3_000][placement.index(3)];
         }
+        let needs_rollback =
+            |bug| matches!(bug, Bug::StartWithoutComparing | Bug::KeepWatermarkLocal);
+        let rollbacks = bug.map_or(seed % 20 == ROLLBACK_SEEDS[1], needs_rollback)
+            && kind == Kind::Storm
+            && !archive;
         let usual = Self {
+            rollbacks,
+            compares: rollbacks || bug.is_none() && ROLLBACK_SEEDS.contains(&(seed % 20)),
             planned_stops,
             outsiders: matches!(
                 bug,

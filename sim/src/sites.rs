@@ -78,6 +78,8 @@ impl Scenario {
             archive: false,
             restores: false,
             written_on: false,
+            compares: false,
+            rollbacks: false,
             spare: None,
             sites: Some(Shape { first, distance_ms: [1, 10, 40, 150][rng.index(4)] }),
             bug,

@@ -182,6 +182,10 @@ impl World {
                 self.copy(m, stage, from)
             }
             Step::Fence { .. } => Then::Done,
+            Step::ReadLogEnd => {
+                self.read_log_end(m);
+                Then::Done
+            }
         }
     }
 

@@ -86,6 +86,8 @@ pub struct Machine {
     pub guard: Guard,
     /// The data directory.
     pub data: Data,
+    /// The watermark on its disk, and its snapshot.
+    pub(crate) memory: crate::faults::rollback::Memory,
     /// The database process.
     pub db: Database,
     /// The disk.
@@ -180,6 +182,7 @@ impl World {
                     agent: Agent::unborn(names.len()),
                     guard: Guard { up: true, ..Guard::default() },
                     data: Data::default(),
+                    memory: Default::default(),
                     db: Database::default(),
                     disk: Disk { state: DiskState::Healthy, since: 0, flush_us: 3 * MS },
                     paused: [false; 3],

@@ -182,6 +182,9 @@ impl ControlLoop {
         let mut guard = self.guard.status();
         self.state.standing = standing.borrow_and_update().clone();
         self.handle_guard_status(guard.borrow_and_update().clone());
+        // The first heartbeat must say whether evidence is missing, and the rules read that heartbeat.
+        self.state.track_history(clock::now_ms(), true);
+        self.send_heartbeats();
         let mut interval_ms = self.state.record.policy.heartbeat_ms;
         let mut tick = ticker(interval_ms);
         loop {
@@ -363,6 +366,7 @@ impl ControlLoop {
         if self.state_changed && now >= self.last_heartbeat + CHANGE_PAUSE_MS {
             self.send_heartbeats();
         }
+        self.state_changed |= self.state.track_history(now, self.job.is_none());
         self.state_changed |= self.state.track_vacancy(now);
         self.store_promise();
         self.store_longest_grant(now);

@@ -7,6 +7,7 @@ mod rest_tls;
 mod stop;
 mod store;
 mod virtual_ips;
+mod watermark;
 
 pub use stop::Stop;
 
@@ -238,7 +239,7 @@ pub async fn run(
     }
     stop_loop.send_replace(true);
     tasks.shutdown().await;
-    let _ = loop_task.await;
+    let last_state = loop_task.await;
     api.shutdown().await;
     server.shutdown().await;
     // The supervisor may have ended during a stop of the agent alone.
@@ -246,6 +247,9 @@ pub async fn run(
     let stops_database = refusal.is_some() || matches!(how, Some(Stop::Member | Stop::Cluster));
     if stops_database {
         host.shut_down().await;
+        if let Ok(state) = &last_state {
+            watermark::store_final(&dir, state, &*service.instance).await;
+        }
     }
     consensus.shutdown().await;
     hook_task.finish(stops_database).await;
@@ -298,6 +302,7 @@ async fn initial_state(
     let mut state = State::new(member_identity, host.record(), voter, host.dir.applied(), position);
     // An older agent may have configured the running server.
     state.settings_differ = true;
+    state.history.watermark = watermark::load(&host.dir);
     state.member_parameters = host.member_parameters().into_keys().collect();
     state.config_warnings = loopback_warnings(&host.config);
     for warning in &state.config_warnings {
@@ -346,6 +351,7 @@ fn start_tasks(
     let Service { host, instance, consensus, snapshot, events, .. } = &**service;
     let mut tasks = JoinSet::new();
     tasks.spawn(store::track_members(consensus.record(), transport, host.dir.clone()));
+    tasks.spawn(watermark::keep(host.dir.clone(), snapshot.clone()));
     let renewal = Renewal {
         identity: service.identity.clone(),
         dir: host.dir.clone(),

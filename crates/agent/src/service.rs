@@ -133,6 +133,11 @@ impl Service {
             return Err(codes::NOT_ELIGIBLE
                 .error(what, format!("{to} is not eligible to become the primary")));
         }
+        if let Some(accept) = checks::check_rollback(&snapshot, &to, allow_data_loss)? {
+            return self
+                .commit(accept, format!("a new history begins with the data of {to}"))
+                .await;
+        }
         // The primary of a lost group may be the member that bootstraps it again.
         let forms = record.topology() == Topology::Group && allow_data_loss;
         if record.primary.as_ref() == Some(&to) && !forms {

@@ -6,6 +6,7 @@ pub mod example;
 mod group;
 mod health;
 pub mod heartbeat;
+pub mod history;
 mod networks;
 mod replay_delay;
 mod replica_set;
@@ -75,6 +76,8 @@ pub struct State {
     pub system_identifier: Option<u64>,
     /// The end position of a stopped primary that was shut down cleanly.
     pub clean_end: Option<Lsn>,
+    /// The evidence against data that went backwards.
+    pub history: history::History,
     pub incarnation: u64,
     pub seq: u64,
     pub busy: Option<String>,
@@ -175,6 +178,7 @@ impl State {
             data: DataDir::Missing,
             system_identifier: None,
             clean_end: None,
+            history: Default::default(),
             incarnation: rand::random(),
             seq: 0,
             busy: None,
@@ -484,6 +488,7 @@ impl State {
             disk: self.disk.clone(),
             fenced: fenced.clone().filter(|_| !self.has_errant_transactions),
             fenced_astray: fenced.filter(|_| self.has_errant_transactions),
+            history: Some(Box::new(self.history.report.clone())),
             attests_below: if attests { self.guard.fenced_below } else { Generation(0) },
             voters: self.standing.voters.clone(),
             promised: self.voter.promised(),

@@ -9,6 +9,7 @@ use sempre_backup::{Backup, Progress, Repository, RestoreOptions, Restored};
 use sempre_model::{
     ClusterState, Generation, Lsn, Member, Timeline, Topology,
     backup::{ArchiveView, RecoveryTarget},
+    site::LogPosition,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
@@ -161,6 +162,10 @@ pub struct RestoreRequest<'a> {
 pub trait LogCoverage: Send + Sync {
     /// The position up to which the log after a backup has no gap.
     fn end_after(&self, backup: &Backup) -> Lsn;
+
+    /// The newest generation that was archived, and a position that its primary had, as the
+    /// cluster reports positions.
+    async fn end(&self, repository: &Repository) -> Result<(Generation, Option<LogPosition>)>;
 
     /// The position of a backup in the engine's terms, if its `start` and `stop` are not that.
     fn position(&self, _backup: &Backup) -> Option<String> {

@@ -37,6 +37,9 @@ pub enum Error {
         /// The cause.
         source: io::Error,
     },
+    /// The repository has log that the database has lost. The text says how they differ.
+    #[error("the repository has another history than the database: {0} ({code})", code = sempre_model::rollback::OTHER_HISTORY)]
+    OtherHistory(String),
     /// The archive has a gap.
     #[error("the log from {from} to {to} is missing in the repository")]
     Gap {

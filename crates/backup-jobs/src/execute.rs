@@ -7,8 +7,9 @@ use crate::{
 use sempre_backup::{Progress, Repository, mass_deletion_alarm};
 use sempre_file_backup::SnapshotSettings;
 use sempre_model::{
-    Lsn,
+    Generation, Lsn,
     backup::{ArchiveView, BackupProgress, BackupResult},
+    rollback::ArchivedEnd,
 };
 use std::{
     sync::Arc,
@@ -35,6 +36,7 @@ impl Task {
         Ok(match self {
             Task::Archive(task) => match archive(engine, &task, commits_wait, send).await? {},
             Task::Fence(task) => JobResult::Fenced(fence(engine, &task).await?),
+            Task::ReadEnd(location) => JobResult::End(read_end(engine, &location, send).await?),
             Task::BaseBackup(task) => JobResult::Backup(base_backup(engine, &task, send).await?),
             Task::Seed(request) => JobResult::Seeded(
                 with_progress(send, |progress| engine.seed(&request, progress)).await?,
@@ -74,6 +76,21 @@ async fn archive(
         failed = engine.archive(task, repository, commits_wait, &mut report) => failed,
         error = audit(engine, task.location.clone(), views.1, unprotected.0) => Err(error),
     }
+}
+
+/// Reports progress as soon as the repository has answered, so that a start waits for the result.
+async fn read_end(
+    engine: &dyn BackupEngine,
+    location: &crate::RepositoryLocation,
+    send: Reporter,
+) -> Result<ArchivedEnd> {
+    let repository = location.open().await?;
+    let begun = BackupProgress { done_bytes: 0, total_bytes: 0, bytes_per_s: 0, left_ms: None };
+    send(WorkerMessage::Progress(begun));
+    repository.expect_owner().await?;
+    let (generation, position) = engine.coverage(&repository, &[]).await?.end(&repository).await?;
+    let highest = generation.max(Generation(repository.highest_generation().await?));
+    Ok(ArchivedEnd { generation, position, highest })
 }
 
 async fn fence(engine: &dyn BackupEngine, task: &FenceTask) -> Result<Lsn> {

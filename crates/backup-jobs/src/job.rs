@@ -28,6 +28,8 @@ pub enum Task {
     Archive(ArchiveTask),
     /// Fences the archivers of older generations, and reads the end of a timeline.
     Fence(FenceTask),
+    /// Reads the end of the newest history.
+    ReadEnd(RepositoryLocation),
     /// Takes a base backup and applies retention.
     BaseBackup(BaseBackupTask),
     /// Seeds a data directory from a backup. The engine's driver makes the request.
@@ -57,6 +59,9 @@ pub struct ArchiveTask {
     pub generation: u64,
     /// Whether the archiver may be in the sync set.
     pub synchronous: bool,
+    /// The primary must have all that was archived in this generation or a later one. `None` if a
+    /// failover has just compared the primary with the repository.
+    pub intact_since: Option<u64>,
     /// The time of the newest base backup, if a gap was found after it. A newer backup changes the
     /// job, so the archiver restarts and checks for gaps again.
     pub gap_after_backup: Option<u64>,
@@ -161,6 +166,8 @@ pub enum WorkerMessage {
 pub enum JobResult {
     /// The repository is fenced, and the timeline ends here.
     Fenced(Lsn),
+    /// The newest history ends here.
+    End(sempre_model::rollback::ArchivedEnd),
     /// A base backup or a file backup was taken.
     Backup(BackupResult),
     /// A disk image was backed up. The texts are remarks about how it was read.

@@ -41,6 +41,12 @@ pub trait LogSource: Send {
     /// later, the result is true, and [`Self::follow`] reports the gap.
     async fn has(&mut self, commit: &Commit) -> Result<bool>;
 
+    /// Whether the primary has begun a new log since this transaction. It may then have the data
+    /// of a transaction that it does not know.
+    async fn has_renumbered(&mut self, _commit: &Commit) -> Result<bool> {
+        Ok(false)
+    }
+
     /// Begins to read after a transaction. Returns false if the primary no longer has all later
     /// transactions; it is then called again with [`Self::position`].
     async fn follow(&mut self, after: &Commit) -> Result<bool>;
@@ -72,6 +78,8 @@ pub struct Archiver {
     pub cluster_id: String,
     /// The generation whose primary is read.
     pub generation: u64,
+    /// See [`ArchiveTask::intact_since`].
+    pub intact_since: Option<u64>,
     /// The minimum time between two flushes.
     pub flush_interval: Duration,
     /// The size of a segment, if the repository has no log yet.
@@ -94,6 +102,7 @@ impl Archiver {
             repository,
             cluster_id: task.location.cluster_id.clone().unwrap_or_default(),
             generation: task.generation,
+            intact_since: task.intact_since,
             flush_interval: Duration::from_millis(task.flush_interval_ms),
             segment_bytes: SEGMENT_BYTES,
         }
@@ -133,15 +142,23 @@ impl Archiver {
         let list = self.repository.list_wal().await?;
         let log = Log::salvage(&self.repository, &list).await?;
         let own = log.as_ref().filter(|log| log.history.cluster_id == self.cluster_id);
+        let (common, lost) = match &log {
+            Some(log) => last_common(log, source).await?,
+            None => (None, None),
+        };
+        if let (Some(log), Some(lost), Some(since)) = (own, lost, self.intact_since)
+            && log.history.generation >= since
+            && !source.has_renumbered(&lost).await?
+        {
+            let at = sempre_backup_jobs::show_time(lost.unix_ms);
+            return Err(Error::OtherHistory(format!("the primary lacks the commit of {at}")));
+        }
         if let Some(log) = own.filter(|log| log.history.generation > self.generation) {
             let (generation, below) = (self.generation, log.history.generation);
             let repository = self.repository.store.name().to_owned();
             return Err(sempre_backup::Error::Fenced { repository, generation, below }.into());
         }
-        let common = match &log {
-            Some(log) => last_common(log, source).await?.map(|point| (log, point)),
-            None => None,
-        };
+        let common = log.as_ref().zip(common);
         let mut spans = common.as_ref().map_or_else(Vec::new, |(log, at)| log.history.until(at));
         let (after, continues) = match common {
             Some((log, point)) if source.follow(&point.commit).await? => {
@@ -259,8 +276,13 @@ impl Archiver {
     }
 }
 
-/// The last archived transaction that the primary has. It has all earlier ones too.
-async fn last_common(log: &Log, source: &mut dyn LogSource) -> Result<Option<Point>> {
+/// The last archived transaction that the primary has. It has all earlier ones too. Also returns
+/// the last transaction of the archive, if the primary lacks it.
+async fn last_common(
+    log: &Log,
+    source: &mut dyn LogSource,
+) -> Result<(Option<Point>, Option<Commit>)> {
+    let mut lost = None;
     let mut backward = log.backward(Lsn(u64::MAX));
     while let Some(mut points) = backward.next().await? {
         let (mut present, mut absent) = (0, points.len());
@@ -272,11 +294,12 @@ async fn last_common(log: &Log, source: &mut dyn LogSource) -> Result<Option<Poi
                 false => absent = tried,
             }
         }
+        lost = lost.or_else(|| points[present..].last().map(|point| point.commit.clone()));
         if present > 0 {
-            return Ok(Some(points.swap_remove(present - 1)));
+            return Ok((Some(points.swap_remove(present - 1)), lost));
         }
     }
-    Ok(None)
+    Ok((None, lost))
 }
 
 fn highest_segment(list: &WalList) -> u64 {

@@ -8,7 +8,7 @@ use crate::{
 use async_trait::async_trait;
 use sempre_backup::{Backup, Repository, SegmentName, unless_damaged};
 use sempre_backup_jobs::{LogCoverage, RecoveryWindow, Result};
-use sempre_model::{Lsn, Timeline};
+use sempre_model::{Generation, Lsn, Timeline, site::LogPosition};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The parts of the log along the newest history. All positions are offsets in the stream.
@@ -97,6 +97,17 @@ impl LogCoverage for Coverage {
             }
             false => backup.stop,
         }
+    }
+
+    async fn end(&self, _: &Repository) -> Result<(Generation, Option<LogPosition>)> {
+        let Some(log) = &self.log else { return Ok((Generation(0), None)) };
+        let generation = log.history.generation;
+        let timeline = Timeline(u32::try_from(generation).unwrap_or(u32::MAX));
+        let last = log.last_where(Lsn(u64::MAX), &|_| true).await?;
+        Ok((
+            Generation(generation),
+            last.map(|last| LogPosition { timeline, lsn: last.commit.lsn }),
+        ))
     }
 
     fn position(&self, backup: &Backup) -> Option<String> {

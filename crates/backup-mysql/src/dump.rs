@@ -34,6 +34,8 @@ pub(crate) struct Transaction {
     pub begin: Begin,
     /// The ID of the server on which it originated.
     pub server: u32,
+    /// The earliest time of its events, seconds since 1970.
+    pub began: u32,
     /// When its last statement began, seconds since 1970.
     pub time: u32,
     /// The duration of a standalone statement in seconds. A standby adds its lag.
@@ -213,7 +215,15 @@ impl Dump {
     fn follow(&mut self, header: Header, event: &[u8]) -> Result<bool> {
         if let Some(begin) = Begin::parse(event) {
             let (server, time) = (header.server, header.time);
-            let begun = Transaction { begin, server, time, duration: 0, fingerprint: 0, length: 0 };
+            let begun = Transaction {
+                begin,
+                server,
+                began: time,
+                time,
+                duration: 0,
+                fingerprint: 0,
+                length: 0,
+            };
             if let Some(open) = self.open.replace(begun) {
                 return Err(malformed(&format!("transaction {} has no end", open.begin.gtid)));
             }
@@ -227,6 +237,7 @@ impl Dump {
         };
         open.length += header.length as u64;
         open.time = open.time.max(header.time);
+        open.began = open.began.min(header.time);
         if let Some(length) = open.begin.length {
             return Ok(open.length >= length);
         }

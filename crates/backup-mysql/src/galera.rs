@@ -6,15 +6,13 @@
 //! so the checksum of its text is used.
 
 use crate::{
-    dump::{Dump, Item},
+    dump::{Dump, Transaction},
     server::{MysqlServer, query},
     state::{Gtid, State},
 };
 use sempre_backup_jobs::{Error, Result};
 use sempre_model::{MemberId, Timeline};
 use sempre_mysql::{Session, gtid::DOMAIN};
-use std::time::Duration;
-use tokio::time::Instant;
 
 /// The state after a transaction.
 pub(crate) fn state(last: &State, group: &str, fingerprint: Option<u64>) -> String {
@@ -60,6 +58,14 @@ pub(crate) async fn dump(
 
 /// The fingerprint of the last transaction of `state`. `None` if the binary log does not have it.
 pub(crate) async fn fingerprint(session: Session, state: &State) -> Result<Option<u64>> {
+    Ok(last_transaction(session, state).await?.map(|read| read.fingerprint))
+}
+
+/// The last transaction of `state`. `None` if the binary log does not have it.
+pub(crate) async fn last_transaction(
+    session: Session,
+    state: &State,
+) -> Result<Option<Transaction>> {
     let Some(wanted @ Gtid::Mariadb(domain, server, number)) = state.last().pop() else {
         return Ok(None);
     };
@@ -67,16 +73,7 @@ pub(crate) async fn fingerprint(session: Session, state: &State) -> Result<Optio
     if number > 1 {
         before.insert(&Gtid::Mariadb(domain, server, number - 1));
     }
-    let Some(mut dump) = dump(session, &before, false).await? else { return Ok(None) };
-    loop {
-        match dump.next(Instant::now() + Duration::from_secs(1)).await? {
-            Some(Item::End(read)) => {
-                return Ok((read.begin.gtid == wanted).then_some(read.fingerprint));
-            }
-            Some(Item::Heartbeat) => return Ok(None),
-            Some(Item::Data(_)) | None => {}
-        }
-    }
+    crate::reused::first(dump(session, &before, false).await?, &wanted).await
 }
 
 /// Refuses a backup of a member that numbers transactions differently from the primary. It commits

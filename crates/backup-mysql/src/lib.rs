@@ -5,6 +5,7 @@
 //! | `engine`, `server` | the [`BackupEngine`](sempre_backup_jobs::BackupEngine), and its connections |
 //! | `event`, `state` | binary log events, and sets of transactions (pure) |
 //! | `dump`, `source`, `galera` | reading the primary's binary log |
+//! | `stopped`, `reused` | the end of a stopped server's log, and GTIDs that were used twice |
 //! | `base`, `xbstream`, `clone`, `staging` | base backups |
 //! | `options` | the server options that a backup records |
 //! | `restore`, `replay`, `relocate`, `scratch` | restores and drills |
@@ -24,12 +25,14 @@ mod process;
 mod relocate;
 mod replay;
 mod restore;
+mod reused;
 mod scratch;
 mod seed;
 mod server;
 mod source;
 mod staging;
 mod state;
+mod stopped;
 mod undo;
 mod xbstream;
 
@@ -37,3 +40,4 @@ pub use engine::MysqlBackup;
 pub use seed::Seed;
 pub use server::{MysqlServer, Primary};
 pub use staging::remove_abandoned_staging;
+pub use stopped::stopped_history;

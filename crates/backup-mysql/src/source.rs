@@ -2,15 +2,15 @@
 
 use crate::{
     dump::{Dump, Item, Transaction},
-    galera,
+    galera, reused,
     server::{MysqlServer, query},
-    state::{Gtid, State},
+    state::State,
 };
 use async_trait::async_trait;
 use sempre_backup_jobs::{Error, Result, unix_ms};
 use sempre_backup_log::{Commit, Event, LogSource};
 use sempre_model::Topology;
-use sempre_mysql::{Flavour, Session, gtid::DOMAIN};
+use sempre_mysql::{Flavour, Session, gtid::position};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -24,7 +24,9 @@ const PROMOTION_INTERVAL: Duration = Duration::from_millis(50);
 /// The primary's agent creates the archiver's account, or changes its password, within this time.
 const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A time that is further in the future was set by a client, with `SET timestamp`.
-const FUTURE_MS: u64 = 3_600_000;
+pub(crate) const FUTURE_MS: u64 = 3_600_000;
+/// After a reset of the binary log, the agent moves the position by more transactions than this.
+const RESET_SKIPS_MIN: u64 = 1 << 31;
 
 /// The binary log of the primary of one generation.
 pub(crate) struct BinlogSource {
@@ -143,19 +145,23 @@ impl LogSource for BinlogSource {
         // This includes the transactions that wait for a standby.
         let history = self.session.history().await.map_err(Error::engine)?;
         if !State::parse(&history.to_string())?.contains(&archived) {
-            let is_own = |gtid: &Gtid| matches!(gtid, Gtid::Mariadb(DOMAIN, id, _) if Some(*id) == self.server_id);
-            // A primary never loses its own transactions. The agent repairs a reset.
-            return match archived.last().iter().any(is_own) && !commit.id.is_empty() {
-                false => Ok(false),
-                true => Err(Error::Refused(format!(
-                    "the primary no longer has its transaction {}, so its binary log was reset",
-                    commit.id
-                ))),
-            };
+            return Ok(false);
         }
-        let Some(group) = &self.galera else { return Ok(true) };
-        let logged = galera::fingerprint(self.server.connect_primary().await?, &archived).await?;
-        Ok(logged.is_none_or(|logged| galera::is_same(&commit.state, group, logged)))
+        let session = self.server.connect_primary().await?;
+        let logged = match self.galera {
+            Some(_) => galera::last_transaction(session, &archived).await?,
+            None => reused::logged(session, commit).await?,
+        };
+        let Some(logged) = logged else { return Ok(true) };
+        let is_same = |group: &String| galera::is_same(&commit.state, group, logged.fingerprint);
+        Ok(self.galera.as_ref().is_none_or(is_same) && !reused::is_later(&logged, commit))
+    }
+
+    async fn has_renumbered(&mut self, commit: &Commit) -> Result<bool> {
+        if let Some(group) = &self.galera {
+            return Ok(!commit.state.contains(group.as_str()));
+        }
+        Ok(self.committed().await?.lsn().bytes_since(commit.lsn) >= position(RESET_SKIPS_MIN).0)
     }
 
     async fn follow(&mut self, after: &Commit) -> Result<bool> {

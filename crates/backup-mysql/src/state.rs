@@ -81,6 +81,24 @@ impl State {
         }
     }
 
+    /// This set before `last` was added.
+    pub fn before(mut self, last: &Gtid) -> Self {
+        match *last {
+            Gtid::Mariadb(domain, server, number) => {
+                self.ends.remove(&(domain, server));
+                let follows_other =
+                    self.ends.iter().any(|((of, _), end)| *of == domain && end + 1 == number);
+                if number > 1 && !follows_other {
+                    self.ends.insert((domain, server), number - 1);
+                }
+            }
+            Gtid::Mysql(ref server, number) => {
+                self.set = self.set.without_after(server, number.saturating_sub(1));
+            }
+        }
+        self
+    }
+
     /// Whether the set has a transaction.
     pub fn has(&self, gtid: &Gtid) -> bool {
         match gtid {

@@ -1,7 +1,12 @@
 //! The WAL archiver: streams WAL like a standby, and acknowledges it only once it is durable in the
 //! repository.
 
-use crate::{Error, Result, coverage::Coverage};
+mod continuity;
+
+use crate::{
+    Error, Result,
+    coverage::{Coverage, attached},
+};
 use sempre_backup::{Repository, SegmentName, WalWriter};
 use sempre_backup_jobs::unix_ms;
 use sempre_model::{Lsn, Timeline, backup::ArchiveView};
@@ -50,6 +55,8 @@ pub struct Archive<'a> {
     /// Whether commits may wait for this archiver. It then acknowledges WAL only after checking
     /// that no newer generation has fenced the repository.
     pub synchronous: bool,
+    /// Whether the end of the archive is compared with the server's WAL first.
+    pub compares: bool,
     /// When WAL is flushed.
     pub flush: FlushPolicy,
 }
@@ -97,14 +104,27 @@ impl Archive<'_> {
         if let Some(slot) = &self.slot {
             connection.ensure_slot(slot).await?;
         }
+        let mut coverage = Coverage::read(&self.repository, segment_bytes).await?;
+        // Another archiver may have stored more in the meantime.
+        let server = connection.identify().await?;
+        if self.compares {
+            let text = match server.timeline.0 {
+                ..=1 => String::new(),
+                _ => connection.history(server.timeline).await?,
+            };
+            let history = History::parse(server.timeline, &text)?;
+            self.check_continuity(&mut coverage, &history, server.flushed).await?;
+        }
         let history = self.archive_histories(&mut connection, server.timeline).await?;
+        let began = history.ancestors.last().map(|(_, end)| *end);
+        let history = attached(&coverage.list, history);
         // A promotion creates a timeline with the number of its generation, but a re-elected
         // primary creates none. Record that it resumes its timeline before more of its WAL is
         // archived, so that a timeline promoted in between is not taken for the current one.
         if u64::from(server.timeline.0) < self.generation && connection.is_primary().await? {
             self.repository.put_resumed(self.generation, server.timeline).await?;
         }
-        let coverage = Coverage::read(&self.repository, segment_bytes).await?;
+
         let mut gap = coverage.newest_gap(&self.repository.backups().await?, &history);
         if gap.is_some() {
             connection = self.reconnect_after_gap(connection).await?;
@@ -123,6 +143,7 @@ impl Archive<'_> {
                     Some(slot) => connection.slot_start(slot).await?,
                     None => None,
                 };
+                let kept = kept.max(began.filter(|_| history.ancestors.is_empty()));
                 // Nothing is archived yet, so nothing after the start of the first segment may be
                 // acknowledged.
                 (server.timeline, segment_of(kept.unwrap_or(server.flushed), segment_bytes))

@@ -66,8 +66,10 @@ pub async fn back_up(task: &BaseBackup<'_>, progress: Arc<Progress>) -> Result<B
     repository.expect_owner().await?;
     repository.fill_reserve().await?;
     let newest = repository.backups().await?.pop();
+    let detached = repository.list_wal().await?.detached.pop_last();
+    let is_detached = newest.as_ref().is_some_and(|backup| Some(backup.timeline) < detached);
     let is_upgraded = newest.is_some_and(|b| b.version_num / 10_000 != instance.installation.major);
-    let is_incremental = !task.full && !is_upgraded;
+    let is_incremental = !task.full && !is_upgraded && !is_detached;
     let writer =
         Writer::announce_of(repository, began_unix_ms, is_incremental, Some(task.owner)).await?;
     let id = writer.id().to_owned();

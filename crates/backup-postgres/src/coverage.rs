@@ -4,7 +4,7 @@ use crate::{Error, Result, tail::Tail};
 use async_trait::async_trait;
 use sempre_backup::{Backup, Repository, SegmentName, WalList, unless_damaged};
 use sempre_backup_jobs::{LogCoverage, RecoveryWindow};
-use sempre_model::{Lsn, Timeline, backup::TargetPoint};
+use sempre_model::{Generation, Lsn, Timeline, backup::TargetPoint, site::LogPosition};
 use sempre_postgres::History;
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
@@ -57,7 +57,7 @@ impl Coverage {
             let text = repository.fetch_history(*timeline).await;
             if let Some(text) = unless_damaged(text)?.flatten() {
                 upgrades.extend(sempre_postgres::upgrade::upgrade_positions(&text));
-                histories.insert(*timeline, History::parse(*timeline, &text)?);
+                histories.insert(*timeline, attached(&list, History::parse(*timeline, &text)?));
             }
         }
         Ok(Self { segment_bytes, list, ends, histories, last_commits: BTreeMap::new(), upgrades })
@@ -127,7 +127,12 @@ impl Coverage {
 
     /// The first gap after the newest backup on this history.
     pub(crate) fn newest_gap(&self, backups: &[Backup], history: &History) -> Option<(Lsn, Lsn)> {
-        self.gap_after(backups.iter().rfind(|backup| is_on(backup, history))?, history)
+        let Some(newest) = backups.iter().rfind(|backup| is_on(backup, history)) else {
+            // No WAL leads from the existing backups to a detached history.
+            let is_detached = self.list.detached.iter().any(|t| history.end_of(*t).is_some());
+            return backups.last().filter(|_| is_detached).map(|last| (last.stop, last.stop));
+        };
+        self.gap_after(newest, history)
     }
 
     /// When the end of the archive was written, ms since 1970.
@@ -146,6 +151,12 @@ impl Coverage {
         let ancestors = history.ancestors.iter().map(|(timeline, _)| *timeline);
         let timelines = ancestors.chain([history.timeline]);
         timelines.filter_map(|t| self.list.whole.get(&t)?.get(&number).copied()).max()
+    }
+
+    /// The newest generation whose primary was archived.
+    pub(crate) fn generation(&self) -> u64 {
+        let promoted = self.list.histories.last().map(|timeline| u64::from(timeline.0));
+        promoted.max(self.list.resumed.map(|(generation, _)| generation)).unwrap_or(0)
     }
 
     /// The current history: that of the newest timeline with WAL, unless a later primary resumed an
@@ -182,6 +193,18 @@ impl Coverage {
 impl LogCoverage for Coverage {
     fn end_after(&self, backup: &Backup) -> Lsn {
         self.reach(backup.start, &self.newest_from(backup.timeline, backup.stop))
+    }
+
+    async fn end(
+        &self,
+        repository: &Repository,
+    ) -> sempre_backup_jobs::Result<(Generation, Option<LogPosition>)> {
+        let (generation, history) = (Generation(self.generation()), self.newest()?);
+        let Some((timeline, end)) = self.end_along(&history) else { return Ok((generation, None)) };
+        // The archive may end within a record, which the primary loses in a crash.
+        let tail = Tail::read(repository, &history, Lsn(0)..end, self.segment_bytes, false).await?;
+        let within_last = |start: Lsn| LogPosition { timeline, lsn: Lsn(start.0 + 1) };
+        Ok((generation, tail.last_record.map(within_last)))
     }
 
     fn gaps(&self, backups: &[Backup]) -> BTreeMap<(Lsn, Lsn), Vec<String>> {
@@ -237,6 +260,13 @@ impl LogCoverage for Coverage {
             .map(|w| RecoveryWindow { open: w.open && archiving_unix_ms.is_some(), ..w })
             .collect())
     }
+}
+
+/// A history without the ancestors whose archived WAL does not lead to it.
+pub(crate) fn attached(list: &WalList, mut history: History) -> History {
+    let first = list.detached.iter().rfind(|timeline| history.end_of(**timeline).is_some());
+    history.ancestors.retain(|(ancestor, _)| Some(ancestor) >= first);
+    history
 }
 
 fn has_hole(list: &WalList) -> bool {

@@ -54,6 +54,7 @@ impl BackupEngine for PostgresBackup {
             repository,
             generation: task.generation,
             synchronous: task.synchronous,
+            compares: task.intact_since.is_some(),
             flush: FlushPolicy {
                 interval: Duration::from_millis(task.flush_interval_ms),
                 commits_wait,

@@ -122,6 +122,11 @@ impl From<Error> for sempre_backup_jobs::Error {
 }
 
 impl Error {
+    /// The error for a repository whose history is not the server's.
+    pub(crate) fn other_history(how: String) -> Error {
+        Error::Unreachable(sempre_backup_jobs::Error::OtherHistory(how).to_string())
+    }
+
     /// For `map_err` on a file operation.
     pub(crate) fn io(
         doing: &'static str,

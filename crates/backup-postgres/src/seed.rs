@@ -66,9 +66,10 @@ impl Seed {
         let history = match (self.to.as_ref().and_then(|moment| moment.timeline), &self.history) {
             (Some(timeline), _) => archived_history(&repository, timeline).await?,
             (None, Some(history)) => history.clone(),
-            (None, None) => coverage.newest()?,
+            (None, None) => archived_history(&repository, coverage.newest()?.timeline).await?,
         };
-        let (backup, reach) = newest(&usable, &coverage, &history)?;
+        let archived = crate::coverage::attached(&coverage.list, history.clone());
+        let (backup, reach) = newest(&usable, &coverage, &archived)?;
         let files = self.restore_files(&repository, &backup, progress).await?;
         self.replay(&repository, &backup, &history, reach, fetch_command).await?;
         let (timeline, end) = instance.end_of_seeded_wal().await?;

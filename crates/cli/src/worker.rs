@@ -19,7 +19,7 @@ pub fn run() -> Result<(), Fail> {
         read_job().map_err(|error| Fail::usage("could not read the job", error.to_string(), ""))?;
     let engine = backup_engine(engine)?;
     privileges::set_nice(match &task {
-        Task::Archive(_) | Task::Fence(_) => ARCHIVE_NICE,
+        Task::Archive(_) | Task::Fence(_) | Task::ReadEnd(_) => ARCHIVE_NICE,
         Task::BaseBackup(_) | Task::Seed(_) | Task::Drill(_) | Task::Files(_) => BACKUP_NICE,
         Task::Image(_) | Task::ImageDrill(_) => BACKUP_NICE,
     });

@@ -45,6 +45,7 @@ mod once;
 mod propose;
 mod raft;
 mod repair;
+mod reverted;
 mod running;
 mod serve;
 #[cfg(feature = "simulation")]

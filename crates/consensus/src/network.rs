@@ -4,6 +4,7 @@ use crate::{
     api::{CallKind, Transport},
     error::TransportError,
     machine,
+    reverted::Acknowledged,
     types::Types,
     wire::{self, Append, AppendAnswer, AskVote, Call, Install, InstallAnswer, VoteAnswer},
 };
@@ -27,6 +28,7 @@ type CallError<E = openraft::error::Infallible> = RPCError<NodeId, EmptyNode, Ra
 
 /// Creates a client for each other node.
 pub(crate) struct Network {
+    pub acknowledged: Arc<Acknowledged>,
     pub node: NodeId,
     pub transport: Arc<dyn Transport>,
     /// The delay before an unreachable node is called again.
@@ -37,12 +39,19 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Client;
 
     async fn new_client(&mut self, target: NodeId, _: &EmptyNode) -> Client {
-        Client { node: self.node, target, transport: self.transport.clone(), pause: self.pause }
+        Client {
+            acknowledged: self.acknowledged.clone(),
+            node: self.node,
+            target,
+            transport: self.transport.clone(),
+            pause: self.pause,
+        }
     }
 }
 
 /// Calls one other node.
 pub(crate) struct Client {
+    acknowledged: Arc<Acknowledged>,
     node: NodeId,
     target: NodeId,
     transport: Arc<dyn Transport>,
@@ -95,11 +104,23 @@ impl RaftNetwork<Types> for Client {
             entries: request.entries.iter().map(Into::into).collect(),
             committed: request.leader_commit.map(Into::into),
         };
+        let (to, term) = (self.target, request.vote.leader_id.term);
+        let had_previous =
+            request.prev_log_id.is_some_and(|id| self.acknowledged.covers(to, term, id.index));
         let answer = self.call(CallKind::AppendEntries, append, option.hard_ttl()).await?;
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        if let (AppendAnswer::Success, Some(last)) = (&answer, last) {
+            self.acknowledged.record(to, term, last.index);
+        }
         Ok(match answer {
             AppendAnswer::Success => AppendEntriesResponse::Success,
             AppendAnswer::Partial(upto) => {
                 AppendEntriesResponse::PartialSuccess(upto.map(Into::into))
+            }
+            AppendAnswer::Conflict if had_previous => {
+                self.acknowledged.reverted.notify_one();
+                let why = "its log went backwards".into();
+                return Err(unreachable(&TransportError::Failed { to, why }).into());
             }
             AppendAnswer::Conflict => AppendEntriesResponse::Conflict,
             AppendAnswer::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),

@@ -46,6 +46,8 @@ pub(crate) struct Running {
     campaigning: AtomicBool,
     /// A candidate with a longer log has asked for a vote since those elections began.
     has_better_candidate: AtomicBool,
+    /// A follower has lost entries that it had acknowledged.
+    reverted: Arc<tokio::sync::Notify>,
 }
 
 /// The published Raft instance.
@@ -109,6 +111,7 @@ impl Running {
             standing: watch::Sender::default(),
             campaigning: AtomicBool::new(false),
             has_better_candidate: AtomicBool::new(false),
+            reverted: Arc::default(),
         });
         let config = running.desired();
         let (raft, resumed) = running.make(&config).await?;
@@ -198,6 +201,7 @@ impl Running {
     async fn make(&self, config: &ConsensusConfig) -> Result<(Raft, Option<Resumed>), String> {
         let node = self.config.node;
         let network = Network {
+            acknowledged: crate::reverted::Acknowledged::new(self.reverted.clone()),
             node,
             transport: self.transport.clone(),
             pause: Duration::from_millis(config.heartbeat_ms),
@@ -245,6 +249,15 @@ impl Running {
                         *shown = now;
                         changed
                     });
+                }
+                () = self.reverted.notified() => {
+                    tracing::warn!("the Raft log of a member went backwards; restarting Raft");
+                    if let Err(why) = self.replace(&in_force).await {
+                        self.show_fault(&why);
+                        return;
+                    }
+                    metrics = self.current().await.raft.metrics();
+                    metrics.mark_changed();
                 }
                 Ok(()) = record.changed() => {
                     record.mark_unchanged();

@@ -75,6 +75,9 @@ fn reported_failure(view: &LeaderView, primary: &MemberId) -> Option<Failure> {
     {
         return say(Cause::DatabaseCrashed, "the database is stopped and fenced");
     }
+    if let Some(why) = crate::rollback::reported_shortfall(view, primary) {
+        return say(Cause::DataLost, &why);
+    }
     match (&database.process, &observation.disk) {
         (ProcessState::Crashed, _) if prefer_failover(view, primary) => {
             say(Cause::DatabaseCrashed, "the database process exited unexpectedly")

@@ -12,6 +12,7 @@
 //! * [`member`]: the rule table of a member for its own database;
 //! * [`group`]: both rule tables for the group topology;
 //! * [`replica_set`]: both rule tables for the replica set topology;
+//! * [`rollback`]: data that went backwards (rule 1);
 //! * [`site`]: the rules for a standby cluster at a second site;
 //! * [`identity`]: whether an agent is the member that it claims to be;
 //! * [`hold`]: lease holds while agents are stopped;
@@ -43,6 +44,7 @@ pub mod promote;
 pub mod repair;
 pub mod replica_set;
 pub mod restart;
+pub mod rollback;
 pub mod site;
 pub mod sync;
 pub mod unreplicated;

@@ -9,8 +9,8 @@ mod standby;
 mod takeover;
 
 use crate::{
-    LeaderView, Millis, detect, group, in_place, leader, major_upgrade, replica_set, site,
-    sync::enforced,
+    LeaderView, Millis, detect, group, in_place, leader, major_upgrade, replica_set, rollback,
+    site, sync::enforced,
 };
 use sempre_model::{
     ClusterState, Generation, Lsn, MemberId, MemberKind, SyncSet, Timeline, Topology,
@@ -112,6 +112,8 @@ pub enum Step {
         /// The initial sync set.
         sync: SyncSet,
     },
+    /// Read the end of the log from the files of the stopped database.
+    ReadLogEnd,
     /// Start the database as a standby.
     StartStandby {
         /// The member to replicate from. `None` starts it fenced.
@@ -234,6 +236,10 @@ pub const RULES_RESTORING: [(&str, Rule); 2] =
 const RULES_UPGRADING: [(&str, Rule); 2] =
     [("fence-old-primary", fence_old_primary), ("upgrade", major_upgrade::convert)];
 
+/// The rule table of a member that has commits which the primary has lost.
+const RULES_AHEAD: [(&str, Rule); 2] =
+    [("fence-old-primary", fence_old_primary), ("keep-apart", rollback::keep_apart)];
+
 /// The rule table of a member of a standby site.
 pub const RULES_FOLLOWING: [(&str, Rule); 5] = [
     ("fence-old-primary", fence_old_primary),
@@ -257,6 +263,7 @@ pub fn next(local: &Local) -> Option<Next> {
     }
     let table = if in_place::mine(local).is_some() { &RULES_RESTORING[..] } else { &RULES[..] };
     let table = if major_upgrade::is_converting(local) { &RULES_UPGRADING[..] } else { table };
+    let table = if rollback::is_ahead(&local.view, &me.name) { &RULES_AHEAD[..] } else { table };
     let table = if record.is_standby_site() { &RULES_FOLLOWING[..] } else { table };
     table.iter().find_map(|(rule, fires)| fires(local).map(|step| Next { rule, step }))
 }
@@ -313,14 +320,18 @@ fn stay_fenced(local: &Local) -> Option<Step> {
     if local.running {
         return local.upstream.is_some().then_some(Step::Follow { upstream: None });
     }
+    // A new history needs a new timeline, which only a promotion begins.
+    let begins_history =
+        record(local).pending_rollback().is_some_and(|accepted| accepted.member == *local.view.me);
     match local.data {
         // A former primary may have log records that no other member has. It is compared first.
         DataDir::Present { was_primary }
-            if local.view.now >= local.retry_at && (!was_primary || never_served(local)) =>
+            if local.view.now >= local.retry_at
+                && (!was_primary || never_served(local) || begins_history) =>
         {
             Some(Step::StartStandby { upstream: None })
         }
-        _ => None,
+        _ => rollback::read_again(local),
     }
 }
 
@@ -425,9 +436,11 @@ fn start_as_primary(local: &Local, generation: Generation, sync: SyncSet) -> Opt
     if local.view.now < local.retry_at {
         return None;
     }
+    let compared =
+        |start| rollback::before_primary_start(&local.view).break_value().unwrap_or(Some(start));
     if !was_primary {
         // A standby becomes primary only by promotion, so that it gets a new timeline.
-        return Some(Step::StartStandby { upstream: None });
+        return compared(Step::StartStandby { upstream: None });
     }
     // The member was promoted for this generation and failed before it served. It continues from
     // there.
@@ -443,7 +456,7 @@ fn start_as_primary(local: &Local, generation: Generation, sync: SyncSet) -> Opt
     if waits || (record(local).paused && local.crashed_at.is_some()) {
         return None;
     }
-    Some(Step::StartPrimary { generation, sync })
+    compared(Step::StartPrimary { generation, sync })
 }
 
 /// On a running primary, sets the sync set first and then accepts clients.

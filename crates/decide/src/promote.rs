@@ -9,7 +9,7 @@
 //! * Rule 2: the old primary confirms that its database is fenced, or a majority has promised the
 //!   new generation and has no older lease outstanding, or `fast_promotion` is on.
 
-use crate::{LeaderView, in_place, major_upgrade, site, sync::fences_needed, zones};
+use crate::{LeaderView, in_place, major_upgrade, rollback, site, sync::fences_needed, zones};
 use sempre_model::{
     Lsn, Member, MemberId, SyncSet, Timeline,
     cluster_state::{Cause, ClusterState, Fenced, Phase},
@@ -81,6 +81,7 @@ pub fn fenced(view: &LeaderView) -> Vec<Fenced> {
         .record
         .data_members()
         .filter(|m| is_decisive || !view.record.is_restoring(&m.name))
+        .filter(|m| !rollback::is_ahead(view, &m.name))
         .filter_map(reported)
         .filter(|f| f.generation == generation)
         .filter(|f| f.timeline >= view.record.upgrades.first_timeline())
@@ -162,6 +163,12 @@ pub fn choose(view: &LeaderView) -> Choice {
             Err(why) => Choice::Wait(vec![why]),
         };
     }
+    if let Some(accepted) = view.record.pending_rollback() {
+        return match loss_allowed(view, &fenced, Some(&accepted.member)) {
+            Some(to) => promote(view, fenced, to, Grounds::LossAllowed),
+            None => Choice::Wait(vec![format!("waiting for {} to be fenced", accepted.member)]),
+        };
+    }
     match major_upgrade::resume(view, &fenced) {
         Some(Ok(to)) => return promote(view, fenced, to, Grounds::LastServing),
         Some(Err(why)) => return Choice::Wait(vec![why]),
@@ -182,6 +189,9 @@ pub fn choose(view: &LeaderView) -> Choice {
         })
         .or_else(|| within_lag(view, &fenced, &mut why_not).map(|to| (to, Grounds::WithinLag)))
         .filter(|(to, grounds)| !leaves_log_behind(view, &fenced, (to, grounds), &mut why_not))
+        .filter(|(to, _)| {
+            rollback::successor_refusal(view, to).map(|why| why_not.push(why)).is_none()
+        })
         .or_else(|| last_serving(view, &mut why_not).map(|to| (to, Grounds::LastServing)))
         .or_else(|| {
             allow_data_loss
@@ -283,6 +293,9 @@ fn by_quorum(
     let archives = fenced_archives(view);
     let mut of_set: Vec<&Fenced> =
         fenced.iter().filter(|f| sync.members.contains(&f.member)).collect();
+    of_set.retain(|f| {
+        rollback::standby_shortfall(view, &f.member).map(|why| why_not.push(why)).is_none()
+    });
     let Some(needed) = fences_needed(sync) else {
         why_not.push(format!(
             "no standby is known to have every commit: commits waited for {} of {}",
@@ -412,6 +425,7 @@ fn clean_hand_over(
             .iter()
             // Positions on different timelines are not comparable.
             .filter(|f| f.lsn >= end && f.timeline == served.timeline)
+            .filter(|f| rollback::trusts_clean_end(view, f))
             .filter(|f| view.record.member(&f.member).is_some_and(|m| fit(view, m)))
     };
     let wanted = able().find(|f| target.is_none_or(|t| *t == f.member));
@@ -432,6 +446,10 @@ fn last_serving(view: &LeaderView, why_not: &mut Vec<String>) -> Option<MemberId
     };
     if observation.attests_below < view.record.generation {
         why_not.push(format!("{last} was the last primary, but has not yet stopped its database"));
+        return None;
+    }
+    if let Some(why) = rollback::last_primary_refusal(view, last) {
+        why_not.push(why);
         return None;
     }
     let delay_over = view.now.saturating_sub(view.since) >= LAST_SERVING_DELAY_MS;

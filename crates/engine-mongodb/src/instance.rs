@@ -60,6 +60,10 @@ impl Instance for Server {
         }
     }
 
+    async fn log_end(&self) -> Result<sempre_model::site::LogPosition> {
+        self.oplog_end().await
+    }
+
     async fn execute(self: Arc<Self>, job: &Job, context: JobContext) -> Result<Outcome> {
         MongoJob { server: self, context }.execute(job).await
     }

@@ -29,6 +29,7 @@ mod set_config;
 mod settings;
 mod start;
 mod steps;
+mod stopped;
 mod tools;
 
 pub use backup::validate_server;

@@ -165,6 +165,7 @@ fn database(
         timeline: Timeline(u32::try_from(last_term).unwrap_or(u32::MAX)),
         lsn,
         replay_lsn: applied.1,
+        durable_lsn: Some(optime(optimes, "lastCommittedOpTime").1).filter(|lsn| *lsn > Lsn(0)),
         streaming_from: source.and_then(name),
         sender_host: source.map(|entry| entry.host.clone()),
         downstreams: downstreams.collect(),

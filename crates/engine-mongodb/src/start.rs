@@ -93,6 +93,11 @@ impl MongoJob {
 
     pub async fn start_server(&mut self) -> Result<Outcome> {
         self.claim_data(&self.context.record.replica_set.name).await?;
+        if let Some(accepted) = self.context.record.pending_rollback()
+            && accepted.member == self.server.config.name
+        {
+            self.server.raise_term(accepted.generation).await?;
+        }
         let mut connection = self.launch().await?;
         Ok(Outcome {
             data: Some(self.server.inspect().await),

@@ -37,6 +37,14 @@ impl Instance for MysqlServer {
         matches!(self.instance.inspect(), Ok(sempre_mysql::Data::Present(Some(marks))) if Some(marks.system_identifier) == known)
     }
 
+    async fn log_end(&self) -> Result<sempre_model::site::LogPosition> {
+        let instance = self.instance.clone();
+        let read =
+            tokio::task::spawn_blocking(move || sempre_backup_mysql::stopped_history(&instance));
+        let (timeline, lsn) = read.await??.end();
+        Ok(sempre_model::site::LogPosition { timeline, lsn })
+    }
+
     async fn execute(self: Arc<Self>, job: &Job, context: JobContext) -> Result<Outcome> {
         MysqlJob { server: self, context }.execute(job).await
     }

@@ -43,6 +43,12 @@ impl Instance for PostgresServer {
         Ok(self.instance.unlogged_on(&source, &self.secrets()?.admin).await?)
     }
 
+    async fn log_end(&self) -> Result<sempre_model::site::LogPosition> {
+        self.follow_version();
+        let (timeline, lsn) = self.instance.end_of_wal().await?;
+        Ok(sempre_model::site::LogPosition { timeline, lsn })
+    }
+
     async fn execute(self: Arc<Self>, job: &Job, context: JobContext) -> Result<Outcome> {
         PostgresJob { server: self, context }.execute(job).await
     }

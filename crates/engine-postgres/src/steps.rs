@@ -114,7 +114,7 @@ impl PostgresJob {
 
     async fn step(&mut self, step: &Step) -> Result<Outcome> {
         match step {
-            Step::Fence { .. } => bail!("`fence` is not a job of the engine"),
+            Step::Fence { .. } | Step::ReadLogEnd => bail!("the step is not a job of the engine"),
             Step::StartPrimary { generation, sync } => {
                 self.start_primary(*generation, sync.clone()).await
             }

@@ -74,7 +74,7 @@ pub struct Program {
     pub stop_signal: Option<i32>,
 }
 
-/// Executes a job. The engine gets every job except the two that are the same for all engines.
+/// Executes a job. The engine gets every job except those that are the same for all engines.
 pub async fn execute(
     host: Arc<Host>,
     instance: Arc<dyn Instance>,
@@ -86,6 +86,14 @@ pub async fn execute(
             let fenced = host.guard.fence(*below, GUARD_TIMEOUT).await;
             host.replace_silent_guard(fenced).await?;
             Ok(Outcome::default())
+        }
+        Job::Step(Step::ReadLogEnd) => {
+            // If the files are damaged, the start fails and gives the better explanation.
+            let log_end = instance.log_end().await.inspect_err(|error| {
+                tracing::warn!(error = format!("{error:#}"), "the end of the log is unknown");
+            });
+            let data = Some(instance.inspect().await);
+            Ok(Outcome { log_end: log_end.ok(), data, ..Outcome::default() })
         }
         Job::Inspect => Ok(Outcome { data: Some(instance.inspect().await), ..Outcome::default() }),
         _ => {

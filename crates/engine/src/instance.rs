@@ -45,6 +45,10 @@ pub trait Instance: Send + Sync {
         Ok(Vec::new())
     }
 
+    /// Reads the end of the log from the files of the stopped server, and adds nothing to that log.
+    /// The result may include a last transaction that recovery will discard.
+    async fn log_end(&self) -> Result<sempre_model::site::LogPosition>;
+
     /// Executes a job. The caller drops the future when the job is obsolete, so a job must leave
     /// nothing half done that the next one would not repair.
     async fn execute(self: Arc<Self>, job: &Job, context: JobContext) -> Result<Outcome>;

@@ -24,6 +24,8 @@ pub struct Outcome {
     pub data: Option<DataState>,
     /// An observation of the server at the end of the job.
     pub observed: Option<Database>,
+    /// The end of the stopped server's log, if its files show it.
+    pub log_end: Option<sempre_model::site::LogPosition>,
     /// The position of the fenced standby.
     pub fenced: Option<Fenced>,
     /// The fenced standby has errant transactions.
@@ -78,6 +80,7 @@ impl Job {
             Job::Step(Step::Fence { .. }) => "fence",
             Job::Step(Step::StartPrimary { .. }) => "start as primary",
             Job::Step(Step::StartStandby { .. }) => "start as standby",
+            Job::Step(Step::ReadLogEnd) => "read the end of the log",
             Job::Step(Step::Follow { .. }) => "follow",
             Job::Step(Step::Promote { .. }) => "promote",
             Job::Step(Step::SetSync { .. }) => "set sync set",

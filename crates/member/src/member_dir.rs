@@ -13,6 +13,7 @@
 //! | `rest.token` | the token that authorizes local commands at the REST API |
 //! | `rest.token.next` | the new token, in the first phase of a rotation |
 //! | `applied.json` | the settings last applied to the database |
+//! | `watermark.json` | how far the primary's log had come |
 //! | `logical-slots.json` | which copies of the primary's logical slots are usable |
 //! | `log/` | the database's log, and the previous one (`.1`) |
 //! | `served/` | the clock state of each directory that is served as a repository |

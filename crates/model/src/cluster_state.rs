@@ -339,6 +339,9 @@ pub struct ClusterState {
     pub tokens: Vec<JoinToken>,
     /// Changes of primary, oldest first.
     pub history: Vec<HistoryEntry>,
+    /// The last return to older data that an operator accepted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accepted_rollback: Option<crate::rollback::AcceptedRollback>,
     /// The event log, oldest first.
     pub events: Vec<Event>,
     /// The rotation of secrets.

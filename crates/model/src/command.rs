@@ -116,6 +116,13 @@ pub enum Change {
         /// The observations that led to the change.
         evidence: Vec<String>,
     },
+    /// Begins a new history with data that went backwards.
+    AcceptRollback {
+        /// The current generation.
+        expect: Generation,
+        /// The operator's decision.
+        accepted: crate::rollback::AcceptedRollback,
+    },
     /// Names the primary of the new generation.
     Promote {
         /// The new generation.

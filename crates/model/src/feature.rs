@@ -113,7 +113,8 @@ impl Change {
             Change::SetMaintenance(_) | Change::BeginHold { .. } | Change::EndHold { .. } => {
                 FeatureLevel::LEASE_HOLD
             }
-            Change::Failback(_) => FeatureLevel::FAILBACK,
+            Change::AcceptRollback { .. } => FeatureLevel::VERIFIED_COPIES,
+Change::Failback(_) => FeatureLevel::FAILBACK,
             Change::Rotation(_) => FeatureLevel::ROTATION,
             Change::Upgrade(_) => FeatureLevel::MAJOR_UPGRADE,
             Change::Site(change) => change.feature_level(),

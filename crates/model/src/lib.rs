@@ -13,6 +13,7 @@
 //! * [`feature`] and [`hold`]: the feature level, lease holds and maintenance mode;
 //! * [`group`]: the group topology (Galera, Group Replication);
 //! * [`replica_set`]: the replica set topology (MongoDB);
+//! * [`rollback`]: the evidence of data that went backwards;
 //! * [`site`]: a second cluster at another site;
 //! * [`observation`]: the contents of a heartbeat;
 //! * [`backup`]: repositories, backup jobs and their results;
@@ -42,6 +43,7 @@ mod refusal;
 pub mod replica_set;
 pub mod repository_maintenance;
 pub mod restart;
+pub mod rollback;
 pub mod rotation;
 pub mod site;
 pub mod unreplicated;

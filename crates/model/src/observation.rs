@@ -102,6 +102,10 @@ pub struct Database {
     /// number also counts changes of membership, which the binary log does not have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_lsn: Option<Lsn>,
+    /// A position that no crash takes back, if `lsn` may be ahead of that. Only the local agent
+    /// reads it.
+    #[serde(skip)]
+    pub durable_lsn: Option<Lsn>,
     /// The amount of log that crash recovery would have to replay, bytes.
     pub redo_bytes: u64,
     /// Standby: the member that it replicates from.
@@ -311,6 +315,9 @@ pub struct Observation {
     /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fenced_astray: Option<Fenced>,
+    /// What the member knows of how far the log had come. Older releases do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<Box<crate::rollback::HistoryReport>>,
     /// The member's database does not and will not serve as primary of any lower generation.
     pub attests_below: Generation,
     /// The Raft voters, as far as the member knows.
@@ -393,6 +400,7 @@ impl Observation {
             disk: DiskState::Healthy,
             fenced: None,
             fenced_astray: None,
+            history: None,
             attests_below: Generation(0),
             voters: Default::default(),
             promised: Generation(0),

@@ -10,9 +10,11 @@
 //! A position is a sequence number in the group's history, which a UUID identifies. Galera clones a
 //! server that has a different history.
 
+mod durable;
 mod networks;
 mod watch;
 
+pub(crate) use durable::DurablePosition;
 pub(crate) use watch::{CommunicationProbe, read_status};
 
 use crate::{

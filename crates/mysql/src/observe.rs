@@ -71,6 +71,8 @@ pub struct Watch {
     tables: Tables,
     /// The last GTIDs outside the main domain.
     other_domains: String,
+    /// The `gtid_purged` that the data directory has recorded.
+    purged: String,
     /// The last marker transaction that requested an acknowledgement.
     marker: Option<JoinHandle<Result<()>>>,
     acknowledger: Option<Acknowledger>,
@@ -82,9 +84,11 @@ impl Watch {
         let now = Instant::now();
         let session = instance.session(password).await?;
         let history = standby::history_of(session.flavour());
+        let purged =
+            if session.flavour() == Flavour::Mysql { "@@global.gtid_purged" } else { "''" };
         Ok(Self {
             own: format!(
-                "SELECT @@global.server_id AS id, @@version AS version, {history} AS history, {}",
+                "SELECT @@global.server_id AS id, @@version AS version, {history} AS history, {purged} AS purged, {}",
                 enforced::columns(session.flavour())
             ),
             session,
@@ -96,6 +100,7 @@ impl Watch {
             receivers: BTreeMap::new(),
             tables: Tables::new(instance, password, Topology::Standbys),
             other_domains: String::new(),
+            purged: String::new(),
             marker: None,
             acknowledger: None,
         })
@@ -118,6 +123,16 @@ impl Watch {
             acknowledger.update(position);
         }
         database
+    }
+
+    /// The position that the files of this primary show after a crash.
+    fn durable(&mut self, history: &str, purged: &str) -> Option<Lsn> {
+        if purged != self.purged {
+            self.purged = self.instance.record_purged(purged).then(|| purged.to_owned())?;
+        }
+        // A GTID with the ID of a thread is not committed yet.
+        let committed: Vec<&str> = history.split(',').filter(|part| !part.contains('#')).collect();
+        Some(committed.join(",").parse::<History>().ok()?.end().1)
     }
 
     /// Sets `position` if this server may acknowledge it.
@@ -147,6 +162,7 @@ impl Watch {
         self.session.restore_enforced(&own).await?;
         if writes {
             database.role = Role::Primary;
+            database.durable_lsn = self.durable(own.get("history"), own.get("purged"));
             // The accounts show which standbys are synchronous.
             database.sync = Some(SyncSet { k: enforced::waits_for(&own), ..SyncSet::default() });
             database.unfit_tables = self.tables.unsupported();

@@ -175,6 +175,27 @@ impl Instance {
         self.mark_fault(fault)
     }
 
+    /// A recorded history, and the binary logs that have every later transaction. `None` if there
+    /// is no such record.
+    pub fn recorded_history(&self) -> Option<(String, Vec<PathBuf>)> {
+        let (baseline, mut logs) = (self.baseline()?, self.binary_logs().ok()?);
+        let first = logs.iter().position(|log| file_name(Some(log)) == baseline.log)?;
+        (created(&logs[first]).ok()? == Some(baseline.created))
+            .then(|| (baseline.history, logs.split_off(first)))
+    }
+
+    /// Adds MySQL's `gtid_purged` to the recorded history, because no binary log shows a change of
+    /// it. Returns whether that succeeded.
+    pub(crate) fn record_purged(&self, purged: &str) -> bool {
+        let Ok(_exclusive) = self.shared.position.try_lock() else { return false };
+        let Some(baseline) = self.baseline() else { return false };
+        format!("{},{purged}", baseline.history).parse::<History>().is_ok_and(|all| {
+            let history = all.to_string();
+            history == baseline.history
+                || self.write_baseline(Baseline { history, ..baseline }).is_ok()
+        })
+    }
+
     /// Marks this standby for cloning. It is not promoted until then.
     pub fn mark_fault(&self, fault: &str) -> Result<()> {
         let baseline = self.baseline().unwrap_or_default();

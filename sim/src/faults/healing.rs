@@ -93,6 +93,7 @@ impl World {
         }
         if !self.has_sites() {
             self.accept_loss();
+            self.accept_rollback();
         }
         self.at(1_000 * MS, 0, What::Heal);
     }

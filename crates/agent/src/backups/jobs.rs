@@ -22,6 +22,8 @@ pub(super) enum JobKey {
     Archive(String),
     /// The fencing of a repository, with the generation.
     Fence(String, u64),
+    /// The reading of a repository's end.
+    End(String),
     /// A base backup: the repository, and the version of the request.
     Backup(String, u64),
     /// A drill: the repository, and the version of the request.
@@ -58,6 +60,9 @@ impl BackupSupervisor {
         for name in record.backups.repositories.keys() {
             if let Some(task) = self.archive(snapshot, name) {
                 add(JobKey::Archive(name.clone()), task);
+            }
+            if let Some((key, task)) = self.end_task(snapshot, name) {
+                add(key, task);
             }
             if let Some(task) = fence::task(snapshot, name, &self.access) {
                 add(JobKey::Fence(name.clone(), record.generation.0), task);
@@ -117,6 +122,7 @@ impl BackupSupervisor {
             location,
             generation: record.generation.0,
             synchronous,
+            intact_since: None,
             gap_after_backup: gap.and_then(|_| record.backups.newest_unix_ms.get(name).copied()),
             flush_interval_ms: if is_s3 { record.policy.archive_flush_interval_ms } else { 0 },
             partials_are_sealed: is_s3 && record.feature_level >= FeatureLevel::S3_EXTENSIONS,
@@ -159,11 +165,19 @@ impl BackupSupervisor {
         }))
     }
 
-    /// Adds the current primary and settings to a base backup that is about to start. They are not
-    /// part of the desired task, so that a later change does not restart the backup.
+    /// Adds the current state of the cluster to a task that is about to start. It is not part of
+    /// the desired task, so that a later change does not restart the worker.
     pub(super) fn with_current_cluster(&self, mut task: Task, snapshot: &AgentSnapshot) -> Task {
         let record = &snapshot.record;
+        if let Task::Archive(archive) = &mut task {
+            // The failover has fenced the repository, and the first commits wait for the archiver.
+            let is_compared = matches!(&record.phase, Phase::Promoting { fenced, .. } if fenced.iter().any(|f| record.primary.as_ref() == Some(&f.member)))
+                && record.waits_for(&archive.location.name)
+                && record.pending_rollback().is_none();
+            archive.intact_since = (!is_compared).then(|| record.archive_intact_since().0);
+        }
         if let Task::BaseBackup(backup) = &mut task {
+            backup.full |= record.lacks_backup_after_rollback(&backup.location.name);
             let primary = record.primary.as_ref().filter(|primary| **primary != snapshot.me);
             let repository = record.backups.repositories.get(&backup.location.name);
             let has_access = primary.zip(repository).is_some_and(|(p, r)| r.is_reached_by(p));

@@ -4,6 +4,7 @@
 mod access;
 mod configuration;
 mod drills;
+mod ends;
 mod fence;
 mod files;
 mod images;

@@ -8,19 +8,23 @@ use super::{
     jobs::JobKey,
     members::{backup_source, live_members},
 };
-use crate::{event::Event, state::BackupView};
+use crate::{
+    event::Event,
+    state::{BackupView, history::RepositoryEnd},
+};
 use sempre_backup_jobs::{
     BackupEngine, Job, JobResult, WorkerMessage,
     worker::{self, Report},
 };
 use sempre_consensus::Consensus;
-use sempre_decide::{archive, drill};
+use sempre_decide::{archive, drill, rollback::forked_repositories};
 use sempre_engine::{AgentSnapshot, Host, Instance};
 use sempre_member::clock;
 use sempre_model::{
     Command,
     backup::{BackupChange, BackupResult, DrillReport, FilesChange, files_progress, image_scope},
     command::Change,
+    rollback::OTHER_HISTORY,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,6 +43,8 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The same for jobs that commits or a failover may wait for.
 const URGENT_RETRY_AFTER: Duration = Duration::from_millis(250);
+/// The same for the comparison with a repository, which reads a segment of the log.
+const COMPARE_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// An archiver reports every second. One that is silent for this long is considered to lag.
 const ARCHIVER_SILENT: Duration = Duration::from_secs(3);
 /// The capacity of the report queue.
@@ -61,6 +67,8 @@ pub struct BackupSupervisor {
     /// The time since which each repository's archiver has been failing.
     failing: BTreeMap<String, Instant>,
     pub(super) view: BackupView,
+    /// A primary has accepted clients since this agent started.
+    pub(super) has_seen_service: bool,
     /// When this member last requested a scheduled job.
     last_scheduled: Instant,
     /// The scratch directory of drills.
@@ -110,6 +118,7 @@ impl BackupSupervisor {
             failing,
             view,
             last_scheduled,
+            has_seen_service: false,
             drill_directory,
         }
     }
@@ -152,7 +161,18 @@ impl BackupSupervisor {
     /// Starts the desired jobs and stops all others.
     async fn reconcile(&mut self, sender: &mpsc::Sender<(JobKey, Report)>) {
         let snapshot = self.snapshot.borrow().clone();
-        let desired = self.desired_tasks(&snapshot);
+        self.forget_ends(&snapshot);
+        let mut desired = self.desired_tasks(&snapshot);
+        for name in snapshot.with_view(forked_repositories) {
+            // The archived log would be replayed on a backup of another history.
+            let Some(order) = snapshot.record.backups.orders.get(&name) else { continue };
+            let key = JobKey::Backup(name, order.version);
+            if desired.remove(&key).is_some() {
+                self.running.remove(&key);
+                let why = sempre_backup_jobs::Error::OtherHistory("see `sempre status`".into());
+                self.finish_backup(key, Err(why.to_string())).await;
+            }
+        }
         // A drill is measured against the primary's position at its start, so a later position does
         // not restart it.
         let is_current = |key: &JobKey, running: &Running| match key {
@@ -176,6 +196,7 @@ impl BackupSupervisor {
         self.view.backing_up.retain(|name, _| {
             desired.keys().any(|key| match key {
                 JobKey::Archive(_)
+                | JobKey::End(_)
                 | JobKey::Fence(..)
                 | JobKey::Drill(..)
                 | JobKey::ImageDrill(..) => false,
@@ -239,7 +260,8 @@ impl BackupSupervisor {
             let archives = heard.observation.archives.iter();
             archives.filter(|(name, _)| live_members(&snapshot, name).contains_key(member))
         }) {
-            if view.gap.is_some() && archive::is_due_after_gap(&snapshot.record, name, now) {
+            let is_needed = view.gap.is_some() || snapshot.record.lacks_backup_after_rollback(name);
+            if is_needed && archive::is_due_after_gap(&snapshot.record, name, now) {
                 due.insert(name.clone());
             }
         }
@@ -293,6 +315,13 @@ impl BackupSupervisor {
                 self.failing.remove(&name);
                 self.view.archives.insert(name, view);
             }
+            (JobKey::End(name), Report::Message(WorkerMessage::Progress(_))) => {
+                self.view.ends.entry(name).or_insert(RepositoryEnd::Reading);
+            }
+            (JobKey::End(name), Report::Message(WorkerMessage::Done(JobResult::End(end)))) => {
+                self.running.remove(&JobKey::End(name.clone()));
+                self.view.ends.insert(name, RepositoryEnd::Read(end));
+            }
             (JobKey::Backup(name, _), Report::Message(WorkerMessage::Progress(progress))) => {
                 self.view.backing_up.insert(name, progress);
             }
@@ -340,11 +369,17 @@ impl BackupSupervisor {
                 }
                 self.running.remove(&key);
                 let pause = match key {
+                    JobKey::Archive(_) if why.contains(OTHER_HISTORY) => COMPARE_AGAIN_AFTER,
+                    JobKey::End(_) => COMPARE_AGAIN_AFTER,
                     JobKey::Fence(..) | JobKey::Archive(_) => URGENT_RETRY_AFTER,
                     _ => RETRY_AFTER,
                 };
                 self.retry_at.insert(key.clone(), Instant::now() + pause);
                 match &key {
+                    JobKey::End(name) => {
+                        tracing::info!(repository = %name, %why, "could not read the end of the log");
+                        self.view.ends.insert(name.clone(), RepositoryEnd::Unknown);
+                    }
                     JobKey::Fence(name, _) => {
                         tracing::warn!(repository = %name, %why, "could not fence the repository; retrying");
                     }

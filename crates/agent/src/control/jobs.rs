@@ -55,6 +55,9 @@ impl ControlLoop {
         {
             self.state.fenced = None;
         }
+        if let Job::Step(member::Step::StartPrimary { generation, .. }) = &job {
+            self.state.history.starts_primary(*generation);
+        }
         self.state.busy = job.busy().map(str::to_owned);
         let running = tokio::spawn(task);
         if !is_fence(&job) {

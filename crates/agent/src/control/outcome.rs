@@ -146,6 +146,9 @@ impl ControlLoop {
                     self.state.system_identifier = identifier;
                     self.state.clean_end = clean_end;
                 }
+                if job == Job::Step(member::Step::ReadLogEnd) {
+                    self.state.history.end = Some((done.log_end, now));
+                }
                 if let Some(database) = done.observed {
                     self.reports_from = now + 1;
                     let report =

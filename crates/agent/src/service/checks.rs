@@ -2,7 +2,7 @@
 
 use super::maintenance;
 use sempre_api::{ActionError, Code, codes};
-use sempre_decide::{leader, restart, sync::fences_needed};
+use sempre_decide::{leader, restart, rollback, sync::fences_needed};
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
 use sempre_model::{ClusterState, MemberId, Phase, cluster_state::Switchover};
@@ -87,6 +87,30 @@ fn target_error(
         Some(_) => codes::TARGET_LAGS,
     };
     code.error(what, why)
+}
+
+/// The command by which a failover accepts that data went backwards, if they did.
+pub fn check_rollback(
+    snapshot: &AgentSnapshot,
+    to: &MemberId,
+    allow_data_loss: bool,
+) -> Result<Option<sempre_model::command::Change>, ActionError> {
+    let what = "no failover was started";
+    snapshot.with_view(|view| {
+        let shortfalls = rollback::shortfalls(view);
+        if !allow_data_loss && !shortfalls.is_empty() {
+            return Err(codes::DATA_WENT_BACK.error(what, shortfalls.join("; ")));
+        }
+        let accept = rollback::accept(view, to).filter(|_| allow_data_loss);
+        let has_data = view.database(to).is_some_and(|database| database.has_data);
+        if rollback::is_ahead(view, to) || accept.is_some() && !has_data {
+            let why = format!(
+                "{to} is unreachable, has no data, or has another history than the primary"
+            );
+            return Err(codes::NOT_ELIGIBLE.error(what, why));
+        }
+        Ok(accept)
+    })
 }
 
 /// Fails if promoting `to` now could lose acknowledged commits. The error states the amount.

@@ -46,6 +46,8 @@ pub struct BackupView {
     pub backing_up: BTreeMap<String, BackupProgress>,
     /// The last error of each failing archiver, by repository.
     pub errors: BTreeMap<String, String>,
+    /// The end of each repository, while the database may have to be compared with it.
+    pub ends: BTreeMap<String, super::history::RepositoryEnd>,
 }
 
 impl BackupView {

@@ -11,6 +11,7 @@ mod images;
 mod member;
 mod replica_set;
 mod repositories;
+mod rollback;
 mod site;
 mod survival;
 mod unreplicated;

@@ -70,6 +70,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status) -> Vec<Warning> {
     certificate(snapshot, &mut found);
     found.extend(crate::rotation::warning(snapshot));
     repositories::warnings(snapshot, &status.repositories, &mut found);
+    snapshot.with_view(|view| super::rollback::warnings(view, &mut found));
     found
 }
 

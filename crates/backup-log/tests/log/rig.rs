@@ -158,6 +158,7 @@ impl Rig {
             repository: self.repository.clone(),
             cluster_id: "id".into(),
             generation,
+            intact_since: None,
             flush_interval: Duration::ZERO,
             segment_bytes: SEGMENT_BYTES,
         };

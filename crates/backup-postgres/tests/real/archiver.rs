@@ -79,6 +79,7 @@ async fn archiver_acknowledges_no_commit_in_a_gap() -> Result<()> {
         }
         let (said, mut hears) = watch::channel(None);
         let archive = Archive {
+            compares: true,
             flush: Default::default(),
             instance: &server.instance,
             source: WalSource::Local(secrets().admin),
@@ -151,6 +152,7 @@ async fn new_archiver_acknowledges_nothing_before_its_first_flush() -> Result<()
         })
     });
     let archive = Archive {
+        compares: true,
         flush: Default::default(),
         instance: &server.instance,
         source: WalSource::Local(secrets().admin),
@@ -238,6 +240,7 @@ async fn commit_followed_by_a_keepalive_is_acknowledged() -> Result<()> {
     let listener = UnixListener::bind(rig.dir.path().join(&socket))?;
     let between = keepalive_proxy(listener, server.instance.layout.run_dir.join(&socket));
     let archive = Archive {
+        compares: true,
         flush: Default::default(),
         instance: &instance,
         source: WalSource::Local(secrets().admin),

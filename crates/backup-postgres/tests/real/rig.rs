@@ -74,6 +74,7 @@ impl Rig {
         let generation = self.generation;
         let task = tokio::spawn(async move {
             let archive = Archive {
+                compares: true,
                 flush: Default::default(),
                 generation,
                 synchronous: false,

@@ -43,6 +43,8 @@ pub struct WalList {
     pub histories: BTreeSet<Timeline>,
     /// The newest generation that resumed an older timeline, and that timeline.
     pub resumed: Option<(u64, Timeline)>,
+    /// The timelines to which the archived WAL of their ancestors does not lead.
+    pub detached: BTreeSet<Timeline>,
     /// The segment size, if the keys of partial objects determine it.
     pub segment_bytes: Option<u64>,
 }
@@ -87,6 +89,7 @@ impl Repository {
         }
         for listed in self.store.list(HISTORIES).await? {
             list.histories.extend(names::parse_key(&listed.key, HISTORIES).map(|(t, ..)| t));
+            list.detached.extend(names::detached_of(&listed.key));
             list.resumed = list.resumed.max(names::resumed_of(&listed.key));
         }
         Ok(list)

@@ -72,6 +72,16 @@ pub(crate) fn resumed_of(key: &str) -> Option<(u64, Timeline)> {
     Some((u64::from_str_radix(generation, 16).ok()?, timeline))
 }
 
+/// The key of the marker that the archived ancestors of a timeline do not lead to it.
+pub(crate) fn detached(timeline: Timeline) -> String {
+    format!("{}.detached", history(timeline))
+}
+
+/// The timeline in the key of such a marker.
+pub(crate) fn detached_of(key: &str) -> Option<Timeline> {
+    Some(parse_key(key.strip_suffix(".detached")?, HISTORIES)?.0)
+}
+
 /// Parses the timeline, segment number and start position after `prefix` in a key.
 pub(crate) fn parse_key(key: &str, prefix: &str) -> Option<(Timeline, u64, Option<Lsn>)> {
     let mut words = key.strip_prefix(prefix)?.split('/');

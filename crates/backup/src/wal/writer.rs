@@ -289,8 +289,17 @@ impl Repository {
     /// Records that the primary of a generation resumed an older timeline, so any timeline that
     /// began in between is not the current one. An existing marker is not an error.
     pub async fn put_resumed(&self, generation: u64, timeline: Timeline) -> Result<()> {
+        self.put_marker(&names::resumed(generation, timeline)).await
+    }
+
+    /// Records that the archived WAL of a timeline's ancestors belongs to another history.
+    pub async fn put_detached(&self, timeline: Timeline) -> Result<()> {
+        self.put_marker(&names::detached(timeline)).await
+    }
+
+    async fn put_marker(&self, key: &str) -> Result<()> {
         // The key holds all the information.
-        match self.put(Kind::History, &names::resumed(generation, timeline), &"").await {
+        match self.put(Kind::History, key, &"").await {
             Err(Error::Exists { .. }) => {}
             put => put?,
         }

@@ -111,6 +111,11 @@ fn choose(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
         });
         return None;
     };
+    let shortfall = crate::rollback::group_shortfall(view);
+    if shortfall.is_some() || crate::rollback::is_gathering(view) {
+        why_not.extend(shortfall);
+        return None;
+    }
     let evidence = vec![format!("{to} forms the group: no reachable member has newer commits")];
     let fenced = fenced.into_iter().cloned().collect();
     Some(Change::Promote { generation, to, fenced, sync: SyncSet::default(), evidence })

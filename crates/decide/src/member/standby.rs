@@ -181,7 +181,8 @@ fn starved(sync: &SyncSet) -> bool {
 fn copy(local: &Local, discard: bool) -> Option<Step> {
     let from = clone_source(local)?;
     let requested = record(local).backups.fills.get(local.view.me).cloned();
-    Some(match requested {
+    let forked = crate::rollback::forked_repositories(&local.view);
+    Some(match requested.filter(|repository| !forked.contains(repository)) {
         Some(repository) => Step::Fill { repository, from, discard },
         None => Step::Clone { from, discard },
     })

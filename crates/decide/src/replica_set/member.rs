@@ -80,8 +80,9 @@ pub enum Step {
 type Rule = fn(&Local) -> Option<member::Step>;
 
 /// The rule table. The first rule that fires gives the next step.
-pub const RULES: [(&str, Rule); 10] = [
+pub const RULES: [(&str, Rule); 11] = [
     ("reform-set", reform),
+    ("begin-history", begin_history),
     ("step-up", step_up),
     ("disconnect", disconnect),
     ("hand-over", hand_over),
@@ -291,7 +292,17 @@ fn start(local: &Local) -> Option<member::Step> {
         view.record.paused || elects && view.now.saturating_sub(at) < ELECTION_FIRST_MS
     });
     let is_due = !local.running && has_disk && usable && !waits && view.now >= local.retry_at;
-    if is_due { step(Step::Start) } else { None }
+    is_due.then(|| {
+        crate::rollback::before_set_start(local).break_value().unwrap_or(step(Step::Start))
+    })?
+}
+
+/// Stops the server whose data begin a new history. Its next start raises its term.
+fn begin_history(local: &Local) -> Option<member::Step> {
+    let view = &local.view;
+    let accepted = view.record.pending_rollback().filter(|accepted| accepted.member == *view.me)?;
+    let set = local.database.replica_set.as_ref().filter(|set| !set.members.is_empty())?;
+    if local.running && set.term < accepted.generation.0 { step(Step::Stop) } else { None }
 }
 
 fn restart_on_request(local: &Local) -> Option<member::Step> {

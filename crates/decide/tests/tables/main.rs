@@ -17,5 +17,6 @@ mod only_copy_table;
 mod operations_table;
 mod replica_set_restore_table;
 mod replica_set_table;
+mod rollback_table;
 mod site_table;
 mod zones_table;

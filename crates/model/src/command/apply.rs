@@ -227,6 +227,9 @@ impl ClusterState {
                 };
                 event("begin-failover", text)
             }
+            Change::AcceptRollback { expect, accepted } => {
+                event("accept-rollback", self.accept_rollback(*expect, accepted)?)
+            }
             Change::Promote { generation, to, fenced, sync, evidence } => {
                 self.expect_generation(*generation)?;
                 let Phase::Fencing {

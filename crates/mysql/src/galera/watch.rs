@@ -61,6 +61,7 @@ pub(crate) async fn read_status(
         held_up: Duration::from_nanos(status.number("wsrep_flow_control_paused_ns")),
         received: last,
         applied: last,
+        durable: None,
         logged: last_replicated(variables.get("logged")).map(position),
     })
 }

@@ -30,6 +30,8 @@ pub(crate) struct GroupStatus {
     pub applied: Lsn,
     /// See [`Database::log_lsn`].
     pub logged: Option<Lsn>,
+    /// The position that the member would report if it stopped now, if the status shows it.
+    pub durable: Option<Lsn>,
 }
 
 /// Monitors one server of a group.
@@ -42,6 +44,7 @@ pub struct GroupWatch {
     membership: Membership,
     /// The last flow control total, and when it was read.
     held_up: Option<(Duration, Instant)>,
+    durable: galera::DurablePosition,
 }
 
 impl GroupWatch {
@@ -59,6 +62,7 @@ impl GroupWatch {
             side: None,
             membership: Membership { ready: false, size: 0, since: now, turned: now },
             held_up: None,
+            durable: Default::default(),
         })
     }
 
@@ -94,6 +98,9 @@ impl GroupWatch {
             lsn: status.received,
             replay_lsn: status.applied,
             log_lsn: status.logged,
+            durable_lsn: status
+                .durable
+                .or_else(|| self.durable.sample(status.applied, status.logged?, now)),
             // A placeholder: the agent knows which member is the primary.
             streaming_from: MemberId::new("upstream").ok().filter(|_| status.ready),
             group: Some(group),

@@ -101,6 +101,7 @@ pub(crate) async fn read_status(
         received: received.end().1,
         applied: applied.end().1,
         logged: None,
+        durable: Some(applied.stand()),
     })
 }
 

@@ -67,6 +67,16 @@ fn detects_in_place_restore_of_a_sync_standby() {
 }
 
 #[test]
+fn detects_primary_that_starts_with_rolled_back_data() {
+    catches(Bug::StartWithoutComparing, 0, &["no-commit-lost"]);
+}
+
+#[test]
+fn detects_watermark_that_goes_back_with_the_member_directory() {
+    catches(Bug::KeepWatermarkLocal, 0, &["no-commit-lost"]);
+}
+
+#[test]
 fn detects_unreported_errant_transactions() {
     catches(Bug::HideWriting, 0, &["written-on-stays-out"]);
 }

@@ -1,1 +1,184 @@
 //! Data that was returned to a snapshot.
+
+mod machines;
+
+use crate::{
+    common::{
+        cluster::{Cluster, data, witness},
+        until,
+    },
+    mariadb::rig::{MARIADB, mysql},
+    mongodb::rig::{primary, until_warning},
+    scenario::database::Database,
+};
+use machines::{Machines, Volume};
+use std::fs;
+
+const ALL: [&str; 3] = ["a", "b", "c"];
+
+/// The primary goes back and another member takes over. Then all go back, and the cluster waits.
+fn three_members(database: Database) {
+    let cluster = database.cluster(&ALL);
+    let mut machines = Machines::of(database, cluster);
+    let old = machines.write();
+    machines.until_all_have(&old);
+    machines.snapshot(&ALL);
+    machines.cluster.until_healthy();
+    for volume in [Volume::Member, Volume::Data] {
+        let (rows, lost) = (machines.write(), primary(&machines.cluster));
+        machines.cluster.kill_members(&ALL);
+        machines.roll_back(&lost, volume);
+        machines.run(&ALL);
+        assert_eq!(machines.rows(), rows);
+        machines.until_all_have(&rows);
+    }
+
+    machines.write();
+    machines.cluster.kill_members(&ALL);
+    ALL.iter().for_each(|name| machines.roll_back(name, Volume::Data));
+    machines.run(&ALL);
+    machines.until_refused("has seen");
+    until("a failover needs consent", || {
+        let (code, _, error) = machines.cluster.at("a", &["failover", "--to", "a", "--yes"]);
+        assert_ne!(code, 0);
+        error.contains("SEMPRE-0115").then_some(())
+    });
+    machines.accept("a");
+    assert_eq!(machines.rows(), old);
+    let rows = machines.write();
+    machines.until_all_have(&rows);
+}
+
+/// The only member goes back with its member directory, so only the repository knows better. The
+/// second time, the repository is unreachable until the database has written past its end.
+fn only_member(database: Database) {
+    let mut machines = Machines::alone(database);
+    let old = machines.write();
+    machines.add_repository();
+    let lose_writes = |machines: &mut Machines| {
+        machines.snapshot(&["a"]);
+        machines.write();
+        machines.until_archived();
+        machines.cluster.kill_members(&["a"]);
+        machines.roll_back("a", Volume::Member);
+    };
+    lose_writes(&mut machines);
+    machines.run(&["a"]);
+    machines.until_refused("repository main has");
+    machines.accept("a");
+    assert_eq!(machines.rows(), old);
+    machines.until_new_history_has_backup();
+
+    lose_writes(&mut machines);
+    let (repository, away) = (machines.path("repository"), machines.path("away"));
+    fs::rename(&repository, &away).unwrap();
+    machines.run(&["a"]);
+    for _ in 0..3 {
+        machines.write();
+    }
+    fs::rename(&away, &repository).unwrap();
+    until_warning(&machines.cluster, "repository main has another history");
+    let (code, _, error) = machines.cluster.at("a", &["backup", "run"]);
+    assert!(code != 0 && error.contains("SEMPRE-0116"), "{error}");
+    let rows = machines.rows();
+    machines.accept("a");
+    assert_eq!(machines.rows(), rows);
+    machines.until_new_history_has_backup();
+    let rows = machines.write();
+    assert_eq!(machines.restored_rows(), rows);
+}
+
+#[test]
+fn postgresql_failover_does_not_rely_on_a_standby_that_went_back() {
+    let cluster = Cluster::start(vec![data("a"), data("b"), witness("w")], &[]);
+    let mut machines = Machines::of(Database::Postgresql, cluster);
+    machines.snapshot(&["b"]);
+    // The Raft leader sees the standby acknowledge entries that it then forgets.
+    machines.cluster.ok(&["token"]);
+    until("the standby answers", || machines.cluster.status_at("b"));
+    machines.cluster.until_healthy();
+    let rows = machines.write();
+    machines.cluster.kill_members(&["b"]);
+    machines.roll_back("b", Volume::Member);
+    machines.run(&["b"]);
+    machines.cluster.ok(&["token"]);
+    let version = machines.cluster.status().unwrap()["record_version"].as_u64();
+    until("the standby has the cluster state", || {
+        (machines.cluster.status_at("b")?["record_version"].as_u64() >= version).then_some(())
+    });
+    machines.until_all_have(&rows);
+
+    let rows = machines.write();
+    machines.cluster.kill_members(&["a", "b"]);
+    machines.roll_back("b", Volume::Member);
+    machines.run(&["b"]);
+    machines.until_refused("the log of b ends at");
+    machines.run(&["a"]);
+    machines.until_all_have(&rows);
+}
+
+#[test]
+fn postgresql_uses_the_better_copy_or_waits() {
+    three_members(Database::Postgresql);
+}
+
+#[test]
+fn postgresql_repository_keeps_histories_apart() {
+    only_member(Database::Postgresql);
+}
+
+#[test]
+fn mariadb_uses_the_better_copy_or_waits() {
+    three_members(Database::Mysql(MARIADB, "standbys"));
+}
+
+#[test]
+fn mariadb_repository_keeps_histories_apart() {
+    only_member(Database::Mysql(MARIADB, "standbys"));
+}
+
+#[test]
+fn mariadb_group_uses_the_better_copy_or_waits() {
+    three_members(Database::Mysql(MARIADB, "group"));
+}
+
+#[test]
+fn mariadb_group_repository_keeps_histories_apart() {
+    only_member(Database::Mysql(MARIADB, "group"));
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_uses_the_better_copy_or_waits() {
+    three_members(Database::Mysql(mysql(), "standbys"));
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_repository_keeps_histories_apart() {
+    only_member(Database::Mysql(mysql(), "standbys"));
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_group_uses_the_better_copy_or_waits() {
+    three_members(Database::Mysql(mysql(), "group"));
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_group_repository_keeps_histories_apart() {
+    only_member(Database::Mysql(mysql(), "group"));
+}
+
+#[test]
+#[ignore = "needs MongoDB"]
+fn mongodb_uses_the_better_copy_or_waits() {
+    three_members(Database::Mongodb);
+}
+
+#[test]
+#[ignore = "needs MongoDB"]
+fn mongodb_repository_keeps_histories_apart() {
+    only_member(Database::Mongodb);
+}

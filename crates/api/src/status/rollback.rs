@@ -1,0 +1,53 @@
+//! Warnings about data that went backwards.
+
+use super::warnings::{Warning, warning};
+use crate::codes;
+use sempre_decide::{LeaderView, rollback};
+use sempre_model::MemberId;
+
+/// Puts the warnings first, and withdraws the advice to replace copies that may be the better ones.
+pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
+    let accept = |member: Option<&MemberId>| {
+        let member = member.map_or("MEMBER", MemberId::as_str);
+        format!("run `sempre failover --to {member} --allow-data-loss`")
+    };
+    let mut first = Vec::new();
+    let shortfalls = rollback::shortfalls(view);
+    if !shortfalls.is_empty() {
+        withdraw(found, |advice| advice.contains("sempre reinit") || advice.starts_with("wait"));
+        let resume = if view.record.paused { "run `sempre resume`, " } else { "" };
+        first.push(warning(
+            format!("writes are refused: data went backwards, as after a return to a snapshot ({})", codes::DATA_WENT_BACK),
+            shortfalls.join("; "),
+            format!(
+                "{resume}bring back the member or the volume with the newer data, or restore them from a repository with `sempre restore --in-place`; to continue with the best reachable copy and give up the rest, {}",
+                accept(rollback::best_copy(view))
+            ),
+        ));
+    }
+    for member in view.record.members.keys().filter(|m| rollback::is_ahead(view, m)) {
+        withdraw(found, |advice| advice.contains(&format!("`sempre reinit {member}`")));
+        first.push(warning(
+            format!("{member} has commits that the primary has lost ({})", codes::DATA_WENT_BACK),
+            "the primary went back to older data and accepted writes while this member was away",
+            format!("keep {member}, which stays readable on its database port, until you have copied the missing data from it"),
+        ));
+    }
+    for name in rollback::forked_repositories(view) {
+        first.push(warning(
+            format!("repository {name} has another history than the database ({})", codes::OTHER_HISTORY),
+            "the database went back to older data; nothing is archived, and a restore returns the history that the database has lost",
+            format!(
+                "get what you need with `sempre restore --target DIR`; then, to begin a new history with a base backup, {}",
+                accept(view.record.primary.as_ref())
+            ),
+        ));
+    }
+    found.splice(..0, first);
+}
+
+fn withdraw(found: &mut [Warning], is_wrong: impl Fn(&str) -> bool) {
+    for other in found.iter_mut().filter(|other| is_wrong(&other.what_to_do)) {
+        other.what_to_do = format!("keep the data of all members; see {}", codes::DATA_WENT_BACK);
+    }
+}
