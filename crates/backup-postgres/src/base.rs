@@ -149,7 +149,7 @@ async fn copy(
     let mut alarms = repository.alarms_of(&stats).await?;
     alarms.extend(check_parent.into_iter().chain(unsaved));
     // The archiver's warning ends with this backup, and the gap stays.
-    alarms.extend(gap.map(|(from, to)| {
+    alarms.extend(gap.filter(|(from, to)| from < to).map(|(from, to)| {
         format!("WAL from {from} to {to} is missing, so the time between that gap and this backup cannot be restored")
     }));
     if wrong.pages > 0 {

@@ -465,6 +465,7 @@ fn serve(local: &Local, sync: SyncSet) -> Option<Step> {
         return Some(Step::SetSync { sync });
     }
     let admit = record(local).phase == Phase::Serving && confirmed(local, &sync);
+    let admit = admit && rollback::own_shortfall(&local.view).is_none();
     (admit && !local.admitted && site::may_admit(&local.view)).then_some(Step::Admit(true))
 }
 

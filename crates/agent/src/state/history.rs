@@ -8,6 +8,7 @@ use sempre_decide::{
 };
 use sempre_model::{
     Generation, Topology,
+    observation::Role,
     rollback::{ArchivedEnd, HistoryReport, OTHER_HISTORY, Start, StoppedEnd, Watermark},
     site::LogPosition,
 };
@@ -39,6 +40,8 @@ pub struct History {
     pub end: Option<(Option<LogPosition>, Millis)>,
     pub report: HistoryReport,
     start: Option<(Generation, Start)>,
+    /// The files did not show the end, so the running primary is compared until it accepts clients.
+    is_unread: bool,
     majority_at: Option<Millis>,
     answered_at: Option<Millis>,
 }
@@ -47,6 +50,7 @@ impl History {
     /// Notes that the server starts as the primary, from the end that was read.
     pub fn starts_primary(&mut self, generation: Generation) {
         let end = self.end.and_then(|(position, _)| position);
+        self.is_unread = end.is_none();
         self.start = end.map(|end| (generation, Start { id: rand::random(), lsn: end.lsn }));
     }
 }
@@ -66,6 +70,11 @@ impl State {
         history.answered_at =
             history.answered_at.or((self.report.answers && is_idle).then_some(now));
         history.end.take_if(|_| self.guard.postmaster.is_some());
+        history.is_unread &= !(self.applied.admitted && is_idle);
+        let database = &self.report.database;
+        let is_late = history.is_unread && self.report.answers && database.role == Role::Primary;
+        let running = LogPosition { timeline: database.timeline, lsn: database.lsn };
+        let end = history.end.or(is_late.then_some((Some(running), now)));
 
         let archives = self.backups.ends.iter().filter_map(|(name, end)| match end {
             RepositoryEnd::Read(end) => Some((name.clone(), *end)),
@@ -75,7 +84,7 @@ impl State {
         let stopped = |(position, at)| StoppedEnd { position, age_ms: now.saturating_sub(at) };
         let mut report = HistoryReport {
             watermark: self.history.watermark.clone(),
-            end: self.history.end.map(stopped),
+            end: end.map(stopped),
             shortfall: None,
             is_gathering: self.is_gathering(now),
             archives: archives.collect(),
