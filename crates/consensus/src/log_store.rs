@@ -4,7 +4,7 @@ use crate::{
     blocking,
     config::SNAPSHOT_TIMEOUT_MS,
     error::StoreError,
-    format::{StoredEntry, StoredLogId},
+    format::{StoredEntry, StoredLogId, StoredVote},
     store::{COMMITTED, PURGED, Store, VOTE},
     types::{RaftStorageError, Types},
 };
@@ -24,6 +24,8 @@ const SNAPSHOT_WITHIN: Duration = Duration::from_millis(SNAPSHOT_TIMEOUT_MS);
 #[derive(Clone)]
 pub(crate) struct LogStore {
     store: Arc<Store>,
+    /// A vote that no longer makes this node the leader.
+    resigned: Option<StoredVote>,
 }
 
 /// Runs `work` on the store in a blocking thread, and converts a panic to an error.
@@ -43,7 +45,12 @@ pub(crate) async fn off_thread<T: Send + 'static>(
 
 impl LogStore {
     pub fn new(store: Arc<Store>) -> Self {
-        Self { store }
+        Self { store, resigned: None }
+    }
+
+    /// The same store, in which `vote` reads as that of a candidate.
+    pub fn resigned_from(self, vote: Option<StoredVote>) -> Self {
+        Self { resigned: vote, ..self }
     }
 
     async fn read(
@@ -94,7 +101,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<NodeId>) -> Result<(), RaftStorageError> {
-        let vote = crate::format::StoredVote::from(*vote);
+        let vote = StoredVote::from(*vote);
         off_thread(&self.store, ErrorSubject::Vote, ErrorVerb::Write, move |store| {
             store.write(|write| write.meta(VOTE, &vote))
         })
@@ -104,7 +111,8 @@ impl RaftLogStorage<Types> for LogStore {
     async fn read_vote(&mut self) -> Result<Option<Vote<NodeId>>, RaftStorageError> {
         let vote =
             off_thread(&self.store, ErrorSubject::Vote, ErrorVerb::Read, Store::vote).await?;
-        Ok(vote.map(Into::into))
+        let committed = vote.is_some_and(|vote| vote.committed) && vote != self.resigned;
+        Ok(vote.map(|vote| StoredVote { committed, ..vote }.into()))
     }
 
     /// The position is on disk before any entry up to it is applied. See the crate documentation.

@@ -48,6 +48,9 @@ pub(crate) struct Running {
     has_better_candidate: AtomicBool,
     /// A follower has lost entries that it had acknowledged.
     reverted: Arc<tokio::sync::Notify>,
+    /// The vote by which an earlier process led. The store may have gone back to a snapshot since,
+    /// and a leader of the same term would write other entries under the IDs that it has forgotten.
+    resigned: Option<crate::format::StoredVote>,
 }
 
 /// The published Raft instance.
@@ -102,7 +105,12 @@ impl Running {
         store: Arc<Store>,
         machine: Machine,
     ) -> Result<(Arc<Self>, SupervisorHandle), String> {
+        let stored = store.clone();
+        let vote = off_thread(move || stored.vote()).await.map_err(|error| error.to_string())?;
+        let resigned =
+            vote.map_err(|error| error.to_string())?.filter(|vote| vote.node == config.node);
         let running = Arc::new(Self {
+            resigned,
             config,
             transport,
             store,
@@ -207,7 +215,7 @@ impl Running {
             pause: Duration::from_millis(config.heartbeat_ms),
         };
         let config = config.to_raft().validate().map_err(|error| error.to_string())?;
-        let log = LogStore::new(self.store.clone());
+        let log = LogStore::new(self.store.clone()).resigned_from(self.resigned);
         let resumed = self.resumed().await?;
         let raft = Raft::new(node, Arc::new(config), network, log, self.machine.clone())
             .await
