@@ -137,6 +137,10 @@ impl Machines {
         let warnings = self.cluster.until("the status says why writes are refused", |cluster| {
             let status = cluster.status()?;
             assert_eq!(status["writable"], false, "{status}");
+            if status["phase"] != "fencing" && !matches!(self.database, Database::Mongodb) {
+                // The failover that is about to begin would make an acceptance stale.
+                return None;
+            }
             let first = status["oddities"][0].to_string();
             (first.contains("SEMPRE-0115") && first.contains(evidence))
                 .then(|| status["oddities"].to_string())
