@@ -93,6 +93,8 @@ pub struct State {
     pub fenced: Option<Fenced>,
     /// The standby had errant transactions when it was fenced.
     pub has_errant_transactions: bool,
+    /// See [`sempre_engine::Outcome::other_domains`].
+    pub other_domains: Option<u64>,
     pub hand_over_ready: bool,
     /// The early checkpoint for the requested switchover was started.
     pub checkpoint_ahead: bool,
@@ -191,6 +193,7 @@ impl State {
             hangs_since: None,
             fenced: None,
             has_errant_transactions: false,
+            other_domains: None,
             hand_over_ready: false,
             checkpoint_ahead: false,
             warming: WarmUpStatus::default(),
@@ -487,6 +490,7 @@ impl State {
             database: (!witness || self.record.is_replica_set()).then(|| self.database(now)),
             disk: self.disk.clone(),
             fenced: fenced.clone().filter(|_| !self.has_errant_transactions),
+            fenced_other_domains: fenced.as_ref().and(self.other_domains),
             fenced_astray: fenced.filter(|_| self.has_errant_transactions),
             history: Some(Box::new(self.history.report.clone())),
             attests_below: if attests { self.guard.fenced_below } else { Generation(0) },

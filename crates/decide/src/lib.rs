@@ -27,6 +27,7 @@
 pub mod archive;
 pub mod compare;
 pub mod detect;
+mod domains;
 pub mod drill;
 pub mod files;
 #[cfg(test)]

@@ -86,6 +86,7 @@ pub fn fenced(view: &LeaderView) -> Vec<Fenced> {
         .filter(|f| f.generation == generation)
         .filter(|f| f.timeline >= view.record.upgrades.first_timeline())
         .collect();
+    crate::domains::break_ties(view, &mut list);
     let priority = |f: &Fenced| view.record.member(&f.member).map_or(0, |m| m.tags.priority);
     let rank = |f: &Fenced| {
         let replayed = view.database(&f.member).map_or(Lsn(0), |d| d.replay_lsn);

@@ -1,9 +1,11 @@
 //! The periodic audit of a running MariaDB or MySQL server.
 
 mod addresses;
+mod copies;
 mod events;
 mod repairs;
 mod site;
+mod tables;
 mod warnings;
 
 use crate::{MysqlServer, unblock::Unblocker};
@@ -14,6 +16,7 @@ use sempre_mysql::{Health, Session};
 use std::{sync::Arc, time::Duration};
 
 pub(crate) use addresses::member_hosts;
+pub(crate) use warnings::list;
 
 /// A standby tries to connect once a second.
 const STANDBY_LOGIN: Duration = Duration::from_millis(1_100);
@@ -26,6 +29,7 @@ pub struct Auditor {
     addresses: addresses::AddressAuditor,
     events: events::EventAuditor,
     site: site::SiteAuditor,
+    tables: tables::TableAuditor,
     unblocker: Unblocker,
 }
 
@@ -83,6 +87,10 @@ impl Auditor {
         if let Err(error) = self.repairs.run(&audited, session).await {
             findings.warnings.extend(self.repairs.failure(me, &error));
         }
+        if has_standbys {
+            findings.warnings.extend(copies::audit(server, session).await?);
+        }
+        findings.warnings.extend(self.tables.audit(server));
         // Read last: a demotion records that clients are refused before it changes any setting.
         let applied = server.dir.applied();
         let is_open = applied.admitted && (server.runs_primary() || !has_standbys);

@@ -167,6 +167,7 @@ impl MysqlJob {
             upstream.unmanaged.is_none() || self.server.instance.flavour() == Flavour::Mysql,
             "an unmanaged MariaDB server cannot be cloned; if no other member replicates from it, create this cluster again from a new backup"
         );
+        self.refuse_incomplete_clone(from).await?;
         self.stop(StopMode::Fast).await?;
         let identifier = self.system_identifier()?;
         let server = &self.server;
@@ -174,6 +175,11 @@ impl MysqlJob {
             (self.progress)(format!("cloning from {from}"));
             let (password, parameters) = (self.password()?, self.file_parameters()?);
             server.instance.fetch(&upstream, &password, &parameters, identifier).await?;
+            if self.record.topology() == Topology::Standbys
+                && let Ok(Some(why)) = server.clone_obstacle_of(from).await
+            {
+                server.instance.mark_fault(&format!("its clone may be incomplete: {why}"))?;
+            }
             return self.finish_clone(discard).await;
         }
         let peers = server.peers.clone();

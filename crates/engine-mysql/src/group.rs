@@ -133,7 +133,7 @@ impl MysqlJob {
         let last = match (&data.0, self.server.instance.flavour()) {
             (DataDir::Present { .. }, Flavour::Mariadb) => Some(self.galera_position().await?),
             (DataDir::Present { .. }, Flavour::Mysql) => {
-                let history = self.settle_group_replication().await?;
+                let (history, _) = self.settle_group_replication().await?;
                 // Two members may each have transactions that the other lacks. The log shows
                 // afterwards which were kept.
                 tracing::info!(%history, "read this member's position for forming a group");

@@ -4,6 +4,7 @@ use crate::{
     MysqlJob, MysqlServer, audit,
     clone::{COPY, GROUP, HISTORY},
     driver::bad_parameter,
+    lacks::{CLONE_OBSTACLE, LACKS},
     routing,
 };
 use anyhow::Result;
@@ -62,6 +63,7 @@ impl Instance for MysqlServer {
     }
 
     async fn observer(self: Arc<Self>, _hang_ms: u64) -> Result<Box<dyn Observer>> {
+        self.stop_if_locked_out().await?;
         Ok(match self.record().topology() {
             Topology::Standbys | Topology::ReplicaSet => {
                 Box::new(StandbysObserver(self.watch().await?.acknowledging(self.credentials())))
@@ -151,7 +153,7 @@ impl Instance for MysqlServer {
     }
 
     fn allows_other_site(&self, method: &str) -> bool {
-        [COPY, HISTORY].contains(&method)
+        [COPY, HISTORY, LACKS, CLONE_OBSTACLE].contains(&method)
     }
 
     async fn peer_call(
@@ -166,6 +168,7 @@ impl Instance for MysqlServer {
             }
             COPY => async { self.serve_chunk(from, &peer_call::read(body)?).await }.await,
             HISTORY => self.serve_history().await,
+            LACKS | CLONE_OBSTACLE => self.serve_lacks(method, body).await,
             GROUP => self.serve_group().await,
             RESTORE_ACCOUNT_CALL => self.serve_restore_account(body).await,
             _ => return None,

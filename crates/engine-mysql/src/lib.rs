@@ -15,6 +15,8 @@ mod group;
 mod incarnations;
 mod instance;
 mod job;
+mod lacks;
+mod only_copy;
 mod restore;
 mod rotation;
 mod routing;

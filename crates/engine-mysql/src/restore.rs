@@ -34,6 +34,8 @@ impl MysqlJob {
         from: &MemberId,
         discard: bool,
     ) -> Result<Outcome> {
+        // A base backup is a clone too.
+        self.refuse_incomplete_clone(from).await?;
         match self.seed(repository, discard).await {
             Ok(done) => Ok(done),
             Err(error) => {

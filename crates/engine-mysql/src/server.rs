@@ -23,6 +23,8 @@ pub struct MysqlServer {
     pub configuration: Configuration,
     pub scheduler: Scheduler,
     pub donor: CloneDonor,
+    pub(crate) load: tokio::sync::Mutex<sempre_mysql::LoadWatch>,
+    pub(crate) target_check: tokio::sync::Mutex<crate::standbys::TargetCheck>,
     /// Held by a job while it runs, and by the audit while it repairs settings that jobs change.
     pub control: tokio::sync::Mutex<()>,
     /// The connection to an unmanaged source between two observations.
@@ -93,6 +95,8 @@ impl MysqlServer {
             instance,
             host,
             donor: CloneDonor::default(),
+            load: Default::default(),
+            target_check: Default::default(),
             traces: CommitMarkers::default(),
             configuration: Configuration::open(saved),
             scheduler: Default::default(),
@@ -179,6 +183,15 @@ impl MysqlServer {
             }
             session.close().await;
         });
+        Ok(())
+    }
+
+    /// Stops a server without clients if only its next start can restore the agent's account.
+    pub(crate) async fn stop_if_locked_out(&self) -> Result<()> {
+        if self.instance.is_locked_out() && !self.dir.applied().admitted {
+            tracing::warn!("the agent cannot log in; restarting the server to restore its account");
+            self.guard.stop(sempre_guard::StopMode::Fast, sempre_engine::GUARD_TIMEOUT).await?;
+        }
         Ok(())
     }
 

@@ -3,10 +3,12 @@
 mod cascade;
 mod rejoin;
 mod site;
+mod target;
 
 pub(crate) use cascade::counts_at;
 pub(crate) use rejoin::note;
 pub(crate) use site::{SITE_TIMEOUT, account_owners};
+pub(crate) use target::TargetCheck;
 
 use crate::{
     MysqlJob,
@@ -80,10 +82,9 @@ impl MysqlJob {
                 self.update(|applied| applied.admitted = *admitted)
             }
             Step::Reload => self.reload_settings().await,
-            // The shutdown flushes what a checkpoint would, so there is nothing to prepare. The
-            // pause is needed because the step repeats until a heartbeat has reported it.
+            // The shutdown flushes what a checkpoint would.
             Step::Checkpoint => {
-                sleep(POLL).await;
+                self.survey_targets().await;
                 Ok(Outcome { hand_over_ready: true, ..Outcome::default() })
             }
             Step::HandOver => self.demote().await,
@@ -228,6 +229,9 @@ impl MysqlJob {
             self.record_incompatible(upstream)?;
             return Ok(ReplicationState::Broken(fault));
         }
+        if self.applied.checked_for != self.record.generation && self.record.is_standby_site() {
+            self.server.forget_harmless(None).await;
+        }
         let mut diverged = self.divergence_from_source(session, &password).await?;
         if diverged.is_none() {
             self.wait_for_upstream(session, &password, upstream).await?;
@@ -302,7 +306,8 @@ impl MysqlJob {
         let password = self.password()?;
         let instance = &self.server.instance;
         instance.check_standby(session).await?;
-        let mut has_errant_transactions = instance.has_errant_transactions(session).await?;
+        let mut has_errant_transactions = instance.has_errant_transactions(session).await?
+            && !self.server.forget_harmless(None).await;
         if !has_errant_transactions {
             instance.settle(session, &password, APPLY_TIMEOUT).await?;
             // A client may have written in the meantime.
@@ -324,7 +329,13 @@ impl MysqlJob {
             lsn,
             ancestors: history.ancestors(),
         };
-        Ok(Outcome { fenced: Some(fenced), has_errant_transactions, ..Outcome::default() })
+        let other_domains = Some(history.count_in_other_domains());
+        Ok(Outcome {
+            fenced: Some(fenced),
+            has_errant_transactions,
+            other_domains,
+            ..Outcome::default()
+        })
     }
 
     async fn promote(&mut self, generation: Generation, sync: SyncSet) -> Result<Outcome> {
@@ -336,6 +347,7 @@ impl MysqlJob {
         let instance = self.server.instance.clone();
         session.stop_receiving().await?;
         instance.settle(&mut session, &password, APPLY_TIMEOUT).await?;
+        instance.retire_removed_gtids(&mut session).await?;
         self.mark_data(true)?;
         let next = self.as_primary(generation, sync.clone());
         self.save(next)?;
@@ -411,6 +423,9 @@ impl MysqlJob {
     }
 
     async fn demote(&mut self) -> Result<Outcome> {
+        if let Some(refused) = self.refused_demotion().await {
+            return Ok(refused);
+        }
         let generation = self.record.generation;
         let data = self.server.dir.data();
         let began = Instant::now();
@@ -426,6 +441,9 @@ impl MysqlJob {
         };
         if let Err(error) = drained {
             tracing::warn!(error = format!("{error:#}"), "could not drain the clients");
+        }
+        if let Some(refused) = self.refused_demotion().await {
+            return Ok(refused);
         }
         self.stop(if disk::has_free_space(&data) { StopMode::Fast } else { StopMode::Kill })
             .await?;
@@ -456,9 +474,12 @@ impl MysqlJob {
         self.server.restore_history(session).await?;
         self.record_events(session).await?;
         self.admit(false).await?;
-        session.skip_shutdown_flush().await?;
         self.server.instance.mark_end(&session.history().await?)?;
-        self.wait_for_target(session).await
+        let has_caught_up = self.wait_for_target(session).await.is_ok();
+        if self.verify_target(has_caught_up).await {
+            session.skip_shutdown_flush().await?;
+        }
+        Ok(())
     }
 
     /// Waits until no transaction runs, at most for `drain_timeout_ms` from when the demotion
@@ -489,9 +510,9 @@ impl MysqlJob {
     /// stops reading when the connection closes.
     async fn wait_for_target(&self, session: &mut Session) -> Result<()> {
         let Phase::HandingOver { to, .. } = &self.record.phase else { return Ok(()) };
-        let end = session.history().await?.end().1;
+        let own = session.history().await?;
         let caught_up = async {
-            while self.history_of(to).await?.end().1 < end {
+            while !self.history_of(to).await?.has_all(&own) {
                 sleep(POLL / 2).await;
             }
             anyhow::Ok(())

@@ -93,6 +93,13 @@ pub(crate) async fn prepare(
         return Err(codes::ENGINE_CANNOT.error(WHAT, why).next("Correct the URI's scheme.").into());
     }
     let facts = session.inspect_source().await.map_err(|error| refused(error.into()))?;
+    let uncloned = session.uncloned_tables().await.map_err(|error| refused(error.into()))?;
+    if let Some(why) = crate::lacks::clone_obstacle(&uncloned) {
+        return Err(codes::REFUSED
+            .error(WHAT, why)
+            .next("Convert the tables, and try again.")
+            .into());
+    }
     session.close().await;
     let installation = Installation::find(flavour, config.mariadb.bin_dir.as_deref())?;
     let (major, minor) = facts.release;
@@ -137,6 +144,12 @@ pub(crate) async fn prepare(
     notes.extend(
         (!facts.tls).then(|| "the source has no TLS, so replication is not encrypted".into()),
     );
+    if !uncloned.is_empty() {
+        notes.push(format!(
+            "the rows of these MEMORY tables are not copied: {}",
+            crate::lacks::names(&uncloned)
+        ));
+    }
     Ok(PreparedSource {
         host: login.host,
         port: login.port,

@@ -30,6 +30,8 @@ pub struct Outcome {
     pub fenced: Option<Fenced>,
     /// The fenced standby has errant transactions.
     pub has_errant_transactions: bool,
+    /// Its transactions in replication domains that its position does not count.
+    pub other_domains: Option<u64>,
     /// The number of the latest settings change that the server's configuration includes.
     pub settings_written: Option<u64>,
     /// The checkpoint before a demotion is complete.

@@ -318,6 +318,10 @@ pub struct Observation {
     /// What the member knows of how far the log had come. Older releases do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<Box<crate::rollback::HistoryReport>>,
+    /// The number of transactions that a fenced standby has in replication domains which its
+    /// position does not count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fenced_other_domains: Option<u64>,
     /// The member's database does not and will not serve as primary of any lower generation.
     pub attests_below: Generation,
     /// The Raft voters, as far as the member knows.
@@ -401,6 +405,7 @@ impl Observation {
             fenced: None,
             fenced_astray: None,
             history: None,
+            fenced_other_domains: None,
             attests_below: Generation(0),
             voters: Default::default(),
             promised: Generation(0),

@@ -77,6 +77,9 @@ pub struct Shared {
     /// The password of the last successful login.
     password: Arc<Mutex<Option<String>>>,
     pub(crate) position: Arc<tokio::sync::Mutex<reset::Position>>,
+    /// The replicas outside the cluster that acknowledged commits.
+    pub stopped_replicas: crate::outsiders::StoppedReplicas,
+    pub(crate) ran_account_script: Arc<std::sync::atomic::AtomicBool>,
     /// Takes precedence over the password of a caller, whose copy may predate a rotation.
     pub passwords: Arc<std::sync::OnceLock<PasswordSource>>,
     /// The server's site. Without it, the cluster counts as unpaired.
@@ -185,6 +188,7 @@ impl Instance {
             // With an expired password, MariaDB accepts the login and `SET`, but no query.
             session.run(["SELECT @@version"]).await?;
         }
+        self.remove_account_script();
         session.repairs = self.shared.repairs.clone();
         *self.shared.password.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(password.to_owned());
@@ -243,6 +247,13 @@ impl Instance {
             {
                 outcome = session.restore_admin(password).await;
             }
+        }
+        // Other errors of the server, such as a lock timeout, pass by themselves.
+        if outcome
+            .as_ref()
+            .is_err_and(|e| e.is_account_error() || !matches!(e, Error::Server { .. }))
+        {
+            self.request_account_script(password)?;
         }
         outcome.map_err(|error| {
             Error::InvalidState(format!(

@@ -64,24 +64,55 @@ pub(crate) fn replication_account(
     let who = format!("{}@'%'", quoted(name));
     let definition = definition(flavour, &who, password, "X509");
     let mut statements = vec![format!("CREATE USER IF NOT EXISTS {definition}")];
+    if !may_exist {
+        // After a dump has replaced the account tables, the account still exists in memory.
+        statements.insert(0, format!("DROP USER IF EXISTS {who}"));
+    }
     statements.extend(may_exist.then(|| format!("ALTER USER {definition}")));
     statements.push(format!("GRANT REPLICATION SLAVE, {privileges} ON *.* TO {who}"));
     statements
 }
 
+/// The statements that create or restore the agent's account.
+pub(crate) fn admin_account(flavour: Flavour, password: &str) -> Vec<String> {
+    let who = format!("{}@localhost", quoted(ADMIN));
+    let definition = definition(flavour, &who, password, "NONE");
+    vec![
+        format!("CREATE USER IF NOT EXISTS {definition}"),
+        format!("ALTER USER {definition}"),
+        format!("ALTER USER {who} ACCOUNT UNLOCK"),
+        format!("GRANT ALL PRIVILEGES ON *.* TO {who} WITH GRANT OPTION"),
+    ]
+}
+
 impl Session {
-    /// Restores the agent's account. The account is not dropped: this session may depend on it.
-    pub(crate) async fn restore_admin(&mut self, password: &str) -> Result<()> {
+    /// Restores the agent's account. This session may depend on it, so it is dropped first only if it
+    /// exists in memory alone.
+    pub async fn restore_admin(&mut self, password: &str) -> Result<()> {
         self.wait_briefly().await?;
-        let who = format!("{}@localhost", quoted(ADMIN));
-        let definition = definition(self.flavour, &who, password, "NONE");
-        self.run_unlogged(vec![
-            format!("CREATE USER IF NOT EXISTS {definition}"),
-            format!("ALTER USER {definition}"),
-            format!("ALTER USER {who} ACCOUNT UNLOCK"),
-            format!("GRANT ALL PRIVILEGES ON *.* TO {who} WITH GRANT OPTION"),
-        ])
-        .await
+        let mut statements = admin_account(self.flavour, password);
+        if self
+            .stored_admin_password()
+            .await
+            .is_ok_and(|stored| stored.unwrap_or_default().is_empty())
+        {
+            statements.insert(0, format!("DROP USER IF EXISTS {}@localhost", quoted(ADMIN)));
+        }
+        self.run_locally(statements).await
+    }
+
+    /// The stored password of the agent's account, which applies after the next restart or
+    /// `FLUSH PRIVILEGES`. It is empty if the account is missing, and `None` while a dump has
+    /// emptied the table.
+    pub async fn stored_admin_password(&mut self) -> Result<Option<String>> {
+        let (hash, table) = match self.flavour {
+            Flavour::Mariadb => ("JSON_VALUE(Priv, '$.authentication_string')", "global_priv"),
+            Flavour::Mysql => ("authentication_string", "user"),
+        };
+        let select = format!(
+            "SELECT MAX(IF(User = '{ADMIN}' AND Host = 'localhost', HEX({hash}), '')) FROM mysql.{table}"
+        );
+        Ok(self.query(&select).await?.rows.into_iter().flatten().next().flatten())
     }
 
     /// Whether the agent's account has all privileges that the agent uses.
@@ -108,7 +139,8 @@ impl Session {
 
     /// Creates or restores [`ARCHIVER`] on this server only.
     pub async fn restore_archiver(&mut self, password: &str) -> Result<()> {
-        self.run_locally(replication_account(self.flavour, ARCHIVER, password, true)).await
+        let exists = !self.archiver_account().await?.is_empty();
+        self.run_locally(replication_account(self.flavour, ARCHIVER, password, exists)).await
     }
 
     /// Runs account statements on this server only, also in a group.
@@ -150,8 +182,10 @@ impl Session {
 
     /// Restores the password, limits and privileges of these replication accounts.
     pub async fn restore_accounts(&mut self, names: &[String], password: &str) -> Result<()> {
-        let flavour = self.flavour;
-        let each = names.iter().flat_map(|name| replication_account(flavour, name, password, true));
+        let (flavour, known) = (self.flavour, self.accounts().await?);
+        let each = names.iter().flat_map(|name| {
+            replication_account(flavour, name, password, known.contains_key(name))
+        });
         self.run_unlogged(each.collect()).await
     }
 

@@ -137,7 +137,7 @@ impl Instance {
         self.write_marks(&MarkerFile { format: 1, system_identifier, primary, end: None, own })
     }
 
-    fn marks(&self) -> Option<MarkerFile> {
+    pub(crate) fn marks(&self) -> Option<MarkerFile> {
         match self.inspect_files() {
             Ok(Data::Present(marks)) => marks,
             _ => None,

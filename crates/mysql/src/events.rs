@@ -6,7 +6,7 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom};
 pub(crate) const MAGIC: [u8; 4] = *b"\xfebin";
 /// The length of the event header, which holds the type, the originating server id, the length and
 /// the flags.
-const HEAD: usize = 19;
+pub(crate) const HEAD: usize = 19;
 const KIND_AT: usize = 4;
 const SERVER_AT: usize = 5;
 const LENGTH_AT: usize = 9;
@@ -17,7 +17,7 @@ const BODY_BYTES: usize = 13;
 /// The length of the optional checksum at the end of an event.
 const CHECKSUM: usize = 4;
 
-const STATEMENT: u8 = 2;
+pub(crate) const STATEMENT: u8 = 2;
 pub(crate) const FORMAT: u8 = 15;
 /// The events that end a committed transaction and a prepared one (`XA PREPARE`).
 const ENDS: [u8; 2] = [16, 38];
@@ -61,6 +61,8 @@ pub(crate) enum Kind {
 /// One event.
 pub(crate) struct Event {
     pub(crate) kind: Kind,
+    /// The type code.
+    pub(crate) code: u8,
     /// The id of the originating server.
     pub(crate) server: u32,
     /// The offset of the event.
@@ -115,7 +117,7 @@ impl<R: Read + Seek> Events<R> {
             _ => Kind::Part,
         };
         self.next = end;
-        Ok(Some(Event { kind, server: word(SERVER_AT), at, end }))
+        Ok(Some(Event { kind, code: head[KIND_AT], server: word(SERVER_AT), at, end }))
     }
 
     /// Reads all bytes of an event.

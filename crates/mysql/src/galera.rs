@@ -71,6 +71,8 @@ const SHORT_SUSPECT_TIMEOUT: &str = "evs.suspect_timeout=PT0.3S";
 /// transaction with a savepoint commits in two phases, only the first is synced, and recovery
 /// without a binary log rolls it back (seen with 10.11.19).
 const DURABLE: (&str, &str) = ("innodb_flush_log_at_trx_commit", "3");
+/// The account tables use Aria. A full dump drops them on all members, so its rows must reach all.
+const REPLICATE_ARIA: (&str, &str) = ("wsrep_mode", "REPLICATE_ARIA");
 /// The files that an SST keeps in the data directory.
 const KEPT: &str = r".*\.pem$\|.*galera\.cache$\|.*sst_in_progress$\|.*\.sst$\|.*grastate\.dat$\|.*\.log$\|.*sempre\.json$";
 
@@ -175,7 +177,7 @@ impl Instance {
         let required: Vec<_> = self.path_options().into_iter().chain(own_settings).collect();
         let mut text = render(
             Flavour::Mariadb,
-            &[&DEFAULTS[..], &MARIADB_DEFAULTS].concat(),
+            &[&DEFAULTS[..], &MARIADB_DEFAULTS, &[REPLICATE_ARIA]].concat(),
             &settings.parameters,
             &required,
         );

@@ -72,6 +72,35 @@ impl History {
         self.set.is_within(&other.set) && self.other_domains_beyond(other).next().is_none()
     }
 
+    /// Whether a server with this history has come as far as `other` in the same log.
+    pub fn has_reached(&self, other: &History) -> bool {
+        other.set.is_within(&self.set) && self.count() >= other.count()
+    }
+
+    /// Like [`History::has_reached`], in every domain.
+    pub fn has_all(&self, other: &History) -> bool {
+        self.has_reached(other) && self.count_in_other_domains() >= other.count_in_other_domains()
+    }
+
+    /// MySQL's GTID set.
+    pub fn set(&self) -> &Set {
+        &self.set
+    }
+
+    /// MariaDB: the sum of the last sequence numbers outside [`DOMAIN`].
+    pub fn count_in_other_domains(&self) -> u64 {
+        let others = self.last_numbers().into_iter().filter(|(domain, _)| *domain != DOMAIN);
+        others.map(|(_, last)| last).fold(0, u64::saturating_add)
+    }
+
+    /// Like [`History::beyond`], but lists only the additional part of a MySQL set.
+    pub(crate) fn errant_beyond(&self, kept: &History) -> String {
+        match self.set.count() {
+            0 => self.beyond(kept),
+            _ => self.set.without(&kept.set).to_string(),
+        }
+    }
+
     /// The transactions outside [`DOMAIN`] that `other` lacks.
     fn other_domains_beyond<'a>(&'a self, other: &'a History) -> impl Iterator<Item = String> + 'a {
         let lacks = |place, seq: &u64| other.other_domains.get(place).is_none_or(|end| end < seq);
@@ -175,7 +204,7 @@ impl History {
     }
 
     /// MariaDB: this history without errant transactions.
-    pub(crate) fn without_errant(mut self) -> Self {
+    pub fn without_errant(mut self) -> Self {
         self.ends.retain(|id, _| *id < STANDBY_IDS);
         self.other_domains.retain(|(_, id), _| *id < STANDBY_IDS);
         self
@@ -238,6 +267,18 @@ impl FromStr for History {
             };
         }
         Ok(found)
+    }
+}
+
+impl serde::Serialize for History {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> std::result::Result<S::Ok, S::Error> {
+        to.collect_str(self)
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for History {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> std::result::Result<Self, D::Error> {
+        String::deserialize(from)?.parse().map_err(serde::de::Error::custom)
     }
 }
 

@@ -62,6 +62,22 @@ impl Set {
         self
     }
 
+    /// The transactions of this set that `other` lacks.
+    pub fn without(&self, other: &Set) -> Set {
+        let mut rest = self.clone();
+        for (server, intervals) in &mut rest.0 {
+            for &(from, to) in other.0.get(server).into_iter().flatten() {
+                let parts = intervals.iter().flat_map(|&(first, last)| {
+                    let before = (first < from).then(|| (first, last.min(from - 1)));
+                    before.into_iter().chain((last > to).then(|| (first.max(to + 1), last)))
+                });
+                *intervals = parts.collect();
+            }
+        }
+        rest.0.retain(|_, intervals| !intervals.is_empty());
+        rest
+    }
+
     /// The sum of each server's last number, and how many lower numbers are missing. Markers are
     /// excluded.
     pub fn reach(&self) -> (u64, u64) {
@@ -176,6 +192,13 @@ mod tests {
 
     fn set(text: &str) -> Set {
         text.parse().unwrap()
+    }
+
+    #[test]
+    fn difference_splits_and_removes_intervals() {
+        let all = set(&format!("{A}:1-9:12"));
+        assert_eq!(all.without(&set(&format!("{A}:1:4-5:9-20"))), set(&format!("{A}:2-3:6-8")));
+        assert_eq!(all.without(&all), Set::default());
     }
 
     #[test]

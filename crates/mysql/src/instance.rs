@@ -22,7 +22,7 @@ const LINES_OF_RECOVERY: usize = 4;
 /// A start that fails with one of these in its log failed because of its data or its group.
 const OTHER_CAUSES: [&str; 3] = [CANNOT_TRUNCATE, "WSREP", "Plugin group_replication reported"];
 /// Part of the first log line of each start.
-const STARTS: &str = " as process ";
+pub(crate) const STARTS: &str = " as process ";
 /// Errors that are only consequences of an earlier error.
 const CONSEQUENCES: [&str; 4] = [
     "Plugin initialization aborted",
@@ -117,7 +117,10 @@ impl Instance {
     pub fn start_command(&self) -> Result<Command> {
         Ok(Command {
             program: self.installation.program(self.flavour().server())?,
-            args: vec![format!("--defaults-file={}", self.config_file().display())],
+            args: [format!("--defaults-file={}", self.config_file().display())]
+                .into_iter()
+                .chain(self.account_script_option())
+                .collect(),
         })
     }
 

@@ -29,6 +29,10 @@
 //! | `blockers` | locks and delays that hold up a standby |
 //! | `busy` | detection of active client statements and transactions |
 //! | `reset` | detection and repair of a reset binary log |
+//! | `harmless` | removal of errant transactions that changed no data |
+//! | `outsiders` | replicas that acknowledge commits although they are not members |
+//! | `inventory`, `load` | data that were written without the binary log |
+//! | `lockout` | restoring the agent's account at a start |
 //! | `schedule` | scheduled events, which follow the primary |
 //! | `tables` | scan for unsupported tables |
 //! | `commit_markers` | the outcome of an unanswered COMMIT |
@@ -66,14 +70,19 @@ mod group;
 mod group_replication;
 pub mod gtid;
 mod gtid_set;
+mod harmless;
 mod health;
 mod init;
 mod installation;
 mod instance;
+mod inventory;
+mod load;
+mod lockout;
 mod login;
 mod observe;
 mod options;
 mod orphans;
+mod outsiders;
 mod parameters;
 mod primary;
 mod private;
@@ -113,6 +122,8 @@ pub use gtid_set::Set;
 pub use health::{Health, StandbyHealth};
 pub use installation::Installation;
 pub use instance::{Command, Instance, Layout, error_lines};
+pub use inventory::Table;
+pub use load::LoadWatch;
 pub use observe::{Watch, flushed, version};
 pub use options::{Options, filters, outside, shared};
 pub use parameters::{Outcome, check_parameter};

@@ -7,6 +7,7 @@ use crate::{
     enforced,
     gtid::STANDBY_IDS,
     member_of,
+    outsiders::{Outsiders, may_be_outsider},
     standby::{self, Status},
     tables::Tables,
 };
@@ -76,6 +77,9 @@ pub struct Watch {
     /// The last marker transaction that requested an acknowledgement.
     marker: Option<JoinHandle<Result<()>>>,
     acknowledger: Option<Acknowledger>,
+    outsiders: Outsiders,
+    /// A reader of the binary log has no synchronous account.
+    has_other_readers: bool,
 }
 
 impl Watch {
@@ -103,6 +107,8 @@ impl Watch {
             purged: String::new(),
             marker: None,
             acknowledger: None,
+            outsiders: Outsiders::default(),
+            has_other_readers: false,
         })
     }
 
@@ -167,6 +173,9 @@ impl Watch {
             database.sync = Some(SyncSet { k: enforced::waits_for(&own), ..SyncSet::default() });
             database.unfit_tables = self.tables.unsupported();
             database.downstreams = self.downstreams().await?;
+            if std::mem::take(&mut self.has_other_readers) && enforced::waits_for(&own) > 0 {
+                self.outsiders.check(&self.instance, &mut self.session).await?;
+            }
             self.release_commits(timeline).await?;
             self.cover(&history, timeline);
             return Ok(database);
@@ -269,10 +278,6 @@ impl Watch {
         if other_domains == self.other_domains {
             return;
         }
-        tracing::warn!(
-            other_domains,
-            "a client wrote with another `gtid_domain_id`; such transactions are protected against failover only after a short delay"
-        );
         self.other_domains = other_domains;
         self.spawn_marker(timeline);
     }
@@ -289,6 +294,7 @@ impl Watch {
             let mut values = row.into_iter().map(Option::unwrap_or_default);
             let (user, host) =
                 (values.next().unwrap_or_default(), values.next().unwrap_or_default());
+            self.has_other_readers |= may_be_outsider(&user);
             if let Some(member) = member_of(&user) {
                 let address = host.rsplit_once(':').map_or(host.as_str(), |(address, _)| address);
                 let address = address.to_owned();

@@ -45,6 +45,15 @@ pub(crate) struct Position {
     process: Option<Pid>,
     count: u64,
     went_back: bool,
+    /// The errant transactions that were found to have changed data.
+    pub(crate) harmful: String,
+}
+
+impl History {
+    /// Whether this MySQL history has the gap that follows a reset.
+    pub fn has_gap(&self) -> bool {
+        self.set().intervals().keys().any(|server| server.starts_with(GAP_UUID))
+    }
 }
 
 /// The time at which a binary log was created. None if it does not exist.
@@ -149,13 +158,23 @@ impl Instance {
             Flavour::Mysql => session.add_purged_gtids(recorded, end).await?,
         }
         session.disconnect_standbys().await?;
-        self.write_baseline(self.present(session).await?.0)?;
-        *seen = Position::default();
+        self.accept_reset(session, &mut seen).await?;
         self.shared.repairs.report(
             "binary-log-reset",
             "the binary log of the primary was reset; its position has been moved forward, and every standby is cloned again".into(),
         );
         Ok(true)
+    }
+
+    /// Takes the binary log as it is now for the baseline.
+    pub(crate) async fn accept_reset(
+        &self,
+        session: &mut Session,
+        seen: &mut Position,
+    ) -> Result<()> {
+        self.write_baseline(self.present(session).await?.0)?;
+        *seen = Position::default();
+        Ok(())
     }
 
     /// Marks this standby for cloning if its binary log was reset or if it filters replication.
@@ -210,7 +229,7 @@ impl Instance {
 
 impl Session {
     /// After a reset, a dump thread can wait forever at an offset of a file that was replaced.
-    async fn disconnect_standbys(&mut self) -> Result<()> {
+    pub(crate) async fn disconnect_standbys(&mut self) -> Result<()> {
         let dumps =
             "SELECT ID FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
         let found = self.query(dumps).await?;

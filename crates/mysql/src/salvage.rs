@@ -51,11 +51,16 @@ impl Instance {
 
     /// The history up to the beginning of the oldest binary log. It cannot be exported.
     pub async fn purged(&self, session: &mut Session) -> Result<History> {
-        let statement = match self.flavour() {
-            Flavour::Mariadb => format!("SELECT {}", self.start_of_logs()?),
-            Flavour::Mysql => "SELECT @@global.gtid_purged".into(),
-        };
-        session.query(&statement).await?.value().parse()
+        match self.flavour() {
+            Flavour::Mariadb => self.purged_in_files(),
+            Flavour::Mysql => session.query("SELECT @@global.gtid_purged").await?.value().parse(),
+        }
+    }
+
+    /// [`Instance::purged`] for MariaDB. The server need not be running.
+    pub fn purged_in_files(&self) -> Result<History> {
+        let oldest = self.binary_logs()?.into_iter().next().unwrap_or_default();
+        crate::harmless::state_before(&oldest).map_err(Error::io("read", &oldest))
     }
 
     /// Writes the events of `logs` that the option `only` selects to a file.

@@ -102,6 +102,16 @@ impl Session {
         }
     }
 
+    /// The history including the transactions that were received but not applied.
+    pub async fn with_relay_log(&mut self) -> Result<History> {
+        let (status, history) = (self.status().await?, self.history().await?);
+        Ok(match (status, self.flavour) {
+            (None, _) => history,
+            (Some(status), Flavour::Mariadb) => history.with(&status.received),
+            (Some(status), Flavour::Mysql) => status.received,
+        })
+    }
+
     /// The UUID in the GTIDs that this MySQL server originates.
     pub(crate) async fn server_uuid(&mut self) -> Result<String> {
         Ok(self.query("SELECT @@server_uuid").await?.value().to_owned())
@@ -179,6 +189,12 @@ pub(crate) fn history_of(flavour: Flavour) -> &'static str {
     }
 }
 
+/// Whether a message has a MariaDB GTID that a standby originated.
+fn names_errant_gtid(message: &str) -> bool {
+    let mut gtids = message.split([' ', ',']).filter_map(|word| word.parse::<History>().ok());
+    gtids.any(|gtid| !gtid.standbys().is_empty())
+}
+
 impl Status {
     pub(crate) fn is_receiver_running(&self) -> bool {
         self.receives != "No"
@@ -243,7 +259,10 @@ impl Instance {
             session.remove_delay().await?;
             status = session.status().await?;
         }
-        if let Some((OUT_OF_ORDER, why)) = status.as_ref().map(|status| &status.applying) {
+        if let Some((OUT_OF_ORDER, why)) = status.as_ref().map(|status| &status.applying)
+            // The error outlasts an errant transaction that was removed.
+            && (!names_errant_gtid(why) || self.has_errant_transactions(session).await?)
+        {
             // It may have acknowledged that transaction, and its position does not show it.
             return Err(Error::NotApplied(why.clone()));
         }

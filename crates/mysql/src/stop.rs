@@ -55,6 +55,15 @@ impl Session {
         self.run([self.translate("STOP SLAVE")]).await
     }
 
+    /// Stops the applier. The receiver keeps running.
+    pub(crate) async fn stop_applying(&mut self) -> Result<()> {
+        if self.flavour == Flavour::Mysql && self.link().await? != crate::ReplicationState::Streams
+        {
+            self.end_coordinator().await?;
+        }
+        self.run([self.translate("STOP SLAVE SQL_THREAD")]).await
+    }
+
     /// Kills the coordinator, which then stops its workers in order. `STOP REPLICA` would wait a
     /// minute for the rest of a transaction. The workers must not be killed: the successor of a
     /// killed worker with a transaction waits forever.

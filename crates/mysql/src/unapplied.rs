@@ -46,6 +46,11 @@ pub(crate) fn copy(
             if event.kind == Kind::Format {
                 format = Some(events.whole(&event).map_err(unread)?);
             }
+            // An errant transaction of an upstream standby has the number of a later real one.
+            if matches!(event.kind, Kind::Begins(_)) && event.server >= crate::gtid::STANDBY_IDS {
+                search.begun = None;
+                continue;
+            }
             if !search.is_missing(event.kind)? {
                 continue;
             }

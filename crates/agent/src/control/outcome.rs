@@ -158,6 +158,7 @@ impl ControlLoop {
                 if done.fenced.is_some() {
                     self.state.fenced = done.fenced;
                     self.state.has_errant_transactions = done.has_errant_transactions;
+                    self.state.other_domains = done.other_domains;
                 }
                 if done.settings_written.is_some() {
                     self.schedule_housekeeping(now);

@@ -38,6 +38,22 @@ fn waits(all: &Cluster3) -> String {
 }
 
 #[test]
+fn standby_with_more_transactions_of_other_domains_is_promoted() {
+    for (ahead, behind) in [("m1", "m2"), ("m2", "m1")] {
+        let mut all = errant(END);
+        for (member, count) in [(ahead, 1), (behind, 0)] {
+            let observation = all.observation(member);
+            observation.fenced_astray = None;
+            observation.fenced = Some(fenced(member, NEXT, END));
+            observation.fenced_other_domains = Some(count);
+        }
+        assert_eq!(promoted(&all).0, ahead);
+        write_on(&mut all, ahead, END);
+        assert!(waits(&all).contains("is the most advanced"));
+    }
+}
+
+#[test]
 fn standby_with_all_the_errant_standby_received_is_promoted() {
     for end in [END, Lsn(END.0 - 1)] {
         let m2 = fenced("m2", NEXT, END);

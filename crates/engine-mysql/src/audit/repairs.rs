@@ -23,6 +23,8 @@ pub(crate) struct Repairer {
     /// The server process that `accounts` describes.
     process: Option<i32>,
     accounts: Definitions,
+    /// The stored password of the agent's account.
+    admin: Option<String>,
     /// The password and the definition that the archiver's account was last given.
     archiver: Option<(String, Vec<Option<String>>)>,
     /// The differences that the last audit found.
@@ -45,6 +47,9 @@ impl Repairer {
         }
         let secrets =
             &audited.record.cluster.as_ref().context("the cluster is not initialized")?.secrets;
+        if !self.restore_stored_admin(audited, session).await? {
+            return Ok(());
+        }
         let is_intact = match session.has_admin_privileges().await {
             Err(Error::Server { code: NO_SUCH_GRANT, .. }) => false,
             Err(error) if error.is_account_error() => false,
@@ -60,6 +65,12 @@ impl Repairer {
         }
         if audited.record.topology() == Topology::Group {
             session.set_back_in_group().await?;
+            if session.flavour() == sempre_mysql::Flavour::Mysql {
+                // Members join with these accounts, and a full dump removes them.
+                session
+                    .make_accounts(&account_owners(&audited.record), &secrets.replication)
+                    .await?;
+            }
         } else {
             self.restore_accounts(audited, session, &secrets.replication).await?;
             match audited.server.runs_primary() {
@@ -93,6 +104,37 @@ impl Repairer {
             self.suspected.remove(what);
         }
         differs && !self.suspected.insert(what)
+    }
+
+    /// Restores the agent's account after a dump has replaced the account tables. Returns false
+    /// while the dump may still be inserting accounts, with which a repair could collide.
+    async fn restore_stored_admin(
+        &mut self,
+        audited: &Audited<'_>,
+        session: &mut Session,
+    ) -> Result<bool> {
+        let now = match session.stored_admin_password().await {
+            Err(Error::Server { code: NOT_IN_GROUP, .. }) => return Ok(true),
+            Err(error) if error.is_account_error() => return Ok(true),
+            now => now?,
+        };
+        let differs = now.as_ref().is_none_or(|now| {
+            now.is_empty() || self.admin.get_or_insert_with(|| now.clone()) != now
+        });
+        if !self.persists("stored account", differs) {
+            return Ok(!differs);
+        }
+        let password = audited.server.admin_passwords()?.0;
+        session.restore_admin(&password).await?;
+        self.admin = session.stored_admin_password().await?;
+        self.suspected.remove("stored account");
+        // A rotation changes the stored password too.
+        if now.is_none_or(|now| now.is_empty()) {
+            let text =
+                "the account `sempre` was missing from the account tables and has been restored";
+            session.repairs().report("repair-account", text.into());
+        }
+        Ok(true)
     }
 
     async fn restore_accounts(

@@ -96,6 +96,9 @@ impl MysqlJob {
         if stand.is_none() {
             // The group sends a full state transfer.
             self.refuse_foreign().await?;
+            if let Some(primary) = self.record.primary.as_ref().filter(|_| usable && !discard) {
+                self.keep_unique_tables(primary).await?;
+            }
             instance.discard()?;
             self.applied.checked_for = group;
         }

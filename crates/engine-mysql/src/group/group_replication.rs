@@ -26,8 +26,8 @@ struct Donor {
 
 impl MysqlJob {
     /// Applies the transactions that were received from a former group, and returns the resulting
-    /// history.
-    pub(crate) async fn settle_group_replication(&self) -> Result<History> {
+    /// history and its purged part.
+    pub(crate) async fn settle_group_replication(&self) -> Result<(History, History)> {
         let cluster = self.record.cluster.as_ref().context("the cluster is not initialized")?;
         let secrets = &cluster.secrets;
         let members: Vec<_> = self.record.data_members().map(|m| m.name.clone()).collect();
@@ -60,16 +60,23 @@ impl MysqlJob {
         let usable = matches!(self.server.inspect_data().0, DataDir::Present { .. });
         let mut propose = Vec::new();
         let donor = if usable && !discard {
-            let own = self.settle_group_replication().await?;
+            let (own, purged) = self.settle_group_replication().await?;
             let donor = self.donor(&others).await?;
             let is_errant = !own.is_within(&donor.has);
             if is_errant {
+                if !self.was_restored_since(self.applied.checked_for.0) {
+                    self.keep_purged(&purged, &donor.member, &donor.has)?;
+                }
                 let saved = self.save_errant(&donor.has).await?;
                 propose.push(note(format!(
                     "{me} has errant transactions: {saved}; it is cloned again"
                 )));
             }
-            (is_errant || !donor.purged.is_within(&own)).then_some(donor)
+            let needs_clone = is_errant || !donor.purged.is_within(&own);
+            if needs_clone {
+                self.keep_unique_tables(&donor.member).await?;
+            }
+            needs_clone.then_some(donor)
         } else {
             Some(self.donor(&others).await?)
         };

@@ -1,7 +1,7 @@
 //! Rejoins a former primary as a standby. If it has errant transactions, they are saved to a file,
 //! and the member is cloned again.
 
-use crate::{MysqlJob, job::APPLY_TIMEOUT};
+use crate::{MysqlJob, job::APPLY_TIMEOUT, only_copy::DISCARD};
 use anyhow::{Context, Result, bail};
 use sempre_engine::Outcome;
 use sempre_guard::StopMode;
@@ -24,10 +24,7 @@ impl MysqlJob {
         self.adopt_replica(upstream).await?;
         let running = self.server.guard.status().borrow().postmaster.is_some();
         // Save the transactions before any is rolled back.
-        let mut saved = match self.save_after_fork().await {
-            Ok(saved) => saved,
-            Err(error) => Some(format!("its errant transactions could not be saved: {error:#}")),
-        };
+        let saved = self.save_after_fork().await.with_context(not_saved)?;
         if !running {
             // Crash recovery rolls back the transactions that no standby acknowledged. It can also
             // roll back the last acknowledged ones, which another site need not have.
@@ -58,16 +55,8 @@ impl MysqlJob {
             ReplicationState::Connects(why) => bail!("could not connect to {upstream}: {why}"),
             ReplicationState::Off => bail!("replication did not start"),
         };
-        let instance = &self.server.instance;
-        let has_errant = kind != LOGS_PURGED && instance.fault().is_none();
-        if instance.flavour() == Flavour::Mysql && has_errant && !self.record.is_standby_site() {
-            saved = Some(self.save_errant(&self.history_of(upstream).await?).await?);
-        }
         let own = session.history().await?;
-        if own.last_before_errant().is_some() {
-            // A client wrote on this standby.
-            saved = Some(describe_saved(self.server.instance.save_errant(&own).await));
-        }
+        self.keep_unique_tables(upstream).await?;
         drop(session);
         if kind == LOGS_PURGED
             && let Some(done) = self.catch_up_from_repository(upstream, &own).await?
@@ -84,6 +73,11 @@ impl MysqlJob {
         kind: &str,
         mut saved: String,
     ) -> Result<Outcome> {
+        self.keep_unique_tables(upstream).await?;
+        if let Some(files) = self.save_before_clone(upstream).await? {
+            saved = format!("{saved}; {files}");
+        }
+        self.refuse_incomplete_clone(upstream).await?;
         if let Some(file) = self.save_for_site().await? {
             saved = format!("{saved}; what the other site lacks is saved in {}", file.display());
         }
@@ -94,6 +88,49 @@ impl MysqlJob {
         let mut done = self.clone_data(upstream, false).await?;
         done.propose.push(note(format!("{me} {kind}: {saved}; it was cloned again")));
         Ok(done)
+    }
+
+    /// Saves the transactions that `upstream` lacks, and describes the result. Fails unless all of
+    /// them are saved.
+    async fn save_before_clone(&self, upstream: &MemberId) -> Result<Option<String>> {
+        let instance = &self.server.instance;
+        let is_local = !self.record.is_standby_site();
+        if self.server.guard.status().borrow().postmaster.is_none() {
+            // MariaDB could not roll back the transactions after the fork, which are saved.
+            if !self.was_restored_since(self.applied.generation.0) {
+                self.keep_purged(
+                    &instance.purged_in_files()?,
+                    upstream,
+                    &self.history_of(upstream).await?,
+                )?;
+            }
+            return Ok(None);
+        }
+        let mut session = self.server.session().await?;
+        let (own, purged) = (session.committed().await?, instance.purged(&mut session).await?);
+        session.close().await;
+        let theirs = self.history_of(upstream).await?;
+        let replicated = own.clone().without_errant();
+        let is_wanted = is_local && !self.was_restored_since(replicated.end().0.0.into());
+        if is_wanted {
+            self.keep_purged(&purged, upstream, &theirs)?;
+        }
+        let has_diverged = !replicated.beyond(&theirs).is_empty();
+        let mut files = Vec::new();
+        if has_diverged && is_local && instance.flavour() == Flavour::Mysql {
+            files.push(self.save_errant(&theirs).await?);
+        } else if has_diverged
+            && is_wanted
+            && u64::from(replicated.end().0.0) != self.applied.generation.0
+        {
+            // What this server wrote as the primary is saved already.
+            let file = instance.save_diverged(&own, &theirs).await.transpose();
+            files.extend(file.map(describe_saved).transpose()?);
+        }
+        if own.last_before_errant().is_some() {
+            files.push(describe_saved(instance.save_errant(&own).await)?);
+        }
+        Ok((!files.is_empty()).then(|| files.join("; ")))
     }
 
     /// Describes the transactions that this server has and `upstream` lacks. MySQL does not detect
@@ -108,6 +145,9 @@ impl MysqlJob {
         let instance = &self.server.instance;
         if instance.flavour() == Flavour::Mariadb {
             let last = session.history().await?.last_before_errant();
+            if last.is_some() && self.server.forget_harmless(None).await {
+                return Ok(None);
+            }
             return Ok(
                 last.map(|last| format!("the transactions after {last} were written on a standby"))
             );
@@ -116,13 +156,16 @@ impl MysqlJob {
         instance.settle(session, password, APPLY_TIMEOUT).await?;
         let own = session.history().await?;
         let theirs = self.history_of(upstream).await?;
+        if !own.is_within(&theirs) && self.server.forget_harmless(Some(&theirs)).await {
+            return Ok(None);
+        }
         let why = || format!("it has {own}, and {upstream} has {theirs}");
         Ok((!own.is_within(&theirs)).then(why))
     }
 
     /// Saves the transactions that this MySQL server has beyond `theirs`, and describes the result.
     pub(crate) async fn save_errant(&self, theirs: &History) -> Result<String> {
-        Ok(describe_saved(self.server.instance.save_beyond(theirs).await))
+        describe_saved(self.server.instance.save_beyond(theirs).await)
     }
 
     async fn finish_rejoin(&mut self, saved: Option<String>) -> Result<Outcome> {
@@ -156,11 +199,12 @@ impl MysqlJob {
 }
 
 /// Describes the result of saving errant transactions.
-fn describe_saved(saved: sempre_mysql::Result<PathBuf>) -> String {
-    match saved {
-        Ok(file) => format!("the transactions are saved in {}", file.display()),
-        Err(error) => format!("the transactions could not be saved: {error}"),
-    }
+fn describe_saved(saved: sempre_mysql::Result<PathBuf>) -> Result<String> {
+    Ok(format!("the transactions are saved in {}", saved.with_context(not_saved)?.display()))
+}
+
+fn not_saved() -> String {
+    format!("the errant transactions of this member could not be saved; {DISCARD}")
 }
 
 /// A cluster event about a rejoin.

@@ -5,7 +5,7 @@
 //! each member compares its history with that of the primary itself, and saves the difference.
 
 use super::note;
-use crate::{MysqlJob, job::APPLY_TIMEOUT};
+use crate::{MysqlJob, job::APPLY_TIMEOUT, only_copy::DISCARD};
 use anyhow::{Context, Result, ensure};
 use sempre_engine::Outcome;
 use sempre_model::{ClusterState, MemberId};
@@ -14,8 +14,6 @@ use std::{path::PathBuf, time::Duration};
 
 /// The timeout of a question to the other site. A site failover waits for the step that asks.
 pub(crate) const SITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The advice for a member whose diverged transactions could not be saved.
-const DISCARD: &str = "its data are kept until `sempre reinit MEMBER` discards them";
 
 /// The members that have replication accounts on every server.
 pub(crate) fn account_owners(record: &ClusterState) -> Vec<MemberId> {

@@ -26,14 +26,14 @@ const CHANNELS: &str =
 
 impl Instance {
     /// Applies everything that the server received from its group, and sets this member's account
-    /// for distributed recovery. Returns the resulting history. The server must be stopped, and its
-    /// option file must exist.
+    /// for distributed recovery. Returns the resulting history and its purged part. The server must
+    /// be stopped, and its option file must exist.
     pub async fn prepare_offline(
         &self,
         admin: &str,
         replication: &str,
         members: &[MemberId],
-    ) -> Result<History> {
+    ) -> Result<(History, History)> {
         let socket = self.layout.run_dir.join("alone.sock");
         let log = self.layout.log_file.with_file_name("alone.log");
         let mut command = self.installation.command("mysqld")?;
@@ -41,9 +41,13 @@ impl Instance {
             .arg(format!("--defaults-file={}", self.config_file().display()))
             .arg(self.tmp_dir_option())
             .arg("--group-replication-start-on-boot=OFF");
+        // A full dump may have replaced the account.
+        self.request_account_script(admin)?;
+        command.args(self.account_script_option());
         let mut server =
             PrivateServer::start(command, &socket, &log, (ADMIN, admin), START_TIMEOUT).await?;
         let session = &mut server.session;
+        self.remove_account_script();
         apply_received(session).await?;
         // A member also logs in to itself.
         session.make_accounts(members, replication).await?;
@@ -57,8 +61,9 @@ impl Instance {
         );
         session.run([source]).await?;
         let history = session.history().await?;
+        let purged = self.purged(session).await?;
         server.end().await?;
-        Ok(history)
+        Ok((history, purged))
     }
 }
 

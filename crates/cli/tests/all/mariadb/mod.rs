@@ -12,7 +12,7 @@ mod failover;
 mod group;
 mod mysql;
 pub mod old;
-mod operations;
+pub mod operations;
 mod recovery;
 pub mod rig;
 mod rolling;

@@ -55,37 +55,37 @@ fn loses_no_row(make: &EngineSetup) {
 }
 
 /// A cluster that tolerates a loaded machine.
-fn patient(make: &EngineSetup, names: &[&str]) -> Cluster {
+pub fn patient(make: &EngineSetup, names: &[&str]) -> Cluster {
     let cluster = cluster(make, names);
     cluster.ok(&["config", "set", "detect_ms=2s", "lease_ttl_ms=6s", "hang_ms=6s"]);
     cluster
 }
 
 /// A statement in the spelling of this server.
-fn spelled(make: &EngineSetup, statement: &str) -> String {
+pub fn spelled(make: &EngineSetup, statement: &str) -> String {
     let words = [("SLAVE", "REPLICA"), ("master", "source"), ("slave", "replica")];
     let words = words.iter().filter(|_| make.name == "mysql");
     words.fold(statement.to_owned(), |text, (from, to)| text.replace(from, to))
 }
 
-fn wait_for_value(cluster: &Cluster, member: &str, query: &str, value: &str) {
+pub fn wait_for_value(cluster: &Cluster, member: &str, query: &str, value: &str) {
     until(&format!("`{query}` returns {value} on {member}"), || {
         (try_to_administer(cluster, member, query).ok()?.trim_end() == value).then_some(())
     });
 }
 
-fn count_events(cluster: &Cluster, member: &str, text: &str) -> usize {
+pub fn count_events(cluster: &Cluster, member: &str, text: &str) -> usize {
     let matches = |event: &str| event.starts_with(member) && event.contains(text);
     cluster.events().iter().filter(|event| event["text"].as_str().is_some_and(matches)).count()
 }
 
-fn wait_for_event(cluster: &Cluster, member: &str, text: &str) {
+pub fn wait_for_event(cluster: &Cluster, member: &str, text: &str) {
     until(&format!("an event of {member} has {text:?}"), || {
         (count_events(cluster, member, text) > 0).then_some(())
     });
 }
 
-fn wait_for_warning(cluster: &Cluster, text: &str) {
+pub fn wait_for_warning(cluster: &Cluster, text: &str) {
     until(&format!("status warns {text:?}"), || {
         cluster.status()?["oddities"].to_string().contains(text).then_some(())
     });

@@ -1,0 +1,139 @@
+//! Loading the dump of another server.
+
+use super::{fail_over, outside_server, protected_by};
+use crate::{
+    common::{cluster::Cluster, told, until},
+    mariadb::{
+        operations::{LockHolder, patient, wait_for_event, wait_for_value, wait_for_warning},
+        rig::{EngineSetup, MARIADB, Writer, administer, cluster_of, mysql},
+    },
+};
+use std::{fs::File, process::Command};
+
+/// The statements with which `mysqldump` begins by default.
+const WITH_GTIDS: &str =
+    "SET sql_log_bin = 0; SET GLOBAL gtid_purged = '+3e11fa47-71ca-11e1-9e33-c80aa9429562:1-3'";
+
+#[test]
+fn mariadb_full_dump_leaves_the_agents_in_control() {
+    full_dump(&MARIADB, "standbys");
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_full_dump_leaves_the_agents_in_control() {
+    full_dump(&mysql(), "standbys");
+}
+
+#[test]
+fn mariadb_full_dump_leaves_the_agents_of_a_group_in_control() {
+    full_dump(&MARIADB, "group");
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_full_dump_leaves_the_agents_of_a_group_in_control() {
+    full_dump(&mysql(), "group");
+}
+
+fn full_dump(make: &EngineSetup, topology: &str) {
+    let cluster = cluster_of(make, topology, &["a", "b", "c"]);
+    cluster.ok(&["config", "set", "detect_ms=2s", "lease_ttl_ms=6s", "hang_ms=6s"]);
+    load_full_dump(&cluster, make);
+    for member in ["a", "b", "c"] {
+        wait_for_event(&cluster, member, "missing from the account tables");
+    }
+    cluster.ok(&["restart", "b"]);
+    cluster.until_healthy();
+    cluster.switchover(&["--to", "b"]);
+    accepts_writes(&cluster, "b");
+    cluster.until_healthy();
+}
+
+#[test]
+fn mariadb_account_is_restored_after_a_crash_during_a_full_dump() {
+    crash_before_repair(&MARIADB);
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_account_is_restored_after_a_crash_during_a_full_dump() {
+    crash_before_repair(&mysql());
+}
+
+fn crash_before_repair(make: &EngineSetup) {
+    let mut cluster = patient(make, &["a"]);
+    let table = if make.name == "mysql" { "user" } else { "global_priv" };
+    administer(
+        &cluster,
+        "a",
+        &format!(
+            "DELETE FROM mysql.{table} WHERE User NOT IN ('app', 'mariadb.sys') AND User NOT LIKE 'mysql.%'; FLUSH TABLES"
+        ),
+    );
+    cluster.kill_members(&["a"]);
+    cluster.run("a");
+    accepts_writes(&cluster, "a");
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_dump_with_gtids_is_cloned_after_its_load_and_survives_a_failover() {
+    let mut cluster = patient(&mysql(), &["a", "b", "c"]);
+    protected_by(&cluster, 2);
+    let load = LockHolder::start(
+        &cluster,
+        &mysql(),
+        "a",
+        &format!("{WITH_GTIDS}; INSERT INTO t.w VALUES (1)"),
+    );
+    wait_for_warning(&cluster, "a dump is being loaded into a");
+    let (code, _, error) = cluster.at("a", &["switchover", "--to", "b", "--yes"]);
+    assert!(code != 0 && error.contains("loaded"), "{error}");
+    load.release(&cluster, "a");
+    for standby in ["b", "c"] {
+        wait_for_value(&cluster, standby, "SELECT id FROM t.w", "1");
+    }
+    protected_by(&cluster, 2);
+
+    let second = format!("{}; INSERT INTO t.w VALUES (2)", WITH_GTIDS.replace("1-3", "4-6"));
+    let _load = LockHolder::start(&cluster, &mysql(), "a", &second);
+    fail_over(&mut cluster, "a");
+    cluster.run("a");
+    wait_for_warning(&cluster, "its data are kept");
+    until("a has both rows", || {
+        (administer(&cluster, "a", "SELECT id FROM t.w") == "1\n2\n").then_some(())
+    });
+}
+
+fn accepts_writes(cluster: &Cluster, member: &str) {
+    let writer = Writer::only(cluster, member, 100);
+    writer.goes_on(3);
+    writer.stop();
+}
+
+/// Loads the dump of a server that admits no operating system user into `a`.
+fn load_full_dump(cluster: &Cluster, make: &EngineSetup) {
+    let source = outside_server(cluster, make);
+    source.run("CREATE USER app IDENTIFIED BY 'x'; GRANT ALL ON t.* TO app; ALTER USER root@localhost IDENTIFIED BY 'made-up'").unwrap();
+    let client = |name: &str, of_mysql: &str| {
+        let mut client = Command::new(
+            make.programs.as_ref().map_or(name.into(), |dir| dir.join("../bin").join(of_mysql)),
+        );
+        client.args(["--no-defaults", "--socket"]);
+        client
+    };
+    let (file, socket) = (cluster.folder.path().join("all.sql"), source.home.join("socket"));
+    let mut dump = client("mariadb-dump", "mysqldump");
+    dump.arg(&socket).args(["-uroot", "-pmade-up", "--all-databases"]);
+    dump.args((make.name == "mysql").then_some("--set-gtid-purged=OFF"));
+    dump.stdout(File::create(&file).unwrap());
+    let mut stop = client("mariadb", "mysql");
+    stop.arg(&socket).args(["-uroot", "-pmade-up", "-e", "SHUTDOWN"]);
+    let mut load = client("mariadb", "mysql");
+    load.arg(cluster.member("a").dir.join(format!("run/{}.sock", make.name)));
+    load.stdin(File::open(&file).unwrap());
+    for (code, _, error) in [dump, stop, load].map(|mut step| told(step.output().unwrap())) {
+        assert_eq!(code, 0, "{error}");
+    }
+}

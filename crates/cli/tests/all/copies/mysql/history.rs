@@ -1,0 +1,75 @@
+//! Transactions that the position of a standby does not count.
+
+use super::{fail_over, next_primary, protected_by};
+use crate::{
+    common::cluster::signal,
+    mariadb::{
+        operations::{count_events, patient, wait_for_event, wait_for_value},
+        rig::{EngineSetup, MARIADB, PAUSE, Writer, administer, has_rows, mysql, routed, trust},
+    },
+};
+use nix::{sys::signal::Signal, unistd::Pid};
+
+#[test]
+fn mariadb_flush_on_standbys_causes_no_clone() {
+    flush_on_standbys(&MARIADB);
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_flush_on_standbys_causes_no_clone() {
+    flush_on_standbys(&mysql());
+}
+
+fn flush_on_standbys(make: &EngineSetup) {
+    let mut cluster = patient(make, &["a", "b", "c"]);
+    protected_by(&cluster, 2);
+    let writer = Writer::paced(vec![routed(&cluster, "b")], trust(&cluster), 0, PAUSE);
+    for standby in ["b", "c"] {
+        administer(&cluster, standby, "FLUSH PRIVILEGES; FLUSH TABLES");
+    }
+    for standby in ["b", "c"] {
+        wait_for_event(&cluster, standby, "removed from its history");
+    }
+    writer.goes_on(20);
+    protected_by(&cluster, 2);
+
+    // The primary fails before the agents have removed the statements.
+    let agents = ["b", "c"].map(|standby| cluster.agent(standby));
+    for (standby, agent) in ["b", "c"].into_iter().zip(agents) {
+        signal(agent, Signal::SIGSTOP);
+        administer(&cluster, standby, "FLUSH PRIVILEGES");
+    }
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (-1)");
+    cluster.kill_members(&["a"]);
+    for agent in agents {
+        signal(agent, Signal::SIGCONT);
+    }
+    next_primary(&cluster, "a");
+    writer.goes_on(20);
+    let written = writer.stop();
+    for member in ["b", "c"] {
+        wait_for_value(&cluster, member, "SELECT MIN(id) FROM t.w", "-1");
+        assert_eq!(count_events(&cluster, member, "cloned"), 0);
+    }
+    administer(&cluster, &next_primary(&cluster, "a"), "DELETE FROM t.w WHERE id < 0");
+    for member in ["b", "c"] {
+        wait_for_value(&cluster, member, "SELECT MIN(id) >= 0 FROM t.w", "1");
+        has_rows(&cluster, member, &written);
+    }
+}
+
+#[test]
+fn failover_keeps_a_commit_in_another_gtid_domain() {
+    let mut cluster = patient(&MARIADB, &["a", "b", "c"]);
+    protected_by(&cluster, 2);
+    let pid = std::fs::read_to_string(cluster.member("b").dir.join("run/mariadb.pid")).unwrap();
+    let stalled = Pid::from_raw(pid.trim().parse().unwrap());
+    // The agent would follow the commit with a transaction in the main domain.
+    signal(cluster.agent("a"), Signal::SIGSTOP);
+    signal(stalled, Signal::SIGSTOP);
+    administer(&cluster, "a", "SET gtid_domain_id = 5; INSERT INTO t.w VALUES (7)");
+    signal(stalled, Signal::SIGKILL);
+    assert_eq!(fail_over(&mut cluster, "a"), "c");
+    wait_for_value(&cluster, "b", "SELECT id FROM t.w", "7");
+}

@@ -1,0 +1,70 @@
+//! Replicas that are not members.
+
+use super::{outside_server, protected_by};
+use crate::{
+    common::until,
+    mariadb::{
+        operations::{patient, spelled, wait_for_value, wait_for_warning},
+        rig::{EngineSetup, MARIADB, administer, mysql},
+    },
+};
+
+#[test]
+fn mariadb_outside_replica_is_stopped_only_if_it_acknowledges() {
+    outside_replica(&MARIADB);
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_outside_replica_is_stopped_only_if_it_acknowledges() {
+    outside_replica(&mysql());
+}
+
+fn outside_replica(make: &EngineSetup) {
+    let cluster = patient(make, &["a", "b"]);
+    protected_by(&cluster, 1);
+    administer(
+        &cluster,
+        "a",
+        "CREATE USER report IDENTIFIED BY 'x'; GRANT REPLICATION SLAVE ON *.* TO report",
+    );
+    let (replica, primary) = (outside_server(&cluster, make), cluster.member("a"));
+    let run = |statements: &str| replica.run(&spelled(make, statements)).unwrap();
+    let change = match make.name {
+        "mysql" => "CHANGE REPLICATION SOURCE TO SOURCE_AUTO_POSITION = 1, SOURCE_SSL = 1",
+        _ => "CHANGE MASTER TO MASTER_USE_GTID = slave_pos",
+    };
+    run(&format!(
+        "{change}, master_host = '{}', master_port = {}, master_user = 'report', master_password = 'x', master_connect_retry = 1",
+        primary.address, primary.port
+    ));
+    run("SET GLOBAL rpl_semi_sync_slave_enabled = 1; START SLAVE");
+    wait_for_warning(&cluster, "a has stopped the replica report@");
+    until("the replica is refused", || {
+        ["Access denied", "same server_uuid"]
+            .iter()
+            .any(|error| run("SHOW SLAVE STATUS").contains(error))
+            .then_some(())
+    });
+    let clients = spelled(make, "Rpl_semi_sync_master_clients");
+    wait_for_value(
+        &cluster,
+        "a",
+        &format!("SHOW STATUS LIKE '{clients}'"),
+        &format!("{clients}\t1"),
+    );
+
+    run("STOP SLAVE; SET GLOBAL rpl_semi_sync_slave_enabled = 0; START SLAVE");
+    if make.name == "mariadb" {
+        wait_for_warning(&cluster, "Then run `");
+        let warnings = cluster.status().unwrap()["oddities"].to_string();
+        administer(
+            &cluster,
+            "a",
+            warnings.split("Then run `").nth(1).unwrap().split('`').next().unwrap(),
+        );
+    }
+    cluster.until_healthy();
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (1)");
+    until("the row arrives", || (replica.run("SELECT id FROM t.w").ok()? == "1\n").then_some(()));
+}

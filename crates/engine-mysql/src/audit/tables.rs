@@ -1,0 +1,183 @@
+//! Periodically finds the tables that this member has and others lack.
+
+use crate::{
+    MysqlServer,
+    lacks::{Lacks, names},
+};
+use anyhow::Result;
+use sempre_model::{MemberId, Topology, observation::Warning};
+use sempre_mysql::{Flavour, History, Session, Table};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, timeout},
+};
+
+/// The pause between two rounds is this, and [`PAUSE_PER_TABLE`] for each table.
+const PAUSE: Duration = Duration::from_secs(4);
+const PAUSE_PER_TABLE: Duration = Duration::from_millis(20);
+
+/// Runs each round in a task, because it waits for other members.
+#[derive(Default)]
+pub(crate) struct TableAuditor {
+    round: JoinSet<Survey>,
+    warnings: Vec<Warning>,
+}
+
+#[derive(Default)]
+struct Survey {
+    members: BTreeMap<MemberId, Difference>,
+    tables: u32,
+}
+
+/// The tables that one member lacks. Replication lag causes differences too. So a difference is
+/// confirmed only if it lasts until each side has applied what the other had when it was found.
+#[derive(Default)]
+struct Difference {
+    suspected: BTreeSet<Table>,
+    /// Both histories at the time of the suspicion.
+    own: History,
+    theirs: History,
+    confirmed: BTreeSet<Table>,
+}
+
+impl Difference {
+    /// `before` and `after` are this member's history before and after it read its tables.
+    fn update(&mut self, before: &History, after: &History, lacks: Lacks) {
+        let now: BTreeSet<_> = lacks.tables.into_iter().collect();
+        self.suspected.retain(|table| now.contains(table));
+        self.confirmed.retain(|table| now.contains(table));
+        let has_lasted = lacks.applied.has_reached(&self.own) && before.has_reached(&self.theirs);
+        if has_lasted || self.suspected.is_empty() {
+            self.confirmed.extend(std::mem::replace(&mut self.suspected, now));
+            (self.own, self.theirs) = (after.clone(), lacks.received);
+        }
+    }
+}
+
+impl TableAuditor {
+    /// The warnings of the last round.
+    pub(crate) fn audit(&mut self, server: &Arc<MysqlServer>) -> Vec<Warning> {
+        let ended = self.round.try_join_next().and_then(Result::ok);
+        if self.round.is_empty() {
+            let (mut survey, server) = (ended.unwrap_or_default(), server.clone());
+            self.warnings = survey.warnings(&server.instance.me);
+            self.round.spawn(async move {
+                sleep(PAUSE + PAUSE_PER_TABLE * survey.tables).await;
+                if let Err(error) = survey.run(&server).await {
+                    tracing::debug!(
+                        error = format!("{error:#}"),
+                        "could not compare the lists of tables"
+                    );
+                }
+                survey
+            });
+        }
+        self.warnings.clone()
+    }
+}
+
+impl Survey {
+    async fn run(&mut self, server: &MysqlServer) -> Result<()> {
+        if !server.record().is_settled() {
+            return Ok(());
+        }
+        let (instance, began) = (&server.instance, Instant::now());
+        let mut session = server.brief_session().await?;
+        let members = neighbours(server, &mut session).await?;
+        self.members.retain(|member, _| members.contains(member));
+        if members.is_empty() {
+            session.close().await;
+            return Ok(());
+        }
+        let known = instance.unique_tables();
+        let is_known = |table: &Table| known.iter().any(|known| known.is(table));
+        let before = session.committed().await?;
+        let tables = session.tables(|table| !table.is_innodb() || is_known(table)).await?;
+        let after = session.history().await?;
+        let may_load = server.runs_primary() && instance.flavour() == Flavour::Mysql;
+        let purged =
+            if may_load { instance.purged(&mut session).await? } else { History::default() };
+        self.tables = u32::try_from(tables.len())?;
+        let (mut unique, within) = (None, PAUSE + 2 * began.elapsed());
+        for member in members {
+            let Ok(Ok(Some(lacks))) = timeout(within, server.lacks_of(&member, &tables)).await
+            else {
+                continue;
+            };
+            if lacks.streams && !lacks.received.has_reached(&purged) {
+                // The load began while no agent was running.
+                let mut load = server.load.lock().await;
+                if load.sessions().is_none() {
+                    load.begin(&mut session).await?;
+                }
+            }
+            let unique: &mut BTreeSet<Table> = unique.get_or_insert_default();
+            unique.extend(lacks.tables.iter().filter(|table| is_known(table)).cloned());
+            let difference = self.members.entry(member).or_default();
+            difference.update(&before, &after, lacks);
+            unique.extend(difference.confirmed.iter().cloned());
+        }
+        session.close().await;
+        // A job may replace the data directory, or add to the list.
+        if let (Some(unique), Ok(_guard)) = (unique, server.control.try_lock())
+            && instance.unique_tables() == known
+        {
+            instance.set_unique_tables(&unique)?;
+        }
+        Ok(())
+    }
+
+    fn warnings(&self, me: &MemberId) -> Vec<Warning> {
+        let differing = self.members.iter().filter(|(_, found)| !found.confirmed.is_empty());
+        let warning = |(member, found): (&MemberId, &Difference)| {
+            Warning::new(
+                format!("{member} lacks tables or rows that {me} has: {}", names(&found.confirmed)),
+                "they were written without the binary log, or their storage engine is not replicated or cloned",
+                format!(
+                    "If {me} is the primary, convert them to InnoDB and run `sempre reinit {member}`. Otherwise dump them on {me}, and load the dump into the primary."
+                ),
+            )
+        };
+        differing.map(warning).collect()
+    }
+}
+
+/// The members that this one replicates from or to.
+async fn neighbours(server: &MysqlServer, session: &mut Session) -> Result<BTreeSet<MemberId>> {
+    let record = server.record();
+    if record.topology() == Topology::Group {
+        let names = record.data_members().map(|member| member.name.clone());
+        return Ok(names.filter(|name| *name != server.instance.me).collect());
+    }
+    let mut members = session.connected_members().await?;
+    members.extend(server.dir.applied().upstream);
+    Ok(members)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_table_is_confirmed_only_after_both_members_have_caught_up() {
+        let at = |number: u64| format!("0-1-{number}").parse::<History>().unwrap();
+        let table = r#"[{"schema": "s", "name": "t", "engine": "INNODB", "has_rows": false}]"#;
+        let mut difference = Difference::default();
+        let mut confirmed = |own, theirs, tables| {
+            let tables = serde_json::from_str(tables).unwrap();
+            let lacks = Lacks { tables, applied: at(theirs), received: at(theirs), streams: true };
+            difference.update(&at(own), &at(own), lacks);
+            difference.confirmed.len()
+        };
+        // The other member has yet to apply a CREATE.
+        assert_eq!([confirmed(5, 3, table), confirmed(6, 4, table), confirmed(6, 5, "[]")], [0; 3]);
+        // This member has yet to apply a DROP.
+        assert_eq!([confirmed(6, 9, table), confirmed(8, 9, table)], [0; 2]);
+        assert_eq!([confirmed(9, 9, table), confirmed(9, 9, "[]")], [1, 0]);
+    }
+}

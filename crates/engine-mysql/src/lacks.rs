@@ -1,0 +1,142 @@
+//! The peer calls that find out what another member lacks, and what a clone of it would lack.
+
+use crate::{MysqlServer, audit::list};
+use anyhow::Result;
+use bytes::Bytes;
+use sempre_model::{MemberId, Topology};
+use sempre_mysql::{Flavour, History, ReplicationState, Session, Table};
+use sempre_net::{CallError, RpcError};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::time::Duration;
+
+/// Sends a list of tables. The response is [`Lacks`].
+pub const LACKS: &str = "mysql/lacks";
+/// Asks why the member must not be cloned now.
+pub const CLONE_OBSTACLE: &str = "mysql/clone-obstacle";
+/// The timeout of both calls. A server with many tables takes long to list them.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What a member lacks of the caller's tables.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Lacks {
+    /// The tables that are missing, or empty although the caller has rows.
+    pub tables: Vec<Table>,
+    /// The member's history before it read its tables.
+    pub applied: History,
+    /// Its history afterwards, including the relay log.
+    pub received: History,
+    /// Its receiver is connected.
+    pub streams: bool,
+}
+
+/// Names tables in a message.
+pub fn names<'a>(tables: impl IntoIterator<Item = &'a Table>) -> String {
+    list(&tables.into_iter().map(Table::to_string).collect::<Vec<_>>())
+}
+
+/// Why a server with these uncloned tables must not be cloned. MEMORY tables are no reason,
+/// because any restart empties them too.
+pub fn clone_obstacle(uncloned: &[Table]) -> Option<String> {
+    let names = names(uncloned.iter().filter(|table| !table.is_volatile()));
+    (!names.is_empty()).then(|| {
+        format!("MySQL clones only InnoDB tables, so the copy would lack the rows of {names}; run `ALTER TABLE ... ENGINE = InnoDB` on the primary")
+    })
+}
+
+impl MysqlServer {
+    /// A session that does not queue behind the locks of clients.
+    pub(crate) async fn brief_session(&self) -> Result<Session> {
+        let mut session = self.session().await?;
+        session.run(["SET SESSION lock_wait_timeout = 1"]).await?;
+        Ok(session)
+    }
+
+    /// Calls [`LACKS`]. Returns `None` if the member cannot tell.
+    pub(crate) async fn lacks_of(
+        &self,
+        member: &MemberId,
+        tables: &[Table],
+    ) -> Result<Option<Lacks>> {
+        self.ask(member, LACKS, serde_json::to_vec(tables)?).await
+    }
+
+    /// Calls [`CLONE_OBSTACLE`].
+    pub(crate) async fn clone_obstacle_of(&self, member: &MemberId) -> Result<Option<String>> {
+        Ok(self.ask(member, CLONE_OBSTACLE, Vec::new()).await?.flatten())
+    }
+
+    /// Returns `None` for an unmanaged server, and for a release without the method.
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        member: &MemberId,
+        method: &'static str,
+        body: Vec<u8>,
+    ) -> Result<Option<T>> {
+        let record = self.record();
+        if record.unmanaged_source().is_some_and(|(source, _)| source.name == *member) {
+            return Ok(None);
+        }
+        match self.peers.call(member, method, body.into(), CALL_TIMEOUT).await {
+            Err(CallError::Answered { error: RpcError::UnknownMethod(_), .. }) => Ok(None),
+            // A member refuses the other site every method that it does not know.
+            Err(CallError::Answered { error: RpcError::Refused(_), .. })
+                if record.is_remote(member) =>
+            {
+                Ok(None)
+            }
+            answer => Ok(Some(serde_json::from_slice(&answer?)?)),
+        }
+    }
+
+    /// Answers [`LACKS`] and [`CLONE_OBSTACLE`].
+    pub(crate) async fn serve_lacks(&self, method: &str, body: &[u8]) -> Result<Bytes, RpcError> {
+        let answer = async {
+            let mut session = self.brief_session().await?;
+            let answer = match method {
+                LACKS => serde_json::to_vec(&self.lacks(&mut session, body).await?)?,
+                _ => serde_json::to_vec(&self.clone_obstacle(&mut session).await?)?,
+            };
+            session.close().await;
+            anyhow::Ok(answer.into())
+        };
+        answer.await.map_err(|error| RpcError::Failed(format!("{error:#}")))
+    }
+
+    async fn lacks(&self, session: &mut Session, tables: &[u8]) -> Result<Lacks> {
+        let applied = session.committed().await?;
+        let tables = session.lacking(serde_json::from_slice(tables)?).await?;
+        if self.record().topology() == Topology::Group {
+            return Ok(Lacks {
+                tables,
+                applied,
+                received: session.history().await?,
+                streams: false,
+            });
+        }
+        let streams = session.link().await? == ReplicationState::Streams;
+        Ok(Lacks { tables, applied, received: session.with_relay_log().await?, streams })
+    }
+
+    async fn clone_obstacle(&self, session: &mut Session) -> Result<Option<String>> {
+        if let Some(sessions) = self.check_load(session).await? {
+            return Ok(Some(format!(
+                "a dump is being loaded without the binary log; the clone waits for the sessions {sessions}"
+            )));
+        }
+        Ok(clone_obstacle(&session.uncloned_tables().await?))
+    }
+
+    /// Returns the sessions that may be loading a dump with GTIDs. After such a load, the standbys
+    /// reconnect. The server refuses them because they lack those GTIDs, and they are cloned.
+    pub(crate) async fn check_load(&self, session: &mut Session) -> Result<Option<String>> {
+        let mut load = self.load.lock().await;
+        if session.flavour() != Flavour::Mysql || !self.runs_primary() {
+            *load = Default::default();
+        } else if load.check(session).await? {
+            session.reconnect_members().await?;
+            let text = "a dump was loaded without the binary log; every standby is cloned again";
+            session.repairs().report("unlogged-load", text.into());
+        }
+        Ok(load.sessions())
+    }
+}

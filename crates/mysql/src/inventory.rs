@@ -1,0 +1,148 @@
+//! Lists a server's tables, and finds those that another server lacks or has without rows.
+//!
+//! A session with `sql_log_bin = 0` leaves no trace in the history, so equal positions do not prove
+//! equal data. This check reads at most one row of a table; it does not compare contents.
+
+use crate::{Error, Flavour, Instance, Options, Result, Session, disk::write_durably};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, fmt};
+
+const OF_USERS: &str = "FROM information_schema.TABLES WHERE TABLE_SCHEMA NOT IN ('mysql', 'information_schema', 'performance_schema', 'sys')";
+/// The storage engines whose rows are on another server, in other tables, or nowhere.
+const WITHOUT_ROWS: [&str; 8] =
+    ["", "BLACKHOLE", "CONNECT", "FEDERATED", "MRG_MYISAM", "S3", "SPHINX", "SPIDER"];
+/// The file in the data directory that lists the tables which another member was found to lack.
+const UNIQUE: &str = "sempre-unreplicated.json";
+
+/// A table or a view.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Table {
+    schema: String,
+    name: String,
+    /// The storage engine in upper case; empty for a view.
+    engine: String,
+    /// It is known to have rows.
+    pub has_rows: bool,
+}
+
+impl Table {
+    /// Whether both have the same name.
+    pub fn is(&self, other: &Table) -> bool {
+        (&self.schema, &self.name) == (&other.schema, &other.name)
+    }
+
+    /// Whether it uses InnoDB.
+    pub fn is_innodb(&self) -> bool {
+        self.engine == "INNODB"
+    }
+
+    /// Whether a restart empties it.
+    pub fn is_volatile(&self) -> bool {
+        self.engine == "MEMORY"
+    }
+
+    fn stores_rows(&self) -> bool {
+        !WITHOUT_ROWS.contains(&self.engine.as_str())
+    }
+}
+
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.schema, self.name)
+    }
+}
+
+impl Session {
+    /// The users' tables. Those that `is_read` selects are checked for rows.
+    pub async fn tables(&mut self, is_read: impl Fn(&Table) -> bool) -> Result<Vec<Table>> {
+        let mut tables = self.list("UPPER(ENGINE)").await?;
+        for table in &mut tables {
+            if table.stores_rows() && is_read(table) {
+                table.has_rows = self.has_rows(table).await? == Some(true);
+            }
+        }
+        Ok(tables)
+    }
+
+    /// Those of another server's tables that this one lacks, or has without their rows.
+    pub async fn lacking(&mut self, theirs: Vec<Table>) -> Result<Vec<Table>> {
+        if theirs.is_empty() {
+            return Ok(theirs);
+        }
+        // Without the engine, MariaDB need not read the definitions.
+        let own = self.list("''").await?;
+        let own: BTreeSet<_> = own.iter().map(|table| (&table.schema, &table.name)).collect();
+        let mut lacking = Vec::new();
+        for table in theirs {
+            if !own.contains(&(&table.schema, &table.name))
+                || table.has_rows && self.has_rows(&table).await? == Some(false)
+            {
+                lacking.push(table);
+            }
+        }
+        Ok(lacking)
+    }
+
+    /// The tables whose rows a clone of this server would lack. MySQL clones only InnoDB, and
+    /// `mariadb-backup` copies files.
+    pub async fn uncloned_tables(&mut self) -> Result<Vec<Table>> {
+        let mut uncloned = Vec::new();
+        for table in self.list("UPPER(ENGINE)").await? {
+            let is_copied = match self.flavour() {
+                Flavour::Mariadb => !table.is_volatile(),
+                Flavour::Mysql => table.is_innodb(),
+            };
+            if !is_copied && table.stores_rows() && self.has_rows(&table).await? != Some(false) {
+                uncloned.push(table);
+            }
+        }
+        Ok(uncloned)
+    }
+
+    async fn list(&mut self, engine: &str) -> Result<Vec<Table>> {
+        let found =
+            self.query(&format!("SELECT TABLE_SCHEMA, TABLE_NAME, {engine} {OF_USERS}")).await?;
+        let table = |row: Vec<Option<String>>| {
+            let [schema, name, engine] =
+                <[_; 3]>::try_from(row).ok()?.map(Option::unwrap_or_default);
+            Some(Table { schema, name, engine, has_rows: false })
+        };
+        Ok(found.rows.into_iter().filter_map(table).collect())
+    }
+
+    /// `None` if the table cannot be read, for example because of a lock.
+    async fn has_rows(&mut self, table: &Table) -> Result<Option<bool>> {
+        let [schema, name] = [&table.schema, &table.name].map(|name| name.replace('`', "``"));
+        match self.query(&format!("SELECT 1 FROM `{schema}`.`{name}` LIMIT 1")).await {
+            Err(Error::Server { .. }) => Ok(None),
+            found => Ok(Some(!found?.rows.is_empty())),
+        }
+    }
+}
+
+impl Instance {
+    /// The tables of this server that another member was found to lack.
+    pub fn unique_tables(&self) -> BTreeSet<Table> {
+        let bytes = std::fs::read(self.layout.data_dir.join(UNIQUE));
+        bytes.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    }
+
+    /// Stores [`Instance::unique_tables`].
+    pub fn set_unique_tables(&self, tables: &BTreeSet<Table>) -> Result<()> {
+        if *tables == self.unique_tables() || self.marks().is_none() {
+            return Ok(());
+        }
+        let bytes = serde_json::to_vec(tables).map_err(|e| Error::InvalidState(e.to_string()))?;
+        write_durably(&self.layout.data_dir.join(UNIQUE), &bytes)
+    }
+
+    /// The tables that a shutdown of the unmanaged server would empty, if the agent can log in.
+    pub async fn volatile_tables(&self, options: &Options) -> Result<Vec<Table>> {
+        if self.unmanaged_pid()?.is_none() {
+            return Ok(Vec::new());
+        }
+        let Ok(mut session) = self.connect_running(options).await else { return Ok(Vec::new()) };
+        let tables = session.tables(Table::is_volatile).await?;
+        Ok(tables.into_iter().filter(|table| table.has_rows).collect())
+    }
+}
