@@ -48,13 +48,6 @@ impl MysqlJob {
         if let Some((source, history)) = instance.running_state(&options).await {
             self.first_timeline(source.as_deref(), &history)?;
         }
-        let volatile = instance.volatile_tables(&options).await?;
-        if !volatile.is_empty() {
-            bail!(
-                "the server cannot be adopted yet: its restart would empty the MEMORY tables {}; convert them to InnoDB, or stop the server to give up their rows",
-                crate::lacks::names(&volatile)
-            );
-        }
         self.write_adoption_settings(all)?;
         instance.stop_unmanaged().await?;
         if let Some(file) = instance.left_before_others(&options)? {

@@ -106,6 +106,11 @@ impl Driver for MysqlDriver {
         self.prepare_first_member(config, cluster)
     }
 
+    async fn preview_adoption(&self, config: &sempre_member::Config) -> Result<Vec<String>> {
+        // A stopped server, or one that requires a password, is checked when the agent runs.
+        Ok(crate::unreplicated::before_adoption(self.0, config).await.unwrap_or_default())
+    }
+
     fn parameter_name(&self, name: &str) -> String {
         name.trim().to_ascii_lowercase().replace('-', "_")
     }

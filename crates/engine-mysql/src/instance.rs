@@ -46,6 +46,10 @@ impl Instance for MysqlServer {
         Ok(sempre_model::site::LogPosition { timeline, lsn })
     }
 
+    async fn unreplicated(&self) -> Result<Option<Vec<sempre_model::unreplicated::Unreplicated>>> {
+        self.unreplicated_tables().await.map(Some)
+    }
+
     async fn execute(self: Arc<Self>, job: &Job, context: JobContext) -> Result<Outcome> {
         MysqlJob { server: self, context }.execute(job).await
     }

@@ -26,6 +26,7 @@ mod standbys;
 mod tools;
 mod unblock;
 mod unmanaged;
+mod unreplicated;
 
 pub use driver::{MARIADB, MYSQL};
 

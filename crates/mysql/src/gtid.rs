@@ -234,7 +234,20 @@ impl History {
         let Some((id, seq)) = gtid.last() else { return Self::default() };
         let before = self.ends.iter().filter(|(_, end)| **end < seq).map(|(id, end)| (*id, *end));
         let ends = before.chain([(id, seq)]).collect();
-        Self { ends, other_domains: gtid.other_domains.clone(), set: Set::default() }
+        let (last, mut other_domains) = (gtid.last_numbers(), self.other_domains.clone());
+        other_domains.retain(|(domain, _), end| last.get(domain).is_some_and(|last| *end < *last));
+        other_domains.extend(&gtid.other_domains);
+        Self { ends, other_domains, set: Set::default() }
+    }
+
+    /// MariaDB: the last GTID of each domain, and the errant ones. An adopted server may not know
+    /// where the earlier timelines ended.
+    pub(crate) fn without_ancestors(mut self) -> Self {
+        let last = self.last_numbers();
+        let stays = |domain, id, end| id >= STANDBY_IDS || last.get(&domain) == Some(&end);
+        self.ends.retain(|id, end| stays(DOMAIN, *id, *end));
+        self.other_domains.retain(|(domain, id), end| stays(*domain, *id, *end));
+        self
     }
 }
 

@@ -3,7 +3,7 @@
 //! A session with `sql_log_bin = 0` leaves no trace in the history, so equal positions do not prove
 //! equal data. This check reads at most one row of a table; it does not compare contents.
 
-use crate::{Error, Flavour, Instance, Options, Result, Session, disk::write_durably};
+use crate::{Error, Flavour, Instance, Result, Session, disk::write_durably};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
 
@@ -29,6 +29,11 @@ impl Table {
     /// Whether both have the same name.
     pub fn is(&self, other: &Table) -> bool {
         (&self.schema, &self.name) == (&other.schema, &other.name)
+    }
+
+    /// The storage engine in upper case.
+    pub fn engine(&self) -> &str {
+        &self.engine
     }
 
     /// Whether it uses InnoDB.
@@ -134,15 +139,5 @@ impl Instance {
         }
         let bytes = serde_json::to_vec(tables).map_err(|e| Error::InvalidState(e.to_string()))?;
         write_durably(&self.layout.data_dir.join(UNIQUE), &bytes)
-    }
-
-    /// The tables that a shutdown of the unmanaged server would empty, if the agent can log in.
-    pub async fn volatile_tables(&self, options: &Options) -> Result<Vec<Table>> {
-        if self.unmanaged_pid()?.is_none() {
-            return Ok(Vec::new());
-        }
-        let Ok(mut session) = self.connect_running(options).await else { return Ok(Vec::new()) };
-        let tables = session.tables(Table::is_volatile).await?;
-        Ok(tables.into_iter().filter(|table| table.has_rows).collect())
     }
 }

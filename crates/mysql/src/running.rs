@@ -58,7 +58,7 @@ impl Instance {
 
     /// Connects through the socket without a password: as the owner of the data files, whom MariaDB
     /// admits by default, or as `root`.
-    pub(crate) async fn connect_running(&self, options: &Options) -> Result<Session> {
+    pub async fn connect_running(&self, options: &Options) -> Result<Session> {
         let dir = &self.layout.data_dir;
         let named = options.get("socket").map(String::as_str);
         let sockets = named.into_iter().chain(SOCKETS).map(|socket| dir.join(socket));

@@ -60,7 +60,9 @@ impl Instance {
     /// [`Instance::purged`] for MariaDB. The server need not be running.
     pub fn purged_in_files(&self) -> Result<History> {
         let oldest = self.binary_logs()?.into_iter().next().unwrap_or_default();
-        crate::harmless::state_before(&oldest).map_err(Error::io("read", &oldest))
+        crate::harmless::state_before(&oldest)
+            .map(History::without_ancestors)
+            .map_err(Error::io("read", &oldest))
     }
 
     /// Writes the events of `logs` that the option `only` selects to a file.

@@ -435,6 +435,20 @@ fn standby(
     if is_delayed && database.replays_backlog {
         return retained_log(snapshot, member, found);
     }
+    // A failed rejoin explains why the agent does not repair the member.
+    let refusal = member.notes.iter().find(|note| note.starts_with("rejoin: "));
+    if let (None, Some(error), Some(refusal)) =
+        (&database.streaming_from, &database.replication_error, refusal)
+    {
+        found.push(warning(
+            format!("{name} is not replicating"),
+            format!("{error}; {refusal}"),
+            format!(
+                "remove the cause, or copy what only {name} has and run `sempre reinit {name}`"
+            ),
+        ));
+        return retained_log(snapshot, member, found);
+    }
     if database.streaming_from.is_none() {
         found.push(warning(
             format!("{name} is not replicating"),

@@ -71,23 +71,40 @@ impl MysqlJob {
         &mut self,
         upstream: &MemberId,
         kind: &str,
-        mut saved: String,
+        saved: String,
     ) -> Result<Outcome> {
-        self.keep_unique_tables(upstream).await?;
-        if let Some(files) = self.save_before_clone(upstream).await? {
-            saved = format!("{saved}; {files}");
-        }
-        self.refuse_incomplete_clone(upstream).await?;
-        if let Some(file) = self.save_for_site().await? {
-            saved = format!("{saved}; what the other site lacks is saved in {}", file.display());
-        }
-        tracing::warn!(%upstream, kind, saved, "this member must be cloned again");
+        // A member that must keep its data takes no turn from the others.
+        let mut files = self.prepare_clone(upstream).await?;
+        tracing::warn!(%upstream, kind, saved, files, "this member must be cloned again");
+        let before = self.own_history().await;
         self.wait_for_repair_turn().await;
+        if self.own_history().await != before {
+            files = self.prepare_clone(upstream).await?;
+        }
         self.stop(StopMode::Fast).await?;
         let me = self.server.instance.me.clone();
         let mut done = self.clone_data(upstream, false).await?;
-        done.propose.push(note(format!("{me} {kind}: {saved}; it was cloned again")));
+        done.propose.push(note(format!("{me} {kind}: {saved}{files}; it was cloned again")));
         Ok(done)
+    }
+
+    async fn own_history(&self) -> Option<History> {
+        self.server.session().await.ok()?.committed().await.ok()
+    }
+
+    /// Saves what only this member has, and returns the rest of the event's text. Fails if a clone
+    /// would lose data.
+    async fn prepare_clone(&self, upstream: &MemberId) -> Result<String> {
+        self.keep_unique_tables(upstream).await?;
+        let mut text = self
+            .save_before_clone(upstream)
+            .await?
+            .map_or(String::new(), |files| format!("; {files}"));
+        if let Some(file) = self.save_for_site().await? {
+            text += &format!("; what the other site lacks is saved in {}", file.display());
+        }
+        self.refuse_incomplete_clone(upstream).await?;
+        Ok(text)
     }
 
     /// Saves the transactions that `upstream` lacks, and describes the result. Fails unless all of
