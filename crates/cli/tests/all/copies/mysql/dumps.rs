@@ -41,8 +41,15 @@ fn full_dump(make: &EngineSetup, topology: &str) {
     cluster.ok(&["config", "set", "detect_ms=2s", "lease_ttl_ms=6s", "hang_ms=6s"]);
     load_full_dump(&cluster, make);
     for member in ["a", "b", "c"] {
-        wait_for_event(&cluster, member, "missing from the account tables");
+        // A MySQL standby cannot apply the replacement of the system tables.
+        let is_cloned = make.name == "mysql" && topology == "standbys" && member != "a";
+        wait_for_event(
+            &cluster,
+            member,
+            if is_cloned { "cloned again" } else { "missing from the account tables" },
+        );
     }
+    cluster.until_healthy();
     cluster.ok(&["restart", "b"]);
     cluster.until_healthy();
     cluster.switchover(&["--to", "b"]);
