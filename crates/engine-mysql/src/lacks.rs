@@ -118,6 +118,13 @@ impl MysqlServer {
     }
 
     async fn clone_obstacle(&self, session: &mut Session) -> Result<Option<String>> {
+        let is_standby = self.record().topology() == Topology::Standbys && !self.runs_primary();
+        if is_standby && self.instance.has_errant_transactions(session).await? {
+            return Ok(Some("it waits for its own repair".into()));
+        }
+        if session.flavour() == Flavour::Mariadb {
+            return Ok(None);
+        }
         if let Some(sessions) = self.check_load(session).await? {
             return Ok(Some(format!(
                 "a dump is being loaded without the binary log; the clone waits for the sessions {sessions}"

@@ -3,17 +3,14 @@
 use crate::{MysqlJob, lacks::names};
 use anyhow::{Result, bail, ensure};
 use sempre_model::{MemberId, cluster_state::Cause};
-use sempre_mysql::{Flavour, History};
+use sempre_mysql::History;
 
 /// The advice for a member with data that could not be saved.
 pub(crate) const DISCARD: &str = "its data are kept until `sempre reinit MEMBER` discards them";
 
 impl MysqlJob {
-    /// Fails if a copy of `from` would lack rows.
+    /// Fails if a copy of `from` would lack rows, or have errant transactions.
     pub(crate) async fn refuse_incomplete_clone(&self, from: &MemberId) -> Result<()> {
-        if self.server.instance.flavour() == Flavour::Mariadb {
-            return Ok(());
-        }
         match self.server.clone_obstacle_of(from).await? {
             Some(why) => bail!("{from} cannot be copied yet: {why}"),
             None => Ok(()),

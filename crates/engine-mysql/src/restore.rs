@@ -35,7 +35,9 @@ impl MysqlJob {
         discard: bool,
     ) -> Result<Outcome> {
         // A base backup is a clone too.
-        self.refuse_incomplete_clone(from).await?;
+        if self.server.instance.flavour() == Flavour::Mysql {
+            self.refuse_incomplete_clone(from).await?;
+        }
         match self.seed(repository, discard).await {
             Ok(done) => Ok(done),
             Err(error) => {
