@@ -23,9 +23,12 @@ const CLIENTS: &str = "SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_master_clients'";
 const UNDO: &str = "$.sempre_undo";
 /// The length of the log tail in which connections are looked up.
 const TAIL_BYTES: u64 = 256 << 10;
-/// A killed connection counts as a client until its thread ends. So a surplus that the log does
-/// not explain must last this long.
+/// A surplus of clients that the log does not explain must last this long.
 const UNEXPLAINED_FOR: Duration = Duration::from_millis(200);
+/// The same while a connection is ending. It counts as a client for up to a second more.
+const UNEXPLAINED_WHILE_ENDING: Duration = Duration::from_secs(3);
+const ENDING: &str =
+    "SELECT ID FROM information_schema.PROCESSLIST WHERE COMMAND IN ('Killed', 'Busy')";
 /// The time limit for stopping one replica. The monitor waits for it.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 /// A stopped replica is reported for this long, unless it returns as an asynchronous one.
@@ -103,7 +106,9 @@ impl Outsiders {
         let logged = acknowledging(&String::from_utf8_lossy(&log));
         let known: Vec<_> = others.iter().filter(|dump| logged.contains_key(&dump.id)).collect();
         if known.is_empty() {
-            if since.is_some_and(|since| since.elapsed() >= UNEXPLAINED_FOR) {
+            let is_ending = !session.query(ENDING).await?.rows.is_empty();
+            let limit = if is_ending { UNEXPLAINED_WHILE_ENDING } else { UNEXPLAINED_FOR };
+            if since.is_some_and(|since| since.elapsed() >= limit) {
                 return self.reconnect(session, others).await;
             }
             self.unexplained_since = since.or_else(|| Some(Instant::now()));

@@ -40,6 +40,11 @@ fn full_dump(make: &EngineSetup, topology: &str) {
     let cluster = cluster_of(make, topology, &["a", "b", "c"]);
     cluster.ok(&["config", "set", "detect_ms=2s", "lease_ttl_ms=6s", "hang_ms=6s"]);
     load_full_dump(&cluster, make);
+    if (make.name, topology) == ("mysql", "standbys") {
+        // A clone starts with the loaded accounts, and is compared with the primary.
+        wait_for_event(&cluster, "a", "missing from the account tables");
+        administer(&cluster, "a", "FLUSH PRIVILEGES");
+    }
     for member in ["a", "b", "c"] {
         // A MySQL standby cannot apply the replacement of the system tables.
         let is_cloned = make.name == "mysql" && topology == "standbys" && member != "a";

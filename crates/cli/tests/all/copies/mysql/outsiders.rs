@@ -65,6 +65,25 @@ fn outside_replica(make: &EngineSetup) {
         );
     }
     cluster.until_healthy();
+    // The end of a standby's connection does not make the replica a suspect.
+    let connection = |user: &str| {
+        administer(
+            &cluster,
+            "a",
+            &format!(
+                "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = '{user}' AND COMMAND LIKE 'Binlog%'"
+            ),
+        )
+    };
+    let before = connection("report");
+    administer(&cluster, "a", &format!("KILL {}", connection("sempre_sync_b")));
+    wait_for_value(
+        &cluster,
+        "a",
+        "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE COMMAND = 'Killed'",
+        "0",
+    );
+    assert_eq!(connection("report"), before);
     administer(&cluster, "a", "INSERT INTO t.w VALUES (1)");
     until("the row arrives", || (replica.run("SELECT id FROM t.w").ok()? == "1\n").then_some(()));
 }
