@@ -104,6 +104,7 @@ impl Auditor {
             self.events.audit(&audited, session, &mut findings.warnings).await?;
         }
         findings.warnings.extend(self.addresses.audit(&audited, session).await?);
+        findings.software = Some(session.software().await?);
         findings.warnings.extend(warnings::connections(me, &audited.health));
         findings.warnings.extend(warnings::parameters(&audited, session).await?);
         Ok(findings)

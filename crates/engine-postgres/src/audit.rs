@@ -11,7 +11,9 @@ use drift::Drift;
 use physical_slots::PhysicalSlots;
 use sempre_decide::sync::{enforced, others_acknowledge};
 use sempre_engine::Audit;
-use sempre_model::{ClusterState, cluster_state::Secrets, observation::Warning};
+use sempre_model::{
+    ClusterState, cluster_state::Secrets, observation::Warning, software::Software,
+};
 use sempre_postgres::{ArchiverFacts, Facts, RoleCheck, Session, SettingFacts};
 use std::{
     sync::Arc,
@@ -48,6 +50,7 @@ struct Files {
     version: (String, Option<SystemTime>),
     settings: SettingFacts,
     archiver: ArchiverFacts,
+    software: Option<Software>,
     /// Why the server refuses the logins of clients.
     login_error: Option<String>,
 }
@@ -114,6 +117,7 @@ impl Auditor {
         let unreported = std::mem::take(&mut *server.between_jobs.unreported());
         audit.repairs = unreported.repairs;
         self.drift.update(me, overrides, unreported.overrides, Instant::now(), &mut audit);
+        audit.findings.software = files.software.clone();
         self.files = Some(files);
 
         if !session.is_fallback()
@@ -210,7 +214,9 @@ impl Auditor {
                 login_error = instance.preload_error(&secrets.admin).await;
             }
         }
-        Ok(Files { read_at: Instant::now(), version, settings, archiver, login_error })
+        // A damaged control file of an extension must not end the other checks.
+        let software = session.software().await.ok();
+        Ok(Files { read_at: Instant::now(), version, settings, archiver, software, login_error })
     }
 }
 

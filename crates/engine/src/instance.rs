@@ -209,6 +209,8 @@ pub trait Auditor: Send {
 /// The findings of an audit. They hold until the next audit succeeds or the database stops.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
+    /// The software that the status compares between the members.
+    pub software: Option<sempre_model::software::Software>,
     /// Shown by `sempre status`.
     pub warnings: Vec<Warning>,
     /// Why a new client cannot log in and write on the primary.

@@ -46,6 +46,7 @@ pub mod restart;
 pub mod rollback;
 pub mod rotation;
 pub mod site;
+pub mod software;
 pub mod unreplicated;
 pub mod virtual_ip;
 pub mod webhook;

@@ -91,6 +91,9 @@ pub struct Database {
     pub system_identifier: Option<u64>,
     /// The server version as a number, such as 150018.
     pub version_num: Option<u32>,
+    /// The collation libraries and extensions of the running server.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub software: Option<crate::software::Software>,
     /// The current timeline.
     pub timeline: Timeline,
     /// On a primary, the flushed position. On a standby, the received and flushed position, or the

@@ -4,6 +4,7 @@ use crate::{
     ADMIN, ARCHIVER, Flavour, Result, Session, enforced, member_of, parameters::is_same,
     settings::CLOSED,
 };
+use sempre_model::software::Software;
 
 /// Writes that have waited this long for a global read lock count as blocked, seconds.
 const BLOCKED_S: u32 = 3;
@@ -75,6 +76,14 @@ impl Session {
             receivers: threads.get("receivers").parse().unwrap_or_default(),
             scheduler: (now.get("event_scheduler") != "DISABLED").then(|| is_on("event_scheduler")),
         })
+    }
+
+    /// Lists the libraries of the active plugins. `INSTALL PLUGIN` is not replicated.
+    pub async fn software(&mut self) -> Result<Software> {
+        let sql = "SELECT DISTINCT PLUGIN_LIBRARY FROM information_schema.PLUGINS \
+            WHERE PLUGIN_STATUS = 'ACTIVE' ORDER BY 1";
+        let names: Vec<_> = self.query(sql).await?.rows.into_iter().flatten().flatten().collect();
+        Ok(Software { extensions: Some(names.join(",")), ..Software::default() })
     }
 
     /// Reads the [`StandbyHealth`].

@@ -1,6 +1,7 @@
 //! The facts that the agent's periodic audit reads from a running server.
 
 mod settings;
+mod software;
 
 use crate::{Result, Session, roles::RoleFacts};
 use serde::Deserialize;

@@ -13,6 +13,7 @@ mod replica_set;
 mod repositories;
 mod rollback;
 mod site;
+mod software;
 mod survival;
 mod unreplicated;
 mod virtual_ips;
@@ -20,6 +21,7 @@ mod warnings;
 mod zones;
 
 pub use member::{DatabaseStatus, MemberRole, MemberStatus, PathState, PathStatus};
+pub use software::DIFFERENT_VERSIONS;
 pub use survival::{FailureKind, FatalFailure, Survival};
 pub use virtual_ips::VirtualIpStatus;
 pub use warnings::Warning;

@@ -67,6 +67,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status) -> Vec<Warning> {
     group::warnings(snapshot, &mut found);
     super::unreplicated::warnings(snapshot, status, &mut found);
     health::webhooks(snapshot, &mut found);
+    super::software::warnings(snapshot, &mut found);
     certificate(snapshot, &mut found);
     found.extend(crate::rotation::warning(snapshot));
     repositories::warnings(snapshot, &status.repositories, &mut found);

@@ -15,4 +15,5 @@ mod metrics_reference;
 mod render;
 mod repositories;
 mod rest;
+mod software;
 mod survival;

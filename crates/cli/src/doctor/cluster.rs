@@ -7,6 +7,7 @@ use crate::{
 };
 use sempre_api::{
     Client, Status,
+    status::DIFFERENT_VERSIONS,
     units::{show_ms, show_time_short},
 };
 use sempre_member::{Config, MemberDir, clock};
@@ -154,7 +155,8 @@ pub fn judge(config: &Config, status: &Status, is_member: bool, report: &mut Rep
     if !is_member {
         return;
     }
-    for warning in &status.oddities {
+    // Different versions are no problem during an upgrade; the check `versions` reports them.
+    for warning in status.oddities.iter().filter(|w| !w.what.starts_with(DIFFERENT_VERSIONS)) {
         report.problem(
             "cluster",
             format!("{}; {}", warning.what, warning.why),
@@ -181,7 +183,7 @@ fn versions(status: &Status, report: &mut Report) {
     let databases = status.members.iter().filter_map(|m| m.database.as_ref()?.version_num);
     let databases: BTreeSet<_> = databases.collect();
     if databases.len() > 1 {
-        let what = format!("the members run different database versions: {databases:?}");
+        let what = format!("{DIFFERENT_VERSIONS}: {databases:?}");
         report.add(
             Level::Warning,
             "versions",

@@ -5,3 +5,4 @@ mod identity;
 mod mysql;
 mod only_copy;
 mod rollback;
+mod software;
