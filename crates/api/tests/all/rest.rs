@@ -582,6 +582,8 @@ async fn openapi_document_matches_the_routes() {
     // Only a paired cluster has the field `site`.
     let mut present = fields(&status);
     assert!(present.insert("site".into()));
+    // An empty list is omitted.
+    assert!(present.insert("unreplicated".into()));
     assert_eq!(fields(&schemas["Status"]["properties"]), present);
     assert_eq!(fields(&schemas["Member"]["properties"]), fields(&status["members"][0]));
     rig.server.shutdown().await;
