@@ -4,7 +4,7 @@ use crate::{
     common::cluster::{Cluster, data},
     mariadb::rig,
 };
-use std::{fs, process::Command};
+use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
 const LACKS: &str = "m2 lacks extensions or plugins that another member has: ";
 
@@ -15,17 +15,22 @@ fn until_warned(cluster: &Cluster, text: &str, expected: bool) {
 }
 
 #[test]
-#[ignore = "needs newer PostgreSQL versions: their installations can be copied"]
 fn missing_extension_is_named_until_it_is_installed() {
-    let original = "/var/tmp/sempre-postgresql-17";
+    // Debian's server finds its shared files relative to its binary.
+    let mut majors = fs::read_dir("/usr/lib/postgresql").unwrap().flatten();
+    let server = majors.find(|major| major.path().join("bin/postgres").exists());
+    let major = server.unwrap().file_name().into_string().unwrap();
+    let [lib, share] = ["lib", "share"].map(|kind| format!("/usr/{kind}/postgresql/{major}"));
     let copy = tempfile::tempdir().unwrap();
-    let copied = Command::new("cp").args(["-aT", original]).arg(copy.path()).status().unwrap();
-    assert!(copied.success());
-    let member = |name, root| data(name).postgres(&format!("bin_dir = \"{root}/bin\""));
-    let members = vec![member("m1", original), member("m2", copy.path().to_str().unwrap())];
-    let cluster = Cluster::start(members, &[]);
+    fs::set_permissions(&copy, fs::Permissions::from_mode(0o755)).unwrap();
+    let root = copy.path().to_str().unwrap();
+    let copied = Command::new("cp").args(["-r", "--parents", &lib, &share, root]).status();
+    assert!(copied.unwrap().success());
 
-    let control = copy.path().join("share/extension/hstore.control");
+    let member = |name, root| data(name).postgres(&format!("bin_dir = \"{root}{lib}/bin\""));
+    let cluster = Cluster::start(vec![member("m1", ""), member("m2", root)], &[]);
+
+    let control = format!("{root}{share}/extension/hstore.control");
     let contents = fs::read(&control).unwrap();
     fs::remove_file(&control).unwrap();
     until_warned(&cluster, &format!("{LACKS}hstore"), true);
