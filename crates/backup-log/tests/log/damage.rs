@@ -5,7 +5,8 @@ use sempre_backup::Verified;
 use sempre_backup_jobs::LogCoverage;
 use sempre_backup_log::Coverage;
 use sempre_model::backup::TargetPoint;
-use std::{fs, time::Duration};
+use sempre_test_support::poll::until_async;
+use std::fs;
 
 /// A log of two timelines, and the keys of its objects.
 async fn archived() -> (Rig, Primary, Vec<String>) {
@@ -17,12 +18,10 @@ async fn archived() -> (Rig, Primary, Vec<String>) {
     rig.archive(&new).await;
     // The archiver deletes the partial objects of complete segments in the background.
     let open = rig.repository.list_wal().await.unwrap().open.len();
-    let cleaned = async {
-        while rig.repository.store.list("open-wal/").await.unwrap().len() > open {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), cleaned).await.unwrap();
+    until_async("the partial objects are deleted", async || {
+        rig.repository.store.list("open-wal/").await.unwrap().len() <= open
+    })
+    .await;
     let keys = rig.repository.store.list("").await.unwrap().into_iter().map(|listed| listed.key);
     let is_log =
         |key: &String| ["wal/", "open-wal/", "history/"].iter().any(|p| key.starts_with(p));
