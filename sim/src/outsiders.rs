@@ -12,6 +12,7 @@ use sempre_decide::{identity, lease::Holder};
 use sempre_model::{
     ClusterState, NodeId, SyncSet,
     claim::{Claim, Verdict},
+    command::Change,
     incarnation::ReplicaNames,
 };
 use std::rc::Rc;
@@ -26,7 +27,8 @@ pub enum Outsider {
     Clone(usize, Rc<ClusterState>),
     /// The former machine of this member, with its Raft node ID and its `application_name`.
     Replaced(usize, NodeId, String),
-    /// A replica whose `application_name` is the name of this member.
+    /// A replica whose `application_name` is the name of this member. It acknowledges only after
+    /// the member has a new name, so the time before the audit finds it is not simulated.
     Replica(usize),
 }
 
@@ -69,9 +71,14 @@ impl World {
                 {
                     self.outsider_acknowledges(m, &name);
                 }
-                Outsider::Replica(of) => {
-                    let name = self.names[of].to_string();
-                    self.outsider_acknowledges(m, &name);
+                Outsider::Replica(of) if self.members[m].db.is_primary() => {
+                    let member = self.names[of].clone();
+                    if self.members[m].agent.record.incarnation(&member).number == 1 {
+                        let why = "another replica used its name".into();
+                        self.ask_leader(m, Change::RenewIncarnation { member, expect: 1, why });
+                    } else {
+                        self.outsider_acknowledges(m, &member.to_string());
+                    }
                 }
                 _ => {}
             }

@@ -32,9 +32,12 @@ impl Default for Incarnation {
 pub struct ReplicaNames(pub BTreeMap<MemberId, u32>);
 
 impl ReplicaNames {
-    /// PostgreSQL's `application_name`, such as `db2.1`.
+    /// PostgreSQL's `application_name`: `db2` for the first incarnation, then `db2.2`.
     pub fn application_name(&self, member: &MemberId) -> String {
-        self.0.get(member).map_or_else(|| member.to_string(), |number| format!("{member}.{number}"))
+        match self.0.get(member) {
+            None | Some(1) => member.to_string(),
+            Some(number) => format!("{member}.{number}"),
+        }
     }
 
     /// The replication slot. A first incarnation keeps the slot that earlier releases created.

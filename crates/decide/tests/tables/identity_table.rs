@@ -31,7 +31,7 @@ fn names(record: &ClusterState) -> String {
 #[test]
 fn replacement_inherits_neither_names_nor_acknowledgements() {
     let mut record = record();
-    assert_eq!(names(&record), "m2.1 sempre_m2");
+    assert_eq!(names(&record), "m2 sempre_m2");
     remove(&mut record, "m2");
     assert!(put(&mut record, member("m2", 4)));
     assert_eq!(names(&record), "m2.2 sempre_m2__2");

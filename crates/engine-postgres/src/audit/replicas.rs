@@ -1,8 +1,7 @@
 //! Finds the replicas that are not members, and keeps them from acknowledging commits.
 //!
-//! PostgreSQL chooses synchronous standbys by `application_name` alone. That of a member includes
-//! its incarnation, so another replica has it only if it was copied. Such a replica reconnects when
-//! it is disconnected, so the member also gets a new name.
+//! PostgreSQL chooses synchronous standbys by `application_name` alone. A replica with the name of
+//! a member reconnects when it is disconnected, so the member also gets a new name.
 
 use anyhow::Result;
 use sempre_engine::Audit;
@@ -37,7 +36,12 @@ impl OutsideReplicas {
             let who = format!("the replica `{}` at {address}", replica.name);
             let has_name =
                 |m: &&MemberId| names.application_name(m).eq_ignore_ascii_case(&replica.name);
-            let imitated = names.0.keys().find(has_name);
+            // A standby that is being adopted has its name before it has its slot.
+            let competes = replica.synchronous
+                || replicas.iter().any(|other| {
+                    is_managed(other) && other.name.eq_ignore_ascii_case(&replica.name)
+                });
+            let imitated = names.0.keys().find(has_name).filter(|_| competes);
             if let Some(member) = imitated {
                 let (expect, why) =
                     (record.incarnation(member).number, format!("{who} used its name"));

@@ -260,7 +260,7 @@ mod smoke {
         cluster.kill_agent("m3");
         cluster.ok(&["remove", "m3", "--yes"]);
         cluster.until("m3 is gone", |cluster| {
-            let sql = "select count(*) from pg_stat_replication where application_name ~ '^m3'";
+            let sql = "select count(*) from pg_stat_replication where application_name = 'm3'";
             (query(&cluster.member("m1").direct(), sql).ok()? == "0").then_some(())
         });
         cluster.kill_members(&["m3"]);

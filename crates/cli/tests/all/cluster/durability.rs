@@ -23,7 +23,7 @@ fn modes_can_be_changed_and_hold_through_failovers() {
         let names = enforced(cluster, "m1");
         names.contains("m3").then_some(names)
     });
-    assert!(first.starts_with("FIRST 1 (\"m3"), "{first}");
+    assert!(first.starts_with("FIRST 1 (\"m3\""), "{first}");
     // An administrator disables synchronous replication, and the agent reverts the change.
     for sql in ["alter system set synchronous_standby_names = ''", "select pg_reload_conf()"] {
         query(&cluster.member("m1").direct(), sql).unwrap();
@@ -33,7 +33,7 @@ fn modes_can_be_changed_and_hold_through_failovers() {
         let is_back = !own.ok()?.contains("synchronous_standby_names");
         (is_back && enforced(cluster, "m1") == first).then_some(())
     });
-    let sql = "select left(application_name, 2) from pg_stat_replication where sync_state = 'sync'";
+    let sql = "select application_name from pg_stat_replication where sync_state = 'sync'";
     assert_eq!(query(&cluster.member("m1").direct(), sql).unwrap(), "m3");
     let writer = Writer::start(&cluster.member("m2").read_write(), 0);
     cluster.kill_members(&["m3"]);

@@ -37,7 +37,7 @@ mod smoke {
         let ca = home.join("m1/tls/ca.pem");
 
         // Every walsender uses TLS with the member's certificate.
-        let senders = "select string_agg(left(application_name, 2) || ssl || client_dn, ',') \
+        let senders = "select string_agg(application_name || ssl || client_dn, ',') \
              from pg_stat_replication left join pg_stat_ssl using (pid)";
         assert_eq!(pair.run_sql("", senders), "m2true/CN=m2");
         let direct = format!("host=127.0.1.1 port={port}");

@@ -16,7 +16,7 @@ fn upstream(status: &Value, name: &str) -> Value {
 /// Waits until both databases report that a member streams from `from`.
 fn streams(cluster: &Cluster, name: &str, from: &str) {
     cluster.until(&format!("{name} streams from {from}"), |cluster| {
-        let sql = "select string_agg(left(application_name, 2), ' ') from pg_stat_replication";
+        let sql = "select string_agg(application_name, ' ') from pg_stat_replication";
         let attached = query(&cluster.member(from).direct(), sql).ok()?;
         let receives = "select status from pg_stat_wal_receiver";
         let received = query(&cluster.member(name).direct(), receives).ok()?;
@@ -76,7 +76,7 @@ fn tags_control_promotion_and_replication_sources() {
     let acknowledged = writer.stop();
     cluster.until("m2 and m3 have all", |cluster| {
         let sql = "select count(*) from pg_stat_replication \
-                   where application_name ~ '^m[23]' and flush_lsn = pg_current_wal_lsn()";
+                   where application_name in ('m2', 'm3') and flush_lsn = pg_current_wal_lsn()";
         (query(&cluster.member("m1").direct(), sql).ok()? == "2").then_some(())
     });
     cluster.kill_database("m1");

@@ -142,13 +142,13 @@ fn upgrade_from_0_2_0_with_failovers_and_a_downgrade_loses_no_row() {
         (cluster.until_healthy()["members"].as_array()?.len() == 4).then_some(())
     });
 
-    // With the last upgrade, the standbys change their names and keep their slots.
+    // With the last upgrade, the standbys keep their names and their slots.
     for name in [&last_old, &primary, "m4"] {
         upgrade(&mut cluster, name);
     }
     wait_for_level(&cluster, 3);
     let migrated = "select count(*) from pg_stat_replication join pg_replication_slots \
-        on active_pid = pid where 'sempre_' || application_name = slot_name || '.1'";
+        on active_pid = pid where 'sempre_' || application_name = slot_name";
     cluster.until("every standby streams as its first incarnation", |cluster| {
         query(&cluster.member(&primary).direct(), migrated).ok().filter(|count| count == "3")
     });

@@ -86,16 +86,11 @@ fn outside_replica_with_the_name_of_a_member_is_named_and_not_waited_for() {
             order by application_name) from pg_stat_replication";
         cluster.until(expected, |_| query(&primary, sql).ok().filter(|found| found == expected));
     };
-    until_senders(&cluster, "b.1 quorum");
+    until_senders(&cluster, "b quorum");
     let plain = Receiver::start(&cluster, "b", &[]);
-    until_senders(&cluster, "b async, b.1 quorum");
+    until_senders(&cluster, "b async, b.2 quorum");
     until_warning(&cluster, "the replica `b` at");
     drop(plain);
-
-    let exact = Receiver::start(&cluster, "b.1", &[]);
-    until_senders(&cluster, "b.1 async, b.2 quorum");
-    until_warning(&cluster, "the replica `b.1` at");
-    drop(exact);
 
     // With the slot too, only the member itself can tell that the replica is another.
     cluster.stop("b");

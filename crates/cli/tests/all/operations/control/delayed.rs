@@ -57,7 +57,7 @@ mod smoke {
         }
 
         // Only the delayed standby receives the last WAL of the primary.
-        let sender = "select pid from pg_stat_replication where application_name ~ '^m2'";
+        let sender = "select pid from pg_stat_replication where application_name = 'm2'";
         signal(Pid::from_raw(sql(&cluster, "m1", sender).parse().unwrap()), Signal::SIGSTOP);
         cluster.write_local("m1", 6_000);
         until_received(&cluster);

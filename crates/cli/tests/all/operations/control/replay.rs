@@ -87,7 +87,7 @@ fn members_whose_wal_was_removed_are_cloned_again() {
     // A former primary with WAL that no standby has received.
     for standby in ["m2", "m3"] {
         let sender =
-            format!("select pid from pg_stat_replication where application_name ~ '^{standby}'");
+            format!("select pid from pg_stat_replication where application_name = '{standby}'");
         let sender = nix::unistd::Pid::from_raw(sql(&cluster, "m1", &sender).parse().unwrap());
         crate::common::cluster::signal(sender, nix::sys::signal::Signal::SIGSTOP);
     }
