@@ -156,7 +156,11 @@ fn grant(
     if !entry.votes {
         let is_secondary =
             running(view, &member.name).is_some_and(|(_, own)| own.state == ServerState::Secondary);
-        let may = !member.tags.no_sync && set.voters().count() < VOTERS_MAX;
+        // An earlier report may describe data that a reinit has deleted since. An empty voter may
+        // not start, and MongoDB cannot remove its vote while majority writes wait for it.
+        let is_current =
+            view.observation(&member.name).is_some_and(|o| o.record_version >= view.record.version);
+        let may = is_current && !member.tags.no_sync && set.voters().count() < VOTERS_MAX;
         return rights(false, "it has caught up").filter(|_| may && is_ready && is_secondary);
     }
     match (member.can_lead(), entry.priority) {

@@ -426,6 +426,18 @@ fn reinit_keeps_a_vote_that_the_majority_needs() {
 }
 
 #[test]
+fn report_from_before_a_reinit_gives_no_vote() {
+    let mut all = serving("m0");
+    assert!(apply(&mut all, Change::RequestReinit(name("m1"))));
+    entries(&mut all, "m1", |entry| entry.votes = false);
+    all.observation("m1").record_version = all.record.version;
+    assert!(apply(&mut all, Change::ReinitDone(name("m1"))));
+    assert_eq!(rights(&all), None);
+    all.observation("m1").record_version = all.record.version;
+    assert_eq!(rights(&all), Some((host("m1"), true, false)));
+}
+
+#[test]
 fn only_retired_hosts_are_removed() {
     let mut all = serving("m0");
     let foreign = SetMember { host: "other:1".into(), ..SetMember::default() };
