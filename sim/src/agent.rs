@@ -13,6 +13,7 @@ use sempre_decide::{
     LastHeartbeat, Millis,
     lease::{Holder, Voter},
     member::Step,
+    repair::Turn,
 };
 use sempre_model::{
     ClusterState, Command, Generation, MemberId, Observation,
@@ -91,6 +92,7 @@ pub struct Agent {
     key: Option<PhaseKey>,
     /// The step in progress.
     pub doing: Option<Doing>,
+    pub(crate) repair_turn: Turn,
     pub(crate) next_id: u64,
     pub(crate) fencing: Option<Generation>,
     /// The earliest time of the next start.

@@ -12,6 +12,7 @@ use crate::{
 use sempre_decide::{
     LastHeartbeat, leader,
     member::{self, Step},
+    repair::Turn,
 };
 use sempre_model::{
     Generation, Lsn, Observation, Phase,
@@ -26,6 +27,7 @@ impl World {
         if !self.members[m].agent.up || self.members[m].is_paused(Process::Agent) {
             return;
         }
+        self.advance_repair_turn(m);
         let observation = self.observe(m);
         let now = self.clock(m);
         let said = Self::news(&observation);
@@ -40,6 +42,15 @@ impl World {
         self.report_to_other_site(m);
         if news {
             self.hello(m, true);
+        }
+    }
+
+    fn advance_repair_turn(&mut self, m: usize) {
+        let mut turn = self.members[m].agent.repair_turn.clone();
+        if turn != Turn::default() {
+            let job_runs = self.members[m].agent.doing.is_some();
+            turn.advance(&self.view(m, &self.voters(m)), &self.report(m), job_runs);
+            self.members[m].agent.repair_turn = turn;
         }
     }
 

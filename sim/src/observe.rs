@@ -134,6 +134,7 @@ impl World {
             generation: machine.guard.armed.map(|(g, _)| g).unwrap_or_default(),
             clean_end_lsn: data.clean_end.map(Lsn),
             fits: data.checked_for,
+            repair: machine.agent.repair_turn.claim(),
             ..Database::default()
         };
         if self.makes_groups() {

@@ -424,6 +424,15 @@ impl World {
                     self.stats.count("rejoin-straight");
                     return Then::Done;
                 }
+                let agent = &mut self.members[m].agent;
+                // A new generation cancels the job.
+                if agent.record.generation != generation {
+                    return Then::Done;
+                }
+                agent.repair_turn.ask();
+                if !agent.repair_turn.is_granted() {
+                    return Then::Again(1, 50 * MS);
+                }
                 self.database_ends(m, false, "stopped to be rewound");
                 self.members[m].data.present = false;
                 Then::Again(2, self.rng.range(100, 1_500) * MS)

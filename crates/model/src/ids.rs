@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 
 /// The name of a member. It is unique in its cluster and never changes.
 ///
-/// The name is part of the member's `application_name` in PostgreSQL, so it is limited to 48
+/// The name is also the member's `application_name` in PostgreSQL, so it is limited to 48
 /// lower-case letters, digits, `_` and `-`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(try_from = "String", into = "String")]

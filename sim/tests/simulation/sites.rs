@@ -24,3 +24,9 @@ fn the_same_seed_gives_the_same_trace() {
     assert_eq!(first, hashes());
     assert_ne!(first[0], first[1], "another seed gives another trace");
 }
+
+/// In this seed, all members of a site were once rewound together while the site took over.
+#[test]
+fn site_keeps_a_copy_for_a_takeover_during_its_rewinds() {
+    assert_eq!(run_scenario(Scenario::with_sites(1031005285326, None), false).violation, None);
+}

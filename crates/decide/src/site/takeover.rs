@@ -76,9 +76,11 @@ pub fn sign_of_life(view: &LeaderView) -> Option<SignOfLife> {
 
 /// The position up to which a site failover keeps everything, or the reason why there is none.
 pub fn failover_position(view: &LeaderView) -> Result<Takeover, String> {
-    // The data of a member that is to be cloned again may be gone before the promotion.
-    let stays = |name| !view.record.reinits.contains_key(name);
-    let able = standbys(view).filter(|(m, _)| promote::fit(view, m) && stays(&m.name));
+    // The data of a member that is to be cloned or rewound may be gone before the promotion.
+    let able = standbys(view).filter(|(member, database)| {
+        let rewinds = database.repair.is_some_and(|c| c.active) && !has_followed(view, database);
+        promote::fit(view, member) && !view.record.reinits.contains_key(&member.name) && !rewinds
+    });
     let best = able.max_by_key(|(_, database)| (has_followed(view, database), position(database)));
     let (member, database) =
         best.ok_or("no member of this site runs a database that can be promoted")?;

@@ -131,6 +131,17 @@ fn failover_does_not_announce_the_position_of_a_member_that_is_to_be_cloned() {
     assert_eq!((position.position.lsn, position.reported_by), (Lsn(5_500), Some(name("m1"))));
 }
 
+#[test]
+fn failover_does_not_announce_the_position_of_a_member_whose_rewind_has_begun() {
+    let mut site = standby_site();
+    for (member, lsn) in [("m0", 5_000), ("m1", 5_500), ("m2", 6_000)] {
+        let database = site.database(member);
+        (database.lsn, database.fits) = (Lsn(lsn), Generation(0));
+        database.repair = Some(RepairClaim { asked_unix_ms: 0, active: member == "m2" });
+    }
+    assert_eq!(takeover::failover_position(&site.view()).unwrap().reported_by, Some(name("m1")));
+}
+
 /// The site has handed over, the other site was lost, and `m0` failed during its promotion.
 #[test]
 fn last_primary_that_failed_in_a_takeover_becomes_a_candidate_again() {
