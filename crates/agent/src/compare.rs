@@ -186,7 +186,7 @@ fn prepare(state: &ClusterState, only: Option<&MemberId>) -> Result<CompareRepor
         skip(None, format!("the members of the site {} are not read", pair.other.name));
     }
     if report.members.is_empty() {
-        return Err(refused("there is no standby without a delay", "Add one with `sempre join`."));
+        return Err(refused("there is no standby without a delay", "Join one first."));
     }
     Ok(report)
 }

@@ -7,7 +7,7 @@ use sempre_model::{Topology, unreplicated::Unreplicated};
 use sempre_mysql::{Flavour, Installation, Table};
 
 const CONVERT: &str = "run `ALTER TABLE ... ENGINE = InnoDB`";
-const REINIT: &str = "run `sempre reinit` for each member that lacks the rows";
+const REINIT: &str = "run `sempre reinit MEMBER` for each member that lacks the rows";
 
 impl MysqlServer {
     /// See [`sempre_engine::Instance::unreplicated`]. The audit reports the tables of a standby.

@@ -25,6 +25,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("NAME", "m1"),
     ("OLD", "m1"),
     ("OPTION", "--to-latest"),
+    ("PRIMARY", "m1"),
     ("SHELL", "bash"),
     ("TIME", "2026-01-31T03:00:00Z"),
     ("TIMELINE", "2"),
