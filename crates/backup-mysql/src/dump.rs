@@ -52,7 +52,7 @@ pub(crate) enum Item {
     Data(Bytes),
     /// The end of a body.
     End(Transaction),
-    /// The server has sent all that it has.
+    /// The server has sent all that it has, or MySQL has skipped transactions.
     Heartbeat,
 }
 

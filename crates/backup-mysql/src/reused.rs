@@ -7,20 +7,31 @@ use crate::{
     dump::{Dump, Item, Transaction},
     state::{Gtid, State},
 };
-use sempre_backup_jobs::{Result, unix_ms};
+use sempre_backup_jobs::{Error, Result, unix_ms};
 use sempre_backup_log::Commit;
 use sempre_mysql::Session;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// The time for a server to find a transaction in one binary log.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// The first transaction of a dump, if it is the wanted one.
 pub(crate) async fn first(dump: Option<Dump>, wanted: &Gtid) -> Result<Option<Transaction>> {
     let Some(mut dump) = dump else { return Ok(None) };
+    let ends = Instant::now() + SEARCH_TIMEOUT;
     loop {
         match dump.next(Instant::now() + Duration::from_secs(1)).await? {
             Some(Item::End(read)) => return Ok((read.begin.gtid == *wanted).then_some(read)),
-            Some(Item::Heartbeat) => return Ok(None),
-            Some(Item::Data(_)) | None => {}
+            // MySQL also sends heartbeats for the transactions that it skips. It refuses the dump
+            // if it has purged the wanted one.
+            Some(Item::Heartbeat) if matches!(wanted, Gtid::Mariadb(..)) => return Ok(None),
+            Some(Item::Heartbeat) if Instant::now() >= ends => {
+                return Err(Error::Refused(format!(
+                    "the primary does not send its transaction {wanted}"
+                )));
+            }
+            Some(Item::Heartbeat | Item::Data(_)) | None => {}
         }
     }
 }
