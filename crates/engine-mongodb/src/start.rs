@@ -189,6 +189,7 @@ impl MongoJob {
         self.context.refuse_foreign().await?;
         let mut saved = String::new();
         if !self.context.record.reinits.contains_key(&me) {
+            self.context.keep_differing_data(&me)?;
             if timeout(TURN_TIMEOUT, self.context.wait_for_repair_turn()).await.is_err() {
                 return Ok(Outcome::default());
             }

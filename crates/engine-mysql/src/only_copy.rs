@@ -1,7 +1,8 @@
 //! The checks that keep a clone from destroying or omitting data.
 
 use crate::{MysqlJob, lacks::names};
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
+use sempre_guard::StopMode;
 use sempre_model::{MemberId, cluster_state::Cause};
 use sempre_mysql::History;
 
@@ -34,6 +35,38 @@ impl MysqlJob {
         Ok(())
     }
 
+    /// The name under which the data directory must be saved before a clone, if it may have changes
+    /// that no log has. A comparison shows that, and so does a transaction that `conflicts` with the
+    /// data. Fails if there is no space for the copy.
+    pub(crate) fn plan_saved_copy(
+        &self,
+        conflicts: bool,
+        own: Option<&History>,
+    ) -> Result<Option<String>> {
+        let instance = &self.server.instance;
+        let differs = self.record.differing_data(&instance.me).is_some();
+        let generation = self.applied.checked_for.max(self.applied.generation);
+        if !(conflicts || differs) || self.was_restored_since(generation.0) {
+            return Ok(None);
+        }
+        let name = instance.copy_name(own);
+        instance.require_space_for_copy(&name).with_context(copy_failed)?;
+        Ok(Some(name))
+    }
+
+    /// Stops the server, saves its data directory, and returns the text of an event.
+    pub(crate) async fn save_copy(&mut self, name: &str) -> Result<String> {
+        self.stop(StopMode::Fast).await?;
+        (self.progress)("saving the data directory".into());
+        let instance = &self.server.instance;
+        let saved = instance.save_copy(name).await.with_context(copy_failed)?;
+        let (me, saved) = (&instance.me, saved.display());
+        let text =
+            format!("{me} may have had unlogged changes; its data directory is saved in {saved}");
+        tracing::warn!("{text}");
+        Ok(text)
+    }
+
     /// Whether an operator has given up later transactions with an in-place restore since
     /// `generation`.
     pub(crate) fn was_restored_since(&self, generation: u64) -> bool {
@@ -58,4 +91,10 @@ impl MysqlJob {
         );
         Ok(())
     }
+}
+
+fn copy_failed() -> String {
+    format!(
+        "this member may have unlogged changes, and its data directory could not be saved; {DISCARD}"
+    )
 }

@@ -61,6 +61,7 @@ impl MysqlJob {
         discard: bool,
         known: Option<Lsn>,
     ) -> Result<Outcome> {
+        self.refuse_other_history(repository)?;
         let Prepared { staged, seeded, history } = self.prepare(repository, None).await?;
         if Some(history.end().1) <= known {
             bail!("the repository has no transaction that this member lacks");

@@ -10,7 +10,12 @@ use sempre_decide::member::{DataDir, Step};
 use sempre_guard::{Lease, StartRequest, StopMode};
 use sempre_member::Applied;
 use sempre_model::{ClusterState, Generation, MemberId, SyncSet, command::Change};
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 /// Routers usually acknowledge a demotion within this time. Those of members see it in the cluster
 /// state, and standalone routers have a request pending for the next routing table.
@@ -40,6 +45,8 @@ pub struct JobInputs {
     pub settings_change: u64,
     /// Receives the progress.
     pub progress: Progress,
+    /// The repositories that have another history than the database.
+    pub forked_repositories: BTreeSet<String>,
     /// Tells whether all routers have acknowledged the demotion in this version of the cluster state.
     pub drain_acks: Arc<dyn Fn(u64) -> bool + Send + Sync>,
 }
@@ -56,6 +63,7 @@ pub struct JobContext {
     pub settings_change: u64,
     /// Receives the progress.
     pub progress: Progress,
+    forked_repositories: BTreeSet<String>,
     lease: Option<Lease>,
     drain_acks: Arc<dyn Fn(u64) -> bool + Send + Sync>,
     host: Arc<Host>,
@@ -97,14 +105,23 @@ pub async fn execute(
         }
         Job::Inspect => Ok(Outcome { data: Some(instance.inspect().await), ..Outcome::default() }),
         _ => {
-            let JobInputs { record, applied, lease, hosts, settings_change, progress, drain_acks } =
-                inputs;
+            let JobInputs {
+                record,
+                applied,
+                lease,
+                hosts,
+                settings_change,
+                progress,
+                forked_repositories,
+                drain_acks,
+            } = inputs;
             let context = JobContext {
                 record,
                 applied,
                 hosts,
                 settings_change,
                 progress,
+                forked_repositories,
                 lease,
                 drain_acks,
                 host,

@@ -27,6 +27,13 @@ pub fn has_space_for_copy(dir: &Path) -> io::Result<bool> {
     }
 }
 
+/// The bytes that the volume of `target` lacks for a lasting copy of `dir`. As much again must
+/// remain free, because the database may be on the same volume.
+pub fn space_missing_for_copy(dir: &Path, target: &Path) -> io::Result<u64> {
+    let needed = run_blocking(|| bytes_below(dir)).saturating_mul(2).saturating_add(SPARE_BYTES);
+    Ok(needed.saturating_sub(free_bytes(target)?))
+}
+
 /// The total size of the regular files in a directory tree. Links are not followed, and unreadable
 /// entries count as 0.
 fn bytes_below(dir: &Path) -> u64 {

@@ -2,7 +2,7 @@
 
 use crate::{ClusterState, MemberId};
 use serde::{Deserialize, Serialize};
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 use utoipa::ToSchema;
 
 /// The differences that are stored for one member. One entry stands for all further ones.
@@ -130,6 +130,19 @@ impl Comparisons {
 }
 
 impl ClusterState {
+    /// Names the objects in which `member` or the primary is known to differ, so that `member` may
+    /// have the only correct copy. Indexes are left out, because they can be rebuilt.
+    pub fn differing_data(&self, member: &MemberId) -> Option<String> {
+        let primary = self.primary.as_ref();
+        let concerns = |d: &&Difference| {
+            let is_own = d.member == *member && d.primary != *member;
+            d.object.kind != ObjectKind::Index && (is_own || primary == Some(&d.member))
+        };
+        let known = self.comparisons.differences.iter().filter(concerns);
+        let objects: BTreeSet<_> = known.map(|d| d.object.to_string()).collect();
+        (!objects.is_empty()).then(|| Vec::from_iter(objects).join(", "))
+    }
+
     pub(crate) fn store_comparison(&mut self, at_unix_ms: u64, result: &Compared) -> String {
         let stored = &mut self.comparisons;
         stored.differences.retain(|difference| !result.repaired.contains(difference));

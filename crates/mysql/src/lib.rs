@@ -40,6 +40,7 @@
 //! | `events`, `binlog` | parsing and searching binary logs |
 //! | `relay`, `unapplied` | applying relay logs after a restart |
 //! | `salvage` | export of diverged transactions |
+//! | `saved_copy` | the copy of a data directory with unlogged changes |
 //! | `copy`, `clone` | cloning with `mariadb-backup` and with `CLONE INSTANCE` |
 //! | `adopt`, `running` | adoption of existing servers |
 //! | `restored` | a restored backup as the data directory |
@@ -92,6 +93,7 @@ mod restore_account;
 mod restored;
 mod running;
 mod salvage;
+mod saved_copy;
 mod schedule;
 mod settings;
 mod site;
@@ -129,6 +131,7 @@ pub use options::{Options, filters, outside, shared};
 pub use parameters::{Outcome, check_parameter};
 pub use restore_account::{RESTORE_ACCOUNT, RESTORE_ACCOUNT_CALL};
 pub use restored::{Staged, mark_restored};
+pub use saved_copy::is_disk_full;
 pub use schedule::{EventPlan, SCHEDULER, scheduler_wanted};
 pub use settings::{Recovery, Settings};
 pub use site::Site;

@@ -1,7 +1,14 @@
 //! Exports diverged transactions as SQL before a clone replaces the data.
 
 use crate::{Error, Flavour, History, Instance, Result, Session, binlog, instance::finish};
-use std::{fs::File, path::PathBuf, process::Stdio};
+use sempre_fs_util::run_blocking;
+use std::{
+    fs::{self, File},
+    hash::{DefaultHasher, Hasher},
+    io::{self, BufRead, BufReader},
+    path::{Path, PathBuf},
+    process::Stdio,
+};
 use tokio::task::spawn_blocking;
 
 impl Instance {
@@ -67,18 +74,27 @@ impl Instance {
 
     /// Writes the events of `logs` that the option `only` selects to a file.
     async fn save(&self, name: &str, only: &str, logs: &[PathBuf]) -> Result<PathBuf> {
-        let path = self.layout.salvage_dir.join(format!("{name}.sql"));
+        let path = self.layout.salvage_dir.join("transactions.unfinished");
         let reader = self.flavour().log_reader();
         let mut read = self.installation.command(reader)?;
         read.args(["--no-defaults", "--verbose", only]);
         read.arg(format!("--result-file={}", path.display()));
         read.args(logs).stdin(Stdio::null());
         finish(reader, read).await?;
-        // The file is about to be the only copy.
-        for written in [&path, &self.layout.salvage_dir] {
-            let synced = File::open(written).and_then(|file| file.sync_all());
-            synced.map_err(Error::io("sync", written))?;
-        }
-        Ok(path)
+        run_blocking(|| keep(&path, name)).map_err(Error::io("save", &path))
     }
+}
+
+/// Gives an export its final name, durably. A position can recur after a clone, so the name includes
+/// a hash of the content.
+fn keep(export: &Path, name: &str) -> io::Result<PathBuf> {
+    let (file, mut hash) = (File::open(export)?, DefaultHasher::new());
+    for line in BufReader::new(&file).split(b'\n') {
+        hash.write(&line?);
+    }
+    file.sync_all()?;
+    let path = export.with_file_name(format!("{name}-{:016x}.sql", hash.finish()));
+    fs::rename(export, &path)?;
+    File::open(path.with_file_name("."))?.sync_all()?;
+    Ok(path)
 }

@@ -32,6 +32,9 @@ impl ControlLoop {
             hosts: self.replication_hosts(),
             settings_change: self.settings_change,
             progress: Arc::new(move |text| drop(events.try_send(Event::Busy(Some(text))))),
+            forked_repositories: sempre_decide::rollback::forked_repositories(
+                &self.state.view(now, &self.state.voters()),
+            ),
             drain_acks: Arc::new(move |version| drain_acks.all_acknowledged(version)),
         };
         let task = {

@@ -1,6 +1,6 @@
 //! The group steps that are specific to MariaDB (Galera).
 
-use crate::{MysqlJob, MysqlServer, clone::GROUP};
+use crate::{MysqlJob, MysqlServer, clone::GROUP, standbys::note};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use sempre_decide::member::DataDir;
@@ -93,11 +93,19 @@ impl MysqlJob {
         self.write_group(group, &others)?;
         let usable = matches!(self.server.inspect_data().0, DataDir::Present { .. });
         let stand = if usable && !discard { instance.stand().await? } else { None };
+        let mut propose = Vec::from_iter(discard.then(|| Change::ReinitDone(instance.me.clone())));
         if stand.is_none() {
             // The group sends a full state transfer.
             self.refuse_foreign().await?;
             if let Some(primary) = self.record.primary.as_ref().filter(|_| usable && !discard) {
                 self.keep_unique_tables(primary).await?;
+            }
+            if usable && !discard {
+                let copy = self.plan_saved_copy(instance.was_found_inconsistent(), None)?;
+                self.wait_for_repair_turn().await;
+                if let Some(name) = copy {
+                    propose.push(note(self.save_copy(&name).await?));
+                }
             }
             instance.discard()?;
             self.applied.checked_for = group;
@@ -109,7 +117,6 @@ impl MysqlJob {
         })?;
         instance.set_galera_position(stand.as_ref(), false)?;
         let done = self.start_galera(stand, &[]).await?;
-        let propose = if discard { vec![Change::ReinitDone(instance.me)] } else { Vec::new() };
         // A state transfer may be in progress. The directory is inspected again when the server
         // exits.
         let cluster = self.record.cluster.as_ref().context("the cluster is not initialized")?;

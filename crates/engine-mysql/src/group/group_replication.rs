@@ -82,7 +82,11 @@ impl MysqlJob {
         };
         if let Some(donor) = donor {
             if usable {
+                let copy = if discard { None } else { self.plan_saved_copy(false, None)? };
                 self.wait_for_repair_turn().await;
+                if let Some(name) = copy {
+                    propose.push(note(self.save_copy(&name).await?));
+                }
             }
             self.clone_data(&donor.member, false).await?;
             self.settle_group_replication().await?;

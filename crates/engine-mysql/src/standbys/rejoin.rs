@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use sempre_engine::Outcome;
 use sempre_guard::StopMode;
 use sempre_model::{MemberId, command::Change};
-use sempre_mysql::{Flavour, History, Recovery, ReplicationState, Session, gtid};
+use sempre_mysql::{Flavour, History, Recovery, ReplicationState, Session, gtid, is_disk_full};
 use std::path::PathBuf;
 
 /// The reason for cloning a standby whose data are inconsistent.
@@ -74,12 +74,18 @@ impl MysqlJob {
         saved: String,
     ) -> Result<Outcome> {
         // A member that must keep its data takes no turn from the others.
+        let before = self.own_history().await;
+        // A marked fault has a known cause.
+        let is_explained = is_disk_full(&saved) || self.server.instance.fault().is_some();
+        let copy = self.plan_saved_copy(kind == NOT_APPLIED && !is_explained, before.as_ref())?;
         let mut files = self.prepare_clone(upstream).await?;
         tracing::warn!(%upstream, kind, saved, files, "this member must be cloned again");
-        let before = self.own_history().await;
         self.wait_for_repair_turn().await;
         if self.own_history().await != before {
             files = self.prepare_clone(upstream).await?;
+        }
+        if let Some(name) = copy {
+            files += &format!("; {}", self.save_copy(&name).await?);
         }
         self.stop(StopMode::Fast).await?;
         let me = self.server.instance.me.clone();
@@ -96,6 +102,7 @@ impl MysqlJob {
     /// would lose data.
     async fn prepare_clone(&self, upstream: &MemberId) -> Result<String> {
         self.keep_unique_tables(upstream).await?;
+        self.refuse_incomplete_clone(upstream).await?;
         let mut text = self
             .save_before_clone(upstream)
             .await?
@@ -103,7 +110,6 @@ impl MysqlJob {
         if let Some(file) = self.save_for_site().await? {
             text += &format!("; what the other site lacks is saved in {}", file.display());
         }
-        self.refuse_incomplete_clone(upstream).await?;
         Ok(text)
     }
 

@@ -70,6 +70,7 @@ impl PostgresJob {
             self.server.report_repair("rejoin", text);
         }
         if let Err(error) = self.rewind(&primary, lsn).await {
+            self.keep_differing_data(&self.instance().me)?;
             tracing::warn!(%error, "the rewind failed; cloning instead");
             let text = format!(
                 "{me}: {bytes_discarded} bytes of diverged WAL from {lsn} {saved}; rewinding failed ({error}), so it is cloned again (generation {generation})"
@@ -145,6 +146,7 @@ impl PostgresJob {
             }
             *stalled = None;
         }
+        self.keep_differing_data(&self.instance().me)?;
         self.wait_for_repair_turn().await;
         if self.server.session().await?.position().await?.1 != end {
             return Ok(Vec::new());

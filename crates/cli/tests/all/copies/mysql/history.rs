@@ -73,3 +73,18 @@ fn failover_keeps_a_commit_in_another_gtid_domain() {
     assert_eq!(fail_over(&mut cluster, "a"), "c");
     wait_for_value(&cluster, "b", "SELECT id FROM t.w", "7");
 }
+
+#[test]
+fn second_errant_transaction_at_the_same_position_is_saved_beside_the_first() {
+    let cluster = patient(&MARIADB, &["a", "b"]);
+    for round in [1, 2] {
+        administer(&cluster, "b", &format!("INSERT INTO t.w VALUES (7700{round})"));
+        cluster.until("b was cloned", |c| {
+            (count_events(c, "b", "it was cloned again") == round).then_some(())
+        });
+        cluster.until_healthy();
+    }
+    let files = std::fs::read_dir(cluster.member("b").dir.join("salvage")).unwrap().flatten();
+    let saved: String = files.flat_map(|file| std::fs::read_to_string(file.path())).collect();
+    assert!(saved.contains("(77001)") && saved.contains("(77002)"), "{saved}");
+}

@@ -2,12 +2,13 @@
 
 use super::{fail_over, protected_by};
 use crate::{
-    common::cluster::{Spec, data},
+    common::cluster::{Cluster, Spec, data},
     mariadb::{
-        operations::{patient, wait_for_value, wait_for_warning},
-        rig::{EngineSetup, MARIADB, administer, mysql},
+        operations::{count_events, patient, wait_for_event, wait_for_value, wait_for_warning},
+        rig::{EngineSetup, MARIADB, administer, cluster_of, mysql},
     },
 };
+use std::fs;
 
 #[test]
 fn mariadb_unlogged_tables_abort_a_switchover_and_prevent_a_clone() {
@@ -57,4 +58,58 @@ fn mysql_clone_waits_until_myisam_tables_are_converted() {
     wait_for_warning(&cluster, "would lack the rows of t.old");
     administer(&cluster, "a", "ALTER TABLE t.old ENGINE = InnoDB");
     wait_for_value(&cluster, "b", "SELECT id FROM t.old", "1");
+}
+
+#[test]
+fn mariadb_unlogged_row_is_saved_before_a_clone() {
+    unlogged_row(&patient(&MARIADB, &["a", "b", "c"]), "sql_log_bin");
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_unlogged_row_is_saved_before_a_clone() {
+    unlogged_row(&patient(&mysql(), &["a", "b", "c"]), "sql_log_bin");
+}
+
+#[test]
+fn galera_unlogged_row_is_saved_before_a_clone() {
+    unlogged_row(&cluster_of(&MARIADB, "group", &["a", "b", "c"]), "wsrep_on");
+}
+
+/// The table is empty nowhere, so only a later conflict reveals the row.
+fn unlogged_row(cluster: &Cluster, logging: &str) {
+    let sql = format!(
+        "CREATE TABLE t.notes (id INT PRIMARY KEY, note TEXT); INSERT INTO t.notes VALUES (1, ''); \
+         SET {logging} = 0; INSERT INTO t.notes VALUES (2, 'only on a')"
+    );
+    administer(cluster, "a", &sql);
+    cluster.switchover(&["--to", "b"]);
+    cluster.until_healthy();
+    administer(cluster, "b", "INSERT INTO t.notes VALUES (2, 'from b')");
+    wait_for_event(cluster, "a", "its data directory is saved in");
+    wait_for_value(cluster, "a", "SELECT note FROM t.notes WHERE id = 2", "from b");
+    // After a kill, the row may be only in the redo log.
+    let saved = fs::read_dir(cluster.member("a").dir.join("salvage")).unwrap().flatten();
+    let files = saved.flat_map(|copy| ["t/notes.ibd", "ib_logfile0"].map(|f| copy.path().join(f)));
+    assert!(files.flat_map(fs::read).any(|bytes| bytes.windows(9).any(|w| w == b"only on a")));
+}
+
+#[test]
+fn mariadb_memory_table_causes_no_endless_clones() {
+    let cluster = patient(&MARIADB, &["a", "b"]);
+    let sql = "CREATE TABLE t.m (n INT) ENGINE = MEMORY; INSERT INTO t.m VALUES (0)";
+    administer(&cluster, "a", sql);
+    wait_for_value(&cluster, "b", "SELECT n FROM t.m", "0");
+    administer(&cluster, "b", "SET sql_log_bin = 0; DELETE FROM t.m");
+    let clones = |cluster: &Cluster| count_events(cluster, "b", "it was cloned again");
+    for round in [1, 2] {
+        administer(&cluster, "a", "UPDATE t.m SET n = n + 1");
+        cluster.until("b was cloned", |cluster| (clones(cluster) == round).then_some(()));
+    }
+    administer(&cluster, "a", "UPDATE t.m SET n = n + 1");
+    wait_for_warning(&cluster, "remove the cause of the repeated clones");
+    administer(&cluster, "a", "ALTER TABLE t.m ENGINE = InnoDB");
+    cluster.ok(&["reinit", "b", "--yes"]);
+    wait_for_value(&cluster, "b", "SELECT n FROM t.m", "3");
+    assert_eq!(clones(&cluster), 2);
 }
