@@ -118,7 +118,7 @@ impl Service {
                 )
             }
         };
-        let message = self.with_unreplicated(message).await;
+        let message = self.with_unreplicated(message, request.to.as_ref()).await;
         self.commit(Change::RequestSwitchover(request), message).await
     }
 
@@ -152,7 +152,7 @@ impl Service {
             // The primary is reachable, so a switchover is possible and loses no data.
             let message =
                 format!("the primary is reachable, so a switchover to {to} was requested instead");
-            let message = self.with_unreplicated(message).await;
+            let message = self.with_unreplicated(message, request.to.as_ref()).await;
             return self.commit(Change::RequestSwitchover(request), message).await;
         }
         if record.is_replica_set() {

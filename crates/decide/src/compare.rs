@@ -84,3 +84,10 @@ pub(crate) fn without_differing(
     let equal = able.iter().filter(|name| !state.comparisons.differs(name)).cloned().collect();
     if strength(&equal) == strength(&able) { equal } else { able }
 }
+
+/// Why a switchover goes to `target` only if an operator names it.
+pub fn switchover_objection(state: &ClusterState, target: &MemberId) -> Option<String> {
+    let objects: Vec<_> = state.comparisons.of(target).map(|d| d.object.to_string()).collect();
+    (!objects.is_empty())
+        .then(|| format!("a comparison found that {target} differs in {}", objects.join(", ")))
+}

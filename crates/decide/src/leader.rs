@@ -425,7 +425,13 @@ pub(crate) fn begin_hand_over(view: &LeaderView, why_not: &mut Vec<String>) -> O
         return None;
     }
     let primary = view.record.primary.as_ref()?;
-    match target(view, primary, wish) {
+    // The API has checked an immediate request, and a stopping primary has no alternative.
+    let is_unchecked = wish.at_unix_ms.is_some() && wish.to.is_none();
+    let chosen = target(view, primary, wish).and_then(|to| {
+        let objection = crate::compare::switchover_objection(view.record, &to);
+        objection.filter(|_| is_unchecked).map_or(Ok(to), Err)
+    });
+    match chosen {
         Err(why) => {
             why_not.push(format!("switchover: {why}"));
             None

@@ -74,7 +74,11 @@ impl Comparer {
                 true => !fs::try_exists(&marker).await.unwrap_or(true),
                 false => is_due(state, clock::now_unix_ms()),
             };
-            let first = is_wanted.then(|| prepare(state, quick.then_some(&snapshot.me)));
+            // The differences of other members from this one's former data may be gone too.
+            let was_reference =
+                state.comparisons.differences.iter().any(|d| d.primary == snapshot.me);
+            let only = (quick && !was_reference).then_some(&snapshot.me);
+            let first = is_wanted.then(|| prepare(state, only));
             let Some(Ok(first)) = first else { continue };
             let report = Report::new(first);
             self.run(state, &CompareOptions { quick, ..CompareOptions::default() }, &report).await;

@@ -153,11 +153,6 @@ impl Pair<'_> {
 
     fn describe(&self, item: &str, values: [Option<u64>; 2]) -> String {
         let kind = self.read.object.kind;
-        // The items of an index are the rows that it does not find.
-        if kind == ObjectKind::Index {
-            let on = if values[1].is_some() { self.member } else { &self.remote.primary };
-            return format!("the index does not find a row on {on}");
-        }
         let subject = if kind == ObjectKind::Rows { "a row" } else { item };
         match values {
             [_, None] => format!("{subject} exists only on {}", self.remote.primary),

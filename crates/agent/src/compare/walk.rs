@@ -153,7 +153,9 @@ impl<'a> Walk<'a> {
                 Ok(true) => attempts = Attempts::default(),
                 Ok(false) => return,
                 Err(failure) => {
-                    cursor.rows = cursor.rows.div_ceil(2);
+                    if failure.cause != Cause::Damaged {
+                        cursor.rows = cursor.rows.div_ceil(2);
+                    }
                     self.failed(object, failure, &mut attempts).await;
                 }
             }
@@ -193,11 +195,21 @@ impl<'a> Walk<'a> {
         }
         let target = if cursor.rows < FIRST_CHUNK_ROWS { SMALL_CHUNK_TIME } else { CHUNK_TIME };
         let factor = target.div_duration_f64(remote.last_duration()).clamp(0.5, 4.0);
-        for (member, reading) in members.into_iter().zip(&readings).skip(1) {
-            let verdict = Pair { remote, member, read: &read }.judge(&readings[0], reading).await?;
-            self.record(member, object, verdict);
+        if object.kind == ObjectKind::Index {
+            // The rows of this reading are those that the index does not find. Each member is
+            // judged alone, because all may have the same damage.
+            if let Some(at) = readings.iter().position(|reading| reading.rows > 0) {
+                let why = "the index does not find a row; rebuild it with REINDEX".into();
+                return Err(Failure { member: members[at].clone(), cause: Cause::Damaged, why });
+            }
+        } else {
+            for (member, reading) in members.into_iter().zip(&readings).skip(1) {
+                let verdict =
+                    Pair { remote, member, read: &read }.judge(&readings[0], reading).await?;
+                self.record(member, object, verdict);
+            }
+            self.report.send_modify(|report| report.rows += readings[0].rows);
         }
-        self.report.send_modify(|report| report.rows += readings[0].rows);
         let Some(next) = next else { return Ok(false) };
         cursor.from = next;
         cursor.rows = ((cursor.rows as f64 * factor).ceil() as u64).clamp(1, CHUNK_ROWS_MAX);

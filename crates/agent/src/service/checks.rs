@@ -2,7 +2,7 @@
 
 use super::maintenance;
 use sempre_api::{ActionError, Code, codes};
-use sempre_decide::{leader, restart, rollback, sync::fences_needed};
+use sempre_decide::{compare, leader, restart, rollback, sync::fences_needed};
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
 use sempre_model::{ClusterState, MemberId, Phase, cluster_state::Switchover};
@@ -52,7 +52,7 @@ pub fn check_switchover(
         return Ok(primary);
     }
     maintenance::check_barrier(record, what)?;
-    snapshot.with_view(|view| {
+    let to = snapshot.with_view(|view| {
         let target = request.to.as_ref().filter(|to| **to != primary);
         if let Some(why) = target.and_then(|to| restart::switchover_refusal(view, to)) {
             return Err(codes::REFUSED.error(what, why));
@@ -60,6 +60,12 @@ pub fn check_switchover(
         leader::target(view, &primary, request)
             .map_err(|why| target_error(request, record, &primary, what, why))
     })?;
+    if let Some(why) = compare::switchover_objection(record, &to).filter(|_| request.to.is_none()) {
+        let next = format!(
+            "Repair {to} first. If its copy is the correct one, run `sempre switchover --to {to}`."
+        );
+        return Err(codes::NO_CANDIDATE.error(what, why).next(next));
+    }
     Ok(primary)
 }
 

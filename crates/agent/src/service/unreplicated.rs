@@ -3,8 +3,12 @@
 use super::Service;
 use crate::peer::UNREPLICATED;
 use bytes::Bytes;
+use sempre_decide::compare::switchover_objection;
 use sempre_engine::peer_call::read;
-use sempre_model::unreplicated::{Unreplicated, missing_on, sample};
+use sempre_model::{
+    MemberId,
+    unreplicated::{Unreplicated, missing_on, sample},
+};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -31,11 +35,10 @@ impl Service {
         timeout(TIMEOUT, self.instance.unreplicated()).await.ok()?.ok()?.map(sample)
     }
 
-    /// Adds the objects to the message of a requested switchover, as a second line.
-    pub(super) async fn with_unreplicated(&self, message: String) -> String {
-        match missing_on("the new primary", &self.unreplicated().await) {
-            Some(warning) => format!("{message}\nwarning: {warning}"),
-            None => message,
-        }
+    /// Adds what the target lacks to the message of a requested switchover, as further lines.
+    pub(super) async fn with_unreplicated(&self, message: String, to: Option<&MemberId>) -> String {
+        let missing = missing_on("the new primary", &self.unreplicated().await);
+        let differs = to.and_then(|to| switchover_objection(&self.record(), to));
+        missing.into_iter().chain(differs).fold(message, |text, w| format!("{text}\nwarning: {w}"))
     }
 }

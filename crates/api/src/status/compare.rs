@@ -2,6 +2,7 @@
 
 use super::{Warning, warnings::warning};
 use crate::Snapshot;
+use sempre_model::compare::ObjectKind;
 
 pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
     let state = &snapshot.record;
@@ -11,7 +12,9 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
         let objects: Vec<_> = stored.of(name).map(|each| each.object.to_string()).collect();
         let is_outvoted =
             state.data_members().any(|m| m.name != *primary && !stored.differs(&m.name));
-        let advice = if is_outvoted && state.primary.as_ref() != Some(name) {
+        let advice = if stored.of(name).all(|each| each.object.kind == ObjectKind::Index) {
+            "run REINDEX for each index on the primary, then `sempre compare`".into()
+        } else if is_outvoted && state.primary.as_ref() != Some(name) {
             format!(
                 "save any rows that only {name} has, then run `sempre reinit {name}`; after a manual repair, run `sempre compare`"
             )

@@ -101,3 +101,13 @@ fn schedule_repeats_an_incomplete_comparison_early() {
         assert_eq!(is_due(&state, 100 * HOUR), expected, "{interval} {completed} {attempted}");
     }
 }
+
+#[test]
+fn data_are_protected_from_a_clone_if_the_member_or_the_primary_differs() {
+    let mut state = Cluster3::serving("m1").record;
+    store(&mut state, "m1", "orders");
+    assert_eq!(state.differing_data(&name("m1")).as_deref(), Some("the rows of shop.orders"));
+    assert_eq!(state.differing_data(&name("m2")), None);
+    state.primary = Some(name("m1"));
+    assert!(["m0", "m2"].iter().all(|member| state.differing_data(&name(member)).is_some()));
+}

@@ -11,12 +11,17 @@ const SYSTEM_DATABASES: [&str; 4] = ["information_schema", "mysql", "performance
 /// status of an event is left out, because standbys disable events.
 const DEFINITIONS: [(&str, &str, &str, &str); 6] = [
     ("SCHEMATA", "SCHEMA_NAME", "'the', 'database'", "DEFAULT_COLLATION_NAME"),
-    ("VIEWS", "TABLE_SCHEMA", "'view', TABLE_NAME", "VIEW_DEFINITION, DEFINER, SECURITY_TYPE"),
+    (
+        "VIEWS",
+        "TABLE_SCHEMA",
+        "'view', TABLE_NAME",
+        "VIEW_DEFINITION, CHECK_OPTION, DEFINER, SECURITY_TYPE",
+    ),
     (
         "ROUTINES",
         "ROUTINE_SCHEMA",
         "'routine', ROUTINE_NAME",
-        "ROUTINE_TYPE, ROUTINE_DEFINITION, DEFINER, SECURITY_TYPE",
+        "ROUTINE_TYPE, ROUTINE_DEFINITION, SQL_MODE, IS_DETERMINISTIC, DEFINER, SECURITY_TYPE",
     ),
     (
         "PARAMETERS",
@@ -28,13 +33,15 @@ const DEFINITIONS: [(&str, &str, &str, &str); 6] = [
         "TRIGGERS",
         "EVENT_OBJECT_SCHEMA",
         "'trigger', TRIGGER_NAME",
-        "EVENT_OBJECT_TABLE, EVENT_MANIPULATION, ACTION_TIMING, ACTION_STATEMENT, DEFINER",
+        "EVENT_OBJECT_TABLE, EVENT_MANIPULATION, ACTION_TIMING, ACTION_STATEMENT, DEFINER, \
+         ACTION_ORDER, SQL_MODE",
     ),
     (
         "EVENTS",
         "EVENT_SCHEMA",
         "'event', EVENT_NAME",
-        "EVENT_DEFINITION, INTERVAL_VALUE, INTERVAL_FIELD",
+        "EVENT_DEFINITION, INTERVAL_VALUE, INTERVAL_FIELD, EXECUTE_AT, STARTS, ENDS, \
+         ON_COMPLETION, SQL_MODE",
     ),
 ];
 
@@ -68,29 +75,28 @@ pub async fn database(reader: &mut Reader, database: &str) -> Result<Reading> {
 }
 
 pub async fn table(reader: &mut Reader, object: &DataObject) -> Result<Reading> {
-    let found =
-        reader.query_if_exists(&format!("SHOW CREATE TABLE {}", table_name(object))).await?;
-    Ok(found.first().map(|row| parts(&row[1])).unwrap_or_default())
+    let table = table_name(object);
+    let found = reader.query_if_exists(&format!("SHOW CREATE TABLE {table}")).await?;
+    let mut reading = found.first().map(|row| parts(&row[1])).unwrap_or_default();
+    for column in reader.query_if_exists(&format!("SHOW FULL COLUMNS FROM {table}")).await? {
+        reading.add(&format!("the table's column {} with its collation", column[0]), &column[2]);
+    }
+    Ok(reading)
 }
 
 /// Splits `CREATE TABLE` into columns, indexes and the rest. The order of the indexes, the next
 /// `AUTO_INCREMENT` value and the spelling of a collation depend on a server's history.
 fn parts(statement: &str) -> Reading {
-    let options = statement.lines().find(|line| line.starts_with(')')).unwrap_or_default();
-    let default = options.split(' ').find_map(|word| word.strip_prefix("COLLATE="));
     let mut reading = Reading::default();
     for (number, line) in statement.lines().enumerate() {
         let mut words: Vec<_> = line.trim().trim_end_matches(',').split(' ').collect();
         let name = line.split('`').nth(1).unwrap_or_default();
         if line.starts_with("  `") {
-            let is_spelled = |w: &[&str]| matches!(w, ["CHARACTER", "SET", _, "COLLATE"]);
-            if let Some(at) = words.windows(4).position(is_spelled) {
-                words.drain(at..at + 3);
-            }
-            if let Some(at) =
-                words.windows(2).position(|w| w[0] == "COLLATE" && Some(w[1]) == default)
-            {
-                words.drain(at..at + 2);
+            for clause in [&["CHARACTER", "SET"][..], &["COLLATE"]] {
+                let length = clause.len() + 1;
+                if let Some(at) = words.windows(length).position(|w| w.starts_with(clause)) {
+                    words.drain(at..at + length);
+                }
             }
             reading.add(
                 &format!("the table's column {name}"),
@@ -161,7 +167,8 @@ mod tests {
         let (a, b) = ("KEY `a` (`v`(1))", "KEY `b` (`v`(2))");
         let plain = digests("", [a, b], "");
         assert_eq!(plain, digests(" CHARACTER SET s COLLATE c", [b, a], " AUTO_INCREMENT=7"));
-        assert_ne!(plain, digests(" CHARACTER SET s COLLATE d", [a, b], ""));
+        assert_eq!(plain, digests(" CHARACTER SET s", [a, b], ""));
+        assert_ne!(plain, digests(" COLLATE c NOT NULL", [a, b], ""));
         assert_ne!(plain, digests("", [a, "UNIQUE KEY `b` (`v`(2))"], ""));
     }
 }

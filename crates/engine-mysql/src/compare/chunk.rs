@@ -3,13 +3,12 @@
 use super::{Reader, identifier, table_name};
 use anyhow::{Context, Result, ensure};
 use sempre_engine::compare::{DataObject, ITEMS_MAX, Plan, Select, number_list};
-use sempre_mysql::quoted;
+use sempre_mysql::{Flavour, quoted};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The storage engines that keep rows on the server itself.
-const LOCAL_ENGINES: [&str; 7] =
-    ["InnoDB", "MyISAM", "Aria", "MEMORY", "ARCHIVE", "CSV", "ROCKSDB"];
+/// The storage engines that keep rows on the server's disk. Any restart empties a MEMORY table.
+const LOCAL_ENGINES: [&str; 6] = ["InnoDB", "MyISAM", "Aria", "ARCHIVE", "CSV", "ROCKSDB"];
 
 /// How the value of a key column is written in SQL.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -65,7 +64,10 @@ pub async fn plan(
     if kind == "SYSTEM VERSIONED" {
         source += " FOR SYSTEM_TIME ALL";
     }
-    let indexes = reader.query(&format!("SHOW INDEX FROM {table}")).await?;
+    let mut indexes = reader.query(&format!("SHOW INDEX FROM {table}")).await?;
+    // The column is `Ignored` in MariaDB, and `Visible` in MySQL.
+    let hidden = if reader.flavour() == Flavour::Mariadb { "YES" } else { "NO" };
+    indexes.retain(|part| part[13] != hidden);
     let key = Key::choose(&indexes, &columns);
     let (mut range, mut next) = ("TRUE".to_owned(), None);
     if !key.0.is_empty() {

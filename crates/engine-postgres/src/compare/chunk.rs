@@ -6,6 +6,7 @@
 use super::Reader;
 use anyhow::Result;
 use sempre_engine::compare::{DataObject, ITEMS_MAX, ObjectKind, Plan, Select, number_list};
+use sempre_postgres::Error;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -90,12 +91,23 @@ pub async fn plan(reader: &mut Reader, object: &DataObject, from: u64, rows: u64
             chunk.table
         );
         let explain = format!("EXPLAIN {}", chunk.query(&Select::Total));
-        let plan = reader.query(database, &explain, &[]).await?.concat().concat();
+        let plan = match reader.query(database, &explain, &[]).await {
+            Err(error) if lacks_operator(&error) => {
+                return skip("a lookup of its key needs a cast");
+            }
+            plan => plan?.concat().concat(),
+        };
         if !plan.contains(&format!(" using {name} on ")) {
             return skip("the planner does not use this index to look up its key");
         }
     }
     Ok(Plan::Chunk { chunk: serde_json::to_value(chunk)?, next: next.map(Into::into) })
+}
+
+/// Whether an operator is undefined or ambiguous, as for a domain over an enum.
+fn lacks_operator(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(Error::Query { code: Some(code), .. })
+        if ["42883", "42725"].contains(&code.as_str()))
 }
 
 impl Chunk {

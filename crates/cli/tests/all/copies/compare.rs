@@ -1,6 +1,8 @@
 //! `sempre compare`.
 
+mod consequences;
 mod data;
+mod definitions;
 mod load;
 mod operation;
 mod tamper;
