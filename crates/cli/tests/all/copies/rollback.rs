@@ -110,6 +110,9 @@ fn postgresql_failover_does_not_rely_on_a_standby_that_went_back() {
 
     let rows = machines.write();
     machines.cluster.kill_members(&["a", "b"]);
+    until("the witness misses the primary", || {
+        machines.cluster.status_at("w").filter(|status| status["writable"] == false)
+    });
     machines.roll_back("b", Volume::Member);
     machines.run(&["b"]);
     machines.until_refused("the log of b ends at");
