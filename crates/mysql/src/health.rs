@@ -78,10 +78,11 @@ impl Session {
         })
     }
 
-    /// Lists the libraries of the active plugins. `INSTALL PLUGIN` is not replicated.
+    /// Lists the libraries of the active plugins. `INSTALL PLUGIN` is not replicated. The plugin
+    /// that a server of the first release gets with its next restart is left out.
     pub async fn software(&mut self) -> Result<Software> {
         let sql = "SELECT DISTINCT PLUGIN_LIBRARY FROM information_schema.PLUGINS \
-            WHERE PLUGIN_STATUS = 'ACTIVE' ORDER BY 1";
+            WHERE PLUGIN_STATUS = 'ACTIVE' AND PLUGIN_NAME <> 'METADATA_LOCK_INFO' ORDER BY 1";
         let names: Vec<_> = self.query(sql).await?.rows.into_iter().flatten().flatten().collect();
         Ok(Software { extensions: Some(names.join(",")), ..Software::default() })
     }
