@@ -114,7 +114,7 @@ pub async fn run(
     let runs_database = guard.status().borrow().postmaster.is_some();
     let network = (peers.clone(), identity.clone());
     let self_check =
-        SelfCheck::new(config.member(me.node), consensus.clone(), network, runs_database)?;
+        SelfCheck::new(config.member(me.node), admission.clone(), network, runs_database)?;
     let accepted = tokio::select! {
         accepted = self_check.before_start() => Some(accepted),
         _ = stop.wait_for(Option::is_some) => None,
@@ -279,11 +279,16 @@ async fn serve_peers(
     handler: &Arc<PeerHandler>,
 ) -> Result<PeerServer> {
     let record = handler.consensus.record();
+    let admission = handler.admission.clone();
     let is_member = Arc::new(move |name: &MemberId| {
         let record = record.borrow();
         // A member that just joined has an empty cluster state, which the others must replicate to
         // it.
-        record.cluster.is_none() || record.member_of_any_site(name).is_some()
+        let is_known = record.cluster.is_none() || record.member_of_any_site(name).is_some();
+        if !is_known {
+            admission.unknown.note_call();
+        }
+        is_known
     });
     let addresses = addresses(config, config.ports.peer)?;
     let server = PeerServer::start(addresses, identity.clone(), is_member, handler.clone());

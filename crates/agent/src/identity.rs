@@ -5,6 +5,7 @@
 //! [`sempre_decide::identity`] has the rules.
 
 mod admission;
+mod forgotten;
 mod refusal;
 mod self_check;
 mod watch;

@@ -6,7 +6,7 @@
 
 use crate::LeaderView;
 use sempre_model::{
-    ClusterState, Member, MemberId, Topology,
+    ClusterState, Member, MemberId, NodeId, Topology,
     claim::{Claim, Inquiry, Verdict},
     observation::Database,
 };
@@ -30,6 +30,12 @@ pub fn by_state(record: &ClusterState, name: &MemberId, claim: &Claim) -> Option
     // This member has yet to learn the caller's addresses, perhaps from the caller itself.
     let has_moved = claim.version > record.version && claim.addresses != known.peer_addresses();
     (claim.node > known.node || has_moved).then_some(Verdict::Current)
+}
+
+/// Whether the caller joined after this state was stored. If the state is the newest that its
+/// majority knows, that majority has gone back to a snapshot.
+pub fn joined_later(record: &ClusterState, name: &MemberId, node: NodeId) -> bool {
+    record.cluster.is_some() && record.member_of_any_site(name).is_none() && node > record.last_node
 }
 
 /// The verdict after a call to the member's addresses. `answered` is the run ID found there.

@@ -2,7 +2,7 @@
 //!
 //! The first call of each agent process causes one call back. Later calls cost a lookup.
 
-use super::{IDENTIFY, RUN};
+use super::{IDENTIFY, RUN, forgotten::UnknownCallers};
 use crate::{
     peer::{ANNOUNCE, RAFT, REENTER},
     state::heartbeat::HEARTBEAT,
@@ -45,6 +45,7 @@ pub struct Admission {
     me: MemberId,
     peers: Arc<Peers>,
     pub(super) consensus: Arc<dyn Consensus>,
+    pub unknown: UnknownCallers,
     accepted: Mutex<BTreeMap<MemberId, Accepted>>,
     /// The refusals that are not reported yet.
     refused: Mutex<BTreeMap<MemberId, Warning>>,
@@ -56,7 +57,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Admission {
     pub fn new(me: MemberId, peers: Arc<Peers>, consensus: Arc<dyn Consensus>) -> Self {
-        Self { me, peers, consensus, accepted: Mutex::default(), refused: Mutex::default() }
+        Self {
+            me,
+            peers,
+            consensus,
+            unknown: UnknownCallers::default(),
+            accepted: Mutex::default(),
+            refused: Mutex::default(),
+        }
     }
 
     /// Refuses a call that does not come from the member's current incarnation.
@@ -109,6 +117,9 @@ impl Admission {
         snapshot: impl Fn() -> Option<Arc<AgentSnapshot>>,
     ) -> Verdict {
         let (record, name) = (self.record(), &inquiry.member.name);
+        if identity::joined_later(&record, name, inquiry.claim.node) {
+            self.unknown.note_later(name, inquiry.claim.node);
+        }
         let verdict = match self.settled(&record, name, &inquiry.claim) {
             Ok(verdict) => verdict,
             Err(known) if identity::is_left_behind(&record, inquiry) => {

@@ -9,7 +9,7 @@ use sempre_member::{
     MemberDir, MemberIdentity,
     member_dir::{read_json, write_json},
 };
-use sempre_model::NodeId;
+use sempre_model::{MemberId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
@@ -20,6 +20,8 @@ pub enum Refusal {
     Removed,
     /// The member is the machine at these addresses.
     Duplicate(String),
+    /// The member directory is from before this member joined.
+    WentBack(MemberId),
 }
 
 /// `init`, `join` and `recover` change the cluster or the node, which makes the note void.
@@ -64,6 +66,10 @@ impl Refusal {
                 format!("this machine is a copy of the member {name}"),
                 format!("{name} is the machine at {at}; {kept}"),
             ),
+            Self::WentBack(other) => codes::DATA_WENT_BACK.error(
+                format!("{name} went back to a time before {other} joined"),
+                format!("it could become a second primary; {kept}"),
+            ).next(format!("Run `sempre remove {name}` on another member, and join this machine again with empty directories. If the others have no majority, run `sempre recover` on one of them.")),
         }
         .into()
     }

@@ -1,9 +1,8 @@
 //! Asks the other members whether this agent is the member: before it starts a database, and then
 //! periodically. Members that cannot be reached delay only a move.
 
-use super::{INQUIRE, RUN, Refusal};
+use super::{Admission, INQUIRE, RUN, Refusal};
 use anyhow::Result;
-use sempre_consensus::Consensus;
 use sempre_decide::identity::permits_needed;
 use sempre_engine::peer_call::write;
 use sempre_model::{
@@ -26,7 +25,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Checks this agent's membership.
 pub struct SelfCheck {
     configured: Member,
-    consensus: Arc<dyn Consensus>,
+    admission: Arc<Admission>,
     peers: Arc<Peers>,
     /// Calls this member's old addresses, which `peers` skips.
     old_addresses: Arc<Peers>,
@@ -36,12 +35,12 @@ pub struct SelfCheck {
 impl SelfCheck {
     pub fn new(
         configured: Member,
-        consensus: Arc<dyn Consensus>,
+        admission: Arc<Admission>,
         (peers, identity): (Arc<Peers>, Arc<Identity>),
         runs_database: bool,
     ) -> Result<Self> {
         let old_addresses = Arc::new(Peers::including_self(configured.paths.clone(), identity)?);
-        Ok(Self { configured, consensus, peers, old_addresses, runs_database })
+        Ok(Self { configured, admission, peers, old_addresses, runs_database })
     }
 
     /// Returns when the agent may start.
@@ -49,6 +48,10 @@ impl SelfCheck {
         // A running primary must renew its lease without delay.
         if self.runs_database && !self.moves(&self.record()) {
             return Ok(());
+        }
+        let record = self.record();
+        if record.members.len() == 1 && !record.history.is_empty() {
+            self.admission.unknown.listen().await;
         }
         let mut round = 0_u64;
         while let Some(why) = self.inquire().await? {
@@ -72,7 +75,7 @@ impl SelfCheck {
     }
 
     fn record(&self) -> Arc<ClusterState> {
-        self.consensus.record().borrow().clone()
+        self.admission.consensus.record().borrow().clone()
     }
 
     fn moves(&self, record: &ClusterState) -> bool {
@@ -85,6 +88,9 @@ impl SelfCheck {
         let (record, me) = (self.record(), &self.configured);
         if record.was_removed(&me.name, me.node) {
             return Err(Refusal::Removed);
+        }
+        if let Some(member) = self.admission.unknown.forgotten(&*self.admission.consensus).await {
+            return Err(Refusal::WentBack(member));
         }
         let moves = self.moves(&record);
         let inquiry = Inquiry {
@@ -121,7 +127,7 @@ impl SelfCheck {
 
     /// The voters. Until Raft has reported them, all members count.
     fn voters(&self, record: &ClusterState) -> Vec<MemberId> {
-        let nodes = self.consensus.standing().borrow().voters.clone();
+        let nodes = self.admission.consensus.standing().borrow().voters.clone();
         let voters =
             record.members.values().filter(|m| nodes.is_empty() || nodes.contains(&m.node));
         voters.map(|member| member.name.clone()).collect()
