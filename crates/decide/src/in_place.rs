@@ -10,7 +10,7 @@
 use crate::{
     LeaderView,
     member::{DataDir, Local, Step},
-    promote,
+    promote, rollback,
 };
 use sempre_model::{
     MemberId,
@@ -42,6 +42,9 @@ pub(crate) fn advance(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Ch
             }
             _ => Some(begin(order, Stage::Beside)),
         },
+        (Phase::Fencing { .. }, Stage::Ordered) if rollback::last_forgotten(view).is_some() => {
+            Some(take_over(view, order, format!("{} is to be restored in place", order.member)))
+        }
         (Phase::Fencing { cause, .. }, Stage::Ordered) => {
             // A failover in progress may still succeed.
             let waited = view.now.saturating_sub(view.since) >= TAKE_OVER_MS;
@@ -79,13 +82,18 @@ pub(crate) fn begin(order: &InPlace, stage: Stage) -> Change {
 }
 
 pub(crate) fn take_over(view: &LeaderView, order: &InPlace, text: String) -> Change {
-    Change::BeginFailover {
-        expect: view.record.generation,
+    let (expect, forgotten) = (view.record.generation, rollback::last_forgotten(view));
+    let failover = Change::BeginFailover {
+        expect: forgotten.unwrap_or(expect),
         cause: Cause::RestoredInPlace,
         target: Some(order.member.clone()),
         allow_data_loss: false,
         served_until_unix_ms: view.now_unix_ms,
         evidence: vec![text],
+    };
+    match forgotten {
+        Some(to) => Change::Together(vec![Change::SkipGenerations { expect, to }, failover]),
+        None => failover,
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
 };
 use evidence::{Seen, position_of, reports, watermarks};
 use sempre_model::{
-    Generation, Lsn, MemberId, Phase, Topology,
+    FeatureLevel, Generation, Lsn, MemberId, Phase, Topology,
     cluster_state::{Cause, Fenced},
     command::Change,
     observation::ProcessState,
@@ -312,6 +312,18 @@ pub fn forked_repositories(view: &LeaderView) -> BTreeSet<String> {
     current.filter_map(|o| o.history.as_ref()).flat_map(|report| report.forked.clone()).collect()
 }
 
+fn highest_used(view: &LeaderView) -> Generation {
+    let archived = reports(view).flat_map(|(_, report)| report.archives.values());
+    archived.map(|end| end.highest).fold(view.record.generation, Generation::max)
+}
+
+/// The last generation to skip, if a repository has some that the members have forgotten. It would
+/// refuse the archiver of an earlier one.
+pub(crate) fn last_forgotten(view: &LeaderView) -> Option<Generation> {
+    let may_skip = view.record.feature_level >= FeatureLevel::VERIFIED_COPIES;
+    evidence::later_generation(view).filter(|_| may_skip).map(|_| highest_used(view))
+}
+
 /// The command that begins a new history with the data of `member`. `None` if no data went
 /// backwards.
 pub fn accept(view: &LeaderView, member: &MemberId) -> Option<Change> {
@@ -320,8 +332,7 @@ pub fn accept(view: &LeaderView, member: &MemberId) -> Option<Change> {
     if shortfalls(view).is_empty() && forked_repositories(view).is_empty() && !is_repeated {
         return None;
     }
-    let archived = reports(view).flat_map(|(_, report)| report.archives.values());
-    let highest = archived.map(|end| end.highest).fold(record.generation, Generation::max);
+    let highest = highest_used(view);
     let distance = if record.is_replica_set() { replica_set::restore::TERM_DISTANCE } else { 1 };
     let generation = Generation(highest.0 + distance);
     let accepted = AcceptedRollback { member: member.clone(), generation };

@@ -123,6 +123,13 @@ pub enum Change {
         /// The operator's decision.
         accepted: crate::rollback::AcceptedRollback,
     },
+    /// Skips generations that a repository has used. A failover follows in the same command.
+    SkipGenerations {
+        /// The current generation.
+        expect: Generation,
+        /// The last one that is skipped.
+        to: Generation,
+    },
     /// Names the primary of the new generation.
     Promote {
         /// The new generation.

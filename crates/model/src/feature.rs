@@ -113,7 +113,7 @@ impl Change {
             Change::SetMaintenance(_) | Change::BeginHold { .. } | Change::EndHold { .. } => {
                 FeatureLevel::LEASE_HOLD
             }
-            Change::AcceptRollback { .. } => FeatureLevel::VERIFIED_COPIES,
+            Change::AcceptRollback { .. } | Change::SkipGenerations { .. } => FeatureLevel::VERIFIED_COPIES,
 Change::Failback(_) => FeatureLevel::FAILBACK,
             Change::Rotation(_) => FeatureLevel::ROTATION,
             Change::Upgrade(_) => FeatureLevel::MAJOR_UPGRADE,

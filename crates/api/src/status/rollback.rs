@@ -16,11 +16,19 @@ pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
     if !shortfalls.is_empty() {
         withdraw(found, |advice| advice.contains("sempre reinit") || advice.starts_with("wait"));
         let resume = if view.record.paused { "run `sempre resume`, " } else { "" };
+        let site = match view.record.pair() {
+            Some(_) => ", or run `sempre site failover` at the standby site if it has them",
+            None => "",
+        };
+        let restore = match view.record.backups.repositories.is_empty() {
+            true => "",
+            false => ", or run `sempre restore --in-place --to-latest`",
+        };
         first.push(warning(
             format!("writes are refused: data went backwards, as after a return to a snapshot ({})", codes::DATA_WENT_BACK),
             shortfalls.join("; "),
             format!(
-                "{resume}bring back the member or the volume with the newer data, or restore them from a repository with `sempre restore --in-place`; to continue with the best reachable copy and give up the rest, {}",
+                "{resume}bring back the member or the volume with the newer data{site}{restore}; to continue with the best reachable copy and give up the rest, {}",
                 accept(rollback::best_copy(view))
             ),
         ));

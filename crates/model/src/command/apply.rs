@@ -227,6 +227,11 @@ impl ClusterState {
                 };
                 event("begin-failover", text)
             }
+            Change::SkipGenerations { expect, to } => {
+                self.expect_generation(*expect)?;
+                self.generation = self.generation.max(*to);
+                event("begin-failover", format!("a repository has used the generations up to {to}"))
+            }
             Change::AcceptRollback { expect, accepted } => {
                 event("accept-rollback", self.accept_rollback(*expect, accepted)?)
             }

@@ -121,6 +121,52 @@ fn postgresql_failover_does_not_rely_on_a_standby_that_went_back() {
 }
 
 #[test]
+fn postgresql_snapshot_from_before_the_others_joined_does_not_serve() {
+    let mut machines = Machines::alone(Database::Postgresql);
+    machines.snapshot(&["a"]);
+    machines.write();
+    for name in ["b", "c"] {
+        machines.cluster.place(data(name));
+        machines.cluster.join(name);
+    }
+    machines.cluster.until_healthy();
+    machines.cluster.kill_members(&["a"]);
+    machines.roll_back("a", Volume::Member);
+    let starts = |cluster: &Cluster| cluster.member("a").log().matches("StartPrimary").count();
+    let before = starts(&machines.cluster);
+    machines.run(&["a"]);
+    machines.cluster.until("a refuses to start", |cluster| {
+        cluster.member("a").log().contains("went back to a time before").then_some(())
+    });
+    assert_eq!(starts(&machines.cluster), before);
+}
+
+/// The repository has a later generation than the snapshot, which fences earlier archivers.
+#[test]
+fn mariadb_in_place_restore_after_a_snapshot_is_archived() {
+    let mut machines = Machines::alone(Database::Mysql(MARIADB, "standbys"));
+    machines.add_repository();
+    machines.snapshot(&["a"]);
+    let lose_writes = |machines: &mut Machines| {
+        let rows = machines.write();
+        machines.until_archived();
+        machines.cluster.kill_members(&["a"]);
+        machines.roll_back("a", Volume::Member);
+        machines.run(&["a"]);
+        machines.until_refused("sempre restore --in-place --to-latest");
+        rows
+    };
+    lose_writes(&mut machines);
+    machines.accept("a");
+    machines.until_new_history_has_backup();
+    let archived = lose_writes(&mut machines);
+    machines.cluster.ok(&["restore", "--in-place", "--to-latest", "--yes"]);
+    assert_eq!(machines.rows(), archived);
+    let rows = machines.write();
+    assert_eq!(machines.restored_rows(), rows);
+}
+
+#[test]
 fn postgresql_uses_the_better_copy_or_waits() {
     three_members(Database::Postgresql);
 }
