@@ -12,8 +12,9 @@ use crate::{
 use sempre_backup::{SourceContent, Writing};
 use sempre_backup_jobs::{Error, Result};
 use sempre_backup_log::list_files;
-use sempre_mysql::{ADMIN, Session, quoted};
-use std::time::Duration;
+use sempre_model::Topology;
+use sempre_mysql::{ADMIN, LoadWatch, Session, quoted};
+use std::time::{Duration, Instant};
 
 /// The free space that must remain for the server after the clone.
 const SPARE_BYTES: u64 = 512 << 20;
@@ -22,6 +23,8 @@ const TOO_MANY: u16 = 3634;
 /// The error code for a tablespace outside the data directory, whose copy would have the same path.
 const FILE_EXISTS: u16 = 1086;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The time for the agent to find that a change of `gtid_purged` was no load.
+const LOAD_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The tables that `CLONE` copies without their rows.
 const NOT_COPIED: &str = "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES \
     WHERE TABLE_TYPE = 'BASE TABLE' AND ENGINE NOT IN ('InnoDB', 'BLACKHOLE', 'MEMORY') \
@@ -39,6 +42,7 @@ const FORGET_MEMBER: [&str; 5] = [
 pub(crate) async fn copy(source: &mut Source<'_>, writing: &mut Writing) -> Result<Files> {
     end_abandoned(&mut source.session).await?;
     source.staging.clear()?;
+    let before = executed_without_load(source).await?;
     let staging = &source.staging.path;
     let needed = estimate(&source.server.layout.data_dir) + SPARE_BYTES;
     let free = sempre_fs_util::free_bytes(staging).map_err(Error::io("stat", staging))?;
@@ -70,6 +74,10 @@ pub(crate) async fn copy(source: &mut Source<'_>, writing: &mut Writing) -> Resu
             error => return Err(Error::Refused(format!("`CLONE LOCAL` failed: {error}"))),
         }
     }
+    let purged = State::parse(query(session, "SELECT @@gtid_purged").await?.value())?;
+    if before.is_some_and(|before| !before.contains(&purged)) {
+        return Err(Error::Refused("`gtid_purged` grew during the copy, so a dump may be loaded only in part. Repeat the backup".into()));
+    }
 
     let mut server = PrivateServer::start(&source.installation, &dir, &source.options).await?;
     let state = State::parse(query(&mut server.session, "SELECT @@gtid_executed").await?.value())?;
@@ -89,6 +97,24 @@ pub(crate) async fn copy(source: &mut Source<'_>, writing: &mut Writing) -> Resu
         format!("MySQL backs up only the rows of InnoDB tables, so it lacks those of {skipped}");
     let alarms = Vec::from_iter((!skipped.is_empty()).then_some(alarm));
     Ok(Files { state, sorted_segments: writing.copy(files).await?, late_segments: 0, alarms })
+}
+
+/// The transactions of a primary that is not loading a dump with GTIDs. A copy during such a load
+/// would have its GTIDs and part of its rows. `None` for a server that cannot load one.
+async fn executed_without_load(source: &mut Source<'_>) -> Result<Option<State>> {
+    if source.server.primary.is_some() || source.server.topology != Topology::Standbys {
+        return Ok(None);
+    }
+    let ends = Instant::now() + LOAD_CHECK_TIMEOUT;
+    while Instant::now() < ends {
+        let executed = source.committed().await?;
+        let purged = query(&mut source.session, "SELECT @@gtid_purged").await?;
+        if !LoadWatch::may_be_loading(&source.server.layout, purged.value()) {
+            return Ok(Some(executed));
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    Err(Error::Refused("a dump is being loaded without the binary log, so the copy would lack rows. Repeat the backup after the load".into()))
 }
 
 /// Ends the clone of a backup that was killed. The server would complete it.

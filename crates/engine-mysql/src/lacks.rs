@@ -139,10 +139,16 @@ impl MysqlServer {
         let mut load = self.load.lock().await;
         if session.flavour() != Flavour::Mysql || !self.runs_primary() {
             *load = Default::default();
-        } else if load.check(session).await? {
+            return Ok(None);
+        }
+        if load.check(session).await? {
             session.reconnect_members().await?;
             let text = "a dump was loaded without the binary log; every standby is cloned again";
             session.repairs().report("unlogged-load", text.into());
+        }
+        // A full disk must not hide the other findings. An outdated file only refuses backups.
+        if let Err(error) = load.publish(&self.instance.layout) {
+            tracing::debug!(%error, "could not publish the state of dump loads");
         }
         Ok(load.sessions())
     }

@@ -4,7 +4,8 @@
 //! the GTIDs and part of the rows. MySQL does not show which session has the binary log off, so
 //! the load counts as running while any session that could have set `gtid_purged` is active.
 
-use crate::{ADMIN, History, Result, Session, Set};
+use crate::{ADMIN, Error, History, Layout, Result, Session, Set};
+use std::{fs, path::PathBuf};
 
 /// A session that has been idle for this long is not loading a dump, seconds.
 const IDLE_S: u32 = 60;
@@ -17,6 +18,8 @@ const PRIVILEGED: &str = "SELECT User FROM mysql.user WHERE Super_priv = 'Y' UNI
 pub struct LoadWatch {
     /// `gtid_executed` at the last check.
     executed: Option<Set>,
+    /// `gtid_purged` at the last check.
+    purged: String,
     /// During a load, the ids of the sessions that may be running it.
     sessions: Option<Vec<String>>,
 }
@@ -39,11 +42,28 @@ impl LoadWatch {
         Ok(())
     }
 
+    /// Tells backups the `gtid_purged` whose rows are known to be complete. This must follow a check.
+    pub fn publish(&self, layout: &Layout) -> Result<()> {
+        let (path, text) =
+            (published(layout), self.sessions.as_ref().map_or(&*self.purged, |_| "loading"));
+        if fs::read_to_string(&path).is_ok_and(|known| known == text) {
+            return Ok(());
+        }
+        sempre_fs_util::write_unsynced(&path, text.as_bytes(), 0o600)
+            .map_err(Error::io("write", &path))
+    }
+
+    /// Whether a primary with this `gtid_purged` may be loading a dump. False if no agent watches it.
+    pub fn may_be_loading(layout: &Layout, purged: &str) -> bool {
+        fs::read_to_string(published(layout)).is_ok_and(|complete| complete != purged)
+    }
+
     /// Returns whether a load has just ended.
     pub async fn check(&mut self, session: &mut Session) -> Result<bool> {
         let select = "SELECT @@global.gtid_purged AS purged, @@global.gtid_executed AS executed, @@server_uuid AS uuid";
         let now = session.query(select).await?;
-        let purged: History = now.get("purged").parse()?;
+        self.purged = now.get("purged").to_owned();
+        let purged: History = self.purged.parse()?;
         if let Some(before) = self.executed.replace(now.get("executed").parse()?) {
             let added = purged.set().without(&before).without_after(now.get("uuid"), 0);
             if added.count() > 0 && !History::from(added).has_gap() {
@@ -55,6 +75,10 @@ impl LoadWatch {
         sessions.retain(|id| active.iter().any(|(other, _)| other == id));
         Ok(self.sessions.take_if(|sessions| sessions.is_empty()).is_some())
     }
+}
+
+fn published(layout: &Layout) -> PathBuf {
+    layout.run_dir.join("complete.gtids")
 }
 
 /// The id and the user of each client session that is not idle.

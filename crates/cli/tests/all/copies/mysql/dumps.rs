@@ -7,6 +7,7 @@ use crate::{
         operations::{LockHolder, patient, wait_for_event, wait_for_value, wait_for_warning},
         rig::{EngineSetup, MARIADB, Writer, administer, cluster_of, mysql},
     },
+    mongodb::backups::shared_dir,
 };
 use std::{fs::File, process::Command};
 
@@ -116,6 +117,21 @@ fn mysql_dump_with_gtids_is_cloned_after_its_load_and_survives_a_failover() {
     until("a has both rows", || {
         (administer(&cluster, "a", "SELECT id FROM t.w") == "1\n2\n").then_some(())
     });
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_backup_is_refused_during_a_load_with_gtids() {
+    let cluster = patient(&mysql(), &["a"]);
+    let repository = shared_dir(&cluster, "repository");
+    cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
+    cluster.ok(&["backup", "run"]);
+    let load = LockHolder::start(&cluster, &mysql(), "a", WITH_GTIDS);
+    let (code, _, error) = cluster.at("a", &["backup", "run"]);
+    assert!(code != 0 && error.contains("a dump is being loaded"), "{error}");
+    load.release(&cluster, "a");
+    wait_for_event(&cluster, "a", "a dump was loaded");
+    cluster.ok(&["backup", "run"]);
 }
 
 fn accepts_writes(cluster: &Cluster, member: &str) {
