@@ -16,7 +16,9 @@ pub fn fails_over_and_back<T>(
     cluster.until("m3 has the whole log, and m1 may be lost", |cluster| {
         let status = cluster.status()?;
         let lsn = |index: usize| &status["members"][index]["database"]["lsn"];
-        (lsn(0) == lsn(2) && status["survives"]["any_member"] == true).then_some(())
+        // The primary reports the size of a group a moment after its last member has joined.
+        let size = status["members"][0]["database"]["group"]["size"].as_u64().unwrap_or(3);
+        (size == 3 && lsn(0) == lsn(2) && status["survives"]["any_member"] == true).then_some(())
     });
     let shown = cluster.ok(&["status"]);
     assert!(shown.contains("does not survive the loss of zone East: 1 of 3"), "{shown}");
