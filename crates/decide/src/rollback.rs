@@ -17,6 +17,7 @@ use sempre_model::{
     FeatureLevel, Generation, Lsn, MemberId, Phase, Topology,
     cluster_state::{Cause, Fenced},
     command::Change,
+    engine::Positions,
     observation::ProcessState,
     rollback::{AcceptedRollback, HistoryReport, WENT_BACK},
     site::LogPosition,
@@ -142,6 +143,15 @@ pub(crate) fn before_primary_start(view: &LeaderView) -> ControlFlow<Option<Step
         return ControlFlow::Continue(());
     }
     gate(view, is_gathering(view) || !view.hears_majority() || primary_shortfall(view).is_some())
+}
+
+/// Reads a standby's WAL after a cold start, so that the primary need not wait for its recovery.
+pub(crate) fn before_standby_start(view: &LeaderView) -> Option<Step> {
+    report(view, view.me).filter(|own| own.is_gathering && own.end.is_none())?;
+    let primary = view.database(view.record.primary.as_ref()?);
+    let is_awaited = primary.is_none_or(|database| database.process != ProcessState::Running);
+    let is_physical = view.record.capabilities().positions == Positions::Bytes;
+    (is_awaited && is_physical).then_some(Step::ReadLogEnd)
 }
 
 /// Reads the log of a primary that went backwards, while the cluster waits.

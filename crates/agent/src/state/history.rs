@@ -42,6 +42,8 @@ pub struct History {
     start: Option<(Generation, Start)>,
     /// The files did not show the end, so the running primary is compared until it accepts clients.
     is_unread: bool,
+    /// The watermark includes the end of this standby's files.
+    has_standby_end: bool,
     majority_at: Option<Millis>,
     answered_at: Option<Millis>,
 }
@@ -64,8 +66,15 @@ impl State {
         let start = self.history.start.filter(|(of, _)| *of == self.record.generation);
         let next = watermark::next(&view, self.history.watermark.as_ref(), start.map(|s| s.1));
         let hears_majority = view.hears_majority();
+        let is_standby = self.is_checked_standby();
         let history = &mut self.history;
         history.watermark = next.or(history.watermark.take());
+        if let (true, Some(own), Some((Some(end), _))) =
+            (is_standby, &history.watermark, history.end)
+            && let Some(raised) = watermark::raised(&self.record, own, end)
+        {
+            (history.watermark, history.has_standby_end) = (Some(raised), true);
+        }
         history.majority_at = history.majority_at.or(hears_majority.then_some(now));
         history.answered_at =
             history.answered_at.or((self.report.answers && is_idle).then_some(now));
@@ -106,15 +115,21 @@ impl State {
         }
     }
 
+    /// Whether this member's log is known to be a prefix of the primary's.
+    fn is_checked_standby(&self) -> bool {
+        self.record.topology() == Topology::Standbys
+            && self.data == DataDir::Present { was_primary: false }
+            && self.applied.checked_for == self.record.generation
+            && self.record.primary.as_ref() != Some(&self.me)
+    }
+
     fn is_gathering(&self, now: Millis) -> bool {
         let (record, age_ms) = (&self.record, now.saturating_sub(self.started));
         let misses_others = now < self.history.majority_at.unwrap_or(self.started) + OTHERS_MS
             && (record.members.keys().any(|member| !self.heard.contains_key(member))
                 || record.pair().is_some() && self.site.contact(now).is_none());
-        let starts_standby = record.topology() == Topology::Standbys
-            && self.data == DataDir::Present { was_primary: false }
-            && self.applied.checked_for == record.generation
-            && record.primary.as_ref() != Some(&self.me)
+        let starts_standby = self.is_checked_standby()
+            && !self.history.has_standby_end
             && self.history.answered_at.is_none_or(|at| now < at + REPLAY_MS);
         let reads = |name: &String| match self.backups.ends.get(name) {
             None => age_ms < REPOSITORY_ANSWER_MS,

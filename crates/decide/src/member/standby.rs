@@ -240,7 +240,8 @@ pub(super) fn be_standby(local: &Local) -> Option<Step> {
         DataDir::Present { was_primary }
             if local.view.now >= local.retry_at && may_start(local, was_primary) =>
         {
-            Some(Step::StartStandby { upstream: Some(upstream) })
+            let start = Step::StartStandby { upstream: Some(upstream) };
+            Some(crate::rollback::before_standby_start(&local.view).unwrap_or(start))
         }
         _ => None,
     }

@@ -6,6 +6,7 @@ use sempre_model::{
     engine::Positions,
     observation::{Database, DiskState, Downstream, ProcessState, Role},
     rollback::{Start, Watermark},
+    site::LogPosition,
 };
 
 /// The smallest page size of WAL.
@@ -54,6 +55,12 @@ pub fn next(view: &LeaderView, own: Option<&Watermark>, start: Option<Start>) ->
         Some(own) => Watermark { is_abandoned: true, ..own.clone() },
         None => theirs.clone(),
     })
+}
+
+/// The watermark of a stopped standby whose log ends at `end`, if both are of the current primary.
+pub fn raised(state: &ClusterState, own: &Watermark, end: LogPosition) -> Option<Watermark> {
+    let is_current = own.generation == state.generation && own.timeline == end.timeline;
+    is_current.then(|| Watermark { written: own.written.max(end.lsn), ..own.clone() })
 }
 
 fn sample(record: &ClusterState, primary: &Database, old: Option<&Watermark>) -> Option<Watermark> {

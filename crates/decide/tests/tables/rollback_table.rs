@@ -99,6 +99,17 @@ fn primary_reads_its_log_and_waits_for_starting_members() {
 }
 
 #[test]
+fn files_of_a_stopped_standby_are_evidence() {
+    let mut all = stopped();
+    *all.database("m1") = Database::default();
+    report(&mut all, "m1").watermark =
+        watermark::raised(&all.record, &mark(END), at(LATER).unwrap());
+    assert_eq!(primary_step(&all), None);
+    let earlier = LogPosition { timeline: Timeline(2), lsn: LATER };
+    assert_eq!(watermark::raised(&all.record, &mark(END), earlier), None);
+}
+
+#[test]
 fn reported_shortfall_begins_a_failover() {
     let mut all = stopped();
     report(&mut all, "m0").shortfall = Some("it lacks commits".into());
