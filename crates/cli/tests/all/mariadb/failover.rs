@@ -86,8 +86,10 @@ fn comes_to(cluster: &Cluster, member: &str, rows: &str) {
 /// Asserts that this row was salvaged to a file, and that an event names the file.
 fn was_saved(cluster: &Cluster, member: &str, row: u64) {
     let saved = std::fs::read_dir(cluster.member(member).dir.join("salvage")).unwrap();
-    let has_row =
-        |path: &PathBuf| std::fs::read_to_string(path).unwrap().contains(&format!("@1={row}"));
+    // Saved tables are in directories beside the files of saved transactions.
+    let has_row = |path: &PathBuf| {
+        path.is_file() && std::fs::read_to_string(path).unwrap().contains(&format!("@1={row}"))
+    };
     let file = saved.map(|file| file.unwrap().path()).find(has_row).expect("it was saved");
     let name = file.file_name().unwrap().to_str().unwrap();
     cluster.until(&format!("an event names {name}"), |cluster| {

@@ -115,7 +115,8 @@ fn mysql_group_salvages_abandoned_transactions() {
 /// Whether row 66 was salvaged to a file.
 fn was_saved(cluster: &Cluster, member: &str) -> bool {
     let saved = std::fs::read_dir(cluster.member(member).dir.join("salvage")).unwrap();
-    let mut texts = saved.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap());
+    let files = saved.map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
+    let mut texts = files.map(|file| std::fs::read_to_string(file).unwrap());
     texts.any(|text| text.contains("@1=66"))
 }
 

@@ -80,7 +80,9 @@ fn events(site: &Cluster, rules: &[&str]) -> Vec<String> {
 fn saved_rows(site: &Cluster, name: &str) -> Vec<i64> {
     let files = fs::read_dir(site.member(name).dir.join("salvage")).unwrap();
     let text: String = files
-        .map(|file| fs::read(file.unwrap().path()).unwrap())
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.is_file())
+        .map(|file| fs::read(file).unwrap())
         .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
         .collect();
     let row = |line: &str| line.strip_prefix("###   @1=")?.split(' ').next()?.parse().ok();
