@@ -15,6 +15,10 @@ use crate::{
 };
 use serde_json::{Value, json};
 
+/// The comparison after a clone reads a suspect table at a tenth of the speed. A test waits for it
+/// up to this size.
+const THROTTLED_ROWS_MAX: u64 = 20_000;
+
 /// Runs an unthrottled comparison through member `b`, and returns its exit code and report.
 fn compare(cluster: &Cluster, more: &[&str]) -> (i32, Value) {
     let (code, out, err) =
@@ -85,6 +89,12 @@ fn run(database: &Database, rows: u64, runs: usize) {
     cluster.switchover(&[]);
     assert_eq!(successor(&cluster, "a"), "c");
     cluster.ok(&["reinit", "b", "--yes"]);
+    if rows > THROTTLED_ROWS_MAX {
+        cluster.until("the new clone is a synchronous standby", |cluster| {
+            (cluster.status()?["sync"]["record"]["members"] == json!(["a", "b"])).then_some(())
+        });
+        assert_equal(&cluster, &[]);
+    }
     cluster.until("the new clone has been compared", |cluster| {
         findings(&stored(cluster), "differences").is_empty().then_some(())
     });
