@@ -13,6 +13,20 @@ import pymongo
 from bson import json_util
 
 KEY_NOT_FOUND = 211
+FAILURES = []
+
+
+class FailureLog(pymongo.monitoring.CommandListener):
+    """Keeps the failed attempts, which the driver's retries hide."""
+
+    def started(self, event):
+        pass
+
+    def succeeded(self, event):
+        pass
+
+    def failed(self, event):
+        FAILURES.append(f"{time.time() % 60:.3f} {event.command_name} {event.failure.get('errmsg')}")
 
 
 def load(client):
@@ -47,7 +61,8 @@ def load(client):
             try:
                 operation(uuid.uuid4().hex)
             except pymongo.errors.PyMongoError as error:
-                errors.append(f"{operation.__name__}: {error!r}")
+                at = time.strftime("%T", time.gmtime())
+                errors.append(f"{operation.__name__} at {at}: {error!r}, after {FAILURES[-6:]}")
             stalls.append(time.monotonic() - began)
 
     def open_stream(resume_after=None):
@@ -95,7 +110,7 @@ def load(client):
 
 
 def main():
-    with pymongo.MongoClient(sys.argv[2]) as client:
+    with pymongo.MongoClient(sys.argv[2], event_listeners=[FailureLog()]) as client:
         names = {"client": client, "admin": client.admin, "app": client.app, "pymongo": pymongo}
         result = load(client) if sys.argv[1] == "load" else eval(sys.argv[3], names)
         print(json_util.dumps(result))
