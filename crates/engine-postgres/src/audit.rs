@@ -1,6 +1,7 @@
 //! The periodic audit of a running PostgreSQL server.
 
 mod drift;
+mod horizon;
 mod physical_slots;
 mod replicas;
 mod warnings;
@@ -51,6 +52,7 @@ struct Files {
     settings: SettingFacts,
     archiver: ArchiverFacts,
     software: Option<Software>,
+    horizon: Vec<Warning>,
     /// Why the server refuses the logins of clients.
     login_error: Option<String>,
 }
@@ -106,6 +108,7 @@ impl Auditor {
         };
         audit.findings.warnings.extend(audited.warnings());
         if !facts.standby {
+            audit.findings.warnings.extend(files.horizon.iter().cloned());
             audit.findings.not_writable = audited.not_writable().or(files.login_error.clone());
         }
 
@@ -204,8 +207,9 @@ impl Auditor {
             true => session.archiver().await?,
             false => ArchiverFacts::default(),
         };
-        let mut login_error = None;
+        let (mut login_error, mut horizon) = (None, Vec::new());
         if !facts.standby {
+            horizon = horizon::warnings(&instance.me, &session.horizon().await?);
             if let Some(error) = session.hba_error().await?
                 && !instance.admits_clients().await
             {
@@ -216,7 +220,15 @@ impl Auditor {
         }
         // A damaged control file of an extension must not end the other checks.
         let software = session.software().await.ok();
-        Ok(Files { read_at: Instant::now(), version, settings, archiver, software, login_error })
+        Ok(Files {
+            read_at: Instant::now(),
+            version,
+            settings,
+            archiver,
+            software,
+            horizon,
+            login_error,
+        })
     }
 }
 

@@ -4,6 +4,7 @@ mod bootstrap;
 mod configure;
 mod drain;
 mod fallback;
+mod horizons;
 mod in_place;
 mod recover;
 mod rejoin;
@@ -337,9 +338,20 @@ impl PostgresJob {
         let names = self.record.replica_names();
         session.ensure_slots_of(&self.others(), &names).await?;
         let mut positions = positions.clone();
-        if session.is_primary().await? {
-            // Only one member of the other site uses its slot here.
-            positions.retain(|name, _| self.record.is_remote(name));
+        let unused = if session.is_primary().await? {
+            // Only one member of the other site uses its slot here, and no cascading standby.
+            positions.retain(|name, _| {
+                let member = self.record.member(name);
+                let upstream = member.and_then(|member| member.tags.replicate_from.as_ref());
+                self.record.is_remote(name) || upstream.is_some_and(|up| *up != self.instance().me)
+            });
+            positions.keys().map(|name| names.slot(name)).collect()
+        } else {
+            let copies = self.record.policy.physical_slot_names().into_iter().map(str::to_owned);
+            self.others().iter().map(|name| names.slot(name)).chain(copies).collect()
+        };
+        if let Err(error) = self.server.release_horizons(&session, &unused).await {
+            tracing::warn!(error = format!("{error:#}"), "could not release the xmin of a slot");
         }
         if self.record.is_standby_site() {
             // No WAL is retained for a repository that the primary site does not archive to.

@@ -1,9 +1,11 @@
 //! The facts that the agent's periodic audit reads from a running server.
 
+mod horizon;
 mod settings;
 mod software;
 
 use crate::{Result, Session, roles::RoleFacts};
+pub use horizon::Horizon;
 use serde::Deserialize;
 pub use settings::{FileError, Setting, SettingFacts, waits_for_standbys};
 

@@ -65,8 +65,8 @@ pub use access::{Access, HbaRule, Login};
 pub use adopt::ServerFiles;
 pub use archiver::ArchiveBacklog;
 pub use audit::{
-    ArchiverFacts, Facts, FileError, InactiveSlot, Replica, RoleDefault, Setting, SettingFacts,
-    Usage, waits_for_standbys,
+    ArchiverFacts, Facts, FileError, Horizon, InactiveSlot, Replica, RoleDefault, Setting,
+    SettingFacts, Usage, waits_for_standbys,
 };
 pub use base_backup::{BackupEnded, BackupStart};
 pub use clone::{CloneOptions, Progress};

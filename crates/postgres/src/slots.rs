@@ -30,6 +30,8 @@ pub struct Slot {
     pub restart_lsn: Lsn,
     /// The slot was invalidated by the size limit.
     pub lost: bool,
+    /// The feedback of a standby has given it an `xmin` or a `catalog_xmin`.
+    pub has_horizon: bool,
 }
 
 impl Session {
@@ -46,7 +48,8 @@ impl Session {
     async fn physical_slots(&self, managed: bool) -> Result<Vec<Slot>> {
         let doing = "report its replication slots";
         let sql = "SELECT slot_name::text, active_pid, restart_lsn::text, \
-             coalesce(wal_status = 'lost', false) FROM pg_replication_slots \
+             coalesce(wal_status = 'lost', false), coalesce(xmin, catalog_xmin) IS NOT NULL \
+             FROM pg_replication_slots \
              WHERE slot_type = 'physical' AND NOT temporary AND starts_with(slot_name::text, 'sempre_') = $1 \
              ORDER BY slot_name";
         let rows = self.rows(doing, sql, &[&managed]).await?;
@@ -57,6 +60,7 @@ impl Session {
                     active_pid: get(row, 1, doing)?,
                     restart_lsn: lsn(row, 2, doing)?,
                     lost: get(row, 3, doing)?,
+                    has_horizon: get(row, 4, doing)?,
                 })
             })
             .collect()

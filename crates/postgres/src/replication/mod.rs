@@ -214,6 +214,22 @@ impl Replication {
         self.write(&message).await
     }
 
+    /// Clears `xmin` and `catalog_xmin` of an inactive physical slot, as a standby does that turns
+    /// its feedback off. Unlike a new slot, it still retains its WAL.
+    pub async fn release_horizon(&mut self, slot: &str) -> Result<()> {
+        let server = self.identify().await?;
+        if self.start(Some(slot), server.flushed, server.timeline).await?.is_some() {
+            return Ok(());
+        }
+        // The time, and both transaction IDs with their epochs.
+        let feedback = [&b"h"[..], &[0; 24]].concat();
+        let mut messages = Vec::new();
+        write::copy_data(&mut messages, &feedback);
+        write::copy_done(&mut messages);
+        self.write(&messages).await?;
+        self.rest_of_answer(None).await.map(drop)
+    }
+
     fn streamed(&self, mut data: Bytes) -> Result<Option<Streamed>> {
         let enough = |bytes: usize, data: &Bytes| match data.len() >= bytes {
             true => Ok(()),

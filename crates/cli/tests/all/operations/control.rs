@@ -7,6 +7,7 @@ mod member_parameters;
 mod physical_slots;
 mod replay;
 mod settings;
+mod vacuum;
 
 use crate::common::cluster::{Cluster, data, query};
 use std::process::{Child, Stdio};

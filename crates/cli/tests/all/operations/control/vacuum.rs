@@ -1,0 +1,39 @@
+//! No change of role keeps VACUUM from removing rows, and the status names what does.
+
+use super::{sql, start, until_sql, until_warning};
+
+#[test]
+fn former_primary_releases_its_horizons_and_keeps_the_wal() {
+    let mut cluster = start(&["m1", "m2", "m3"], &["postgresql.hot_standby_feedback=on"]);
+    let held = "select count(xmin) from pg_replication_slots";
+    until_sql(&cluster, "m1", held, "2");
+    cluster.stop("m3");
+    let needed = sql(&cluster, "m1", "select pg_current_wal_lsn()");
+    sql(&cluster, "m1", "create table t as select generate_series(1, 10000) n");
+    cluster.switchover(&["--to", "m2"]);
+    until_sql(&cluster, "m2", held, "1");
+    sql(&cluster, "m2", "delete from t");
+    cluster.until("VACUUM removes the rows", |cluster| {
+        sql(cluster, "m2", "vacuum t");
+        (sql(cluster, "m2", "select pg_relation_size('t')") == "0").then_some(())
+    });
+    let retains = format!("select min(restart_lsn) <= '{needed}' from pg_replication_slots");
+    assert_eq!(sql(&cluster, "m1", &retains), "t");
+}
+
+#[test]
+fn status_names_the_transaction_that_holds_the_horizon() {
+    let settings = [
+        "postgresql.autovacuum_freeze_max_age=100000",
+        "postgresql.max_prepared_transactions=1",
+        "postgresql.hot_standby_feedback=on",
+    ];
+    let cluster = start(&["m1", "m2", "m3"], &settings);
+    sql(&cluster, "m1", "begin; create table t (); prepare transaction 'forgotten'");
+    let consume =
+        "do 'begin for n in 1..11000 loop perform txid_current(); rollback; end loop; end'";
+    sql(&cluster, "m1", consume);
+    until_warning(&cluster, "prepared transaction 'forgotten' keeps VACUUM from removing rows");
+    sql(&cluster, "m1", "rollback prepared 'forgotten'");
+    cluster.until_healthy();
+}
