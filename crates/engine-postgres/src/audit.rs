@@ -25,6 +25,8 @@ use warnings::Server;
 
 /// The files are read after each reload and `ALTER SYSTEM`, and otherwise at this interval.
 const FILES_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between two searches for lost clients.
+const CLIENTS_INTERVAL: Duration = Duration::from_secs(5);
 /// A session that needed a fallback is replaced after this time.
 const FALLBACK_LIFETIME: Duration = Duration::from_secs(30);
 /// The time for the primary to say whether it needs this standby.
@@ -42,6 +44,7 @@ pub struct Auditor {
     slots: PhysicalSlots,
     /// Since when this standby holds up the primary.
     needed_since: Option<Instant>,
+    clients_checked_at: Option<Instant>,
 }
 
 /// The facts that are too costly to be read every second.
@@ -87,6 +90,10 @@ impl Auditor {
         }
         if facts.template_sessions && facts.database_allows_connections == Some(true) {
             session.leave_template().await?;
+        }
+        if self.clients_checked_at.is_none_or(|at| at.elapsed() >= CLIENTS_INTERVAL) {
+            self.clients_checked_at = Some(Instant::now());
+            session.end_lost_clients(instance.port).await?;
         }
         self.unblock_replay(server, &session, &facts, &record).await?;
 

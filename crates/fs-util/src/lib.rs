@@ -15,6 +15,7 @@ mod held;
 mod input;
 mod log;
 mod space;
+pub mod tcp;
 mod write;
 
 pub use held::Held;

@@ -1,6 +1,7 @@
 //! The facts that the agent's periodic audit reads from a running server.
 
 mod horizon;
+mod lost_clients;
 mod settings;
 mod software;
 

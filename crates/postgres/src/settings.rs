@@ -133,7 +133,7 @@ pub(crate) fn quote(value: &str) -> String {
 ///
 /// The timeouts detect a dead connection quickly. Each side sends a message at least once per
 /// second, or replies to a request after half the timeout.
-pub(crate) const DEFAULTS: [(&str, &str); 13] = [
+pub(crate) const DEFAULTS: [(&str, &str); 12] = [
     ("hot_standby_feedback", "off"),
     // The allowed lag of a standby that has no slot yet, such as a running clone.
     ("wal_keep_size", "128MB"),
@@ -142,11 +142,11 @@ pub(crate) const DEFAULTS: [(&str, &str); 13] = [
     ("wal_receiver_status_interval", "1s"),
     ("wal_receiver_timeout", "5s"),
     ("wal_sender_timeout", "5s"),
-    // Dead clients are detected within about 20 s.
+    // Dead clients are detected within about 20 s. `tcp_user_timeout` would also end a client that
+    // does not read, so the audit finds the dead ones that have unacknowledged data.
     ("tcp_keepalives_idle", "10"),
     ("tcp_keepalives_interval", "3"),
     ("tcp_keepalives_count", "3"),
-    ("tcp_user_timeout", "15s"),
     ("log_line_prefix", "%m [%p] %q%u@%d "),
     ("log_checkpoints", "on"),
     ("password_encryption", "scram-sha-256"),
