@@ -75,6 +75,7 @@ if [ "$for_full" = true ]; then
     have chromium || ! grep -qs '^ID=debian' /etc/os-release || missing+=(chromium)
     have c++ || missing+=(g++)
     have bzip2 || missing+=(bzip2)
+    have strace || missing+=(strace)
     have debootstrap || missing+=(debootstrap)
 fi
 

@@ -50,7 +50,7 @@ use tokio::{
     task::JoinSet,
 };
 
-/// The time that the database gets for a clean shutdown when the member stops.
+/// When the member stops, the shutdown of its database may make no progress for this long.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the member until `stop` fires. [`Stop`] says what happens to the database.

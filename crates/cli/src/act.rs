@@ -20,11 +20,12 @@ use sempre_model::{
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long `sempre restart` waits for the database.
+/// How long `sempre restart` waits for the database, apart from its shutdown.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
 /// Member states as the status reports them.
 const RUNNING: &str = "running";
 const STREAMING: &str = "streaming";
+const STOPPING: &str = "stopping";
 const DELAYED: &str = "delayed";
 const DOES_NOT_START: &str = "does not start";
 /// Interval between status polls.
@@ -187,12 +188,17 @@ pub async fn restart(client: &Client, member: MemberId) -> Result<Done, Fail> {
     let pid = |m: &MemberStatus| m.database.as_ref().and_then(|database| database.pid);
     let before = client.status().await?.members.into_iter().find(|m| m.name == member);
     let before = before.as_ref().and_then(pid);
+    let last_event = client.events(u64::MAX, Duration::ZERO).await?.last;
     let done = client.act(&Action::Restart { member: member.clone() }).await?;
     let progress = Progress::start(format!("restarting the database of {member}"));
-    let until = Instant::now() + RESTART_TIMEOUT;
+    let mut until = Instant::now() + RESTART_TIMEOUT;
     loop {
         let status = client.status().await.ok().filter(|s| s.record_version >= done.version);
         let seen = status.and_then(|s| s.members.into_iter().find(|m| m.name == member));
+        if seen.as_ref().is_some_and(|seen| seen.state == STOPPING) {
+            // The agent ends a shutdown that makes no progress.
+            until = Instant::now() + RESTART_TIMEOUT;
+        }
         if let Some(seen) = seen.filter(|seen| !seen.restart_requested) {
             match seen.state.as_str() {
                 // The reported state may predate the restart, so compare the process ids.
@@ -209,5 +215,9 @@ pub async fn restart(client: &Client, member: MemberId) -> Result<Done, Fail> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     drop(progress);
+    let events = client.events(last_event, Duration::ZERO).await?.events;
+    for event in events.iter().filter(|event| event.rule == sempre_engine::FORCED_STOP) {
+        eprintln!("warning: {}", event.text);
+    }
     Ok(Done { message: format!("the database of {member} was restarted"), ..done })
 }

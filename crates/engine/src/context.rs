@@ -222,9 +222,15 @@ impl JobContext {
     pub async fn restart(&mut self) -> Result<Outcome> {
         self.drain_for_restart().await;
         self.update(|applied| applied.admitted = false)?;
-        self.stop(StopMode::Fast).await?;
+        let (me, mut propose) = (&self.host.config.name, Vec::new());
+        if self.stop_or_force(StopMode::Fast).await? {
+            let text = format!(
+                "{me}: the shutdown made no progress and was forced; crash recovery follows, which empties unlogged tables"
+            );
+            propose.push(Change::Note { rule: crate::FORCED_STOP.into(), text });
+        }
+        propose.push(Change::RestartDone(me.clone()));
         let data = Some(self.instance.inspect().await);
-        let propose = vec![Change::RestartDone(self.host.config.name.clone())];
         Ok(Outcome { data, propose, ..self.done() })
     }
 

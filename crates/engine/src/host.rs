@@ -173,11 +173,18 @@ impl Host {
         Ok(())
     }
 
-    /// Begins a clean shutdown of the database, and waits up to `limit` for its end.
+    pub(crate) fn server_pid(&self) -> Option<u32> {
+        self.guard.status().borrow().postmaster.as_ref()?.pid.try_into().ok()
+    }
+
+    /// Begins a clean shutdown of the database, and waits until it ends or has made no progress for
+    /// `limit`.
     pub async fn stop_database(&self, limit: Duration) {
         let mut status = self.guard.status();
         if self.guard.stop(StopMode::Fast, GUARD_TIMEOUT).await.is_ok() {
-            let _ = timeout(limit, status.wait_for(|s| s.nothing_runs() || !s.connected)).await;
+            let stops =
+                async { status.wait_for(|s| s.nothing_runs() || !s.connected).await.is_ok() };
+            sempre_fs_util::while_progressing(self.server_pid(), limit, stops).await;
         }
     }
 

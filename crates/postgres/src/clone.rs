@@ -29,8 +29,8 @@ pub struct Progress {
     pub total_bytes: Option<u64>,
 }
 
-/// The clone fails if `pg_basebackup` prints nothing for this long. The longest silence is the
-/// initial checkpoint of a large, busy source.
+/// The clone fails if `pg_basebackup` neither prints nor uses the disk for this long. It is idle
+/// during the initial checkpoint of a large, busy source.
 const SILENCE_LIMIT: Duration = Duration::from_secs(600);
 
 /// The message of `pg_basebackup` for a target directory that is not empty. It checks all
@@ -127,11 +127,8 @@ impl Instance {
             let mut stderr = BufReader::new(stderr);
             let mut buffer = [0u8; 4096];
             loop {
-                let read = tokio::time::timeout(SILENCE_LIMIT, stderr.read(&mut buffer));
-                let read = read.await.map_err(|_| Error::TimedOut {
-                    what: "the wait for progress from pg_basebackup".into(),
-                    after: SILENCE_LIMIT,
-                })?;
+                let read = stderr.read(&mut buffer);
+                let read = command::watch("pg_basebackup", child.id(), SILENCE_LIMIT, read).await?;
                 let read = read.map_err(Error::io("read the output of", &program))?;
                 if read == 0 {
                     break;

@@ -147,8 +147,19 @@ fn orphans(dir: &Path) -> Vec<i32> {
         .collect()
 }
 
-/// Runs a command to completion within `limit`, with `input` on its standard input. The error for a
-/// failure quotes its last output lines.
+/// Waits for `work`, unless process `pid` makes no progress for `period`.
+pub(crate) async fn watch<T>(
+    what: &str,
+    pid: Option<u32>,
+    period: Duration,
+    work: impl Future<Output = T>,
+) -> Result<T> {
+    let done = sempre_fs_util::while_progressing(pid, period, work).await;
+    done.ok_or_else(|| Error::Stalled { what: what.into(), period })
+}
+
+/// Runs a command with `input` on its standard input, unless it makes no progress for `limit`. The
+/// error for a failure quotes its last output lines.
 pub(crate) async fn run(mut command: Command, input: &str, limit: Duration) -> Result<Output> {
     let name = name_of(&command);
     let program = command.as_std().get_program().to_owned();
@@ -162,14 +173,11 @@ pub(crate) async fn run(mut command: Command, input: &str, limit: Duration) -> R
             let _ = stdin.write_all(input.as_bytes()).await;
         }
     };
-    let ended = tokio::time::timeout(limit, async {
+    let ended = watch(&name, child.id(), limit, async {
         let (_, output) = tokio::join!(feed, child.wait_with_output());
         output
     });
-    let output = ended
-        .await
-        .map_err(|_| Error::TimedOut { what: name.clone(), after: limit })?
-        .map_err(Error::io("wait for", &program))?;
+    let output = ended.await?.map_err(Error::io("wait for", &program))?;
     group.ended();
     if output.status.success() {
         return Ok(output);

@@ -66,6 +66,14 @@ pub enum Error {
         /// The time limit.
         after: Duration,
     },
+    /// A program neither ended nor did any work.
+    #[error("{what} made no progress for {} s", .period.as_secs())]
+    Stalled {
+        /// The program or its task.
+        what: String,
+        /// The time without progress.
+        period: Duration,
+    },
     /// The server cannot be reached.
     #[error("cannot connect to PostgreSQL at {at}: {why}")]
     Connect {
@@ -135,7 +143,7 @@ impl Error {
 
     /// Whether the operation timed out. The server may be hung.
     pub fn is_timeout(&self) -> bool {
-        matches!(self, Error::TimedOut { .. })
+        matches!(self, Error::TimedOut { .. } | Error::Stalled { .. })
     }
 }
 

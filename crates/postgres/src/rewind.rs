@@ -9,15 +9,13 @@ use nix::{
     unistd::Pid,
 };
 use std::{fs::OpenOptions, process::Stdio, time::Duration};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::sleep;
 
-/// Crash recovery before a rewind may replay a whole checkpoint interval on a slow disk.
-const RECOVERY_LIMIT: Duration = Duration::from_secs(600);
-/// A rewind copies what changed since the fork, and all of the source's WAL.
-const REWIND_LIMIT: Duration = Duration::from_secs(3600);
+/// A recovery or a rewind fails if it makes no progress for this long.
+const STALL_LIMIT: Duration = Duration::from_secs(600);
 /// The message of `pg_rewind` when it sees no divergence.
 const NOTHING_TO_DO: &str = "no rewind required";
-/// The interval between connection attempts during recovery.
+/// The interval between checks of the server during recovery.
 const POLL: Duration = Duration::from_millis(50);
 
 impl Instance {
@@ -41,7 +39,7 @@ impl Instance {
                     .into(),
             });
         }
-        self.ensure_clean_shutdown(&control, admin_password).await?;
+        self.ensure_clean_shutdown(&control).await?;
 
         // Before PostgreSQL 16, `pg_rewind` takes the source's timeline from its last checkpoint. A
         // newly promoted source may have none yet, and would appear to be on its old timeline.
@@ -59,7 +57,7 @@ impl Instance {
         tool.arg(format!("--target-pgdata={}", self.layout.data_dir.display()));
         tool.arg(format!("--source-server={conninfo}")).arg("--no-ensure-shutdown");
         files::write_atomically(&self.rewind_marker(), "a rewind began here and did not end\n")?;
-        let ended = command::run(tool, "", REWIND_LIMIT).await.and_then(|done| {
+        let ended = command::run(tool, "", STALL_LIMIT).await.and_then(|done| {
             // Callers rewind only diverged data, so that message is an error.
             match String::from_utf8_lossy(&done.stderr).contains(NOTHING_TO_DO) {
                 true => Err(command::failed("pg_rewind".into(), &done.status, NOTHING_TO_DO)),
@@ -80,11 +78,7 @@ impl Instance {
     }
 
     /// Ensures a clean shutdown, so that the data files are consistent with the WAL.
-    async fn ensure_clean_shutdown(
-        &self,
-        control: &ControlData,
-        admin_password: &str,
-    ) -> Result<()> {
+    async fn ensure_clean_shutdown(&self, control: &ControlData) -> Result<()> {
         // A standby, a clone or rewound data must be recovered as a standby, because single-user
         // mode does not follow timelines.
         let as_standby =
@@ -92,7 +86,7 @@ impl Instance {
         match (&control.state, as_standby) {
             (ControlState::ShutDown | ControlState::ShutDownInRecovery, false) => Ok(()),
             (ControlState::ShutDownInRecovery, true) => Ok(()),
-            (_, true) => self.recover_as_standby(admin_password).await,
+            (_, true) => self.recover_as_standby().await,
             (_, false) => self.recover_as_primary().await,
         }
     }
@@ -111,12 +105,12 @@ impl Instance {
         single.arg("--single").arg("-D").arg(&self.layout.data_dir).arg("-c");
         single.arg(format!("config_file={}", self.config_file().display()));
         single.args(["-c", "exit_on_error=on", "-c", "log_min_error_statement=panic", DATABASE]);
-        command::run(single, input, RECOVERY_LIMIT).await.map(|_| ())
+        command::run(single, input, STALL_LIMIT).await.map(|_| ())
     }
 
     /// Runs the server as a standby without an upstream until it is consistent, then shuts it down
     /// cleanly. It listens only on its private socket.
-    async fn recover_as_standby(&self, admin_password: &str) -> Result<()> {
+    async fn recover_as_standby(&self) -> Result<()> {
         self.prepare_role(true)?;
         let parameters = self.last_good().started.unwrap_or_default();
         self.write_config(&Settings { parameters, ..Settings::standby(None) }).await?;
@@ -134,32 +128,37 @@ impl Instance {
         server.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         let mut server = server.spawn().map_err(Error::io("start", &start.program))?;
 
-        let until = Instant::now() + RECOVERY_LIMIT;
-        let outcome = loop {
-            if let Ok(Some(status)) = server.try_wait() {
-                let tail = self.tail_log(8).join("\n");
-                return Err(command::failed("postgres".into(), &status, &tail));
-            }
-            if self.session(admin_password).await.is_ok() {
-                break Ok(());
-            }
-            if Instant::now() >= until {
-                let what = "recovery before the rewind".to_owned();
-                break Err(Error::TimedOut { what, after: RECOVERY_LIMIT });
-            }
-            sleep(POLL).await;
-        };
+        let outcome =
+            command::watch("recovery before the rewind", server.id(), STALL_LIMIT, async {
+                // Refused logins would fill the log, and count as progress.
+                while !self.is_ready(server.id()) {
+                    if let Ok(Some(status)) = server.try_wait() {
+                        let tail = self.tail_log(8).join("\n");
+                        return Err(command::failed("postgres".into(), &status, &tail));
+                    }
+                    sleep(POLL).await;
+                }
+                Ok(())
+            });
+        let outcome = outcome.await.and_then(|recovered| recovered);
         if let Some(pid) = server.id().and_then(|pid| i32::try_from(pid).ok()) {
             // SIGINT requests a fast shutdown. The server may have exited already.
             let _ = kill(Pid::from_raw(pid), Signal::SIGINT);
         }
-        match timeout(RECOVERY_LIMIT, server.wait()).await {
-            Ok(_) => outcome,
-            Err(_) => Err(Error::TimedOut {
-                what: "the shutdown before the rewind".into(),
-                after: RECOVERY_LIMIT,
-            }),
-        }
+        let stopped = command::watch(
+            "the shutdown before the rewind",
+            server.id(),
+            STALL_LIMIT,
+            server.wait(),
+        );
+        stopped.await.and(outcome)
+    }
+
+    /// Whether the lock file says that the server with this process ID accepts connections.
+    pub(crate) fn is_ready(&self, pid: Option<u32>) -> bool {
+        let lock = std::fs::read_to_string(self.layout.data_dir.join("postmaster.pid"));
+        let lines: Vec<_> = lock.iter().flat_map(|lock| lock.lines()).map(str::trim).collect();
+        lines.get(7) == Some(&"ready") && lines[0].parse().ok() == pid
     }
 }
 

@@ -90,6 +90,7 @@ const OF_TESTS: &[Need] = &[
     IO_URING,
     need("root", "test $(id -u) = 0", "run the tests as root"),
     need("dpkg-deb", "dpkg-deb --version", "install dpkg"),
+    need("strace", "strace --version", "scripts/setup.sh --full"),
     need("Chromium", "test -x /usr/bin/chromium", "scripts/setup.sh --full"),
     need("Patroni", r#"test -x "$SEMPRE_PEERS/bin/patroni""#, "scripts/peers.sh"),
     need("SeaweedFS", r#""$SEMPRE_WEED" version"#, "scripts/seaweedfs.sh"),

@@ -2,12 +2,13 @@
 
 use crate::{GUARD_TIMEOUT, JobContext};
 use anyhow::{Result, bail};
+use sempre_fs_util::while_progressing;
 use sempre_guard::StopMode;
 use sempre_model::Phase;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The timeout for a clean shutdown. An immediate shutdown follows.
+/// A clean shutdown may make no progress for this long. An immediate shutdown follows.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 /// The time that a stalled server gets to exit after an immediate stop.
 const STALLED_EXIT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -31,21 +32,33 @@ impl JobContext {
 
     /// Stops the database, and waits until all its processes have exited.
     pub async fn stop(&self, mode: StopMode) -> Result<()> {
+        self.stop_or_force(mode).await.map(drop)
+    }
+
+    /// Like [`Self::stop`]. Returns whether a shutdown without progress was cut short.
+    pub(crate) async fn stop_or_force(&self, mode: StopMode) -> Result<bool> {
         if self.host.guard.status().borrow().nothing_runs() {
-            return Ok(());
+            return Ok(false);
         }
+        // Clients are held during a switchover, and its target needs no shutdown checkpoint.
+        let may_last =
+            mode == StopMode::Fast && !matches!(self.record.phase, Phase::HandingOver { .. });
+        let server = self.host.server_pid().filter(|_| may_last);
         self.ask_to_stop(mode).await?;
-        let mut limit = SHUTDOWN_TIMEOUT;
-        tokio::select! {
-            stopped = self.stops_within(limit) => if stopped { return Ok(()) },
-            () = self.instance.shutdown_stalls() => limit = STALLED_EXIT_TIMEOUT,
-        }
+        let stops = while_progressing(server, SHUTDOWN_TIMEOUT, self.stops_within(Duration::MAX));
+        let (limit, is_forced) = tokio::select! {
+            stopped = stops => match stopped {
+                Some(true) => return Ok(false),
+                _ => (SHUTDOWN_TIMEOUT, true),
+            },
+            () = self.instance.shutdown_stalls() => (STALLED_EXIT_TIMEOUT, false),
+        };
         for (harder, limit) in [(StopMode::Immediate, limit), (StopMode::Kill, SHUTDOWN_TIMEOUT)] {
             tracing::warn!(?harder, "the database did not stop in time; escalating");
             let asked = self.ask_to_stop(harder).await;
             // The guard refuses the request if the database has exited just now.
             if self.stops_within(limit).await {
-                return Ok(());
+                return Ok(is_forced);
             }
             asked?;
         }

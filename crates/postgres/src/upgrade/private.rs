@@ -87,8 +87,7 @@ impl Private {
                 let name = format!("PostgreSQL {}", self.instance.installation.major);
                 return Err(command::failed(name, &status, &log));
             }
-            let lock = fs::read_to_string(data_dir.join("postmaster.pid")).unwrap_or_default();
-            if lock.lines().nth(7).is_some_and(|state| state.trim() == "ready") {
+            if self.instance.is_ready(child.id()) {
                 return Ok(Running(child));
             }
             sleep(POLL).await;

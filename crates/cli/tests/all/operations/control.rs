@@ -8,6 +8,7 @@ mod member_parameters;
 mod physical_slots;
 mod replay;
 mod settings;
+mod shutdown;
 mod vacuum;
 
 use crate::common::cluster::{Cluster, data, query};
