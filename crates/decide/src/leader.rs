@@ -28,6 +28,9 @@ const FENCED_TOGETHER_MS: u64 = 100;
 /// A switchover is aborted if the primary has not stopped within this time, ms.
 const HAND_OVER_MS: u64 = 15_000;
 
+/// The longest replay delay of the target of a requested switchover, ms.
+const TARGET_DELAY_MAX_MS: u64 = 3_000;
+
 /// The rule name that `sempre-model` gives to pause and resume events.
 const PAUSE_EVENT: &str = "pause";
 /// The rule name of the event for a primary that failed during a pause.
@@ -429,7 +432,8 @@ pub(crate) fn begin_hand_over(view: &LeaderView, why_not: &mut Vec<String>) -> O
     let is_unchecked = wish.at_unix_ms.is_some() && wish.to.is_none();
     let chosen = target(view, primary, wish).and_then(|to| {
         let objection = crate::compare::switchover_objection(view.record, &to);
-        objection.filter(|_| is_unchecked).map_or(Ok(to), Err)
+        let late = || wish.at_unix_ms.and_then(|_| replay_objection(view, &to));
+        objection.filter(|_| is_unchecked).or_else(late).map_or(Ok(to), Err)
     });
     match chosen {
         Err(why) => {
@@ -484,7 +488,8 @@ pub fn target(
                     .downstreams
                     .get(name)
                     .map_or(u64::MAX, |d| lag_bytes(view, database, d.flush_lsn));
-                able.push((zones::rank(view.record, name), lag >> 20, -member.tags.priority, name));
+                let rank = (zones::rank(view.record, name), late_replay_ms(view, name));
+                able.push((rank, lag >> 20, -member.tags.priority, name));
             }
             Some(why) => reasons.push(why),
         }
@@ -495,6 +500,21 @@ pub fn target(
         None if reasons.is_empty() => Err("there is no other member with a database".into()),
         None => Err(reasons.join("; ")),
     }
+}
+
+/// The replay delay of a standby, if clients should not be held until it has caught up.
+fn late_replay_ms(view: &LeaderView, member: &MemberId) -> Option<u64> {
+    let database =
+        view.database(member).filter(|_| view.record.topology() == Topology::Standbys)?;
+    Some(database.replay.delay_ms).filter(|delay| *delay > TARGET_DELAY_MAX_MS)
+}
+
+/// Why a switchover to `to` should wait. A primary that stops or has a full disk cannot.
+pub fn replay_objection(view: &LeaderView, to: &MemberId) -> Option<String> {
+    let seconds = late_replay_ms(view, to)? / 1_000;
+    Some(format!(
+        "{to} has not applied the log of the last {seconds} s, and writes would wait for that"
+    ))
 }
 
 fn lag_bytes(view: &LeaderView, primary: &Database, flushed: Lsn) -> u64 {

@@ -58,6 +58,7 @@ pub fn check_switchover(
             return Err(codes::REFUSED.error(what, why));
         }
         leader::target(view, &primary, request)
+            .and_then(|to| leader::replay_objection(view, &to).map_or(Ok(to), Err))
             .map_err(|why| target_error(request, record, &primary, what, why))
     })?;
     if let Some(why) = compare::switchover_objection(record, &to).filter(|_| request.to.is_none()) {

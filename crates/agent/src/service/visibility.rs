@@ -63,6 +63,7 @@ impl Service {
                 Err(error) => error,
             };
             if error.code == codes::TARGET_LAGS || error.code == codes::NO_CANDIDATE {
+                let age_ms = if snapshot.with_view(has_late_replay) { 0 } else { age_ms };
                 wait_ms = wait_ms.max(RECONNECT_MS.saturating_sub(age_ms));
             }
             if snapshot.with_view(has_connecting_standby) {
@@ -74,4 +75,10 @@ impl Service {
             sleep(RECHECK).await;
         }
     }
+}
+
+/// Whether a standby may become a switchover target when it has applied more of its log.
+fn has_late_replay(view: &LeaderView) -> bool {
+    let mut candidates = view.record.data_members().filter(|member| member.can_lead());
+    candidates.any(|member| sempre_decide::leader::replay_objection(view, &member.name).is_some())
 }

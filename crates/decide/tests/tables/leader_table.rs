@@ -540,6 +540,19 @@ fn the_primary_does_not_restart_before_standbys_that_must_have_a_parameter_first
 }
 
 #[test]
+fn scheduled_switchover_takes_a_standby_that_has_applied_the_log_or_waits() {
+    for (delays, expected) in [([0, 0], Some("m1")), ([9_000, 0], Some("m2")), ([9_000; 2], None)] {
+        let mut all = Cluster3::serving("m1");
+        all.record.switchover = Some(Switchover { to: None, at_unix_ms: Some(0) });
+        all.observation("m0").hand_over_ready = true;
+        all.database("m1").replay.delay_ms = delays[0];
+        all.database("m2").replay.delay_ms = delays[1];
+        let expected = expected.map(|to| Change::BeginHandOver { expect: G, to: name(to) });
+        assert_eq!(proposed(&all).map(|(_, change)| change), expected, "{delays:?}");
+    }
+}
+
+#[test]
 fn switchover_waits_for_routers_that_report_a_warm_up() {
     let mut all = Cluster3::serving("m1");
     all.record.switchover = Some(Switchover { to: Some(name("m2")), at_unix_ms: None });

@@ -50,6 +50,20 @@ fn failover_removes_what_holds_up_replay() {
     cluster.has_rows(&writer.stop());
 }
 
+#[test]
+fn switchover_avoids_a_standby_that_has_not_applied_its_wal() {
+    let cluster = start(&["m1", "m2", "m3"], &["sync_count=1"]);
+    sql(&cluster, "m2", "alter system set recovery_min_apply_delay = '1h'");
+    sql(&cluster, "m2", "select pg_reload_conf()");
+    until_sql(&cluster, "m2", "show recovery_min_apply_delay", "1h");
+    sql(&cluster, "m1", "create table t ()");
+    super::until_warning(&cluster, "a setting delays it");
+    let refusal = cluster.refused(&["switchover", "--yes", "--to", "m2"], "SEMPRE-0023");
+    assert!(refusal.contains("m2 has not applied the log"), "{refusal}");
+    cluster.switchover(&[]);
+    assert_eq!(primary(&cluster), "m3");
+}
+
 /// Kills the primary's server, and waits for the failover.
 fn crash_primary(cluster: &Cluster) {
     let old = primary(cluster);
