@@ -80,6 +80,7 @@ mod inventory;
 mod load;
 mod lockout;
 mod login;
+mod net_timeout;
 mod observe;
 mod options;
 mod orphans;

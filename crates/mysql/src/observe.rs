@@ -7,6 +7,7 @@ use crate::{
     enforced,
     gtid::STANDBY_IDS,
     member_of,
+    net_timeout::NetTimeout,
     outsiders::{Outsiders, may_be_outsider},
     standby::{self, Status},
     tables::Tables,
@@ -69,6 +70,7 @@ pub struct Watch {
     /// The receiver's last progress, and when it changed.
     last_progress: (String, Instant),
     receivers: BTreeMap<MemberId, Receiver>,
+    net_timeout: NetTimeout,
     tables: Tables,
     /// The last GTIDs outside the main domain.
     other_domains: String,
@@ -102,6 +104,7 @@ impl Watch {
             clients: 0,
             last_progress: (String::new(), now),
             receivers: BTreeMap::new(),
+            net_timeout: NetTimeout::default(),
             tables: Tables::new(instance, password, Topology::Standbys),
             other_domains: String::new(),
             purged: String::new(),
@@ -187,6 +190,7 @@ impl Watch {
             database.replay.paused = status.is_paused() && status.is_receiver_running();
             database.replay.last_commit_unix_ms = self.last_commit().await?;
             let reached = status.synchronous_position(&self.instance.me);
+            self.adjust_timeout(&status, heartbeats.get("Value")).await?;
             self.receives(status, heartbeats.get("Value"), &mut database);
             if self.instance.has_errant_transactions(&mut self.session).await? {
                 // This keeps it out of the sync set and causes a new clone.
@@ -206,6 +210,19 @@ impl Watch {
             }
         }
         Ok(database)
+    }
+
+    async fn adjust_timeout(&mut self, status: &Status, heartbeats: &str) -> Result<()> {
+        // A new source or a restart of the receiver begins with the usual timeout.
+        let (host, runs) = (&status.host, status.is_receiver_running());
+        let received = format!("{host} {runs} {} {heartbeats}", status.received);
+        let is_connected = status.link() == ReplicationState::Streams;
+        if self.session.flavour() == Flavour::Mariadb
+            && let Some(seconds) = self.net_timeout.next(received, is_connected, Instant::now())
+        {
+            self.session.run([format!("SET GLOBAL slave_net_timeout = {seconds}")]).await?;
+        }
+        Ok(())
     }
 
     /// The commit time of the last applied transaction. MariaDB does not report it.

@@ -39,10 +39,11 @@ pub struct Settings {
 }
 
 /// The parameters that sempre manages, in addition to the semi-synchronous and TLS parameters.
-pub(crate) const MANAGED: [&str; 45] = [
+pub(crate) const MANAGED: [&str; 46] = [
     "bind_address",
     "binlog_format",
     "binlog_order_commits",
+    "binlog_storage_engine",
     "clone_valid_donor_list",
     "datadir",
     "encrypt_binlog",
@@ -95,7 +96,10 @@ pub(crate) const DEFAULTS: [(&str, &str); 3] = [
     // Three days: the time that a standby can be down without needing a new clone.
     ("binlog_expire_logs_seconds", "259200"),
 ];
-pub(crate) const MARIADB_DEFAULTS: [(&str, &str); 4] = [
+pub(crate) const MARIADB_DEFAULTS: [(&str, &str); 5] = [
+    // For each standby that connects, the primary reads one file up to its GTID. Commits may wait
+    // for that.
+    ("max_binlog_size", "64M"),
     ("slave_parallel_threads", "4"),
     // In seconds. Releases a client's locks soon after its network fails, instead of after two
     // hours.
@@ -103,6 +107,8 @@ pub(crate) const MARIADB_DEFAULTS: [(&str, &str); 4] = [
     ("tcp_keepalive_interval", "3"),
     ("tcp_keepalive_probes", "3"),
 ];
+/// By default, MariaDB 11.4 lets no binary log expire on a server without replicas, except in Galera.
+const PURGE_WITHOUT_REPLICAS: (&str, &str) = ("slave_connections_needed_for_purge", "0");
 pub(crate) const MYSQL_DEFAULTS: [(&str, &str); 5] = [
     // This many transactions are synced together. With MySQL's default of four, a returning member
     // may never catch up under constant writes.
@@ -121,7 +127,12 @@ pub(crate) fn default_value(flavour: Flavour, name: &str) -> Option<&'static str
         Flavour::Mariadb => &MARIADB_DEFAULTS[..],
         Flavour::Mysql => &MYSQL_DEFAULTS[..],
     };
-    DEFAULTS.iter().chain(of_flavour).find(|(known, _)| *known == name).map(|(_, value)| *value)
+    DEFAULTS
+        .iter()
+        .chain(of_flavour)
+        .chain([&PURGE_WITHOUT_REPLICAS])
+        .find(|(known, _)| *known == name)
+        .map(|(_, value)| *value)
 }
 
 /// The required settings specific to MariaDB.
@@ -225,7 +236,7 @@ impl Instance {
             ("rpl_semi_sync_master_timeout", flavour.semi_sync_timeout_ms().to_string()),
             ("rpl_semi_sync_master_enabled", on(is_primary && settings.waits)),
             // Reconnects to a silent primary.
-            ("slave_net_timeout", "4".into()),
+            ("slave_net_timeout", crate::net_timeout::USUAL_S.to_string()),
             // The agent switches this off with a statement.
             ("read_only", on(true)),
         ];
@@ -250,7 +261,10 @@ impl Instance {
         if is_primary {
             must("init_connect", format!("\"{CLOSED}\""));
         }
-        let defaults = [&DEFAULTS[..], defaults].concat();
+        let mut defaults = [&DEFAULTS[..], defaults].concat();
+        if flavour == Flavour::Mariadb && self.installation.release >= (11, 4) {
+            defaults.push(PURGE_WITHOUT_REPLICAS);
+        }
         Ok(render(flavour, &defaults, &settings.parameters, &required))
     }
 }

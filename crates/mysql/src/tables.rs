@@ -100,6 +100,7 @@ async fn scan(instance: &Instance, password: &str, query: &str) -> Result<Scan> 
     let mut session = instance.session(password).await?;
     let tables = session.query(COUNT).await?.value().parse().unwrap_or_default();
     let rows = session.query(query).await?.rows;
+    session.close().await;
     let mut unsupported: Vec<String> = rows.into_iter().flatten().flatten().collect();
     if unsupported.len() > NAMED_MAX {
         unsupported.truncate(NAMED_MAX);
