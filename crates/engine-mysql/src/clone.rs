@@ -25,10 +25,12 @@ pub const HISTORY: &str = "mariadb/history";
 /// The peer call of a member that joins the group. MySQL answers with the group's members and
 /// transactions, and MariaDB with the networks that Galera uses.
 pub const GROUP: &str = "mysql/group";
-/// A clone is abandoned if a chunk takes longer than this.
+/// The time limit of one request. A donor that is not asked for this long may serve another member.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+/// A clone that has begun waits this long for a donor that is unreachable.
+const OUTAGE_MAX: Duration = Duration::from_secs(300);
 
-/// The retry interval while the donor serves another member.
+/// The retry interval while the donor is unreachable, or serves another member.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The request for one chunk.
@@ -185,7 +187,7 @@ impl MysqlJob {
         let peers = server.peers.clone();
         let mut target = None;
         let (copy, mut bytes) = (rand::random(), 0);
-        let mut number = 0;
+        let (mut number, mut answered) = (0, Instant::now());
         loop {
             let asked = serde_json::to_vec(&ChunkRequest { copy, number })?;
             let chunk = match peers.call(from, COPY, asked.into(), CHUNK_TIMEOUT).await {
@@ -194,9 +196,22 @@ impl MysqlJob {
                     sleep(RETRY_INTERVAL).await;
                     continue;
                 }
+                // After a failover, the donor may have another history.
+                Err(CallError::Unreachable { .. })
+                    if number > 0
+                        && answered.elapsed() < OUTAGE_MAX
+                        && server.record().generation == self.record.generation =>
+                {
+                    (self.progress)(format!(
+                        "cloning from {from}: {} MB, waiting for it",
+                        bytes >> 20
+                    ));
+                    sleep(RETRY_INTERVAL).await;
+                    continue;
+                }
                 answer => answer?,
             };
-            number += 1;
+            (number, answered) = (number + 1, Instant::now());
             if chunk.is_empty() {
                 break;
             }

@@ -29,6 +29,8 @@ const POSITIONS: [&str; 2] = ["mariadb_backup_binlog_info", "xtrabackup_binlog_i
 pub struct Source {
     child: Child,
     output: ChildStdout,
+    /// The part of the next chunk that a cancelled request has read.
+    chunk: Vec<u8>,
     /// The tool's log, which is quoted on failure.
     log: PathBuf,
 }
@@ -54,7 +56,7 @@ impl Instance {
             .map_err(Error::io("run", "mariadb-backup"))?;
         let output =
             child.stdout.take().ok_or_else(|| Error::Connection("no output pipe".into()))?;
-        Ok(Source { child, output, log })
+        Ok(Source { child, output, chunk: Vec::new(), log })
     }
 
     /// Starts to unpack a backup into a staging directory. The old data is removed first if there
@@ -140,9 +142,12 @@ fn sync_all_below(dir: &Path) -> Result<()> {
 impl Source {
     /// The next chunk. An empty chunk means that the backup is complete.
     pub async fn next(&mut self) -> Result<Vec<u8>> {
-        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-        let mut limited = (&mut self.output).take(CHUNK_BYTES as u64);
-        limited.read_to_end(&mut chunk).await.map_err(Error::io("read from", "mariadb-backup"))?;
+        let missing = CHUNK_BYTES - self.chunk.len();
+        self.chunk.reserve(missing);
+        let mut limited = (&mut self.output).take(missing as u64);
+        let failed = || Error::io("read from", "mariadb-backup");
+        while limited.read_buf(&mut self.chunk).await.map_err(failed())? > 0 {}
+        let chunk = std::mem::take(&mut self.chunk);
         if chunk.is_empty() {
             let status = self.child.wait().await.map_err(Error::io("run", "mariadb-backup"))?;
             if !status.success() {
