@@ -43,8 +43,13 @@ pub async fn last_entry(connection: &mut Connection) -> Result<Commit> {
 
 /// Whether a server's oplog has this entry. `None` if the oplog begins later.
 pub async fn has(connection: &mut Connection, commit: &Commit) -> Result<Option<bool>> {
-    let found = last_until(connection, timestamp(commit.lsn)).await?;
-    Ok(found.map(|found| found.state == commit.state))
+    // The server seeks to a timestamp only in a forward scan.
+    let found = one_entry(connection, doc! { "ts": { "$gte": timestamp(commit.lsn) } }, 1).await?;
+    if found.is_some_and(|found| found.state == commit.state) {
+        return Ok(Some(true));
+    }
+    let first = one_entry(connection, doc! {}, 1).await?;
+    Ok(first.filter(|first| first.lsn <= commit.lsn).map(|_| false))
 }
 
 async fn last_until(connection: &mut Connection, stamp: Timestamp) -> Result<Option<Commit>> {
