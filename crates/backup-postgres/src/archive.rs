@@ -346,7 +346,7 @@ impl Archive<'_> {
         let text = connection.history(timeline).await?;
         self.repository.put_history(timeline, &text).await?;
         let history = History::parse(timeline, &text)?;
-        let have = self.repository.list_wal().await?.histories;
+        let have = self.repository.list_histories().await?.histories;
         for (ancestor, _) in &history.ancestors {
             if ancestor.0 > 1 && !have.contains(ancestor) {
                 let text = connection.history(*ancestor).await?;

@@ -66,7 +66,7 @@ pub async fn back_up(task: &BaseBackup<'_>, progress: Arc<Progress>) -> Result<B
     repository.expect_owner().await?;
     repository.fill_reserve().await?;
     let newest = repository.backups().await?.pop();
-    let detached = repository.list_wal().await?.detached.pop_last();
+    let detached = repository.list_histories().await?.detached.pop_last();
     let is_detached = newest.as_ref().is_some_and(|backup| Some(backup.timeline) < detached);
     let is_upgraded = newest.is_some_and(|b| b.version_num / 10_000 != instance.installation.major);
     let is_incremental = !task.full && !is_upgraded && !is_detached;

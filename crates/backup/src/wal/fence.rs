@@ -132,7 +132,7 @@ impl Repository {
 
     /// The highest timeline or generation that the repository has seen.
     pub async fn highest_generation(&self) -> Result<u64> {
-        let (list, fences) = (self.list_wal().await?, self.store.list(FENCES).await?);
+        let (list, fences) = (self.list_histories().await?, self.store.list(FENCES).await?);
         let timelines = list.histories.iter().map(|timeline| u64::from(timeline.0));
         let fences = fences.iter().filter_map(|listed| names::fence_of(&listed.key));
         let resumed = list.resumed.map(|(generation, _)| generation);

@@ -87,6 +87,15 @@ impl Repository {
             let appended = list.appended_unix_ms.entry(segment.timeline).or_default();
             *appended = listed.written_unix_ms.max(*appended);
         }
+        self.add_histories(list).await
+    }
+
+    /// Lists the timelines and their markers, but no segment.
+    pub async fn list_histories(&self) -> Result<WalList> {
+        self.add_histories(WalList::default()).await
+    }
+
+    async fn add_histories(&self, mut list: WalList) -> Result<WalList> {
         for listed in self.store.list(HISTORIES).await? {
             list.histories.extend(names::parse_key(&listed.key, HISTORIES).map(|(t, ..)| t));
             list.detached.extend(names::detached_of(&listed.key));
