@@ -14,6 +14,12 @@ const SPARE_BYTES: u64 = 256 << 20;
 /// The time limit for refreshing the statistics.
 const ANALYZE_LIMIT: Duration = Duration::from_secs(24 * 3600);
 
+const DATABASES: &str =
+    "SELECT json_agg(datname) FROM pg_database WHERE datallowconn AND datconnlimit <> -2";
+/// Neither `vacuumdb` nor autovacuum analyzes a partitioned table itself.
+const ANALYZE_PARTITIONED: &str = "SELECT format('ANALYZE %s', oid::regclass) FROM pg_class \
+    WHERE relkind = 'p' AND NOT relispartition AND relpersistence <> 't' \\gexec\n";
+
 const FACTS: &str = "SELECT json_build_object(\
     'superuser', (SELECT rolname FROM pg_roles WHERE oid = 10), \
     'encoding', pg_encoding_to_char(encoding), 'collate', datcollate, 'ctype', datctype, \
@@ -59,7 +65,15 @@ impl Instance {
         let has_statistics = self.installation.major >= 18;
         vacuumdb
             .args(["--all", if has_statistics { "--analyze-only" } else { "--analyze-in-stages" }]);
-        command::run(vacuumdb, "", ANALYZE_LIMIT).await.map(drop)
+        command::run(vacuumdb, "", ANALYZE_LIMIT).await?;
+        let databases: Vec<String> =
+            self.session(password).await?.json("list its databases", DATABASES).await?;
+        for database in databases {
+            let mut psql = self.admin_client("psql", password);
+            psql.env("PGDATABASE", database).args(["-Xq", "-v", "ON_ERROR_STOP=1"]);
+            command::run(psql, ANALYZE_PARTITIONED, ANALYZE_LIMIT).await?;
+        }
+        Ok(())
     }
 }
 

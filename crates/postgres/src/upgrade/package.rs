@@ -32,10 +32,14 @@ struct Manifest {
 
 /// Whether a top-level entry of a data directory is the server's, and not the administrator's.
 fn is_servers(name: &str) -> bool {
-    const PREFIXES: [&str; 5] = ["pg_", "postmaster.", "backup_", "tablespace_map", "sempre.probe"];
-    const NAMES: [&str; 5] = ["base", "global", "PG_VERSION", "current_logfiles", "lost+found"];
-    let is_known = NAMES.contains(&name) || PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-    name.ends_with(".signal") || is_known && !name.contains(".conf") && name != "pg_log"
+    const PREFIXES: [&str; 5] =
+        ["postmaster.", "backup_label", "backup_manifest", "tablespace_map", "sempre.probe"];
+    const NAMES: &str = "base global PG_VERSION current_logfiles lost+found pg_commit_ts \
+        pg_dynshmem pg_logical pg_multixact pg_notify pg_replslot pg_serial pg_snapshots pg_stat \
+        pg_stat_tmp pg_subtrans pg_tblspc pg_twophase pg_upgrade_output.d pg_wal pg_xact";
+    NAMES.split(' ').any(|known| known == name)
+        || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || name.ends_with(".signal")
 }
 
 /// The entries below `root` with these top-level names, each directory before its contents.

@@ -55,6 +55,8 @@ impl Upgrade {
         let mut options = vec![
             format!("--config_file={}", instance.config_file().display()),
             "--default_transaction_read_only=off".into(),
+            // The running server may use all huge pages.
+            "--huge_pages=try".into(),
         ];
         if data_dir != self.data_dir() {
             // The WAL of these servers does not belong to the cluster's history.

@@ -311,6 +311,12 @@ mod smoke {
         cluster.ok(&["backup", "run"]);
         sql(&cluster, "create unlogged table u as select 1 as one");
         sql(&cluster, "comment on table u is 'sempre:disposable'");
+        sql(
+            &cluster,
+            "create table parted (n int) partition by list (n); create table part partition of parted default; insert into parted values (1)",
+        );
+        let own_file = cluster.data_dir(&cluster.members[0].spec.name).join("pg_server.crt");
+        std::fs::hard_link(own_file.with_file_name("PG_VERSION"), &own_file).unwrap();
         let session = Session::start(&cluster);
         let before = sql(&cluster, "select pg_current_wal_lsn()");
         let seen = cluster.events().len();
@@ -323,6 +329,8 @@ mod smoke {
         assert!(sql(&cluster, "show synchronous_standby_names").starts_with("ANY 1"));
         assert_eq!(sql(&cluster, "select one from u"), "1");
         cluster.until("the statistics are new", |c| has_event(c, "statistics are refreshed"));
+        assert_eq!(sql(&cluster, "select count(*) from pg_stats where tablename = 'parted'"), "1");
+        assert!(own_file.exists());
         cluster.until("the new version is backed up", |c| {
             let listed: Value = serde_json::from_str(&c.ok(&["--json", "backup", "list"])).unwrap();
             let newest = listed["repositories"][0]["backups"].as_array()?.last()?;
