@@ -9,6 +9,8 @@ use std::{
 
 /// The nice value of backups and restores: all other work on the host comes first.
 const BACKUP_NICE: i32 = 10;
+/// The OOM killer ends a backup or a restore before a process of the database.
+const BACKUP_OOM_SCORE: &str = "1000";
 /// Commits may wait for an archiver, and a failover for a fence, so both have normal priority.
 const ARCHIVE_NICE: i32 = 0;
 
@@ -18,11 +20,16 @@ pub fn run() -> Result<(), Fail> {
     let Job { engine, task } =
         read_job().map_err(|error| Fail::usage("could not read the job", error.to_string(), ""))?;
     let engine = backup_engine(engine)?;
-    privileges::set_nice(match &task {
+    let nice = match &task {
         Task::Archive(_) | Task::Fence(_) | Task::ReadEnd(_) => ARCHIVE_NICE,
         Task::BaseBackup(_) | Task::Seed(_) | Task::Drill(_) | Task::Files(_) => BACKUP_NICE,
         Task::Image(_) | Task::ImageDrill(_) => BACKUP_NICE,
-    });
+    };
+    privileges::set_nice(nice);
+    if nice == BACKUP_NICE {
+        // A container may forbid this.
+        let _ = std::fs::write("/proc/self/oom_score_adj", BACKUP_OOM_SCORE);
+    }
     let (sender, commits_wait) = tokio::sync::watch::channel(true);
     thread::spawn(move || {
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {
