@@ -164,7 +164,7 @@ impl MysqlJob {
     /// Replaces the data directory with a clone of another member's.
     pub(crate) async fn clone_data(&mut self, from: &MemberId, discard: bool) -> Result<Outcome> {
         self.refuse_foreign().await?;
-        let upstream = self.upstream(from)?;
+        let mut upstream = self.upstream(from)?;
         ensure!(
             upstream.unmanaged.is_none() || self.server.instance.flavour() == Flavour::Mysql,
             "an unmanaged MariaDB server cannot be cloned; if no other member replicates from it, create this cluster again from a new backup"
@@ -176,6 +176,8 @@ impl MysqlJob {
         if server.instance.flavour() == Flavour::Mysql {
             (self.progress)(format!("cloning from {from}"));
             let (password, parameters) = (self.password()?, self.file_parameters()?);
+            // A stopped member leaves the sync set, which locks its synchronous account.
+            upstream.counts = false;
             server.instance.fetch(&upstream, &password, &parameters, identifier).await?;
             if self.record.topology() == Topology::Standbys
                 && let Ok(Some(why)) = server.clone_obstacle_of(from).await
