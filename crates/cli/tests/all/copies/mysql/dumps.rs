@@ -55,6 +55,10 @@ fn full_dump(make: &EngineSetup, topology: &str) {
             if is_cloned { "cloned again" } else { "missing from the account tables" },
         );
     }
+    if (make.name, topology) == ("mysql", "group") {
+        // A member that restarts uses the loaded accounts, and is compared with the primary.
+        administer(&cluster, "a", "FLUSH PRIVILEGES");
+    }
     cluster.until_healthy();
     cluster.ok(&["restart", "b"]);
     cluster.until_healthy();
@@ -143,6 +147,10 @@ fn accepts_writes(cluster: &Cluster, member: &str) {
 /// Loads the dump of a server that admits no operating system user into `a`.
 fn load_full_dump(cluster: &Cluster, make: &EngineSetup) {
     let source = outside_server(cluster, make);
+    if make.name == "mysql" {
+        // The dump replaces `mysql.plugin`, and the status reports members with different plugins.
+        source.run("INSTALL PLUGIN auth_socket SONAME 'auth_socket.so'").unwrap();
+    }
     source.run("CREATE USER app IDENTIFIED BY 'x'; GRANT ALL ON t.* TO app; ALTER USER root@localhost IDENTIFIED BY 'made-up'").unwrap();
     let client = |name: &str, of_mysql: &str| {
         let mut client = Command::new(
