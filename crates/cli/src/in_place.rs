@@ -77,7 +77,7 @@ async fn wait(
     (version, repository): (u64, &str),
 ) -> Result<(), Fail> {
     let progress = Progress::start("restoring the cluster in place");
-    let mut last_seen = Instant::now();
+    let (mut last_seen, mut member_seen) = (Instant::now(), Instant::now());
     let mut discarded = archived_timeline(before, repository);
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -95,6 +95,12 @@ async fn wait(
                 discarded = archived_timeline(&status, repository).or(discarded);
             }
             let member = status.members.iter().find(|m| m.name == order.member);
+            if member.is_some_and(|m| !matches!(m.state.as_str(), "silent" | "never seen")) {
+                member_seen = Instant::now();
+            } else if member_seen.elapsed() > SILENCE_TIMEOUT {
+                let lost = too_long(format!("{}, which is to be restored, is down", order.member));
+                return Err(lost.next("The restore continues when that member returns. To prevent that, run `sempre restore --in-place --cancel`."));
+            }
             let busy = member.and_then(|m| m.busy.clone());
             progress.note(format!("{}: {}", order.member, busy.unwrap_or(status.phase)));
             continue;

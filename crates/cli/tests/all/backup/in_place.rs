@@ -94,7 +94,9 @@ fn refusal_names_the_missing_standby() {
     // The new agent has had no heartbeat of m2.
     cluster.stop_agent("m1");
     cluster.run("m1");
-    cluster.until("m1 answers", |cluster| cluster.status_at("m1"));
+    // A command would turn to m3, which heard m2 a moment ago.
+    let rest = cluster.member("m1").rest();
+    cluster.until("m1 answers", |_| crate::common::http_get(&rest, "/v1/status"));
     let (_, _, err) = cluster.at("m1", &["restore", "--in-place", "--to-backup", "--yes"]);
     assert!(err.contains("no live standby that can become primary"), "{err}");
 }
