@@ -41,6 +41,9 @@ pub struct Arguments {
     /// Number of rows at the full size
     #[arg(long, default_value_t = 5_000_000)]
     rows: u64,
+    /// The `--duty` of the throttled comparison, instead of its default
+    #[arg(long)]
+    duty: Option<String>,
     /// Use this sempre binary instead of building one
     #[arg(long)]
     binary: Option<PathBuf>,
@@ -83,7 +86,7 @@ async fn measure(cluster: &Cluster, arguments: &Arguments) -> Result<()> {
             theirs.push(seconds(|| peer(cluster, primary, rows))?);
             ours.push(seconds(own)?);
         }
-        let share = share_of_rate(cluster, primary, rows).await?;
+        let share = share_of_rate(cluster, primary, rows, arguments.duty.as_deref()).await?;
         let mut peak_mb = 0.0;
         for host in hosts {
             peak_mb = largest_peak_mb(cluster.agent(host)?.pid, "sempre").max(peak_mb);
@@ -117,7 +120,12 @@ fn peer(cluster: &Cluster, primary: &str, rows: u64) -> Result<()> {
 }
 
 /// The writers' rate during a throttled comparison, relative to that before and after it.
-async fn share_of_rate(cluster: &Cluster, primary: &str, rows: u64) -> Result<f64> {
+async fn share_of_rate(
+    cluster: &Cluster,
+    primary: &str,
+    rows: u64,
+    duty: Option<&str>,
+) -> Result<f64> {
     let options = load::Options::new(cluster.endpoint(), format!("writes_{rows}"));
     let options = load::Options { period: Duration::ZERO, ..options };
     let load = Load::start(&cluster.base().app, options).await?;
@@ -130,7 +138,9 @@ async fn share_of_rate(cluster: &Cluster, primary: &str, rows: u64) -> Result<f6
         Ok(())
     };
     let before = rate(&idle)?;
-    let during = rate(&|| cluster.sempre(primary, &["compare", "--database", "bench"]).map(drop))?;
+    let mut command = vec!["compare", "--database", "bench"];
+    command.extend(duty.into_iter().flat_map(|duty| ["--duty", duty]));
+    let during = rate(&|| cluster.sempre(primary, &command).map(drop))?;
     let after = rate(&idle)?;
     load.finish().await?;
     Ok(2.0 * during / (before + after))

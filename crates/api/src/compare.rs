@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// The share of the time in which a throttled comparison reads, in percent.
-pub const DEFAULT_DUTY_PERCENT: u8 = 10;
+pub const DEFAULT_DUTY_PERCENT: u8 = 5;
 
 /// The scope and the speed of a comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -20,7 +20,7 @@ pub struct CompareOptions {
     pub table: Option<String>,
     /// Read only the tables that are empty on some members, or that are known to differ.
     pub quick: bool,
-    /// The share of the time in which the servers read, from 1 to 100 percent. The default is 10.
+    /// The share of the time in which the servers read, from 1 to 100 percent. The default is 5.
     pub duty_percent: Option<u8>,
 }
 

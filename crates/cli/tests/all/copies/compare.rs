@@ -15,7 +15,7 @@ use crate::{
 };
 use serde_json::{Value, json};
 
-/// The comparison after a clone reads a suspect table at a tenth of the speed. A test waits for it
+/// The comparison after a clone reads all of a suspect table, and is throttled. A test waits for it
 /// up to this size.
 const THROTTLED_ROWS_MAX: u64 = 20_000;
 
