@@ -84,15 +84,7 @@ pub fn failover_position(view: &LeaderView) -> Result<Takeover, String> {
     let best = able.max_by_key(|(_, database)| (has_followed(view, database), position(database)));
     let (member, database) =
         best.ok_or("no member of this site runs a database that can be promoted")?;
-    let mut position = position(database);
-    // A rewind can begin until the failover is committed. It removes the log after the fork.
-    let source = view.record.history.last().filter(|entry| view.record.is_remote(&entry.primary));
-    if let Some(source) = source.filter(|source| source.timeline > position.timeline)
-        && !has_followed(view, database)
-    {
-        position.lsn = position.lsn.min(source.lsn);
-    }
-    Ok(Takeover { position, reported_by: Some(member.name.clone()) })
+    Ok(Takeover { position: position(database), reported_by: Some(member.name.clone()) })
 }
 
 /// The change that begins a site failover. `epoch` and `takeover` are what the operator was shown.

@@ -142,19 +142,6 @@ fn failover_does_not_announce_the_position_of_a_member_whose_rewind_has_begun() 
     assert_eq!(takeover::failover_position(&site.view()).unwrap().reported_by, Some(name("m1")));
 }
 
-#[test]
-fn failover_does_not_announce_log_that_a_rewind_can_remove() {
-    for (fits, announced) in [(G, END), (Generation(0), Lsn(4_000))] {
-        let mut site = standby_site();
-        let source = site.record.history.last_mut().unwrap();
-        (source.primary, source.timeline, source.lsn) = (name("r0"), Timeline(4), Lsn(4_000));
-        for member in ["m0", "m1", "m2"] {
-            site.database(member).fits = fits;
-        }
-        assert_eq!(takeover::failover_position(&site.view()).unwrap().position.lsn, announced);
-    }
-}
-
 /// The site has handed over, the other site was lost, and `m0` failed during its promotion.
 #[test]
 fn last_primary_that_failed_in_a_takeover_becomes_a_candidate_again() {
