@@ -110,6 +110,7 @@ impl std::fmt::Debug for Client {
 
 /// An HTTP response with any status.
 struct Response {
+    endpoint: Endpoint,
     url: String,
     status: u16,
     body: Bytes,
@@ -237,13 +238,16 @@ impl Client {
         self.get("/v1/site", READ_TIME).await
     }
 
-    /// Starts or polls a comparison of the members' data.
+    /// Starts or polls a comparison of the members' data. Only the member that answers knows the
+    /// comparison, so this client then asks no other.
     pub async fn compare(
-        &self,
+        &mut self,
         request: &crate::compare::CompareRequest,
     ) -> Result<crate::compare::CompareReport, ClientError> {
         let body = serde_json::to_value(request).unwrap_or_default();
-        read(&self.send(Method::POST, "/v1/compare", &body, ACT_TIME).await?)
+        let response = self.send(Method::POST, "/v1/compare", &body, ACT_TIME).await?;
+        (self.endpoints, self.missing_members) = (vec![response.endpoint.clone()], None);
+        read(&response)
     }
 
     /// Executes a request about the pair of sites.
@@ -337,7 +341,8 @@ impl Client {
         driver.abort();
         match result {
             Ok(Ok((status, body))) => {
-                Ok(Response { url: format!("{scheme}://{authority}{path}"), status, body })
+                let url = format!("{scheme}://{authority}{path}");
+                Ok(Response { endpoint: endpoint.clone(), url, status, body })
             }
             Ok(Err(why)) => Err(Failed { why, sent: true }),
             Err(_) => Err(Failed { why: "timed out waiting for the response".into(), sent: true }),

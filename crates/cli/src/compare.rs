@@ -53,7 +53,7 @@ pub async fn run(global: &GlobalOptions, arguments: CompareArgs) -> Result<(), F
 }
 
 async fn wait(global: &GlobalOptions, options: CompareOptions) -> Result<CompareReport, Fail> {
-    let client = global.client()?;
+    let mut client = global.client()?;
     let mut report = client.compare(&CompareRequest::Start { options }).await?;
     let progress = (!global.json).then(|| Progress::start("comparing"));
     for polls in 1_u32.. {

@@ -47,6 +47,14 @@ fn stored(cluster: &Cluster) -> Value {
     serde_json::from_str(&http_get(&cluster.member("b").rest(), "/v1/compare").unwrap()).unwrap()
 }
 
+/// The process ID of a member's server, if its own agent reports that it streams.
+fn server_pid(cluster: &Cluster, member: &str) -> Option<u64> {
+    let status = http_get(&cluster.member(member).rest(), "/v1/status")?;
+    let status: Value = serde_json::from_str(&status).ok()?;
+    let own = status["members"].as_array()?.iter().find(|m| m["name"] == member)?;
+    own["database"]["pid"].as_u64().filter(|_| own["state"] == "streaming")
+}
+
 fn start(database: &Database, names: &[&str]) -> Cluster {
     let cluster = database.cluster(names);
     cluster.until("the clones have been compared", |cluster| {
@@ -88,10 +96,11 @@ fn run(database: &Database, rows: u64, runs: usize) {
 
     cluster.switchover(&[]);
     assert_eq!(successor(&cluster, "a"), "c");
+    let before = cluster.until("b streams", |cluster| server_pid(cluster, "b"));
     cluster.ok(&["reinit", "b", "--yes"]);
     if rows > THROTTLED_ROWS_MAX {
-        cluster.until("the new clone is a synchronous standby", |cluster| {
-            (cluster.status()?["sync"]["record"]["members"] == json!(["a", "b"])).then_some(())
+        cluster.until("the new clone streams", |cluster| {
+            server_pid(cluster, "b").filter(|pid| *pid != before)
         });
         assert_equal(&cluster, &[]);
     }

@@ -1,7 +1,7 @@
 //! Changes one standby without replication: a value, a missing row, an index, a table without a
 //! key, and an account.
 
-use super::{assert_equal, data::execute};
+use super::{assert_equal, data::execute, server_pid};
 use crate::{
     common::{
         self,
@@ -100,9 +100,5 @@ fn standalone_mongodb(cluster: &mut Cluster, member: &str) {
 }
 
 fn until_streaming(cluster: &Cluster, member: &str) {
-    cluster.until("the member streams again", |cluster| {
-        let status = cluster.status_at(member)?;
-        let mut members = status["members"].as_array()?.iter();
-        members.any(|m| m["name"] == member && m["state"] == "streaming").then_some(())
-    });
+    cluster.until("the member streams again", |cluster| server_pid(cluster, member));
 }
