@@ -6,7 +6,7 @@
 //! | `one-serves` | two databases accept clients only if a site failover lies between their epochs |
 //! | `no-commit-lost` | a primary has every commit that was acknowledged or read in its epoch |
 //! | `switchover-keeps-all` | after a site switchover, it also has those of the previous epoch |
-//! | `failover-keeps-announced` | after a site failover, it has the log up to the announced position |
+//! | `failover-keeps-announced` | after a site failover, it has the log up to the announced position, or a later timeline of the other site |
 //! | `old-site-stops` | a primary stops soon after its agent has learned of a later epoch |
 //! | `heals` | in the end, one site serves and all other databases follow it with the same log |
 
@@ -32,8 +32,8 @@ type Mark = (u64, u64);
 #[derive(Clone, Copy, Debug)]
 enum Beginning {
     Switchover,
-    /// A site failover, with the announced position.
-    Failover(LogPosition),
+    /// A site failover, with the announced position and the first generation.
+    Failover(LogPosition, Generation),
 }
 
 /// The state of the invariants.
@@ -70,7 +70,7 @@ impl World {
                 let theirs = self.term_of(other).0;
                 let mut between = (epoch.min(theirs)..epoch.max(theirs))
                     .map(|epoch| self.site_oracle.beginnings.get(&(epoch + 1)));
-                if !between.any(|how| matches!(how, Some(Beginning::Failover(_)))) {
+                if !between.any(|how| matches!(how, Some(Beginning::Failover(..)))) {
                     let what = format!("m{m} serves epoch {epoch}, and m{other} epoch {theirs}");
                     self.violated("one-serves", what);
                 }
@@ -122,8 +122,12 @@ impl World {
                 Some(Beginning::Switchover) => {
                     found = lacks(epoch - 1).map(|lsn| ("switchover-keeps-all", lsn));
                 }
-                Some(Beginning::Failover(LogPosition { timeline, lsn })) => {
-                    let has_log = data.history_has(timeline.0, lsn.0);
+                Some(Beginning::Failover(LogPosition { timeline, lsn }, first)) => {
+                    // A rewind before the commit of the failover replaces log that the other site
+                    // has abandoned with that site's later timeline.
+                    let later = u64::from(timeline.0) + 1..first.0;
+                    let has_log = data.history_has(timeline.0, lsn.0)
+                        || data.log.iter().any(|record| later.contains(&record.timeline.into()));
                     found = (!has_log).then_some(("failover-keeps-announced", lsn.0));
                     break;
                 }
@@ -172,7 +176,7 @@ impl World {
             (&after.phase, takeover.filter(|_| epoch > before.sites.epoch))
         {
             let (beginning, count) = match *cause == Cause::SiteFailover || reported_by.is_some() {
-                true => (Beginning::Failover(*position), FAILOVER),
+                true => (Beginning::Failover(*position, after.generation), FAILOVER),
                 false => (Beginning::Switchover, SWITCHOVER),
             };
             self.site_oracle.beginnings.insert(epoch, beginning);

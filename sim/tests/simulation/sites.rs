@@ -30,3 +30,9 @@ fn the_same_seed_gives_the_same_trace() {
 fn site_keeps_a_copy_for_a_takeover_during_its_rewinds() {
     assert_eq!(run_scenario(Scenario::with_sites(1031005285326, None), false).violation, None);
 }
+
+/// In this seed, a member is rewound between the announcement of a site failover and its commit.
+#[test]
+fn late_site_failover_keeps_the_later_history_of_the_other_site() {
+    assert_eq!(run_scenario(Scenario::with_sites(862758554290, None), false).violation, None);
+}
