@@ -215,9 +215,10 @@ pub async fn restart(client: &Client, member: MemberId) -> Result<Done, Fail> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     drop(progress);
-    let events = client.events(last_event, Duration::ZERO).await?.events;
-    for event in events.iter().filter(|event| event.rule == sempre_engine::FORCED_STOP) {
-        eprintln!("warning: {}", event.text);
+    match client.events(last_event, Duration::ZERO).await {
+        Ok(log) => (log.events.iter().filter(|event| event.rule == sempre_engine::FORCED_STOP))
+            .for_each(|event| eprintln!("warning: {}", event.text)),
+        Err(error) => eprintln!("warning: it is unknown whether the shutdown was clean: {error}"),
     }
     Ok(Done { message: format!("the database of {member} was restarted"), ..done })
 }

@@ -387,9 +387,11 @@ pub(crate) fn abort_hand_over(view: &LeaderView, _: &mut Vec<String>) -> Option<
         true => site::current_report(view).is_some_and(|other| other.leader.as_ref() == Some(to)),
         false => alive(view, to) || view.record.primary.as_ref() == Some(to),
     };
+    // A major upgrade has its own limit, which the operator can raise.
+    let is_upgrade = view.record.upgrades.running().is_some();
     let why = if !is_available {
         format!("switchover aborted: {to} is not available")
-    } else if waited > HAND_OVER_MS + view.record.policy.drain_timeout_ms {
+    } else if waited > HAND_OVER_MS + view.record.policy.drain_timeout_ms && !is_upgrade {
         let missing = match view.record.is_remote(to) {
             true => "the other site did not receive the end of the log",
             false => "the primary did not stop",
@@ -488,7 +490,7 @@ pub fn target(
                     .downstreams
                     .get(name)
                     .map_or(u64::MAX, |d| lag_bytes(view, database, d.flush_lsn));
-                let rank = (zones::rank(view.record, name), late_replay_ms(view, name));
+                let rank = (late_replay_ms(view, name), zones::rank(view.record, name));
                 able.push((rank, lag >> 20, -member.tags.priority, name));
             }
             Some(why) => reasons.push(why),

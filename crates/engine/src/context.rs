@@ -124,14 +124,17 @@ pub async fn execute(
                 forked_repositories,
                 lease,
                 drain_acks,
-                host,
+                host: host.clone(),
                 instance: instance.clone(),
             };
             if matches!(job, Job::Step(Step::Rejoin { .. })) && !context.host.is_running() {
                 // The directory may have been replaced since its last inspection.
                 context.refuse_foreign().await?;
             }
-            instance.execute(job, context).await
+            let mut outcome = instance.execute(job, context).await?;
+            // The event comes first, so that a command which waits for the job finds it.
+            outcome.propose.splice(..0, host.forced_stop_event());
+            Ok(outcome)
         }
     }
 }
@@ -222,15 +225,9 @@ impl JobContext {
     pub async fn restart(&mut self) -> Result<Outcome> {
         self.drain_for_restart().await;
         self.update(|applied| applied.admitted = false)?;
-        let (me, mut propose) = (&self.host.config.name, Vec::new());
-        if self.stop_or_force(StopMode::Fast).await? {
-            let text = format!(
-                "{me}: the shutdown made no progress and was forced; crash recovery follows, which empties unlogged tables"
-            );
-            propose.push(Change::Note { rule: crate::FORCED_STOP.into(), text });
-        }
-        propose.push(Change::RestartDone(me.clone()));
+        self.stop(StopMode::Fast).await?;
         let data = Some(self.instance.inspect().await);
+        let propose = vec![Change::RestartDone(self.host.config.name.clone())];
         Ok(Outcome { data, propose, ..self.done() })
     }
 

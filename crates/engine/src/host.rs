@@ -5,7 +5,9 @@ use anyhow::{Context, Result, bail};
 use sempre_api::codes;
 use sempre_guard::{GuardClient, GuardError, StopMode};
 use sempre_member::{Config, MemberDir};
-use sempre_model::{ClusterState, Engine, MemberKind, NodeId, cluster_state::Secrets};
+use sempre_model::{
+    ClusterState, Engine, MemberKind, NodeId, cluster_state::Secrets, command::Change,
+};
 use sempre_net::Peers;
 use sempre_route::Table;
 use std::{
@@ -41,6 +43,8 @@ pub struct Host {
     member_parameters: Mutex<Parameters>,
     upstream_host: Mutex<Option<String>>,
     running: AtomicBool,
+    /// Why a shutdown was forced, until an event reports it.
+    forced_stop: Mutex<Option<&'static str>>,
 }
 
 impl Host {
@@ -65,6 +69,7 @@ impl Host {
             member_parameters: Mutex::default(),
             upstream_host: Mutex::default(),
             running: false.into(),
+            forced_stop: Mutex::default(),
         }
     }
 
@@ -171,6 +176,20 @@ impl Host {
             }
         }
         Ok(())
+    }
+
+    pub(crate) fn note_forced_stop(&self, why: &'static str) {
+        *self.forced_stop.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
+    }
+
+    /// The event for a forced shutdown that has not been reported yet.
+    pub(crate) fn forced_stop_event(&self) -> Option<Change> {
+        let why = self.forced_stop.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        let me = &self.config.name;
+        let text = format!(
+            "{me}: the shutdown {why} and was forced; crash recovery follows, which empties PostgreSQL's unlogged tables"
+        );
+        Some(Change::Note { rule: crate::FORCED_STOP.into(), text })
     }
 
     pub(crate) fn server_pid(&self) -> Option<u32> {

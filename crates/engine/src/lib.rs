@@ -41,5 +41,5 @@ pub use snapshot::AgentSnapshot;
 
 /// The activity that a member reports while it stops its database for a requested restart.
 pub const RESTARTING: &str = "restarting";
-/// The rule of the event for a restart without a clean shutdown.
+/// The rule of the event for a clean shutdown that was cut short.
 pub const FORCED_STOP: &str = "forced-stop";

@@ -3,7 +3,7 @@
 
 use crate::common::{Cluster3, END, G, NOW, fenced, name, set, standby};
 use sempre_decide::{
-    leader::{RULES, decide, desired_sync, target},
+    leader::{RULES, decide, desired_sync},
     restart::LATE_MAX_MS,
 };
 use sempre_model::{
@@ -16,33 +16,15 @@ use sempre_model::{
     restart::{RestartConditions, ScheduledRestart, WantedRole},
 };
 
-fn proposed(all: &Cluster3) -> Option<(&'static str, Change)> {
+pub fn proposed(all: &Cluster3) -> Option<(&'static str, Change)> {
     decide(&all.view()).proposal.map(|p| (p.rule, p.change))
 }
 
-fn handing_over(me: &str) -> Cluster3 {
+pub fn handing_over(me: &str) -> Cluster3 {
     let mut all = Cluster3::serving(me);
     all.record.phase = Phase::HandingOver { to: name("m1"), began_unix_ms: 77 };
     all.since = NOW - 200;
     all
-}
-
-#[test]
-fn site_switchover_is_aborted_when_its_target_is_no_longer_the_standby_leader() {
-    use sempre_model::site::{Pair, SiteContact, SiteReport};
-    let with_leader = |leader: &str| {
-        let mut all = handing_over("m1");
-        all.record.phase = Phase::HandingOver { to: name("r1"), began_unix_ms: 77 };
-        let mut pair = Pair::default();
-        pair.other.members = ["r1", "r2"].map(|m| (name(m), crate::common::member(m, 1))).into();
-        all.record.sites.pair = Some(pair);
-        let report = SiteReport { leader: Some(name(leader)), ..SiteReport::default() };
-        all.observation("m1").site = Some(Box::new(SiteContact { report, ..Default::default() }));
-        proposed(&all).map(|(_, change)| change)
-    };
-    assert_eq!(with_leader("r1"), None);
-    let why = "switchover aborted: r1 is not available".into();
-    assert_eq!(with_leader("r2"), Some(Change::AbortHandOver { expect: G, why }));
 }
 
 /// A time just before the wall clock of a view.
@@ -272,27 +254,6 @@ fn standby_confirmed_by_its_fence_gets_time_to_stream() {
 }
 
 #[test]
-fn switchover_waits_briefly_for_the_other_sync_standbys() {
-    let mut all = Cluster3::fencing("m2");
-    all.database("m0").clean_end_lsn = Some(END);
-    all.observation("m2").fenced = None;
-    all.since = NOW - 40;
-    assert_eq!(proposed(&all), None);
-    let sync_of = |all: &Cluster3| match proposed(all) {
-        Some((_, Change::Promote { sync, .. })) => sync,
-        other => panic!("{other:?}"),
-    };
-    all.observation("m2").fenced = Some(fenced("m2", Generation(4), END));
-    assert_eq!(sync_of(&all), set(1, &["m2"]));
-    all.observation("m2").fenced = None;
-    all.since = NOW - 200;
-    assert_eq!(sync_of(&all), set(0, &[]), "it is not waited for longer");
-    all.since = NOW - 40;
-    all.silent_for("m2", 1_500);
-    assert_eq!(sync_of(&all), set(0, &[]), "a failed standby is not waited for");
-}
-
-#[test]
 fn new_lease_is_not_expired_by_older_voter_reports() {
     let mut all = Cluster3::serving("m1");
     for m in ["m0", "m1", "m2"] {
@@ -342,18 +303,6 @@ fn sync_durability_prefers_priority_over_current_membership() {
 }
 
 #[test]
-fn standby_without_a_reported_position_is_no_switchover_target() {
-    let mut all = Cluster3::serving("m0");
-    let wish = Switchover { to: Some(name("m2")), at_unix_ms: None };
-    assert_eq!(target(&all.view(), &name("m0"), &wish), Ok(name("m2")));
-    let old = &mut all.heard.get_mut(&name("m0")).unwrap().observation;
-    let database = old.database.as_mut().unwrap();
-    database.downstreams.get_mut(&name("m2")).unwrap().flush_lsn = Lsn(0);
-    let why = target(&all.view(), &name("m0"), &wish).unwrap_err();
-    assert!(why.contains("m2 has just connected"), "{why}");
-}
-
-#[test]
 fn an_asynchronous_standby_is_promoted_within_the_limit_of_a_known_position_only() {
     let chosen = |last_lsn: u64| {
         let mut all = Cluster3::fencing("m1");
@@ -372,18 +321,6 @@ fn an_asynchronous_standby_is_promoted_within_the_limit_of_a_known_position_only
     // has just started and does not know the final position.
     assert_eq!(chosen(END.0 + 1_001), Some(name("m0")));
     assert_eq!(chosen(0), Some(name("m0")));
-}
-
-#[test]
-fn clean_switchover_skips_a_standby_on_another_timeline() {
-    let mut all = Cluster3::fencing("m0");
-    all.database("m0").clean_end_lsn = Some(END);
-    all.observation("m1").fenced.as_mut().unwrap().timeline = Timeline(2);
-    all.observation("m1").fenced.as_mut().unwrap().lsn = Lsn(9_000);
-    let Some(("fill-vacancy", Change::Promote { to, .. })) = proposed(&all) else {
-        panic!("m2 has all of the old primary's WAL")
-    };
-    assert_eq!(to, name("m2"));
 }
 
 #[test]
@@ -537,34 +474,6 @@ fn the_primary_does_not_restart_before_standbys_that_must_have_a_parameter_first
     assert!(decision.why_not[0].contains("take effect on m2 first"), "{decision:?}");
     all.database("m2").pending_restart = vec!["shared_buffers".into()];
     assert_eq!(proposed(&all), Some(("restart-on-schedule", restart("m0", DUE, None))));
-}
-
-#[test]
-fn scheduled_switchover_takes_a_standby_that_has_applied_the_log_or_waits() {
-    for (delays, expected) in [([0, 0], Some("m1")), ([9_000, 0], Some("m2")), ([9_000; 2], None)] {
-        let mut all = Cluster3::serving("m1");
-        all.record.switchover = Some(Switchover { to: None, at_unix_ms: Some(0) });
-        all.observation("m0").hand_over_ready = true;
-        all.database("m1").replay.delay_ms = delays[0];
-        all.database("m2").replay.delay_ms = delays[1];
-        let expected = expected.map(|to| Change::BeginHandOver { expect: G, to: name(to) });
-        assert_eq!(proposed(&all).map(|(_, change)| change), expected, "{delays:?}");
-    }
-}
-
-#[test]
-fn switchover_waits_for_routers_that_report_a_warm_up() {
-    let mut all = Cluster3::serving("m1");
-    all.record.switchover = Some(Switchover { to: Some(name("m2")), at_unix_ms: None });
-    all.observation("m0").hand_over_ready = true;
-    all.observation("m2").warming = true;
-    let decision = sempre_decide::leader::decide(&all.view());
-    assert_eq!(decision.proposal, None);
-    assert_eq!(decision.why_not, ["switchover: waiting for the connection warm-up on m2"]);
-    // An unreachable member is not waited for, because only that member knows its time limit.
-    all.silent_for("m2", 600);
-    all.record.switchover = Some(Switchover { to: Some(name("m1")), at_unix_ms: None });
-    assert_eq!(proposed(&all).map(|(rule, _)| rule), Some("begin-hand-over"));
 }
 
 #[test]

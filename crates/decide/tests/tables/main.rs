@@ -19,4 +19,5 @@ mod replica_set_restore_table;
 mod replica_set_table;
 mod rollback_table;
 mod site_table;
+mod switchover_table;
 mod zones_table;

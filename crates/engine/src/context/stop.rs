@@ -30,35 +30,36 @@ impl JobContext {
         }
     }
 
-    /// Stops the database, and waits until all its processes have exited.
+    /// Stops the database, and waits until all its processes have exited. A clean shutdown that is
+    /// cut short becomes an event.
     pub async fn stop(&self, mode: StopMode) -> Result<()> {
-        self.stop_or_force(mode).await.map(drop)
-    }
-
-    /// Like [`Self::stop`]. Returns whether a shutdown without progress was cut short.
-    pub(crate) async fn stop_or_force(&self, mode: StopMode) -> Result<bool> {
         if self.host.guard.status().borrow().nothing_runs() {
-            return Ok(false);
+            return Ok(());
         }
-        // Clients are held during a switchover, and its target needs no shutdown checkpoint.
-        let may_last =
-            mode == StopMode::Fast && !matches!(self.record.phase, Phase::HandingOver { .. });
-        let server = self.host.server_pid().filter(|_| may_last);
+        // Clients are held during a switchover, and its target needs no shutdown checkpoint. A major
+        // upgrade converts this server's own files.
+        let is_switchover = matches!(self.record.phase, Phase::HandingOver { .. })
+            && self.record.upgrades.running().is_none();
+        let server = self.host.server_pid().filter(|_| mode == StopMode::Fast && !is_switchover);
         self.ask_to_stop(mode).await?;
         let stops = while_progressing(server, SHUTDOWN_TIMEOUT, self.stops_within(Duration::MAX));
         let (limit, is_forced) = tokio::select! {
             stopped = stops => match stopped {
-                Some(true) => return Ok(false),
-                _ => (SHUTDOWN_TIMEOUT, true),
+                Some(true) => return Ok(()),
+                _ => (SHUTDOWN_TIMEOUT, mode == StopMode::Fast),
             },
             () = self.instance.shutdown_stalls() => (STALLED_EXIT_TIMEOUT, false),
         };
+        if is_forced {
+            let why = if is_switchover { "held up a switchover" } else { "made no progress" };
+            self.host.note_forced_stop(why);
+        }
         for (harder, limit) in [(StopMode::Immediate, limit), (StopMode::Kill, SHUTDOWN_TIMEOUT)] {
             tracing::warn!(?harder, "the database did not stop in time; escalating");
             let asked = self.ask_to_stop(harder).await;
             // The guard refuses the request if the database has exited just now.
             if self.stops_within(limit).await {
-                return Ok(is_forced);
+                return Ok(());
             }
             asked?;
         }
