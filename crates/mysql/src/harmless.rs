@@ -16,7 +16,8 @@ const REMOVED: &str = "sempre-removed-gtid";
 
 impl Instance {
     /// Removes the errant transactions of this standby if none of them changed data. Returns
-    /// whether it did. MySQL recognizes those of another standby only by `upstream`'s history.
+    /// whether it did. MySQL recognizes those of another server only by `upstream`'s history. With
+    /// it, the receiver must be stopped, and the relay log must be applied.
     pub async fn forget_harmless(
         &self,
         password: &str,
@@ -56,6 +57,10 @@ impl Instance {
         session.stop_applying().await?;
         let replaced = self.replace_history(session, upstream, &errant).await;
         session.run(["UNLOCK TABLES"]).await?;
+        if self.flavour() == Flavour::Mysql && upstream.is_some() && matches!(replaced, Ok(true)) {
+            // The received set still has the removed GTIDs, which would count as unapplied forever.
+            session.run(["RESET REPLICA"]).await?;
+        }
         // Without a running receiver, MariaDB would discard the relay log.
         if resumes && session.status().await?.is_some_and(|now| now.is_receiver_running()) {
             session.run([session.translate("START SLAVE SQL_THREAD")]).await?;

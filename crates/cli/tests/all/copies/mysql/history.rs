@@ -2,10 +2,13 @@
 
 use super::{fail_over, next_primary, protected_by};
 use crate::{
-    common::cluster::signal,
+    common::cluster::{data, signal},
     mariadb::{
         operations::{count_events, patient, wait_for_event, wait_for_value},
-        rig::{EngineSetup, MARIADB, PAUSE, Writer, administer, has_rows, mysql, routed, trust},
+        rig::{
+            EngineSetup, MARIADB, PAUSE, Writer, administer, cluster_with, has_rows, mysql, routed,
+            trust,
+        },
     },
 };
 use nix::{sys::signal::Signal, unistd::Pid};
@@ -57,6 +60,26 @@ fn flush_on_standbys(make: &EngineSetup) {
         wait_for_value(&cluster, member, "SELECT MIN(id) >= 0 FROM t.w", "1");
         has_rows(&cluster, member, &written);
     }
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_cascading_standby_forgets_a_flush_that_it_received() {
+    let last = data("c").tags("replicate_from = \"b\"");
+    let mut cluster = cluster_with(&mysql(), "standbys", vec![data("a"), data("b"), last]);
+    cluster.ok(&["config", "set", "detect_ms=2s", "lease_ttl_ms=6s", "hang_ms=6s"]);
+    let source = "SELECT HOST FROM performance_schema.replication_connection_configuration";
+    wait_for_value(&cluster, "c", source, &cluster.member("b").address);
+    cluster.until_healthy();
+    cluster.kill_agent("b");
+    let flushed = administer(&cluster, "b", "FLUSH PRIVILEGES; SELECT @@server_uuid");
+    let has_flush = format!("SELECT @@gtid_executed LIKE '%{}%'", flushed.trim());
+    wait_for_value(&cluster, "c", &has_flush, "1");
+    cluster.kill_members(&["b"]);
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (-1)");
+    wait_for_value(&cluster, "c", "SELECT MIN(id) FROM t.w", "-1");
+    wait_for_value(&cluster, "c", &has_flush, "0");
+    assert_eq!(count_events(&cluster, "c", "cloned"), 0);
 }
 
 #[test]
