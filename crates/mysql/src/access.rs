@@ -74,6 +74,8 @@ pub struct Shared {
     /// The repairs made through any session of the instance.
     pub repairs: Repairs,
     reserve: Arc<tokio::sync::Mutex<Option<Session>>>,
+    /// The stored password of the agent's account after a repair, until the audit has taken it.
+    repaired_password: Arc<Mutex<Option<String>>>,
     /// The password of the last successful login.
     password: Arc<Mutex<Option<String>>>,
     pub(crate) position: Arc<tokio::sync::Mutex<reset::Position>>,
@@ -255,14 +257,21 @@ impl Instance {
         {
             self.request_account_script(password)?;
         }
-        outcome.map_err(|error| {
+        let stored = outcome.map_err(|error| {
             Error::InvalidState(format!(
                 "{cause}; the account `{ADMIN}` could not be repaired: {error}"
             ))
         })?;
+        *self.shared.repaired_password.lock().unwrap_or_else(PoisonError::into_inner) = stored;
         let text = format!("the account `{ADMIN}` was changed and has been restored: {cause}");
         self.shared.repairs.report("repair-account", text);
         Ok(())
+    }
+
+    /// The stored password that the last repair of the agent's account has left, once. MySQL salts
+    /// it, so it differs after each repair.
+    pub fn take_repaired_password(&self) -> Option<String> {
+        self.shared.repaired_password.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// Keeps one connection free for privileged accounts for this long, so that a standby or

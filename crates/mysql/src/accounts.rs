@@ -87,8 +87,8 @@ pub(crate) fn admin_account(flavour: Flavour, password: &str) -> Vec<String> {
 
 impl Session {
     /// Restores the agent's account. This session may depend on it, so it is dropped first only if it
-    /// exists in memory alone.
-    pub async fn restore_admin(&mut self, password: &str) -> Result<()> {
+    /// exists in memory alone. Returns the new stored password, if it can be read.
+    pub async fn restore_admin(&mut self, password: &str) -> Result<Option<String>> {
         self.wait_briefly().await?;
         let mut statements = admin_account(self.flavour, password);
         if self
@@ -98,7 +98,8 @@ impl Session {
         {
             statements.insert(0, format!("DROP USER IF EXISTS {}@localhost", quoted(ADMIN)));
         }
-        self.run_locally(statements).await
+        self.run_locally(statements).await?;
+        Ok(self.stored_admin_password().await.ok().flatten())
     }
 
     /// The stored password of the agent's account, which applies after the next restart or

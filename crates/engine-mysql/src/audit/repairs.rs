@@ -113,6 +113,7 @@ impl Repairer {
         audited: &Audited<'_>,
         session: &mut Session,
     ) -> Result<bool> {
+        self.admin = audited.server.instance.take_repaired_password().or(self.admin.take());
         let now = match session.stored_admin_password().await {
             Err(Error::Server { code: NOT_IN_GROUP, .. }) => return Ok(true),
             Err(error) if error.is_account_error() => return Ok(true),
@@ -125,8 +126,7 @@ impl Repairer {
             return Ok(!differs);
         }
         let password = audited.server.admin_passwords()?.0;
-        session.restore_admin(&password).await?;
-        self.admin = session.stored_admin_password().await?;
+        self.admin = session.restore_admin(&password).await?;
         self.suspected.remove("stored account");
         // A rotation changes the stored password too.
         if now.is_none_or(|now| now.is_empty()) {
