@@ -61,8 +61,9 @@ impl MysqlJob {
         let instance = &self.server.instance;
         let saved = instance.save_copy(name).await.with_context(copy_failed)?;
         let (me, saved) = (&instance.me, saved.display());
-        let text =
-            format!("{me} may have had unlogged changes; its data directory is saved in {saved}");
+        let text = format!(
+            "{me} may have had changes that no other member has; its data directory is saved in {saved}"
+        );
         tracing::warn!("{text}");
         Ok(text)
     }
@@ -95,6 +96,6 @@ impl MysqlJob {
 
 fn copy_failed() -> String {
     format!(
-        "this member may have unlogged changes, and its data directory could not be saved; {DISCARD}"
+        "this member may have changes that no other member has, and its data directory could not be saved; {DISCARD}"
     )
 }

@@ -12,9 +12,11 @@
 
 mod durable;
 mod networks;
+mod transfer;
 mod watch;
 
 pub(crate) use durable::DurablePosition;
+pub use transfer::StateTransfer;
 pub(crate) use watch::{CommunicationProbe, read_status};
 
 use crate::{
@@ -77,7 +79,7 @@ const REPLICATE_ARIA: (&str, &str) = ("wsrep_mode", "REPLICATE_ARIA");
 const KEPT: &str = r".*\.pem$\|.*galera\.cache$\|.*sst_in_progress$\|.*\.sst$\|.*grastate\.dat$\|.*\.log$\|.*sempre\.json$";
 
 /// The position of a Galera server.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct GaleraPosition {
     /// The UUID of the history.
     pub history: String,
@@ -205,13 +207,21 @@ impl Instance {
         Ok(known.filter(|stand| stand.history != NONE))
     }
 
+    /// Whether the state file has no position, as after a kill during DDL or an IST. The server
+    /// cannot resume, but its transactions still count.
+    fn is_in_doubt(&self) -> Result<bool> {
+        Ok(matches!(self.read_state()?, Some((history, None)) if history == NONE))
+    }
+
+    /// The last transaction of the stopped server, even if it cannot resume from there.
+    pub async fn last_position(&self) -> Result<Option<GaleraPosition>> {
+        if self.is_in_doubt()? { self.recover_position().await } else { self.stand().await }
+    }
+
     /// The position of the stopped server, for comparison with other members.
     pub async fn reach(&self) -> Result<Lsn> {
-        // The file also looks like this if the server was killed during DDL or an IST. The server
-        // cannot resume, but its transactions still count.
-        let in_doubt = matches!(self.read_state()?, Some((history, None)) if history == NONE);
-        let stand = if in_doubt { self.recover_position().await? } else { self.stand().await? };
-        let reach = stand.map_or(Lsn(0), |stand| position(stand.last));
+        let in_doubt = self.is_in_doubt()?;
+        let reach = self.last_position().await?.map_or(Lsn(0), |stand| position(stand.last));
         // A tie goes to the member that is not in doubt.
         Ok(Lsn(reach.0.saturating_sub(in_doubt.into())))
     }

@@ -117,7 +117,7 @@ pub use copy::{PreparedCopy, Source, Target};
 pub use disk::{Data, MarkerFile};
 pub use error::{Error, Result};
 pub use flavour::Flavour;
-pub use galera::GaleraPosition;
+pub use galera::{GaleraPosition, StateTransfer};
 pub use group::{GroupSettings, GroupWatch, Peer};
 pub use group_replication::Others;
 pub use gtid::History;

@@ -1,6 +1,6 @@
 //! The group steps that are specific to MariaDB (Galera).
 
-use crate::{MysqlJob, MysqlServer, clone::GROUP, standbys::note};
+use crate::{MysqlJob, MysqlServer, clone::GROUP};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use sempre_decide::member::DataDir;
@@ -77,6 +77,10 @@ impl MysqlJob {
         let instance = self.server.instance.clone();
         self.write_group(generation, &[])?;
         let stand = if anew { None } else { instance.stand().await? };
+        if stand.is_none() {
+            // Without it, the other members save their data before they join.
+            instance.set_galera_origin(instance.last_position().await.ok().flatten().as_ref())?;
+        }
         self.record_formed(generation)?;
         instance.set_galera_position(stand.as_ref(), true)?;
         self.start_galera(stand, &["--wsrep-new-cluster"]).await
@@ -92,21 +96,15 @@ impl MysqlJob {
         self.choose_network(&others).await?;
         self.write_group(group, &others)?;
         let usable = matches!(self.server.inspect_data().0, DataDir::Present { .. });
-        let stand = if usable && !discard { instance.stand().await? } else { None };
         let mut propose = Vec::from_iter(discard.then(|| Change::ReinitDone(instance.me.clone())));
+        let mut stand = None;
+        if usable && !discard {
+            stand = instance.stand().await?;
+            propose.extend(self.prepare_transfer(&mut stand).await?);
+        }
         if stand.is_none() {
             // The group sends a full state transfer.
             self.refuse_foreign().await?;
-            if let Some(primary) = self.record.primary.as_ref().filter(|_| usable && !discard) {
-                self.keep_unique_tables(primary).await?;
-            }
-            if usable && !discard {
-                let copy = self.plan_saved_copy(instance.was_found_inconsistent(), None)?;
-                self.wait_for_repair_turn().await;
-                if let Some(name) = copy {
-                    propose.push(note(self.save_copy(&name).await?));
-                }
-            }
             instance.discard()?;
             self.applied.checked_for = group;
         }

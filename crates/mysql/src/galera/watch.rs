@@ -73,10 +73,10 @@ fn last_replicated(gtids: &str) -> Option<u64> {
 }
 
 /// Status variables with their values.
-struct Status(Rows);
+pub(super) struct Status(pub(super) Rows);
 
 impl Status {
-    fn get(&self, name: &str) -> &str {
+    pub(super) fn get(&self, name: &str) -> &str {
         let is_it = |row: &&Vec<Option<String>>| {
             row.first().and_then(Option::as_deref).is_some_and(|n| n.eq_ignore_ascii_case(name))
         };
@@ -84,11 +84,11 @@ impl Status {
         row.and_then(|row| row.get(1)?.as_deref()).unwrap_or_default()
     }
 
-    fn is(&self, name: &str, value: &str) -> bool {
+    pub(super) fn is(&self, name: &str, value: &str) -> bool {
         self.get(name) == value
     }
 
-    fn number(&self, name: &str) -> u64 {
+    pub(super) fn number(&self, name: &str) -> u64 {
         self.get(name).parse().unwrap_or(0)
     }
 }

@@ -1,6 +1,7 @@
 //! Data that only one MariaDB or MySQL server has.
 
 mod dumps;
+mod galera;
 mod history;
 mod outsiders;
 mod tables;

@@ -9,7 +9,7 @@ mod commits;
 mod cut_off;
 mod doctor;
 mod failover;
-mod group;
+pub mod group;
 mod mysql;
 pub mod old;
 pub mod operations;
