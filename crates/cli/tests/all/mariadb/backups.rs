@@ -8,7 +8,10 @@ use crate::{
         cluster::{Cluster, Spec, data, witness},
         told, until,
     },
-    mariadb::rig::{EngineSetup, MARIADB, Writer, administer, cluster_with},
+    mariadb::{
+        operations::wait_for_value,
+        rig::{EngineSetup, MARIADB, Writer, administer, cluster_with},
+    },
 };
 use serde_json::Value;
 use std::{
@@ -179,6 +182,12 @@ fn restores_to_each_target(rig: &Rig) {
     let cluster = &rig.cluster;
     rig.is_not_restored(&[], "has no backup");
     load(rig);
+    // The first backup of a standby that has not applied the load would be too small.
+    let status = cluster.status().unwrap();
+    for member in status["members"].as_array().unwrap().iter().filter(|m| m["role"] != "witness") {
+        let rows = "SELECT COUNT(*) FROM t.big";
+        wait_for_value(cluster, member["name"].as_str().unwrap(), rows, "16384");
+    }
     let writer = Writer::start(cluster, 0);
     writer.goes_on(10);
     let first = rig.json(&["backup", "run"]);
