@@ -14,7 +14,7 @@ use crate::{
 };
 use evidence::{Seen, position_of, reports, watermarks};
 use sempre_model::{
-    FeatureLevel, Generation, Lsn, MemberId, Phase, Topology,
+    ClusterState, FeatureLevel, Generation, Lsn, MemberId, Phase, Timeline, Topology,
     cluster_state::{Cause, Fenced},
     command::Change,
     engine::Positions,
@@ -65,6 +65,16 @@ fn is_deliberate(view: &LeaderView) -> bool {
 fn replaces_rolled_back(view: &LeaderView) -> bool {
     matches!(&view.record.phase, Phase::Fencing { cause: Cause::DataLost, evidence, .. }
         if evidence.iter().any(|text| text.contains(WENT_BACK)))
+}
+
+/// The highest timeline that the data of `member` can have got from the cluster, if it was the last
+/// primary and no other has been chosen since.
+pub fn last_known_timeline(state: &ClusterState, member: &MemberId) -> Option<Timeline> {
+    let served = state.history.last().filter(|served| served.primary == *member)?;
+    let is_replaced = matches!(state.phase, Phase::Fencing { cause: Cause::DataLost, .. });
+    let is_last = state.generation == served.generation
+        || is_replaced && state.generation == served.generation.next();
+    (is_last && state.backups.in_place.is_none()).then_some(served.timeline)
 }
 
 /// Describes the best of `seen`, if the data of `member` end before it.

@@ -45,7 +45,16 @@ impl Instance for PostgresServer {
 
     async fn log_end(&self) -> Result<sempre_model::site::LogPosition> {
         self.follow_version();
-        let (timeline, lsn) = self.instance.end_of_wal().await?;
+        let end = self.instance.end_of_wal().await?;
+        // A timeline that was begun by hand has the cluster's WAL only up to its fork.
+        let last = sempre_decide::rollback::last_known_timeline(&self.record(), &self.instance.me);
+        let (timeline, lsn) = match last.filter(|last| *last < end.0) {
+            Some(last) => {
+                let mut ancestors = self.instance.timeline_history(end.0)?.ancestors.into_iter();
+                ancestors.rfind(|(timeline, _)| *timeline <= last).unwrap_or((last, Lsn(0)))
+            }
+            None => end,
+        };
         Ok(sempre_model::site::LogPosition { timeline, lsn })
     }
 

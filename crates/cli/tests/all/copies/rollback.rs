@@ -5,6 +5,7 @@ mod machines;
 use crate::{
     common::{
         cluster::{Cluster, data, witness},
+        plain_server::{done, postgres},
         until,
     },
     mariadb::rig::{MARIADB, mysql},
@@ -86,6 +87,30 @@ fn only_member(database: Database) {
     machines.until_new_history_has_backup();
     let rows = machines.write();
     assert_eq!(machines.restored_rows(), rows);
+}
+
+#[test]
+fn postgresql_old_copy_that_was_recovered_onto_a_new_timeline_does_not_serve() {
+    let mut machines = Machines::of(Database::Postgresql, Database::Postgresql.cluster(&ALL));
+    machines.snapshot(&ALL);
+    machines.cluster.until_healthy();
+    let (rows, lost) = (machines.write(), primary(&machines.cluster));
+    machines.cluster.kill_members(&ALL);
+    machines.roll_back(&lost, Volume::Data);
+    let data = machines.cluster.data_dir(&lost);
+    fs::remove_file(data.join("postmaster.pid")).unwrap();
+    fs::write(data.join("recovery.signal"), "").unwrap();
+    // Without hot standby, the start returns as soon as the recovery has begun.
+    let options = "-c listen_addresses= -c restore_command=false -c hot_standby=off";
+    let pg_ctl = |words: &[&str]| done(postgres("pg_ctl").arg("-sD").arg(&data).args(words));
+    pg_ctl(&["start", "-l", "/dev/null", "-o", options]);
+    until("the recovery has ended", || {
+        fs::read_to_string(data.join("postmaster.pid")).ok().filter(|lock| lock.contains("ready"))
+    });
+    pg_ctl(&["stop"]);
+    machines.run(&ALL);
+    assert_eq!(machines.rows(), rows);
+    machines.until_all_have(&rows);
 }
 
 #[test]
