@@ -129,6 +129,7 @@ pub use inventory::Table;
 pub use load::LoadWatch;
 pub use observe::{Watch, flushed, version};
 pub use options::{Options, filters, outside, shared};
+pub use outsiders::ACCOUNTS_WITH_UNDO;
 pub use parameters::{Outcome, check_parameter};
 pub use restore_account::{RESTORE_ACCOUNT, RESTORE_ACCOUNT_CALL};
 pub use restored::{Staged, mark_restored};

@@ -21,6 +21,9 @@ const DUMPS: &str = "SELECT ID, USER, HOST FROM information_schema.PROCESSLIST W
 const CLIENTS: &str = "SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_master_clients'";
 /// The attribute of a locked MariaDB account that holds the statement which undoes the lock.
 const UNDO: &str = "$.sempre_undo";
+/// Selects MariaDB's accounts. One that locks a replica out has the statement that admits it again.
+pub const ACCOUNTS_WITH_UNDO: &str = "SELECT User, Host, IF(JSON_VALUE(Priv, '$.account_locked') \
+    IN ('1', 'true'), IFNULL(JSON_VALUE(Priv, '$.sempre_undo'), ''), '') FROM mysql.global_priv";
 /// The length of the log tail in which connections are looked up.
 const TAIL_BYTES: u64 = 256 << 10;
 /// A surplus of clients that the log does not explain must last this long.
@@ -250,12 +253,11 @@ impl Session {
         if self.flavour() == Flavour::Mysql {
             return Ok(BTreeMap::new());
         }
-        let select = format!(
-            "SELECT CONCAT(User, '@', Host), JSON_VALUE(Priv, '{UNDO}') FROM mysql.global_priv \
-             WHERE JSON_VALUE(Priv, '$.account_locked') IN ('1', 'true')"
-        );
-        let rows = self.query(&select).await?.rows.into_iter();
-        Ok(rows.filter_map(|row| Some((row.first()?.clone()?, row.get(1)?.clone()?))).collect())
+        let locked = |row: Vec<Option<String>>| {
+            let [user, host, undo] = <[_; 3]>::try_from(row).ok()?.map(Option::unwrap_or_default);
+            (!undo.is_empty()).then(|| (format!("{user}@{host}"), undo))
+        };
+        Ok(self.query(ACCOUNTS_WITH_UNDO).await?.rows.into_iter().filter_map(locked).collect())
     }
 
     /// The members that replicate from this server.

@@ -3,7 +3,7 @@
 use super::{Reader, identifier, table_name};
 use anyhow::Result;
 use sempre_engine::compare::{DataObject, ObjectKind, Reading, Select};
-use sempre_mysql::{ADMIN, Flavour, quoted};
+use sempre_mysql::{ACCOUNTS_WITH_UNDO, ADMIN, Flavour, quoted};
 
 const SYSTEM_DATABASES: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
 
@@ -116,17 +116,22 @@ fn parts(statement: &str) -> Reading {
     reading
 }
 
-/// The agents change their own accounts on each server separately, so those are left out.
+/// The agents change their own accounts on each server separately, so those are left out. So is
+/// the lock that keeps an outside replica from one server.
 pub async fn accounts(reader: &mut Reader, select: &Select) -> Result<Reading> {
     let is_mariadb = reader.flavour() == Flavour::Mariadb;
     let mut reading = Reading::default();
-    for row in reader.query("SELECT User, Host FROM mysql.user").await? {
-        let (user, host) = (&row[0], &row[1]);
+    let list = match is_mariadb {
+        true => ACCOUNTS_WITH_UNDO,
+        false => "SELECT User, Host, '' FROM mysql.user",
+    };
+    for row in reader.query(list).await? {
+        let (user, host, undo) = (&row[0], &row[1], &row[2]);
         let is_role = is_mariadb && host.is_empty();
         let account =
             if is_role { quoted(user) } else { format!("{}@{}", quoted(user), quoted(host)) };
         let name = format!("account {account}");
-        let is_own = user.split('_').next() == Some(ADMIN);
+        let is_own = user.split('_').next() == Some(ADMIN) || undo.starts_with("DROP");
         if is_own || matches!(select, Select::Items(names) if !names.contains(&name)) {
             continue;
         }
@@ -135,6 +140,7 @@ pub async fn accounts(reader: &mut Reader, select: &Select) -> Result<Reading> {
             lines.extend(reader.query_if_exists(&format!("SHOW CREATE USER {account}")).await?);
         }
         for line in lines.concat() {
+            let line = if undo.is_empty() { line } else { line.replace(" ACCOUNT LOCK", "") };
             reading.add(&name, sort_columns(&line));
         }
     }

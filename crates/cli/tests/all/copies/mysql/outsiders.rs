@@ -46,6 +46,7 @@ fn outside_replica(make: &EngineSetup) {
             .any(|error| run("SHOW SLAVE STATUS").contains(error))
             .then_some(())
     });
+    cluster.ok(&["compare", "--quick"]);
     let clients = spelled(make, "Rpl_semi_sync_master_clients");
     wait_for_value(
         &cluster,
