@@ -21,6 +21,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Lacks {
     /// The tables that are missing, or empty although the caller has rows.
     pub tables: Vec<Table>,
+    /// The empty ones among them that the member has written to. A queue is often empty on one side.
+    #[serde(default)]
+    pub written: Vec<Table>,
     /// The member's history before it read its tables.
     pub applied: History,
     /// Its history afterwards, including the relay log.
@@ -105,16 +108,13 @@ impl MysqlServer {
     async fn lacks(&self, session: &mut Session, tables: &[u8]) -> Result<Lacks> {
         let applied = session.committed().await?;
         let tables = session.lacking(serde_json::from_slice(tables)?).await?;
+        let written = session.written(&tables).await?;
         if self.record().topology() == Topology::Group {
-            return Ok(Lacks {
-                tables,
-                applied,
-                received: session.history().await?,
-                streams: false,
-            });
+            let received = session.history().await?;
+            return Ok(Lacks { tables, written, applied, received, streams: false });
         }
         let streams = session.link().await? == ReplicationState::Streams;
-        Ok(Lacks { tables, applied, received: session.with_relay_log().await?, streams })
+        Ok(Lacks { tables, written, applied, received: session.with_relay_log().await?, streams })
     }
 
     async fn clone_obstacle(&self, session: &mut Session) -> Result<Option<String>> {

@@ -24,7 +24,7 @@ impl MysqlServer {
             table.is_volatile() || needs_innodb && !table.is_innodb() && table.engine() != "ARIA"
         };
         let mut session = self.brief_session().await?;
-        let mut tables = session.tables(is_left_out).await?;
+        let mut tables = session.tables(is_left_out, &[]).await?;
         session.close().await;
         let unique = self.instance.unique_tables();
         tables.retain(|table| table.has_rows || unique.iter().any(|known| known.is(table)));

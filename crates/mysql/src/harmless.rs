@@ -59,7 +59,7 @@ impl Instance {
         session.run(["UNLOCK TABLES"]).await?;
         if self.flavour() == Flavour::Mysql && upstream.is_some() && matches!(replaced, Ok(true)) {
             // The received set still has the removed GTIDs, which would count as unapplied forever.
-            session.run(["RESET REPLICA"]).await?;
+            session.run(["RESET REPLICA ALL"]).await?;
         }
         // Without a running receiver, MariaDB would discard the relay log.
         if resumes && session.status().await?.is_some_and(|now| now.is_receiver_running()) {

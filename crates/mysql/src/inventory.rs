@@ -3,7 +3,7 @@
 //! A session with `sql_log_bin = 0` leaves no trace in the history, so equal positions do not prove
 //! equal data. This check reads at most one row of a table; it does not compare contents.
 
-use crate::{Error, Flavour, Instance, Result, Session, disk::write_durably};
+use crate::{Error, Flavour, Instance, Result, Session, disk::write_durably, quoted};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
 
@@ -58,12 +58,19 @@ impl fmt::Display for Table {
 }
 
 impl Session {
-    /// The users' tables. Those that `is_read` selects are checked for rows.
-    pub async fn tables(&mut self, is_read: impl Fn(&Table) -> bool) -> Result<Vec<Table>> {
+    /// The users' tables. Those that `is_read` selects are checked for rows. One that cannot be read
+    /// has rows if it had some in `known`.
+    pub async fn tables<'a>(
+        &mut self,
+        is_read: impl Fn(&Table) -> bool,
+        known: impl IntoIterator<Item = &'a Table> + Copy,
+    ) -> Result<Vec<Table>> {
         let mut tables = self.list("UPPER(ENGINE)").await?;
         for table in &mut tables {
             if table.stores_rows() && is_read(table) {
-                table.has_rows = self.has_rows(table).await? == Some(true);
+                let found = self.has_rows(table).await?;
+                let had_rows = || known.into_iter().any(|known| known.is(table) && known.has_rows);
+                table.has_rows = found.unwrap_or_else(had_rows);
             }
         }
         Ok(tables)
@@ -86,6 +93,26 @@ impl Session {
             }
         }
         Ok(lacking)
+    }
+
+    /// Those of these InnoDB tables whose rows have changed since the server started, as far as it
+    /// remembers.
+    pub async fn written(&mut self, tables: &[Table]) -> Result<Vec<Table>> {
+        let mut written = Vec::new();
+        if self.flavour() == Flavour::Mysql && !tables.is_empty() {
+            self.run(["SET SESSION information_schema_stats_expiry = 0"]).await?;
+        }
+        for table in tables.iter().filter(|table| table.is_innodb() && table.has_rows) {
+            let (schema, name) = (quoted(&table.schema), quoted(&table.name));
+            let select = format!(
+                "SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = {schema} \
+                 AND TABLE_NAME = {name} AND UPDATE_TIME IS NOT NULL"
+            );
+            if !self.query(&select).await?.rows.is_empty() {
+                written.push(table.clone());
+            }
+        }
+        Ok(written)
     }
 
     /// The tables whose rows a clone of this server would lack. MySQL clones only InnoDB, and

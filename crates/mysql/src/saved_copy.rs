@@ -13,6 +13,8 @@ use tokio::process::Command;
 const LOG_TAIL_BYTES: u64 = 256 << 10;
 /// The number of saved copies at which automatic clones end. Some conflicts recur after each clone.
 const COPIES_MAX: usize = 2;
+/// Galera's messages on a member that could not apply a transaction, and on one that alone could.
+const EVICTED: [&str; 2] = ["Inconsistency detected", "is inconsistent with group"];
 const PREFIX: &str = "data-";
 
 /// Whether a failure to apply a transaction was caused by a full disk, and not by the data.
@@ -26,7 +28,7 @@ impl Instance {
         let log = log_tail(&self.layout.log_file, LOG_TAIL_BYTES).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let last_run = log.rsplit("ready for connections").next().unwrap_or_default();
-        last_run.contains("Inconsistency detected") && !is_disk_full(last_run)
+        EVICTED.iter().any(|text| last_run.contains(text)) && !is_disk_full(last_run)
     }
 
     /// The name for a copy of the present data, whose history is `own`. A repeated attempt gets the

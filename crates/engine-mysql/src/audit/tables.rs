@@ -97,7 +97,7 @@ impl Survey {
         let known = instance.unique_tables();
         let is_known = |table: &Table| known.iter().any(|known| known.is(table));
         let before = session.committed().await?;
-        let tables = session.tables(|table| !table.is_innodb() || is_known(table)).await?;
+        let tables = session.tables(|_| true, &known).await?;
         let after = session.history().await?;
         let may_load = server.runs_primary() && instance.flavour() == Flavour::Mysql;
         let purged =
@@ -105,10 +105,11 @@ impl Survey {
         self.tables = u32::try_from(tables.len())?;
         let (mut unique, within) = (None, PAUSE + 2 * began.elapsed());
         for member in members {
-            let Ok(Ok(Some(lacks))) = timeout(within, server.lacks_of(&member, &tables)).await
+            let Ok(Ok(Some(mut lacks))) = timeout(within, server.lacks_of(&member, &tables)).await
             else {
                 continue;
             };
+            lacks.tables.retain(|table| is_known(table) || !lacks.written.contains(table));
             if lacks.streams && !lacks.received.has_reached(&purged) {
                 // The load began while no agent was running.
                 let mut load = server.load.lock().await;
@@ -170,7 +171,8 @@ mod tests {
         let mut difference = Difference::default();
         let mut confirmed = |own, theirs, tables| {
             let tables = serde_json::from_str(tables).unwrap();
-            let lacks = Lacks { tables, applied: at(theirs), received: at(theirs), streams: true };
+            let lacks =
+                Lacks { tables, applied: at(theirs), received: at(theirs), ..Lacks::default() };
             difference.update(&at(own), &at(own), lacks);
             difference.confirmed.len()
         };

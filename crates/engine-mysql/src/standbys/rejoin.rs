@@ -3,6 +3,7 @@
 
 use crate::{MysqlJob, job::APPLY_TIMEOUT, only_copy::DISCARD};
 use anyhow::{Context, Result, bail};
+use sempre_decide::member::DataDir;
 use sempre_engine::Outcome;
 use sempre_guard::StopMode;
 use sempre_model::{MemberId, command::Change};
@@ -28,8 +29,11 @@ impl MysqlJob {
         if !running {
             // Crash recovery rolls back the transactions that no standby acknowledged. It can also
             // roll back the last acknowledged ones, which another site need not have.
-            let recovery =
-                if self.record.is_standby_site() { Recovery::Keep } else { Recovery::RollBack };
+            // A primary that has lost its member directory does not know what to save first.
+            let is_unsaved = self.applied.generation.0 == 0
+                && self.server.inspect_data().0 == DataDir::Present { was_primary: true };
+            let keeps = self.record.is_standby_site() || is_unsaved;
+            let recovery = if keeps { Recovery::Keep } else { Recovery::RollBack };
             let started = match self.start_to_follow(None, recovery).await {
                 Err(error) if is_not_applied(&error) => {
                     let saved = saved.unwrap_or_else(|| format!("{error:#}"));

@@ -53,7 +53,7 @@ impl MysqlJob {
             Some(to) => [to].into(),
             None => session.connected_members().await?,
         };
-        let tables = session.tables(|table| !table.is_volatile()).await?;
+        let tables = session.tables(|table| !table.is_volatile(), &[]).await?;
         session.close().await;
         let mut outcome = Ok(());
         for target in targets {
@@ -94,7 +94,7 @@ impl MysqlJob {
     ) -> Result<Option<String>> {
         let is_suspect = |table: &Table| suspects.iter().any(|suspect| suspect.is(table));
         let mut tables =
-            if suspects.is_empty() { Vec::new() } else { session.tables(is_suspect).await? };
+            if suspects.is_empty() { Vec::new() } else { session.tables(is_suspect, &[]).await? };
         // The command has named the MEMORY tables, which any restart empties.
         tables.retain(|table| is_suspect(table) && !table.is_volatile());
         let (own, purged) = (session.history().await?, self.server.instance.purged(session).await?);

@@ -5,7 +5,7 @@ use crate::{
     mariadb::{
         group::waits,
         operations::wait_for_event,
-        rig::{MARIADB, administer, cluster_of},
+        rig::{MARIADB, administer, cluster_of, try_to_administer},
     },
 };
 use std::{fs, path::PathBuf};
@@ -37,4 +37,15 @@ fn member_that_returns_after_a_forced_bootstrap_saves_its_commits() {
     let [copy] = &saved_copies(&cluster, "c")[..] else { panic!("c has no single copy") };
     assert!(copy.join("t/last.ibd").exists());
     assert_eq!(saved_copies(&cluster, "b"), Vec::<PathBuf>::new(), "a has all that b had");
+}
+
+#[test]
+fn outvoted_primary_saves_its_data() {
+    let cluster = cluster_of(&MARIADB, "group", &["a", "b", "c"]);
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (1)");
+    administer(&cluster, "a", "SET wsrep_on = 0; INSERT INTO t.w VALUES (2), (3)");
+    // The other members cannot apply this.
+    let _ = try_to_administer(&cluster, "a", "DELETE FROM t.w WHERE id = 2");
+    wait_for_event(&cluster, "a", "its data directory is saved");
+    assert_eq!(saved_copies(&cluster, "a").len(), 1);
 }

@@ -111,3 +111,32 @@ fn second_errant_transaction_at_the_same_position_is_saved_beside_the_first() {
     let saved: String = files.flat_map(|file| std::fs::read_to_string(file.path())).collect();
     assert!(saved.contains("(77001)") && saved.contains("(77002)"), "{saved}");
 }
+
+#[test]
+fn removed_primary_that_joins_with_its_old_data_saves_its_commits() {
+    let mut cluster = patient(&MARIADB, &["a", "b", "c"]);
+    cluster.ok(&["config", "set", "durability=async"]);
+    wait_for_value(&cluster, "a", "SELECT @@rpl_semi_sync_master_enabled", "0");
+    for standby in ["b", "c"] {
+        cluster.kill_agent(standby);
+        administer(&cluster, standby, "STOP SLAVE IO_THREAD");
+    }
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (77001)");
+    cluster.kill_members(&["a"]);
+    cluster.run("b");
+    cluster.run("c");
+    let primary = next_primary(&cluster, "a");
+    cluster.ok_at(&primary, &["remove", "a", "--yes"]);
+    let dir = cluster.member("a").dir.clone();
+    for entry in std::fs::read_dir(&dir).unwrap().flatten().filter(|e| e.file_name() != "data") {
+        let path = entry.path();
+        std::fs::remove_dir_all(&path).or_else(|_| std::fs::remove_file(&path)).unwrap();
+    }
+    let token = cluster.ok_at(&primary, &["token"]);
+    cluster.ok_at("a", &["join", token.trim()]);
+    cluster.run("a");
+    wait_for_event(&cluster, "a", "it was cloned again");
+    let files = std::fs::read_dir(dir.join("salvage")).unwrap().flatten();
+    let saved: String = files.flat_map(|file| std::fs::read_to_string(file.path())).collect();
+    assert!(saved.contains("(77001)"), "{saved}");
+}

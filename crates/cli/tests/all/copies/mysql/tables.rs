@@ -4,7 +4,9 @@ use super::{fail_over, protected_by};
 use crate::{
     common::cluster::{Cluster, Spec, data},
     mariadb::{
-        operations::{count_events, patient, wait_for_event, wait_for_value, wait_for_warning},
+        operations::{
+            LockHolder, count_events, patient, wait_for_event, wait_for_value, wait_for_warning,
+        },
         rig::{EngineSetup, MARIADB, administer, cluster_of, mysql},
     },
 };
@@ -42,6 +44,34 @@ fn unlogged_tables(make: &EngineSetup) {
     assert_eq!(administer(&cluster, "a", "SHOW TABLES FROM t"), "odd`name\nw\n");
     cluster.ok(&["reinit", "a", "--yes"]);
     cluster.until_healthy();
+}
+
+#[test]
+fn mariadb_unlogged_load_into_an_empty_table_is_named() {
+    unlogged_load(&MARIADB);
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_unlogged_load_into_an_empty_table_is_named() {
+    unlogged_load(&mysql());
+}
+
+fn unlogged_load(make: &EngineSetup) {
+    let cluster = patient(make, &["a", "b"]);
+    // Replication can leave a queue empty on one side, so that table is not named.
+    administer(
+        &cluster,
+        "a",
+        "CREATE TABLE t.queue (id INT PRIMARY KEY); INSERT INTO t.queue VALUES (1); DELETE FROM t.queue; \
+         SET sql_log_bin = 0; INSERT INTO t.queue VALUES (2); INSERT INTO t.w VALUES (1)",
+    );
+    wait_for_warning(&cluster, "b lacks tables or rows that a has: t.w\"");
+
+    // A table that cannot be read stays on the list that prevents a clone.
+    let _lock = LockHolder::start(&cluster, make, "a", "LOCK TABLES t.w WRITE");
+    administer(&cluster, "a", "SET sql_log_bin = 0; CREATE TABLE t.later (id INT PRIMARY KEY)");
+    wait_for_warning(&cluster, "b lacks tables or rows that a has: t.later, t.w");
 }
 
 #[test]
