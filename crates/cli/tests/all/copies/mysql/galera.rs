@@ -45,7 +45,7 @@ fn outvoted_primary_saves_its_data() {
     administer(&cluster, "a", "INSERT INTO t.w VALUES (1)");
     administer(&cluster, "a", "SET wsrep_on = 0; INSERT INTO t.w VALUES (2), (3)");
     // The other members cannot apply this.
-    let _ = try_to_administer(&cluster, "a", "DELETE FROM t.w WHERE id = 2");
+    let _ = try_to_administer(&cluster, "a", "UPDATE t.w SET id = 4 WHERE id = 2");
     wait_for_event(&cluster, "a", "its data directory is saved");
     assert_eq!(saved_copies(&cluster, "a").len(), 1);
 }

@@ -125,6 +125,9 @@ fn removed_primary_that_joins_with_its_old_data_saves_its_commits() {
     cluster.kill_members(&["a"]);
     cluster.run("b");
     cluster.run("c");
+    // The restarted agents do not know how far the standbys were behind.
+    cluster.until("b is fenced", |c| c.status().filter(|s| s["members"][1]["state"] == "fenced"));
+    cluster.ok_at("b", &["failover", "--to", "b", "--allow-data-loss", "--yes"]);
     let primary = next_primary(&cluster, "a");
     cluster.ok_at(&primary, &["remove", "a", "--yes"]);
     let dir = cluster.member("a").dir.clone();
