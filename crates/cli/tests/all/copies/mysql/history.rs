@@ -138,6 +138,7 @@ fn removed_primary_that_joins_with_its_old_data_saves_its_commits() {
     let token = cluster.ok_at(&primary, &["token"]);
     cluster.ok_at("a", &["join", token.trim()]);
     cluster.run("a");
+    cluster.until("a answers", |c| c.status_at("a"));
     wait_for_event(&cluster, "a", "it was cloned again");
     let files = std::fs::read_dir(dir.join("salvage")).unwrap().flatten();
     let saved: String = files.flat_map(|file| std::fs::read_to_string(file.path())).collect();
