@@ -127,7 +127,10 @@ impl World {
                     // has abandoned with that site's later timeline.
                     let later = u64::from(timeline.0) + 1..first.0;
                     let has_log = data.history_has(timeline.0, lsn.0)
-                        || data.log.iter().any(|record| later.contains(&record.timeline.into()));
+                        || data
+                            .log
+                            .iter()
+                            .any(|record| later.contains(&u64::from(record.timeline)));
                     found = (!has_log).then_some(("failover-keeps-announced", lsn.0));
                     break;
                 }
