@@ -58,7 +58,10 @@ impl MysqlJob {
             GroupStep::Leave { cut } => {
                 // Stop first: the state file may be on the stalled disk that is the reason for the
                 // stop.
-                self.stop_in_group(*cut).await?;
+                match self.server.instance.flavour() {
+                    Flavour::Mariadb => self.stop_promptly().await?,
+                    Flavour::Mysql => self.stop_in_group(*cut).await?,
+                }
                 self.update(|applied| applied.admitted = false)?;
                 Ok(Outcome { data: Some(self.server.inspect_data()), ..self.done() })
             }

@@ -33,14 +33,25 @@ impl JobContext {
     /// Stops the database, and waits until all its processes have exited. A clean shutdown that is
     /// cut short becomes an event.
     pub async fn stop(&self, mode: StopMode) -> Result<()> {
-        if self.host.guard.status().borrow().nothing_runs() {
-            return Ok(());
-        }
         // Clients are held during a switchover, and its target needs no shutdown checkpoint. A major
         // upgrade converts this server's own files.
         let is_switchover = matches!(self.record.phase, Phase::HandingOver { .. })
             && self.record.upgrades.running().is_none();
-        let server = self.host.server_pid().filter(|_| mode == StopMode::Fast && !is_switchover);
+        self.shut_down(mode, is_switchover.then_some("held up a switchover")).await
+    }
+
+    /// Like [`Self::stop`], for a server that has failed or that others wait for. Its I/O does not
+    /// extend the wait, because a server that is stuck may still be busy.
+    pub async fn stop_promptly(&self) -> Result<()> {
+        self.shut_down(StopMode::Fast, Some("took too long")).await
+    }
+
+    /// `hurry` is the reason for the event if the shutdown has a fixed limit.
+    async fn shut_down(&self, mode: StopMode, hurry: Option<&'static str>) -> Result<()> {
+        if self.host.guard.status().borrow().nothing_runs() {
+            return Ok(());
+        }
+        let server = self.host.server_pid().filter(|_| mode == StopMode::Fast && hurry.is_none());
         self.ask_to_stop(mode).await?;
         let stops = while_progressing(server, SHUTDOWN_TIMEOUT, self.stops_within(Duration::MAX));
         let (limit, is_forced) = tokio::select! {
@@ -51,8 +62,7 @@ impl JobContext {
             () = self.instance.shutdown_stalls() => (STALLED_EXIT_TIMEOUT, false),
         };
         if is_forced {
-            let why = if is_switchover { "held up a switchover" } else { "made no progress" };
-            self.host.note_forced_stop(why);
+            self.host.note_forced_stop(hurry.unwrap_or("made no progress"));
         }
         for (harder, limit) in [(StopMode::Immediate, limit), (StopMode::Kill, SHUTDOWN_TIMEOUT)] {
             tracing::warn!(?harder, "the database did not stop in time; escalating");
