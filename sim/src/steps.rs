@@ -159,6 +159,8 @@ impl World {
             Step::Group(step) => self.group_stage(m, step, stage, began),
             Step::ReplicaSet(_) => unreachable!("replica sets have a simulation of their own"),
             Step::EndRest => self.shut_down(m, stage, db_life, began, None),
+            // A running server must report its position.
+            Step::Rejoin { .. } if stage < 2 && self.members[m].db.hung_since.is_some() => wait,
             Step::Rejoin { upstream } => match self.rejoin_source(m, upstream) {
                 Some(source) => self.rejoin(m, stage, source),
                 None => Then::Failed,

@@ -4,7 +4,7 @@ use sempre_sim::{run, run_many};
 
 /// Regression seeds, with the bug that each found. The meaning of a seed changes whenever the
 /// scenarios change, so each finding also has a test in `crates/decide`.
-const FOUND: [(u64, &str); 22] = [
+const FOUND: [(u64, &str); 23] = [
     (0, "strict: a first sync set that no standby could fill; the cluster stayed in `promoting`"),
     (18, "a promoted primary that crashed before it served was never started again"),
     (43, "a new lease was condemned by grants heard before it"),
@@ -19,6 +19,7 @@ const FOUND: [(u64, &str); 22] = [
     (1443, "a first sync set was confirmed before every walsender knew it"),
     (4046, "the leader's own stream from the primary did not count as a sign of life"),
     (3658, "a shutdown that lost its agent half-way never came to its end"),
+    (815581243766, "a suspended standby was compared before its receiver had written its last WAL"),
     (8731, "a clean switchover went to a standby at the same position on another timeline"),
     (11379, "a leader that was paused condemned the primary by its own deafness"),
     (

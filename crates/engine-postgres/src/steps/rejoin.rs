@@ -1,7 +1,7 @@
 //! Rejoins a former primary or a diverged standby: directly if possible, else with a rewind, else
 //! with a clone. The WAL that a rewind would discard is saved first, or else the data are kept.
 
-use super::PostgresJob;
+use super::{FENCE_TIMEOUT, POLL, PostgresJob};
 use anyhow::{Context, Result, bail, ensure};
 use sempre_engine::Outcome;
 use sempre_guard::StopMode;
@@ -29,7 +29,7 @@ impl PostgresJob {
         let theirs = self.instance().history_of(&source, &cluster.secrets.admin).await?;
         let running = self.server.guard.status().borrow().postmaster.is_some();
         let own = if running {
-            self.server.session().await?.position().await?
+            self.settled_position().await?
         } else {
             self.instance().stop_unmanaged_standby().await?;
             self.instance().end_of_wal().await?
@@ -85,6 +85,21 @@ impl PostgresJob {
         let mut propose = vec![note(text)];
         propose.extend(self.certificate_change().await);
         self.checked(propose).await
+    }
+
+    /// The position of the running server. A standby that was suspended when it lost its upstream
+    /// may still be writing that upstream's WAL, so its receiver must have stopped.
+    async fn settled_position(&self) -> Result<(Timeline, Lsn)> {
+        let (session, began) = (self.server.session().await?, Instant::now());
+        // A primary, or a standby with an upstream, cannot be fenced.
+        while let Ok(fenced) = session.fence_position().await {
+            if let Some(position) = fenced {
+                return Ok(position);
+            }
+            ensure!(began.elapsed() < FENCE_TIMEOUT, "the WAL receiver has not stopped yet");
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(session.position().await?)
     }
 
     /// Stops the server in its turn, and saves its WAL after `fork`. Describes the result. If that
