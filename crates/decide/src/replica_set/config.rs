@@ -58,7 +58,10 @@ pub fn next(view: &LeaderView, set: &ReplicaSetView) -> Option<Reconfig> {
     let chaining = needs_chaining(view);
     // Changes that unblock writes come first.
     let retired = |e: &&SetMember| !e.is_self && record.replica_set.retired.contains(&e.host);
-    (set.members.iter().find(retired).map(|entry| Reconfig::Remove(entry.host.clone())))
+    let remove = |entry: &SetMember| {
+        withdraw_priority(set, entry).unwrap_or_else(|| Reconfig::Remove(entry.host.clone()))
+    };
+    (set.members.iter().find(retired).map(remove))
         .or_else(|| data().find_map(|(member, entry)| withdraw_vote(view, set, member, entry)))
         .or_else(|| {
             let differs = !set.has_settings || set.chaining != chaining;
@@ -100,6 +103,23 @@ fn add(view: &LeaderView, set: &ReplicaSetView, member: &Member) -> Option<Recon
     is_due.then_some(Reconfig::Add { host, arbiter })
 }
 
+/// The change that must precede the removal of the only secondary's vote, if there is an arbiter.
+///
+/// The primary commits alone as soon as it has the configuration without that vote. Until the
+/// arbiter has it too, the arbiter would elect the secondary. MongoDB accepts the removal only
+/// after the arbiter or the secondary has stored this change.
+fn withdraw_priority(set: &ReplicaSetView, entry: &SetMember) -> Option<Reconfig> {
+    let is_last_secondary = entry.votes && !entry.arbiter && set.data_voters().count() == 2;
+    let is_due = is_last_secondary && entry.priority > 0 && set.voters().any(|v| v.arbiter);
+    let why = "its vote is about to be removed";
+    is_due.then(|| Reconfig::Rights {
+        host: entry.host.clone(),
+        votes: true,
+        electable: false,
+        why,
+    })
+}
+
 fn withdraw_vote(
     view: &LeaderView,
     set: &ReplicaSetView,
@@ -135,7 +155,13 @@ fn withdraw_vote(
     } else {
         return None;
     };
-    Some(Reconfig::Rights { host: entry.host.clone(), votes: false, electable: false, why })
+    let host = entry.host.clone();
+    withdraw_priority(set, entry).or(Some(Reconfig::Rights {
+        host,
+        votes: false,
+        electable: false,
+        why,
+    }))
 }
 
 fn grant(

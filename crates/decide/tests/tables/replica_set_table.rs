@@ -409,6 +409,8 @@ fn lost_secondary_loses_its_vote_only_if_writes_wait_and_not_if_strict() {
     assert_eq!(rights(&all), None);
     let mut all = with_arbiter("m0");
     crash(&mut all, "m1");
+    assert_eq!(rights(&all), Some((host("m1"), true, false)), "the arbiter could still elect m1");
+    entries(&mut all, "m1", |entry| entry.priority = 0);
     assert_eq!(rights(&all), Some((host("m1"), false, false)));
     all.record.policy.strict = true;
     assert_eq!(rights(&all), None);

@@ -162,6 +162,7 @@ fn with_a_witness_majority_writes_outlive_the_secondary_unless_strict() {
     let load = Load::start(&uri(&cluster, "m1", READ_WRITE));
     cluster.kill_members(&["m2"]);
     rig::until_warning(&cluster, "commits wait for 0 standbys");
+    rig::until_event(&cluster, "priority 0: its vote is about to be removed");
     on(&cluster, "m1", "app.rows.insert_one({'_id': 'without m2'}).acknowledged");
     cluster.run("m2");
     cluster.until_healthy();
