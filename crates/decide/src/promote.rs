@@ -151,6 +151,13 @@ pub fn fenced_archives(view: &LeaderView) -> Vec<Fenced> {
     record.sync.members.iter().filter_map(read).collect()
 }
 
+/// Whether a standby's log continues past the start of a later timeline that the repository has.
+/// Archived WAL cannot be appended to it.
+pub(crate) fn has_left(state: &ClusterState, standby: &Fenced, archived: &Fenced) -> bool {
+    let began = state.history.iter().find(|served| served.timeline == archived.timeline);
+    standby.timeline < archived.timeline && began.is_some_and(|began| began.lsn < standby.lsn)
+}
+
 /// Picks the new primary, if one may be picked now.
 pub fn choose(view: &LeaderView) -> Choice {
     let Phase::Fencing { target, allow_data_loss, .. } = &view.record.phase else {
@@ -355,6 +362,10 @@ fn by_quorum(
     if able.is_empty() {
         let ahead = archives.iter().find(|a| !of_set.iter().any(|f| f.contains(a.timeline, a.lsn)));
         why_not.push(match (ahead, of_set.first()) {
+            (Some(ahead), _) if !fenced.is_empty() && fenced.iter().all(|f| has_left(view.record, f, ahead)) => format!(
+                "{} has WAL up to {} that no fenced member can continue with: start the last primary, or run `sempre restore --in-place --to-latest`",
+                ahead.member, ahead.lsn
+            ),
             (Some(ahead), _) => format!(
                 "{} has WAL up to {} that no fenced member has: waiting for a member to fetch it",
                 ahead.member, ahead.lsn

@@ -4,7 +4,8 @@ use sempre_sim::{run, run_many};
 
 /// Regression seeds, with the bug that each found. The meaning of a seed changes whenever the
 /// scenarios change, so each finding also has a test in `crates/decide`.
-const FOUND: [(u64, &str); 23] = [
+const FOUND: [(u64, &str); 24] = [
+    (944111107448, "standbys with an abandoned history prevented the restore from the repository"),
     (0, "strict: a first sync set that no standby could fill; the cluster stayed in `promoting`"),
     (18, "a promoted primary that crashed before it served was never started again"),
     (43, "a new lease was condemned by grants heard before it"),

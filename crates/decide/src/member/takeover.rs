@@ -27,6 +27,7 @@ pub(super) fn take_archived(local: &Local) -> Option<Step> {
     let mine = local.view.observation(local.view.me)?.fenced.as_ref()?;
     let behind = mine.generation == record(local).generation
         && mine.timeline <= archived.timeline
+        && !promote::has_left(record(local), mine, &archived)
         && !mine.contains(archived.timeline, archived.lsn);
     let able = local.running && answers(local) && local.armed.is_none();
     (behind && able && local.view.now >= local.retry_at).then_some(Step::TakeArchived {
@@ -52,7 +53,10 @@ pub(super) fn recover_from_backup(local: &Local) -> Option<Step> {
     let place = record(local).backups.repositories.get(&repository)?;
     let heard = |m: &&Member| m.can_lead() && local.view.database(&m.name).is_some();
     let has_data = |m: &Member| local.view.database(&m.name).is_some_and(|d| d.has_data);
-    let fenced = |m: &Member| local.view.observation(&m.name).is_some_and(|o| o.fenced.is_some());
+    let fenced = |m: &Member| {
+        let fenced = local.view.observation(&m.name).and_then(|o| o.fenced.as_ref());
+        fenced.is_some_and(|fenced| !promote::has_left(record(local), fenced, &archived))
+    };
     let members: Vec<&Member> = record(local).data_members().filter(heard).collect();
     if members.iter().any(|m| has_data(m) && fenced(m)) {
         return None;

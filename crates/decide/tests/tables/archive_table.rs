@@ -200,6 +200,10 @@ fn member_without_data_restores_when_no_standby_is_left() {
     cluster.database("m2").has_data = true;
     cluster.observation("m2").fenced = Some(fenced("m2", NEXT, Lsn(1)));
     assert_eq!(step(&cluster), None, "m2 can take over what it lacks");
+    let began = cluster.record.history.last().unwrap().lsn;
+    let m2 = cluster.observation("m2").fenced.as_mut().unwrap();
+    (m2.timeline, m2.lsn) = (Timeline(2), Lsn(began.0 + 1));
+    assert!(matches!(step(&cluster), Some(Step::Recover { .. })), "m2 has an abandoned history");
 }
 
 #[test]
