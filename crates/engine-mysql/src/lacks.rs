@@ -24,12 +24,22 @@ pub struct Lacks {
     /// The empty ones among them that the member has written to. A queue is often empty on one side.
     #[serde(default)]
     pub written: Vec<Table>,
+    /// The tables that have rows on the caller, and that the member could not read.
+    #[serde(default)]
+    pub unreadable: Vec<Table>,
     /// The member's history before it read its tables.
     pub applied: History,
     /// Its history afterwards, including the relay log.
     pub received: History,
     /// Its receiver is connected.
     pub streams: bool,
+}
+
+impl Lacks {
+    /// The tables that the member lacks or may lack.
+    pub fn into_unproven(self) -> Vec<Table> {
+        [self.tables, self.unreadable].concat()
+    }
 }
 
 /// Names tables in a message.
@@ -107,14 +117,15 @@ impl MysqlServer {
 
     async fn lacks(&self, session: &mut Session, tables: &[u8]) -> Result<Lacks> {
         let applied = session.committed().await?;
-        let tables = session.lacking(serde_json::from_slice(tables)?).await?;
+        let (tables, unreadable) = session.lacking(serde_json::from_slice(tables)?).await?;
         let written = session.written(&tables).await?;
         if self.record().topology() == Topology::Group {
             let received = session.history().await?;
-            return Ok(Lacks { tables, written, applied, received, streams: false });
+            return Ok(Lacks { tables, written, unreadable, applied, received, streams: false });
         }
         let streams = session.link().await? == ReplicationState::Streams;
-        Ok(Lacks { tables, written, applied, received: session.with_relay_log().await?, streams })
+        let received = session.with_relay_log().await?;
+        Ok(Lacks { tables, written, unreadable, applied, received, streams })
     }
 
     async fn clone_obstacle(&self, session: &mut Session) -> Result<Option<String>> {

@@ -25,7 +25,7 @@ impl MysqlJob {
         if !unique.is_empty()
             && let Some(lacks) = self.server.lacks_of(donor, &unique).await?
         {
-            unique = lacks.tables;
+            unique = lacks.into_unproven();
         }
         ensure!(
             unique.is_empty(),

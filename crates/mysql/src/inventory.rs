@@ -76,23 +76,28 @@ impl Session {
         Ok(tables)
     }
 
-    /// Those of another server's tables that this one lacks, or has without their rows.
-    pub async fn lacking(&mut self, theirs: Vec<Table>) -> Result<Vec<Table>> {
+    /// Those of another server's tables that this one lacks, or has without their rows. The second
+    /// list has those that it cannot read.
+    pub async fn lacking(&mut self, theirs: Vec<Table>) -> Result<(Vec<Table>, Vec<Table>)> {
+        let (mut lacking, mut unreadable) = (Vec::new(), Vec::new());
         if theirs.is_empty() {
-            return Ok(theirs);
+            return Ok((lacking, unreadable));
         }
         // Without the engine, MariaDB need not read the definitions.
         let own = self.list("''").await?;
         let own: BTreeSet<_> = own.iter().map(|table| (&table.schema, &table.name)).collect();
-        let mut lacking = Vec::new();
         for table in theirs {
-            if !own.contains(&(&table.schema, &table.name))
-                || table.has_rows && self.has_rows(&table).await? == Some(false)
-            {
+            if !own.contains(&(&table.schema, &table.name)) {
                 lacking.push(table);
+            } else if table.has_rows {
+                match self.has_rows(&table).await? {
+                    Some(true) => {}
+                    Some(false) => lacking.push(table),
+                    None => unreadable.push(table),
+                }
             }
         }
-        Ok(lacking)
+        Ok((lacking, unreadable))
     }
 
     /// Those of these InnoDB tables whose rows have changed since the server started, as far as it

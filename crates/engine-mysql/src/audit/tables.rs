@@ -110,6 +110,12 @@ impl Survey {
                 continue;
             };
             lacks.tables.retain(|table| is_known(table) || !lacks.written.contains(table));
+            // A table that the member cannot read stays as it was found last.
+            let unreadable = std::mem::take(&mut lacks.unreadable);
+            let difference = self.members.entry(member).or_default();
+            lacks
+                .tables
+                .extend(unreadable.iter().filter(|t| difference.confirmed.contains(t)).cloned());
             if lacks.streams && !lacks.received.has_reached(&purged) {
                 // The load began while no agent was running.
                 let mut load = server.load.lock().await;
@@ -118,8 +124,7 @@ impl Survey {
                 }
             }
             let unique: &mut BTreeSet<Table> = unique.get_or_insert_default();
-            unique.extend(lacks.tables.iter().filter(|table| is_known(table)).cloned());
-            let difference = self.members.entry(member).or_default();
+            unique.extend(lacks.tables.iter().chain(&unreadable).filter(|t| is_known(t)).cloned());
             difference.update(&before, &after, lacks);
             unique.extend(difference.confirmed.iter().cloned());
         }

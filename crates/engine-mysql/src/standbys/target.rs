@@ -53,12 +53,13 @@ impl MysqlJob {
             Some(to) => [to].into(),
             None => session.connected_members().await?,
         };
-        let tables = session.tables(|table| !table.is_volatile(), &[]).await?;
+        let known = self.server.instance.unique_tables();
+        let tables = session.tables(|table| !table.is_volatile(), &known).await?;
         session.close().await;
         let mut outcome = Ok(());
         for target in targets {
             match self.server.lacks_of(&target, &tables).await {
-                Ok(lacks) => suspects.extend(lacks.unwrap_or_default().tables),
+                Ok(lacks) => suspects.extend(lacks.unwrap_or_default().into_unproven()),
                 Err(error) => outcome = Err(error),
             }
         }
@@ -93,8 +94,11 @@ impl MysqlJob {
         suspects: &[Table],
     ) -> Result<Option<String>> {
         let is_suspect = |table: &Table| suspects.iter().any(|suspect| suspect.is(table));
-        let mut tables =
-            if suspects.is_empty() { Vec::new() } else { session.tables(is_suspect, &[]).await? };
+        let mut tables = if suspects.is_empty() {
+            Vec::new()
+        } else {
+            session.tables(is_suspect, suspects).await?
+        };
         // The command has named the MEMORY tables, which any restart empties.
         tables.retain(|table| is_suspect(table) && !table.is_volatile());
         let (own, purged) = (session.history().await?, self.server.instance.purged(session).await?);
@@ -105,8 +109,17 @@ impl MysqlJob {
                 )));
             }
             // The target applies its relay log before it is promoted.
-            if lacks.tables.is_empty() && lacks.received.has_all(&own) {
+            if lacks.tables.is_empty()
+                && lacks.unreadable.is_empty()
+                && lacks.received.has_all(&own)
+            {
                 break;
+            }
+            if lacks.tables.is_empty() && lacks.applied.has_all(&own) {
+                let names = names(&lacks.unreadable);
+                return Ok(Some(format!(
+                    "{to} cannot read {names}; end the sessions that lock them"
+                )));
             }
             if lacks.applied.has_all(&own) {
                 let why = format!(

@@ -69,9 +69,16 @@ fn unlogged_load(make: &EngineSetup) {
     wait_for_warning(&cluster, "b lacks tables or rows that a has: t.w\"");
 
     // A table that cannot be read stays on the list that prevents a clone.
-    let _lock = LockHolder::start(&cluster, make, "a", "LOCK TABLES t.w WRITE");
+    let lock = LockHolder::start(&cluster, make, "a", "LOCK TABLES t.w WRITE");
     administer(&cluster, "a", "SET sql_log_bin = 0; CREATE TABLE t.later (id INT PRIMARY KEY)");
     wait_for_warning(&cluster, "b lacks tables or rows that a has: t.later, t.w");
+    lock.release(&cluster, "a");
+
+    // The same holds if the other member cannot read it.
+    let sql = "SET GLOBAL read_only = 0; LOCK TABLES t.w WRITE";
+    let _lock = LockHolder::start(&cluster, make, "b", sql);
+    administer(&cluster, "a", "SET sql_log_bin = 0; RENAME TABLE t.later TO t.renamed");
+    wait_for_warning(&cluster, "b lacks tables or rows that a has: t.renamed, t.w");
 }
 
 #[test]
