@@ -147,8 +147,15 @@ async fn happen(server: &Server, rng: &mut StdRng) -> Result<()> {
         _ => {
             if let Some(one) = databases(server).await?.choose(rng) {
                 let place = if some % 2 == 0 { "elsewhere" } else { "pg_default" };
-                let moved = format!("alter database {one} set tablespace {place}");
-                ask_in(server, "postgres", &moved).await?;
+                // PostgreSQL refuses the move if a relation is in that tablespace already.
+                let is_free = format!(
+                    "select count(*) = 0 from pg_class, pg_tablespace t \
+                    where t.oid = reltablespace and spcname = '{place}'"
+                );
+                if ask_in(server, one, &is_free).await? == "t" {
+                    let moved = format!("alter database {one} set tablespace {place}");
+                    ask_in(server, "postgres", &moved).await?;
+                }
                 ask_in(server, one, "update t1 set t = md5(t) where i % 7 = 0").await?;
             }
             vec![]

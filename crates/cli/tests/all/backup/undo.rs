@@ -170,11 +170,12 @@ fn whole_backup_is_fetched_without_fuse() {
 #[test]
 #[ignore = "needs root: mounts the backup"]
 fn restore_of_a_table_does_not_depend_on_the_size_of_the_database() {
+    // Recovery fetches every page that the WAL changes, and a VACUUM would change all of `other`.
     let shop = Shop::alone(None);
     shop.sql(
         "create table orders (id int primary key, note text); \
         insert into orders select n, md5(n::text) from generate_series(1, 100000) n; \
-        create table other (filler text)",
+        create table other (filler text) with (autovacuum_enabled = off)",
     );
     let fetched = [100_000, 1_200_000].map(|rows| {
         shop.sql(&format!(

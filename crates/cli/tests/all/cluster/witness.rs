@@ -45,8 +45,13 @@ fn members_can_change_address() {
     cluster.has_rows(&acknowledged);
 
     // Only the agents restart. A database moves to the new address at its own restart, which the
-    // status requests.
+    // status requests. A primary restarts by itself if its lease ends before the agent is back.
     for name in ["m1", "m2"] {
+        let started = |cluster: &Cluster| {
+            query(&cluster.member(name).direct(), "select pg_postmaster_start_time()")
+        };
+        let (before, was_primary) =
+            (started(&cluster).unwrap(), cluster.status().unwrap()["primary"] == name);
         cluster.kill_agent(name);
         cluster.readdress(name);
         cluster.run(name);
@@ -57,7 +62,8 @@ fn members_can_change_address() {
             let member = status["members"].as_array()?.iter().find(|m| m["name"] == name)?;
             let known = member["paths"][0]["host"] == address && status["raft"]["quorum"] == true;
             let asked = status["oddities"].to_string().contains("listen_addresses");
-            (known && asked && status["writable"] == true).then_some(())
+            let has_restarted = was_primary && started(cluster).is_ok_and(|at| at != before);
+            (known && (asked || has_restarted) && status["writable"] == true).then_some(())
         });
         cluster.ok(&["restart", name]);
         cluster.until_healthy();
