@@ -19,7 +19,7 @@ use sempre_model::{
     command::Change,
     engine::Positions,
     observation::ProcessState,
-    rollback::{AcceptedRollback, HistoryReport, WENT_BACK},
+    rollback::{AcceptedRollback, HistoryReport, LogSample, WENT_BACK},
     site::LogPosition,
 };
 use std::{collections::BTreeSet, ops::ControlFlow};
@@ -89,14 +89,19 @@ fn lacks(
         Topology::Standbys => view.record.position_text(at.timeline, at.lsn),
         _ => view.record.engine().position_text(at.lsn),
     };
-    (end < best.position).then(|| {
-        format!(
-            "the log of {member} ends at {}, but {} {}",
-            show(end),
-            best.by,
-            show(best.position)
-        )
-    })
+    let is_physical = view.record.capabilities().positions == Positions::Bytes;
+    let found = match end.lsn {
+        Lsn(0) if is_physical => "has another history".into(),
+        _ => format!("ends at {}", show(end)),
+    };
+    (end < best.position)
+        .then(|| format!("the log of {member} {found}, but {} {}", best.by, show(best.position)))
+}
+
+/// The newest sample that this member's log must match before it starts as the primary again.
+pub fn sample_to_match(view: &LeaderView) -> Option<LogSample> {
+    let marks = watermarks(view).filter(|_| is_compared(view) && !is_deliberate(view));
+    marks.filter_map(|(_, mark)| mark.sample).max()
 }
 
 /// What the last primary lacks of its own log.

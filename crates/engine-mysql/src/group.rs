@@ -6,6 +6,7 @@
 
 mod galera;
 mod group_replication;
+pub(crate) mod lineage;
 pub(crate) mod transfer;
 
 use crate::MysqlJob;

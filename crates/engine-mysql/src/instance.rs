@@ -4,7 +4,7 @@ use crate::{
     MysqlJob, MysqlServer, audit,
     clone::{COPY, GROUP, HISTORY},
     driver::bad_parameter,
-    group::transfer::TRANSFER,
+    group::{lineage::LINEAGE, transfer::TRANSFER},
     lacks::{CLONE_OBSTACLE, LACKS},
     routing,
 };
@@ -174,6 +174,7 @@ impl Instance for MysqlServer {
             COPY => async { self.serve_chunk(from, &peer_call::read(body)?).await }.await,
             HISTORY => self.serve_history().await,
             LACKS | CLONE_OBSTACLE => self.serve_lacks(method, body).await,
+            LINEAGE => self.serve_lineage().await,
             TRANSFER => self.serve_transfer(body).await,
             GROUP => self.serve_group().await,
             RESTORE_ACCOUNT_CALL => self.serve_restore_account(body).await,

@@ -12,7 +12,9 @@ use sempre_engine::{
     Audit, Auditor, Candidate, ClusterHandle, DataState, Hint, Instance, Job, JobContext,
     LOG_LINES, Observer, Outcome, RouteOptions,
 };
-use sempre_model::{ClusterState, Lsn, MemberId, unreplicated::Unreplicated};
+use sempre_model::{
+    ClusterState, Lsn, MemberId, rollback::LogSample, site::LogPosition, unreplicated::Unreplicated,
+};
 use sempre_postgres::{ArchiveBacklog, Error};
 use sempre_route::{Access, Frontend, Login};
 use std::{collections::BTreeMap, path::Path, sync::Arc};
@@ -43,7 +45,7 @@ impl Instance for PostgresServer {
         Ok(self.instance.unlogged_on(&source, &self.secrets()?.admin).await?)
     }
 
-    async fn log_end(&self) -> Result<sempre_model::site::LogPosition> {
+    async fn log_end(&self) -> Result<LogPosition> {
         self.follow_version();
         let end = self.instance.end_of_wal().await?;
         // A timeline that was begun by hand has the cluster's WAL only up to its fork.
@@ -55,7 +57,21 @@ impl Instance for PostgresServer {
             }
             None => end,
         };
-        Ok(sempre_model::site::LogPosition { timeline, lsn })
+        Ok(LogPosition { timeline, lsn })
+    }
+
+    async fn common_log_end(&self, sample: Option<LogSample>) -> Result<LogPosition> {
+        let end = self.log_end().await?;
+        let covered = sample.filter(|s| s.end.timeline == end.timeline && s.end.lsn <= end.lsn);
+        let differs = covered.is_some_and(|sample| self.instance.contradicts(sample));
+        if differs && let Err(error) = self.instance.set_foreign_wal(true) {
+            tracing::warn!(%error, "could not mark the data directory");
+        }
+        Ok(if differs || self.instance.has_foreign_wal() {
+            LogPosition { lsn: Lsn(0), ..end }
+        } else {
+            end
+        })
     }
 
     async fn execute(self: Arc<Self>, job: &Job, context: JobContext) -> Result<Outcome> {

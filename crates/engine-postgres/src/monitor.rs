@@ -4,12 +4,17 @@ use crate::PostgresServer;
 use anyhow::Result;
 use async_trait::async_trait;
 use sempre_engine::Observer;
-use sempre_model::observation::Database;
-use sempre_postgres::{ArchiveBacklog, Error, Session};
-use std::time::Duration;
+use sempre_model::{
+    observation::{Database, Role},
+    rollback::LogSample,
+    site::LogPosition,
+};
+use sempre_postgres::{ArchiveBacklog, Error, Instance, Session};
+use std::{sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UnixStream,
+    task::JoinSet,
     time::sleep,
 };
 
@@ -23,21 +28,41 @@ const ARCHIVE_LAG_LIMIT: Duration = Duration::from_secs(3);
 const ARCHIVER_POLL: Duration = Duration::from_millis(100);
 
 /// The connection on which the agent observes the server.
-pub struct SessionObserver(Session);
+pub struct SessionObserver {
+    session: Session,
+    instance: Arc<Instance>,
+    /// No observation waits for a sample, because the disk may be stalled.
+    sampling: JoinSet<Option<LogSample>>,
+    sample: Option<LogSample>,
+}
 
 impl SessionObserver {
     pub async fn connect(server: &PostgresServer, hang_ms: u64) -> Result<Self> {
         let session = server.session().await?;
         // The server cancels a query that waits for a lock, which shows that it is alive.
         session.execute(&format!("SET statement_timeout = {}", hang_ms / 3)).await?;
-        Ok(Self(session))
+        Ok(Self {
+            session,
+            instance: Arc::new(Instance::clone(&server.instance)),
+            sampling: JoinSet::new(),
+            sample: None,
+        })
     }
 }
 
 #[async_trait]
 impl Observer for SessionObserver {
     async fn observe(&mut self) -> Result<Database> {
-        Ok(self.0.observe().await?)
+        let mut database = self.session.observe().await?;
+        self.sample = self.sampling.try_join_next().and_then(Result::ok).flatten().or(self.sample);
+        let end = LogPosition { timeline: database.timeline, lsn: database.lsn };
+        let is_new = self.sample.is_none_or(|sample| sample.end != end);
+        if database.role == Role::Primary && is_new && self.sampling.is_empty() {
+            let instance = self.instance.clone();
+            self.sampling.spawn_blocking(move || instance.sample_wal(end));
+        }
+        database.log_sample = self.sample;
+        Ok(database)
     }
 
     /// A catalog lock that cancels the query would also block a new login.

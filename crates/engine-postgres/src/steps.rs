@@ -174,6 +174,7 @@ impl PostgresJob {
 
     async fn start_primary(&mut self, generation: Generation, sync: SyncSet) -> Result<Outcome> {
         let lease = self.lease_for(generation)?;
+        self.instance().set_foreign_wal(false)?;
         self.instance().prepare_role(false)?;
         let next = self.as_primary(generation, sync);
         self.configure(ServerRole::Primary, next).await?;
@@ -268,6 +269,7 @@ impl PostgresJob {
         let next = self.as_primary(generation, sync);
         self.configure(ServerRole::Primary, next).await?;
         self.reload().await?;
+        self.instance().set_foreign_wal(false)?;
         // Two promotions must never give the same number to different timelines.
         self.instance().reserve_timelines(Timeline(u32::try_from(generation.0)?))?;
         let session = self.server.spare_session().await?;

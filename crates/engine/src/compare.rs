@@ -81,7 +81,10 @@ pub enum Plan {
 impl Plan {
     /// The plan for an object that the primary does not have.
     pub fn gone() -> Self {
-        Self::Skip("it was dropped or renamed during the comparison".into())
+        Self::Skip(
+            "the primary does not have it, or it was dropped or renamed during the comparison"
+                .into(),
+        )
     }
 }
 

@@ -9,7 +9,9 @@ use sempre_api::{Code, codes};
 use sempre_decide::member::{DataDir, Step};
 use sempre_guard::{Lease, StartRequest, StopMode};
 use sempre_member::Applied;
-use sempre_model::{ClusterState, Generation, MemberId, SyncSet, command::Change};
+use sempre_model::{
+    ClusterState, Generation, MemberId, SyncSet, command::Change, rollback::LogSample,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -47,6 +49,8 @@ pub struct JobInputs {
     pub progress: Progress,
     /// The repositories that have another history than the database.
     pub forked_repositories: BTreeSet<String>,
+    /// The sample that the log of the stopped server must match.
+    pub log_sample: Option<LogSample>,
     /// Tells whether all routers have acknowledged the demotion in this version of the cluster state.
     pub drain_acks: Arc<dyn Fn(u64) -> bool + Send + Sync>,
 }
@@ -97,7 +101,7 @@ pub async fn execute(
         }
         Job::Step(Step::ReadLogEnd) => {
             // If the files are damaged, the start fails and gives the better explanation.
-            let log_end = instance.log_end().await.inspect_err(|error| {
+            let log_end = instance.common_log_end(inputs.log_sample).await.inspect_err(|error| {
                 tracing::warn!(error = format!("{error:#}"), "the end of the log is unknown");
             });
             let data = Some(instance.inspect().await);
@@ -113,6 +117,7 @@ pub async fn execute(
                 settings_change,
                 progress,
                 forked_repositories,
+                log_sample: _,
                 drain_acks,
             } = inputs;
             let context = JobContext {

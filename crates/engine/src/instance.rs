@@ -49,6 +49,14 @@ pub trait Instance: Send + Sync {
     /// The result may include a last transaction that recovery will discard.
     async fn log_end(&self) -> Result<sempre_model::site::LogPosition>;
 
+    /// Like [`Instance::log_end`], but a log that does not match `sample` ends at zero.
+    async fn common_log_end(
+        &self,
+        _sample: Option<sempre_model::rollback::LogSample>,
+    ) -> Result<sempre_model::site::LogPosition> {
+        self.log_end().await
+    }
+
     /// Executes a job. The caller drops the future when the job is obsolete, so a job must leave
     /// nothing half done that the next one would not repair.
     async fn execute(self: Arc<Self>, job: &Job, context: JobContext) -> Result<Outcome>;

@@ -109,6 +109,9 @@ pub struct Database {
     /// reads it.
     #[serde(skip)]
     pub durable_lsn: Option<Lsn>,
+    /// Primary: a recent sample of its log. Only the local agent reads it.
+    #[serde(skip)]
+    pub log_sample: Option<crate::rollback::LogSample>,
     /// The amount of log that crash recovery would have to replay, bytes.
     pub redo_bytes: u64,
     /// Standby: the member that it replicates from.

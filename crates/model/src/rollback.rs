@@ -23,6 +23,9 @@ pub struct Watermark {
     pub timeline: Timeline,
     /// The position that was durable on the primary, or on a majority of a replica set.
     pub written: Lsn,
+    /// A recent sample of the primary's log, if the engine takes samples.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sample: Option<LogSample>,
     /// The position that was durable on each standby.
     pub flushed: BTreeMap<MemberId, Lsn>,
     /// The primary's last start in this generation.
@@ -30,6 +33,16 @@ pub struct Watermark {
     /// The primary has since continued from an earlier position than this member has.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_abandoned: bool,
+}
+
+/// Identifies the contents of a log. An old copy that ran outside sempre can reach the same
+/// position with other contents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LogSample {
+    /// The end of a durable record.
+    pub end: LogPosition,
+    /// The checksum of the last bytes before it.
+    pub checksum: u32,
 }
 
 /// A start of a primary on its own timeline.
@@ -112,7 +125,11 @@ impl ClusterState {
         self.accepted_rollback = Some(accepted.clone());
         self.backups.orders.clear();
         self.backups.newest_unix_ms.values_mut().for_each(|newest| *newest = 0);
-        Ok(format!("generation {generation} begins a new history with the data of {member}"))
+        let data = match self.is_replica_set() {
+            true => format!("{member}, or of a more advanced member"),
+            false => member.to_string(),
+        };
+        Ok(format!("generation {generation} begins a new history with the data of {data}"))
     }
 
     /// The accepted rollback whose new history has no primary yet.

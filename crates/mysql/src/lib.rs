@@ -47,6 +47,7 @@
 //! | `options`, `effective` | the settings of a server before adoption |
 //! | `private`, `orphans` | temporary servers, and their cleanup after an agent crash |
 //! | `group`, `galera`, `group_replication` | the group topology |
+//! | `lineage` | the bootstraps of a group that the data have passed through |
 
 mod access;
 mod accounts;
@@ -77,6 +78,7 @@ mod init;
 mod installation;
 mod instance;
 mod inventory;
+mod lineage;
 mod load;
 mod lockout;
 mod login;
@@ -126,6 +128,7 @@ pub use health::{Health, StandbyHealth};
 pub use installation::Installation;
 pub use instance::{Command, Instance, Layout, error_lines};
 pub use inventory::Table;
+pub use lineage::{Bootstrap, Lineage};
 pub use load::LoadWatch;
 pub use observe::{Watch, flushed, version};
 pub use options::{Options, filters, outside, shared};

@@ -59,6 +59,7 @@ pub mod unmanaged;
 pub mod upgrade;
 mod wal;
 mod wal_disk;
+mod wal_sample;
 mod wal_tail;
 
 pub use access::{Access, HbaRule, Login};

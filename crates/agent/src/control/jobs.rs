@@ -1,7 +1,7 @@
 //! Starts the control loop's jobs, and aborts those that the cluster state has made obsolete.
 
 use super::{ControlLoop, Event};
-use sempre_decide::{Millis, group::member::interrupts_join, member};
+use sempre_decide::{Millis, group::member::interrupts_join, member, rollback};
 use sempre_engine::{Job, JobInputs, execute};
 use sempre_member::{Applied, clock};
 use sempre_model::observation::Stopping;
@@ -25,6 +25,13 @@ impl ControlLoop {
         let generation = self.state.record.generation;
         let lease = self.state.lease_until(now).map(|until| self.lease(generation, until));
         let (events, drain_acks) = (self.events.clone(), self.drain_acks.clone());
+        let voters = self.state.voters();
+        let view = self.state.view(now, &voters);
+        let (log_sample, forked_repositories) =
+            (rollback::sample_to_match(&view), rollback::forked_repositories(&view));
+        if job == Job::Step(member::Step::ReadLogEnd) {
+            self.state.history.compared_with = log_sample;
+        }
         let inputs = JobInputs {
             record: self.host.record(),
             applied: self.state.applied.clone(),
@@ -32,9 +39,8 @@ impl ControlLoop {
             hosts: self.replication_hosts(),
             settings_change: self.settings_change,
             progress: Arc::new(move |text| drop(events.try_send(Event::Busy(Some(text))))),
-            forked_repositories: sempre_decide::rollback::forked_repositories(
-                &self.state.view(now, &self.state.voters()),
-            ),
+            forked_repositories,
+            log_sample,
             drain_acks: Arc::new(move |version| drain_acks.all_acknowledged(version)),
         };
         let task = {

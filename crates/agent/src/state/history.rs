@@ -9,7 +9,9 @@ use sempre_decide::{
 use sempre_model::{
     Generation, Topology,
     observation::Role,
-    rollback::{ArchivedEnd, HistoryReport, OTHER_HISTORY, Start, StoppedEnd, Watermark},
+    rollback::{
+        ArchivedEnd, HistoryReport, LogSample, OTHER_HISTORY, Start, StoppedEnd, Watermark,
+    },
     site::LogPosition,
 };
 
@@ -38,6 +40,8 @@ pub struct History {
     pub watermark: Option<Watermark>,
     /// The end of the stopped server's log, and when it was read.
     pub end: Option<(Option<LogPosition>, Millis)>,
+    /// The sample with which the last reading of the end compared the log.
+    pub compared_with: Option<LogSample>,
     pub report: HistoryReport,
     start: Option<(Generation, Start)>,
     /// The files did not show the end, so the running primary is compared until it accepts clients.
@@ -66,6 +70,7 @@ impl State {
         let start = self.history.start.filter(|(of, _)| *of == self.record.generation);
         let next = watermark::next(&view, self.history.watermark.as_ref(), start.map(|s| s.1));
         let hears_majority = view.hears_majority();
+        let is_outdated = rollback::sample_to_match(&view) > self.history.compared_with;
         let is_standby = self.is_checked_standby();
         let history = &mut self.history;
         history.watermark = next.or(history.watermark.take());
@@ -78,7 +83,7 @@ impl State {
         history.majority_at = history.majority_at.or(hears_majority.then_some(now));
         history.answered_at =
             history.answered_at.or((self.report.answers && is_idle).then_some(now));
-        history.end.take_if(|_| self.guard.postmaster.is_some());
+        history.end.take_if(|_| self.guard.postmaster.is_some() || is_outdated);
         history.is_unread &= !(self.applied.admitted && is_idle);
         let database = &self.report.database;
         let is_late = history.is_unread && self.report.answers && database.role == Role::Primary;

@@ -9,6 +9,7 @@ use crate::{
     snapshot::Snapshot,
     units::{show_bytes, show_distance, show_ms, show_time_short},
 };
+use sempre_decide::rollback::shortfalls;
 use sempre_model::{
     MemberKind, Phase,
     backup::Stage,
@@ -381,6 +382,8 @@ fn database_warnings(
                 ),
             },
         )),
+        // The warning of data that went backwards says why it is held back.
+        ProcessState::Stopped if snapshot.with_view(|view| !shortfalls(view).is_empty()) => {}
         ProcessState::Crashed | ProcessState::Hung | ProcessState::Stopped if member.busy.is_none() => {
             let advice = if status.paused {
                 format!("a paused cluster does not restart it; run `sempre resume` or `sempre restart {name}`")

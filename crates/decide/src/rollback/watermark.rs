@@ -5,7 +5,7 @@ use sempre_model::{
     ClusterState, Lsn, Phase, Topology,
     engine::Positions,
     observation::{Database, DiskState, Downstream, ProcessState, Role},
-    rollback::{Start, Watermark},
+    rollback::{LogSample, Start, Watermark},
     site::LogPosition,
 };
 
@@ -70,6 +70,10 @@ fn sample(record: &ClusterState, primary: &Database, old: Option<&Watermark>) ->
     let mut mark = old.cloned().unwrap_or_default();
     (mark.generation, mark.timeline) = (record.generation, primary.timeline);
     mark.written = written.or(old.map(|old| old.written))?;
+    let is_durable = |sample: &LogSample| {
+        sample.end.timeline == primary.timeline && record_end(record, sample.end.lsn).is_some()
+    };
+    mark.sample = mark.sample.max(primary.log_sample.filter(is_durable));
     if record.topology() != Topology::Standbys {
         return Some(mark);
     }

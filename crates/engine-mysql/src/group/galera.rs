@@ -7,7 +7,7 @@ use sempre_decide::member::DataDir;
 use sempre_engine::{GUARD_TIMEOUT, Outcome};
 use sempre_guard::StopMode;
 use sempre_model::{Generation, Lsn, Member, Topology, command::Change};
-use sempre_mysql::{Flavour, GaleraPosition};
+use sempre_mysql::{Flavour, GaleraPosition, gtid::position};
 use std::{cmp::Reverse, collections::BTreeSet, net::IpAddr, time::Duration};
 use tokio::task::JoinSet;
 
@@ -77,10 +77,13 @@ impl MysqlJob {
         let instance = self.server.instance.clone();
         self.write_group(generation, &[])?;
         let stand = if anew { None } else { instance.stand().await? };
+        let mut last = stand.clone();
         if stand.is_none() {
+            last = instance.last_position().await.ok().flatten();
             // Without it, the other members save their data before they join.
-            instance.set_galera_origin(instance.last_position().await.ok().flatten().as_ref())?;
+            instance.set_galera_origin(last.as_ref())?;
         }
+        self.extend_lineage(position(last.map_or(0, |at| at.last)), stand.is_none())?;
         self.record_formed(generation)?;
         instance.set_galera_position(stand.as_ref(), true)?;
         self.start_galera(stand, &["--wsrep-new-cluster"]).await
@@ -97,10 +100,16 @@ impl MysqlJob {
         self.write_group(group, &others)?;
         let usable = matches!(self.server.inspect_data().0, DataDir::Present { .. });
         let mut propose = Vec::from_iter(discard.then(|| Change::ReinitDone(instance.me.clone())));
+        let mut donors: Vec<_> = others.iter().map(|member| &member.name).collect();
+        // Another member may still run in an earlier group.
+        if let Some(primary) = self.record.primary.as_ref().filter(|name| donors.contains(name)) {
+            donors = vec![primary];
+        }
+        let lineage = self.group_lineage(&donors).await?;
         let mut stand = None;
         if usable && !discard {
             stand = instance.stand().await?;
-            propose.extend(self.prepare_transfer(&mut stand).await?);
+            propose.extend(self.prepare_transfer(&mut stand, &lineage).await?);
         }
         if stand.is_none() {
             // The group sends a full state transfer.
@@ -109,6 +118,7 @@ impl MysqlJob {
             self.applied.checked_for = group;
         }
         self.mark_data(false)?;
+        instance.set_lineage(&lineage)?;
         self.update(|applied| {
             applied.generation = group;
             applied.admitted = false;

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use sempre_decide::member::DataDir;
 use sempre_engine::Outcome;
-use sempre_model::{Generation, Member, MemberId, command::Change};
+use sempre_model::{Generation, Lsn, Member, MemberId, Phase, command::Change};
 use sempre_mysql::{History, Others, Session};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -45,6 +45,13 @@ impl MysqlJob {
         &mut self,
         generation: Generation,
     ) -> Result<Outcome> {
+        let fenced = match &self.record.phase {
+            Phase::Promoting { fenced, .. } => &fenced[..],
+            _ => &[],
+        };
+        let own = fenced.iter().find(|fenced| fenced.member == self.server.instance.me);
+        // The first group has no other copy that could have diverged.
+        self.extend_lineage(own.map_or(Lsn(u64::MAX), |own| own.lsn), false)?;
         self.write_group(generation, &[])?;
         self.record_formed(generation)?;
         self.start_in_group(vec!["--group-replication-bootstrap-group=ON".into()]).await
@@ -59,9 +66,15 @@ impl MysqlJob {
         let me = self.server.instance.me.clone();
         let usable = matches!(self.server.inspect_data().0, DataDir::Present { .. });
         let mut propose = Vec::new();
-        let donor = if usable && !discard {
-            let (own, purged) = self.settle_group_replication().await?;
-            let donor = self.donor(&others).await?;
+        let kept = match usable && !discard {
+            true => Some(self.settle_group_replication().await?),
+            false => None,
+        };
+        let donor = self.donor(&others).await?;
+        let lineage = self.group_lineage(&[&donor.member]).await?;
+        let (mut has_left, mut needs_clone) = (false, true);
+        if let Some((own, purged)) = kept {
+            has_left = self.has_left(own.stand(), &lineage)?;
             let is_errant = !own.is_within(&donor.has);
             if is_errant {
                 if !self.was_restored_since(self.applied.checked_for.0) {
@@ -72,17 +85,14 @@ impl MysqlJob {
                     "{me} has errant transactions: {saved}; it is cloned again"
                 )));
             }
-            let needs_clone = is_errant || !donor.purged.is_within(&own);
+            needs_clone = has_left || is_errant || !donor.purged.is_within(&own);
             if needs_clone {
                 self.keep_unique_tables(&donor.member).await?;
             }
-            needs_clone.then_some(donor)
-        } else {
-            Some(self.donor(&others).await?)
-        };
-        if let Some(donor) = donor {
+        }
+        if needs_clone {
             if usable {
-                let copy = if discard { None } else { self.plan_saved_copy(false, None)? };
+                let copy = if discard { None } else { self.plan_saved_copy(has_left, None)? };
                 self.wait_for_repair_turn().await;
                 if let Some(name) = copy {
                     propose.push(note(self.save_copy(&name).await?));
@@ -95,6 +105,7 @@ impl MysqlJob {
             propose.push(Change::ReinitDone(me));
         }
         self.mark_data(false)?;
+        self.server.instance.set_lineage(&lineage)?;
         self.write_group(group, &others)?;
         self.update(|applied| {
             applied.generation = group;

@@ -4,7 +4,7 @@ use crate::{MysqlJob, MysqlServer, standbys::note};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use sempre_model::{MemberId, command::Change};
-use sempre_mysql::{GaleraPosition, StateTransfer};
+use sempre_mysql::{GaleraPosition, Lineage, StateTransfer, gtid::position};
 use sempre_net::{CallError, RpcError};
 use std::time::Duration;
 
@@ -51,6 +51,7 @@ impl MysqlJob {
     pub(crate) async fn prepare_transfer(
         &mut self,
         stand: &mut Option<GaleraPosition>,
+        group: &Lineage,
     ) -> Result<Option<Change>> {
         let instance = self.server.instance.clone();
         let own = match stand.clone() {
@@ -60,6 +61,7 @@ impl MysqlJob {
         };
         // An in-place restore has given up the old history on purpose.
         let transfer = match own.filter(|_| !self.was_restored_since(self.applied.checked_for.0)) {
+            Some(own) if self.has_left(position(own.last), group)? => Some(StateTransfer::Diverged),
             Some(own) => self.best_transfer(&own).await?,
             None => None,
         };

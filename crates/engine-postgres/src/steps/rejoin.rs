@@ -19,7 +19,7 @@ const STALL_LIMIT_WITH_ARCHIVE: Duration = Duration::from_secs(60);
 
 impl PostgresJob {
     pub(crate) async fn rejoin(&mut self, upstream: &MemberId) -> Result<Outcome> {
-        let generation = self.record.generation;
+        let (generation, me) = (self.record.generation, self.instance().me.clone());
         // In a cascade the upstream is a standby, which has neither a final history nor a checkpoint.
         let primary = self.record.followed_primary().cloned().context("there is no primary")?;
         let source = self.upstream(&primary)?;
@@ -36,7 +36,22 @@ impl PostgresJob {
         };
         let ours = self.instance().timeline_history(own.0)?;
         let divergence = sempre_postgres::divergence(&ours, own.1, &theirs);
-        let me = self.instance().me.clone();
+        let common = match divergence {
+            Divergence::At { lsn, .. } => lsn,
+            Divergence::None => own.1,
+        };
+        if !running && !self.applied.by_hand {
+            let session = self.remote(&primary).await?;
+            if self.instance().differs_before(common, &ours, (&session, &theirs)).await
+                == Some(true)
+            {
+                self.instance().set_foreign_wal(true)?;
+            }
+        }
+        ensure!(
+            !self.instance().has_foreign_wal(),
+            "{me} keeps its data, because they are an old copy that ran outside sempre. Copy the data directory if you need its changes, and run `sempre reinit {me}`"
+        );
         let note = |text: String| Change::Note { rule: "rejoin".into(), text };
         let Divergence::At { lsn, bytes_discarded } = divergence else {
             if self.applied.by_hand {

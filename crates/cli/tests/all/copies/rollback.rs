@@ -8,7 +8,10 @@ use crate::{
         plain_server::{done, postgres},
         until,
     },
-    mariadb::rig::{MARIADB, mysql},
+    mariadb::{
+        operations::wait_for_event,
+        rig::{MARIADB, mysql},
+    },
     mongodb::rig::{primary, until_warning},
     scenario::database::Database,
 };
@@ -111,6 +114,82 @@ fn postgresql_old_copy_that_was_recovered_onto_a_new_timeline_does_not_serve() {
     machines.run(&ALL);
     assert_eq!(machines.rows(), rows);
     machines.until_all_have(&rows);
+}
+
+#[test]
+fn postgresql_old_copy_that_ran_by_hand_past_the_real_end_does_not_serve() {
+    old_copy_runs_by_hand("CREATE TABLE by_hand AS SELECT generate_series(1, 100000)\n");
+}
+
+#[test]
+fn postgresql_old_copy_that_was_started_by_hand_does_not_rejoin() {
+    old_copy_runs_by_hand("");
+}
+
+/// The copy stays on the cluster's timeline, so only the contents of its WAL differ.
+fn old_copy_runs_by_hand(sql: &str) {
+    let mut machines = Machines::of(Database::Postgresql, Database::Postgresql.cluster(&ALL));
+    machines.snapshot(&ALL);
+    machines.cluster.until_healthy();
+    let (rows, lost) = (machines.write(), primary(&machines.cluster));
+    machines.cluster.kill_members(&ALL);
+    machines.roll_back(&lost, Volume::Member);
+    let data = machines.cluster.data_dir(&lost);
+    fs::remove_file(data.join("postmaster.pid")).unwrap();
+    let script = machines.path("script");
+    fs::write(&script, sql).unwrap();
+    let mut alone = postgres("postgres");
+    alone.args(["--single", "-c", "synchronous_commit=local", "-D"]).arg(&data).arg("postgres");
+    assert!(alone.stdin(fs::File::open(script).unwrap()).output().unwrap().status.success());
+
+    machines.run(&ALL);
+    assert_eq!(machines.rows(), rows);
+    until_warning(&machines.cluster, "an old copy that ran outside sempre");
+    machines.cluster.ok(&["reinit", &lost, "--yes"]);
+    machines.until_all_have(&rows);
+}
+
+/// All member directories return to a snapshot, but only the data of a majority do. That majority
+/// then writes past the position of the third member.
+fn group_reuses_positions(database: Database) {
+    let cluster = database.cluster(&ALL);
+    let mut machines = Machines::of(database, cluster);
+    machines.cluster.stop("c");
+    machines.cluster.until("the group no longer counts on c", |cluster| {
+        let members = cluster.status()?["sync"]["record"]["members"].take();
+        (members == serde_json::json!(["a", "b"])).then_some(())
+    });
+    machines.snapshot(&ALL);
+    machines.cluster.until_healthy();
+    let lost = machines.write();
+    machines.until_all_have(&lost);
+    machines.cluster.kill_members(&ALL);
+    let (data, newer) = (machines.cluster.data_dir("c"), machines.path("newer"));
+    fs::rename(&data, &newer).unwrap();
+    ALL.iter().for_each(|name| machines.roll_back(name, Volume::Member));
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(&newer, &data).unwrap();
+
+    machines.run(&["a", "b"]);
+    machines.rows();
+    let mut rows = machines.write();
+    while rows.len() < lost.len() + 20 {
+        rows = machines.write();
+    }
+    machines.run(&["c"]);
+    wait_for_event(&machines.cluster, "c", "its data directory is saved");
+    machines.until_all_have(&rows);
+}
+
+#[test]
+fn mariadb_group_member_with_reused_positions_is_saved_and_cloned() {
+    group_reuses_positions(Database::Mysql(MARIADB, "group"));
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_group_member_with_reused_positions_is_saved_and_cloned() {
+    group_reuses_positions(Database::Mysql(mysql(), "group"));
 }
 
 #[test]
