@@ -252,10 +252,12 @@ fn release_of_data(dir: &Path) -> Option<(u32, u32)> {
     noted.filter_map(|version| release_in(&version)).max()
 }
 
-/// Whether the directory holds only the marker file, as it does before a state transfer.
+/// Whether the directory holds only the marker file and the lineage, as it does before a state
+/// transfer.
 fn has_only_marks(dir: &Path) -> bool {
-    let temporary = format!("{MARKER_FILE}.{}", sempre_fs_util::TEMPORARY_EXTENSION);
-    let ours = [MARKER_FILE, NEW_MARKER_FILE, temporary.as_str()].map(OsStr::new);
+    let files = [MARKER_FILE, crate::lineage::FILE];
+    let temporary = files.map(|file| format!("{file}.{}", sempre_fs_util::TEMPORARY_EXTENSION));
+    let ours = [files[0], files[1], NEW_MARKER_FILE, &temporary[0], &temporary[1]].map(OsStr::new);
     let is_ours = |entry: fs::DirEntry| ours.contains(&entry.file_name().as_os_str());
     fs::read_dir(dir).is_ok_and(|mut found| found.all(|entry| entry.is_ok_and(is_ours)))
 }
@@ -275,6 +277,17 @@ pub(crate) fn write_durably(path: &Path, bytes: &[u8]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn directory_before_a_state_transfer_has_no_data() {
+        let dir = tempfile::tempdir().unwrap();
+        for (file, expected) in
+            [(MARKER_FILE, true), (crate::lineage::FILE, true), ("other", false)]
+        {
+            fs::write(dir.path().join(file), "").unwrap();
+            assert_eq!(has_only_marks(dir.path()), expected, "{file}");
+        }
+    }
 
     #[test]
     fn data_release_is_the_newest_recorded_version() {

@@ -10,7 +10,7 @@ use std::{fs, io::ErrorKind};
 
 /// The file is in the data directory, so that it returns to a snapshot with the data. A state
 /// transfer of Galera keeps the files whose names end like this.
-const FILE: &str = "lineage.sempre.json";
+pub(crate) const FILE: &str = "lineage.sempre.json";
 
 /// One bootstrap of the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

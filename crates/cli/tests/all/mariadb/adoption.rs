@@ -108,10 +108,12 @@ fn adopted(make: &EngineSetup, log: &str) {
         (status.contains("has transactions that a lacks") && status.contains("left untouched"))
             .then_some(())
     });
-    // A running server is not shut down either.
+    // A running server is not shut down either. It cannot start while the agent examines its files.
+    cluster.stop("c");
     start(&cluster, &mut c, "c", 9);
     let refused = |cluster: &Cluster| cluster.member("c").log().matches("left untouched").count();
     let before = refused(&cluster);
+    cluster.run("c");
     cluster.until("it is looked at again", |cluster| (refused(cluster) > before).then_some(()));
     assert_eq!(c.run("SELECT MAX(id) FROM t.w").unwrap(), "99\n");
 }
