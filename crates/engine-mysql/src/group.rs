@@ -28,6 +28,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const SIGTERM: i32 = 15;
 /// The time that a stopping server needs to tell the group that it leaves.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for the whole shutdown. If a member of a group of two is killed before it has left, the
+/// other loses its majority.
+const LEAVE_PAIR_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl MysqlJob {
     /// Executes a job in the group topology.
@@ -188,7 +191,10 @@ impl MysqlJob {
         }
         if !cut {
             self.ask_to_stop(StopMode::Fast).await?;
-            let _ = timeout(LEAVE_TIMEOUT, status.wait_for(|s| s.nothing_runs())).await;
+            let is_pair =
+                self.record.phase == Phase::Serving && self.record.sync.members.len() == 2;
+            let limit = if is_pair { LEAVE_PAIR_TIMEOUT } else { LEAVE_TIMEOUT };
+            let _ = timeout(limit, status.wait_for(|s| s.nothing_runs())).await;
         }
         self.stop(StopMode::Immediate).await
     }
