@@ -31,11 +31,12 @@ impl World {
             .filter(|m| self.members[*m].has_database && Some(*m) != spare)
             .all(|m| self.members[m].data.present);
         // Otherwise an operator is needed, because a former primary that was not compared cannot
-        // take over.
+        // take over, and neither can a standby with an abandoned history.
         let successor = record.policy.recover_from_backup
             || (0..self.members.len()).any(|m| {
                 let data = &self.members[m].data;
-                m != primary && data.present && !data.was_primary && !data.resting
+                let fits = self.members[primary].data.log.starts_with(&data.log);
+                m != primary && fits && data.present && !data.was_primary && !data.resting
             });
         if !kept || !whole || !successor {
             return;

@@ -224,7 +224,9 @@ fn may_be_empty(local: &Local) -> bool {
         let others = set.data_voters().filter(|voter| !me.has_database_host(&voter.host));
         others.count() == 1
     });
-    me.database_less() || has_no_vote(view, me) || has_one_peer
+    // An arbiter takes the term and the configuration from the first member that calls it.
+    let has_primary = primary_view(view).is_some();
+    me.database_less() && has_primary || has_no_vote(view, me) || has_one_peer
 }
 
 /// The primary's view of the set, or else the newest one.

@@ -340,6 +340,16 @@ fn empty_server_starts_if_its_only_peer_has_every_write() {
 }
 
 #[test]
+fn empty_arbiter_starts_only_while_a_primary_serves() {
+    let mut all = with_arbiter("m2");
+    crash(&mut all, "m2");
+    let start = |all: &Cluster3| step_with(all, "m2", |local| local.data = DataDir::Missing);
+    assert_eq!(start(&all), Some(Step::Start));
+    crash(&mut all, "m0");
+    assert_eq!(start(&all), None, "m1 may have missed a change of the configuration");
+}
+
+#[test]
 fn stale_data_is_discarded_after_the_vote_is_withdrawn_and_not_during_a_pause() {
     let mut all = serving("m1");
     view(&mut all, "m1").too_stale = true;
