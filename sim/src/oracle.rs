@@ -127,9 +127,11 @@ impl World {
             return;
         }
         let generation = self.members[m].guard.armed.map(|(g, _)| g);
-        // A response from before an accepted loss or a restore may arrive late.
+        // A response from before an accepted loss or a restore may arrive late. So may one of a
+        // database that its suspended guard could not kill.
         let acked = self.oracle.acked.map(|(g, _)| g);
-        if self.oracle.lossy.iter().any(|g| Some(*g) > generation && Some(*g) <= acked) {
+        let is_late = |g: &Generation| Some(*g) <= acked || self.guard_missed(m);
+        if self.oracle.lossy.iter().any(|g| Some(*g) > generation && is_late(g)) {
             return;
         }
         for other in 0..self.members.len() {

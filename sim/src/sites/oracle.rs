@@ -115,9 +115,13 @@ impl World {
             (!is_outdated && !data.contains(lsn, hash)).then_some(lsn)
         };
         let mut found = lacks(own).map(|lsn| ("no-commit-lost", lsn));
+        // Such a failover may also precede the first client of the epoch.
+        let last = self.members[m].agent.record.history.last().map(|served| &served.cause);
+        let has_failed_over = !matches!(last, Some(Cause::Switchover | Cause::SiteFailover));
         // A chain of site switchovers keeps everything since the last site failover.
         for epoch in (1..=own).rev() {
-            let is_kept = self.scenario.keeps_commits() || !oracle.known.contains_key(&own);
+            let is_kept = self.scenario.keeps_commits()
+                || !has_failed_over && !oracle.known.contains_key(&own);
             match oracle.beginnings.get(&epoch).filter(|_| is_kept && found.is_none()) {
                 Some(Beginning::Switchover) => {
                     found = lacks(epoch - 1).map(|lsn| ("switchover-keeps-all", lsn));

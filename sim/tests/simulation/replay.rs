@@ -4,7 +4,15 @@ use sempre_sim::{run, run_many};
 
 /// Regression seeds, with the bug that each found. The meaning of a seed changes whenever the
 /// scenarios change, so each finding also has a test in `crates/decide`.
-const FOUND: [(u64, &str); 24] = [
+const FOUND: [(u64, &str); 26] = [
+    (
+        244305584585,
+        "false alarm: a suspended guard kept a primary running past an in-place restore",
+    ),
+    (
+        531729413910,
+        "false alarm: the only standbys had an abandoned history, so an operator is needed",
+    ),
     (944111107448, "standbys with an abandoned history prevented the restore from the repository"),
     (0, "strict: a first sync set that no standby could fill; the cluster stayed in `promoting`"),
     (18, "a promoted primary that crashed before it served was never started again"),

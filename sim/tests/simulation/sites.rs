@@ -36,3 +36,9 @@ fn site_keeps_a_copy_for_a_takeover_during_its_rewinds() {
 fn late_site_failover_keeps_the_later_history_of_the_other_site() {
     assert_eq!(run_scenario(Scenario::with_sites(862758554290, None), false).violation, None);
 }
+
+/// In this seed, the new primary fails before its first client, and its standby is asynchronous.
+#[test]
+fn asynchronous_failover_after_a_site_switchover_may_lose_commits() {
+    assert_eq!(run_scenario(Scenario::with_sites(244305585380, None), false).violation, None);
+}
