@@ -4,6 +4,7 @@
 use crate::{
     disk::Disk,
     engine::Engine,
+    flapping,
     links::{Flow, Link},
     process,
     rig::{self, Rig, wait_until},
@@ -20,10 +21,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 const EXIT_DEADLINE: Duration = Duration::from_secs(20);
 /// Longer than failure detection and shorter than the lease, with the default policy.
 const HOST_PAUSE: Duration = Duration::from_millis(1_200);
-/// A flapping link is down for this long, then up for this long.
-const FLAP: Duration = Duration::from_millis(700);
-/// How many times a flapping link goes down.
-const FLAPS: u32 = 4;
 
 /// How long the zones stay distant without another fault.
 const DISTANT_FOR: Duration = Duration::from_secs(600);
@@ -77,6 +74,10 @@ pub enum Fault {
     HostPaused,
     /// All links of the primary go down and up repeatedly, each time for less than a lease.
     LinksFlapping,
+    /// The same for longer than the TCP keepalive timeouts.
+    LinksFlappingLong,
+    /// All links of the primary go down briefly, and one returns a second after the other.
+    LinksUneven,
     /// The primary's agent gets SIGTERM and is started again 30 s later.
     AgentRestarted,
     /// 30 % of the packets from and to the primary are lost.
@@ -113,7 +114,7 @@ const fn facts(
 }
 
 /// All faults in execution order.
-const FACTS: [Facts; 26] = [
+const FACTS: [Facts; 28] = [
     facts(Fault::Switchover, "switchover", Some(300), 2_000, "planned switchover"),
     facts(Fault::DatabaseKilled, "db-killed", Some(1_000), 3_000, "primary's database killed"),
     facts(Fault::HostLost, "host-lost", Some(3_000), 3_000, "primary's host loses power"),
@@ -135,6 +136,8 @@ const FACTS: [Facts; 26] = [
         7_000,
         "primary's links down and up every 0.7 s",
     ),
+    facts(Fault::LinksFlappingLong, "links-flapping-long", None, 0, "the same for 35 s"),
+    facts(Fault::LinksUneven, "links-uneven", Some(4_000), 0, "primary's links return 1 s apart"),
     facts(
         Fault::AgentRestarted,
         "agent-restarted",
@@ -228,6 +231,8 @@ impl Fault {
             Fault::DiskFrozen => engine == Engine::Mongodb,
             // MongoDB replicates only over each member's first address.
             Fault::NetworkALost => engine != Engine::Mongodb,
+            // MongoDB replaces a silent primary at the first flap.
+            Fault::LinksFlappingLong | Fault::LinksUneven => engine != Engine::Mongodb,
             _ => true,
         }
     }
@@ -286,7 +291,12 @@ impl Fault {
     pub fn is_transient(self) -> bool {
         matches!(
             self,
-            Fault::HostPaused | Fault::LinksFlapping | Fault::AgentRestarted | Fault::ZonesDistant
+            Fault::HostPaused
+                | Fault::LinksFlapping
+                | Fault::LinksFlappingLong
+                | Fault::LinksUneven
+                | Fault::AgentRestarted
+                | Fault::ZonesDistant
         )
     }
 
@@ -356,7 +366,9 @@ impl Fault {
                 rig.start_agent(primary).await
             }
             Fault::HostPaused => pause_host(topology, primary).await,
-            Fault::LinksFlapping => flap_links(topology, primary).await,
+            Fault::LinksFlapping => flapping::together(topology, primary, flapping::FEW).await,
+            Fault::LinksFlappingLong => flapping::together(topology, primary, flapping::MANY).await,
+            Fault::LinksUneven => flapping::unevenly(topology, primary).await,
             Fault::AgentRestarted => end(rig.agent(primary)?.pid, Signal::TERM).await,
             Fault::AgentGone => kill(rig.agent(primary)?.pid).await,
             Fault::AgentPaused => process::signal(rig.agent(primary)?.pid, Signal::STOP),
@@ -398,6 +410,8 @@ impl Fault {
             | Fault::WardenKilled
             | Fault::HostPaused
             | Fault::LinksFlapping
+            | Fault::LinksFlappingLong
+            | Fault::LinksUneven
             | Fault::PowerCycle => Ok(()),
             Fault::ZonesDistant => rig.base().topology.distance().map(|d| d.set_distant(false)),
             Fault::ZoneLost => {
@@ -473,18 +487,6 @@ async fn pause_host(topology: &Topology, host: &str) -> Result<()> {
     }
     sleep_until(resume).await;
     stopped.iter().rev().try_for_each(|pid| process::signal(*pid, Signal::CONT))
-}
-
-async fn flap_links(topology: &Topology, host: &str) -> Result<()> {
-    // A fixed schedule keeps the time that a change takes from adding up.
-    let start = Instant::now();
-    for flap in 0..FLAPS {
-        sleep_until(start + FLAP * (2 * flap)).await;
-        topology.cut(host)?;
-        sleep_until(start + FLAP * (2 * flap + 1)).await;
-        topology.restore(host)?;
-    }
-    Ok(())
 }
 
 async fn kill(pid: u32) -> Result<()> {

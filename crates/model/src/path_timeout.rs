@@ -11,6 +11,9 @@
 //!
 //! When all paths lose packets, each delivers briefly while another does not, and switching between
 //! them gains nothing. So a path with repeated gaps must deliver for longer before it is preferred.
+//!
+//! After an outage of all paths, they recover at different times. The first to recover says nothing
+//! about the others, so client sessions get time to continue where they are.
 
 /// A longer gap is an outage, not packet loss, and does not raise the timeout, ms.
 const LOSSY_MAX_MS: u64 = 1_500;
@@ -22,6 +25,9 @@ const REMEMBERED_MS: u64 = 30_000;
 const SOUND_AFTER: u64 = 10;
 /// A path that is silent for this many base timeouts is worse than any path that delivers.
 const WORST_AFTER: u64 = 20;
+/// The time that the paths get to recover after an outage of all, ms. A lost ARP request and a lost
+/// SYN are each repeated after one second.
+const RECOVERY_MS: u64 = 2_500;
 
 /// The recent message history of one network path. Times are ms of one monotonic clock. `usual_ms`
 /// is the base timeout, which applies to a path without remembered gaps.
@@ -36,6 +42,8 @@ pub struct PathTimeout {
     silent_until_ms: u64,
     /// The number of gaps since the path was healthy, regardless of the other paths.
     lapses: u64,
+    /// The end of the last gap at which no other path delivered either.
+    outage_until_ms: Option<u64>,
 }
 
 impl PathTimeout {
@@ -57,6 +65,9 @@ impl PathTimeout {
         let was_sound = last_ms.saturating_sub(since_ms) >= usual_ms * SOUND_AFTER;
         self.lapses = if was_sound { 1 } else { (self.lapses + 1).min(SOUND_AFTER) };
         self.spoke = Some((now_ms, now_ms));
+        if !others {
+            self.outage_until_ms = Some(now_ms);
+        }
         if others && silence_ms <= LOSSY_MAX_MS.max(usual_ms) {
             self.longest_ms = self.remembered(now_ms).max(silence_ms);
             self.silent_until_ms = now_ms;
@@ -86,6 +97,18 @@ impl PathTimeout {
         let spoken_ms = self.spoke.map_or(0, |(_, since_ms)| now_ms.saturating_sub(since_ms));
         let is_better = spoken_ms >= usual_ms * self.lapses || silent_for(WORST_AFTER);
         self.steady(usual_ms, now_ms) && (even || silent_for(3)) && is_better
+    }
+
+    /// Whether this silent path may still be recovering from an outage of `all` paths to its member.
+    pub fn may_recover<'a>(
+        &self,
+        all: impl IntoIterator<Item = &'a Self>,
+        usual_ms: u64,
+        now_ms: u64,
+    ) -> bool {
+        let mut outages = all.into_iter().filter_map(|path| path.outage_until_ms);
+        self.silent_ms(now_ms).is_some_and(|silent_ms| silent_ms < usual_ms * WORST_AFTER)
+            && outages.any(|until_ms| now_ms.saturating_sub(until_ms) < RECOVERY_MS)
     }
 
     /// Whether the current gap exceeds the adaptive timeout.

@@ -4,7 +4,7 @@
 //! A standalone router has no agent to report this. It probes every known REST address ten times
 //! per second, and declares an address dead if it is silent while another address of the same
 //! member responds. A member that is silent on all addresses is not judged, because its sessions
-//! may still work.
+//! may still work. When it responds again, its other addresses get time to follow.
 //!
 //! One lost packet must not count as silence. TCP retransmits it only after 200 ms, and later data
 //! on that connection waits for it. The probes therefore rotate over several connections, and the
@@ -94,6 +94,7 @@ impl PathMonitor {
                         < silent.silent_ms(now_ms)
                 };
                 silent.over(limit_ms, now_ms)
+                    && !silent.may_recover(known.iter().map(|(_, path)| *path), limit_ms, now_ms)
                     && known.iter().any(|(e, other)| {
                         e != endpoint && is_newer(other) && other.outlives(silent, limit_ms, now_ms)
                     })
@@ -195,6 +196,32 @@ mod tests {
             monitor.record_response(b.clone(), &members, at(ms));
         }
         assert_eq!(monitor.dead_hosts(&members, at(1_640)), ["10.0.0.1"]);
+    }
+
+    /// The first time at which an address is dead, if each responds every 100 ms while it is up.
+    fn first_dead_ms(is_up: [&dyn Fn(u64) -> bool; 2]) -> Option<u64> {
+        let (a, b, members) = two();
+        let start = Instant::now();
+        let mut monitor = PathMonitor::new(start);
+        (0..30_000).step_by(100).find(|ms| {
+            let now = start + Duration::from_millis(*ms);
+            for (endpoint, _) in [&a, &b].into_iter().zip(is_up).filter(|(_, is_up)| is_up(*ms)) {
+                monitor.record_response(endpoint.clone(), &members, now);
+            }
+            !monitor.dead_hosts(&members, now).is_empty()
+        })
+    }
+
+    #[test]
+    fn address_that_recovers_late_from_an_outage_of_all_is_not_dead() {
+        let down_until = |end: u64| move |ms: u64| !(5_000..end).contains(&ms);
+        assert_eq!(first_dead_ms([&down_until(6_700), &down_until(5_700)]), None);
+        let flaps = |late: u64| move |ms: u64| ms < 5_000 || (ms - 5_000) % 1_400 >= 700 + late;
+        assert_eq!(first_dead_ms([&flaps(400), &flaps(0)]), None);
+        // An address that stays silent is dead: immediately if the other one was never silent.
+        assert_eq!(first_dead_ms([&down_until(u64::MAX), &|_| true]), Some(5_200));
+        assert_eq!(first_dead_ms([&down_until(u64::MAX), &down_until(5_700)]), Some(8_200));
+        assert!(first_dead_ms([&down_until(u64::MAX), &flaps(0)]).is_some_and(|ms| ms < 13_000));
     }
 
     #[test]

@@ -8,9 +8,10 @@ use tokio::net::TcpStream;
 /// Idle time before the first keepalive probe.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
 /// Interval between keepalive probes.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
-/// Unanswered probes after which the peer is considered dead.
-const KEEPALIVE_RETRIES: u32 = 3;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Unanswered probes after which the peer is considered dead. A few probes could all meet a link
+/// that flaps while it is down.
+const KEEPALIVE_RETRIES: u32 = 10;
 /// The socket option for the maximum retransmission timeout (`linux/tcp.h`, since Linux 6.15).
 const TCP_RTO_MAX_MS: libc::c_int = 44;
 /// The lowest value that the option accepts. The kernel then gives up after 14 s of silence, at

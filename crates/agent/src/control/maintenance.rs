@@ -183,7 +183,7 @@ impl ControlLoop {
         let members = self.state.record.members.values();
         members
             .flat_map(|m| m.paths.iter().enumerate().map(move |(i, p)| (m, i, p)))
-            .filter(|(m, i, _)| self.state.path_lost(&m.name, *i, now))
+            .filter(|(m, i, _)| self.state.path_is_dead(&m.name, *i, now))
             .map(|(_, _, p)| p.host.clone())
             .collect()
     }

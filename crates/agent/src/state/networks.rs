@@ -64,6 +64,15 @@ impl State {
         unanswered && others && silent
     }
 
+    /// Whether the client sessions on `path` to `member` must be cut. Unlike replication, they do not
+    /// move without an error, so they wait longer after an outage of all paths.
+    pub fn path_is_dead(&self, member: &MemberId, path: usize, now: Millis) -> bool {
+        let limit = self.record.policy.path_detect_ms;
+        let paths = self.path_timers.get(member).map_or(&[][..], Vec::as_slice);
+        self.path_lost(member, path, now)
+            && !paths.get(path).is_some_and(|silent| silent.may_recover(paths, limit, now))
+    }
+
     /// Whether `path` to `member` ranks after the other paths.
     pub fn path_comes_last(&self, member: &MemberId, path: usize, now: Millis) -> bool {
         let paths = self.path_timers.get(member).map_or(&[][..], Vec::as_slice);
@@ -107,5 +116,20 @@ mod tests {
         let last = |member, path| state.path_comes_last(&name(member), path, 6_400);
         assert!(last("c", 0) && !last("c", 1));
         assert!(!last("b", 0) && !last("b", 1), "b is silent on all paths");
+    }
+
+    #[test]
+    fn sessions_wait_for_a_path_that_recovers_late_from_an_outage_of_all() {
+        let hosts = ["10.0.0.1", "10.1.0.1"];
+        let (mut state, b) =
+            (example::state(ClusterState::default(), &["a", "b"], &hosts), name("b"));
+        for now in (1_000..5_000).step_by(100) {
+            (0..2).for_each(|path| state.mark_path_alive(&b, path, now));
+        }
+        state.unanswered_since.insert((b.clone(), 0), 5_000);
+        (5_700..6_700).step_by(100).for_each(|now| state.mark_path_alive(&b, 1, now));
+        assert!(state.path_lost(&b, 0, 6_700) && !state.path_is_dead(&b, 0, 6_700));
+        (6_700..8_200).step_by(100).for_each(|now| state.mark_path_alive(&b, 1, now));
+        assert!(state.path_is_dead(&b, 0, 8_200));
     }
 }
