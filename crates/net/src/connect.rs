@@ -1,13 +1,13 @@
 //! Opens an outbound connection: TCP from the local address on the same network, then TLS and
 //! HTTP/2, with timeouts.
 
-use crate::rpc::chain;
+use crate::{rpc::chain, traffic::Traffic};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::{ClientConfig, pki_types::ServerName};
-use socket2::SockRef;
+use socket2::{SockRef, Socket};
 use std::{
     io,
     net::{IpAddr, SocketAddr},
@@ -23,11 +23,13 @@ use tokio_rustls::TlsConnector;
 
 /// The TCP connect timeout, for one round trip. A slower path is useless for failover.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
-/// The TLS handshake timeout: one round trip, and a signature on each of two possibly busy hosts.
+/// The least TLS handshake timeout: one round trip, and a signature on each of two possibly busy
+/// hosts.
 const TLS_TIMEOUT: Duration = Duration::from_millis(1000);
-/// The timeout for resolving a host name.
+/// The least timeout for resolving a host name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_millis(1000);
-/// The path is considered down when sent data stays unacknowledged for this long.
+/// The path is considered down when sent data stays unacknowledged for this long. It suits calls,
+/// which are short and are repeated. Connections of streamed requests have a longer one.
 const USER_TIMEOUT: Duration = Duration::from_millis(600);
 /// An idle connection is probed after this time, so that it closes if the peer has vanished.
 const KEEPALIVE: Duration = Duration::from_secs(10);
@@ -57,12 +59,23 @@ pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     driver: JoinHandle<()>,
     ended: Arc<Mutex<Option<String>>>,
+    /// A second descriptor of a connection for streamed requests.
+    socket: Option<Socket>,
+    pub traffic: Traffic,
 }
 
 impl Connection {
     /// A handle for sending one request.
     pub fn sender(&self) -> SendRequest<Full<Bytes>> {
         self.sender.clone()
+    }
+
+    /// Makes a connection for streamed requests fail as soon as one for calls.
+    pub fn fail_fast(&self) {
+        if let Some(socket) = &self.socket {
+            // This fails only if the socket is already closed.
+            let _ = socket.set_tcp_user_timeout(Some(USER_TIMEOUT));
+        }
     }
 
     /// Whether the connection is known to be closed.
@@ -90,22 +103,29 @@ pub struct Pings {
     pub within: Duration,
 }
 
-/// Opens a connection.
+/// Opens a connection. One with `pings` is for streamed requests, and rides out any shorter silence.
 pub async fn connect(
     target: &Target,
     tls: Arc<ClientConfig>,
     connect_timeout: Duration,
     pings: Option<Pings>,
 ) -> Result<Connection, String> {
-    let address = resolve(target).await?;
+    let address = resolve(target, RESOLVE_TIMEOUT.max(connect_timeout)).await?;
     let within = |what: &str, limit: Duration| format!("{what} took over {} ms", limit.as_millis());
     let stream = timeout(connect_timeout, open(address, target.from))
         .await
         .map_err(|_| within("connecting", connect_timeout))?
         .map_err(|e| format!("connecting: {e}"))?;
-    let stream = timeout(TLS_TIMEOUT, TlsConnector::from(tls).connect(target.name.clone(), stream))
+    let patient = |Pings { every, within }: &Pings| {
+        let socket = SockRef::from(&stream).try_clone()?;
+        socket.set_tcp_user_timeout(Some(*every + *within)).map(|()| socket)
+    };
+    let socket = pings.as_ref().map(patient).transpose().map_err(|e| format!("connecting: {e}"))?;
+    let (traffic, tls_timeout) = (Traffic::default(), TLS_TIMEOUT.max(connect_timeout));
+    let handshake = TlsConnector::from(tls).connect(target.name.clone(), traffic.count(stream));
+    let stream = timeout(tls_timeout, handshake)
         .await
-        .map_err(|_| within("TLS handshake", TLS_TIMEOUT))?
+        .map_err(|_| within("TLS handshake", tls_timeout))?
         .map_err(|e| format!("TLS handshake: {e}"))?;
     let mut builder = http2::Builder::new(TokioExecutor::new());
     if let Some(Pings { every, within }) = pings {
@@ -128,14 +148,14 @@ pub async fn connect(
         };
         *told.lock().unwrap_or_else(|e| e.into_inner()) = Some(why);
     });
-    Ok(Connection { sender, driver, ended })
+    Ok(Connection { sender, driver, ended, socket, traffic })
 }
 
-async fn resolve(target: &Target) -> Result<SocketAddr, String> {
+async fn resolve(target: &Target, limit: Duration) -> Result<SocketAddr, String> {
     if let Ok(ip) = target.host.parse::<IpAddr>() {
         return Ok(SocketAddr::new(ip, target.port));
     }
-    let found = timeout(RESOLVE_TIMEOUT, lookup_host((target.host.as_str(), target.port)))
+    let found = timeout(limit, lookup_host((target.host.as_str(), target.port)))
         .await
         .map_err(|_| format!("resolving `{}` timed out", target.host))?
         .map_err(|e| format!("resolving `{}`: {e}", target.host))?;

@@ -31,6 +31,7 @@ mod rpc;
 mod server;
 mod tls;
 mod token;
+mod traffic;
 mod trust;
 
 pub use authority::{Authority, CA_LIFETIME, CertError, MEMBER_LIFETIME, fingerprint_of_pem};

@@ -2,7 +2,7 @@
 //! member's host use it, and authenticate with that member's current certificate files.
 //!
 //! All requests share one connection, which is opened on demand. Pings detect a stopped peer whose
-//! kernel still accepts data.
+//! kernel still accepts data. A request continues for as long as the connection moves data.
 
 use crate::{
     connect::{Connection, Pings, Target, connect},
@@ -20,11 +20,10 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
-use tokio::time::timeout;
 
-/// The timeout of a request, excluding transfer time. A busy disk may take a while to sync.
+/// How long a request waits on a connection that moves no data. A busy disk may take a while to sync.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// The lowest transfer rate that the timeout allows for, in bytes per second.
+/// That time grows by one second for this many bytes, which the peer must store or produce.
 const MIN_BYTES_PER_SECOND: u64 = 256 << 10;
 /// The header with the request's parameters, as JSON.
 const ASK: HeaderName = HeaderName::from_static("sempre-ask");
@@ -66,6 +65,7 @@ pub struct LinkConnection(Arc<Open>);
 struct Open {
     connection: Connection,
     address: String,
+    has_other_address: bool,
     /// Whether a request on this connection has failed.
     broken: Mutex<bool>,
 }
@@ -74,6 +74,14 @@ impl LinkConnection {
     fn is_usable(&self) -> bool {
         !self.0.connection.is_closed()
             && !*self.0.broken.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gives the connection up after a fraction of a second of network loss, if the member has
+    /// another address. It suits small requests for which commits wait.
+    pub fn fail_fast(&self) {
+        if self.0.has_other_address {
+            self.0.connection.fail_fast();
+        }
     }
 
     /// Sends the request `verb` with the parameters `ask` (JSON). `expected` is the size of the
@@ -87,10 +95,9 @@ impl LinkConnection {
     ) -> Result<Answer, LinkError> {
         let within = REQUEST_TIMEOUT
             + Duration::from_secs((body.len() as u64 + expected) / MIN_BYTES_PER_SECOND);
-        let asked = match timeout(within, self.exchange(verb, ask, body)).await {
-            Ok(asked) => asked,
-            Err(_) => Err((format!("no answer within {} s", within.as_secs()), true)),
-        };
+        let asked = self.0.connection.traffic.while_flowing(within, self.exchange(verb, ask, body));
+        let stalled = || Err((format!("no answer within {} s", within.as_secs()), true));
+        let asked = asked.await.unwrap_or_else(stalled);
         asked.map_err(|(why, sent)| {
             *self.0.broken.lock().unwrap_or_else(PoisonError::into_inner) = true;
             let why = self.0.connection.ended().unwrap_or(why);
@@ -162,7 +169,8 @@ impl Link {
             let pings = Pings { every, within: self.silence - every };
             match connect(&target, tls.clone(), self.connect_timeout, Some(pings)).await {
                 Ok(connection) => {
-                    let open = Open { connection, address, broken: Mutex::default() };
+                    let (has_other_address, broken) = (self.hosts.len() > 1, Mutex::default());
+                    let open = Open { connection, address, has_other_address, broken };
                     return Ok(LinkConnection(Arc::new(open)));
                 }
                 Err(why) => tried.push(format!("{address}: {why}")),

@@ -19,6 +19,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use sempre_model::MemberId;
+use socket2::SockRef;
 use std::{
     collections::HashMap,
     convert::Infallible,
@@ -43,6 +44,9 @@ const UNAUTHENTICATED_LIFETIME: Duration = Duration::from_secs(60);
 const UNAUTHENTICATED_BODY_MAX: usize = 64 * 1024;
 /// The time allowed from the headers of a request to the end of its body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Sent data may stay unacknowledged for this long on a connection with streamed requests. It is
+/// longer than their clients wait.
+const STREAMED_USER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Concurrent calls (HTTP/2 streams) per connection.
 const STREAMS_MAX: u32 = 256;
 /// Calls in progress per member, across its connections. A cancelled call keeps running but no
@@ -124,16 +128,20 @@ pub async fn serve(
         Peer::Member { .. } => shared.handler.streamed(),
         Peer::Unauthenticated => None,
     };
+    // The first request shows what the connection is for, and closes this second descriptor.
+    let socket = streamed.as_ref().and_then(|_| SockRef::from(stream.get_ref().0).try_clone().ok());
+    let socket = Mutex::new(socket);
     let service = service_fn(move |request: Request<Incoming>| {
+        let is_streamed = request.uri().path().trim_start_matches('/').starts_with(STREAMED);
+        if let Some(socket) = super::lock(&socket).take().filter(|_| is_streamed) {
+            // This fails only if the socket is already closed.
+            let _ = socket.set_tcp_user_timeout(Some(STREAMED_USER_TIMEOUT));
+        }
         let (shared, peer, streamed) = (calls.clone(), peer.clone(), streamed.clone());
         async move {
-            Ok::<_, Infallible>(match streamed {
-                Some(streamed)
-                    if request.uri().path().trim_start_matches('/').starts_with(STREAMED) =>
-                {
-                    stream_to(&*streamed, &shared, peer, address, request).await
-                }
-                _ => respond(shared, peer, address, request).await,
+            Ok::<_, Infallible>(match streamed.filter(|_| is_streamed) {
+                Some(streamed) => stream_to(&*streamed, &shared, peer, address, request).await,
+                None => respond(shared, peer, address, request).await,
             })
         }
     });

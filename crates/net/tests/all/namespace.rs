@@ -4,6 +4,7 @@
 use crate::common::{Cluster, Node, PATIENCE, until};
 use bytes::Bytes;
 use sempre_model::Path;
+use sempre_net::Link;
 use std::{
     os::unix::fs::MetadataExt,
     process::Command,
@@ -75,6 +76,35 @@ async fn late_address_is_bound_when_it_appears() {
     add_addresses(&b, 0);
     until("the late address", || server.local_addresses().contains(&b.address(0))).await;
     peers.call_on(b.name(), 0, "echo", "x".into(), PATIENCE).await.unwrap();
+}
+
+#[tokio::test]
+async fn streamed_request_outlasts_an_outage_of_the_only_network() {
+    if !inside("streamed_request_outlasts_an_outage_of_the_only_network") {
+        return;
+    }
+    let cluster = Cluster::new();
+    let [a, b] = two_members(&cluster);
+    add_addresses(&b, 0);
+    let (_server, tls) = (b.listen(&[0]).await, tempfile::tempdir().unwrap());
+    a.identity.save(tls.path()).unwrap();
+    let (hosts, port) = (vec![b.member.paths[0].host.clone()], b.member.ports.peer);
+    let link = Link::new(b.name().clone(), hosts, port, tls.path().to_owned());
+    let connection = link.connection().await.unwrap();
+    let echo = async || connection.ask("echo", "{}", "x".into(), 1).await.unwrap().body;
+    assert_eq!(echo().await, "x");
+
+    // The request is lost first, and then the response, which the server must repeat.
+    run("nft", "add table ip cut");
+    run("nft", "add chain ip cut in { type filter hook input priority 0 ; }");
+    for direction in ["dport", "sport"] {
+        run("nft", &format!("add rule ip cut in tcp {direction} {port} drop"));
+        let outage = async {
+            tokio::time::sleep(Duration::from_millis(1_500)).await;
+            run("nft", "flush chain ip cut in");
+        };
+        assert_eq!(tokio::join!(echo(), outage).0, "x");
+    }
 }
 
 #[tokio::test]

@@ -4,10 +4,12 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
 use sempre_model::{Member, MemberId, MemberKind, Path, Tags, member::Ports};
 use sempre_net::{
     Authority, Caller, Handler, Identity, IsMember, MEMBER_LIFETIME, PeerServer, Peers, RpcError,
-    ServerError, https_client, provider,
+    ServerError, Streamed, StreamedBody, https_client, provider,
 };
 use std::{
     collections::BTreeSet,
@@ -61,6 +63,25 @@ impl Handler for Answers {
             "panic" => panic!("on purpose"),
             other => Err(RpcError::UnknownMethod(other.to_owned())),
         }
+    }
+
+    fn streamed(&self) -> Option<Arc<dyn Streamed>> {
+        Some(Arc::new(Echo))
+    }
+}
+
+/// Answers a streamed request with its body.
+struct Echo;
+
+#[async_trait]
+impl Streamed for Echo {
+    async fn serve(
+        &self,
+        _: &MemberId,
+        request: http::Request<Incoming>,
+    ) -> http::Response<StreamedBody> {
+        let body = request.into_body().collect().await.unwrap().to_bytes();
+        http::Response::new(Full::new(body).map_err(|never| match never {}).boxed_unsync())
     }
 }
 
