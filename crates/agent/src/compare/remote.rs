@@ -6,16 +6,25 @@ use super::{
 };
 use futures_util::future::join_all;
 use sempre_model::{Generation, MemberId};
+use sempre_net::CallError;
 use serde::de::DeserializeOwned;
 use std::{
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    collections::BTreeMap,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a call is repeated, for a member that answers "not yet" immediately.
 const REPEAT_AFTER: Duration = Duration::from_millis(2);
+/// A comparison waits this long for a member that has answered it and then becomes unreachable.
+const OUTAGE_MAX: Duration = Duration::from_secs(300);
+/// The pause between the calls to such a member.
+const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 /// The work between two pauses, so that a small database is compared without any.
 const BURST_US: u64 = 200_000;
 
@@ -38,6 +47,8 @@ pub struct Remote<'a> {
     /// The work since the last pause, and the work of the last request on its slowest member.
     owed_us: AtomicU64,
     last_us: AtomicU64,
+    /// When each member last answered.
+    answered: Mutex<BTreeMap<MemberId, Instant>>,
 }
 
 impl<'a> Remote<'a> {
@@ -47,9 +58,9 @@ impl<'a> Remote<'a> {
         (generation, primary): (Generation, MemberId),
         duty_percent: u8,
     ) -> Self {
-        let (calls, owed_us, last_us) = Default::default();
+        let (calls, owed_us, last_us, answered) = Default::default();
         let duty_percent = duty_percent.into();
-        Self { comparer, run, generation, primary, duty_percent, calls, owed_us, last_us }
+        Self { comparer, run, generation, primary, duty_percent, calls, owed_us, last_us, answered }
     }
 
     /// Sends a request to these members concurrently. Standbys first apply the log up to `after`.
@@ -124,15 +135,31 @@ impl<'a> Remote<'a> {
 
     async fn reply(&self, member: &MemberId, call: Call) -> Reply {
         loop {
-            match self.send(member, &call).await {
+            let sent = self.send(member, &call).await;
+            if sent.is_ok() {
+                self.answered().insert(member.clone(), Instant::now());
+            }
+            match sent {
                 Ok(Some(reply)) => return reply,
                 Ok(None) => sleep(REPEAT_AFTER).await,
+                Err(error) if self.may_return(member, &error) => sleep(OUTAGE_PAUSE).await,
                 Err(error) => {
                     let result = Err((Cause::Unavailable, error.to_string()));
                     return Reply { result, busy_us: 0 };
                 }
             }
         }
+    }
+
+    fn answered(&self) -> MutexGuard<'_, BTreeMap<MemberId, Instant>> {
+        self.answered.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the call is repeated. A reader that has ended meanwhile has released its locks, and
+    /// its successor refuses to unpin, so a late reply cannot lead to a wrong verdict.
+    fn may_return(&self, member: &MemberId, error: &anyhow::Error) -> bool {
+        matches!(error.downcast_ref(), Some(CallError::Unreachable { .. }))
+            && self.answered().get(member).is_some_and(|at| at.elapsed() < OUTAGE_MAX)
     }
 
     async fn send(&self, member: &MemberId, call: &Call) -> anyhow::Result<Option<Reply>> {
