@@ -10,6 +10,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex, PoisonError},
 };
+use tokio::time::Instant;
 
 /// Maximum number of cached reports.
 const KEPT_MAX: usize = 1_000;
@@ -117,19 +118,44 @@ pub struct Relay {
 /// did not respond.
 pub type AccessReport = Result<Option<Access>, String>;
 
+type Key = (MemberId, Option<Login>);
+
+/// The last report and the time of its request. It is locked while the next one is fetched.
+type LastFetch = tokio::sync::Mutex<Option<(Instant, AccessReport)>>;
+
 /// Fetches access rules from members, and caches the last report.
 pub struct Source {
     verifier: Arc<dyn Verifier>,
-    kept: Mutex<HashMap<(MemberId, Option<Login>), Access>>,
+    kept: Mutex<HashMap<Key, Access>>,
+    fetches: Mutex<HashMap<Key, Arc<LastFetch>>>,
 }
 
 impl Source {
     pub(crate) fn new(verifier: Arc<dyn Verifier>) -> Self {
-        Self { verifier, kept: Mutex::default() }
+        Self { verifier, kept: Mutex::default(), fetches: Mutex::default() }
     }
 
-    /// Fetches the member's current report.
+    /// Fetches the member's current report. Callers share a request that began after their calls, so
+    /// a thousand simultaneous logins cost two requests, and none gets an older report.
     pub async fn current(&self, member: &MemberId, login: Option<&Login>) -> AccessReport {
+        let called = Instant::now();
+        let last = {
+            let mut fetches = self.fetches.lock().unwrap_or_else(PoisonError::into_inner);
+            if fetches.len() >= KEPT_MAX {
+                fetches.clear();
+            }
+            fetches.entry((member.clone(), login.cloned())).or_default().clone()
+        };
+        let mut last = last.lock().await;
+        if let Some((_, report)) = last.as_ref().filter(|(asked, _)| *asked > called) {
+            return report.clone();
+        }
+        let (asked, report) = (Instant::now(), self.fetch(member, login).await);
+        *last = Some((asked, report.clone()));
+        report
+    }
+
+    async fn fetch(&self, member: &MemberId, login: Option<&Login>) -> AccessReport {
         let Some(access) = self.verifier.access(member, login).await? else { return Ok(None) };
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         if kept.len() >= KEPT_MAX {
@@ -147,5 +173,47 @@ impl Source {
             let last = kept.get(&(member.clone(), login.cloned())).cloned();
             last.map(Some).ok_or_else(|| format!("cannot read pg_hba.conf of {member}: {why}"))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sempre_model::Generation;
+    use std::{
+        sync::atomic::{AtomicU32, Ordering::Relaxed},
+        time::Duration,
+    };
+
+    /// Reports the number of each request as the version.
+    struct Counting(AtomicU32);
+
+    #[async_trait::async_trait]
+    impl Verifier for Counting {
+        async fn verify(&self, _: &MemberId, _: Generation) -> bool {
+            true
+        }
+
+        async fn access(&self, _: &MemberId, _: Option<&Login>) -> AccessReport {
+            let version = self.0.fetch_add(1, Relaxed).to_string();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            Ok(Some(Access { version, ..Access::default() }))
+        }
+    }
+
+    #[tokio::test]
+    async fn simultaneous_logins_share_a_request_that_began_after_them() {
+        let source = Arc::new(Source::new(Arc::new(Counting(AtomicU32::new(1)))));
+        let login = || {
+            let (source, member) = (source.clone(), MemberId::new("a").unwrap());
+            tokio::spawn(
+                async move { source.current(&member, None).await.unwrap().unwrap().version },
+            )
+        };
+        let logins: Vec<_> = (0..1_000).map(|_| login()).collect();
+        let versions = futures_util::future::try_join_all(logins).await.unwrap();
+        assert!(versions[1..].iter().all(|version| *version != versions[0]), "{versions:?}");
+        let requests: u32 = login().await.unwrap().parse().unwrap();
+        assert!(requests < 100, "{requests}");
     }
 }

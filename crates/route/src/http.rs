@@ -1,15 +1,18 @@
 //! A minimal HTTP/1.1 client for the standalone router.
 
-use crate::connect;
+use crate::{connect, probe::Endpoint};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::{Request, StatusCode, client::conn::http1::SendRequest, header};
 use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, pki_types::ServerName};
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    time,
+    time::{self, Instant},
 };
 use tokio_rustls::TlsConnector;
 
@@ -17,6 +20,10 @@ use tokio_rustls::TlsConnector;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of a response body. A table of a hundred members needs less than a tenth of it.
 const BODY_MAX: usize = 1 << 20;
+/// An idle connection is reused for this long. A member closes it after 10 s.
+const IDLE_FOR: Duration = Duration::from_secs(5);
+/// Maximum number of idle connections to all members.
+const IDLE_MAX: usize = 16;
 
 /// A failed request.
 #[derive(Debug, thiserror::Error)]
@@ -94,6 +101,58 @@ impl Client {
     }
 }
 
+/// Sends occasional requests, and reuses their connections. Held clients wait for these requests,
+/// and a new connection costs one round trip more, or two with TLS.
+pub(crate) struct Pool {
+    tls: Option<Arc<ClientConfig>>,
+    /// The idle connections with the end of their last request, oldest first.
+    idle: Mutex<Vec<(Client, Instant)>>,
+}
+
+impl Pool {
+    pub fn new(tls: Option<Arc<ClientConfig>>) -> Self {
+        Self { tls, idle: Mutex::default() }
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<(Client, Instant)>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take(&self, (host, port): &Endpoint) -> Option<Client> {
+        let mut idle = self.idle();
+        idle.retain(|(_, since)| since.elapsed() < IDLE_FOR);
+        let at =
+            idle.iter().rposition(|(client, _)| client.host == *host && client.port == *port)?;
+        Some(idle.remove(at).0)
+    }
+
+    /// Like [`Client::get`].
+    pub async fn get(
+        &self,
+        endpoint: &Endpoint,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<(StatusCode, Bytes), HttpError> {
+        let (began, kept) = (Instant::now(), self.take(endpoint));
+        let is_reused = kept.is_some();
+        let mut client =
+            kept.unwrap_or_else(|| Client::new(&endpoint.0, endpoint.1, self.tls.clone()));
+        let response = match client.get(path, timeout).await {
+            // The member may have closed the connection just now.
+            Err(HttpError::Protocol(_)) if is_reused => {
+                client.get(path, timeout.saturating_sub(began.elapsed())).await?
+            }
+            response => response?,
+        };
+        let mut idle = self.idle();
+        if idle.len() >= IDLE_MAX {
+            idle.remove(0);
+        }
+        idle.push((client, Instant::now()));
+        Ok(response)
+    }
+}
+
 async fn handshake(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) -> Result<SendRequest<Empty<Bytes>>, HttpError> {
@@ -101,4 +160,38 @@ async fn handshake(
     // The task ends when the sender is dropped or the member closes the connection.
     tokio::spawn(connection);
     Ok(sender)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::TcpListener,
+    };
+
+    #[tokio::test]
+    async fn pool_reuses_a_connection_and_replaces_one_that_closes_under_a_request() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = ("127.0.0.1".to_owned(), listener.local_addr().unwrap().port());
+        // Each connection answers two requests with its number, and closes at the third.
+        tokio::spawn(async move {
+            for number in 0..2 {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                for request in 0..3 {
+                    if stream.read(&mut [0; 1024]).await.unwrap() > 0 && request < 2 {
+                        let reply = format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{number}");
+                        stream.write_all(reply.as_bytes()).await.unwrap();
+                    }
+                }
+            }
+        });
+        let pool = Pool::new(None);
+        for number in ["0", "0", "1", "1"] {
+            let (_, body) = pool.get(&endpoint, "/", Duration::from_secs(10)).await.unwrap();
+            assert_eq!(body, number);
+            // The connection's task becomes ready for the next request.
+            tokio::task::yield_now().await;
+        }
+    }
 }

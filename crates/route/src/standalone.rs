@@ -9,7 +9,7 @@ use crate::{
     ACCESS_PATH, AccessAnswer, AccessReport, COMMITTED_PATH, COMMITTED_TIMEOUT, CommittedAnswer,
     Login, LostCommit, TABLE_PATH, Table, TableAnswer, VERIFY_PATH, VERIFY_TIMEOUT, Verifier,
     VerifyAnswer, WAITING_PATH, WAITING_TIMEOUT, WaitingAnswer,
-    http::Client,
+    http::{Client, Pool},
     probe::{Endpoint, LANES, PathMonitor, probe},
 };
 use bytes::Bytes;
@@ -61,7 +61,7 @@ type Endpoints = BTreeMap<MemberId, BTreeSet<Endpoint>>;
 /// Watches the members' REST endpoints. Its tasks end when every receiver of the table is dropped.
 pub struct ClusterWatcher {
     endpoints: watch::Receiver<Endpoints>,
-    tls: Option<Arc<ClientConfig>>,
+    pool: Pool,
     warmed: Warmed,
     held: watch::Receiver<Held>,
 }
@@ -117,7 +117,7 @@ impl ClusterWatcher {
         };
         members.into_iter().for_each(|endpoint| watch_loop.learn(endpoint));
         tokio::spawn(watch_loop.run(news, probe_responses));
-        (table, Arc::new(ClusterWatcher { endpoints, tls, warmed, held }))
+        (table, Arc::new(ClusterWatcher { endpoints, pool: Pool::new(tls), warmed, held }))
     }
 
     /// Queries a member on all its addresses concurrently, because one may be on a failed network.
@@ -128,9 +128,8 @@ impl ClusterWatcher {
         within: Duration,
     ) -> FuturesUnordered<impl Future<Output = Option<(StatusCode, Bytes)>>> {
         let endpoints = self.endpoints.borrow().get(member).cloned().unwrap_or_default();
-        let ask = |(host, port): Endpoint| async move {
-            Client::new(&host, port, self.tls.clone()).get(path, within).await.ok()
-        };
+        let ask =
+            |endpoint: Endpoint| async move { self.pool.get(&endpoint, path, within).await.ok() };
         endpoints.into_iter().map(ask).collect()
     }
 
@@ -160,7 +159,7 @@ impl Verifier for ClusterWatcher {
         // Query all addresses concurrently, so that one failed network does not delay the result.
         let mut answers: FuturesUnordered<_> = endpoints
             .iter()
-            .map(|endpoint| ask(endpoint, self.tls.clone(), member, generation))
+            .map(|endpoint| ask(endpoint, &self.pool, member, generation))
             .collect();
         let mut refused = false;
         while let Some(holds) = answers.next().await {
@@ -221,13 +220,13 @@ impl Verifier for ClusterWatcher {
 
 /// Whether the member holds the lease. None: its agent did not answer.
 async fn ask(
-    (host, port): &Endpoint,
-    tls: Option<Arc<ClientConfig>>,
+    endpoint @ (host, port): &Endpoint,
+    pool: &Pool,
     member: &MemberId,
     generation: Generation,
 ) -> Option<bool> {
     let path = format!("{VERIFY_PATH}?generation={generation}");
-    match Client::new(host, *port, tls).get(&path, VERIFY_TIMEOUT).await {
+    match pool.get(endpoint, &path, VERIFY_TIMEOUT).await {
         Ok((StatusCode::OK, body)) => {
             // The whole answer is compared: another member may have taken over the address.
             let want = VerifyAnswer { member: member.clone(), generation, holds: true };
