@@ -10,7 +10,7 @@ mod warnings;
 use sempre_api::{Backend, Snapshot, status::status};
 use sempre_consensus::Consensus;
 use sempre_member::clock;
-use sempre_model::{Command, command::Change, webhook::WebhookChange};
+use sempre_model::{Command, command::Change};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     task::{AbortHandle, JoinSet},
@@ -50,7 +50,7 @@ impl Notifier {
             if leads(&snapshot) && !running.is_empty() {
                 let current = status(&snapshot).oddities;
                 if let Some(change) = filter.update(&webhooks.warnings, current, clock::now_ms()) {
-                    self.propose(change).await;
+                    self.propose(Change::Webhook(change)).await;
                 }
             } else {
                 filter = WarningFilter::default();
@@ -64,8 +64,8 @@ impl Notifier {
     }
 
     /// The callers repeat a change that is not applied.
-    async fn propose(&self, change: WebhookChange) {
-        let command = Command { at_unix_ms: clock::now_unix_ms(), change: Change::Webhook(change) };
+    async fn propose(&self, change: Change) {
+        let command = Command { at_unix_ms: clock::now_unix_ms(), change };
         if let Err(error) = self.consensus.propose(command).await {
             tracing::debug!(%error, "could not update the webhook queue");
         }

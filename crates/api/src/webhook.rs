@@ -1,5 +1,9 @@
 //! The requests that manage webhooks, and the body that a webhook receives.
 
+mod service;
+
+pub use service::{Service, retry_after_ms};
+
 use crate::{render::cause_text, units::show_ms};
 use sempre_model::{
     MemberId,
@@ -64,10 +68,14 @@ pub struct Origin<'a> {
     pub at_unix_ms: u64,
 }
 
-/// The JSON body of a notification. Slack and compatible services display its `text`.
-pub fn body(origin: &Origin, subject: &Subject) -> Value {
+/// The JSON body of a notification. Slack and compatible services display the `text` of the general
+/// form.
+pub fn body(service: Service, origin: &Origin, subject: &Subject) -> Value {
     let (event, text, details) = describe(subject);
     let text: String = format!("[{}] {text}", origin.cluster).chars().take(TEXT_MAX).collect();
+    if let Some(message) = service.message(&text) {
+        return message;
+    }
     json!({
         "id": origin.id,
         "event": event,
@@ -132,6 +140,7 @@ mod tests {
         let origin = Origin { id: "1".into(), cluster: "main", sender: &sender, at_unix_ms: 0 };
         let why = "<!channel> & <https://x|y>";
         let body = body(
+            Service::General,
             &origin,
             &Subject::DrillFailed { repository: "r".into(), image: None, why: why.into() },
         );

@@ -35,9 +35,9 @@ impl Service {
                 let what = "the test notification was not delivered";
                 let (webhook, now) = (known(webhooks, &name, what)?, snapshot.now_unix_ms);
                 let id = format!("test-{now}");
-                http::post(&webhook.url, &snapshot, (&id, now), &Subject::Test).await.map_err(|why| {
+                http::post(&webhook.url, &snapshot, (&id, now), &Subject::Test).await.map_err(|failure| {
                     let next = format!("Check the receiver, or correct the URL with `sempre webhook add {name} URL`.");
-                    codes::REFUSED.error(what, why).next(next)
+                    codes::REFUSED.error(what, failure.why).next(next)
                 })?;
                 Ok(Done::said(format!("webhook {name} accepted a test from {}", snapshot.me)))
             }

@@ -1,10 +1,16 @@
 //! Delivers notifications to one webhook, in order and with retries.
 
-use super::{INTERVAL, Notifier, http, leads, warnings::SETTLE_MS};
+use super::{
+    INTERVAL, Notifier,
+    http::{self, Failure},
+    leads,
+    warnings::SETTLE_MS,
+};
 use sempre_api::Snapshot;
 use sempre_decide::Millis;
 use sempre_member::clock;
 use sempre_model::{
+    command::Change,
     observation::Warning,
     webhook::{Subject, Webhook, WebhookChange},
 };
@@ -20,9 +26,11 @@ const FAILURES_SHOWN: u32 = 3;
 /// The state of the deliveries to one webhook.
 #[derive(Default)]
 struct Delivery {
-    /// The last notification that the webhook accepted from this agent. The cluster state may not
+    /// The last notification that the webhook accepted or finally refused. The cluster state may not
     /// have recorded it yet.
-    accepted: u64,
+    sent: u64,
+    /// Why the webhook refused that notification.
+    refusal: Option<String>,
     failures: u32,
     retry_at: Millis,
     /// Since when this member has had no quorum, on its monotonic clock and in Unix ms.
@@ -48,8 +56,10 @@ pub async fn run(notifier: Notifier, name: String) {
             continue;
         }
         delivery.report_outage(webhook, &snapshot, now).await;
-        if let Some((seq, error)) = delivery.send_next(webhook, &snapshot).await {
-            notifier.propose(WebhookChange::Attempted { name: name.clone(), seq, error }).await;
+        if now >= delivery.retry_at
+            && let Some(change) = delivery.send_next(&name, webhook, &snapshot).await
+        {
+            notifier.propose(change).await;
         }
     }
 }
@@ -58,20 +68,33 @@ impl Delivery {
     /// Sends the oldest pending notification. Returns the result that the cluster state must get.
     async fn send_next(
         &mut self,
+        name: &str,
         webhook: &Webhook,
         snapshot: &Snapshot,
-    ) -> Option<(u64, Option<String>)> {
+    ) -> Option<Change> {
         let next = snapshot.record.webhooks.pending(webhook).first().filter(|_| leads(snapshot))?;
-        if next.seq > self.accepted {
+        let attempted = |seq, error| {
+            Change::Webhook(WebhookChange::Attempted { name: name.to_owned(), seq, error })
+        };
+        if next.seq > self.sent {
             let id = (&*next.seq.to_string(), next.at_unix_ms);
-            if let Err(why) = self.post(webhook, snapshot, id, &next.subject).await {
-                let is_news =
-                    self.failures >= FAILURES_SHOWN && webhook.error.as_ref() != Some(&why);
-                return is_news.then_some((next.seq, Some(why)));
-            }
-            self.accepted = next.seq;
+            self.refusal = match self.post(webhook, snapshot, id, &next.subject).await {
+                Ok(()) => None,
+                Err(Failure { why, is_final: true, .. }) => Some(why),
+                Err(Failure { why, .. }) => {
+                    let is_news =
+                        self.failures >= FAILURES_SHOWN && webhook.error.as_ref() != Some(&why);
+                    return is_news.then(|| attempted(next.seq, Some(why)));
+                }
+            };
+            self.sent = next.seq;
         }
-        Some((next.seq, None))
+        let done = attempted(next.seq, None);
+        let Some(why) = &self.refusal else { return Some(done) };
+        // The error stays until the webhook accepts a later notification.
+        let error = attempted(next.seq + 1, Some(format!("{why}, so a notification was dropped")));
+        let text = format!("notification {} was dropped for webhook {name}: {why}", next.seq);
+        Some(Change::Together(vec![done, error, Change::Note { rule: "webhook".into(), text }]))
     }
 
     /// Reports a lasting loss of quorum, and its end. Among the members that still reach each
@@ -95,7 +118,8 @@ impl Delivery {
             _ => return,
         };
         let id = (&*format!("{me}-{began}-{id}"), snapshot.now_unix_ms);
-        if self.post(webhook, snapshot, id, &subject).await.is_ok() {
+        let failure = self.post(webhook, snapshot, id, &subject).await.err();
+        if failure.is_none_or(|failure| failure.is_final) {
             self.reported_outage = self.outage.map(|_| began);
         }
     }
@@ -106,14 +130,18 @@ impl Delivery {
         snapshot: &Snapshot,
         id: (&str, u64),
         subject: &Subject,
-    ) -> Result<(), String> {
+    ) -> Result<(), Failure> {
         let result = http::post(&webhook.url, snapshot, id, subject).await;
         match &result {
             Ok(()) => self.failures = 0,
-            Err(why) => {
+            Err(Failure { why, is_final: true, .. }) => {
+                tracing::warn!(why, "a webhook refused a notification, which is dropped");
+                self.failures = 0;
+            }
+            Err(Failure { why, retry_after_ms, .. }) => {
                 tracing::warn!(why, "a webhook did not accept a notification");
                 let delay = (RETRY_FIRST_MS << self.failures.min(6)).min(RETRY_MAX_MS);
-                self.retry_at = clock::now_ms() + delay;
+                self.retry_at = clock::now_ms() + delay.max(*retry_after_ms);
                 self.failures += 1;
             }
         }

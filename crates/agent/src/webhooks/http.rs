@@ -1,9 +1,13 @@
 //! The HTTP request of a notification. No message contains more of a URL than its host.
 
-use reqwest::{Client, header::CONTENT_TYPE, redirect::Policy};
+use reqwest::{
+    Client,
+    header::{CONTENT_TYPE, RETRY_AFTER},
+    redirect::Policy,
+};
 use sempre_api::{
     Snapshot,
-    webhook::{Origin, body},
+    webhook::{Origin, Service, body, retry_after_ms},
 };
 use sempre_model::webhook::{Subject, Url};
 use std::time::Duration;
@@ -12,6 +16,26 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum length of a URL.
 const URL_MAX: usize = 2_048;
+
+/// The statuses that refuse the content of one notification. The others may change with time, or
+/// with a corrected URL.
+const REFUSALS: [u16; 4] = [400, 413, 415, 422];
+
+/// A notification was not delivered.
+#[derive(Debug, Default)]
+pub struct Failure {
+    pub why: String,
+    /// The receiver would refuse this notification again.
+    pub is_final: bool,
+    /// The delay that the receiver asked for, ms.
+    pub retry_after_ms: u64,
+}
+
+impl From<String> for Failure {
+    fn from(why: String) -> Self {
+        Self { why, ..Self::default() }
+    }
+}
 
 /// Validates a URL, and returns its scheme, host and port.
 pub fn site(url: &Url) -> Result<String, String> {
@@ -33,21 +57,31 @@ pub async fn post(
     snapshot: &Snapshot,
     (id, at_unix_ms): (&str, u64),
     subject: &Subject,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     let site = site(url)?;
+    let service = reqwest::Url::parse(&url.0).map_or(Service::General, |url| {
+        Service::of(url.host_str().unwrap_or_default(), url.path())
+    });
     let cluster_id = snapshot.record.cluster.as_ref().map_or("", |cluster| &cluster.id);
     let (id, cluster) = (format!("{cluster_id}-{id}"), snapshot.cluster_name());
-    let body = body(&Origin { id, cluster, sender: &snapshot.me, at_unix_ms }, subject);
+    let body = body(service, &Origin { id, cluster, sender: &snapshot.me, at_unix_ms }, subject);
     let failed = |error: reqwest::Error| {
         let error = anyhow::Error::new(error.without_url());
         format!("the request from {} to {site} failed: {}", snapshot.me, error.root_cause())
     };
     let request = client(site.starts_with("https")).map_err(failed)?.post(&url.0);
     let request = request.header(CONTENT_TYPE, "application/json").body(body.to_string());
-    match request.send().await.map_err(failed)?.status() {
-        status if status.is_success() => Ok(()),
-        status => Err(format!("{site} responded with {status}")),
+    let response = request.send().await.map_err(failed)?;
+    let status = response.status();
+    if status.is_success() {
+        return Ok(());
     }
+    let delay = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
+    Err(Failure {
+        why: format!("{site} responded with {status}"),
+        is_final: REFUSALS.contains(&status.as_u16()),
+        retry_after_ms: delay.and_then(|at| retry_after_ms(at, snapshot.now_unix_ms)).unwrap_or(0),
+    })
 }
 
 fn client(uses_tls: bool) -> reqwest::Result<Client> {

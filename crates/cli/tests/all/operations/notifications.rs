@@ -12,12 +12,16 @@ use std::{
     net::TcpListener,
     os::unix::fs::PermissionsExt,
     sync::{Arc, Mutex},
+    time::{Duration, Instant},
 };
 
 /// An HTTP server that stores the bodies that it accepts.
 #[derive(Default)]
 struct Receiver {
     is_broken: bool,
+    /// The statuses of the next responses, last first.
+    script: Vec<u16>,
+    requested: Vec<Instant>,
     accepted: Vec<Value>,
 }
 
@@ -36,11 +40,13 @@ fn receive(port: u16) -> Arc<Mutex<Receiver>> {
                 continue;
             }
             let mut receiver = receiver.lock().unwrap();
-            let code = if receiver.is_broken { 503 } else { 200 };
+            receiver.requested.push(Instant::now());
+            let code = receiver.script.pop().unwrap_or(if receiver.is_broken { 503 } else { 200 });
             if code == 200 {
                 receiver.accepted.push(serde_json::from_slice(&body).unwrap());
             }
-            let _ = write!(&stream, "HTTP/1.1 {code} X\r\ncontent-length: 0\r\n\r\n");
+            let delay = if code == 429 { "retry-after: 3\r\n" } else { "" };
+            let _ = write!(&stream, "HTTP/1.1 {code} X\r\n{delay}content-length: 0\r\n\r\n");
         }
     });
     shared
@@ -115,6 +121,34 @@ fn hooks_get_patroni_arguments_and_delay_no_failover() {
 
     cluster.stop("m3");
     calls("m3", &["on_start replica", "on_stop replica", "on_start replica", "on_stop replica"]);
+}
+
+mod full {
+    use super::*;
+
+    #[test]
+    fn webhook_gets_later_notifications_after_a_refusal_and_sets_the_delay() {
+        let cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
+        let port = base_port();
+        let receiver = receive(port);
+        receiver.lock().unwrap().script = vec![400, 429];
+        cluster.until("the feature level has risen", |c| {
+            (c.status()?["feature_level"] == 3).then_some(())
+        });
+        cluster.ok(&["webhook", "add", "ops", &format!("http://127.0.0.1:{port}/")]);
+        cluster.switchover(&["--to", "m2"]);
+        cluster.until("the status shows the refusal", |cluster| {
+            let warnings = cluster.status()?["oddities"].to_string();
+            warnings.contains("400 Bad Request, so a notification was dropped").then_some(())
+        });
+        assert!(cluster.ok(&["events"]).contains("was dropped for webhook ops"));
+        // That warning is a later notification.
+        let next = until("a notification", || receiver.lock().unwrap().accepted.first().cloned());
+        assert_eq!(next["event"], "warning", "{next}");
+        cluster.until_healthy();
+        let requested = receiver.lock().unwrap().requested.clone();
+        assert!(requested[1] - requested[0] >= Duration::from_secs(3), "{requested:?}");
+    }
 }
 
 mod smoke {
