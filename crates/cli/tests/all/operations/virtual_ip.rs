@@ -233,6 +233,55 @@ fn virtual_ip_keeps_sessions_in_a_switchover_and_refuses_bad_input() {
     .unwrap();
 }
 
+mod full {
+    use super::*;
+
+    /// Makes the bridge answer from its cache that `host` has both addresses.
+    fn suppress_arp(lab: &Lab, host: &str) -> Result<()> {
+        let link = lab.ip(host, "-brief link show net-a")?;
+        let mac = link.split_whitespace().nth(2).context("no hardware address")?;
+        lab.ip("sw", &format!("link set dev {host}-a type bridge_slave neigh_suppress on"))?;
+        for ip in [ADDRESS, V6.parse()?] {
+            lab.ip("sw", &format!("neigh replace {ip} lladdr {mac} dev br-a nud permanent"))?;
+        }
+        Ok(())
+    }
+
+    #[test]
+    #[ignore = "needs root: makes network namespaces"]
+    fn virtual_ip_ignores_a_switch_that_answers_for_a_lost_host() {
+        scope::run(async {
+            let lab = Lab::start().await?;
+            // A live host behind such a switch keeps its address.
+            suppress_arp(&lab, APP)?;
+            for net in ["10.77.1.200/24", "fd77::200/64"] {
+                let option = if net.contains(':') { " nodad" } else { "" };
+                lab.ip(APP, &format!("addr add {net} dev net-a{option}"))?;
+                let error = lab.set(&format!("virtual_ips={net}")).err().context(net)?.to_string();
+                ensure!(error.contains("answers"), "{error}");
+                lab.ip(APP, &format!("addr del {net} dev net-a"))?;
+            }
+            lab.set(BOTH)?;
+            lab.settled(3).await?;
+            for sampler in [&lab.v4, &lab.v6] {
+                let (holder, topology) =
+                    (sampler.holder(|_| true).await?, &lab.cluster.base().topology);
+                suppress_arp(&lab, &holder)?;
+                topology.cut(&holder)?;
+                sampler.holder(|host| host != holder).await?;
+                ensure!(sampler.samples().overlaps == 0);
+                topology.restore(&holder)?;
+                lab.ip(
+                    "sw",
+                    &format!("link set dev {holder}-a type bridge_slave neigh_suppress off"),
+                )?;
+            }
+            Ok(())
+        })
+        .unwrap();
+    }
+}
+
 mod smoke {
     use super::*;
 
