@@ -29,7 +29,7 @@ use tokio::{
 const OLDEST_WIRE_VERSION: i64 = 21;
 /// The timeout of the question to a running server.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout of the running server's shutdown.
+/// How long the running server's shutdown may make no progress.
 const STOP_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_millis(50);
 const SHARDED: &str = "is part of a sharded cluster, and sempre supports only replica sets";
@@ -219,5 +219,6 @@ async fn stop(pid: i32, data: &Path) -> Result<()> {
             sleep(POLL).await;
         }
     };
-    timeout(STOP_TIMEOUT, stopped).await.map_err(|_| anyhow!("process {pid} did not stop"))
+    let stopped = sempre_fs_util::while_progressing(pid.try_into().ok(), STOP_TIMEOUT, stopped);
+    stopped.await.ok_or_else(|| anyhow!("process {pid} did not stop, and makes no progress"))
 }

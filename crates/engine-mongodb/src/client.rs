@@ -1,13 +1,13 @@
 //! A minimal MongoDB client: commands over OP_MSG, and SCRAM-SHA-256.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bson::{Binary, Bson, Document, RawDocument, doc, spec::BinarySubtype};
 use bytes::Bytes;
 use sempre_wire::pg::scram::{self, ClientBinding, ClientKey, Secret, ServerKey};
 use std::{any::Any, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
-    time::timeout,
+    time::{error::Elapsed, timeout},
 };
 
 /// The operation of a command and of its reply.
@@ -16,8 +16,10 @@ pub const OP_MSG: i32 = 2013;
 pub const PREFIX_BYTES: usize = 21;
 /// MongoDB's limit on the size of a message.
 const MESSAGE_MAX: usize = 48_000_000;
-/// The timeout of a command, unless the caller gives one.
+/// How long the server may be silent during a command, unless the caller removes the limit.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// That limit applies to each part of this size, so that a large batch can cross a slow network.
+const PART_BYTES: usize = 64 << 10;
 
 /// An error that the server returned.
 #[derive(Debug, thiserror::Error)]
@@ -82,9 +84,10 @@ impl Connection {
         let name = command.keys().next().cloned().unwrap_or_default();
         command.insert("$db", database);
         command.insert("$readPreference", doc! { "mode": "primaryPreferred" });
-        let bytes = timeout(self.timeout, self.exchange(&command, documents))
-            .await
-            .with_context(|| format!("MongoDB did not answer `{name}` in time"))??;
+        let bytes = match self.exchange(&command, documents).await {
+            Err(error) if error.is::<Elapsed>() => bail!("MongoDB did not answer `{name}` in time"),
+            result => result?,
+        };
         // A batch of documents is large, and is never an error.
         if RawDocument::from_bytes(&bytes)?.get_document("cursor").is_ok() {
             return Ok(bytes);
@@ -113,14 +116,17 @@ impl Connection {
             let length = i32::try_from(head.len() + documents.len())?;
             head[..4].copy_from_slice(&length.to_le_bytes());
         }
-        self.stream.write_all(&head).await?;
-        self.stream.write_all(documents).await?;
-        self.stream.flush().await?;
-        let length =
-            self.stream.read_u32_le().await.context("MongoDB closed the connection")? as usize;
+        for part in head.chunks(PART_BYTES).chain(documents.chunks(PART_BYTES)) {
+            timeout(self.timeout, self.stream.write_all(part)).await??;
+        }
+        timeout(self.timeout, self.stream.flush()).await??;
+        let length = timeout(self.timeout, self.stream.read_u32_le()).await?;
+        let length = length.context("MongoDB closed the connection")? as usize;
         ensure!((PREFIX_BYTES..=MESSAGE_MAX).contains(&length), "the server is not MongoDB");
         let mut reply = vec![0; length];
-        self.stream.read_exact(&mut reply[4..]).await?;
+        for part in reply[4..].chunks_mut(PART_BYTES) {
+            timeout(self.timeout, self.stream.read_exact(part)).await??;
+        }
         ensure!(reply[12..16] == OP_MSG.to_le_bytes(), "the server is not MongoDB");
         Ok(Bytes::from(reply).slice(PREFIX_BYTES..))
     }
@@ -238,5 +244,23 @@ mod tests {
         let header = [(PREFIX_BYTES + body.len()) as i32, 2, 1, OP_MSG, 0].map(i32::to_le_bytes);
         let error = answer(&[&header.concat()[..], &[0], &body].concat()).await.unwrap_err();
         assert_eq!(error_code(&error), Some(64));
+    }
+
+    #[tokio::test]
+    async fn reply_may_take_longer_than_the_timeout_while_it_arrives() {
+        let (client, mut server) = tokio::io::duplex(PART_BYTES);
+        let mut connection = Connection::over(client);
+        connection.timeout = Duration::from_millis(200);
+        let reply = message(&doc! { "ok": 1, "data": "x".repeat(12 * PART_BYTES) }, 1).unwrap();
+        let trickle = async {
+            for part in reply.chunks(PART_BYTES) {
+                server.write_all(part).await.unwrap();
+                tokio::time::sleep(Duration::from_millis(25)).await;
+            }
+        };
+        let (reply, ()) = tokio::join!(connection.admin(doc! { "ping": 1 }), trickle);
+        assert_eq!(text(&reply.unwrap(), "data").len(), 12 * PART_BYTES);
+        let silence = connection.admin(doc! { "ping": 1 }).await.unwrap_err();
+        assert_eq!(silence.to_string(), "MongoDB did not answer `ping` in time");
     }
 }

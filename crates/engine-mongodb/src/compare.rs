@@ -36,10 +36,12 @@ impl Reader {
     }
 
     async fn connection(&mut self) -> Result<&mut Connection> {
-        let connection = match self.connection.take() {
+        let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.server.session().await?,
         };
+        // The agent limits each request of a comparison.
+        connection.remove_timeout();
         Ok(self.connection.insert(connection))
     }
 

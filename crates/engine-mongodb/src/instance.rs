@@ -22,6 +22,7 @@ use sempre_engine::{
     Outcome, RouteOptions,
     validate::{UNCHANGED, unchecked},
 };
+use sempre_guard::kill_orphans;
 use sempre_member::clock;
 use sempre_model::{ClusterState, MemberId, observation::Database, unreplicated::Unreplicated};
 use sempre_route::Frontend;
@@ -139,6 +140,8 @@ impl Instance for Server {
         let own = self.own_settings().await.map_err(unchecked)?;
         let _private = self.private.lock().await;
         let data = self.file("trial");
+        // An agent that was killed during a trial has left its server running.
+        let _ = sempre_fs_util::run_blocking(|| kill_orphans(&data, Duration::ZERO));
         sempre_fs_util::remove(&data).map_err(unchecked)?;
         std::fs::create_dir_all(&data).map_err(unchecked)?;
         let settings = self.settings(&own, &candidate.parameters);

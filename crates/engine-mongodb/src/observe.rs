@@ -7,6 +7,7 @@ use crate::{
 };
 use anyhow::Result;
 use bson::{Document, doc};
+use sempre_member::clock;
 use sempre_model::{
     ClusterState, Lsn, Timeline,
     observation::{Database, Downstream, Role},
@@ -17,6 +18,8 @@ use sempre_model::{
 const INVALID_CONFIG: i64 = 93;
 /// The error of a server without a configuration.
 pub const NOT_YET_INITIALIZED: i64 = 94;
+/// The interval between reads of an initial sync's progress, ms. The reply lists every collection.
+const PROGRESS_EVERY_MS: u64 = 5_000;
 
 /// The server's configuration of the set, if it has one.
 pub async fn configuration(connection: &mut Connection) -> Result<Option<Document>> {
@@ -41,11 +44,16 @@ pub async fn observe(server: &Server, connection: &mut Connection) -> Result<Dat
         Some(config) if expected.is_some() && set_config::identifier(&config) != expected => {
             outside("it belongs to another replica set, as after a manual rs.initiate()")
         }
-        Some(config) => match connection.admin(doc! { "replSetGetStatus": 1 }).await {
+        Some(config) => match status(connection, false).await {
             Ok(status) => {
                 let is_writable = number(&status, "myState") == Some(1)
                     && flag(&connection.admin(doc! { "hello": 1 }).await?, "isWritablePrimary");
-                database(&record, &config, &status, is_writable)
+                let mut database = database(&record, &config, &status, is_writable);
+                if state(number(&status, "myState")) == ServerState::Cloning {
+                    let progress = clone_progress(server, connection).await?;
+                    database.replication_error = progress.or(database.replication_error);
+                }
+                database
             }
             Err(error) if error_code(&error) == Some(INVALID_CONFIG) => {
                 outside("the configuration of the replica set does not list its address")
@@ -54,6 +62,32 @@ pub async fn observe(server: &Server, connection: &mut Connection) -> Result<Dat
         },
     };
     Ok(Database { version_num: Some(server.installation.version_num()), ..database })
+}
+
+async fn status(connection: &mut Connection, with_initial_sync: bool) -> Result<Document> {
+    connection.admin(doc! { "replSetGetStatus": 1, "initialSync": with_initial_sync }).await
+}
+
+/// Describes how far the initial sync is, if it has begun to copy.
+async fn clone_progress(server: &Server, connection: &mut Connection) -> Result<Option<String>> {
+    let (now, known) = (clock::now_ms(), server.memory().clone_progress.clone());
+    if let Some((_, text)) = known.filter(|(at, _)| now < at + PROGRESS_EVERY_MS) {
+        return Ok(text);
+    }
+    // The reply can exceed the size limit of a document.
+    let status = match status(connection, true).await {
+        Err(error) if error_code(&error).is_some() => Document::new(),
+        result => result?,
+    };
+    let text = status.get_document("initialSyncStatus").ok().and_then(|sync| {
+        let total = number(sync, "approxTotalDataSize").filter(|bytes| *bytes > 0)? >> 20;
+        Some(format!(
+            "it has copied {} of {total} MB",
+            number(sync, "approxTotalBytesCopied")? >> 20
+        ))
+    });
+    server.memory().clone_progress = Some((now, text.clone()));
+    Ok(text)
 }
 
 fn state(code: Option<i64>) -> ServerState {

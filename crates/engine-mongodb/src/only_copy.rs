@@ -55,9 +55,11 @@ impl Server {
     /// Saves what a clone would destroy, as BSON files. Returns their directory, if there are any.
     pub async fn save_before_clone(&self) -> Result<Option<PathBuf>> {
         let mut connection = self.session().await?;
+        // The server may scan much of its oplog for one batch.
+        connection.remove_timeout();
         // A majority has all entries up to the last stable checkpoint, and the server keeps all
         // later ones.
-        let status = connection.admin(doc! { "replSetGetStatus": 1 }).await?;
+        let status = connection.admin(doc! { "replSetGetStatus": 1, "initialSync": 0 }).await?;
         let mut uncertain = doc! { "op": { "$ne": "n" } };
         if let Ok(stable) = status.get_timestamp("lastStableRecoveryTimestamp") {
             uncertain.insert("ts", doc! { "$gt": stable });

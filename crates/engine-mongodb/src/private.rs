@@ -19,7 +19,7 @@ const POLL: Duration = Duration::from_millis(20);
 /// The running server. Dropping it kills the process.
 pub struct Private {
     child: Child,
-    /// A connection with all privileges.
+    /// A connection with all privileges and without a timeout.
     pub connection: Connection,
 }
 
@@ -51,6 +51,8 @@ impl Private {
 
     /// Runs a server, and waits until it answers on `socket`.
     pub async fn spawn(mut command: Command, socket: &Path, log: &Path) -> Result<Self> {
+        // The server inherits the limit, and opens one file for each collection and index.
+        sempre_route::raise_file_limit();
         let output = File::create(log)?;
         command.kill_on_drop(true);
         let mut child =
@@ -59,6 +61,7 @@ impl Private {
             if let Ok(stream) = tokio::net::UnixStream::connect(socket).await {
                 let mut connection = Connection::over(stream);
                 if connection.admin(doc! { "ping": 1 }).await.is_ok() {
+                    connection.remove_timeout();
                     return Ok(Self { child, connection });
                 }
             }

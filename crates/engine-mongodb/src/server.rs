@@ -62,6 +62,8 @@ pub struct Memory {
     pub search_session: Option<Connection>,
     /// The cluster's replica set lists this member's address, according to another member.
     pub is_listed: bool,
+    /// The progress of the initial sync, and when it was read, ms.
+    pub clone_progress: Option<(u64, Option<String>)>,
     /// When the last connection probe began, ms.
     pub probed_at: u64,
     /// Why the server does not start with the cluster's parameters, and those parameters.

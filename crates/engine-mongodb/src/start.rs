@@ -39,6 +39,8 @@ impl MongoJob {
         };
         if configuration(&mut connection).await?.is_none() {
             let host = server.config.member(0).database_hosts().next().unwrap_or_default();
+            // The server takes a checkpoint of the data that it already has.
+            connection.remove_timeout();
             connection.admin(doc! { "replSetInitiate": set_config::first(&name, &host) }).await?;
             while observe(&server, &mut connection).await?.role != Role::Primary {
                 sleep(POLL).await;

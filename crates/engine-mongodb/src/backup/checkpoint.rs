@@ -42,7 +42,7 @@ const LOCK_FILE: &str = "backup.lock";
 const DEFAULT_INTERVAL: f64 = 60.0;
 /// Waits for the end of its input, sends its argument to the server, and waits for the reply.
 const WATCHDOG: &str = r#"trap '' HUP INT TERM; read _; printf "$0"; head -c 1 <&1 >/dev/null"#;
-/// How long the server may take to reach the start of the archived oplog.
+/// How long the server may stand still before it has reached the start of the archived oplog.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(200);
 
@@ -150,17 +150,20 @@ pub struct Checkpoint {
 impl Checkpoint {
     /// Takes a checkpoint that has the oplog entry at `at_least`.
     pub async fn take(connection: &mut Connection, data: &Path, at_least: Lsn) -> Result<Self> {
-        let began = Instant::now();
+        let (mut reached, mut advanced) = (None, Instant::now());
         loop {
             connection.admin(doc! { "fsync": 1 }).await?;
             let turtle = read_turtle(data)?;
             let status = connection.admin(doc! { "replSetGetStatus": 1 }).await?;
             let timestamp = status.get_timestamp("lastStableRecoveryTimestamp").ok();
+            if std::mem::replace(&mut reached, timestamp) != timestamp {
+                advanced = Instant::now();
+            }
             match timestamp.filter(|stamp| super::entry::lsn(*stamp) >= at_least) {
                 Some(timestamp) => return Ok(Self { timestamp, turtle }),
-                None if began.elapsed() < CATCH_UP_TIMEOUT => sleep(POLL).await,
+                None if advanced.elapsed() < CATCH_UP_TIMEOUT => sleep(POLL).await,
                 None => bail!(
-                    "the server's majority-committed data has not reached the start of the archived oplog. Check its lag with `sempre status`"
+                    "the server's majority-committed data has not reached the start of the archived oplog, and does not advance. Check its lag with `sempre status`"
                 ),
             }
         }

@@ -58,8 +58,7 @@ impl Files {
             ("storage.dbPath", &std::path::absolute(&self.dir)?.to_string_lossy()),
             ("net.bindIp", &socket.to_string_lossy()),
             ("net.unixDomainSocket.enabled", "false"),
-            // The default is half of the memory, which a member's own server may already use.
-            ("storage.wiredTiger.engineConfig.cacheSizeGB", "1"),
+            ("storage.wiredTiger.engineConfig.cacheSizeGB", &cache_gb().to_string()),
             // The server then neither reads the oplog at its start nor truncates it. So the oplog
             // holds all entries to replay, whatever its size.
             ("setParameter.skipOplogSampling", "true"),
@@ -78,10 +77,9 @@ impl Files {
         // SAFETY: the closure makes one system call, and allocates nothing.
         unsafe { command.pre_exec(|| Ok(prctl::set_pdeathsig(Signal::SIGKILL)?)) };
         let started = Private::spawn(command, &socket, &work.path().join(LOG)).await;
-        let mut server = started.with_context(|| {
+        let server = started.with_context(|| {
             format!("{} did not start on the restored files", self.program.display())
         })?;
-        server.connection.remove_timeout();
         Ok(Scratch { server, work })
     }
 }
@@ -110,6 +108,12 @@ impl Scratch {
     pub async fn kill(self) -> Result<()> {
         self.server.kill().await
     }
+}
+
+/// A quarter of the available memory, which the server fills only as far as it needs. The default is
+/// half of all memory, which a member's own server may already use.
+fn cache_gb() -> u64 {
+    ((sempre_fs_util::available_memory_bytes().unwrap_or_default() / 4) >> 30).max(1)
 }
 
 /// Creates a private directory. MongoDB's tools convert the path of a socket to lower case.

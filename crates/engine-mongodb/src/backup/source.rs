@@ -53,6 +53,11 @@ pub async fn has(connection: &mut Connection, commit: &Commit) -> Result<Option<
 }
 
 async fn last_until(connection: &mut Connection, stamp: Timestamp) -> Result<Option<Commit>> {
+    // A backward scan reads every later entry, and a majority may lag by millions.
+    let found = one_entry(connection, doc! { "ts": { "$gte": stamp } }, 1).await?;
+    if found.as_ref().is_some_and(|found| found.lsn == lsn(stamp)) {
+        return Ok(found);
+    }
     one_entry(connection, doc! { "ts": { "$lte": stamp } }, -1).await
 }
 
