@@ -3,7 +3,7 @@
 
 use crate::{
     changes::{Changes, Unchanged},
-    pages::{BadPages, PageVerifier},
+    pages::{BadPages, PageVerifier, segment_of},
 };
 use sempre_backup::{FileInspector, FileRules};
 use std::{fs::File, io};
@@ -24,6 +24,11 @@ struct Inspector<'a> {
 }
 
 impl FileRules for RelationRules {
+    /// The size of a relation's files is limited, usually to 1 GB.
+    fn may_split(&self, path: &str) -> bool {
+        segment_of(path).is_none()
+    }
+
     fn inspector(&self, path: &str, bytes: u64, parent_bytes: u64) -> Box<dyn FileInspector + '_> {
         Box::new(Inspector {
             unchanged: self.changes.as_ref().and_then(|c| c.of_file(path, bytes, parent_bytes)),

@@ -106,7 +106,7 @@ fn position(page: &[u8]) -> Lsn {
 }
 
 /// The segment number of a relation file. None for other files, which have no pages.
-fn segment_of(path: &str) -> Option<u32> {
+pub(crate) fn segment_of(path: &str) -> Option<u32> {
     let is_in_database = ["base/", "global/", "pg_tblspc/"].iter().any(|b| path.starts_with(b));
     let name = path.rsplit('/').next()?;
     let (name, segment) = match name.split_once('.') {

@@ -1,8 +1,10 @@
 //! The manifest of a backup, and its file list. The list is sorted by path and split into segments,
 //! each of which is an object. A segment names the packs that it uses, so it can be read alone.
 
+mod part;
 mod segment;
 
+pub use part::{PART_BYTES, Part};
 pub use segment::Segment;
 pub(crate) use segment::{Files, SegmentBuilder};
 
@@ -165,13 +167,15 @@ pub enum EntryContent {
     Dir,
     /// A symbolic link.
     Link(String),
-    /// A file.
+    /// A file, or a part of a large one.
     File {
-        /// Its size.
+        /// The part.
+        part: Part,
+        /// The size of the part.
         bytes: u64,
         /// Its change stamp.
         stamp: Stamp,
-        /// Its content.
+        /// The content of the part. It is empty for a part of a large file that is all zeros.
         blocks: Vec<Block>,
     },
 }

@@ -38,6 +38,7 @@ mod file;
 mod interlock;
 mod location;
 mod mounts;
+mod parts;
 mod serve;
 mod serving;
 mod shared;

@@ -7,6 +7,7 @@
 use crate::{
     Error, Options, Result, interlock,
     location::{self, Location, TABLESPACES},
+    parts::zero_runs,
     source::{Priority, Source},
     state::{
         self, Header, LocationRecord, STATE_DIR, State,
@@ -14,7 +15,7 @@ use crate::{
     },
 };
 use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, Uid, chownat, openat};
-use sempre_backup::{Block, Entry, EntryContent, Segment};
+use sempre_backup::{Entry, EntryContent, PART_BYTES, Segment};
 use std::{
     collections::{BTreeMap, VecDeque},
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
@@ -40,6 +41,19 @@ pub(crate) struct Skeleton<'a> {
     bytes_of: BTreeMap<String, u64>,
     /// Runs of zero blocks by file number. They need not be fetched.
     zeros: Vec<(u32, Range<u32>)>,
+    /// The large files of which parts are still to come.
+    in_parts: BTreeMap<String, ListedFile>,
+}
+
+/// What the file list has said about a file so far.
+#[derive(Default)]
+struct ListedFile {
+    parts: u64,
+    /// The segment and the entry of its first part.
+    first: Option<(u32, u32)>,
+    /// The number of its last part, and the file's size in bytes and in blocks.
+    last: Option<(u64, u64, u32)>,
+    zeros: Vec<Range<u32>>,
 }
 
 /// Builds the skeleton. The returned state holds `lock`.
@@ -65,12 +79,18 @@ pub(crate) fn build(
         location_of: BTreeMap::new(),
         bytes_of: BTreeMap::new(),
         zeros: Vec::new(),
+        in_parts: BTreeMap::new(),
     };
     skeleton.own(target)?;
     if let Some(name) = &options.subdirectory {
         skeleton.make_dir(name, 0o700)?;
     }
     skeleton.make_all()?;
+    if let Some(path) = skeleton.in_parts.keys().next() {
+        return Err(Error::Refused(format!(
+            "the backup has only some parts of {path}, which was removed while it was copied: restore without --instant"
+        )));
+    }
     skeleton.finish(lock)
 }
 
@@ -114,20 +134,42 @@ impl Skeleton<'_> {
                     sempre_backup::check_link(&entry.path, target)?;
                     self.make_link(&entry.path, target)?;
                 }
-                EntryContent::File { bytes, blocks, .. } => {
-                    let record = FileRecord {
-                        segment: number,
-                        entry: entry_number,
-                        location: self.location(&entry.path, *bytes)?,
-                        blocks: u32::try_from(blocks.len()).map_err(|_| too_long(entry))?,
-                        first_word: 0,
-                        bytes: *bytes,
+                EntryContent::File { part, bytes, blocks, .. } => {
+                    let mut file = self.in_parts.remove(&entry.path).unwrap_or_default();
+                    let blocks_in = |bytes: u64| {
+                        u32::try_from(bytes.div_ceil(self.source.block_bytes()))
+                            .map_err(|_| too_long(entry))
                     };
-                    self.make_file(entry, record, blocks)?;
+                    let (first, end) = (blocks_in(part.offset)?, blocks_in(part.offset + bytes)?);
+                    file.zeros.extend(zero_runs(blocks, first, end - first));
+                    file.parts += 1;
+                    if part.offset == 0 {
+                        file.first = Some((number, entry_number));
+                    }
+                    if part.is_last {
+                        file.last = Some((part.offset / PART_BYTES, part.offset + bytes, end));
+                    }
+                    self.add_file(entry, file)?;
                 }
             }
         }
         Ok(())
+    }
+
+    /// Creates a file once all of its parts are known.
+    fn add_file(&mut self, entry: &Entry, file: ListedFile) -> Result<()> {
+        match (file.first, file.last) {
+            (Some((segment, at)), Some((last, bytes, blocks))) if file.parts == last + 1 => {
+                let location = self.location(&entry.path, bytes)?;
+                let record =
+                    FileRecord { segment, entry: at, location, blocks, first_word: 0, bytes };
+                self.make_file(entry, record, file.zeros)
+            }
+            _ => {
+                self.in_parts.insert(entry.path.clone(), file);
+                Ok(())
+            }
+        }
     }
 
     /// The index of the location that holds a file.
@@ -212,7 +254,12 @@ impl Skeleton<'_> {
         self.own(&self.target.join(STATE_DIR).join(interlock::FILE))
     }
 
-    fn make_file(&mut self, entry: &Entry, record: FileRecord, blocks: &[Block]) -> Result<()> {
+    fn make_file(
+        &mut self,
+        entry: &Entry,
+        record: FileRecord,
+        zeros: Vec<Range<u32>>,
+    ) -> Result<()> {
         if entry.path == interlock::FILE {
             return self.make_interlock(entry, &record);
         }
@@ -241,14 +288,7 @@ impl Skeleton<'_> {
         })?;
         self.own(&at)?;
         self.header.total_bytes += record.bytes;
-        let mut next = 0;
-        for run in blocks.chunk_by(|a, b| (*a == Block::Zero) == (*b == Block::Zero)) {
-            let end = next + run.len() as u32;
-            if run[0] == Block::Zero {
-                self.zeros.push((number, next..end));
-            }
-            next = end;
-        }
+        self.zeros.extend(zeros.into_iter().map(|run| (number, run)));
         Ok(())
     }
 

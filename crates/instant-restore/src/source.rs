@@ -1,7 +1,7 @@
 //! Block source: reads blocks from the repository, foreground requests first.
 
-use crate::{Error, Result, state::files::FileRecord};
-use sempre_backup::{Backup, Block, Entry, EntryContent, Fetcher, Repository, Segment};
+use crate::{Error, Result, parts::PartIndex, state::files::FileRecord};
+use sempre_backup::{Backup, Block, Entry, EntryContent, Fetcher, Part, Repository, Segment};
 use std::{
     collections::VecDeque,
     ops::Range,
@@ -39,6 +39,8 @@ pub(crate) struct Source {
     pub(crate) runtime: Handle,
     /// Segment cache, most recently used last.
     segments: Mutex<VecDeque<(u32, Slot)>>,
+    /// It is read when a large file is first needed.
+    parts: Mutex<Option<Arc<PartIndex>>>,
     /// Idle fetchers.
     fetchers: Mutex<Vec<Fetcher>>,
     waiting: Mutex<usize>,
@@ -58,6 +60,7 @@ impl Source {
             backup,
             runtime,
             segments: Mutex::default(),
+            parts: Mutex::default(),
             fetchers: Mutex::default(),
             waiting: Mutex::new(0),
             none_waiting: Condvar::new(),
@@ -81,6 +84,15 @@ impl Source {
         let segment = Arc::new(self.runtime.block_on(loaded)?);
         *slot = Some(segment.clone());
         Ok(segment)
+    }
+
+    /// The entries of the parts of large files.
+    pub(crate) fn part_index(&self) -> Result<Arc<PartIndex>> {
+        let mut known = locked(&self.parts);
+        match &*known {
+            Some(index) => Ok(index.clone()),
+            None => Ok(known.insert(Arc::new(self.index_parts()?)).clone()),
+        }
     }
 
     fn slot(&self, number: u32) -> Slot {
@@ -108,7 +120,10 @@ impl Source {
         let _turn = self.prioritize(priority);
         let segment = self.segment(record.segment)?;
         let (path, all) = blocks_of(&segment, record)?;
-        let run = &all[blocks.start as usize..blocks.end as usize];
+        let run = match all {
+            Some(all) => &all[blocks.start as usize..blocks.end as usize],
+            None => &self.blocks_in_parts(path, blocks.clone())?,
+        };
         let mut fetcher = locked(&self.fetchers)
             .pop()
             .unwrap_or_else(|| Fetcher::new(self.repository.clone(), self.runtime.clone()));
@@ -160,17 +175,22 @@ impl Drop for ForegroundRequest<'_> {
     }
 }
 
-/// The path and the blocks of a file.
+/// The path of a file, and its blocks unless it has parts.
 pub(crate) fn blocks_of<'a>(
     segment: &'a Segment,
     record: &FileRecord,
-) -> Result<(&'a str, &'a [Block])> {
+) -> Result<(&'a str, Option<&'a [Block]>)> {
     match segment.entries.get(record.entry as usize) {
         Some(Entry { path, what: EntryContent::File { blocks, bytes, .. }, .. })
             if blocks.len() == record.blocks as usize && *bytes == record.bytes =>
         {
-            Ok((path, blocks))
+            Ok((path, Some(blocks)))
         }
+        Some(Entry {
+            path,
+            what: EntryContent::File { part: Part { offset: 0, is_last: false }, .. },
+            ..
+        }) => Ok((path, None)),
         _ => Err(Error::Refused(format!(
             "entry {} of segment {} of the backup does not match the restore state: check that the restore was started from this repository",
             record.entry, record.segment

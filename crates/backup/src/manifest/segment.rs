@@ -1,6 +1,6 @@
 //! Segments of the file list. Each is an object that can be read alone.
 
-use super::{Backup, Block, Entry, EntryContent, PackRef, Stamp};
+use super::{Backup, Block, Entry, EntryContent, PackRef, Part, Stamp};
 use crate::{
     Error, Repository, Result, names,
     seal::{Compressor, HEADER_BYTES, Kind, Opener, Sealer},
@@ -27,6 +27,7 @@ enum StoredContent {
     Dir,
     Link(String),
     File { bytes: u64, stamp: Stamp, blocks: Vec<StoredBlock> },
+    Part { offset: u64, is_last: bool, bytes: u64, stamp: Stamp, blocks: Vec<StoredBlock> },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -57,10 +58,18 @@ impl SegmentBuilder {
         let what = match entry.what {
             EntryContent::Dir => StoredContent::Dir,
             EntryContent::Link(target) => StoredContent::Link(target),
-            EntryContent::File { bytes, stamp, blocks } => {
+            EntryContent::File { part, bytes, stamp, mut blocks } => {
+                if part != Part::WHOLE && blocks.iter().all(|block| *block == Block::Zero) {
+                    blocks.clear();
+                }
                 self.blocks += blocks.len();
                 let blocks = blocks.into_iter().map(|block| self.stored(block)).collect();
-                StoredContent::File { bytes, stamp, blocks }
+                match part {
+                    Part::WHOLE => StoredContent::File { bytes, stamp, blocks },
+                    Part { offset, is_last } => {
+                        StoredContent::Part { offset, is_last, bytes, stamp, blocks }
+                    }
+                }
             }
         };
         self.segment.entries.push(StoredEntry { path: entry.path, mode: entry.mode, what });
@@ -82,7 +91,8 @@ impl SegmentBuilder {
     /// A segment or a page of an image: one file without a name.
     pub(crate) fn of_blocks(blocks: Vec<Block>) -> Self {
         let mut builder = Self::default();
-        let what = EntryContent::File { bytes: 0, stamp: Stamp::default(), blocks };
+        let what =
+            EntryContent::File { part: Part::WHOLE, bytes: 0, stamp: Stamp::default(), blocks };
         builder.push(Entry { path: String::new(), mode: 0, what });
         builder
     }
@@ -150,7 +160,11 @@ impl Segment {
                 StoredContent::Link(target) => EntryContent::Link(target),
                 StoredContent::File { bytes, stamp, blocks } => {
                     let blocks = blocks.into_iter().map(block).collect::<Result<_>>()?;
-                    EntryContent::File { bytes, stamp, blocks }
+                    EntryContent::File { part: Part::WHOLE, bytes, stamp, blocks }
+                }
+                StoredContent::Part { offset, is_last, bytes, stamp, blocks } => {
+                    let blocks = blocks.into_iter().map(block).collect::<Result<_>>()?;
+                    EntryContent::File { part: Part { offset, is_last }, bytes, stamp, blocks }
                 }
             };
             Ok(Entry { path: entry.path, mode: entry.mode, what })
@@ -213,6 +227,8 @@ pub(crate) struct Files {
     backup: String,
     segments: std::vec::IntoIter<u32>,
     entries: std::vec::IntoIter<Entry>,
+    /// The remaining parts of a large file that was stored as one entry.
+    parts: std::vec::IntoIter<Entry>,
     ahead: Option<Entry>,
 }
 
@@ -224,18 +240,32 @@ impl Files {
     /// Reads these segments of a backup or of a failed attempt.
     pub(crate) fn listed(repository: Repository, backup: &str, segments: Vec<u32>) -> Self {
         let (segments, entries) = (segments.into_iter(), Vec::new().into_iter());
-        Self { repository, backup: backup.to_owned(), segments, entries, ahead: None }
+        Self {
+            repository,
+            backup: backup.to_owned(),
+            segments,
+            entries,
+            parts: Default::default(),
+            ahead: None,
+        }
     }
 
-    /// The entry for this path. Paths must be requested in ascending order.
-    pub(crate) async fn find(&mut self, path: &str) -> Result<Option<Entry>> {
+    /// The entry for a file, or for its part at `offset`. They must be requested in ascending order.
+    pub(crate) async fn find(&mut self, path: &str, offset: Option<u64>) -> Result<Option<Entry>> {
+        let wanted = (path, offset.unwrap_or(0));
         loop {
+            if offset.is_some()
+                && let Some(entry) =
+                    self.ahead.take_if(|entry| entry.path == path && entry.is_large())
+            {
+                self.parts = entry.into_parts().into_iter();
+            }
             match &self.ahead {
-                Some(entry) if entry.path.as_str() > path => return Ok(None),
-                Some(entry) if entry.path == path => return Ok(self.ahead.take()),
+                Some(entry) if entry.position() > wanted => return Ok(None),
+                Some(entry) if entry.position() == wanted => return Ok(self.ahead.take()),
                 _ => {}
             }
-            if let Some(entry) = self.entries.next() {
+            if let Some(entry) = self.parts.next().or_else(|| self.entries.next()) {
                 self.ahead = Some(entry);
             } else if let Some(number) = self.segments.next() {
                 let segment = self.repository.segment(&self.backup, number).await?;

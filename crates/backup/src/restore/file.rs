@@ -3,7 +3,7 @@
 use super::{Shared, fetch::Fetcher};
 use crate::{
     Entry, Error, Result,
-    manifest::{Block, EntryContent},
+    manifest::{Block, EntryContent, Part},
     write::BLOCK_BYTES,
 };
 use std::{
@@ -58,17 +58,19 @@ pub(super) struct Chunks {
     /// Sorted with the largest last.
     files: Vec<Entry>,
     begun: Vec<Arc<Target>>,
+    /// Whether the target may have other content where the backup has zeros.
+    is_delta: bool,
 }
 
 impl Chunks {
-    pub(super) fn of(entries: Vec<Entry>) -> Self {
+    pub(super) fn of(entries: Vec<Entry>, is_delta: bool) -> Self {
         let is_file = |entry: &Entry| matches!(entry.what, EntryContent::File { .. });
         let mut files: Vec<Entry> = entries.into_iter().filter(is_file).collect();
         files.sort_by_key(|entry| match &entry.what {
             EntryContent::File { blocks, .. } => blocks.len(),
             EntryContent::Dir | EntryContent::Link(_) => 0,
         });
-        Self { files, begun: Vec::new() }
+        Self { files, begun: Vec::new(), is_delta }
     }
 
     /// A thread's next chunk. File systems serialize writes to one file, so each thread gets its
@@ -77,7 +79,13 @@ impl Chunks {
         if let Some(next) = last.and_then(|last| last.file.next()) {
             return Some(next);
         }
-        if let Some(entry) = self.files.pop() {
+        if let Some(mut entry) = self.files.pop() {
+            if let (EntryContent::File { bytes, blocks, .. }, true) =
+                (&mut entry.what, self.is_delta)
+            {
+                // A part that is all zeros has no blocks.
+                blocks.resize(bytes.div_ceil(u64::from(BLOCK_BYTES)) as usize, Block::Zero);
+            }
             let (taken, opened) = (AtomicUsize::new(0), Mutex::default());
             let target = Arc::new(Target { entry, taken, opened });
             let next = target.next();
@@ -114,15 +122,18 @@ impl Shared {
         old: &mut Vec<u8>,
     ) -> Result<Option<Arc<Opened>>> {
         let entry = &chunk.file.entry;
-        let EntryContent::File { bytes, blocks, .. } = &entry.what else { return Ok(None) };
-        let opened = self.open(&chunk.file, *bytes)?;
+        let EntryContent::File { part, bytes, blocks, .. } = &entry.what else { return Ok(None) };
+        let opened = self.open(&chunk.file, *part, *bytes)?;
+        if blocks.is_empty() {
+            self.progress.advance(*bytes);
+        }
         let Opened { at, file, there } = &*opened;
         let block_bytes = u64::from(BLOCK_BYTES);
         let mut written = 0;
         for number in chunk.blocks.clone() {
             let block = &blocks[number];
-            let offset = number as u64 * block_bytes;
-            let length = bytes.saturating_sub(offset).min(block_bytes) as usize;
+            let offset = part.offset + number as u64 * block_bytes;
+            let length = (part.offset + bytes).saturating_sub(offset).min(block_bytes) as usize;
             if offset < *there {
                 old.resize(length, 0);
                 file.read_exact_at(old, offset).map_err(Error::io("read", at))?;
@@ -155,7 +166,7 @@ impl Shared {
         Ok((written >= SYNC_BYTES).then_some(opened))
     }
 
-    fn open(&self, target: &Target, bytes: u64) -> Result<Arc<Opened>> {
+    fn open(&self, target: &Target, part: Part, bytes: u64) -> Result<Arc<Opened>> {
         let mut opened = target.opened.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(opened) = &*opened {
             return Ok(opened.clone());
@@ -163,14 +174,23 @@ impl Shared {
         let Entry { path, mode, .. } = &target.entry;
         let at = self.target.join(path);
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(!self.options.delta);
-        let file = options.mode(*mode).open(&at).map_err(Error::io("create", &at))?;
-        let permissions = Permissions::from_mode(*mode);
+        let is_whole = part == Part::WHOLE;
+        options.read(true).write(true).create(true).truncate(is_whole && !self.options.delta);
+        // Each part opens the file again.
+        let mode = if is_whole { *mode } else { mode | 0o600 };
+        let file = options.mode(mode).open(&at).map_err(Error::io("create", &at))?;
+        let permissions = Permissions::from_mode(mode);
         file.set_permissions(permissions).map_err(Error::io("set the permissions of", &at))?;
-        let there = file.metadata().map_err(Error::io("stat", &at))?.len();
-        file.set_len(bytes).map_err(Error::io("set the length of", &at))?;
+        // Parts come in any order, so they change the length one at a time.
+        let _resizing = (!is_whole).then(|| self.resizing.lock());
+        let (length, end) =
+            (file.metadata().map_err(Error::io("stat", &at))?.len(), part.offset + bytes);
+        if part.is_last || length < end {
+            file.set_len(end).map_err(Error::io("set the length of", &at))?;
+        }
+        let there = if self.options.delta { length } else { 0 };
         let mut done = self.done.lock().unwrap_or_else(PoisonError::into_inner);
-        done.files += 1;
+        done.files += u64::from(part.offset == 0);
         done.bytes += bytes;
         Ok(opened.insert(Arc::new(Opened { at, file, there })).clone())
     }
@@ -184,14 +204,15 @@ mod tests {
     fn file(path: &str, blocks: usize) -> Entry {
         let bytes = blocks as u64 * u64::from(BLOCK_BYTES);
         let blocks = vec![Block::Zero; blocks];
-        let what = EntryContent::File { bytes, stamp: Default::default(), blocks };
+        let what =
+            EntryContent::File { part: Part::WHOLE, bytes, stamp: Default::default(), blocks };
         Entry { path: path.to_owned(), mode: 0o600, what }
     }
 
     #[test]
     fn chunks_cover_each_block_once_and_share_a_large_file() {
         let sizes = [("empty", 0), ("large", 3 * CHUNK_BLOCKS + 7), ("small", 1)];
-        let mut chunks = Chunks::of(sizes.map(|(path, blocks)| file(path, blocks)).into());
+        let mut chunks = Chunks::of(sizes.map(|(path, blocks)| file(path, blocks)).into(), false);
         let mut done: BTreeMap<String, Vec<Range<usize>>> = BTreeMap::new();
         let mut last = [None, None];
         let mut shared = false;

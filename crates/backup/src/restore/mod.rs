@@ -31,7 +31,7 @@ const S3_THREADS_MIN: usize = 8;
 /// The options of a file restore.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
-    /// The number of files to restore concurrently.
+    /// The number of threads that restore.
     pub threads: usize,
     /// Allows a non-empty target. Matching blocks stay, others are replaced, and extra files are
     /// removed.
@@ -65,6 +65,8 @@ struct Shared {
     progress: Arc<Progress>,
     stopped: AtomicBool,
     done: Mutex<Restored>,
+    /// Held while a part of a large file changes the length of that file.
+    resizing: Mutex<()>,
     /// The directories that are synced at the end: the target and the tablespaces.
     roots: Mutex<Vec<(PathBuf, File)>>,
     runtime: Handle,
@@ -83,6 +85,7 @@ impl Repository {
     ) -> Result<Restored> {
         progress.expect(backup.stats.bytes);
         prepare(target, options.delta)?;
+        self.store.begin_transfer(&progress);
         let shared = Arc::new(Shared {
             repository: self.clone(),
             options,
@@ -90,6 +93,7 @@ impl Repository {
             progress,
             stopped: AtomicBool::new(false),
             done: Mutex::default(),
+            resizing: Mutex::default(),
             roots: Mutex::new(vec![root(target)?]),
             runtime: Handle::current(),
         });
@@ -273,7 +277,7 @@ impl Shared {
     }
 
     fn restore_segment(self: &Arc<Self>, segment: Segment) -> Result<()> {
-        let chunks = Mutex::new(file::Chunks::of(segment.entries));
+        let chunks = Mutex::new(file::Chunks::of(segment.entries, self.options.delta));
         let failure = Mutex::new(None);
         let fail = |error: Error| {
             self.stopped.store(true, Ordering::Relaxed);

@@ -3,7 +3,7 @@
 use super::{AffectedBackup, Bad, Damage, Run};
 use crate::{
     Backup, Result,
-    manifest::{Block, EntryContent},
+    manifest::{Block, EntryContent, Part},
     names,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,14 +20,18 @@ impl Run {
         }
         let mut harmed: BTreeMap<&str, BTreeMap<&str, u64>> = BTreeMap::new();
         for backup in backups {
+            // A file counts once, also if several of its parts are affected.
+            let mut large = std::collections::BTreeSet::new();
             for number in 0..backup.sorted_segments + backup.late_segments {
                 let key = names::segment(&backup.id, number);
                 // An unreadable segment has already been reported.
                 let Ok(segment) = self.repository.segment_at(&key).await else { continue };
                 for entry in segment.entries {
-                    let EntryContent::File { blocks, .. } = entry.what else { continue };
+                    let EntryContent::File { blocks, part, .. } = entry.what else { continue };
                     for key in packs_harming(&blocks, &bad) {
-                        *harmed.entry(key).or_default().entry(&backup.id).or_default() += 1;
+                        if part == Part::WHOLE || large.insert((key, entry.path.clone())) {
+                            *harmed.entry(key).or_default().entry(&backup.id).or_default() += 1;
+                        }
                     }
                 }
             }

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     Entry, Error, Result, alarm,
-    manifest::{Block, EntryContent, Stamp, Stats},
+    manifest::{Block, EntryContent, Part, Stamp, Stats},
     source::{Source, SourceContent, stamp},
 };
 use std::{
@@ -50,24 +50,24 @@ impl Copier {
 
     /// Copies one entry. Returns None if it has vanished.
     fn entry(&mut self, job: Job) -> Result<Option<Entry>> {
-        let Job { source, before, attempt, .. } = job;
+        let Job { source, part, before, attempt, .. } = job;
         let Source { path, from, mode, what } = source;
         let what = match what {
             SourceContent::Dir => EntryContent::Dir,
             SourceContent::Link(target) => EntryContent::Link(target),
             SourceContent::File(bytes, now) => {
                 let before = before.and_then(|entry| match entry.what {
-                    EntryContent::File { bytes, stamp, blocks } => Some((bytes, stamp, blocks)),
+                    EntryContent::File { bytes, stamp, blocks, .. } => Some((bytes, stamp, blocks)),
                     _ => None,
                 });
                 match before {
                     Some((was, stamp, blocks)) if self.is_unchanged((was, stamp), (bytes, now)) => {
                         self.shared.count(|stats| {
-                            stats.files += 1;
+                            stats.files += u64::from(part.offset == 0);
                             stats.bytes += bytes;
                         });
                         self.shared.progress.advance(bytes);
-                        EntryContent::File { bytes, stamp, blocks }
+                        EntryContent::File { part, bytes, stamp, blocks }
                     }
                     before => {
                         let (before_bytes, before) =
@@ -88,8 +88,9 @@ impl Copier {
                             }
                             opened => opened.map_err(Error::io("open", &from))?,
                         };
-                        let (bytes, blocks) = self.file(file, bytes, &before, &from, &path)?;
-                        EntryContent::File { bytes, stamp, blocks }
+                        let (bytes, blocks) =
+                            self.file(file, (part, bytes), &before, &from, &path)?;
+                        EntryContent::File { part, bytes, stamp, blocks }
                     }
                 }
             }
@@ -108,17 +109,34 @@ impl Copier {
             && now.1.ctime_ns.max(now.1.mtime_ns) < began_ns - TICK_NS
     }
 
-    /// Copies up to `limit` bytes of a file. A concurrent append or truncation is in the WAL.
+    /// Copies up to `limit` bytes of a part. A concurrent append or truncation is in the WAL.
     /// Blocks that the engine's rules report as unchanged are not read.
     fn file(
         &mut self,
         file: File,
-        limit: u64,
+        (part, limit): (Part, u64),
         before: &Before,
         from: &std::path::Path,
         path: &str,
     ) -> Result<(u64, Vec<Block>)> {
-        let rules = self.shared.rules.get();
+        // Only large files are checked for holes.
+        let hole_end = |from: u64| {
+            if part == Part::WHOLE {
+                0
+            } else {
+                next_data(&file, part.offset + from).saturating_sub(part.offset)
+            }
+        };
+        let mut zeros_until = hole_end(0);
+        if limit > 0 && zeros_until >= limit {
+            self.shared.progress.advance(limit);
+            self.shared.count(|stats| {
+                stats.files += u64::from(part.offset == 0);
+                stats.bytes += limit;
+            });
+            return Ok((limit, Vec::new()));
+        }
+        let rules = self.shared.rules.get().filter(|_| part == Part::WHOLE);
         let mut inspector = rules.map(|rules| rules.inspector(path, limit, before.bytes));
         let (mut bytes, mut unread, mut fresh) = (0, 0, Fresh::default());
         let mut blocks = Vec::new();
@@ -136,9 +154,16 @@ impl Copier {
                 self.shared.progress.advance(length);
                 continue;
             }
+            if bytes + u64::from(BLOCK_BYTES) <= zeros_until.min(limit) {
+                blocks.push(Block::Zero);
+                bytes += u64::from(BLOCK_BYTES);
+                self.shared.progress.advance(BLOCK_BYTES.into());
+                continue;
+            }
             let most = usize::try_from(limit - bytes).unwrap_or(usize::MAX).min(self.buffer.len());
             let buffer = &mut self.buffer[..most];
-            let read = read_full(&file, bytes, buffer).map_err(Error::io("read", from))?;
+            let read =
+                read_full(&file, part.offset + bytes, buffer).map_err(Error::io("read", from))?;
             if read == 0 {
                 break;
             }
@@ -171,11 +196,14 @@ impl Copier {
             bytes += read as u64;
             self.shared.progress.advance(read as u64);
             self.shared.throttle(read as u64);
+            if blocks.last() == Some(&Block::Zero) {
+                zeros_until = hole_end(bytes);
+            }
         }
         let checked = inspector.map_or(Ok(0), |inspector| inspector.finish(&file));
         let checked = checked.map_err(Error::io("read", from))?;
         self.shared.count(|stats| {
-            stats.files += 1;
+            stats.files += u64::from(part.offset == 0);
             stats.bytes += bytes;
             stats.read_bytes += bytes - unread;
             stats.unread_bytes += unread;
@@ -248,6 +276,14 @@ impl Fresh {
         self.bytes += bytes as u64;
         self.noise += if is_incompressible { bytes as u64 } else { 0 };
         self.turned += if is_incompressible && compressed_well { bytes as u64 } else { 0 };
+    }
+}
+
+/// The offset of the first data at or after `from`, as far as the file system knows of holes.
+fn next_data(file: &File, from: u64) -> u64 {
+    match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(from)) {
+        Err(rustix::io::Errno::NXIO) => u64::MAX,
+        found => found.unwrap_or(from),
     }
 }
 

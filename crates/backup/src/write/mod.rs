@@ -2,7 +2,7 @@
 //! at the same offset, and new blocks go into packs. The backup is published once its packs and its
 //! file list are durable.
 //!
-//! Memory is bounded. A thread holds one block, one pack and the block list of one file. Uploads in
+//! Memory is bounded. A thread holds one block, one pack and the block list of up to 1 GiB. Uploads in
 //! flight are limited, and so are files that finish before an earlier one.
 
 mod copy;
@@ -47,8 +47,10 @@ const SAVE_EVERY: Duration = Duration::from_secs(60);
 /// The options of a backup.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The number of files to copy concurrently.
+    /// The number of threads that copy.
     pub threads: usize,
+    /// Whether large files are stored in parts, which needs feature level 3.
+    pub splits_files: bool,
     /// zstd level.
     pub level: i32,
     /// The limit of the read rate.
@@ -64,6 +66,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             threads: 2,
+            splits_files: false,
             level: 1,
             max_bytes_per_s: None,
             trust_stamps: true,
@@ -103,6 +106,8 @@ impl Writing {
     /// Begins a backup with an announced writer.
     pub fn begin(writer: Writer, options: Options, progress: Arc<Progress>) -> Self {
         let repository = writer.repository.clone();
+        repository.store.begin_transfer(&progress);
+        let uploads = Uploads::new(repository.store.clone(), Handle::current(), options.threads);
         let shared = Shared {
             id: writer.id.as_str().into(),
             options,
@@ -110,7 +115,7 @@ impl Writing {
             rules: OnceLock::new(),
             adopted: writer.adopted.clone(),
             progress,
-            uploads: Uploads::new(repository.store.clone(), Handle::current()),
+            uploads,
             next_pack: AtomicU32::new(0),
             stopped: AtomicBool::new(false),
             stats: Mutex::default(),
@@ -210,6 +215,11 @@ fn copy_all(shared: &Arc<Shared>, sources: Vec<Source>, first_segment: u32) -> R
 impl Shared {
     fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::Relaxed) || self.progress.is_cancelled()
+    }
+
+    /// Whether a file is stored in parts if it is large.
+    fn may_split(&self, path: &str) -> bool {
+        self.options.splits_files && self.rules.get().is_none_or(|rules| rules.may_split(path))
     }
 
     fn count(&self, add: impl FnOnce(&mut Stats)) {

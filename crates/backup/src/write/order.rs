@@ -4,8 +4,8 @@
 use super::Shared;
 use crate::{
     Entry, Error, Result,
-    manifest::{EntryContent, Files, SegmentBuilder},
-    source::Source,
+    manifest::{EntryContent, Files, PART_BYTES, Part, SegmentBuilder},
+    source::{Source, SourceContent},
 };
 use std::{
     collections::BTreeMap,
@@ -19,39 +19,61 @@ const AHEAD_BLOCKS: usize = 400_000;
 
 /// The files that remain to be copied.
 pub(super) struct Jobs {
-    sources: std::iter::Enumerate<std::vec::IntoIter<Source>>,
+    sources: std::vec::IntoIter<Source>,
+    /// A large file, and the offset of its next part.
+    begun: Option<(Source, u64)>,
+    next_number: usize,
     parent: Option<Files>,
     /// The file list of a failed attempt.
     attempt: Option<Files>,
 }
 
-/// One file to be copied.
+/// One file, or one part of a large file, to be copied.
 pub(super) struct Job {
     pub(super) number: usize,
+    /// The size in it is that of the part.
     pub(super) source: Source,
-    /// The parent's entry for this path.
+    pub(super) part: Part,
+    /// The parent's entry for this part.
     pub(super) before: Option<Entry>,
-    /// The failed attempt's entry for this path.
+    /// The failed attempt's entry for this part.
     pub(super) attempt: Option<Entry>,
 }
 
 impl Jobs {
     pub(super) fn new(sources: Vec<Source>, parent: Option<Files>, attempt: Option<Files>) -> Self {
-        Self { sources: sources.into_iter().enumerate(), parent, attempt }
+        Self { sources: sources.into_iter(), begun: None, next_number: 0, parent, attempt }
     }
 
     pub(super) fn next(&mut self, shared: &Shared) -> Result<Option<Job>> {
-        let Some((number, source)) = self.sources.next() else { return Ok(None) };
-        let before = find(&mut self.parent, &source.path, shared)?;
-        let attempt = find(&mut self.attempt, &source.path, shared)?;
-        Ok(Some(Job { number, source, before, attempt }))
+        let next = self.begun.take().or_else(|| Some((self.sources.next()?, 0)));
+        let Some((mut source, offset)) = next else { return Ok(None) };
+        let mut part = Part::WHOLE;
+        if let SourceContent::File(file_bytes, stamp) = source.what
+            && shared.may_split(&source.path)
+        {
+            let bytes;
+            (part, bytes) = Part::at(offset, file_bytes);
+            self.begun = (!part.is_last).then(|| (source.clone(), offset + PART_BYTES));
+            source.what = SourceContent::File(bytes, stamp);
+        }
+        let offset = (part != Part::WHOLE).then_some(offset);
+        let before = find(&mut self.parent, &source.path, offset, shared)?;
+        let attempt = find(&mut self.attempt, &source.path, offset, shared)?;
+        self.next_number += 1;
+        Ok(Some(Job { number: self.next_number - 1, source, part, before, attempt }))
     }
 }
 
-/// The entry for this path in `files`.
-fn find(files: &mut Option<Files>, path: &str, shared: &Shared) -> Result<Option<Entry>> {
+/// The entry for this file or part in `files`.
+fn find(
+    files: &mut Option<Files>,
+    path: &str,
+    offset: Option<u64>,
+    shared: &Shared,
+) -> Result<Option<Entry>> {
     let Some(there) = files else { return Ok(None) };
-    match shared.runtime.block_on(there.find(path)) {
+    match shared.runtime.block_on(there.find(path, offset)) {
         // A damaged earlier backup must not prevent this one. All further files are stored in full.
         Err(error @ (Error::Damaged { .. } | Error::Missing { .. })) => {
             tracing::error!(

@@ -15,8 +15,8 @@ use tokio::{runtime::Handle, sync::Semaphore, task::JoinSet};
 
 /// A pack is closed at this size, at which disks and object stores reach their full throughput.
 const PACK_BYTES: usize = 16 << 20;
-/// The limit on uploads in flight, which are held in memory.
-const UPLOADS_MAX: usize = 3;
+/// The number of uploads in flight, which are held in memory, is at least this.
+const UPLOADS_MIN: usize = 3;
 
 /// The uploads in flight.
 pub(super) struct Uploads {
@@ -27,8 +27,8 @@ pub(super) struct Uploads {
 }
 
 impl Uploads {
-    pub(super) fn new(store: Arc<dyn Store>, runtime: Handle) -> Self {
-        let permits = Arc::new(Semaphore::new(UPLOADS_MAX));
+    pub(super) fn new(store: Arc<dyn Store>, runtime: Handle, threads: usize) -> Self {
+        let permits = Arc::new(Semaphore::new(threads.max(UPLOADS_MIN)));
         Self { store, runtime, permits, running: Mutex::default() }
     }
 

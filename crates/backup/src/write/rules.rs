@@ -6,6 +6,11 @@ use std::{fs::File, io};
 pub trait FileRules: Send + Sync {
     /// Returns the inspector for a file of `bytes`, of which the parent backup has `parent_bytes`.
     fn inspector(&self, path: &str, bytes: u64, parent_bytes: u64) -> Box<dyn FileInspector + '_>;
+
+    /// Whether a large file may be stored in parts. Such a file gets no inspector.
+    fn may_split(&self, _path: &str) -> bool {
+        true
+    }
 }
 
 /// An engine's rules for one file while it is copied.

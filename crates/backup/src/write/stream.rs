@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     Entry, Error, Result,
-    manifest::{Block, EntryContent, Stamp},
+    manifest::{Block, EntryContent, PART_BYTES, Part, Stamp},
     unless_damaged,
 };
 use std::{
@@ -19,7 +19,7 @@ use std::{
     io::Read,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
         mpsc::{Receiver, SyncSender, sync_channel},
     },
 };
@@ -52,9 +52,13 @@ struct List<'a> {
     spare: Mutex<Vec<Vec<u8>>>,
 }
 
-/// A file of which not all blocks are stored yet.
+/// A file, or a part of a large one, of which not all blocks are stored yet.
 struct OpenFile {
     path: String,
+    /// Where the part begins.
+    start: u64,
+    /// Whether the file has ended.
+    is_last: AtomicBool,
     /// The size and the blocks in the parent.
     parent: (u64, Vec<Block>),
     /// The blocks in a failed attempt.
@@ -66,6 +70,7 @@ struct OpenFile {
 /// Consecutive blocks of a file. The file is complete when its last batch is dropped.
 struct Batch {
     file: Arc<OpenFile>,
+    /// The offset in the part.
     offset: u64,
     data: Vec<u8>,
 }
@@ -144,10 +149,15 @@ impl FileSink<'_> {
         mut bytes: u64,
     ) -> Result<()> {
         let mut batch = self.take(path)?;
-        if offset != batch.offset + batch.data.len() as u64 {
+        if offset != batch.file.start + batch.offset + batch.data.len() as u64 {
             return Err(Error::Refused(format!("the stream does not write {path} in order")));
         }
         while bytes > 0 {
+            if batch.offset == PART_BYTES && self.list.shared.may_split(path) {
+                let start = batch.file.start + PART_BYTES;
+                self.send(batch)?;
+                batch = self.begin_part(path, start)?;
+            }
             let part = bytes.min((BATCH_BYTES - batch.data.len()) as u64);
             let read = source.take(part).read_to_end(&mut batch.data);
             if read.map_err(Error::io("read", path))? as u64 != part {
@@ -167,6 +177,7 @@ impl FileSink<'_> {
     /// Ends a file, which may be empty.
     pub fn close(&mut self, path: &str) -> Result<()> {
         let batch = self.take(path)?;
+        batch.file.is_last.store(true, Ordering::Relaxed);
         self.send(batch)
     }
 
@@ -194,10 +205,17 @@ impl FileSink<'_> {
             return Ok(batch);
         }
         self.begin(path)?;
+        self.begin_part(path, 0)
+    }
+
+    fn begin_part(&mut self, path: &str, start: u64) -> Result<Batch> {
+        let position = (path.to_owned(), start);
         let file = OpenFile {
             path: path.to_owned(),
-            parent: self.parent.take(self.list.shared, path)?,
-            attempt: self.attempt.take(self.list.shared, path)?.1,
+            start,
+            is_last: AtomicBool::new(false),
+            parent: self.parent.take(self.list.shared, &position)?,
+            attempt: self.attempt.take(self.list.shared, &position)?.1,
             stored: Mutex::default(),
         };
         Ok(Batch { file: Arc::new(file), offset: 0, data: self.list.buffer() })
@@ -275,10 +293,13 @@ impl List<'_> {
         data.clear();
         locked(&self.spare).push(data);
         file.record(first, blocks, bytes);
-        let Some(OpenFile { path, stored, .. }) = Arc::into_inner(file) else { return Ok(()) };
+        let Some(OpenFile { path, start, is_last, stored, .. }) = Arc::into_inner(file) else {
+            return Ok(());
+        };
         let (bytes, blocks) = stored.into_inner().unwrap_or_else(PoisonError::into_inner);
-        self.shared.count(|stats| stats.files += 1);
-        let what = EntryContent::File { bytes, stamp: Stamp::default(), blocks };
+        self.shared.count(|stats| stats.files += u64::from(start == 0));
+        let part = Part { offset: start, is_last: is_last.into_inner() };
+        let what = EntryContent::File { part, bytes, stamp: Stamp::default(), blocks };
         self.add(Entry { path, mode: FILE_MODE, what })
     }
 }
@@ -297,9 +318,12 @@ impl OpenFile {
 #[derive(Default)]
 struct Earlier {
     backup: String,
-    segment_of: HashMap<String, u32>,
-    loaded: Option<(u32, HashMap<String, EntryContent>)>,
+    segment_of: HashMap<Position, u32>,
+    loaded: Option<(u32, HashMap<Position, EntryContent>)>,
 }
+
+/// The path of a file, and the offset of a part.
+type Position = (String, u64);
 
 impl Earlier {
     /// Reads the paths in these segments of a backup. The files of a damaged segment are stored in
@@ -314,22 +338,31 @@ impl Earlier {
         Ok(earlier)
     }
 
-    fn load(&mut self, shared: &Shared, number: u32) -> Result<&mut HashMap<String, EntryContent>> {
+    fn load(
+        &mut self,
+        shared: &Shared,
+        number: u32,
+    ) -> Result<&mut HashMap<Position, EntryContent>> {
         let entries = match self.loaded.take().filter(|(loaded, _)| *loaded == number) {
             Some((_, entries)) => entries,
             None => {
                 let read = shared.runtime.block_on(shared.repository.segment(&self.backup, number));
                 let entries = unless_damaged(read)?.map(|read| read.entries).unwrap_or_default();
-                entries.into_iter().map(|entry| (entry.path, entry.what)).collect()
+                let parts =
+                    entries.into_iter().flat_map(|entry| match shared.may_split(&entry.path) {
+                        true => entry.into_parts(),
+                        false => vec![entry],
+                    });
+                parts.map(|entry| ((entry.path.clone(), entry.position().1), entry.what)).collect()
             }
         };
         Ok(&mut self.loaded.insert((number, entries)).1)
     }
 
-    /// The size and the blocks of a file. Both are empty if the list lacks it.
-    fn take(&mut self, shared: &Shared, path: &str) -> Result<(u64, Vec<Block>)> {
-        let Some(number) = self.segment_of.remove(path) else { return Ok((0, Vec::new())) };
-        Ok(match self.load(shared, number)?.remove(path) {
+    /// The size and the blocks of a part. Both are empty if the list lacks it.
+    fn take(&mut self, shared: &Shared, position: &Position) -> Result<(u64, Vec<Block>)> {
+        let Some(number) = self.segment_of.remove(position) else { return Ok((0, Vec::new())) };
+        Ok(match self.load(shared, number)?.remove(position) {
             Some(EntryContent::File { bytes, blocks, .. }) => (bytes, blocks),
             _ => (0, Vec::new()),
         })

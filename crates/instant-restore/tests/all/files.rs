@@ -397,3 +397,24 @@ async fn stop_ends_access_from_another_mount_namespace() -> Result<()> {
     ensure!(fs::read(&path)? == content);
     Ok(resumed.stop().await?)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs root: mounts a file system"]
+async fn large_file_is_served_across_its_parts() -> Result<()> {
+    let part = sempre_backup::PART_BYTES as usize;
+    let mut fixture = Fixture::new(&[("base/5/large", b""), ("PG_VERSION", b"15\n")]).await?;
+    let original = fixture.scratch.path("original");
+    let (content, file) = (random_bytes(1, 3 * BLOCK), open(&original.join("base/5/large"))?);
+    // The second part is a hole.
+    let offsets = [0, 3 * part - BLOCK - 5, 7 * part];
+    offsets.iter().try_for_each(|offset| file.write_all_at(&content, *offset as u64))?;
+    fixture.backup = common::back_up(&fixture.repository, &original).await?;
+    let _serving = fixture.mount().await?;
+    let file = open(&fixture.base().join("5/large"))?;
+    ensure!(file.metadata()?.len() as usize == 7 * part + content.len());
+    for offset in offsets {
+        ensure!(at(&file, offset, content.len())? == content, "at {offset}");
+    }
+    ensure!(at(&file, part + 5, 100)? == [0; 100]);
+    Ok(())
+}

@@ -63,7 +63,11 @@ impl Drop for Scratch {
 pub async fn back_up(repository: &Repository, data: &Path) -> Result<Backup> {
     let now = 1_700_000_000_000;
     let writer = Writer::announce(repository, now, true).await?;
-    let mut writing = Writing::begin(writer, BackupOptions::default(), Arc::default());
+    let mut writing = Writing::begin(
+        writer,
+        BackupOptions { splits_files: true, ..BackupOptions::default() },
+        Arc::default(),
+    );
     let sorted_segments = writing.copy(list(data)?).await?;
     let control = data.join(sempre_backup::CONTROL_FILE);
     let late_segments = if control.exists() {
