@@ -70,6 +70,7 @@ impl Files {
             return Err(Error::Refused(format!("file set {} has no paths", set.name)));
         }
         self.init().await?;
+        self.store.begin_transfer(&progress);
         let (files, set, runtime) = (self.clone(), set.clone(), Handle::current());
         blocking(&self.location(), "back up files", move || {
             files.back_up_blocking(&set, how, runtime, progress)

@@ -82,6 +82,7 @@ impl Files {
             let (wanted, there) = (wanted.unwrap_or("latest").to_owned(), Vec::new());
             return Err(Error::NoSnapshot { wanted, there });
         }
+        self.store.begin_transfer(&progress);
         let (files, runtime) = (self.clone(), Handle::current());
         let (set, wanted) = (set.to_owned(), wanted.map(str::to_owned));
         let target = std::path::absolute(target).map_err(Error::io("resolve", target))?;

@@ -28,6 +28,7 @@ pub async fn restore(
         return Err(Error::Refused(format!("backup {} is damaged: {why}", backup.id())));
     }
     progress.expect(backup.bytes());
+    backup.repository.store.begin_transfer(&progress);
     let threads = if backup.repository.store.as_s3().is_some() { THREADS_MAX } else { threads };
     let (backup, runtime) = (backup.clone(), Handle::current());
     blocking(move || {

@@ -72,6 +72,10 @@ impl Store for Namespace {
         self.store.wants_renewals()
     }
 
+    fn begin_transfer(&self, progress: &Arc<crate::Progress>) {
+        self.store.begin_transfer(progress);
+    }
+
     fn as_s3(&self) -> Option<&S3> {
         self.store.as_s3()
     }

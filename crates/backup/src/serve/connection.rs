@@ -278,11 +278,12 @@ fn chunk(file: &File, from: u64, to: u64) -> io::Result<Bytes> {
 async fn listed(files: &Files, ask: Ask, unfinished: bool) -> Result<StreamedBody> {
     check_prefix(&ask.key)?;
     let (root, key) = (files.root().to_owned(), ask.key.clone());
+    let recent = ask.recent.clone();
     let found = blocking(move || {
         // A missing directory must not appear empty.
         std::fs::read_dir(&root)?;
         let mut lines = Vec::new();
-        for listed in list(&root, &key, unfinished)? {
+        for listed in list(&root, &key, unfinished, recent.as_ref())? {
             serde_json::to_writer(&mut lines, &Line::from(listed))?;
             lines.push(b'\n');
         }

@@ -1,6 +1,6 @@
 //! A store in a directory, on a local disk or a network file system.
 
-use super::{Append, Listed, Store, tail::Tail};
+use super::{Append, Listed, Recent, Store, tail::Tail};
 use crate::{Error, Result};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -137,7 +137,12 @@ impl Inner {
 }
 
 /// Implements [`Store::list`], or [`Store::leftovers`] if `unfinished` is set.
-pub(crate) fn list(root: &Path, prefix: &str, unfinished: bool) -> io::Result<Vec<Listed>> {
+pub(crate) fn list(
+    root: &Path,
+    prefix: &str,
+    unfinished: bool,
+    recent: Option<&Recent>,
+) -> io::Result<Vec<Listed>> {
     let prefix = if unfinished { UNFINISHED } else { prefix };
     let mut found = Vec::new();
     let mut dirs = vec![root.join(prefix)];
@@ -146,8 +151,7 @@ pub(crate) fn list(root: &Path, prefix: &str, unfinished: bool) -> io::Result<Ve
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             entries => entries?,
         };
-        for entry in entries {
-            let entry = entry?;
+        for entry in selected(entries.collect::<io::Result<_>>()?, recent) {
             let Ok(relative) = entry.path().strip_prefix(root).map(Path::to_owned) else {
                 continue;
             };
@@ -172,6 +176,19 @@ pub(crate) fn list(root: &Path, prefix: &str, unfinished: bool) -> io::Result<Ve
     }
     found.sort_by(|a, b| a.key.cmp(&b.key));
     Ok(found)
+}
+
+/// The entries of a directory without the files that a listing may omit, whose metadata is then not
+/// read.
+fn selected(mut entries: Vec<fs::DirEntry>, recent: Option<&Recent>) -> Vec<fs::DirEntry> {
+    let Some(Recent { from, last }) = recent else { return entries };
+    entries.sort_by_cached_key(fs::DirEntry::file_name);
+    let older =
+        entries.partition_point(|entry| entry.file_name().as_encoded_bytes() < from.as_bytes());
+    let later = entries.split_off(older.min(entries.len().saturating_sub(*last)));
+    entries.retain(|entry| !entry.file_type().is_ok_and(|kind| kind.is_file()));
+    entries.extend(later);
+    entries
 }
 
 fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
@@ -244,14 +261,24 @@ impl Store for DirStore {
     async fn list(&self, prefix: &str) -> Result<Vec<Listed>> {
         let prefix = prefix.to_owned();
         self.blocking(move |inner| {
-            list(&inner.root, &prefix, false).map_err(|e| inner.failed("list", &prefix, &e))
+            list(&inner.root, &prefix, false, None).map_err(|e| inner.failed("list", &prefix, &e))
+        })
+        .await
+    }
+
+    async fn list_recent(&self, prefix: &str, recent: &Recent) -> Result<Vec<Listed>> {
+        let (prefix, recent) = (prefix.to_owned(), recent.clone());
+        self.blocking(move |inner| {
+            let listed = list(&inner.root, &prefix, false, Some(&recent));
+            listed.map_err(|e| inner.failed("list", &prefix, &e))
         })
         .await
     }
 
     async fn leftovers(&self) -> Result<Vec<Listed>> {
         self.blocking(|inner| {
-            list(&inner.root, UNFINISHED, true).map_err(|e| inner.failed("list", UNFINISHED, &e))
+            list(&inner.root, UNFINISHED, true, None)
+                .map_err(|e| inner.failed("list", UNFINISHED, &e))
         })
         .await
     }

@@ -3,19 +3,22 @@
 
 pub(crate) mod dir;
 mod remote;
+mod retry;
 mod s3;
 pub(crate) mod tail;
 pub(crate) mod wire;
 
 pub use dir::DirStore;
 pub use remote::Remote;
-pub use s3::{Credentials, ObjectLock, RetryPolicy, S3, S3Config, StaticKey};
+pub use retry::RetryPolicy;
+pub use s3::{Credentials, ObjectLock, S3, S3Config, StaticKey};
+pub(crate) use s3::{Depth, PAGE_KEYS, Page};
 
-use crate::Result;
+use crate::{Progress, Result};
 use async_trait::async_trait;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use std::{fmt::Debug, ops::Range};
+use std::{fmt::Debug, ops::Range, sync::Arc};
 
 /// An entry of a listing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +29,15 @@ pub struct Listed {
     pub bytes: u64,
     /// When it was written according to the store, ms since 1970.
     pub written_unix_ms: u64,
+}
+
+/// The objects of each directory that [`Store::list_recent`] must return.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recent {
+    /// All whose names do not sort before this one.
+    pub from: String,
+    /// At least this many of the last ones.
+    pub last: usize,
 }
 
 /// A store of write-once objects.
@@ -50,6 +62,11 @@ pub trait Store: Debug + Send + Sync + 'static {
 
     /// Lists the objects under `prefix`, sorted by key. The prefix is empty or ends in `/`.
     async fn list(&self, prefix: &str) -> Result<Vec<Listed>>;
+
+    /// The same, but it may omit the first objects of each directory.
+    async fn list_recent(&self, prefix: &str, _recent: &Recent) -> Result<Vec<Listed>> {
+        self.list(prefix).await
+    }
 
     /// Lists half-written objects of crashed processes, with keys that [`Store::delete`] accepts.
     /// They appear in no other listing. Recent ones may still be in use.
@@ -76,6 +93,10 @@ pub trait Store: Debug + Send + Sync + 'static {
     fn wants_renewals(&self) -> bool {
         false
     }
+
+    /// Announces a long transfer. From now on, requests wait for the end of an outage
+    /// ([`RetryPolicy::outage`]), unless the transfer is cancelled.
+    fn begin_transfer(&self, _progress: &Arc<Progress>) {}
 
     /// The bucket, if this is an S3 store. Its requests are slow and billed, so some operations
     /// work differently there.

@@ -5,7 +5,8 @@
 //! failed append, the writer reads what is stored and starts another object.
 
 use super::{
-    Append, Listed, RetryPolicy, Store,
+    Append, Listed, Recent, RetryPolicy, Store,
+    retry::{OUTAGE, Retries},
     wire::{Ask, Line, error_of},
 };
 use crate::{Error, Result};
@@ -14,7 +15,13 @@ use bytes::Bytes;
 use http::StatusCode;
 use sempre_model::MemberId;
 use sempre_net::{Link, LinkConnection, LinkError};
-use std::{fmt, ops::Range, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    ops::Range,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 /// The pauses add up to about 20 s, which covers the restart of a member.
 const RETRY_POLICY: RetryPolicy = RetryPolicy {
@@ -22,6 +29,7 @@ const RETRY_POLICY: RetryPolicy = RetryPolicy {
     first_wait: Duration::from_millis(200),
     connect: Duration::from_secs(3),
     timeout: Duration::from_secs(20),
+    outage: OUTAGE,
 };
 /// The longest pause between two attempts.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -40,7 +48,7 @@ struct Inner {
     link: Link,
     folder: PathBuf,
     name: String,
-    retry: RetryPolicy,
+    retries: Retries,
 }
 
 impl fmt::Debug for Remote {
@@ -74,7 +82,8 @@ impl Remote {
         let name = format!("{}:{}", member, folder.display());
         let link = Link::new(member, hosts, port, tls);
         let link = link.with_timeouts(retry.connect, retry.timeout);
-        Self { inner: Arc::new(Inner { link, folder, name, retry }) }
+        let retries = Retries::new(retry, WAIT_MAX);
+        Self { inner: Arc::new(Inner { link, folder, name, retries }) }
     }
 
     fn ask(&self, key: &str) -> Ask {
@@ -119,19 +128,21 @@ impl Remote {
         ask: Ask,
         expected: u64,
     ) -> Result<Bytes> {
-        let tries = self.inner.retry.tries;
+        let (retries, began) = (&self.inner.retries, Instant::now());
         for tried in 1.. {
             match self.once(verb, &ask, Bytes::new(), expected).await {
                 // The member is starting or overloaded.
-                Ok((StatusCode::SERVICE_UNAVAILABLE, _)) if tried < tries => {}
+                Ok((StatusCode::SERVICE_UNAVAILABLE, _)) if retries.allows(tried, began) => {}
                 Ok(answer) => return self.read(answer, doing, &ask.key),
-                Err(error) if tried >= tries => return Err(self.failed(doing, &ask.key, error)),
+                Err(error) if !retries.allows(tried, began) => {
+                    return Err(self.failed(doing, &ask.key, error));
+                }
                 Err(error) => {
                     let (name, key) = (&self.inner.name, &ask.key);
                     tracing::info!("{name}: attempt {tried} to {doing} {key} failed: {error}");
                 }
             }
-            self.wait(tried).await;
+            retries.pause(&self.inner.name, tried).await;
         }
         unreachable!("tries are limited")
     }
@@ -140,11 +151,6 @@ impl Remote {
     pub async fn look(&self) -> Result<String> {
         let said = self.retrying("look", "look at", self.ask(""), 0).await?;
         Ok(String::from_utf8_lossy(&said).into_owned())
-    }
-
-    async fn wait(&self, tried: u32) {
-        let wait = self.inner.retry.first_wait.saturating_mul(1 << (tried - 1).min(16));
-        tokio::time::sleep(wait.min(WAIT_MAX)).await;
     }
 
     fn lines(&self, bytes: &[u8]) -> Result<Vec<Listed>> {
@@ -187,7 +193,7 @@ impl Store for Remote {
 
     async fn put_new(&self, key: &str, bytes: Bytes) -> Result<()> {
         let (ask, mut is_ours_perhaps) = (self.ask(key), false);
-        let tries = self.inner.retry.tries;
+        let (retries, began) = (&self.inner.retries, Instant::now());
         for tried in 1.. {
             match self.once("put", &ask, bytes.clone(), 0).await {
                 // An earlier attempt may have succeeded and lost its response.
@@ -200,9 +206,11 @@ impl Store for Remote {
                         }
                     };
                 }
-                Ok((StatusCode::SERVICE_UNAVAILABLE, _)) if tried < tries => {}
+                Ok((StatusCode::SERVICE_UNAVAILABLE, _)) if retries.allows(tried, began) => {}
                 Ok(answer) => return self.read(answer, "write", key).map(drop),
-                Err(error) if tried >= tries => return Err(self.failed("write", key, error)),
+                Err(error) if !retries.allows(tried, began) => {
+                    return Err(self.failed("write", key, error));
+                }
                 Err(error) => {
                     is_ours_perhaps |= error.sent;
                     tracing::info!(
@@ -211,7 +219,7 @@ impl Store for Remote {
                     );
                 }
             }
-            self.wait(tried).await;
+            retries.pause(&self.inner.name, tried).await;
         }
         unreachable!("tries are limited")
     }
@@ -231,6 +239,11 @@ impl Store for Remote {
         self.lines(&listed)
     }
 
+    async fn list_recent(&self, prefix: &str, recent: &Recent) -> Result<Vec<Listed>> {
+        let ask = Ask { recent: Some(recent.clone()), ..self.ask(prefix) };
+        self.lines(&self.retrying("list", "list", ask, LIST_BYTES).await?)
+    }
+
     async fn leftovers(&self) -> Result<Vec<Listed>> {
         let listed = self.retrying("leftovers", "list", self.ask(""), LIST_BYTES).await?;
         self.lines(&listed)
@@ -247,6 +260,7 @@ impl Store for Remote {
     async fn append_new(&self, key: &str) -> Result<Box<dyn Append>> {
         let failed = |error| self.failed("begin", key, error);
         let linked = self.inner.link.connection().await.map_err(failed)?;
+        linked.fail_fast();
         let begun = exchange(&linked, "begin", &self.ask(key), Bytes::new(), 0).await;
         self.read(begun.map_err(failed)?, "begin", key)?;
         let (remote, key) = (self.clone(), key.to_owned());
@@ -255,6 +269,10 @@ impl Store for Remote {
 
     async fn get_appended(&self, key: &str) -> Result<Bytes> {
         self.get(key).await
+    }
+
+    fn begin_transfer(&self, progress: &Arc<crate::Progress>) {
+        self.inner.retries.begin_transfer(progress);
     }
 
     fn wants_renewals(&self) -> bool {

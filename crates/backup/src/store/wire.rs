@@ -25,6 +25,9 @@ pub(crate) struct Ask {
     /// The object's length before an append.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) at: Option<u64>,
+    /// The objects that a listing needs. A member of an older release lists all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) recent: Option<super::Recent>,
     /// The length of the body.
     #[serde(default)]
     pub(crate) bytes: u64,

@@ -30,6 +30,7 @@ pub const HASTE: RetryPolicy = RetryPolicy {
     first_wait: Duration::from_millis(10),
     connect: Duration::from_secs(2),
     timeout: Duration::from_secs(2),
+    outage: Duration::ZERO,
 };
 
 pub const DAY: i64 = 24 * 3600 * 1000;

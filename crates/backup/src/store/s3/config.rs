@@ -1,13 +1,13 @@
 //! The configuration of an S3-compatible store.
 
 use super::{Credentials, lock::SignedClient};
-use crate::{Error, Result};
+use crate::{Error, Result, RetryPolicy};
 use object_store::{
     Certificate, ClientOptions,
     aws::{AmazonS3, AmazonS3Builder, Checksum},
     client::{HttpConnector, ReqwestConnector},
 };
-use std::{fmt, time::Duration};
+use std::fmt;
 
 /// A bucket of an S3-compatible store, and a prefix in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,29 +26,6 @@ pub struct S3Config {
     pub ca_pem: Option<String>,
     /// Allows an endpoint without TLS. Objects are encrypted in any case, but requests are not.
     pub allow_http: bool,
-}
-
-/// The timeouts and retries of a store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RetryPolicy {
-    /// The number of attempts per operation, including the first.
-    pub tries: u32,
-    /// The pause after the first attempt. It doubles after each further one.
-    pub first_wait: Duration,
-    /// The connection timeout.
-    pub connect: Duration,
-    /// The timeout for a response and for each part of it. A write gets more time according to its
-    /// size.
-    pub timeout: Duration,
-}
-
-impl Default for RetryPolicy {
-    fn default() -> Self {
-        let first_wait = Duration::from_millis(200);
-        let (connect, timeout) = (Duration::from_secs(5), Duration::from_secs(60));
-        // A small request takes at most 6 minutes of attempts and 6 s of pauses.
-        Self { tries: 6, first_wait, connect, timeout }
-    }
 }
 
 impl S3Config {

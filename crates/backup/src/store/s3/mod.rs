@@ -18,13 +18,15 @@
 mod config;
 mod credentials;
 mod lock;
+mod page;
 mod parts;
 
-pub use config::{RetryPolicy, S3Config};
+pub use config::S3Config;
 pub use credentials::{Credentials, StaticKey};
 pub use lock::ObjectLock;
+pub(crate) use page::{Depth, PAGE_KEYS, Page};
 
-use super::{Append, Listed, Store};
+use super::{Append, Listed, RetryPolicy, Store, retry::Retries};
 use crate::{Error, Result, names::PROBE};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
@@ -33,7 +35,13 @@ use object_store::{
     GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions,
     aws::AmazonS3, path::Path,
 };
-use std::{collections::BTreeSet, fmt, ops::Range, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fmt,
+    ops::Range,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 /// The longest pause between two attempts.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -49,7 +57,7 @@ pub struct S3 {
     name: Arc<str>,
     /// Empty, or it ends in `/`.
     prefix: Arc<str>,
-    retry: RetryPolicy,
+    retries: Arc<Retries>,
 }
 
 impl fmt::Debug for S3 {
@@ -94,7 +102,8 @@ impl S3 {
         let (client, signed) = (Arc::new(client), Arc::new(signed));
         let prefix = config.prefix.trim_matches('/');
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-        Ok(Self { client, signed, name: config.name().into(), prefix: prefix.into(), retry })
+        let retries = Arc::new(Retries::new(retry, WAIT_MAX));
+        Ok(Self { client, signed, name: config.name().into(), prefix: prefix.into(), retries })
     }
 
     /// Refuses a service that ignores `If-None-Match`, because it would let two writers succeed
@@ -134,11 +143,6 @@ impl S3 {
         }
     }
 
-    async fn wait(&self, tried: u32) {
-        let wait = self.retry.first_wait.saturating_mul(1 << (tried - 1).min(16));
-        tokio::time::sleep(wait.min(WAIT_MAX)).await;
-    }
-
     /// Runs an operation with retries.
     async fn retrying<T, F>(
         &self,
@@ -149,14 +153,15 @@ impl S3 {
     where
         F: Future<Output = Tried<T>> + Send,
     {
+        let began = Instant::now();
         for tried in 1.. {
             match work().await {
-                Err(error) if tried < self.retry.tries && !is_final(&error) => {
+                Err(error) if self.retries.allows(tried, began) && !is_final(&error) => {
                     tracing::info!(
                         "{}: attempt {tried} to {doing} {key} failed: {error}",
                         self.name
                     );
-                    self.wait(tried).await;
+                    self.retries.pause(&self.name, tried).await;
                 }
                 done => return done.map_err(|error| self.failed(doing, key, &error)),
             }
@@ -166,7 +171,7 @@ impl S3 {
 
     /// Waits for a response, with a timeout that grows with the `bytes` to send.
     async fn in_time<T>(&self, bytes: usize, work: impl Future<Output = Tried<T>>) -> Tried<T> {
-        let limit = self.retry.timeout + Duration::from_secs(bytes as u64 / SLOWEST);
+        let limit = self.retries.policy.timeout + Duration::from_secs(bytes as u64 / SLOWEST);
         let done = tokio::time::timeout(limit, work).await;
         done.unwrap_or_else(|_| {
             let source = format!("no answer within {limit:?}").into();
@@ -213,7 +218,7 @@ impl S3 {
     }
 
     /// Deletes up to 1,000 objects with one request.
-    async fn delete_all(&self, keys: &[String]) -> Result<()> {
+    pub(crate) async fn delete_all(&self, keys: &[String]) -> Result<()> {
         let delete = || async {
             let paths: Vec<_> = keys.iter().map(|key| self.path(key)).collect();
             let mut results = self.client.delete_stream(stream::iter(paths).boxed());
@@ -247,12 +252,13 @@ impl S3 {
     async fn list_plain(&self, prefix: &str) -> Result<Vec<Listed>> {
         let below = format!("{}{prefix}", self.prefix);
         let found = self.retrying("list", prefix, || self.list_once(&below)).await?;
-        let listed = found.into_iter().filter_map(|meta| {
-            let key = meta.location.as_ref().strip_prefix(&*self.prefix)?.to_owned();
-            let written_unix_ms = u64::try_from(meta.last_modified.timestamp_millis()).unwrap_or(0);
-            Some(Listed { key, bytes: meta.size, written_unix_ms })
-        });
-        Ok(listed.collect())
+        Ok(found.iter().filter_map(|meta| self.listed(meta)).collect())
+    }
+
+    fn listed(&self, meta: &ObjectMeta) -> Option<Listed> {
+        let key = meta.location.as_ref().strip_prefix(&*self.prefix)?.to_owned();
+        let written_unix_ms = u64::try_from(meta.last_modified.timestamp_millis()).unwrap_or(0);
+        Some(Listed { key, bytes: meta.size, written_unix_ms })
     }
 }
 
@@ -263,7 +269,7 @@ impl Store for S3 {
     }
 
     async fn put_new(&self, key: &str, bytes: Bytes) -> Result<()> {
-        let mut is_ours_perhaps = false;
+        let (mut is_ours_perhaps, began) = (false, Instant::now());
         for tried in 1.. {
             let error = match self.create(key, bytes.clone()).await {
                 Ok(()) => return Ok(()),
@@ -281,12 +287,12 @@ impl Store for S3 {
             } else {
                 is_ours_perhaps = true;
             }
-            if tried >= self.retry.tries || (is_final(&error) && !is_conflict) {
+            if !self.retries.allows(tried, began) || (is_final(&error) && !is_conflict) {
                 let (key, repository) = (key.to_owned(), self.name.to_string());
                 return Err(Error::Store { doing: "write", key, repository, why: in_full(&error) });
             }
             tracing::info!("{}: attempt {tried} to write {key} failed: {error}", self.name);
-            self.wait(tried).await;
+            self.retries.pause(&self.name, tried).await;
         }
         unreachable!("tries are limited")
     }
@@ -317,6 +323,10 @@ impl Store for S3 {
 
     async fn delete(&self, key: &str) -> Result<()> {
         self.delete_all(&[key.to_owned()]).await
+    }
+
+    fn begin_transfer(&self, progress: &Arc<crate::Progress>) {
+        self.retries.begin_transfer(progress);
     }
 
     fn as_s3(&self) -> Option<&S3> {
