@@ -71,6 +71,9 @@ pub(crate) fn as_map(policy: &Policy) -> Map<String, Value> {
         Ok(Value::Object(mut map)) => {
             map.insert("agent_restart_ms".into(), policy.agent_restart_ms.into());
             map.insert("archive_flush_interval_ms".into(), policy.archive_flush_interval_ms.into());
+            let old_wal = serde_json::to_value(policy.backup_old_wal).unwrap_or_default();
+            map.insert("backup_old_wal".into(), old_wal);
+            map.insert("backup_threads".into(), policy.backup_threads.into());
             map.insert("compare_interval_ms".into(), policy.compare_interval_ms.into());
             map.insert("failback_after_ms".into(), policy.failback_after_ms.into());
             map.insert("preferred_member".into(), policy.preferred_member.as_str().into());
@@ -204,6 +207,8 @@ mod tests {
             preferred_member: "a".into(),
             failback_after_ms: 1,
             compare_interval_ms: 1,
+            backup_threads: 1,
+            backup_old_wal: sempre_model::policy::OldWal::Keep,
             agent_restart_ms: 0,
             route_tls: true,
             physical_slots: "a".into(),

@@ -1,7 +1,7 @@
 //! Audits a repository while its log is archived, because other programs can remove objects from
 //! it.
 
-use crate::{BackupEngine, Error, RepositoryLocation, Result, unix_ms};
+use crate::{BackupEngine, Error, RepositoryLocation, Result, engine::newest, unix_ms};
 use sempre_backup::{Backup, Repository};
 use sempre_model::{Lsn, Timeline, backup::ArchiveView};
 use std::time::{Duration, Instant};
@@ -76,7 +76,11 @@ async fn check(
     if backups.is_empty() {
         return Ok((None, unprotected));
     }
-    let gap = engine.coverage(repository, &backups).await?.current_gap(&backups, timeline);
+    let mut coverage = engine.coverage(repository, newest(&backups)).await?;
+    if !coverage.abandoned(newest(&backups), None).is_ok_and(|abandoned| abandoned.is_empty()) {
+        coverage = engine.coverage(repository, &backups).await?;
+    }
+    let gap = coverage.current_gap(&backups, timeline);
     Ok((gap, unprotected + count_unprotected(repository, &backups).await?))
 }
 

@@ -157,7 +157,12 @@ pub struct RestoreRequest<'a> {
     pub program: PathBuf,
 }
 
-/// The parts of the log that a repository has, in relation to its backups.
+/// The last of these backups. Its coverage lists only the log after it.
+pub fn newest(backups: &[Backup]) -> &[Backup] {
+    &backups[backups.len().saturating_sub(1)..]
+}
+
+/// The parts of the log that a repository has, in relation to the backups for which it was read.
 #[async_trait]
 pub trait LogCoverage: Send + Sync {
     /// The position up to which the log after a backup has no gap.
@@ -166,6 +171,9 @@ pub trait LogCoverage: Send + Sync {
     /// The newest generation that was archived, and a position that its primary had, as the
     /// cluster reports positions.
     async fn end(&self, repository: &Repository) -> Result<(Generation, Option<LogPosition>)>;
+
+    /// The size of the listed log in the repository.
+    fn stored_bytes(&self) -> u64;
 
     /// The position of a backup in the engine's terms, if its `start` and `stop` are not that.
     fn position(&self, _backup: &Backup) -> Option<String> {

@@ -43,6 +43,9 @@ pub struct ImageTask {
     pub max_bytes_per_s: Option<u64>,
     /// The retention rules to apply afterwards.
     pub retention: Retention,
+    /// The number of threads, if the policy sets it.
+    #[serde(default)]
+    pub threads: Option<usize>,
 }
 
 /// The parameters of [`Task::ImageDrill`](crate::Task::ImageDrill).
@@ -70,7 +73,7 @@ pub(crate) async fn back_up(task: &ImageTask, progress: Arc<Progress>) -> Result
         member: image.member.clone(),
         path: image.path.clone(),
         full: request.full,
-        threads: threads(),
+        threads: task.threads.unwrap_or_else(threads),
         max_bytes_per_s: task.max_bytes_per_s,
         clock: unix_ms,
     };

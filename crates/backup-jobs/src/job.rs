@@ -69,6 +69,17 @@ pub struct ArchiveTask {
     pub flush_interval_ms: u64,
     /// Whether the store is S3 and every failover seals its partial segments.
     pub partials_are_sealed: bool,
+    /// The number of segments that may be stored concurrently.
+    #[serde(default)]
+    pub uploads: usize,
+}
+
+/// The number of threads of a backup or a restore that a member runs beside its database.
+pub fn threads(policy: &sempre_model::Policy) -> usize {
+    match policy.backup_threads {
+        0 => (std::thread::available_parallelism().map_or(1, |cpus| cpus.get()) / 4).clamp(2, 4),
+        count => count as usize,
+    }
 }
 
 /// The parameters of [`Task::Fence`].
@@ -95,8 +106,11 @@ pub struct BaseBackupTask {
     pub owner: String,
     /// Whether to take a full backup instead of an incremental one.
     pub full: bool,
-    /// The number of files to copy concurrently.
+    /// The number of threads that copy files.
     pub threads: usize,
+    /// Whether large files are stored in parts.
+    #[serde(default)]
+    pub splits_files: bool,
     /// The limit of the read rate.
     pub max_bytes_per_s: Option<u64>,
     /// Whether a page checksum failure fails the backup.

@@ -21,13 +21,13 @@ pub use clock::{show_time, unix_ms};
 pub use drill::{DrillResult, drill_data_dir, drill_dir, run_drill};
 pub use engine::{
     BackupEngine, ClusterSettings, EngineData, LogCoverage, Recovered, RecoveryWindow,
-    RestoreRequest, ScratchServer, ServerSpec,
+    RestoreRequest, ScratchServer, ServerSpec, newest,
 };
 pub use error::{Error, Result};
 pub use job::{
     ArchiveTask, BaseBackupTask, DrillTask, FenceTask, FilesTask, Job, JobResult, Seeded, Task,
-    WorkerMessage,
+    WorkerMessage, threads,
 };
 pub use location::{PeerEndpoint, RepositoryLocation, new_store};
-pub use prune::{MassDeletion, Pruned, plan_prune, prune, retention};
+pub use prune::{MassDeletion, Pruned, backups_without_window, plan_prune, prune, retention};
 pub use sempre_file_backup::{Error as FilesError, Set as FileSet, Snapshot as FilesSnapshot};

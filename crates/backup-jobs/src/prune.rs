@@ -1,8 +1,10 @@
 //! Pruning: forgets expired backups, then removes unreferenced objects, then removes the log that no
 //! backup needs.
 
-use crate::{BackupEngine, Result, unix_ms};
-use sempre_backup::{Repository, Retention, Verdict, mass_expiry_refusal, oldest_needed_wal};
+use crate::{BackupEngine, Result, engine::newest, unix_ms};
+use sempre_backup::{
+    Backup, Repository, Retention, Verdict, mass_expiry_refusal, oldest_needed_wal,
+};
 use sempre_model::{Lsn, Policy, Timeline};
 
 /// The retention rules of a policy.
@@ -15,6 +17,7 @@ pub fn retention(policy: &Policy) -> Retention {
         monthly: policy.backup_keep_monthly,
         yearly: policy.backup_keep_yearly,
         window_ms: policy.backup_window_ms,
+        old_wal: policy.backup_old_wal,
     }
 }
 
@@ -55,8 +58,21 @@ pub async fn plan_prune(
 ) -> Result<Vec<Verdict>> {
     let backups = repository.backups().await?;
     // Backups of an abandoned history must not displace those that lead to the current timeline.
-    let abandoned = engine.coverage(repository, &backups).await?.abandoned(&backups, current)?;
+    let coverage = engine.coverage(repository, newest(&backups)).await?;
+    let abandoned = coverage.abandoned(&backups, current)?;
     Ok(repository.plan_retention(rules, &abandoned, unix_ms()).await?)
+}
+
+/// The IDs of the kept backups that keep only the log that makes them consistent.
+pub fn backups_without_window(
+    repository: &Repository,
+    rules: &Retention,
+    plan: &[Verdict],
+) -> Vec<String> {
+    // The plan is ordered oldest first, and the window has every backup after its first one.
+    let old = plan.iter().take_while(|verdict| !rules.is_in_window(verdict));
+    let old = old.filter(|verdict| verdict.is_kept() && repository.removes_old_wal(rules));
+    old.map(|verdict| verdict.id.clone()).collect()
 }
 
 /// Removes what the rules do not retain. `current` is the primary's timeline, if it is known.
@@ -69,14 +85,17 @@ pub async fn prune(
 ) -> Result<Pruned> {
     repository.expect_owner().await?;
     let plan = plan_prune(engine, repository, rules, current).await?;
-    let mut pruned = expire(repository, plan, mass_deletion).await?;
-    let kept = repository.backups().await?;
+    let mut pruned = expire(repository, plan.clone(), mass_deletion).await?;
+    // Rules that the mass-deletion guard has refused do not shorten the window either.
+    let old = backups_without_window(repository, rules, &plan);
+    let is_old = |backup: &Backup| pruned.refusal.is_none() && old.contains(&backup.id);
+    let (old, kept): (Vec<_>, Vec<_>) = repository.backups().await?.into_iter().partition(is_old);
     // A backup in progress may need WAL from before its announcement, so none is removed meanwhile.
     let writers: Vec<Option<Lsn>> =
         if repository.has_live_writers().await? { vec![None] } else { Vec::new() };
     pruned.wal_segments = match (oldest_needed_wal(&kept, &writers), kept.last()) {
         (Some(oldest), Some(newest)) => {
-            repository.trim_wal(oldest, newest.wal_segment_bytes).await?
+            repository.trim_wal_except(oldest, &old, newest.wal_segment_bytes).await?
         }
         _ => 0,
     };

@@ -41,6 +41,10 @@ pub struct Identity {
     /// The database engine. The first release stored none, and backed up only PostgreSQL.
     #[serde(default)]
     pub engine: Engine,
+    /// Whether the log between old backups is removed by default. Releases before 0.3.0 kept it, and
+    /// so do their repositories.
+    #[serde(default)]
+    pub removes_old_wal: bool,
     /// The key of the block hashes, so that they reveal nothing about the content.
     pub(crate) block_key: [u8; 32],
 }
@@ -54,6 +58,7 @@ impl Identity {
             system_identifier,
             created_unix_ms: now_unix_ms,
             engine: Engine::default(),
+            removes_old_wal: true,
             block_key: rand::random(),
         }
     }

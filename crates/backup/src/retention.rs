@@ -7,7 +7,7 @@
 //! an abandoned history count as older than all others.
 
 use crate::{Backup, Error, Repository, Result, alarm};
-use sempre_model::Lsn;
+use sempre_model::{Lsn, policy::OldWal};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use time::OffsetDateTime;
@@ -30,6 +30,8 @@ pub struct Retention {
     pub yearly: u32,
     /// The recovery window: the backups needed to restore to any point in this period.
     pub window_ms: u64,
+    /// What becomes of the log between the backups before the recovery window.
+    pub old_wal: OldWal,
 }
 
 /// Why a backup is kept.
@@ -130,6 +132,24 @@ impl Retention {
         ]
     }
 
+    /// Whether a backup with this verdict is in the recovery window, and so needs all later WAL.
+    /// Without `window_ms`, the rules for recent backups define the window, or else the rule with the
+    /// shortest period.
+    pub fn is_in_window(&self, verdict: &Verdict) -> bool {
+        let has_window = self.window_ms > 0;
+        let has_recent = has_window || self.last > 0 || self.hourly > 0 || self.daily > 0;
+        verdict.reasons.iter().any(|reason| match reason {
+            Reason::Newest | Reason::NoRule | Reason::Window | Reason::BeforeWindow => true,
+            // The operator may need the last point before the anomaly.
+            Reason::Alarm | Reason::BeforeAlarm => true,
+            Reason::Last | Reason::Hourly | Reason::Daily => !has_window,
+            Reason::Weekly => !has_recent,
+            Reason::Monthly => !has_recent && self.weekly == 0,
+            Reason::Yearly => !has_recent && self.weekly == 0 && self.monthly == 0,
+            Reason::Held => false,
+        })
+    }
+
     /// Returns the verdict on each backup. Input and output are ordered oldest first.
     pub fn judge(
         &self,
@@ -169,7 +189,7 @@ impl Retention {
         if let Some((_, newest)) = sorted.last() {
             keep(newest, Reason::Newest);
         }
-        if *self == Self::default() {
+        if *self == (Self { old_wal: self.old_wal, ..Self::default() }) {
             sorted.iter().for_each(|(_, id)| keep(id, Reason::NoRule));
         }
         for (_, id) in sorted.iter().rev().take(self.last as usize) {
@@ -214,6 +234,15 @@ pub fn oldest_needed_wal(kept: &[Backup], writers: &[Option<Lsn>]) -> Option<Lsn
 }
 
 impl Repository {
+    /// Whether these rules remove the log between the backups before the recovery window.
+    pub fn removes_old_wal(&self, rules: &Retention) -> bool {
+        match rules.old_wal {
+            OldWal::Auto => self.identity().removes_old_wal,
+            OldWal::Keep => false,
+            OldWal::Remove => true,
+        }
+    }
+
     /// Returns the verdict of this policy on each backup. An unreadable backup gets none, and stays
     /// until an operator forgets it by name. `discarded` are the backups that do not lead to the
     /// current timeline.

@@ -130,7 +130,7 @@ pub fn restore(global: &GlobalOptions, how: &RestoreArgs, name: &str) -> Result<
     connect::block_on_threads(async {
         let progress = Arc::new(Progress::default());
         let what = format!("{name} → {}", how.target().display());
-        let (snapshot, threads) = (how.snapshot.as_deref(), restore::threads());
+        let (snapshot, threads) = (how.snapshot.as_deref(), how.threads());
         let work = async {
             let files = place.files()?;
             Ok(files.restore(name, snapshot, how.target(), threads, progress.clone()).await?)

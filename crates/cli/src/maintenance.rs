@@ -189,6 +189,7 @@ pub fn prune(
         let repository = open(&place).await?;
         let (engine, rules) = (location::engine(&repository)?, retention(&policy));
         let mut plan = plan_prune(engine, &repository, &rules, None).await.map_err(failed)?;
+        let old = sempre_backup_jobs::backups_without_window(&repository, &rules, &plan);
         plan.extend(files::plan(&place, &rules).await?);
         plan.extend(images::plan_prune(&repository, &rules).await.map_err(failed)?);
         if dry_run && global.json {
@@ -199,7 +200,8 @@ pub fn prune(
         for verdict in &plan {
             let why: Vec<String> = verdict.reasons.iter().map(ToString::to_string).collect();
             let word = if verdict.is_kept() { "keep  " } else { "remove" };
-            text += &format!("{word}  {}  {}\n", verdict.id, why.join(", "));
+            let log = if old.contains(&verdict.id) { "; restores only to its end" } else { "" };
+            text += &format!("{word}  {}  {}{log}\n", verdict.id, why.join(", "));
         }
         if dry_run {
             show::print(&text);

@@ -44,6 +44,13 @@ pub fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, |n| n.get().min(THREADS_MAX))
 }
 
+impl RestoreArgs {
+    /// The number of threads that `--threads` or this host allows.
+    pub fn threads(&self) -> usize {
+        self.threads.map_or_else(threads, usize::from)
+    }
+}
+
 /// Runs the command.
 pub fn run(global: &GlobalOptions, how: &RestoreArgs) -> Result<(), Fail> {
     if let Some(name) = &how.files {
@@ -91,7 +98,7 @@ pub fn run(global: &GlobalOptions, how: &RestoreArgs) -> Result<(), Fail> {
             bin_dir,
             target: &target,
             moment,
-            options: RestoreOptions { threads: threads(), delta: how.delta, tablespaces },
+            options: RestoreOptions { threads: how.threads(), delta: how.delta, tablespaces },
             original_tablespaces: how.original_tablespaces,
             program: program()?,
         };

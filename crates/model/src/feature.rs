@@ -8,7 +8,7 @@
 //! |---|---|
 //! | 1 | the first release |
 //! | 2 | maintenance mode, lease holds, the policy keys `agent_restart_ms`, `route_tls` and `archive_flush_interval_ms`, S3 credential providers, sealed WAL parts, virtual IPs, webhooks, delayed standbys, physical slots, rotations, major upgrades, disk images, standby sites, zone preferences and failback |
-//! | 3 | the checks of each copy's identity, history and contents |
+//! | 3 | the checks of each copy's identity, history and contents, the policy keys `backup_threads` and `backup_old_wal`, backups of large files in parts, and concurrent uploads of the log |
 
 use crate::{
     ClusterState, Policy,
@@ -51,6 +51,8 @@ impl FeatureLevel {
     pub const SITES: Self = Self(2);
     /// The level that adds the checks of each copy's identity, history and contents.
     pub const VERIFIED_COPIES: Self = Self(3);
+    /// The level that adds backups of large files in parts, and concurrent uploads of the log.
+    pub const LARGE_BACKUPS: Self = Self(3);
     /// The highest level that this binary supports.
     pub const SUPPORTED: Self = Self(3);
 
@@ -84,7 +86,10 @@ pub struct Features {
 impl Policy {
     /// The level that a member needs to read this policy.
     pub fn feature_level(&self) -> FeatureLevel {
-        if self.compare_interval_ms != 0 {
+        if self.compare_interval_ms != 0
+            || self.backup_threads != 0
+            || !self.backup_old_wal.is_auto()
+        {
             return FeatureLevel::VERIFIED_COPIES;
         }
         let has_defaults = Self::is_default_agent_restart(&self.agent_restart_ms)

@@ -32,6 +32,25 @@ pub enum OnCrash {
     Failover,
 }
 
+/// What becomes of the archived log between backups that are older than the recovery window.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OldWal {
+    /// Remove it, unless a release before 0.3.0 created the repository.
+    #[default]
+    Auto,
+    /// Keep all of it since the oldest backup.
+    Keep,
+    /// Keep only what makes each backup consistent.
+    Remove,
+}
+
+impl OldWal {
+    pub(crate) fn is_auto(&self) -> bool {
+        *self == Self::Auto
+    }
+}
+
 /// The default of `agent_restart_ms`. It is not stored, so it must never change.
 const AGENT_RESTART_MS: u64 = 60_000;
 /// The default of `archive_flush_interval_ms`. It is not stored, so it must never change.
@@ -145,6 +164,10 @@ pub struct Policy {
     pub backup_interval_ms: u64,
     /// The maximum read rate of a base backup, bytes per second. 0: no limit.
     pub backup_max_bytes_per_s: u64,
+    /// The number of threads of a backup, and of a restore that a member runs. 0: by the number of
+    /// CPUs.
+    #[serde(skip_serializing_if = "crate::member::is_zero")]
+    pub backup_threads: u64,
     /// Fail a base backup if a page has a wrong checksum.
     pub backup_refuse_wrong_pages: bool,
     /// The number of newest backups to keep.
@@ -161,6 +184,9 @@ pub struct Policy {
     pub backup_keep_yearly: u32,
     /// The window for point-in-time recovery, ms.
     pub backup_window_ms: u64,
+    /// What becomes of the log between older backups.
+    #[serde(skip_serializing_if = "OldWal::is_auto")]
+    pub backup_old_wal: OldWal,
     /// The recovery point objective if all members are lost, ms. 0: none.
     pub backup_rpo_ms: u64,
     /// The recovery time objective, as restore drills measure it, ms. 0: none.
@@ -224,6 +250,7 @@ impl Default for Policy {
             recover_from_backup_after_ms: 10_000,
             backup_interval_ms: 0,
             backup_max_bytes_per_s: 0,
+            backup_threads: 0,
             backup_refuse_wrong_pages: false,
             backup_keep_last: 0,
             backup_keep_hourly: 0,
@@ -232,6 +259,7 @@ impl Default for Policy {
             backup_keep_monthly: 0,
             backup_keep_yearly: 0,
             backup_window_ms: 0,
+            backup_old_wal: OldWal::Auto,
             backup_rpo_ms: 0,
             backup_rto_ms: 0,
             drill_interval_ms: 0,
@@ -271,7 +299,7 @@ pub enum PolicyError {
 impl Policy {
     /// Checks the limits of the values and the relations between them.
     pub fn validate(&self) -> Result<(), PolicyError> {
-        let rules: [(bool, String); 18] = [
+        let rules: [(bool, String); 19] = [
             (self.heartbeat_ms >= 20, "heartbeat_ms must be at least 20".into()),
             (
                 self.detect_ms >= 2 * self.heartbeat_ms,
@@ -327,6 +355,7 @@ impl Policy {
                 !(self.sync_across_zones && self.durability == Durability::Async),
                 "sync_across_zones requires synchronous replication; with durability=async, commits wait for no standby".into(),
             ),
+            (self.backup_threads <= 64, "backup_threads must be at most 64".into()),
             (self.hang_ms >= 500, "hang_ms must be at least 500".into()),
             (
                 self.durability == Durability::Async || self.sync_count >= 1,

@@ -147,6 +147,8 @@ keys! {
         "The interval between scheduled base backups to each repository, and between backups of each file set. 0 disables the schedule."
     backup_max_bytes_per_s BACKUPS Bytes,
         "The maximum number of bytes that a base backup or file backup reads per second. 0 means no limit."
+    backup_threads BACKUPS Count,
+        "The number of [threads](../guides/backup.md#large-databases) of a backup, a scheduled drill or a seeding, at most 64. Each needs up to 40 MB of memory. 0 means a quarter of the member's CPUs, from 2 to 4. Needs feature level 3."
     backup_refuse_wrong_pages BACKUPS Flag,
         "Fail a base backup if a page has a wrong checksum. Otherwise the backup completes and raises an alarm."
     backup_keep_last RETENTION Count,
@@ -163,6 +165,8 @@ keys! {
         "Keep the newest backup of each year, for this many years that have a backup."
     backup_window_ms RETENTION Milliseconds,
         "The window for point-in-time recovery. All backups within it are kept, and so is the last backup before it."
+    backup_old_wal RETENTION Choice(&["auto", "keep", "remove"]),
+        "Whether to `keep` or `remove` the [log between backups](../guides/backup.md#retention) that are older than the recovery window. `auto` keeps it only in a repository that a release before 0.3.0 created. Needs feature level 3."
     backup_rpo_ms BACKUPS Milliseconds,
         "The recovery point objective (RPO). `sempre status` warns when commits older than this are in no repository. 0 means no objective."
     backup_rto_ms BACKUPS Milliseconds,

@@ -2,5 +2,6 @@
 
 mod damage;
 mod failover;
+mod retention;
 mod rig;
 mod targets;

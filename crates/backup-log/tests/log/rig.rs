@@ -161,6 +161,7 @@ impl Rig {
             intact_since: None,
             flush_interval: Duration::ZERO,
             segment_bytes: SEGMENT_BYTES,
+            uploads: 1,
         };
         let mut last = None;
         match archiver.run(source, &mut |view| last = Some(view)).await {
@@ -178,6 +179,7 @@ impl Rig {
             owner: "id/a".into(),
             full: false,
             threads: 1,
+            splits_files: true,
             max_bytes_per_s: None,
             refuse_wrong_pages: false,
             retention: Retention::default(),

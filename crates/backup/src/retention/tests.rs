@@ -102,8 +102,25 @@ fn policies() -> impl Strategy<Value = Retention> {
             monthly,
             yearly,
             window_ms,
+            ..Retention::default()
         },
     )
+}
+
+#[test]
+fn recovery_window_follows_the_rule_for_the_most_recent_backups() {
+    let backups =
+        [0, 40, 400, 401, 402].map(|day| backup(&day.to_string(), MONDAY_MS + day * DAY_MS));
+    let held = BTreeSet::from(["0".to_owned()]);
+    let first_in_window = |rules: Retention| {
+        let plan = rules.judge(&backups, &held, MONDAY_MS + 402 * DAY_MS);
+        plan.into_iter().find(|verdict| rules.is_in_window(verdict)).unwrap().id
+    };
+    let monthly = Retention { monthly: 2, yearly: 5, ..Retention::default() };
+    assert_eq!(first_in_window(Retention::default()), "0");
+    assert_eq!(first_in_window(monthly), "40");
+    assert_eq!(first_in_window(Retention { daily: 3, ..monthly }), "400");
+    assert_eq!(first_in_window(Retention { daily: 3, window_ms: HOUR_MS, ..monthly }), "401");
 }
 
 fn backups() -> impl Strategy<Value = Vec<Backup>> {
@@ -133,6 +150,7 @@ fn wider(a: &Retention, b: &Retention) -> Retention {
         monthly: a.monthly + b.monthly,
         yearly: a.yearly + b.yearly,
         window_ms: a.window_ms + b.window_ms,
+        ..*a
     }
 }
 

@@ -40,6 +40,10 @@ pub struct RestoreArgs {
     /// and delete the rest
     #[arg(long)]
     pub delta: bool,
+    /// Number of threads that restore files. From S3, at least 8 are used [default: the number of
+    /// CPUs, at most 8]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64), conflicts_with_all = ["in_place", "instant"])]
+    pub threads: Option<u16>,
     /// Instant restore: start the server immediately on a FUSE mount of the backup, and copy the
     /// files in the background. Keep this command running until it reports that the server uses its
     /// own files. With --images, show the backup as a file with a temporary write overlay, until

@@ -9,7 +9,7 @@ use crate::{
     connect::{self, GlobalOptions},
     fail::Fail,
     location,
-    restore::{failed, threads, with_progress_bar},
+    restore::{failed, with_progress_bar},
     show, terminal,
 };
 use sempre_api::{
@@ -55,7 +55,7 @@ pub fn restore(global: &GlobalOptions, how: &RestoreArgs, name: &str) -> Result<
         if how.instant {
             return super::instant::serve(global, backup, name, &path).await;
         }
-        copy(global, &backup, name, &path, how.yes).await
+        copy(global, &backup, name, &path, how).await
     })
 }
 
@@ -64,18 +64,19 @@ async fn copy(
     backup: &ImageBackup,
     name: &str,
     path: &Path,
-    yes: bool,
+    how: &RestoreArgs,
 ) -> Result<(), Fail> {
     let target = Arc::new(Target::open(path, backup.bytes(), backup.data_bytes()).map_err(failed)?);
     let (size, shown) = (show_bytes(backup.bytes()), path.display());
     let at = show_time(backup.manifest.began_unix_ms);
     if target.is_device() {
         let question = format!("Overwrite {size} of {shown} with image {name} as of {at}?");
-        terminal::confirm(yes, &question)?;
+        terminal::confirm(how.yes, &question)?;
     }
     let (progress, began) = (Arc::new(Progress::default()), Instant::now());
     cancel_on_signal(&progress);
-    let work = sempre_image_backup::restore(backup, target.clone(), threads(), progress.clone());
+    let work =
+        sempre_image_backup::restore(backup, target.clone(), how.threads(), progress.clone());
     let restored = with_progress_bar(format!("{name} → {shown}"), &progress, work).await;
     restored.map_err(|error| match target.is_touched() {
         true => {

@@ -92,7 +92,7 @@ pub fn extract(
             bin_dir: bin_dir.as_deref().or(configured),
             target: &target,
             moment,
-            options: RestoreOptions { threads: restore::threads(), ..RestoreOptions::default() },
+            options: RestoreOptions { threads: how.threads(), ..RestoreOptions::default() },
             original_tablespaces: false,
             program: restore::program()?,
         };

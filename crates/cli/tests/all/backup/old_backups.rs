@@ -1,0 +1,46 @@
+//! Backups that are older than the recovery window.
+
+use super::backups::{archived, json, shared_folder};
+use crate::common::cluster::{Cluster, data, query};
+
+#[test]
+fn held_backup_keeps_only_its_own_wal_and_restores_to_its_end() {
+    let mut cluster = Cluster::configure(vec![data("m1")]);
+    cluster.form(&["backup_keep_last=1", "backup_old_wal=keep"]);
+    let folder = shared_folder(&cluster, "repository");
+    cluster.ok(&["backup", "init", "main", "--dir", folder.to_str().unwrap()]);
+    let direct = cluster.member("m1").direct();
+    query(&direct, "create table t as select 0 as id").unwrap();
+    let old = json(&cluster.ok(&["--json", "backup", "run"]));
+    let old = old["id"].as_str().unwrap();
+    cluster.ok(&["backup", "hold", old, "--reason", "end of the year"]);
+    for _ in 0..6 {
+        query(&direct, "insert into t values (1)").unwrap();
+        query(&direct, "select pg_switch_wal()::text").unwrap();
+    }
+    cluster.ok(&["backup", "run"]);
+    archived(&cluster);
+    let listed = || json(&cluster.ok(&["--json", "backup", "list"]))["repositories"][0].clone();
+    assert_eq!(listed()["windows"].as_array().unwrap().len(), 1);
+
+    cluster.ok(&["config", "set", "backup_old_wal=auto"]);
+    let plan = cluster.ok(&["backup", "prune", "--dry-run"]);
+    assert!(plan.contains("held; restores only to its end"), "{plan}");
+    let pruned = json(&cluster.ok(&["--json", "backup", "prune", "--yes"]));
+    assert!(pruned["wal_segments"].as_u64().unwrap() >= 5, "{pruned}");
+    let listed = listed();
+    assert_eq!(listed["gaps"], serde_json::json!([]));
+    let windows = listed["windows"].as_array().unwrap();
+    assert!(windows.len() == 2 && windows[0]["from_unix_ms"] == windows[0]["to_unix_ms"]);
+    cluster.ok(&["backup", "verify"]);
+
+    let target = shared_folder(&cluster, "restored").join("data");
+    let restore = ["restore", "--target", target.to_str().unwrap(), "--backup", old];
+    let (code, _, err) = cluster.at("m1", &restore);
+    assert!(code != 0 && err.contains("older than the recovery window"), "{err}");
+    cluster.ok(&[&restore[..], &["--to-backup", "--threads", "3"]].concat());
+    let lines = format!("data_dir = \"{}\"", target.display());
+    let mut restored = Cluster::configure(vec![data("m1").postgres(&lines)]);
+    restored.form(&[]);
+    assert_eq!(query(&restored.member("m1").direct(), "select count(*) from t").unwrap(), "1");
+}
