@@ -294,6 +294,9 @@ pub struct Listing {
     pub windows: Vec<Window>,
     /// The total size of all objects.
     pub stored_bytes: u64,
+    /// Whether the size may be larger, because the bucket has too many objects to list them all.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stored_bytes_is_lower_bound: bool,
     /// The file snapshots, sorted by start time.
     #[serde(default)]
     pub files: Vec<ListedSnapshot>,
@@ -309,6 +312,14 @@ pub struct Listing {
     /// The bucket's default retention, if it has Object Lock.
     #[serde(default)]
     pub object_lock: Option<ObjectLock>,
+}
+
+impl Listing {
+    /// The size of the repository, for people.
+    pub fn size_text(&self) -> String {
+        let bound = if self.stored_bytes_is_lower_bound { "at least " } else { "" };
+        format!("{bound}{}", crate::units::show_bytes(self.stored_bytes))
+    }
 }
 
 /// Describes a gap in the archive. Only the positions of WAL mean something to an administrator.

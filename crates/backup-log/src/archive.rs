@@ -84,6 +84,8 @@ pub struct Archiver {
     pub flush_interval: Duration,
     /// The size of a segment, if the repository has no log yet.
     pub segment_bytes: u64,
+    /// The number of segments that may be stored concurrently.
+    pub uploads: usize,
 }
 
 /// Where an archiver begins to write.
@@ -105,6 +107,7 @@ impl Archiver {
             intact_since: task.intact_since,
             flush_interval: Duration::from_millis(task.flush_interval_ms),
             segment_bytes: SEGMENT_BYTES,
+            uploads: task.uploads,
         }
     }
 
@@ -118,7 +121,8 @@ impl Archiver {
         self.repository.expect_owner().await?;
         let start = self.start(source).await?;
         let (timeline, backups) = (start.history.last().timeline, self.repository.backups().await?);
-        let gap = Coverage::read(&self.repository, &backups).await?.current_gap(&backups, timeline);
+        let gap =
+            Coverage::of_newest(&self.repository, &backups).await?.current_gap(&backups, timeline);
         let (flushed, server) = (start.after.lsn, start.after.lsn);
         let view = ArchiveView { timeline, flushed, server, gap, behind_ms: 0, unprotected: 0 };
         let (sender, events) = mpsc::channel(QUEUED_MAX);
@@ -139,7 +143,7 @@ impl Archiver {
 
     /// Finds the last archived transaction that the primary has, and makes the source follow it.
     async fn start(&self, source: &mut dyn LogSource) -> Result<Start> {
-        let list = self.repository.list_wal().await?;
+        let list = self.repository.list_wal_ends().await?;
         let log = Log::salvage(&self.repository, &list).await?;
         let own = log.as_ref().filter(|log| log.history.cluster_id == self.cluster_id);
         let (common, lost) = match &log {
@@ -193,7 +197,11 @@ impl Archiver {
     async fn resume(&self, log: &Log, point: &Point) -> Result<Option<Start>> {
         let (span, number) = (log.history.last(), log.number_at(point.offset));
         let is_newest = Some(point.timeline) == highest_timeline(&log.list);
-        if !is_newest || log.segments(span).last().is_some_and(|last| *last > number) {
+        let is_unconfirmed = log.list.unconfirmed.contains(&span.timeline);
+        if !is_newest
+            || is_unconfirmed
+            || log.segments(span).last().is_some_and(|last| *last > number)
+        {
             return Ok(None);
         }
         let (history, offset) = (log.history.clone(), point.offset);
@@ -218,7 +226,8 @@ impl Archiver {
     ) -> Result<Infallible> {
         let (repository, segment_bytes) = (&self.repository, start.history.segment_bytes);
         let first = Lsn(start.offset.0 - start.prefix.len() as u64);
-        let mut writer = WalWriter::new(repository.clone(), view.timeline, first, segment_bytes)?;
+        let mut writer = WalWriter::new(repository.clone(), view.timeline, first, segment_bytes)?
+            .with_uploads(self.uploads);
         writer.write(first, &start.prefix).await?;
         drop(start.prefix);
         let mut encoder = Encoder::new(segment_bytes, start.offset);
@@ -261,8 +270,8 @@ impl Archiver {
                     return Err(error);
                 }
                 None => {
-                    flush_at = tokio::time::Instant::now() + interval;
                     writer.flush().await?;
+                    flush_at = tokio::time::Instant::now() + interval;
                     view.flushed = unflushed.take().unwrap_or(view.flushed);
                 }
             }

@@ -91,7 +91,7 @@ impl BaseBackup {
         repository.fill_reserve().await?;
         let mut wait = Wait::new();
         let log = loop {
-            match Log::open(repository, None).await? {
+            match Log::open_from(repository, None, u64::MAX).await? {
                 Some(log) => break log,
                 None => wait.pause(Lsn(0), "no log is archived").await?,
             }
@@ -114,6 +114,7 @@ impl BaseBackup {
         }
         let options = Options {
             threads: task.threads,
+            splits_files: task.splits_files,
             max_bytes_per_s: task.max_bytes_per_s,
             trust_stamps: writer.parent().is_some_and(|parent| parent.member == member),
             ..Options::default()
@@ -142,7 +143,7 @@ impl BaseBackup {
         alarms.extend(repository.alarms_of(&stats).await?);
         alarms.extend(self.alarms);
         // The archiver's warning ends with this backup, and the gap stays.
-        if Coverage::read(repository, &earlier).await?.newest_gap(&earlier).is_some() {
+        if Coverage::of_newest(repository, &earlier).await?.newest_gap(&earlier).is_some() {
             let log = repository.identity().engine.capabilities().log_name;
             alarms.push(format!(
                 "a part of the {log} is missing, so the time between that gap and this backup cannot be restored"
@@ -180,13 +181,15 @@ impl BaseBackup {
 /// segment size.
 async fn locate(repository: &Repository, copied: &Copied) -> Result<(Point, Point, u64)> {
     let (Copied { state, contains, .. }, mut wait) = (copied, Wait::new());
+    let mut from = u64::MAX;
     let refused = |why: String| Error::Refused(format!("the copy is at {state}, but {why}"));
     loop {
-        let log = Log::open(repository, None).await?;
+        let log = Log::open_from(repository, None, from).await?;
         let log = log.ok_or_else(|| refused("the archived log is gone".into()))?;
         let start = log.last_where(Lsn(u64::MAX), &|at| contains(state, &at.commit.state)).await?;
         let start = start.ok_or_else(|| refused("the archived log begins later".into()))?;
         let segment_bytes = log.history.segment_bytes;
+        from = log.number_at(start.offset);
         let (mut stop, mut scan) = (start.clone(), Scan::new(log, start.offset));
         while !contains(&stop.commit.state, state) {
             match scan.next().await? {

@@ -7,7 +7,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use sempre_backup::{Backup, Repository, SegmentName, unless_damaged};
-use sempre_backup_jobs::{LogCoverage, RecoveryWindow, Result};
+use sempre_backup_jobs::{LogCoverage, RecoveryWindow, Result, newest};
 use sempre_model::{Generation, Lsn, Timeline, site::LogPosition};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,8 @@ pub struct Coverage {
 impl Coverage {
     /// Lists the log after the oldest of these backups.
     pub async fn read(repository: &Repository, backups: &[Backup]) -> Result<Self> {
-        let list = repository.list_wal().await?;
+        let starts = backups.iter().map(|backup| backup.start.0 / backup.wal_segment_bytes);
+        let list = repository.list_wal_from(starts.min().unwrap_or(u64::MAX)).await?;
         let mut coverage = Self { log: None, gaps: Vec::new(), end: Lsn(0) };
         let Some(log) = Log::salvage(repository, &list).await? else { return Ok(coverage) };
         let on_history = backups.iter().filter(|backup| log.history.includes(backup));
@@ -44,6 +45,21 @@ impl Coverage {
         }
         coverage.log = Some(log);
         Ok(coverage)
+    }
+
+    /// Lists the log after the newest of these backups that leads to the current timeline.
+    pub(crate) async fn of_newest(repository: &Repository, backups: &[Backup]) -> Result<Self> {
+        let coverage = Self::read(repository, newest(backups)).await?;
+        match backups.last().is_none_or(|backup| coverage.includes(backup)) {
+            true => Ok(coverage),
+            false => Self::read(repository, backups).await,
+        }
+    }
+
+    /// Whether retention has removed the log after a backup.
+    fn is_trimmed_after(&self, backup: &Backup) -> bool {
+        let first = self.log.as_ref().zip(self.gaps_after(backup).next());
+        first.is_some_and(|(log, gap)| log.list.is_trimmed(gap, backup.stop))
     }
 
     /// Adds the gaps of a span, and moves the end to its end.
@@ -110,6 +126,10 @@ impl LogCoverage for Coverage {
         ))
     }
 
+    fn stored_bytes(&self) -> u64 {
+        self.log.as_ref().map_or(0, |log| log.list.stored_bytes)
+    }
+
     fn position(&self, backup: &Backup) -> Option<String> {
         let Commit { id, state, .. } = Label::of(backup).ok()?.stop;
         Some(if id.is_empty() { state } else { id })
@@ -117,7 +137,7 @@ impl LogCoverage for Coverage {
 
     fn gaps(&self, backups: &[Backup]) -> BTreeMap<(Lsn, Lsn), Vec<String>> {
         let mut gaps: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for backup in backups {
+        for backup in backups.iter().filter(|backup| !self.is_trimmed_after(backup)) {
             if let Some(gap) = self.gaps_after(backup).next() {
                 gaps.entry(gap).or_default().push(backup.id.clone());
             }
@@ -161,6 +181,8 @@ impl LogCoverage for Coverage {
         for ((end, reaches_end), (from_unix_ms, last_backup)) in groups {
             let to_unix_ms = match reaches_end {
                 true => archiving_unix_ms.unwrap_or_else(|| log.written_unix_ms()),
+                // The window is the end of the backup, and no segment needs to be read.
+                false if end < log.list.trimmed => last_backup,
                 false => log.last_where(end, &|_| true).await?.map_or(0, |at| at.commit.unix_ms),
             };
             let open = reaches_end && archiving_unix_ms.is_some();

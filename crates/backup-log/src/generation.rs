@@ -14,7 +14,7 @@ pub async fn unused_generation(repository: &Repository) -> Result<Option<u64>> {
     if repository.identity().engine.capabilities().positions == Positions::Bytes {
         return Ok(None);
     }
-    let log = Log::salvage(repository, &repository.list_wal().await?).await?;
+    let log = Log::salvage(repository, &repository.list_histories().await?).await?;
     let archived = log.map_or(0, |log| log.history.generation);
     Ok(Some(archived.max(repository.highest_generation().await?) + 1))
 }

@@ -41,7 +41,17 @@ impl Log {
     /// Opens the log along a timeline, or along the newest one. A history that is missing or damaged
     /// is an error, because an older one would lead to another result.
     pub async fn open(repository: &Repository, timeline: Option<Timeline>) -> Result<Option<Self>> {
-        let list = repository.list_wal().await?;
+        Self::open_from(repository, timeline, 0).await
+    }
+
+    /// The same, but it lists only the segments from this number on, and the last ones. Only
+    /// [`Log::backward`] reads earlier ones.
+    pub async fn open_from(
+        repository: &Repository,
+        timeline: Option<Timeline>,
+        from: u64,
+    ) -> Result<Option<Self>> {
+        let list = repository.list_wal_from(from).await?;
         let Some(highest) = highest_timeline(&list) else { return Ok(None) };
         if let Some(unknown) = timeline.filter(|wanted| !list.histories.contains(wanted)) {
             return Err(Error::Refused(format!(
@@ -104,7 +114,10 @@ impl Log {
         let steps = spans.flat_map(|span| {
             let segments = self.segments(span).into_iter();
             let segments = segments.filter(move |number| self.start_of(*number) < until);
-            std::iter::once(None).chain(segments.map(Some)).map(move |number| (span, number))
+            let first = self.list.listed_from.get(&span.timeline).copied();
+            let unlisted = first.filter(|first| *first > self.number_at(span.begin));
+            let steps = std::iter::once(Step::Start).chain(unlisted.map(Step::Unlisted));
+            steps.chain(segments.map(Step::Segment)).map(move |step| (span, step))
         });
         Backward { log: self, until, steps: steps.collect() }
     }
@@ -129,21 +142,40 @@ impl Log {
 pub(crate) struct Backward<'a> {
     log: &'a Log,
     until: Lsn,
-    /// The segments that remain. `None` stands for the start of a span.
-    steps: Vec<(&'a Span, Option<u64>)>,
+    /// The parts of the log that remain.
+    steps: Vec<(&'a Span, Step)>,
+}
+
+/// A part of a span.
+enum Step {
+    Start,
+    /// The segments before this number, which the listing has omitted.
+    Unlisted(u64),
+    Segment(u64),
 }
 
 impl Backward<'_> {
     /// The points of the next older segment, in the order of the log.
     pub async fn next(&mut self) -> Result<Option<Vec<Point>>> {
-        let Some((span, number)) = self.steps.pop() else { return Ok(None) };
+        let Some((span, step)) = self.steps.pop() else { return Ok(None) };
         let timeline = span.timeline;
-        let Some(number) = number else {
-            return Ok(Some(vec![Point {
-                timeline,
-                offset: span.begin,
-                commit: span.after.clone(),
-            }]));
+        let number = match step {
+            Step::Segment(number) => number,
+            Step::Start => {
+                return Ok(Some(vec![Point {
+                    timeline,
+                    offset: span.begin,
+                    commit: span.after.clone(),
+                }]));
+            }
+            Step::Unlisted(first) => {
+                let (repository, history) = (self.log.repository.clone(), self.log.history.clone());
+                let list = repository.list_wal_from(self.log.number_at(span.begin)).await?;
+                let earlier = Log { repository, list, history }.segments(span).into_iter();
+                let earlier = earlier.filter(|n| *n < first && self.log.start_of(*n) < self.until);
+                self.steps.extend(earlier.map(|number| (span, Step::Segment(number))));
+                return Ok(Some(Vec::new()));
+            }
         };
         let content = unless_damaged(self.log.fetch(span, number).await)?.unwrap_or_default();
         let (mut points, mut at) = (Vec::new(), 0);

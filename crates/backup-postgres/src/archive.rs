@@ -5,7 +5,7 @@ mod continuity;
 
 use crate::{
     Error, Result,
-    coverage::{Coverage, attached},
+    coverage::{Coverage, attached, is_on},
 };
 use sempre_backup::{Repository, SegmentName, WalWriter};
 use sempre_backup_jobs::unix_ms;
@@ -71,6 +71,8 @@ pub struct FlushPolicy {
     /// Whether the store is S3 and every failover seals its partial segments. One fence check then
     /// covers a whole partial segment.
     pub partials_are_sealed: bool,
+    /// The number of segments that may be stored concurrently.
+    pub uploads: usize,
 }
 
 impl Default for FlushPolicy {
@@ -79,6 +81,7 @@ impl Default for FlushPolicy {
             interval: Duration::ZERO,
             commits_wait: watch::channel(true).1,
             partials_are_sealed: false,
+            uploads: 1,
         }
     }
 }
@@ -104,7 +107,9 @@ impl Archive<'_> {
         if let Some(slot) = &self.slot {
             connection.ensure_slot(slot).await?;
         }
-        let mut coverage = Coverage::read(&self.repository, segment_bytes).await?;
+        let backups = self.repository.backups().await?;
+        let listed_from = backups.last().map_or(Lsn(u64::MAX), |newest| newest.start);
+        let mut coverage = Coverage::since(&self.repository, segment_bytes, listed_from).await?;
         // Another archiver may have stored more in the meantime.
         let server = connection.identify().await?;
         if self.compares {
@@ -125,7 +130,11 @@ impl Archive<'_> {
             self.repository.put_resumed(self.generation, server.timeline).await?;
         }
 
-        let mut gap = coverage.newest_gap(&self.repository.backups().await?, &history);
+        let newest = backups.iter().rfind(|backup| is_on(backup, &history));
+        if let Some(newest) = newest.filter(|newest| newest.start < listed_from) {
+            coverage = Coverage::since(&self.repository, segment_bytes, newest.start).await?;
+        }
+        let mut gap = coverage.newest_gap(&backups, &history);
         if gap.is_some() {
             connection = self.reconnect_after_gap(connection).await?;
         }
@@ -162,7 +171,8 @@ impl Archive<'_> {
                 Ok(Some(ended)) => Ok(ended),
                 Ok(None) => {
                     let mut writer =
-                        WalWriter::new(self.repository.clone(), timeline, start, segment_bytes)?;
+                        WalWriter::new(self.repository.clone(), timeline, start, segment_bytes)?
+                            .with_uploads(self.flush.uploads);
                     let mut report = |writer: &WalWriter, server: Lsn| {
                         let flushed = writer.flushed();
                         if flushed >= server {
@@ -277,6 +287,7 @@ impl Archive<'_> {
                 None => {}
                 Some(Streamed::Wal { start, bytes }) => {
                     writer.write(start, &bytes).await?;
+                    last_received = Instant::now();
                     *server_end = (*server_end).max(writer.end());
                 }
                 Some(Streamed::Alive { end, reply }) => {
@@ -298,8 +309,10 @@ impl Archive<'_> {
             // At the end of a segment, the rest of a commit has usually arrived already.
             let is_due = is_due && (waiting > 0 || asked || !was_message);
             if is_pending(writer) && is_due && !(connection.has_more() && waiting < BATCH_BYTES) {
-                next_flush = Instant::now() + self.flush.interval;
                 self.flush(writer, &mut checked).await?;
+                // The time that a slow repository takes is neither a pause nor the server's silence.
+                last_received = Instant::now();
+                next_flush = last_received + self.flush.interval;
                 safe = safe.max(writer.flushed());
                 connection.report(safe, unix_ms(), false).await?;
                 report(writer, *server_end);

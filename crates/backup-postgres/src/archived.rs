@@ -4,7 +4,10 @@ use crate::{BaseBackup, Coverage, Error, Result};
 use sempre_backup::Repository;
 use sempre_model::{Lsn, Timeline};
 use sempre_postgres::{BackupStart, ControlData, History, Session};
-use std::time::{Duration, Instant};
+use std::{
+    ops::Range,
+    time::{Duration, Instant},
+};
 
 /// Waiting ends when the archive or the standby has made no progress for this long.
 const STALL: Duration = Duration::from_secs(120);
@@ -52,7 +55,8 @@ pub(crate) async fn begin_backup(
         let control = instance.control_data()?;
         let timeline = control.timeline.max(control.min_recovery_timeline);
         let first = Lsn(begun.start.0 + 1);
-        let (coverage, history) = wait_for_wal(repository, &control, timeline, first).await?;
+        let (coverage, history) =
+            wait_for_wal(repository, &control, timeline, begun.start..first).await?;
         let Some((from, to)) = coverage.gap(begun.start, begun.start, &history) else {
             return Ok((session, begun));
         };
@@ -82,16 +86,16 @@ async fn wait_for_replay(session: &Session, checkpoint: Lsn) -> Result<()> {
     }
 }
 
-/// Waits until the archive has reached a position. There may be a gap before it.
+/// Waits until the archive has reached the end of a range. There may be a gap before it.
 pub(crate) async fn wait_for_wal(
     repository: &Repository,
     control: &ControlData,
     timeline: Timeline,
-    stop: Lsn,
+    Range { start, end: stop }: Range<Lsn>,
 ) -> Result<(Coverage, History)> {
     let mut waiting = Waiting::new();
     loop {
-        let coverage = Coverage::read(repository, control.wal_segment_bytes).await?;
+        let coverage = Coverage::since(repository, control.wal_segment_bytes, start).await?;
         let history = coverage.newest_from(timeline, stop);
         let end = coverage.end_along(&history).map_or(Lsn(0), |(_, end)| end);
         if end >= stop {

@@ -3,6 +3,7 @@
 use crate::{
     Configuration, Error, Result,
     archived::{begin_backup, wait_for_wal},
+    coverage::{Coverage, is_on},
     file_rules::RelationRules,
     summaries::{self, Server},
 };
@@ -138,11 +139,15 @@ async fn copy(
     }
 
     let (coverage, history) =
-        wait_for_wal(repository, &control, timeline_of_end, ended.stop).await?;
+        wait_for_wal(repository, &control, timeline_of_end, begun.start..ended.stop).await?;
     if let Some((from, to)) = coverage.gap(begun.start, ended.stop, &history) {
         return Err(Error::Gap { from, to });
     }
-    let gap = coverage.newest_gap(&repository.backups().await?, &history);
+    let earlier = repository.backups().await?;
+    let previous = earlier.iter().rfind(|backup| is_on(backup, &history));
+    let from = previous.map_or(begun.start, |previous| previous.start);
+    let coverage = Coverage::since(repository, control.wal_segment_bytes, from).await?;
+    let gap = coverage.newest_gap(&earlier, &history);
     let gap = gap.filter(|(from, _)| !coverage.upgrades.contains(from));
     let wrong = rules.bad_pages.not_restored_by_wal(begun.start, ended.stop);
     let stats = Stats { wrong_pages: wrong.pages, ..writing.stats() };

@@ -2,14 +2,19 @@
 
 use crate::{Error, Result, tail::Tail};
 use async_trait::async_trait;
-use sempre_backup::{Backup, Repository, SegmentName, WalList, unless_damaged};
+use sempre_backup::{Backup, Repository, SegmentName, WalList, concurrently, unless_damaged};
 use sempre_backup_jobs::{LogCoverage, RecoveryWindow};
 use sempre_model::{Generation, Lsn, Timeline, backup::TargetPoint, site::LogPosition};
 use sempre_postgres::History;
-use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    iter::successors,
+};
 
 /// PostgreSQL's default segment size.
 const SEGMENT_BYTES: u64 = 16 << 20;
+/// More segments than an archiver completes during a listing of the last ones.
+const RECENT_SEGMENTS: usize = 16;
 
 /// The archived WAL and the timeline histories of a repository.
 #[derive(Clone, Debug, Default)]
@@ -26,36 +31,41 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    /// Reads the coverage, with the segment size of the last of these backups. Without a backup,
-    /// the size is derived from the WAL.
+    /// Reads the coverage from the oldest of these backups on, with the segment size of the last.
+    /// Without a backup, it has only the end of each timeline, and the size is derived from the WAL.
     pub async fn for_backups(repository: &Repository, backups: &[Backup]) -> Result<Self> {
-        if let Some(backup) = backups.last() {
-            return Self::read(repository, backup.wal_segment_bytes).await;
+        if let (Some(from), Some(last)) = (backups.iter().map(|b| b.start).min(), backups.last()) {
+            return Self::since(repository, last.wal_segment_bytes, from).await;
         }
-        let list = repository.list_wal().await?;
+        let list = repository.list_wal_ends().await?;
         let timeline = list.whole.keys().next_back().copied().unwrap_or(Timeline(1));
         let known = repository.segment_bytes(&list, timeline).await?;
-        Self::read(repository, known.unwrap_or(SEGMENT_BYTES)).await
+        Self::since(repository, known.unwrap_or(SEGMENT_BYTES), Lsn(u64::MAX)).await
     }
 
-    /// Reads the coverage.
+    /// Reads the coverage of all WAL.
     pub async fn read(repository: &Repository, segment_bytes: u64) -> Result<Self> {
-        let mut list = repository.list_wal().await?;
-        if has_hole(&list) {
-            // A directory listing can miss a file that is created meanwhile, and show a later one.
-            list = repository.list_wal().await?;
+        Self::since(repository, segment_bytes, Lsn(0)).await
+    }
+
+    /// Reads the coverage from a position on, and that of the end of each timeline.
+    pub async fn since(repository: &Repository, segment_bytes: u64, from: Lsn) -> Result<Self> {
+        let mut list = repository.list_wal_from(from.0 / segment_bytes).await?;
+        if has_recent_hole(&list) {
+            // A listing can miss an object that is created meanwhile, and show a later one.
+            list = repository.list_wal_from(from.0 / segment_bytes).await?;
         }
-        let mut ends = BTreeMap::new();
-        // The newest first, so that a segment which is completed meanwhile does not look like a gap.
-        for name in list.open.iter().rev() {
-            let end = unless_damaged(repository.segment_end(*name, segment_bytes).await)?;
-            ends.extend(end.flatten().map(|end| (*name, end)));
-        }
+        let open = Vec::from_iter(list.open.iter().copied());
+        let timelines = open.chunk_by(|a, b| a.timeline == b.timeline);
+        let ends = concurrently(timelines.map(|names| ends_of(repository, names, segment_bytes)));
+        let ends = ends.await?.into_iter().flatten().collect();
+        let fetch =
+            |timeline| async move { unless_damaged(repository.fetch_history(timeline).await) };
+        let texts = concurrently(list.histories.iter().copied().map(fetch)).await?;
         let mut histories = BTreeMap::from([(Timeline(1), History::first())]);
         let mut upgrades = BTreeSet::new();
-        for timeline in &list.histories {
-            let text = repository.fetch_history(*timeline).await;
-            if let Some(text) = unless_damaged(text)?.flatten() {
+        for (timeline, text) in list.histories.iter().zip(texts) {
+            if let Some(text) = text.flatten() {
                 upgrades.extend(sempre_postgres::upgrade::upgrade_positions(&text));
                 histories.insert(*timeline, attached(&list, History::parse(*timeline, &text)?));
             }
@@ -95,10 +105,11 @@ impl Coverage {
                 .chain([history.timeline])
                 .filter_map(|timeline| {
                     let name = SegmentName { timeline, number };
-                    let whole = self.list.whole.get(&timeline);
-                    let end = match whole.is_some_and(|whole| whole.contains_key(&number)) {
-                        true => Lsn((number + 1) * self.segment_bytes),
-                        false => *self.ends.get(&name)?,
+                    let whole = self.list.whole.get(&timeline).into_iter();
+                    let stored = whole.flat_map(|whole| whole.range(number..)).zip(number..);
+                    let end = match stored.take_while(|((found, _), next)| *found == next).last() {
+                        Some((_, last)) => Lsn((last + 1) * self.segment_bytes),
+                        None => *self.ends.get(&name)?,
                     };
                     Some(end.min(history.end_of(timeline)?))
                 })
@@ -114,10 +125,18 @@ impl Coverage {
     pub(crate) fn gap(&self, from: Lsn, known: Lsn, history: &History) -> Option<(Lsn, Lsn)> {
         let reach = self.reach(from, history);
         let end = self.end_along(history).map_or(known, |(_, end)| end.max(known));
-        let starts = (reach.0 / self.segment_bytes + 1..).map(|n| Lsn(n * self.segment_bytes));
+        let numbers =
+            successors(self.next_listed(reach.0 / self.segment_bytes), |n| self.next_listed(*n));
+        let starts = numbers.map(|number| Lsn(number * self.segment_bytes));
         let mut starts = starts.take_while(|start| *start < end);
         (reach < end)
             .then(|| (reach, starts.find(|at| self.reach(*at, history) > *at).unwrap_or(end)))
+    }
+
+    /// The number of the first segment after this one, on any timeline.
+    fn next_listed(&self, number: u64) -> Option<u64> {
+        let whole = self.list.whole.values().filter_map(|w| Some(*w.range(number + 1..).next()?.0));
+        whole.chain(self.ends.keys().map(|name| name.number).filter(|n| *n > number)).min()
     }
 
     /// The first gap after a backup on this history.
@@ -195,6 +214,10 @@ impl LogCoverage for Coverage {
         self.reach(backup.start, &self.newest_from(backup.timeline, backup.stop))
     }
 
+    fn stored_bytes(&self) -> u64 {
+        self.list.stored_bytes
+    }
+
     async fn end(
         &self,
         repository: &Repository,
@@ -212,6 +235,7 @@ impl LogCoverage for Coverage {
         for backup in backups {
             let history = self.newest_from(backup.timeline, backup.stop);
             let gap = self.gap_after(backup, &history);
+            let gap = gap.filter(|gap| !self.list.is_trimmed(*gap, backup.stop));
             if let Some(gap) = gap.filter(|(from, _)| !self.upgrades.contains(from)) {
                 gaps.entry(gap).or_default().push(backup.id.clone());
             }
@@ -246,8 +270,11 @@ impl LogCoverage for Coverage {
         let Ok(history) = self.newest() else { return Ok(Vec::new()) };
         let mut coverage = self.clone();
         for backup in backups.iter().rev().filter(|backup| is_on(backup, &history)) {
-            let Some((reach, _)) = self.gap_after(backup, &history) else { continue };
-            if let Entry::Vacant(entry) = coverage.last_commits.entry(reach) {
+            let Some(gap @ (reach, _)) = self.gap_after(backup, &history) else { continue };
+            if self.list.is_trimmed(gap, backup.stop) {
+                // The window is the end of the backup, and no segment needs to be read.
+                coverage.last_commits.entry(reach).or_insert(0);
+            } else if let Entry::Vacant(entry) = coverage.last_commits.entry(reach) {
                 let range = backup.start..reach;
                 let tail = Tail::read(repository, &history, range, self.segment_bytes, true).await;
                 let last = tail.ok().and_then(|tail| tail.last_commit_us);
@@ -269,14 +296,27 @@ pub(crate) fn attached(list: &WalList, mut history: History) -> History {
     history
 }
 
-fn has_hole(list: &WalList) -> bool {
-    let open = list.open.iter().map(|name| name.number);
-    let numbers: BTreeSet<u64> =
-        list.whole.values().flat_map(|w| w.keys().copied()).chain(open).collect();
-    numbers
-        .first()
-        .zip(numbers.last())
-        .is_some_and(|(first, last)| last - first >= numbers.len() as u64)
+/// The ends of a timeline's incomplete segments.
+async fn ends_of(
+    repository: &Repository,
+    names: &[SegmentName],
+    segment_bytes: u64,
+) -> Result<Vec<(SegmentName, Lsn)>> {
+    let mut ends = Vec::new();
+    // The newest first, so that a segment which is completed meanwhile does not look like a gap.
+    for name in names.iter().rev() {
+        let end = unless_damaged(repository.segment_end(*name, segment_bytes).await)?;
+        ends.extend(end.flatten().map(|end| (*name, end)));
+    }
+    Ok(ends)
+}
+
+/// Whether one of the last segments is missing.
+fn has_recent_hole(list: &WalList) -> bool {
+    let whole = list.whole.values().flat_map(|w| w.keys().rev().take(RECENT_SEGMENTS).copied());
+    let numbers: BTreeSet<u64> = whole.chain(list.open.iter().map(|name| name.number)).collect();
+    let recent = Vec::from_iter(numbers.into_iter().rev().take(RECENT_SEGMENTS));
+    recent.windows(2).any(|pair| pair[0] != pair[1] + 1)
 }
 
 /// Whether a backup is on this history. One that ended after its timeline's fork belongs to a

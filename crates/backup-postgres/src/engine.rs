@@ -59,6 +59,7 @@ impl BackupEngine for PostgresBackup {
                 interval: Duration::from_millis(task.flush_interval_ms),
                 commits_wait,
                 partials_are_sealed: task.partials_are_sealed,
+                uploads: task.uploads,
             },
         };
         Ok(archive.run(report).await?)
@@ -81,7 +82,12 @@ impl BackupEngine for PostgresBackup {
             admin_password: &admin_password,
             repository,
             owner: &task.owner,
-            options: Options { threads, max_bytes_per_s, ..Options::default() },
+            options: Options {
+                threads,
+                max_bytes_per_s,
+                splits_files: task.splits_files,
+                ..Options::default()
+            },
             full: task.full,
             refuse_wrong_pages: task.refuse_wrong_pages,
             cluster: ClusterView {

@@ -18,7 +18,7 @@ pub type Position = (Timeline, Lsn);
 
 /// The end of the archived WAL along a timeline and its ancestors, or 0 if there is none.
 pub async fn archived_end(repository: &Repository, timeline: Timeline) -> Result<Lsn> {
-    let list = repository.list_wal().await?;
+    let list = repository.list_wal_ends().await?;
     let mut end = last(repository, &list, timeline).await?;
     for (older, fork) in segment::ancestors(repository, timeline).await? {
         if end < fork {
@@ -112,7 +112,7 @@ pub async fn archived_history(repository: &Repository, timeline: Timeline) -> Re
 }
 
 /// The timeline in which PostgreSQL looks for a segment: the newest that has begun in it.
-pub(crate) fn timeline_of(history: &History, number: u64, segment_bytes: u64) -> Timeline {
+pub fn timeline_of(history: &History, number: u64, segment_bytes: u64) -> Timeline {
     let begins = history.ancestors.iter().map(|(_, end)| end.0 / segment_bytes <= number);
     let begun = begins.take_while(|begun| *begun).count();
     history.ancestors.get(begun).map_or(history.timeline, |(timeline, _)| *timeline)

@@ -99,7 +99,8 @@ impl RecoveryPlan {
         };
         let archived_unix_ms =
             moment.archived_unix_ms.unwrap_or_else(|| coverage.written_at(&history));
-        let end = End { reach, gap, tail, archived_unix_ms };
+        let is_trimmed = gap.is_some_and(|gap| coverage.list.is_trimmed(gap, backup.stop));
+        let end = End { reach, gap, is_trimmed, tail, archived_unix_ms };
         let last = tail.last_record.filter(|at| *at >= backup.stop);
         let nearest = last.map_or(TargetPoint::Backup, TargetPoint::Lsn);
         let (goal, shortfall) = match end.position_of(&located) {
@@ -142,6 +143,8 @@ struct End {
     reach: Lsn,
     /// The range that is missing there.
     gap: Option<(Lsn, Lsn)>,
+    /// Whether retention has removed that range.
+    is_trimmed: bool,
     tail: Tail,
     /// Without a gap, no commit up to this time is missing, ms since 1970.
     archived_unix_ms: u64,
@@ -176,6 +179,10 @@ impl End {
 
     fn describe(&self, nearest: &TargetPoint, backup: &Backup, later: Option<&Backup>) -> String {
         let mut text = match self.gap {
+            Some(_) if self.is_trimmed => format!(
+                "backup {} is older than the recovery window, so retention has removed the WAL after it",
+                backup.id
+            ),
             Some((from, to)) => format!("WAL from {from} to {to} is missing in the repository"),
             None => format!(
                 "the archived WAL goes up to {} only, which is before the target",
@@ -255,7 +262,8 @@ mod tests {
     #[test]
     fn goal_after_the_last_commit_is_reachable_only_if_nothing_can_be_missing() {
         let tail = Tail { last_record: Some(Lsn(90)), last_commit_us: Some(5_000_400) };
-        let whole = End { reach: Lsn(100), gap: None, tail, archived_unix_ms: 8_000 };
+        let whole =
+            End { reach: Lsn(100), gap: None, is_trimmed: false, tail, archived_unix_ms: 8_000 };
         let with_gap = End { gap: Some((Lsn(100), Lsn(200))), ..whole };
         for (goal, expected) in [
             (TargetPoint::Latest, [Within, Beyond]),

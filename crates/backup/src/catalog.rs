@@ -5,7 +5,9 @@ use crate::{
     manifest::Outcome,
     names::{self, BACKUPS, WRITERS},
     seal::Kind,
+    task::concurrently,
 };
+use futures_util::FutureExt;
 use sempre_model::{Lsn, Timeline};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,12 +30,13 @@ impl Repository {
     pub async fn catalog(&self) -> Result<Catalog> {
         let forgotten = self.forgotten().await?;
         let mut catalog = Catalog::default();
-        for listed in self.store.list(BACKUPS).await? {
-            let Some(id) = names::owner(&listed.key, BACKUPS) else { continue };
-            if forgotten.contains(id) {
-                continue;
-            }
-            match self.outcome(id).await {
+        let listed = self.store.list(BACKUPS).await?;
+        let mut ids = Vec::from_iter(listed.iter().filter_map(|l| names::owner(&l.key, BACKUPS)));
+        ids.retain(|id| !forgotten.contains(*id));
+        let outcomes = concurrently(ids.iter().map(|id| self.outcome(id).map(Ok::<_, Error>)));
+        let outcomes = outcomes.await?;
+        for (id, outcome) in ids.into_iter().zip(outcomes) {
+            match outcome {
                 Ok(Outcome::Published(backup)) => catalog.backups.push(*backup),
                 // Revoked, adopted, or forgotten and removed concurrently.
                 Ok(Outcome::Revoked(_) | Outcome::Adopted(_)) | Err(Error::Missing { .. }) => {}

@@ -26,6 +26,7 @@ pub mod serve;
 mod source;
 mod store;
 mod task;
+mod usage;
 mod verify;
 mod wal;
 mod write;
@@ -39,7 +40,9 @@ pub use configuration::ConfigurationVersion;
 pub use error::{Error, Result, unless_damaged};
 pub use image::Pages;
 pub use key::{Keys, Secret};
-pub use manifest::{Backup, Block, Entry, EntryContent, PackRef, Segment, Stamp, Stats};
+pub use manifest::{
+    Backup, Block, Entry, EntryContent, PART_BYTES, PackRef, Part, Segment, Stamp, Stats,
+};
 pub use mass_deletion::{mass_deletion_alarm, mass_expiry_refusal};
 pub use progress::{Progress, Snapshot};
 pub use protection::Protection;
@@ -50,10 +53,11 @@ pub use source::{
     CONTROL_FILE, Source, SourceContent, TABLESPACES_DIR, WORK_PREFIX, check_link, list, stamp,
 };
 pub use store::{
-    Append, Credentials, DirStore, Listed, ObjectLock, Remote, RetryPolicy, S3, S3Config,
+    Append, Credentials, DirStore, Listed, ObjectLock, Recent, Remote, RetryPolicy, S3, S3Config,
     StaticKey, Store,
 };
-pub use task::resume_panic;
+pub use task::{concurrently, resume_panic};
+pub use usage::Usage;
 pub use verify::{AffectedBackup, Damage, Verified, VerifyOptions};
 pub use wal::{Fetched, PartialSegment, SegmentName, WalList, WalWriter, segment_name};
 pub use write::{BLOCK_BYTES, BlockWriter, FileInspector, FileRules, FileSink, Options, Writing};

@@ -5,13 +5,15 @@
 //! backups need.
 
 use crate::{
-    Backup, ObjectLock, Repository, Result, SegmentName,
-    names::{self, IDENTITY, KEYS, PACKS, REPOSITORY, SEGMENTS},
+    Backup, Error, ObjectLock, PackRef, Repository, Result, S3, SegmentName,
+    names::{self, IDENTITY, KEYS, REPOSITORY},
     store::Listed,
+    task::concurrently,
     unless_damaged,
-    wal::{self, HISTORIES, WAL},
+    wal::{self, HISTORIES},
 };
-use std::collections::BTreeMap;
+use futures_util::FutureExt;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The protection of the backups in a bucket with Object Lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,30 +30,53 @@ impl Repository {
         let Some(s3) = self.store.as_s3() else { return Ok(None) };
         let Some(lock) = s3.object_lock().await? else { return Ok(None) };
         let shared = self.shared_objects().await?;
-        let mut written = BTreeMap::new();
-        let has_wal = self.image_name().is_none();
-        for prefix in [PACKS, SEGMENTS].into_iter().chain(has_wal.then_some(WAL)) {
-            let listed = self.store.list(prefix).await?.into_iter();
-            written.extend(listed.map(|listed| (listed.key, listed.written_unix_ms)));
-        }
-        let mut until_unix_ms = BTreeMap::new();
+        let mut keys = Vec::new();
         for backup in backups {
-            let first = || SegmentName::at(backup.timeline, backup.start, backup.wal_segment_bytes);
-            let mut keys = Vec::from_iter(has_wal.then(|| wal::whole(first())));
-            for number in 0..backup.sorted_segments + backup.late_segments {
-                let list = names::segment(&backup.id, number);
-                let packs = unless_damaged(self.packs_of(&list).await)?.unwrap_or_default();
-                keys.extend(packs.iter().map(|pack| pack.name()).chain([list]));
-            }
-            let own = keys.iter().filter_map(|key| Some((*written.get(key)?, key)));
-            let all = own.chain(shared.iter().map(|listed| (listed.written_unix_ms, &listed.key)));
-            let Some((oldest_ms, key)) = all.min() else { continue };
-            // The bucket may have had another retention when the object was written.
-            let until = s3.retained_until(&self.store_key(key)).await?;
-            let until = until.unwrap_or(oldest_ms + lock.retention_ms);
-            until_unix_ms.insert(backup.id.clone(), until);
+            keys.push(self.oldest_objects(backup).await?);
         }
+        // Backups share most of their oldest packs.
+        let distinct = BTreeSet::from_iter(keys.iter().flatten());
+        let times = concurrently(distinct.iter().map(|key| self.written_unix_ms(s3, key))).await?;
+        let written = BTreeMap::from_iter(distinct.into_iter().zip(times));
+        let mut oldest = Vec::new();
+        for (backup, keys) in backups.iter().zip(&keys) {
+            let own = keys.iter().filter_map(|key| Some((written[key]?, key)));
+            let all = own.chain(shared.iter().map(|listed| (listed.written_unix_ms, &listed.key)));
+            oldest.extend(all.min().map(|(ms, key)| (&backup.id, ms, self.store_key(key))));
+        }
+        // The bucket may have had another retention when the object was written.
+        let retained = concurrently(oldest.iter().map(|(.., key)| s3.retained_until(key))).await?;
+        let until = oldest.iter().zip(retained).map(|((id, written_ms, _), until)| {
+            ((*id).clone(), until.unwrap_or(written_ms + lock.retention_ms))
+        });
+        let until_unix_ms = until.collect();
         Ok(Some(Protection { lock, until_unix_ms }))
+    }
+
+    /// The keys among which a backup's oldest object is: its first WAL segment, the first part of its
+    /// file list, and the first pack that it uses of each backup.
+    async fn oldest_objects(&self, backup: &Backup) -> Result<Vec<String>> {
+        let numbers = 0..backup.sorted_segments + backup.late_segments;
+        let lists = Vec::from_iter(numbers.map(|number| names::segment(&backup.id, number)));
+        let packs = concurrently(lists.iter().map(|list| self.packs_of(list).map(unless_damaged)));
+        let mut packs = Vec::from_iter(packs.await?.into_iter().flatten().flatten());
+        packs.sort_unstable();
+        packs.dedup_by(|later, first| later.backup == first.backup);
+        let mut keys = Vec::from_iter(packs.iter().map(PackRef::name));
+        keys.extend(lists.into_iter().next());
+        if self.image_name().is_none() {
+            let first = SegmentName::at(backup.timeline, backup.start, backup.wal_segment_bytes);
+            keys.extend([wal::whole(first), wal::ahead(first)]);
+        }
+        Ok(keys)
+    }
+
+    /// When an object was written. None if it does not exist.
+    async fn written_unix_ms(&self, s3: &S3, key: &str) -> Result<Option<u64>> {
+        match s3.head(&self.store_key(key)).await {
+            Err(Error::Missing { .. }) => Ok(None),
+            listed => Ok(Some(listed?.written_unix_ms)),
+        }
     }
 
     /// Writes the small objects that all backups need again, so that they are protected as long as a

@@ -1,6 +1,25 @@
-//! Passes the failure of a task on to its caller.
+//! Runs requests concurrently, and passes the failure of a task on to its caller.
 
+use futures_util::{
+    StreamExt, TryStreamExt,
+    stream::{self, Buffered, Iter, TryCollect},
+};
 use tokio::task::JoinError;
+
+/// The number of small requests in flight. A remote store takes 20 ms or more for each.
+pub(crate) const REQUESTS_AT_ONCE: usize = 16;
+
+/// The future of [`concurrently`].
+type Concurrent<F, T> = TryCollect<Buffered<Iter<std::vec::IntoIter<F>>>, Vec<T>>;
+
+/// Runs small requests concurrently, and returns their results in order.
+pub fn concurrently<T, E, F>(requests: impl IntoIterator<Item = F>) -> Concurrent<F, T>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    // With the iterator's closure in its type, the compiler cannot prove that a caller is `Send`.
+    stream::iter(Vec::from_iter(requests)).buffered(REQUESTS_AT_ONCE).try_collect()
+}
 
 /// Continues the panic of a task. A task that the runtime's shutdown has cancelled also ends its
 /// caller, but prints no panic message.

@@ -36,6 +36,7 @@ impl BackupSupervisor {
                     ),
                     max_bytes_per_s: Some(record.policy.backup_max_bytes_per_s).filter(|r| *r > 0),
                     retention: retention(&record.policy),
+                    threads: None,
                 };
                 tasks.push((JobKey::Image(name.clone(), request.version), Task::Image(task)));
             }

@@ -2,7 +2,7 @@
 
 use super::{BackupSupervisor, fence, files, members::live_members};
 use sempre_backup_jobs::{
-    ArchiveTask, BaseBackupTask, ClusterSettings, DrillTask, Task, drill_dir, retention,
+    ArchiveTask, BaseBackupTask, ClusterSettings, DrillTask, Task, drill_dir, retention, threads,
 };
 use sempre_decide::archive::archiver;
 use sempre_engine::AgentSnapshot;
@@ -12,8 +12,8 @@ use sempre_model::{
 };
 use std::collections::BTreeMap;
 
-/// The number of files that a base backup or a drill copies concurrently.
-const THREADS: usize = 2;
+/// The default number of log segments that are uploaded to S3 concurrently.
+const UPLOADS: usize = 4;
 
 /// Identifies a job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -126,6 +126,11 @@ impl BackupSupervisor {
             gap_after_backup: gap.and_then(|_| record.backups.newest_unix_ms.get(name).copied()),
             flush_interval_ms: if is_s3 { record.policy.archive_flush_interval_ms } else { 0 },
             partials_are_sealed: is_s3 && record.feature_level >= FeatureLevel::S3_EXTENSIONS,
+            uploads: match is_s3 && record.feature_level >= FeatureLevel::LARGE_BACKUPS {
+                true if record.policy.backup_threads == 0 => UPLOADS,
+                true => threads(&record.policy),
+                false => 1,
+            },
         }))
     }
 
@@ -140,7 +145,8 @@ impl BackupSupervisor {
             location: self.access.location(record, name)?,
             owner: format!("{}/{}", record.cluster.as_ref()?.id, self.access.me),
             full: request.full,
-            threads: THREADS,
+            threads: 0,
+            splits_files: false,
             max_bytes_per_s: Some(record.policy.backup_max_bytes_per_s).filter(|rate| *rate > 0),
             refuse_wrong_pages: record.policy.backup_refuse_wrong_pages,
             retention: retention(&record.policy),
@@ -161,7 +167,7 @@ impl BackupSupervisor {
             location: self.access.location(&snapshot.record, name)?,
             primary: archive.map(|archive| (archive.server, archive.behind_ms)),
             checks: self.host.config.drill.checks.clone(),
-            threads: THREADS,
+            threads: 0,
         }))
     }
 
@@ -176,7 +182,16 @@ impl BackupSupervisor {
                 && record.pending_rollback().is_none();
             archive.intact_since = (!is_compared).then(|| record.archive_intact_since().0);
         }
+        if let Task::Drill(drill) = &mut task {
+            drill.threads = threads(&record.policy);
+        }
+        if let Task::Image(image) = &mut task {
+            image.threads =
+                Some(threads(&record.policy)).filter(|_| record.policy.backup_threads > 0);
+        }
         if let Task::BaseBackup(backup) = &mut task {
+            backup.threads = threads(&record.policy);
+            backup.splits_files = record.feature_level >= FeatureLevel::LARGE_BACKUPS;
             backup.full |= record.lacks_backup_after_rollback(&backup.location.name);
             let primary = record.primary.as_ref().filter(|primary| **primary != snapshot.me);
             let repository = record.backups.repositories.get(&backup.location.name);

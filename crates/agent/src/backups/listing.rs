@@ -38,18 +38,20 @@ pub async fn listing(
         let coverage = engine.coverage(&opened, &backups).await?;
         let held = opened.held().await?;
         let accepted = opened.accepted().await?;
-        let stored = opened.store.list("").await?.iter().map(|listed| listed.bytes).sum();
         let protection = opened.protection(&backups).await?;
         let now = is_archived.then(clock::now_unix_ms);
         let windows = coverage.windows(&opened, &backups, now).await?;
-        Ok::<_, sempre_backup_jobs::Error>((
-            backups, coverage, held, accepted, stored, protection, windows,
-        ))
+        Ok::<_, sempre_backup_jobs::Error>((backups, coverage, held, accepted, protection, windows))
     };
-    let (backups, coverage, held, accepted, stored_bytes, protection, windows) =
+    let (backups, coverage, held, accepted, protection, windows) =
         read.await.map_err(|error| unusable(location, error))?;
     let files = snapshots(location).await?;
     let images = image_backups(&opened).await.map_err(|error| unusable(location, error))?;
+    let sizes = backups.iter().map(|backup| backup.stats.stored_bytes);
+    let sizes = sizes.chain(images.iter().map(|image| image.stored_bytes));
+    let backup_bytes = sizes.sum();
+    let usage = opened.usage(backup_bytes, coverage.stored_bytes()).await;
+    let usage = usage.map_err(|error| unusable(location, error))?;
     let gaps = coverage.gaps(&backups).into_keys().collect();
     let listed = |backup: sempre_backup::Backup| ListedBackup {
         protected_until_unix_ms: protection
@@ -91,7 +93,8 @@ pub async fn listing(
                 open: w.open,
             })
             .collect(),
-        stored_bytes,
+        stored_bytes: usage.bytes,
+        stored_bytes_is_lower_bound: usage.is_lower_bound,
         files,
         engine: opened.identity().engine,
         images,

@@ -24,7 +24,7 @@ pub fn render_backups(listings: &[Listing], now_unix_ms: u64, colours: bool, wid
             paint.bold(&listing.repository),
             paint.dim(&listing.place),
             listing.backups.len(),
-            show_bytes(listing.stored_bytes)
+            listing.size_text()
         );
         if listing.backups.is_empty() {
             text += match listing.images.is_empty() {
@@ -259,6 +259,7 @@ mod tests {
             ],
             windows: vec![window(1_000_000, 4_000_000, false), window(7_000_000, 11_000_000, true)],
             stored_bytes: 3 << 30,
+            stored_bytes_is_lower_bound: false,
             files: vec![ListedSnapshot {
                 id: "0123456789abcdef".into(),
                 files: Some("uploads".into()),

@@ -40,14 +40,15 @@ use crate::{
     names::{self, BACKUPS, FORGOTTEN, HELD, KEEPS, MARKS, PACKS, SEGMENTS, WRITERS},
     seal::Kind,
     store::Listed,
+    task::concurrently,
     writer::Announcement,
 };
 use decide::{View, WriterOutcome};
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::FutureExt;
 use std::collections::BTreeSet;
 
-/// The number of concurrent deletions, because a remote store answers slowly.
-const DELETES_AT_ONCE: usize = 8;
+/// The limit of S3's `DeleteObjects`.
+const DELETES_IN_REQUEST: usize = 1000;
 /// The prefixes of a backup's objects other than its manifest.
 const PARTS: &[&str] = &[PACKS, SEGMENTS, WRITERS, KEEPS];
 
@@ -75,7 +76,7 @@ impl Repository {
 
     /// Whether any writer may still publish a backup.
     pub async fn has_live_writers(&self) -> Result<bool> {
-        Ok(!self.view(0).await?.live().is_empty())
+        Ok(!self.with_writers(View::default()).await?.live().is_empty())
     }
 
     /// Removes what neither a backup nor a live writer needs, and returns what was removed. If
@@ -126,20 +127,26 @@ impl Repository {
 
     async fn view(&self, now_unix_ms: u64) -> Result<View> {
         let store = &self.store;
-        let mut view = View {
+        let view = View {
             now_unix_ms,
             marks: store.list(MARKS).await?,
             packs: store.list(PACKS).await?,
             segments: store.list(SEGMENTS).await?,
             keeps: store.list(KEEPS).await?,
-            writers: store.list(WRITERS).await?,
-            backups: store.list(BACKUPS).await?,
             leftovers: store.leftovers().await?,
             ..View::default()
         };
-        for listed in &view.backups {
-            let Some(id) = names::owner(&listed.key, BACKUPS) else { continue };
-            match self.fate(id).await {
+        self.with_writers(view).await
+    }
+
+    /// Adds the writers and their outcomes to a view.
+    async fn with_writers(&self, mut view: View) -> Result<View> {
+        view.writers = self.store.list(WRITERS).await?;
+        view.backups = self.store.list(BACKUPS).await?;
+        let ids = Vec::from_iter(view.backups.iter().filter_map(|l| names::owner(&l.key, BACKUPS)));
+        let fates = concurrently(ids.iter().map(|id| self.fate(id).map(Ok::<_, Error>))).await?;
+        for (id, fate) in ids.into_iter().zip(fates) {
+            match fate {
                 // Removed by another collection meanwhile.
                 Err(Error::Missing { .. }) => {}
                 fate => drop(view.outcomes.insert(id.to_owned(), fate?)),
@@ -220,8 +227,9 @@ impl Repository {
             return Ok(view.sweep(revoke, Ok(&all)));
         }
         let mut needed = BTreeSet::new();
-        for key in &roots.segments {
-            match self.packs_of(key).await {
+        let reads = roots.segments.iter().map(|key| self.packs_of(key).map(Ok::<_, Error>));
+        for packs in concurrently(reads).await? {
+            match packs {
                 Ok(packs) => needed.extend(packs.iter().map(|pack| pack.name())),
                 Err(
                     error @ (Error::Damaged { .. } | Error::Format { .. } | Error::Missing { .. }),
@@ -251,11 +259,7 @@ impl Repository {
         objects.retain(|l| {
             owner_in(l, prefixes).is_none_or(|id| prefixes == PARTS || !blocked_owners.contains(id))
         });
-        // The futures are collected first, or the compiler cannot prove that this function is
-        // `Send`.
-        let deletes: Vec<_> = objects.iter().map(|l| self.delete_due(&l.key)).collect();
-        let gone: Vec<bool> = stream::iter(deletes).buffered(DELETES_AT_ONCE).try_collect().await?;
-        let mut gone = gone.into_iter();
+        let mut gone = self.delete_many(objects).await?.into_iter();
         objects.retain(|l| {
             let is_gone = gone.next() == Some(true);
             if !is_gone {
@@ -264,6 +268,21 @@ impl Repository {
             is_gone
         });
         Ok(all - objects.len())
+    }
+
+    /// Deletes objects in any order. Returns for each whether the store allowed it.
+    pub(crate) async fn delete_many(&self, objects: &[Listed]) -> Result<Vec<bool>> {
+        let Some(s3) = self.store.as_s3() else {
+            return concurrently(objects.iter().map(|listed| self.delete_due(&listed.key))).await;
+        };
+        let keys = Vec::from_iter(objects.iter().map(|listed| self.store_key(&listed.key)));
+        let deletes = keys.chunks(DELETES_IN_REQUEST).map(|keys| {
+            s3.delete_all(keys).map(|deleted| match deleted {
+                Err(Error::TooEarly { .. }) => Ok(vec![false; keys.len()]),
+                deleted => deleted.map(|()| vec![true; keys.len()]),
+            })
+        });
+        Ok(concurrently(deletes).await?.concat())
     }
 
     /// Deletes an object. Returns false if the store does not allow it yet.

@@ -15,6 +15,7 @@ use crate::{
     Error, Repository, Result,
     names::{self, FENCES},
     store::Listed,
+    task::concurrently,
 };
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -47,10 +48,9 @@ impl Repository {
     /// finds the fence.
     pub async fn seal_partials(&self) -> Result<()> {
         let Some(s3) = self.store.as_s3() else { return Ok(()) };
-        let mut partials = Vec::new();
-        for segment in self.list_wal().await?.open {
-            partials.extend(self.partials_of(segment).await?);
-        }
+        let open = self.list_wal_ends().await?.open;
+        let partials = concurrently(open.into_iter().map(|name| self.partials_of(name))).await?;
+        let partials = partials.concat();
         let seals: Vec<_> = partials.iter().map(|partial| s3.seal(partial)).collect();
         try_join_all(seals).await.map(drop)
     }

@@ -1,15 +1,15 @@
-//! Lists and reads archived WAL.
+//! Reads archived WAL.
 
 use super::{
-    names::{self, HISTORIES, OPEN_WAL, SegmentName, WAL},
+    WalList,
+    names::{self, OPEN_WAL, SegmentName},
     partial,
 };
 use crate::{
-    Error, Repository, Result, S3,
+    Error, Repository, Result,
     seal::{self, HEADER_BYTES, Kind, Opener},
 };
 use sempre_model::{Lsn, Timeline};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// A contiguous range of an incomplete segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,89 +29,31 @@ pub struct Fetched {
     pub end: Lsn,
 }
 
-/// The WAL that a repository has.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct WalList {
-    /// The complete segments of each timeline: their numbers, and when they were stored in ms since
-    /// 1970.
-    pub whole: BTreeMap<Timeline, BTreeMap<u64, u64>>,
-    /// The incomplete segments that have partial objects.
-    pub open: BTreeSet<SegmentName>,
-    /// When a partial object of each timeline was last appended to, ms since 1970.
-    pub appended_unix_ms: BTreeMap<Timeline, u64>,
-    /// The timelines that have a history file.
-    pub histories: BTreeSet<Timeline>,
-    /// The newest generation that resumed an older timeline, and that timeline.
-    pub resumed: Option<(u64, Timeline)>,
-    /// The timelines to which the archived WAL of their ancestors does not lead.
-    pub detached: BTreeSet<Timeline>,
-    /// The segment size, if the keys of partial objects determine it.
-    pub segment_bytes: Option<u64>,
-}
-
 impl Repository {
-    /// Lists the archived WAL.
-    pub async fn list_wal(&self) -> Result<WalList> {
-        let mut list = WalList::default();
-        // Partial objects are listed first, so that a segment which is completed meanwhile appears
-        // in one of the listings.
-        let (mut partials, mut prefixes) = (Vec::new(), Vec::new());
-        match self.store.as_s3() {
-            None => partials = self.store.list(OPEN_WAL).await?,
-            // If the credentials may not delete, the parts of all past segments still exist.
-            Some(s3) => prefixes = segment_prefixes(s3).await?,
-        }
-        for listed in self.store.list(WAL).await? {
-            if let Some((timeline, number, _)) = names::parse_key(&listed.key, WAL) {
-                list.whole.entry(timeline).or_default().insert(number, listed.written_unix_ms);
-            }
-        }
-        // A store may still retain the partial objects of a complete segment. They need not be
-        // read.
-        let open = |key: &str| {
-            let (timeline, number, start) = names::parse_key(key, OPEN_WAL)?;
-            let is_whole = list.whole.get(&timeline).is_some_and(|w| w.contains_key(&number));
-            (!is_whole).then_some((SegmentName { timeline, number }, start))
-        };
-        for prefix in prefixes {
-            if let Some((segment, _)) = open(&prefix) {
-                list.open.insert(segment);
-                partials.extend(self.store.list(&prefix).await?);
-            }
-        }
-        for listed in partials {
-            let Some((segment, start)) = open(&listed.key) else { continue };
-            list.open.insert(segment);
-            list.segment_bytes =
-                start.and_then(|at| segment_bytes(segment.number, at)).or(list.segment_bytes);
-            let appended = list.appended_unix_ms.entry(segment.timeline).or_default();
-            *appended = listed.written_unix_ms.max(*appended);
-        }
-        self.add_histories(list).await
-    }
-
-    /// Lists the timelines and their markers, but no segment.
-    pub async fn list_histories(&self) -> Result<WalList> {
-        self.add_histories(WalList::default()).await
-    }
-
-    async fn add_histories(&self, mut list: WalList) -> Result<WalList> {
-        for listed in self.store.list(HISTORIES).await? {
-            list.histories.extend(names::parse_key(&listed.key, HISTORIES).map(|(t, ..)| t));
-            list.detached.extend(names::detached_of(&listed.key));
-            list.resumed = list.resumed.max(names::resumed_of(&listed.key));
-        }
-        Ok(list)
-    }
-
     /// The segment size, from the newest complete segment of this timeline or else from partial
     /// objects. None if there is neither.
     pub async fn segment_bytes(&self, list: &WalList, timeline: Timeline) -> Result<Option<u64>> {
         let newest = list.whole.get(&timeline).and_then(|whole| whole.keys().next_back());
         let Some(number) = newest else { return Ok(list.segment_bytes) };
-        let name = names::whole(SegmentName { timeline, number: *number });
-        let object = self.store.get(&name).await?;
-        Ok(Some(seal::open(&self.keys, Kind::Wal, &name, &object)?.len() as u64))
+        let read = self.read_whole(SegmentName { timeline, number: *number }).await?;
+        Ok(Some(read.1.len() as u64))
+    }
+
+    /// The key and the content of a complete segment.
+    async fn read_whole(&self, segment: SegmentName) -> Result<(String, Vec<u8>)> {
+        let mut name = names::whole(segment);
+        let object = match self.store.get(&name).await {
+            Err(missing @ Error::Missing { .. }) if self.store.as_s3().is_some() => {
+                name = names::ahead(segment);
+                match self.store.get(&name).await {
+                    Err(Error::Missing { .. }) => return Err(missing),
+                    object => object?,
+                }
+            }
+            object => object?,
+        };
+        let content = seal::open(&self.keys, Kind::Wal, &name, &object)?;
+        Ok((name, content))
     }
 
     /// Reads a segment: the complete one, or as much as its partial objects have from its start.
@@ -181,10 +123,9 @@ impl Repository {
         segment: SegmentName,
         segment_bytes: u64,
     ) -> Result<Option<Fetched>> {
-        let name = names::whole(segment);
-        let content = match self.store.get(&name).await {
+        let (name, content) = match self.read_whole(segment).await {
             Err(Error::Missing { .. }) => return Ok(None),
-            object => seal::open(&self.keys, Kind::Wal, &name, &object?)?,
+            read => read?,
         };
         if content.len() as u64 != segment_bytes {
             return Err(Error::damaged(&name, "it does not have the length of a segment"));
@@ -231,8 +172,8 @@ impl Repository {
 
     /// The position up to which a timeline's WAL is archived without a gap after `from`.
     pub async fn wal_end(&self, timeline: Timeline, from: Lsn, segment_bytes: u64) -> Result<Lsn> {
-        let list = self.list_wal().await?;
         let mut number = from.0 / segment_bytes;
+        let list = self.list_wal_from(number).await?;
         let whole = list.whole.get(&timeline);
         loop {
             let next = SegmentName { timeline, number };
@@ -253,15 +194,8 @@ impl Repository {
     }
 
     pub(super) async fn partials_of(&self, segment: SegmentName) -> Result<Vec<String>> {
-        let key = names::partial(segment, Lsn(0), 0);
-        let folder = key.rfind('/').map_or("", |at| &key[..=at]);
-        let mut names: Vec<String> =
-            self.store.list(folder).await?.into_iter().map(|listed| listed.key).collect();
-        // A store may keep an appendable object as parts under its key.
-        for name in &mut names {
-            let words: Vec<&str> = name.split('/').take(4).collect();
-            *name = words.join("/");
-        }
+        let listed = self.store.list(&names::partials(segment)).await?;
+        let mut names = Vec::from_iter(listed.iter().map(|l| names::partial_object(&l.key)));
         names.dedup();
         Ok(names)
     }
@@ -282,35 +216,5 @@ impl Repository {
         }
         let opener = Opener::new(&self.keys, Kind::OpenWal, name, &object)?;
         partial::frames(&opener, name, &object)
-    }
-}
-
-/// The prefix of each segment that has partial objects.
-pub(super) async fn segment_prefixes(s3: &S3) -> Result<Vec<String>> {
-    let mut prefixes = Vec::new();
-    for timeline in s3.prefixes(OPEN_WAL).await? {
-        prefixes.extend(s3.prefixes(&timeline).await?);
-    }
-    Ok(prefixes)
-}
-
-/// The segment size, among those that PostgreSQL supports, at which segment `number` contains this
-/// position.
-fn segment_bytes(number: u64, at: Lsn) -> Option<u64> {
-    (20..=30).map(|power| 1 << power).find(|bytes| number > 0 && at.0 / bytes == number)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn partial_segment_key_determines_the_segment_size() {
-        for bytes in [1 << 20, 4 << 20, 16 << 20, 1 << 30] {
-            for at in [bytes, 3 * bytes + 4096, 1000 * bytes - 1] {
-                assert_eq!(segment_bytes(at / bytes, Lsn(at)), Some(bytes));
-            }
-        }
-        assert_eq!(segment_bytes(0, Lsn(5)), None);
     }
 }

@@ -9,13 +9,16 @@
 mod cleaner;
 mod fence;
 mod fetch;
+mod list;
 mod names;
 mod partial;
+mod search;
 mod trim;
 mod verify;
 mod writer;
 
-pub use fetch::{Fetched, PartialSegment, WalList};
-pub(crate) use names::{HISTORIES, WAL, whole};
+pub use fetch::{Fetched, PartialSegment};
+pub use list::WalList;
+pub(crate) use names::{HISTORIES, WAL, ahead, whole};
 pub use names::{SegmentName, segment_name};
 pub use writer::WalWriter;

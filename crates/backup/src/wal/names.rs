@@ -5,6 +5,8 @@ use sempre_model::{Lsn, Timeline};
 pub(crate) const WAL: &str = "wal/";
 pub(crate) const OPEN_WAL: &str = "open-wal/";
 pub(crate) const HISTORIES: &str = "history/";
+const AHEAD: &str = ".ahead";
+const TRIMMED: &str = ".trimmed";
 
 /// A segment of WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -50,9 +52,33 @@ pub(crate) fn whole(name: SegmentName) -> String {
     format!("{WAL}{:08X}/{:016X}", name.timeline.0, name.number)
 }
 
+/// The key of a complete segment whose upload began before that of an earlier one had ended.
+pub(crate) fn ahead(name: SegmentName) -> String {
+    whole(name) + AHEAD
+}
+
+pub(crate) fn is_ahead(key: &str) -> bool {
+    key.ends_with(AHEAD)
+}
+
+/// The prefix of a timeline's segments below [`WAL`] or [`OPEN_WAL`].
+pub(crate) fn directory(root: &str, timeline: Timeline) -> String {
+    format!("{root}{:08X}/", timeline.0)
+}
+
+/// The prefix of a segment's partial objects.
+pub(crate) fn partials(name: SegmentName) -> String {
+    format!("{}{:016X}/", directory(OPEN_WAL, name.timeline), name.number)
+}
+
+/// The partial object of a listed key. A store may keep an appendable object as parts under its key.
+pub(crate) fn partial_object(key: &str) -> String {
+    Vec::from_iter(key.split('/').take(4)).join("/")
+}
+
 /// The key of a partial segment. `writer` distinguishes those of different archivers.
 pub(crate) fn partial(name: SegmentName, start: Lsn, writer: u32) -> String {
-    format!("{OPEN_WAL}{:08X}/{:016X}/{:016X}-{writer:08x}", name.timeline.0, name.number, start.0)
+    format!("{}{:016X}-{writer:08x}", partials(name), start.0)
 }
 
 /// The key of a timeline's history.
@@ -82,9 +108,19 @@ pub(crate) fn detached_of(key: &str) -> Option<Timeline> {
     Some(parse_key(key.strip_suffix(".detached")?, HISTORIES)?.0)
 }
 
+/// The key of the marker that retention has removed the WAL between the backups before a position.
+pub(crate) fn trimmed(at: Lsn) -> String {
+    format!("{HISTORIES}{:016X}{TRIMMED}", at.0)
+}
+
+/// The position in the key of such a marker.
+pub(crate) fn trimmed_of(key: &str) -> Option<Lsn> {
+    u64::from_str_radix(key.strip_prefix(HISTORIES)?.strip_suffix(TRIMMED)?, 16).ok().map(Lsn)
+}
+
 /// Parses the timeline, segment number and start position after `prefix` in a key.
 pub(crate) fn parse_key(key: &str, prefix: &str) -> Option<(Timeline, u64, Option<Lsn>)> {
-    let mut words = key.strip_prefix(prefix)?.split('/');
+    let mut words = key.strip_prefix(prefix)?.trim_end_matches(AHEAD).split('/');
     let timeline = Timeline(u32::from_str_radix(words.next()?, 16).ok()?);
     let number = words.next().map_or(Some(0), |word| u64::from_str_radix(word, 16).ok())?;
     let start = words.next().and_then(|word| word.split('-').next());
@@ -111,6 +147,9 @@ mod tests {
         assert_eq!(parse_key(&key, OPEN_WAL), Some((Timeline(3), name.number, Some(Lsn(5)))));
         assert_eq!(parse_key(&history(Timeline(9)), HISTORIES), Some((Timeline(9), 0, None)));
         assert_eq!(resumed_of(&history(Timeline(9))), None);
+        assert_eq!(parse_key(&ahead(name), WAL), Some((Timeline(3), name.number, None)));
+        let key = trimmed(Lsn(7));
+        assert_eq!((trimmed_of(&key), parse_key(&key, HISTORIES)), (Some(Lsn(7)), None));
         let key = resumed(10, Timeline(9));
         assert_eq!((resumed_of(&key), parse_key(&key, HISTORIES)), (Some((10, Timeline(9))), None));
     }

@@ -14,6 +14,7 @@ use crate::{
 use bytes::Bytes;
 use futures_util::future::try_join;
 use sempre_model::{Lsn, Timeline};
+use std::collections::VecDeque;
 use tokio::{
     runtime::Handle,
     task::{JoinHandle, spawn_blocking},
@@ -24,11 +25,19 @@ const LEVEL: i32 = 1;
 /// If more than this is unflushed when a segment is complete, single commits are not waiting, so it
 /// is stored only as a complete object.
 const FLUSH_FIRST_MAX_BYTES: usize = 1 << 20;
+/// The most segments that are stored concurrently. Readers rely on it, so it must never grow.
+pub(super) const UPLOADS_MAX: usize = 8;
+/// The most WAL that concurrent uploads hold in memory.
+const UPLOAD_BYTES_MAX: u64 = 128 << 20;
 
 /// Writes the WAL of one timeline, starting at a segment boundary.
 ///
 /// A complete segment is stored in the background while the next one is being written, because that
 /// takes long enough to delay commits. Until then, its partial objects contain all of it.
+///
+/// During a bulk load, several segments can be stored at once, and a crash can leave some of them
+/// after a missing one. Their keys say so, and a listing omits them until a later object exists.
+/// The writer creates that object after the uploads have ended and before it reports them durable.
 pub struct WalWriter {
     repository: Repository,
     timeline: Timeline,
@@ -43,14 +52,23 @@ pub struct WalWriter {
     /// Distinguishes this writer's partial objects from those of others.
     writer: u32,
     compressor: Compressor,
-    /// The task that stores the previous segment.
-    closing: Option<JoinHandle<Result<()>>>,
+    /// The previous segments that are being stored, oldest first.
+    uploads: VecDeque<Upload>,
+    uploads_max: usize,
+    /// Whether a segment was stored ahead of another since the last partial object was created.
+    is_unconfirmed: bool,
     cleaner: Option<Cleaner>,
     /// The first segment, of which an earlier writer may have left partial objects.
     first: SegmentName,
     /// Whether to create the next segment's partial object while the last bytes of a segment are
     /// flushed. That saves a commit one request, and may leave an empty object.
     pub create_ahead: bool,
+}
+
+struct Upload {
+    task: JoinHandle<Result<()>>,
+    /// The end of the durable WAL until the task ends, unless partial objects have the segment.
+    durable_until: Option<Lsn>,
 }
 
 struct OpenPartial {
@@ -81,11 +99,22 @@ impl WalWriter {
             partial: None,
             writer: rand::random(),
             compressor: Compressor::new(LEVEL),
-            closing: None,
+            uploads: VecDeque::new(),
+            uploads_max: 1,
+            is_unconfirmed: false,
             cleaner: None,
             first: SegmentName::at(timeline, start, segment_bytes),
             create_ahead: false,
         })
+    }
+
+    /// Stores up to this many segments at once on S3. More than one needs feature level 3.
+    pub fn with_uploads(mut self, count: usize) -> Self {
+        if self.repository.store.as_s3().is_some() {
+            let fitting = (UPLOAD_BYTES_MAX / self.segment_bytes) as usize;
+            self.uploads_max = count.min(fitting).clamp(1, UPLOADS_MAX);
+        }
+        self
     }
 
     /// The end of the received WAL.
@@ -95,6 +124,11 @@ impl WalWriter {
 
     /// The end of the durable WAL.
     pub fn flushed(&self) -> Lsn {
+        let waiting = self.uploads.iter().find_map(|upload| upload.durable_until);
+        waiting.unwrap_or(self.flushed_in_segment())
+    }
+
+    fn flushed_in_segment(&self) -> Lsn {
         Lsn(self.segment.start(self.segment_bytes).0 + self.flushed as u64)
     }
 
@@ -121,8 +155,9 @@ impl WalWriter {
 
     /// Makes all received WAL durable. The writer must not be used after an error.
     pub async fn flush(&mut self) -> Result<Lsn> {
-        if self.closing.as_ref().is_some_and(JoinHandle::is_finished) {
-            self.finish_segment().await?;
+        self.wait_until_durable().await?;
+        if self.is_unconfirmed {
+            self.create_partial().await?;
         }
         if self.flushed < self.content.len() {
             self.create_partial().await?;
@@ -147,22 +182,42 @@ impl WalWriter {
     /// Creates the partial object that the next flush appends to, unless it exists. Returns its
     /// segment.
     pub async fn create_partial(&mut self) -> Result<SegmentName> {
+        self.wait_until_durable().await?;
         if self.partial.is_none() {
             let name = names::partial(self.segment, self.flushed(), self.writer);
             self.partial = Some(OpenPartial::create(self.repository.clone(), name).await?);
         }
+        self.is_unconfirmed = false;
         Ok(self.segment)
     }
 
     /// Waits until every complete segment is stored as one object.
     pub async fn finish_segment(&mut self) -> Result<()> {
-        match self.closing.take() {
-            None => Ok(()),
-            Some(closing) => closing.await.unwrap_or_else(crate::resume_panic),
+        self.wait_for_uploads(0).await
+    }
+
+    /// Waits until all previous segments are durable, as complete or as partial objects.
+    async fn wait_until_durable(&mut self) -> Result<()> {
+        let are_durable = self.uploads.iter().all(|upload| upload.durable_until.is_none());
+        self.wait_for_uploads(if are_durable { UPLOADS_MAX } else { 0 }).await
+    }
+
+    /// Waits until at most this many uploads remain, and collects those that have ended.
+    async fn wait_for_uploads(&mut self, remaining: usize) -> Result<()> {
+        loop {
+            let must_wait = self.uploads.len() > remaining;
+            let oldest = self.uploads.front_mut();
+            let Some(upload) = oldest.filter(|upload| must_wait || upload.task.is_finished())
+            else {
+                return Ok(());
+            };
+            let stored = (&mut upload.task).await.unwrap_or_else(crate::resume_panic);
+            self.uploads.pop_front();
+            stored?;
         }
     }
 
-    /// The same, and waits until their partial objects are deleted.
+    /// Waits until every complete segment is stored, and its partial objects are deleted.
     pub async fn settle(&mut self) -> Result<()> {
         self.finish_segment().await?;
         if let Some(cleaner) = self.cleaner.take() {
@@ -173,12 +228,15 @@ impl WalWriter {
 
     /// Stores the current segment, which is complete.
     async fn close(&mut self) -> Result<()> {
-        // Only one is stored at a time, which slows a server that writes faster than the
-        // repository.
-        self.finish_segment().await?;
         let (repository, segment) = (self.repository.clone(), self.segment);
         let next = SegmentName { number: segment.number + 1, timeline: self.timeline };
         let at_once = self.content.len() - self.flushed > FLUSH_FIRST_MAX_BYTES;
+        // A segment of which a part may have been acknowledged is never stored ahead of another.
+        let may_overtake = at_once && self.partial.is_none();
+        self.wait_for_uploads(if may_overtake { self.uploads_max - 1 } else { 0 }).await?;
+        let is_ahead = !self.uploads.is_empty();
+        self.is_unconfirmed = is_ahead;
+        let key = if is_ahead { names::ahead(segment) } else { names::whole(segment) };
         let mut next_piece = None;
         if !at_once && self.create_ahead {
             let name = names::partial(next, next.start(self.segment_bytes), self.writer);
@@ -198,14 +256,17 @@ impl WalWriter {
         // block.
         let runtime = Handle::current();
         let complete = async move {
-            repository.put_segment(segment, &content).await?;
+            repository.put_segment(segment, key, &content).await?;
             // If the queue is full, retention deletes the partial objects.
             let _ = queue.try_send(obsolete);
             Ok(())
         };
-        self.closing = Some(spawn_blocking(move || runtime.block_on(complete)));
+        let task = spawn_blocking(move || runtime.block_on(complete));
+        let durable_until = at_once.then_some(self.flushed_in_segment());
+        self.uploads.push_back(Upload { task, durable_until });
         if at_once {
-            self.finish_segment().await?;
+            // This slows a server that writes faster than the repository.
+            self.wait_for_uploads(self.uploads_max - 1).await?;
         }
         self.segment = next;
         self.flushed = 0;
@@ -240,7 +301,7 @@ impl Repository {
             if let Some(fetched) = fetched.flatten()
                 && fetched.end.0 == name.start(segment_bytes).0 + segment_bytes
             {
-                self.put_segment(*name, &fetched.content).await?;
+                self.put_segment(*name, names::whole(*name), &fetched.content).await?;
                 self.drop_partials(*name, &fetched.content, None).await?;
             }
         }
@@ -248,8 +309,7 @@ impl Repository {
     }
 
     /// Stores a complete segment durably. An existing one with the same content is not an error.
-    async fn put_segment(&self, segment: SegmentName, content: &[u8]) -> Result<()> {
-        let name = names::whole(segment);
+    async fn put_segment(&self, segment: SegmentName, name: String, content: &[u8]) -> Result<()> {
         let object = seal::seal(&self.keys, Kind::Wal, &name, content, LEVEL);
         match self.store.put_new(&name, object).await {
             Err(Error::Exists { .. }) => {

@@ -8,6 +8,8 @@ mod collect;
 mod credentials;
 mod faults;
 mod files;
+mod large;
+mod long_wal;
 mod member;
 mod resume;
 mod rotate;

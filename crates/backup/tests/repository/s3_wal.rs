@@ -33,7 +33,7 @@ async fn segment_is_completed_without_reading_its_parts() -> Result<()> {
         }
         server.take_log();
         assert_eq!(repository.segment_end(FIRST, SEGMENT).await?, Some(Lsn(SEGMENT + 50_000)));
-        assert!(server.take_log().len() <= 5, "the end is found without reading every part");
+        assert!(server.take_log().len() <= 6, "the end is found without reading every part");
 
         let end = append(&mut writer, SEGMENT).await?;
         writer.settle().await?;

@@ -135,7 +135,7 @@ fn facts(view: &View, status: &RepositoryStatus, listing: Option<&Listing>) -> M
         None => html! { "None" },
     };
     let drilled = view.snapshot.record.backups.drilled_unix_ms.get(&status.name);
-    let stored = listing.map_or("Unknown".into(), |listing| show_bytes(listing.stored_bytes));
+    let stored = listing.map_or("Unknown".into(), Listing::size_text);
     html! {
         dl.facts {
             (fact("Newest backup", newest.map_or("None".into(), |at| ago(view, at)),
