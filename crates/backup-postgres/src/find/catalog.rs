@@ -5,7 +5,7 @@
 //! committed and its deleter has not.
 
 use super::{
-    heap::{self, Heap, Version},
+    heap::{self, Heap, Key, Version},
     wal::{Fields, Record, RelationFile, u32_at},
 };
 use std::collections::{HashMap, HashSet};
@@ -45,7 +45,7 @@ impl<'a> Relation<'a> {
         Some(Self {
             version,
             oid: u32_at(data, 0)?,
-            file: u32_at(data, 88)?,
+            file: u32_at(data, heap::FILE_AT)?,
             tablespace: u32_at(data, 92)?,
             rewrites: u32_at(data, at + 14)?,
             kind: data[at + 1],
@@ -153,7 +153,7 @@ impl Catalog {
             self.uncommitted.insert(record.xid);
         }
         let position = heap.apply(record, &filter(catalog, self.major))?;
-        let version = heap.0.get(&position)?.clone();
+        let version = heap.get(position)?.clone();
         if catalog == PG_CLASS && operation == heap::INSERT {
             // The file of a new table has the table's OID as its number.
             let Relation { oid: number, rewrites, .. } = Relation::of(&version, self.major)?;
@@ -169,7 +169,7 @@ impl Catalog {
     pub fn file_of(&self, database: u32, catalog: u32) -> Option<RelationFile> {
         let number = match catalog {
             PG_CLASS | PG_DATABASE => *self.databases.get(&database)?.mapped.get(&catalog)?,
-            _ => self.tables(database).find(|table| table.oid == catalog)?.file,
+            _ => self.table(database, Key::Oid(catalog))?.file,
         };
         Some(RelationFile { database, number })
     }
@@ -181,12 +181,14 @@ impl Catalog {
             .is_some_and(|d| d.mapped.values().any(|n| *n == file.number))
     }
 
+    fn heap(&self, database: u32, catalog: u32) -> Option<&Heap> {
+        let file = self.file_of(database, catalog)?;
+        Some(&self.databases.get(&database)?.files.get(&file.number)?.1)
+    }
+
     /// All versions in a catalog.
     pub fn versions(&self, database: u32, catalog: u32) -> impl Iterator<Item = &Version> {
-        let heap = self
-            .file_of(database, catalog)
-            .and_then(|file| self.databases.get(&database)?.files.get(&file.number));
-        heap.into_iter().flat_map(|(_, heap)| heap.0.values())
+        self.heap(database, catalog).into_iter().flat_map(Heap::all)
     }
 
     pub fn is_visible(&self, version: &Version) -> bool {
@@ -199,18 +201,24 @@ impl Catalog {
         self.versions(database, catalog).filter(|version| self.is_visible(version))
     }
 
-    /// All versions in `pg_class`.
-    pub fn relations(&self, database: u32) -> impl Iterator<Item = Relation<'_>> {
-        self.versions(database, PG_CLASS).filter_map(|version| Relation::of(version, self.major))
+    /// The versions in `pg_class` that have this key.
+    pub fn relations(&self, database: u32, key: Key) -> impl Iterator<Item = Relation<'_>> {
+        let versions = self.heap(database, PG_CLASS).into_iter().flat_map(move |h| h.find(key));
+        versions.filter_map(|version| Relation::of(version, self.major))
+    }
+
+    /// The visible row of `pg_class` that has this key.
+    pub fn table(&self, database: u32, key: Key) -> Option<Relation<'_>> {
+        self.relations(database, key).find(|relation| self.is_visible(relation.version))
     }
 
     /// The visible rows of `pg_class`.
     pub fn tables(&self, database: u32) -> impl Iterator<Item = Relation<'_>> {
-        self.relations(database).filter(|relation| self.is_visible(relation.version))
+        self.rows(database, PG_CLASS).filter_map(|version| Relation::of(version, self.major))
     }
 
     fn row(&self, database: u32, catalog: u32, oid: u32) -> Option<&Version> {
-        self.rows(database, catalog).find(|row| row.oid() == oid)
+        self.heap(database, catalog)?.find(Key::Oid(oid)).find(|row| self.is_visible(row))
     }
 
     /// A table, followed by the partitioned tables above it.
@@ -218,7 +226,7 @@ impl Catalog {
         let parent = |child: &Relation<'a>| {
             let link = child.is_partition.then(|| self.row(database, PG_INHERITS, child.oid))??;
             let oid = u32_at(&link.data, 4)?;
-            self.tables(database).find(|table| table.oid == oid)
+            self.table(database, Key::Oid(oid))
         };
         std::iter::successors(Some(table), parent).take(DEPTH_MAX).collect()
     }

@@ -2,6 +2,7 @@
 
 use super::{
     catalog::{Catalog, Relation},
+    heap::Key,
     wal::{RelationFile, TransactionEnd},
 };
 use crate::table_name::TableName;
@@ -59,32 +60,32 @@ impl<'a> Commit<'a> {
         self.end.xids.binary_search(&xid).is_ok()
     }
 
-    /// The versions in `pg_class` that this transaction wrote.
-    fn written(&self, database: u32) -> Vec<Relation<'a>> {
-        self.catalog.relations(database).filter(|new| self.is_own(new.version.xmin)).collect()
+    /// The versions in `pg_class` with this key that this transaction wrote.
+    fn written(&self, database: u32, key: Key) -> impl Iterator<Item = Relation<'a>> {
+        self.catalog.relations(database, key).filter(move |new| self.is_own(new.version.xmin))
     }
 
     /// The tables that were dropped or truncated.
-    fn removals(&self, database: u32, written: &[Relation<'a>]) -> Vec<Effect<'a>> {
-        let is_replaced =
-            |table: &Relation<'_>| table.version.xmax.is_some_and(|xid| self.is_own(xid));
+    fn removals(&self, database: u32) -> Vec<Effect<'a>> {
+        let catalog = self.catalog;
+        let is_replaced = |table: Relation<'_>| table.version.xmax.is_some_and(|x| self.is_own(x));
         let removal = |old: Relation<'a>| {
-            let mut versions = written.iter().filter(|new| new.oid == old.oid);
+            let written = |oid| self.written(database, Key::Oid(oid));
             // A rewrite takes the file of a transient table, and SET TABLESPACE copies the file.
-            let is_emptied = |new: &Relation<'_>| {
+            let is_emptied = |new: Relation<'_>| {
                 new.file != old.file
                     && new.tablespace == old.tablespace
-                    && !written
-                        .iter()
-                        .any(|other| other.rewrites == old.oid && other.oid == new.file)
+                    && !written(new.file).any(|other| other.rewrites == old.oid)
             };
-            match versions.clone().all(is_replaced) {
-                true => Some((Operation::DropTable, old, None)),
-                false => versions.any(is_emptied).then_some((Operation::Truncate, old, None)),
+            if written(old.oid).all(is_replaced) {
+                return Some((Operation::DropTable, old, None));
             }
+            written(old.oid).any(is_emptied).then_some((Operation::Truncate, old, None))
         };
-        let tables = self.catalog.tables(database).filter(Relation::is_user_table);
-        tables.filter(is_replaced).filter_map(removal).collect()
+        let replaced = self.end.xids.iter();
+        let replaced = replaced.flat_map(|xid| catalog.relations(database, Key::Deleter(*xid)));
+        let tables = replaced.filter(|old| catalog.is_visible(old.version) && old.is_user_table());
+        tables.filter_map(removal).collect()
     }
 }
 
@@ -142,12 +143,11 @@ impl<'a> Report<'a> {
         else {
             return;
         };
-        let written = commit.written(database);
-        let mut effects = commit.removals(database, &written);
+        let mut effects = commit.removals(database);
         for &(file, operation, rows) in rows.iter().filter(|(file, ..)| !catalog.is_mapped(*file)) {
-            let new = written.iter().find(|new| new.file == file.number).map(|new| new.oid);
-            let is_it = |table: &Relation<'_>| table.file == file.number || Some(table.oid) == new;
-            match catalog.tables(database).find(is_it) {
+            let key = Key::File(file.number);
+            let new = commit.written(database, key).next().map(|new| Key::Oid(new.oid));
+            match catalog.table(database, key).or_else(|| catalog.table(database, new?)) {
                 Some(table) if table.is_user_table() => {
                     effects.push((operation, table, Some(rows)))
                 }

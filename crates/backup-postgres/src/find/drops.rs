@@ -145,5 +145,5 @@ fn database_row(record: &Record<'_>) -> Option<Box<[u8]>> {
     let Some(image) = block.image else { return Some(block.data.into()) };
     let mut heap = Heap::default();
     heap.load(block.number, &image.page()?, &|_| true);
-    Some(heap.0.remove(&(block.number, u16_at(record.data, 0)?))?.data)
+    Some(heap.remove((block.number, u16_at(record.data, 0)?))?.data)
 }

@@ -1,7 +1,7 @@
 //! The row versions of a catalog file, kept up to date with the WAL. Pure.
 
 use super::wal::{Block, Fields, PAGE_BYTES, Record, u16_at, u32_at};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const INSERT: u8 = 0x00;
 pub(super) const DELETE: u8 = 0x10;
@@ -15,6 +15,8 @@ const INIT_PAGE: u8 = 0x80;
 const FROZEN: u32 = 2;
 /// The size of a row's header before its null bitmap.
 const ROW_HEADER: usize = 23;
+/// The offset of `relfilenode` in a row of `pg_class`.
+pub(super) const FILE_AT: usize = 88;
 
 /// A row version.
 #[derive(Clone, Debug)]
@@ -32,6 +34,22 @@ impl Version {
     pub fn oid(&self) -> u32 {
         u32_at(&self.data, 0).unwrap_or_default()
     }
+
+    fn keys(&self) -> impl Iterator<Item = Key> {
+        let file = u32_at(&self.data, FILE_AT).map(Key::File);
+        [Key::Oid(self.oid())].into_iter().chain(self.xmax.map(Key::Deleter)).chain(file)
+    }
+}
+
+/// A value by which versions are found without a scan.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Key {
+    /// The first column.
+    Oid(u32),
+    /// The file number, in `pg_class`.
+    File(u32),
+    /// The transaction that deleted or replaced it.
+    Deleter(u32),
 }
 
 /// The page and the line number of a row version.
@@ -41,23 +59,61 @@ pub(super) type Position = (u32, u16);
 pub(super) type Filter<'a> = &'a dyn Fn(&[u8]) -> bool;
 
 #[derive(Clone, Default)]
-pub(super) struct Heap(pub BTreeMap<Position, Version>);
+pub(super) struct Heap {
+    versions: BTreeMap<Position, Version>,
+    index: BTreeSet<(Key, Position)>,
+}
 
 impl Heap {
+    pub fn get(&self, position: Position) -> Option<&Version> {
+        self.versions.get(&position)
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = &Version> {
+        self.versions.values()
+    }
+
+    /// The versions that have this key.
+    pub fn find(&self, key: Key) -> impl Iterator<Item = &Version> {
+        let found = self.index.range((key, (0, 0))..=(key, (u32::MAX, u16::MAX)));
+        found.filter_map(|(_, position)| self.get(*position))
+    }
+
+    fn insert(&mut self, position: Position, version: Version) {
+        self.remove(position);
+        self.index.extend(version.keys().map(|key| (key, position)));
+        self.versions.insert(position, version);
+    }
+
+    pub fn remove(&mut self, position: Position) -> Option<Version> {
+        let version = self.versions.remove(&position)?;
+        for key in version.keys() {
+            self.index.remove(&(key, position));
+        }
+        Some(version)
+    }
+
+    /// Sets the deleter of a version, and returns the version.
+    fn delete(&mut self, position: Position, xid: u32) -> Option<&Version> {
+        let version = self.remove(position)?;
+        self.insert(position, Version { xmax: Some(xid), ..version });
+        self.get(position)
+    }
+
     /// Replaces the versions of a page.
     pub fn load(&mut self, number: u32, page: &[u8], keep: Filter<'_>) {
         self.clear(number);
         let lower = usize::from(u16_at(page, 12).unwrap_or(0)).min(PAGE_BYTES);
         for (line, at) in (1..).zip((24..lower).step_by(4)) {
             if let Some(version) = version_at(page, at).filter(|version| keep(&version.data)) {
-                self.0.insert((number, line), version);
+                self.insert((number, line), version);
             }
         }
     }
 
     fn clear(&mut self, number: u32) {
-        while let Some((&at, _)) = self.0.range((number, 0)..=(number, u16::MAX)).next() {
-            self.0.remove(&at);
+        while let Some((&at, _)) = self.versions.range((number, 0)..=(number, u16::MAX)).next() {
+            self.remove(at);
         }
     }
 
@@ -69,22 +125,21 @@ impl Heap {
         let (position, data) = match record.info & OPERATION {
             INSERT => ((block.number, line(0)?), columns(Fields(block.data)).map(Vec::from)),
             UPDATE | HOT_UPDATE => {
-                let old = self.0.get_mut(&(record.block(1).unwrap_or(block).number, line(4)?));
-                let data = old.and_then(|old| {
-                    old.xmax = Some(record.xid);
-                    updated(block, *record.data.get(7)?, &old.data)
-                });
+                let old = (record.block(1).unwrap_or(block).number, line(4)?);
+                let old = self.delete(old, record.xid);
+                let data = old.and_then(|old| updated(block, *record.data.get(7)?, &old.data));
                 ((block.number, line(12)?), data)
             }
             DELETE => {
                 let position = (block.number, line(4)?);
-                self.0.get_mut(&position)?.xmax = Some(record.xid);
+                self.delete(position, record.xid)?;
                 return Some(position);
             }
             IN_PLACE => {
                 let position = (block.number, line(0)?);
                 if block.image.is_none() {
-                    self.0.get_mut(&position)?.data = block.data.into();
+                    let old = self.remove(position)?;
+                    self.insert(position, Version { data: block.data.into(), ..old });
                 }
                 return Some(position);
             }
@@ -95,11 +150,12 @@ impl Heap {
                 self.clear(block.number);
             }
             match data.filter(|data| keep(data)) {
-                Some(data) => self
-                    .0
-                    .insert(position, Version { xmin: record.xid, xmax: None, data: data.into() }),
-                None => self.0.remove(&position),
-            };
+                Some(data) => {
+                    let version = Version { xmin: record.xid, xmax: None, data: data.into() };
+                    self.insert(position, version);
+                }
+                None => drop(self.remove(position)),
+            }
         }
         Some(position)
     }
