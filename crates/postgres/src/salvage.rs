@@ -6,6 +6,8 @@ use std::{fs, path::PathBuf};
 
 /// The free space that must remain for the database after saving.
 const SPARE_BYTES: u64 = 32 << 20;
+/// The suffix of a directory while it is written.
+const UNFINISHED: &str = ".unfinished";
 
 impl Instance {
     /// Copies the WAL from the fork point `from` to `end` (see [`Instance::end_of_wal`]) into
@@ -44,6 +46,18 @@ impl Instance {
         let bytes = control.wal_segment_bytes;
         let wal_dir = self.wal_dir();
         files::private_dir(&self.layout.salvage_dir)?;
+        let suffix = format!("-{}-{:X}_{:08X}", timeline, from.0 >> 32, from.0 as u32);
+        let saved = fs::read_dir(&self.layout.salvage_dir).into_iter().flatten().flatten();
+        for path in saved.map(|entry| entry.path()) {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let note = || fs::read_to_string(path.join("README.txt")).unwrap_or_default();
+            if name.ends_with(UNFINISHED) {
+                files::remove_tree(&path)?;
+            } else if name.ends_with(&suffix) && note().contains(&format!("\nto: {to}\n")) {
+                // A rejoin that fails later is repeated.
+                return Ok(path);
+            }
+        }
 
         let last = to.0.saturating_sub(1).max(from.0) / bytes;
         // Only an older timeline may have the complete segment of the fork point, so each segment
@@ -83,10 +97,8 @@ impl Instance {
             now.minute(),
             now.second()
         );
-        let name = format!("{stamp}-{}-{:X}_{:08X}", timeline, from.0 >> 32, from.0 as u32);
-        let target = self.layout.salvage_dir.join(name);
-        let work = files::with_suffix(&target, ".unfinished");
-        files::remove_tree(&work)?;
+        let target = self.layout.salvage_dir.join(stamp + &suffix);
+        let work = files::with_suffix(&target, UNFINISHED);
         files::private_dir(&work)?;
         for name in segments.iter().chain(&histories) {
             let copy = work.join(name);

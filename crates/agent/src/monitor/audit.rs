@@ -6,7 +6,10 @@ use sempre_consensus::Consensus;
 use sempre_engine::{Auditor, Host, disk};
 use sempre_member::clock;
 use sempre_model::{Command, command::Change};
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant, SystemTime},
+};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -14,6 +17,8 @@ use tokio::{
 
 /// The interval between two audits.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between two checks of the salvage directory.
+const SALVAGE_INTERVAL: Duration = Duration::from_secs(10);
 /// An audit that takes longer is abandoned.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -24,6 +29,7 @@ pub async fn run(
     consensus: Arc<dyn Consensus>,
     events: mpsc::Sender<Event>,
 ) {
+    let (mut salvage, mut salvage_checked) = (None, None::<Instant>);
     loop {
         sleep(INTERVAL).await;
         if !host.is_running() {
@@ -43,6 +49,13 @@ pub async fn run(
         let (data_dir, me) = (host.dir.data(), host.config.name.clone());
         let space = tokio::task::spawn_blocking(move || disk::space_warning(&data_dir, &me));
         findings.warnings.extend(space.await.ok().flatten());
+        if salvage_checked.is_none_or(|at| at.elapsed() >= SALVAGE_INTERVAL) {
+            let (dir, me) = (host.dir.salvage(), host.config.name.clone());
+            let check = move || super::salvage::warning(&dir, &me, SystemTime::now());
+            salvage = tokio::task::spawn_blocking(check).await.ok().flatten();
+            salvage_checked = Some(Instant::now());
+        }
+        findings.warnings.extend(salvage.clone());
         if events.send(Event::Audited(findings)).await.is_err() {
             return;
         }

@@ -64,6 +64,11 @@ async fn a_diverged_primary_is_salvaged_and_rewound() -> Result<()> {
 
     // Phase 3: the diverged WAL is saved.
     let saved = a.instance.salvage(own, lsn).await?;
+    let interrupted = saved.with_file_name("20260101T000000Z-1-0_00000000.unfinished");
+    fs::create_dir(&interrupted)?;
+    assert_eq!(a.instance.salvage(own, lsn).await?, saved, "the same WAL is saved once");
+    a.instance.salvage(own, sempre_model::Lsn(lsn.0 + 8)).await?;
+    assert!(!interrupted.exists());
     let note = fs::read_to_string(saved.join("README.txt"))?;
     assert!(note.contains(&lsn.to_string()) && note.contains("member a"), "{note}");
     let segments = fs::read_dir(&saved)?.flatten().filter(|f| f.file_name().len() == 24).count();
