@@ -29,7 +29,7 @@ const FENCED_TOGETHER_MS: u64 = 100;
 const HAND_OVER_MS: u64 = 15_000;
 
 /// The longest replay delay of the target of a requested switchover, ms.
-const TARGET_DELAY_MAX_MS: u64 = 3_000;
+pub const TARGET_DELAY_MAX_MS: u64 = 3_000;
 
 /// The rule name that `sempre-model` gives to pause and resume events.
 const PAUSE_EVENT: &str = "pause";

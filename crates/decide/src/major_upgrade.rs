@@ -58,6 +58,7 @@ pub fn check(view: &LeaderView) -> Result<MemberId, String> {
         if database.replay.is_stale() {
             return Err(format!("replay on {name} is paused or more than 10 s behind"));
         }
+        leader::replay_objection(view, name).map_or(Ok(()), Err)?;
         if member.can_lead() {
             let wish = Switchover { to: Some(name.clone()), at_unix_ms: None };
             leader::target(view, &primary, &wish)?;

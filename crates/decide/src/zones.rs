@@ -64,6 +64,7 @@ pub(crate) fn fail_back(view: &LeaderView, _: &mut Vec<String>) -> Option<Change
     let (to, _) = healthy
         .into_iter()
         .filter(|(_, since)| now.saturating_sub(*since) >= wait_ms)
+        .filter(|(member, _)| leader::replay_objection(view, member).is_none())
         .min_by_key(|(member, _)| (record.preference(member), -i64::from(priority(member))))?;
     Some(Change::Failback(FailbackChange::Begin { expect_version, to }))
 }

@@ -11,13 +11,15 @@ use sempre_model::{
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, watch},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 /// The longest wait for a hold. It includes one Raft election.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(4);
 /// The longest wait for a switchover. systemd kills a service after 90 s by default.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(45);
+/// The part of that time in which the target may apply its log, while writes continue.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why the agent stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +100,18 @@ impl Preparation {
             return;
         }
         tracing::info!("switching over before the stop");
+        let until = Instant::now() + SWITCHOVER_TIMEOUT;
+        let has_applied = |snapshot: &Arc<AgentSnapshot>| {
+            snapshot.with_view(|view| {
+                let target = leader::target(view, view.me, &request).ok();
+                target.and_then(|to| leader::replay_objection(view, &to)).is_none()
+            })
+        };
+        // After that time, a slow switchover is still better than a failover.
+        let _ = timeout(REPLAY_TIMEOUT, self.snapshot.wait_for(has_applied)).await;
+        if !self.snapshot.borrow().is_primary() {
+            return;
+        }
         let Some(version) = self.propose(Change::RequestSwitchover(request.clone())).await else {
             return;
         };
@@ -107,7 +121,7 @@ impl Preparation {
                 snapshot.record.phase == Phase::Serving && snapshot.record.version >= version;
             is_settled && (!snapshot.is_primary() || is_cancelled) || !snapshot.hears_majority()
         };
-        let _ = timeout(SWITCHOVER_TIMEOUT, self.snapshot.wait_for(is_over)).await;
+        let _ = timeout_at(until, self.snapshot.wait_for(is_over)).await;
         let is_pending = self.snapshot.borrow().record.switchover.is_some();
         if is_pending {
             self.propose(Change::CancelSwitchover).await;

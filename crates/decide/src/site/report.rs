@@ -142,6 +142,9 @@ fn not_ready(view: &LeaderView, pair: &Pair) -> Option<String> {
     if view.database(name).is_some_and(|database| database.replay.is_stale()) {
         return Some(format!("replay on its standby leader {name} is paused or far behind"));
     }
+    if let Some(why) = crate::leader::replay_objection(view, name) {
+        return Some(why);
+    }
     let able = standbys(view).filter(|(m, d)| m.can_sync() && d.streaming_from.is_some()).count();
     (record.policy.strict && able <= record.policy.sync_count)
         .then(|| "it has too few standbys for its policy `strict`".into())

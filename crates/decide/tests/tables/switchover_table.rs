@@ -109,3 +109,13 @@ fn switchover_leaves_the_zone_for_a_standby_that_has_applied_the_log() {
     all.database("m1").replay.delay_ms = 9_000;
     assert_eq!(target(&all.view(), &name("m0"), &request), Ok(name("m2")));
 }
+
+#[test]
+fn major_upgrade_needs_standbys_that_have_applied_the_log() {
+    let mut all = Cluster3::serving("m1");
+    all.record.feature_level = sempre_model::FeatureLevel::MAJOR_UPGRADE;
+    assert_eq!(sempre_decide::major_upgrade::check(&all.view()), Ok(name("m0")));
+    all.database("m2").replay.delay_ms = 5_000;
+    let why = sempre_decide::major_upgrade::check(&all.view()).unwrap_err();
+    assert!(why.contains("m2 has not applied the log"), "{why}");
+}
