@@ -8,6 +8,7 @@ use crate::{
     fail::Fail,
     show,
     terminal::{self, Progress},
+    wait::while_advancing,
 };
 use sempre_api::{
     Action, Client, Done, codes, status::MemberStatus, units, webhook::WebhookRequest,
@@ -18,14 +19,12 @@ use sempre_model::{
     webhook::Url,
 };
 use std::time::Duration;
-use tokio::time::Instant;
 
-/// How long `sempre restart` waits for the database, apart from its shutdown.
+/// How long `sempre restart` waits without progress.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
 /// Member states as the status reports them.
 const RUNNING: &str = "running";
 const STREAMING: &str = "streaming";
-const STOPPING: &str = "stopping";
 const DELAYED: &str = "delayed";
 const DOES_NOT_START: &str = "does not start";
 /// Interval between status polls.
@@ -191,29 +190,25 @@ pub async fn restart(client: &Client, member: MemberId) -> Result<Done, Fail> {
     let last_event = client.events(u64::MAX, Duration::ZERO).await?.last;
     let done = client.act(&Action::Restart { member: member.clone() }).await?;
     let progress = Progress::start(format!("restarting the database of {member}"));
-    let mut until = Instant::now() + RESTART_TIMEOUT;
-    loop {
-        let status = client.status().await.ok().filter(|s| s.record_version >= done.version);
-        let seen = status.and_then(|s| s.members.into_iter().find(|m| m.name == member));
-        if seen.as_ref().is_some_and(|seen| seen.state == STOPPING) {
-            // The agent ends a shutdown that makes no progress.
-            until = Instant::now() + RESTART_TIMEOUT;
-        }
-        if let Some(seen) = seen.filter(|seen| !seen.restart_requested) {
-            match seen.state.as_str() {
+    let restarted = async {
+        loop {
+            let status = client.status().await.ok().filter(|s| s.record_version >= done.version);
+            let seen = status.and_then(|s| s.members.into_iter().find(|m| m.name == member));
+            if let Some(seen) = seen.filter(|seen| !seen.restart_requested) {
                 // The reported state may predate the restart, so compare the process ids.
-                RUNNING | STREAMING | DELAYED if before.is_none() || pid(&seen) != before => break,
-                DOES_NOT_START => return Err(not_started(&member, &seen.notes)),
-                _ => {}
+                let is_new = before.is_none() || pid(&seen) != before;
+                match seen.state.as_str() {
+                    RUNNING | STREAMING | DELAYED if is_new => return Ok(()),
+                    DOES_NOT_START => return Err(not_started(&member, &seen.notes)),
+                    _ => {}
+                }
             }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        if Instant::now() > until {
-            return Err(change::too_long(format!(
-                "the database of {member} has not restarted yet"
-            )));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    };
+    let late = || change::too_long(format!("the database of {member} has not restarted yet"));
+    let restarted = while_advancing(client, RESTART_TIMEOUT, Some(&progress), restarted).await;
+    restarted.ok_or_else(late)??;
     drop(progress);
     match client.events(last_event, Duration::ZERO).await {
         Ok(log) => (log.events.iter().filter(|event| event.rule == sempre_engine::FORCED_STOP))

@@ -1,12 +1,11 @@
 //! Requests a switchover or failover, waits for it, and reports the write stall.
 
-use crate::{connect::GlobalOptions, fail::Fail, show, terminal::Progress};
+use crate::{connect::GlobalOptions, fail::Fail, show, terminal::Progress, wait::while_advancing};
 use sempre_api::{Action, Client, Status, codes, units};
 use serde_json::json;
 use std::time::Duration;
-use tokio::time::Instant;
 
-/// How long the command waits for the new primary.
+/// How long the command waits for the new primary without progress.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between status polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -41,35 +40,56 @@ pub async fn request(
         eprintln!("{warning}");
     }
     let progress = Progress::start(title);
-    let until = Instant::now() + CHANGE_TIMEOUT;
-    loop {
-        if let Ok(status) = client.status().await {
-            progress.note(format!("{title}: {}", status.phase));
-            if status.generation > before.generation && status.has_serving_primary() {
-                if matches!(action, Action::Switchover { .. }) && status.primary == before.primary {
-                    let why = "no standby was ready with all data, so the old primary serves again";
-                    let undone = Fail::coded(codes::REFUSED, format!("{title} was undone"), why);
-                    return Err(undone.next("`sempre status` shows the state of the standbys."));
+    let changed = async {
+        loop {
+            if let Ok(status) = client.status().await {
+                progress.note(format!("{title}: {}", status.phase));
+                if status.generation > before.generation && status.has_serving_primary() {
+                    return check_primary(before, status, &action, title);
                 }
-                return Ok(status);
+                let unchanged = status.generation == before.generation
+                    && status.phase == "serving"
+                    && status.record_version > done.version;
+                if unchanged && let Some(why) = aborted(client, seen).await {
+                    return Err(Fail::coded(codes::REFUSED, format!("{title} was aborted"), why));
+                }
             }
-            let unchanged = status.generation == before.generation
-                && status.phase == "serving"
-                && status.record_version > done.version;
-            if unchanged && let Some(why) = aborted(client, seen).await {
-                return Err(Fail::coded(codes::REFUSED, format!("{title} was aborted"), why));
-            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        if Instant::now() > until {
-            return Err(too_long(format!("{title} is not complete yet")));
+    };
+    let changed = while_advancing(client, CHANGE_TIMEOUT, Some(&progress), changed).await;
+    changed.ok_or_else(|| too_long(format!("{title} is not complete yet")))?
+}
+
+/// Returns the status after a change, if it has the primary that was requested.
+fn check_primary(
+    before: &Status,
+    after: Status,
+    action: &Action,
+    title: &str,
+) -> Result<Status, Fail> {
+    let (is_switchover, to) = match action {
+        Action::Switchover { to, .. } => (true, to.as_ref()),
+        Action::Failover { to, .. } => (false, Some(to)),
+        _ => (false, None),
+    };
+    let (what, why) = match to.zip(after.primary.as_ref()) {
+        _ if is_switchover && after.primary == before.primary => (
+            format!("{title} was undone"),
+            "no standby was ready with all data, so the old primary serves again".to_owned(),
+        ),
+        Some((to, primary)) if to != primary => {
+            (format!("{title} failed"), format!("{primary} became the primary instead of {to}"))
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        _ => return Ok(after),
+    };
+    let failed = Fail::coded(codes::REFUSED, what, why);
+    Err(failed.next("`sempre status` shows the state of the standbys."))
 }
 
 /// The error for a wait that timed out. The operation may still complete.
 pub fn too_long(what: impl Into<String>) -> Fail {
-    Fail::coded(codes::TIMED_OUT, what, "the command timed out while waiting")
+    Fail::coded(codes::TIMED_OUT, what, "the command timed out while waiting for progress")
 }
 
 async fn aborted(client: &Client, seen: u64) -> Option<String> {

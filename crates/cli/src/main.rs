@@ -44,6 +44,7 @@ mod site;
 mod terminal;
 mod undo;
 mod upgrade;
+mod wait;
 mod worker;
 
 use clap::Parser;

@@ -5,7 +5,7 @@
 
 mod plan;
 
-use crate::{act, change, connect::GlobalOptions, fail::Fail, show};
+use crate::{act, change, connect::GlobalOptions, fail::Fail, show, wait::while_advancing};
 use plan::{Plan, Step};
 use sempre_api::{Action, Client, Status, codes};
 use sempre_model::MemberId;
@@ -13,11 +13,12 @@ use serde_json::json;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};
 
-/// How long the command waits at its start for the effects of an earlier command to end.
+// Each of these limits is a time without progress.
+/// The wait at the start for the effects of an earlier command to end.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a restarted member may take to catch up and to return to the sync set.
+/// The wait for a restarted member to catch up and to return to the sync set.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a standby may take to replay a lowered limit. A delayed standby takes longer.
+/// The wait for a standby to replay a lowered limit. A delayed standby takes longer.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between status polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -66,6 +67,7 @@ async fn roll(client: &Client, first: &Status, plan: &mut Plan) -> Result<Status
         match step {
             Step::Restart(member) => restart(client, plan, member).await?,
             Step::Switchover(from) => {
+                wait_for_target(client).await;
                 crate::terminal::warn_unreplicated("the new primary", &status.unreplicated);
                 let action = Action::Switchover { to: None, at_unix_ms: None };
                 let title = format!("switchover from {from}");
@@ -77,7 +79,7 @@ async fn roll(client: &Client, first: &Status, plan: &mut Plan) -> Result<Status
                 restart(client, plan, primary).await?;
             }
             Step::ApplyLimits(standby) => {
-                if has_replayed(client, &status, &standby).await? {
+                if has_replayed(client, &status, &standby).await {
                     restart(client, plan, standby).await?;
                 }
             }
@@ -95,50 +97,70 @@ async fn restart(client: &Client, plan: &mut Plan, member: MemberId) -> Result<(
     Ok(())
 }
 
-/// Waits until `standby` knows the primary's limits. Until then, it would start with the old ones.
-async fn has_replayed(client: &Client, status: &Status, standby: &MemberId) -> Result<bool, Fail> {
-    let until = Instant::now() + REPLAY_TIMEOUT;
-    while !plan::has_replayed(status, &client.status().await?, standby) {
-        if Instant::now() > until {
-            eprintln!("warning: {standby} keeps its higher limits, because its replay is behind");
-            return Ok(false);
+/// Waits until a standby has applied enough of the log to take over. If none does, the switchover
+/// is refused with the reason.
+async fn wait_for_target(client: &Client) {
+    let ready = async {
+        while client.status().await.is_ok_and(|status| plan::all_targets_are_late(&status)) {
+            sleep(POLL_INTERVAL).await;
         }
-        sleep(POLL_INTERVAL).await;
+    };
+    while_advancing(client, SETTLE_TIMEOUT, None, ready).await;
+}
+
+/// Waits until `standby` knows the primary's limits. Until then, it would start with the old ones.
+async fn has_replayed(client: &Client, status: &Status, standby: &MemberId) -> bool {
+    let replayed = async {
+        while !client.status().await.is_ok_and(|now| plan::has_replayed(status, &now, standby)) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let replayed = while_advancing(client, REPLAY_TIMEOUT, None, replayed).await.is_some();
+    if !replayed {
+        eprintln!("warning: {standby} keeps its higher limits, because its replay is behind");
     }
-    Ok(true)
+    replayed
 }
 
 /// Waits until the cluster has the primary and the redundancy of `expected`. A member that has
 /// just failed still looks healthy, so each must confirm its state with a newer heartbeat.
 async fn settle(client: &Client, expected: &Status, limit: Duration) -> Result<Status, Fail> {
-    let until = Instant::now() + limit;
     let config = client.config().await?;
     let max_lag_bytes = config["policy"]["switchover_max_lag_bytes"].as_u64().unwrap_or(u64::MAX);
     let mut reported = BTreeSet::new();
-    let mut ready_since: Option<Instant> = None;
-    loop {
-        let ready_for = ready_since.map(|since| since.elapsed());
-        let status = client.status().await?;
-        let refusal = |why: String| {
-            Fail::coded(codes::REFUSED, "the cluster cannot spare a member", why)
-                .next("`sempre status` shows the cause.")
-        };
-        if let Some(why) = plan::failure(expected, &status) {
-            return Err(refusal(why));
-        }
-        match plan::obstacle(expected, &status, max_lag_bytes) {
-            None if ready_for.is_some_and(|time| plan::all_reported_within(&status, time)) => {
-                return Ok(status);
-            }
-            None => ready_since = ready_since.or(Some(Instant::now())),
-            Some(why) if Instant::now() > until => return Err(refusal(why)),
-            Some(why) => {
-                ready_since = None;
-                if reported.insert(why.clone()) {
-                    eprintln!("waiting: {why}");
+    let mut obstacle = "a member sends no heartbeats".to_owned();
+    let settled = async {
+        let mut ready_since: Option<Instant> = None;
+        loop {
+            let ready_for = ready_since.map(|since| since.elapsed());
+            let found = match client.status().await {
+                Ok(status) => {
+                    if let Some(why) = plan::failure(expected, &status) {
+                        return Err(why);
+                    }
+                    plan::obstacle(expected, &status, max_lag_bytes).map_or(Ok(status), Err)
+                }
+                Err(error) => Err(error.to_string()),
+            };
+            match found {
+                Ok(status) if ready_for.is_some_and(|t| plan::all_reported_within(&status, t)) => {
+                    return Ok(status);
+                }
+                Ok(_) => ready_since = ready_since.or(Some(Instant::now())),
+                Err(why) => {
+                    ready_since = None;
+                    if reported.insert(why.clone()) {
+                        eprintln!("waiting: {why}");
+                    }
+                    obstacle = why;
                 }
             }
+            sleep(POLL_INTERVAL).await;
         }
-        sleep(POLL_INTERVAL).await;
-    }
+    };
+    let settled = while_advancing(client, limit, None, settled).await;
+    settled.unwrap_or(Err(obstacle)).map_err(|why| {
+        Fail::coded(codes::REFUSED, "the cluster cannot spare a member", why)
+            .next("`sempre status` shows the cause.")
+    })
 }

@@ -7,6 +7,7 @@ use crate::{
     fail::Fail,
     member, privileges, show,
     terminal::{self, Progress},
+    wait::while_advancing,
 };
 use sempre_agent::setup::standby_site;
 use sempre_api::{
@@ -24,7 +25,7 @@ use tokio::time::{Instant, sleep};
 
 /// The timeout of a request. A member waits up to 13 s for a lost site.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
-/// How long a command waits for the new primary.
+/// How long a command waits for the new primary without progress.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval between two status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -219,7 +220,7 @@ async fn switchover(
     let progress = Progress::start(format!("switching over to the site {}", clean(new)));
     let began = Instant::now();
     client.site(&request, REQUEST_TIMEOUT).await?;
-    let after = wait_for(client, "the site switchover has not ended", |now| {
+    let after = wait_for(client, &progress, "the site switchover has not ended", |now| {
         let other = now.other.as_ref()?;
         let serves = if is_standby { now.writable } else { other.writable };
         let is_cut_off = other.last_contact_seconds > Some(CONFIRMATION_TIMEOUT_SECONDS);
@@ -290,9 +291,13 @@ async fn failover(global: &GlobalOptions, client: &Client, yes: bool) -> Result<
     let progress = Progress::start("promoting a member of this site");
     client.site(&SiteRequest::Failover(point), REQUEST_TIMEOUT).await?;
     let serves = |now: &SiteStatus| (now.epoch > before.epoch && now.writable).then_some(Ok(()));
-    let after =
-        wait_for(client, "this site is the primary site, but it has no primary yet", serves)
-            .await?;
+    let after = wait_for(
+        client,
+        &progress,
+        "this site is the primary site, but it has no primary yet",
+        serves,
+    )
+    .await?;
     drop(progress);
     let text = format!(
         "{} is the primary site (epoch {}), with everything up to {position}\n\
@@ -316,19 +321,22 @@ async fn failover(global: &GlobalOptions, client: &Client, yes: bool) -> Result<
 /// Polls the status until `ended` has a result.
 async fn wait_for(
     client: &Client,
+    progress: &Progress,
     otherwise: &str,
     ended: impl Fn(&SiteStatus) -> Option<Result<(), Fail>>,
 ) -> Result<SiteStatus, Fail> {
-    let began = Instant::now();
-    while began.elapsed() < CHANGE_TIMEOUT {
-        if let Ok(status) = client.site_status().await
-            && let Some(result) = ended(&status)
-        {
-            return result.map(|()| status);
+    let ended = async {
+        loop {
+            if let Ok(status) = client.site_status().await
+                && let Some(result) = ended(&status)
+            {
+                return result.map(|()| status);
+            }
+            sleep(POLL_INTERVAL).await;
         }
-        sleep(POLL_INTERVAL).await;
-    }
-    Err(too_long(otherwise))
+    };
+    let ended = while_advancing(client, CHANGE_TIMEOUT, Some(progress), ended).await;
+    ended.ok_or_else(|| too_long(otherwise))?
 }
 
 /// The JSON result of a change of roles. `lost` describes what the change has lost.

@@ -99,6 +99,14 @@ impl Progress {
         }
     }
 
+    /// Prints a line above the current step.
+    pub fn line(&self, line: &str) {
+        match &self.bar {
+            Some(bar) => bar.println(line),
+            None => eprintln!("{line}"),
+        }
+    }
+
     /// Updates the text of the current step. Prints nothing without a terminal.
     pub fn note(&self, message: impl Into<String>) {
         if let Some(bar) = &self.bar {

@@ -34,20 +34,20 @@ pub async fn while_progressing<T>(
 }
 
 async fn stalls(pid: Option<u32>, period: Duration) {
-    let mut last: Option<Sample> = None;
-    loop {
-        let (mut bytes, mut waits) = (0, 0);
-        for _ in 0..SAMPLES {
-            sleep(period / SAMPLES).await;
-            let now = spawn_blocking(move || sample(pid)).await.unwrap_or_default();
-            bytes += last.map_or(0, |last| now.bytes_since(&last));
-            waits += u32::from(now.waits_for_disk);
-            last = Some(now);
-        }
-        if bytes < PROGRESS_BYTES && waits < SAMPLES / 2 {
-            return;
-        }
+    while makes_progress(pid, period).await {}
+}
+
+/// Watches process `pid` and its descendants for one `period`, as [`while_progressing`] does.
+pub async fn makes_progress(pid: Option<u32>, period: Duration) -> bool {
+    let (mut last, mut bytes, mut waits) = (None, 0, 0);
+    for _ in 0..SAMPLES {
+        sleep(period / SAMPLES).await;
+        let now = spawn_blocking(move || sample(pid)).await.unwrap_or_default();
+        bytes += last.map_or(0, |last| now.bytes_since(&last));
+        waits += u32::from(now.waits_for_disk);
+        last = Some(now);
     }
+    bytes >= PROGRESS_BYTES || waits >= SAMPLES / 2
 }
 
 impl Sample {

@@ -194,6 +194,13 @@ pub struct Database {
     /// Standby: it does not stream, because it first replays the log that it has, with a delay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replays_backlog: bool,
+    /// The server is starting, and has read or written recently, as it does in crash recovery.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub start_advances: bool,
+    /// Standby: it can begin to acknowledge commits only when it has applied all that it has
+    /// received.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub syncs_after_replay: bool,
 }
 
 /// A member's place in the queue for automatic clones and rewinds.

@@ -15,6 +15,7 @@ use sempre_model::{
 use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, watch},
+    task::JoinSet,
     time::{sleep, timeout},
 };
 
@@ -27,6 +28,10 @@ const PROBE_EVERY_MS: u64 = 1_000;
 /// A start that takes this long may have stalled, ms. Earlier, the log may be the previous
 /// server's.
 const START_STALLED_MS: u64 = 10_000;
+/// The period over which the I/O of a starting server is measured.
+const START_PERIOD: Duration = Duration::from_secs(8);
+/// A start counts as advancing for this long without I/O, ms. Parts of a recovery need none.
+const START_IDLE_MS: u64 = 600_000;
 /// A control error is reported after it has lasted this long, ms.
 const NO_CONTROL_MS: u64 = 1_000;
 /// A blocked query is abandoned after this time, ms.
@@ -45,6 +50,9 @@ pub struct Watcher {
     /// The server's process ID, and when it was first seen.
     seen: (i32, u64),
     probed_at: u64,
+    /// Measures whether the start advances.
+    start_progress: JoinSet<bool>,
+    start_advanced_at: u64,
     /// The time since which the server has been alive without returning an observation.
     no_control_since: Option<u64>,
     report: Report,
@@ -68,6 +76,8 @@ impl Watcher {
             answered_pid: None,
             seen: (0, 0),
             probed_at: 0,
+            start_progress: JoinSet::new(),
+            start_advanced_at: 0,
             no_control_since: None,
             report: Report::default(),
         }
@@ -123,7 +133,12 @@ impl Watcher {
         let now = clock::now_ms();
         if self.seen.0 != pid {
             self.seen = (pid, now);
+            self.start_progress = JoinSet::new();
+            self.start_advanced_at = now;
             self.no_control_since = None;
+        }
+        if self.answered_pid != Some(pid) {
+            self.watch_start(pid, now);
         }
         let limit = *self.hang_ms.borrow();
         let probes = now.saturating_sub(self.probed_at) >= PROBE_EVERY_MS;
@@ -178,6 +193,18 @@ impl Watcher {
                     self.instance.notify(Hint::StartStalled).await;
                 }
             }
+        }
+    }
+
+    fn watch_start(&mut self, pid: i32, now: u64) {
+        if let Some(Ok(true)) = self.start_progress.try_join_next() {
+            self.start_advanced_at = now;
+        }
+        self.report.database.start_advances =
+            now.saturating_sub(self.start_advanced_at) < START_IDLE_MS;
+        if self.start_progress.is_empty() {
+            let pid = u32::try_from(pid).ok();
+            self.start_progress.spawn(sempre_fs_util::makes_progress(pid, START_PERIOD));
         }
     }
 

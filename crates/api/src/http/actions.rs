@@ -9,7 +9,7 @@ use crate::{
 use axum::{body::Body, extract::State};
 use http::HeaderMap;
 use response::Response;
-use sempre_model::{Generation, MemberId, Phase};
+use sempre_model::{ClusterState, MemberId, Phase};
 use serde_json::{Map, Value};
 use std::time::Duration;
 
@@ -97,7 +97,7 @@ async fn change_primary(shared: &Shared, headers: &HeaderMap, body: Body, failov
     }
     v1::wait_for_version(shared, done.version).await;
     let committed = done.version.max(snapshot.record.version + 1);
-    watch_change(shared, snapshot.generation(), committed, wanted.as_ref(), operation).await
+    watch_change(shared, &snapshot.record, committed, wanted.as_ref(), operation).await
 }
 
 /// Validates a switchover or failover request in the same order as Patroni.
@@ -177,7 +177,7 @@ pub(super) fn read_schedule(text: &str, now_unix_ms: u64) -> Result<u64, (u16, S
 /// Waits until the change of primary in cluster state version `committed` succeeds or fails.
 async fn watch_change(
     shared: &Shared,
-    before: Generation,
+    before: &ClusterState,
     committed: u64,
     wanted: Option<&MemberId>,
     operation: &str,
@@ -186,9 +186,12 @@ async fn watch_change(
     loop {
         let record = shared.backend.snapshot().record;
         let settled = record.phase == Phase::Serving && record.switchover.is_none();
-        if settled && record.generation > before {
+        if settled && record.generation > before.generation {
             let primary = record.primary.as_ref().map_or("none", |primary| primary.as_str());
             return match wanted {
+                _ if operation == "switchover" && record.primary == before.primary => {
+                    refuse(503, format!("switchover failed: \"{primary}\" is the primary again"))
+                }
                 Some(wanted) if wanted.as_str() != primary => {
                     Ok((200, format!("{operation} to \"{primary}\" instead of \"{wanted}\"")))
                 }

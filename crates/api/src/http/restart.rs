@@ -11,7 +11,10 @@ use super::{
 use crate::{Action, Snapshot, codes, units::show_time};
 use axum::{body::Body, extract::State};
 use http::HeaderMap;
-use sempre_model::restart::{RestartConditions, ScheduledRestart, WantedRole};
+use sempre_model::{
+    observation::ProcessState,
+    restart::{RestartConditions, ScheduledRestart, WantedRole},
+};
 use serde_json::{Map, Value};
 use std::time::Duration;
 
@@ -67,16 +70,28 @@ async fn restart_now(shared: &Shared, snapshot: &Snapshot, only_if: &RestartCond
     {
         return refuse(503, format!("the conditions for a restart are not met: {why}"));
     }
+    let old_pid = snapshot.database(&member).and_then(|database| database.pid);
     let done = act(shared, Action::Restart { member: member.clone() }).await.map_err(refusal)?;
     v1::wait_for_version(shared, done.version).await;
     let until = tokio::time::Instant::now() + RESTART_TIME;
-    while shared.backend.snapshot().record.restarts.contains_key(&member) {
+    loop {
+        // The request leaves the cluster state when the server has stopped.
+        let now = shared.backend.snapshot();
+        let database = now.database(&member).filter(|_| !now.record.restarts.contains_key(&member));
+        match database.map(|database| (&database.process, database.pid)) {
+            Some((ProcessState::Running, pid)) if pid != old_pid => {
+                return Ok((200, "the database was restarted".into()));
+            }
+            Some((ProcessState::Failing(why), _)) => {
+                return refuse(503, format!("the database was stopped and failed to start: {why}"));
+            }
+            _ => {}
+        }
         if tokio::time::Instant::now() >= until {
             return refuse(503, "the restart has not finished yet and is still in progress");
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Ok((200, "the database was restarted".into()))
 }
 
 pub(crate) async fn cancel_restart(State(shared): State<Context>, headers: HeaderMap) -> Response {

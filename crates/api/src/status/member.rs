@@ -1,6 +1,7 @@
 //! Status of one member, its database and its network paths.
 
 use crate::snapshot::Snapshot;
+use sempre_decide::leader::TARGET_DELAY_MAX_MS;
 use sempre_model::{
     FeatureLevel, GroupView, Member, MemberId, MemberKind, Phase, Tags,
     observation::{Database, DiskState, ProcessState, Role},
@@ -118,6 +119,15 @@ pub struct DatabaseStatus {
     /// incomplete.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub configuring: bool,
+    /// Whether the server is starting and has read or written within the last 10 minutes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub start_advances: bool,
+    /// Whether the replay of this standby is more than 3 s behind, which is too much for a switchover.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replay_is_late: bool,
+    /// Whether a switchover waits for the checkpoint of this primary.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub checkpointing: bool,
 }
 
 /// The status of a member.
@@ -279,7 +289,19 @@ fn database_status(snapshot: &Snapshot, name: &MemberId, database: &Database) ->
     let is_primary = snapshot.record.primary.as_ref() == Some(name);
     let standby = database.role == Role::Standby;
     let ahead = snapshot.primary_lsn().filter(|_| !is_primary && standby);
+    let switchover = snapshot.record.switchover.as_ref();
+    let is_due = switchover.is_some_and(|s| s.at_unix_ms <= Some(snapshot.now_unix_ms));
+    let is_reported = !snapshot.is_silent(name);
     DatabaseStatus {
+        start_advances: is_reported
+            && database.process == ProcessState::Starting
+            && database.start_advances,
+        replay_is_late: standby && database.replay.delay_ms > TARGET_DELAY_MAX_MS,
+        checkpointing: is_primary
+            && is_due
+            && is_reported
+            && snapshot.record.phase == Phase::Serving
+            && snapshot.observation(name).is_some_and(|o| !o.hand_over_ready),
         version_num: database.version_num,
         timeline: database.timeline.0,
         lsn: database.lsn.to_string(),

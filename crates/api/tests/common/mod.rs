@@ -386,6 +386,10 @@ impl Backend for FakeAgent {
                 }
             }
         });
+        if let Action::Restart { member } = &action {
+            let database = snapshot.seen.get_mut(member).unwrap().observation.database.as_mut();
+            *database.unwrap().pid.get_or_insert(0) += 1;
+        }
         match refused {
             Some(error) => Err(error),
             None => Ok(Done { version: snapshot.record.version, ..Done::said("done") }),

@@ -4,6 +4,7 @@
 //! without `to` notes its starting point, so that a second attempt does not switch back.
 
 use super::child::{self, options, sempre};
+use crate::wait::while_advancing;
 use sempre_api::{Client, Status};
 use sempre_model::{MemberId, cluster_state::Cause, policy::Durability};
 use sempre_plan::{Attempt, Change, Failure, Outcome, wait};
@@ -11,7 +12,7 @@ use serde::Deserialize;
 use serde_json::json;
 use std::{path::Path, time::Duration};
 
-/// How long a step waits for a change that is in progress, and then for a writable primary.
+/// How long a step waits without progress for the end of a change, or for a writable primary.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 const UNCHANGED: &str = "no change was requested";
 
@@ -92,11 +93,12 @@ pub async fn change(
 }
 
 async fn settle<T>(
+    client: &Client,
     goal: &str,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let late = |_| Failure(format!("{goal} within {} s", SETTLE_TIMEOUT.as_secs()));
-    tokio::time::timeout(SETTLE_TIMEOUT, work).await.map_err(late)?
+    let late = || Failure(format!("{goal} within {} s", SETTLE_TIMEOUT.as_secs()));
+    while_advancing(client, SETTLE_TIMEOUT, None, work).await.ok_or_else(late)?
 }
 
 async fn until_site_is_writable(config: &Path, name: &str) -> Result<(), Failure> {
@@ -107,7 +109,8 @@ async fn until_site_is_writable(config: &Path, name: &str) -> Result<(), Failure
             Err(Failure(why)) => Err(why),
         })
     };
-    settle(&format!("site {name} did not accept writes"), wait::until(probe)).await
+    let client = options(config).client()?;
+    settle(&client, &format!("site {name} did not accept writes"), wait::until(probe)).await
 }
 
 async fn site_failover(config: &Path, attempt: &Attempt<'_>) -> Result<Outcome, Failure> {
@@ -160,7 +163,7 @@ async fn until_serving(client: &Client) -> Result<Status, Failure> {
             Err(error) => Err(error.to_string()),
         })
     };
-    settle("no primary was serving", wait::until(probe)).await
+    settle(client, "no primary was serving", wait::until(probe)).await
 }
 
 /// Whether all changes of primary after this generation were switchovers, which lose nothing.

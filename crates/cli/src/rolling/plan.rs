@@ -47,6 +47,21 @@ fn standbys(status: &Status) -> impl Iterator<Item = (&MemberStatus, &DatabaseSt
     others.filter_map(|m| Some((m, m.database.as_ref()?)))
 }
 
+/// The standbys that may be promoted.
+fn targets(status: &Status) -> impl Iterator<Item = &DatabaseStatus> {
+    standbys(status).filter_map(|(member, database)| {
+        let is_cascaded =
+            member.tags.replicate_from.is_some() && database.streaming_from != status.primary;
+        let may = !member.tags.never_primary && !member.tags.is_delayed() && !is_cascaded;
+        may.then_some(database)
+    })
+}
+
+/// Whether a switchover to any standby would have to wait for its replay.
+pub fn all_targets_are_late(status: &Status) -> bool {
+    targets(status).all(|database| database.replay_is_late)
+}
+
 fn database<'a>(status: &'a Status, name: &MemberId) -> Option<&'a DatabaseStatus> {
     status.members.iter().find(|m| m.name == *name)?.database.as_ref()
 }
@@ -113,12 +128,7 @@ impl Plan {
                 format!("only it has the contents of {objects}"),
             ));
         }
-        let can_take_over = |(member, database): (&MemberStatus, &DatabaseStatus)| {
-            let upstream = database.streaming_from.as_ref();
-            let is_cascaded = member.tags.replicate_from.is_some() && upstream != Some(&name);
-            !member.tags.never_primary && !member.tags.is_delayed() && !is_cascaded
-        };
-        Some(match standbys(status).any(can_take_over) {
+        Some(match targets(status).next().is_some() {
             true => Step::Switchover(name),
             false => Step::RestartPrimary(name, "no standby may be promoted".into()),
         })
