@@ -159,6 +159,7 @@ pub async fn run(
             consensus.clone(),
             snapshot.clone(),
         ),
+        upgrade_checks: crate::service::UpgradeChecks::new(host.clone(), instance.clone()),
         config_file: ConfigFile::new(file, config.clone()),
         plan_reports: crate::service::PlanReportStore::open(&sempre_member::MemberDir::new(
             &config,

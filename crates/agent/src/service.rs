@@ -11,6 +11,7 @@ mod site;
 mod site_fence;
 mod unreplicated;
 mod upgrade;
+mod upgrade_checks;
 mod virtual_ips;
 mod visibility;
 mod webhooks;
@@ -19,6 +20,7 @@ use configuration::CHECK;
 pub use peer_calls::PeerHandler;
 pub use plan_reports::PlanReportStore;
 pub use reload::{ConfigFile, Reloader};
+pub use upgrade_checks::UpgradeChecks;
 
 use crate::{
     backups::{self, BackupRequestHandler, RepositoryAccess},
@@ -74,6 +76,7 @@ pub struct Service {
     pub config_file: ConfigFile,
     pub comparer: Arc<crate::compare::Comparer>,
     pub plan_reports: PlanReportStore,
+    pub upgrade_checks: Arc<UpgradeChecks>,
     pub virtual_ips: Arc<crate::virtual_ip::VirtualIps>,
 }
 

@@ -11,11 +11,19 @@ pub enum UpgradeRequest {
     Check {
         /// The absolute directory of the new binaries, on every member.
         bin_dir: String,
+        /// A random number. With it, the response may be `checking`; repeat the request then. The
+        /// work is cancelled after 15 s without a request. Without it, the limit is 90 s.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        id: Option<u64>,
     },
     /// Holds the clients, and has the members convert their data.
     Begin {
         /// The absolute directory of the new binaries, on every member.
         bin_dir: String,
+        /// A random number. With it, the response may be `checking`; repeat the request then. The
+        /// work is cancelled after 15 s without a request. Without it, the limit is 90 s.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        id: Option<u64>,
     },
     /// Commits the upgrade as soon as all members are ready. Repeat it until `state` is not
     /// `converting`. An upgrade that is ready for 5 s without this request is aborted.
@@ -29,6 +37,11 @@ pub enum UpgradeRequest {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case", tag = "state")]
 pub enum UpgradeState {
+    /// The members are still checking or preparing, and clients are not affected yet.
+    Checking {
+        /// The step at which each member is.
+        progress: String,
+    },
     /// The cluster can be upgraded.
     Checked {
         /// The new version.

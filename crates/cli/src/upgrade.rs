@@ -6,21 +6,27 @@ use crate::{
     fail::Fail,
     show,
     terminal::{self, Progress},
+    wait::while_advancing,
 };
 use sempre_api::{
-    Client,
+    Client, ClientError, Status, codes,
+    render::clean,
     units::show_ms,
     upgrade::{UpgradeRequest, UpgradeState},
 };
 use serde_json::{Value, json};
-use std::{path::PathBuf, time::Duration};
+use std::{
+    hash::{BuildHasher, RandomState},
+    path::PathBuf,
+    time::Duration,
+};
 use tokio::time::{Instant, sleep};
 
-/// The time limit for the check, which includes a rehearsal.
+/// The time limit for a request to check. An agent of release 0.2.0 answers only at the end.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(100);
 /// The time limit for a request to commit.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The command gives up if the cluster does not answer or serve for this long.
+/// The command gives up if the cluster does not answer, or makes no progress, for this long.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval between two requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -44,8 +50,8 @@ pub async fn run(global: &GlobalOptions, how: UpgradeArgs) -> Result<(), Fail> {
     let client = global.client()?;
     let bin_dir = std::path::absolute(&how.bin_dir).unwrap_or(how.bin_dir).display().to_string();
     let progress = Progress::start("checking the members and rehearsing the upgrade");
-    let check = UpgradeRequest::Check { bin_dir: bin_dir.clone() };
-    let checked = client.upgrade(&check, CHECK_TIMEOUT).await?;
+    let check = |id| UpgradeRequest::Check { bin_dir: bin_dir.clone(), id };
+    let checked = poll(&client, &progress, check).await?;
     drop(progress);
     let UpgradeState::Checked { release, rehearsal_ms } = checked else { return Err(unexpected()) };
     let rehearsal = format!("pg_upgrade took {} on a copy of the schema", show_ms(rehearsal_ms));
@@ -58,11 +64,12 @@ pub async fn run(global: &GlobalOptions, how: UpgradeArgs) -> Result<(), Fail> {
     );
     terminal::confirm(how.yes, &question)?;
     let progress = Progress::start(format!("upgrading to PostgreSQL {release}"));
-    let begin = UpgradeRequest::Begin { bin_dir: bin_dir.clone() };
-    let begun = client.upgrade(&begin, CHECK_TIMEOUT).await?;
+    let begin = |id| UpgradeRequest::Begin { bin_dir: bin_dir.clone(), id };
+    let begun = poll(&client, &progress, begin).await?;
     let UpgradeState::Converting { version } = begun else { return Err(unexpected()) };
+    progress.step("converting the data while clients are held");
     let failure = commit(&client, version).await?;
-    let stall_ms = wait_until_serving(&client, version).await;
+    let stall_ms = wait_until_serving(&client, &progress, version).await;
     drop(progress);
     if let Some(why) = failure {
         let next =
@@ -83,6 +90,31 @@ pub async fn run(global: &GlobalOptions, how: UpgradeArgs) -> Result<(), Fail> {
     print(global, &json!({"release": release, "stall_ms": stall_ms}), &text)
 }
 
+/// Repeats a request while the members work on it. They stop when the command does.
+async fn poll(
+    client: &Client,
+    progress: &Progress,
+    request: impl Fn(Option<u64>) -> UpgradeRequest,
+) -> Result<UpgradeState, Fail> {
+    let (mut id, mut shown) = (Some(RandomState::new().hash_one(0)), String::new());
+    loop {
+        match client.upgrade(&request(id), CHECK_TIMEOUT).await {
+            Ok(UpgradeState::Checking { progress: now }) if now == shown => {}
+            Ok(UpgradeState::Checking { progress: now }) => {
+                progress.step(clean(&now));
+                shown = now;
+            }
+            // An agent of release 0.2.0 does not know the ID.
+            Err(ClientError::Refused(error))
+                if error.code == codes::BAD_REQUEST && id.is_some() =>
+            {
+                id = None;
+            }
+            result => return Ok(result?),
+        }
+    }
+}
+
 /// Commits the upgrade when the members are ready. Returns the reason if it was aborted.
 async fn commit(client: &Client, version: u64) -> Result<Option<String>, Fail> {
     let mut answered = Instant::now();
@@ -98,20 +130,25 @@ async fn commit(client: &Client, version: u64) -> Result<Option<String>, Fail> {
 }
 
 /// Returns the time without a primary, ms.
-async fn wait_until_serving(client: &Client, version: u64) -> Result<u64, Fail> {
-    let began = Instant::now();
-    while began.elapsed() < SILENCE_TIMEOUT {
-        let status = client.status().await;
-        if status.is_ok_and(|s| s.record_version > version && s.has_serving_primary()) {
-            return Ok(client.history().await?.last().map_or(0, |entry| entry.stall_ms));
+async fn wait_until_serving(
+    client: &Client,
+    progress: &Progress,
+    version: u64,
+) -> Result<u64, Fail> {
+    let serves = |status: Status| status.record_version > version && status.has_serving_primary();
+    let serving = async {
+        while !client.status().await.is_ok_and(serves) {
+            sleep(POLL_INTERVAL).await;
         }
-        sleep(POLL_INTERVAL).await;
-    }
-    Err(too_long("the upgrade is committed, but the cluster has no primary yet"))
+    };
+    while_advancing(client, SILENCE_TIMEOUT, Some(progress), serving)
+        .await
+        .ok_or_else(|| too_long("the upgrade is committed, but the cluster has no primary yet"))?;
+    Ok(client.history().await?.last().map_or(0, |entry| entry.stall_ms))
 }
 
 fn unexpected() -> Fail {
-    Fail::coded(sempre_api::codes::BAD_ANSWER, "the upgrade failed", "the response is unexpected")
+    Fail::coded(codes::BAD_ANSWER, "the upgrade failed", "the response is unexpected")
 }
 
 fn print(global: &GlobalOptions, value: &Value, text: &str) -> Result<(), Fail> {

@@ -29,6 +29,8 @@ use tokio::time::sleep;
 const PACKAGE: &str = "upgrade/package";
 /// The timeout for one part.
 const PART_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay after a part that did not arrive.
+const PART_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval at which work after an upgrade is looked for.
 const FINISH_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a failure of that work.
@@ -79,7 +81,12 @@ impl PostgresServer {
     }
 
     async fn check_upgrade(&self, request: CheckRequest) -> Result<Checked> {
+        let step = |step: &'static str| {
+            self.upgrade_step.send_replace(step);
+        };
+        step("waiting for another check");
         let mut prepared = self.upgrade_work.lock().await;
+        step("trying the new version");
         ensure!(!self.is_upgrading(), "an upgrade is in progress");
         *prepared = None;
         let new = Installation::at(&request.bin_dir)?;
@@ -90,16 +97,18 @@ impl PostgresServer {
         if request.prepare {
             if is_primary {
                 upgrade.prepare(&facts).await?;
-                *prepared = Some(Instant::now());
             }
             // The shutdown then has little to write.
+            step("running a checkpoint");
             session.checkpoint().await?;
+            *prepared = is_primary.then(Instant::now);
             return Ok(checked);
         }
+        drop(session);
         let (settings, password) = (self.upgrade_settings(), self.secrets()?.admin);
         upgrade.check(&facts, &settings, &password).await?;
         if is_primary {
-            let took = upgrade.rehearse(&facts, &settings, &password).await?;
+            let took = upgrade.rehearse(&facts, &settings, &password, step).await?;
             checked.rehearsal_ms = u64::try_from(took.as_millis()).ok();
         }
         upgrade.discard().await?;
@@ -185,7 +194,14 @@ impl PostgresJob {
         loop {
             let call =
                 self.server.peers.call(&order.primary, PACKAGE, write(&offset)?, PART_TIMEOUT);
-            let part = call.await?;
+            let part = match call.await {
+                // The leader aborts the upgrade if the primary stays unreachable.
+                Err(error) if error.answered().is_none() => {
+                    sleep(PART_RETRY_INTERVAL).await;
+                    continue;
+                }
+                part => part?,
+            };
             if part.is_empty() {
                 break;
             }

@@ -39,6 +39,8 @@ pub struct Host {
     pub table: watch::Receiver<Arc<Table>>,
     /// The member's place in the queue for automatic repairs. The control loop advances it.
     pub repair_turn: watch::Sender<sempre_decide::repair::Turn>,
+    /// The step at which the check of a major upgrade is.
+    pub upgrade_step: watch::Sender<&'static str>,
     record: RwLock<Arc<ClusterState>>,
     member_parameters: Mutex<Parameters>,
     upstream_host: Mutex<Option<String>>,
@@ -65,6 +67,7 @@ impl Host {
             peers,
             table,
             repair_turn: watch::Sender::default(),
+            upgrade_step: watch::Sender::default(),
             record: RwLock::new(record),
             member_parameters: Mutex::default(),
             upstream_host: Mutex::default(),
@@ -192,7 +195,8 @@ impl Host {
         Some(Change::Note { rule: crate::FORCED_STOP.into(), text })
     }
 
-    pub(crate) fn server_pid(&self) -> Option<u32> {
+    /// The process ID of the server, if one runs.
+    pub fn server_pid(&self) -> Option<u32> {
         self.guard.status().borrow().postmaster.as_ref()?.pid.try_into().ok()
     }
 

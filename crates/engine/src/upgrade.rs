@@ -6,8 +6,32 @@ use std::path::PathBuf;
 /// The method. It takes a [`CheckRequest`] and returns `Result<Checked, String>`.
 pub const CHECK: &str = "upgrade/check";
 
+/// The method that runs [`CHECK`] in the background. It takes a [`CheckPoll`] and returns a
+/// [`CheckState`]. Release 0.2.0 does not have it.
+pub const POLL_CHECK: &str = "upgrade/poll-check";
+
+/// Starts a check or asks for its state. It may be repeated.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct CheckPoll {
+    /// The caller's ID of the check, and the generation. A new primary needs a new check.
+    pub key: (u64, u64),
+    /// The check to start, if the member does not know the key.
+    pub start: Option<CheckRequest>,
+}
+
+/// The state of a member's check.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum CheckState {
+    /// The check was not started, or was abandoned.
+    Unknown,
+    /// The check is at this step.
+    Running(String),
+    /// The result, or the reason why the member cannot upgrade.
+    Ended(Result<Checked, String>),
+}
+
 /// Asks a member whether it can upgrade.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct CheckRequest {
     /// The directory of the new binaries.
     pub bin_dir: PathBuf,
@@ -16,7 +40,7 @@ pub struct CheckRequest {
 }
 
 /// The answer of a member that can upgrade.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Checked {
     /// The new major version.
     pub major: u32,

@@ -32,6 +32,7 @@ mod init;
 mod inspect;
 mod installation;
 mod instance;
+mod lock_table;
 mod log;
 mod logical;
 mod lost_disk;

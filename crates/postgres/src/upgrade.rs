@@ -7,6 +7,7 @@
 mod check;
 mod package;
 mod private;
+mod rehearsal;
 
 pub use check::Facts;
 pub use package::Package;
@@ -23,8 +24,9 @@ use std::{
     time::Duration,
 };
 
-/// The time limit of each program. The cluster aborts a slow conversion much earlier.
-const LIMIT: Duration = Duration::from_secs(600);
+/// A program fails if it neither reads nor writes for this long. `pg_dump` does neither while it
+/// queries a large catalog.
+const LIMIT: Duration = Duration::from_secs(3_600);
 /// The reason in a history file for the end of an old version's last timeline.
 const REASON: &str = "major upgrade";
 

@@ -24,6 +24,7 @@ use sempre_consensus::{CallKind, Consensus, ProposeError, ServeError};
 use sempre_engine::{
     Driver,
     peer_call::{read, write},
+    upgrade::POLL_CHECK,
     validate,
 };
 use sempre_member::clock;
@@ -140,6 +141,10 @@ impl Handler for PeerHandler {
             (RELEASE, Caller::Member(from)) => {
                 self.service()?.virtual_ips.leases.release(&from, read(&body)?);
                 write(&true)
+            }
+            (POLL_CHECK, _) => {
+                let checks = self.service()?.upgrade_checks.clone();
+                write(&checks.poll(read(&body)?).await)
             }
             (COMPARE, _) => write(&self.service()?.comparer.readers.call(read(&body)?).await),
             (COMMITTED, _) => write(&self.service()?.commits.has_committed(&read(&body)?).await),

@@ -1,7 +1,6 @@
 //! Handles the requests of a major upgrade of the database.
 
 use super::Service;
-use bytes::Bytes;
 use sempre_api::{
     ActionError, codes,
     upgrade::{UpgradeRequest, UpgradeState},
@@ -11,17 +10,26 @@ use sempre_decide::{
     major_upgrade::{all_ready_for, check, conversion_limit_ms},
 };
 use sempre_engine::{
+    Host,
     peer_call::{read, write},
-    upgrade::{CHECK, CheckRequest, Checked},
+    upgrade::{CHECK, CheckPoll, CheckRequest, CheckState, Checked, POLL_CHECK},
 };
 use sempre_model::{FeatureLevel, MemberId, command::Change, major_upgrade::UpgradeChange};
 use sempre_net::RpcError;
-use std::{path::Path, time::Duration};
-use tokio::task::JoinSet;
+use std::{
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    path::Path,
+    time::Duration,
+};
+use tokio::{task::JoinSet, time::sleep};
 
 const WHAT: &str = "nothing was upgraded";
-/// The longest wait for a member's check. A REST request ends after 90 s.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(85);
+/// The timeout of one poll of a member's check.
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a poll that a member did not answer.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The longest wait for a check within one call. A REST request ends after 90 s.
+const OLD_CHECK_TIMEOUT: Duration = Duration::from_secs(85);
 /// The longest wait of one request for the members to become ready.
 const READY_WAIT: Duration = Duration::from_secs(1);
 
@@ -41,9 +49,12 @@ impl Service {
         }
         self.check_feature_level(FeatureLevel::MAJOR_UPGRADE)?;
         match request {
-            UpgradeRequest::Check { bin_dir } => {
+            UpgradeRequest::Check { bin_dir, id } => {
                 let Checked { release, rehearsal_ms, .. } =
-                    self.check_members(&bin_dir, false).await?;
+                    match self.check_members(&bin_dir, false, id).await? {
+                        Ok(checked) => checked,
+                        Err(progress) => return Ok(UpgradeState::Checking { progress }),
+                    };
                 let rehearsal_ms = rehearsal_ms.unwrap_or_default();
                 let limit_ms = conversion_limit_ms(&self.record().policy);
                 if rehearsal_ms > limit_ms / 2 {
@@ -54,9 +65,14 @@ impl Service {
                 }
                 Ok(UpgradeState::Checked { release, rehearsal_ms })
             }
-            UpgradeRequest::Begin { bin_dir } => {
+            UpgradeRequest::Begin { bin_dir, id } => {
                 let expect = self.record().generation;
-                let major = self.check_members(&bin_dir, true).await?.major;
+                let major = match self.check_members(&bin_dir, true, id).await? {
+                    Ok(checked) => checked.major,
+                    Err(progress) => return Ok(UpgradeState::Checking { progress }),
+                };
+                // A standby may have fallen behind during the checkpoints.
+                self.check_cluster().await?;
                 let begin = UpgradeChange::Begin { expect, bin_dir: bin_dir.into(), major };
                 let record = self.propose(Change::Upgrade(begin)).await?;
                 let version = record.upgrades.last.as_ref().map_or(0, |upgrade| upgrade.version);
@@ -66,51 +82,65 @@ impl Service {
         }
     }
 
-    /// Has all members check concurrently. Returns the primary's answer.
-    async fn check_members(&self, bin_dir: &str, prepare: bool) -> Result<Checked, ActionError> {
+    async fn check_cluster(&self) -> Result<MemberId, ActionError> {
+        self.with_fresh_state(|state| state.with_view(check).map_err(refusal)).await
+    }
+
+    /// Has all members check concurrently, and returns the primary's answer. With an `id`, it
+    /// returns the progress instead of waiting. Only the members keep the state of a check, so any
+    /// member can answer the next request.
+    async fn check_members(
+        &self,
+        bin_dir: &str,
+        prepare: bool,
+        id: Option<u64>,
+    ) -> Result<Result<Checked, String>, ActionError> {
         if !Path::new(bin_dir).is_absolute() {
             return Err(
                 codes::BAD_REQUEST.error(WHAT, format!("{bin_dir} is not an absolute path"))
             );
         }
-        let primary =
-            self.with_fresh_state(|state| state.with_view(check).map_err(refusal)).await?;
-        let body = write(&CheckRequest { bin_dir: bin_dir.into(), prepare });
-        let body = body.map_err(|error| refusal(error.to_string()))?;
-        let mut calls = JoinSet::new();
-        for member in self.record().data_members() {
-            let (name, body) = (member.name.clone(), body.clone());
-            let (host, instance) = (self.host.clone(), self.instance.clone());
-            calls.spawn(async move {
-                let answer: Result<Bytes, String> = if name == host.config.name {
-                    let answer = instance.peer_call(CHECK, &name, &body).await;
-                    let unknown = || Err(RpcError::UnknownMethod(CHECK.into()));
-                    answer.unwrap_or_else(unknown).map_err(|error| error.to_string())
-                } else {
-                    let answer = host.peers.call(&name, CHECK, body, CHECK_TIMEOUT).await;
-                    answer.map_err(|error| error.to_string())
-                };
-                let parse = |answer: Bytes| -> Result<Checked, String> {
-                    read(&answer).unwrap_or_else(|error| Err(error.to_string()))
-                };
-                (name, answer.and_then(parse))
-            });
-        }
-        let mut answers = calls.join_all().await;
-        answers.sort_by_key(|(name, _)| (*name != primary, name.clone()));
-        let mut first: Option<(MemberId, Checked)> = None;
-        for (name, answer) in answers {
-            let checked = answer.map_err(|why| refusal(format!("{name}: {why}")))?;
-            let release = checked.release.clone();
-            let (other, known) = first.get_or_insert((name.clone(), checked));
-            if known.release != release {
-                let known = &known.release;
-                return Err(refusal(format!(
-                    "{bin_dir} has version {known} on {other}, but {release} on {name}"
-                )));
+        let request = CheckRequest { bin_dir: bin_dir.into(), prepare };
+        // A client may use one ID for all its requests.
+        let own = id.unwrap_or_else(rand::random);
+        let run = BuildHasherDefault::<DefaultHasher>::default().hash_one((own, bin_dir, prepare));
+        loop {
+            let key = (run, self.record().generation.0);
+            let mut states = self.poll_members(CheckPoll { key, start: None }).await;
+            if states.iter().any(|(_, state)| matches!(state, CheckState::Unknown)) {
+                self.check_cluster().await?;
+                let start = Some(request.clone());
+                states = self.poll_members(CheckPoll { key, start }).await;
+            }
+            match combine(bin_dir, states).map_err(refusal)? {
+                Err(_) if id.is_none() => {}
+                result => return Ok(result),
             }
         }
-        first.map(|(_, checked)| checked).ok_or_else(|| refusal("no member has a database".into()))
+    }
+
+    /// The state of each member's check, the primary's first.
+    async fn poll_members(&self, poll: CheckPoll) -> Vec<(MemberId, CheckState)> {
+        let (record, mut calls) = (self.record(), JoinSet::new());
+        // Release 0.2.0 checks within one call, so the others have to do the same.
+        let is_mixed = record.feature_level < FeatureLevel::VERIFIED_COPIES;
+        for member in record.data_members() {
+            let (name, poll) = (member.name.clone(), poll.clone());
+            let (host, checks) = (self.host.clone(), self.upgrade_checks.clone());
+            calls.spawn(async move {
+                let state = match (is_mixed, name == host.config.name, &poll.start) {
+                    (false, true, _) => Ok(checks.poll(poll).await),
+                    (false, false, _) => poll_remote(&host, &name, &poll).await,
+                    (true, _, None) => Ok(CheckState::Unknown),
+                    (true, true, Some(start)) => checks.check(start).await.map(CheckState::Ended),
+                    (true, false, Some(start)) => check_remote(&host, &name, start).await,
+                };
+                (name, state.unwrap_or_else(|error| CheckState::Ended(Err(error.to_string()))))
+            });
+        }
+        let mut states = calls.join_all().await;
+        states.sort_by_key(|(name, _)| (Some(name) != record.primary.as_ref(), name.clone()));
+        states
     }
 
     async fn commit_upgrade(&self, version: u64) -> Result<UpgradeState, ActionError> {
@@ -131,5 +161,64 @@ impl Service {
             Some((upgrade, None)) if upgrade.ended.is_some() => UpgradeState::Committed,
             _ => UpgradeState::Converting { version },
         })
+    }
+}
+
+/// The state of another member's check. It is unknown if the member does not answer.
+async fn poll_remote(
+    host: &Host,
+    member: &MemberId,
+    poll: &CheckPoll,
+) -> Result<CheckState, RpcError> {
+    match host.peers.call(member, POLL_CHECK, write(poll)?, POLL_TIMEOUT).await {
+        Ok(answer) => read(&answer),
+        Err(error) if error.answered().is_some() => Ok(CheckState::Ended(Err(error.to_string()))),
+        Err(_) => {
+            sleep(RETRY_PAUSE).await;
+            Ok(CheckState::Unknown)
+        }
+    }
+}
+
+/// Has another member check within one call.
+async fn check_remote(
+    host: &Host,
+    member: &MemberId,
+    request: &CheckRequest,
+) -> Result<CheckState, RpcError> {
+    match host.peers.call(member, CHECK, write(request)?, OLD_CHECK_TIMEOUT).await {
+        Ok(answer) => read(&answer).map(CheckState::Ended),
+        Err(error) => Ok(CheckState::Ended(Err(error.to_string()))),
+    }
+}
+
+/// The first member's answer, or else the progress. Fails if a member cannot upgrade.
+fn combine(
+    bin_dir: &str,
+    states: Vec<(MemberId, CheckState)>,
+) -> Result<Result<Checked, String>, String> {
+    let mut first: Option<(MemberId, Checked)> = None;
+    let mut steps = Vec::new();
+    for (name, state) in states {
+        match state {
+            CheckState::Unknown => steps.push(format!("{name}: no answer")),
+            CheckState::Running(step) => steps.push(format!("{name}: {step}")),
+            CheckState::Ended(Err(why)) => return Err(format!("{name}: {why}")),
+            CheckState::Ended(Ok(checked)) => {
+                let release = checked.release.clone();
+                let (other, known) = first.get_or_insert((name.clone(), checked));
+                if known.release != release {
+                    let known = &known.release;
+                    return Err(format!(
+                        "{bin_dir} has version {known} on {other}, but {release} on {name}"
+                    ));
+                }
+            }
+        }
+    }
+    match first {
+        _ if !steps.is_empty() => Ok(Err(steps.join("; "))),
+        Some((_, checked)) => Ok(Ok(checked)),
+        None => Err("no member has a database".into()),
     }
 }

@@ -4,7 +4,7 @@ use super::client::Client;
 use crate::{
     Restore,
     find::find,
-    replay::{Mode, Replay},
+    replay::{Limits, Mode, Plan, Replay},
     restore::Prepared,
     table_name::{identifier, literal},
     work::Work,
@@ -119,6 +119,12 @@ impl Private {
         fs::write(&settings, SETTINGS).map_err(crate::Error::io("write", &settings))?;
         let work = Work::make(restore.target)?;
         let (server, _) = restore.recover(&mut prepared, &work, Mode::Promote).await?;
+        // Only now are the tables known for which `pg_dump` needs locks.
+        server.stop().await?;
+        let limits = &Limits::read(restore.installation, restore.target)?.values;
+        let plan = Plan { target: None, mode: Mode::Promote, limits };
+        let mut server = Replay::start(restore.installation, restore.target, &work, &plan)?;
+        server.recovered().await?;
         let client = Client::new(restore.installation, &server.instance, None, "");
         let (notes, backup) = (prepared.plan.shortfall.into_iter().collect(), prepared.plan.backup);
         Ok(Self { client, notes, backup, server, _work: work, files })

@@ -111,6 +111,10 @@ impl Plan<'_> {
             Mode::Serve(listen) => set("listen_addresses", &listen.addresses),
             _ => SMALL.into_iter().chain([("listen_addresses", "")]).for_each(|(n, v)| set(n, v)),
         }
+        if self.mode == Mode::Promote && self.target.is_none() {
+            let (name, workers) = instance.lock_table_setting(major);
+            set(name, &workers.to_string());
+        }
         let pauses = self.mode == Mode::Pause;
         set("hot_standby", if pauses { "on" } else { "off" });
         set("recovery_target_action", if pauses { "pause" } else { "promote" });

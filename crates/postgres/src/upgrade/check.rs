@@ -4,15 +4,15 @@ use super::{LIMIT, Upgrade, private::client};
 use crate::{ADMIN_ROLE, Error, Instance, Result, Session, Settings, admin_options, command};
 use serde::Deserialize;
 use std::{fs, time::Duration};
-use tokio::{process::Command, time::Instant};
+use tokio::process::Command;
 
 /// The programs that the new installation needs in addition.
 const PROGRAMS: [&str; 7] =
     ["pg_upgrade", "pg_resetwal", "pg_dump", "pg_dumpall", "pg_restore", "psql", "vacuumdb"];
 /// The space for WAL and the empty cluster, in addition to the copies of the catalogs.
 const SPARE_BYTES: u64 = 256 << 20;
-/// The time limit for refreshing the statistics.
-const ANALYZE_LIMIT: Duration = Duration::from_secs(24 * 3600);
+/// ANALYZE has no time limit, because its client shows no progress.
+const ANALYZE_LIMIT: Duration = Duration::MAX;
 
 const DATABASES: &str =
     "SELECT json_agg(datname) FROM pg_database WHERE datallowconn AND datconnlimit <> -2";
@@ -45,12 +45,12 @@ pub struct Facts {
     pub(super) encoding: String,
     pub(super) collate: String,
     pub(super) ctype: String,
-    databases: Vec<String>,
+    pub(super) databases: Vec<String>,
     unsupported: Vec<String>,
 }
 
 impl Instance {
-    fn admin_client(&self, name: &str, password: &str) -> Command {
+    pub(super) fn admin_client(&self, name: &str, password: &str) -> Command {
         let mut client = client(self, &self.installation, name);
         client.env("PGUSER", ADMIN_ROLE).env("PGPASSWORD", password);
         let options = admin_options(self.installation.major);
@@ -77,7 +77,7 @@ impl Instance {
     }
 }
 
-async fn output(program: Command, input: &str) -> Result<String> {
+pub(super) async fn output(program: Command, input: &str) -> Result<String> {
     let output = command::run(program, input, LIMIT).await?;
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
@@ -176,30 +176,5 @@ impl Upgrade {
             }
         }
         server.stop().await
-    }
-
-    /// After [`Self::check`], runs `pg_upgrade` on a copy of the schema. Returns its duration.
-    pub async fn rehearse(
-        &self,
-        facts: &Facts,
-        settings: &Settings,
-        password: &str,
-    ) -> Result<Duration> {
-        let (copy, dump) = (self.work.join("schema"), self.work.join("schema.sql"));
-        let mut dumpall = self.old.admin_client("pg_dumpall", password);
-        dumpall.args(["--schema-only", "--no-role-passwords", "--no-sync", "-f"]).arg(&dump);
-        output(dumpall, "").await?;
-        self.init(&self.old.installation, &copy, facts).await?;
-        let old = self.private(&self.old.installation, &copy, settings).await?;
-        let server = old.start_with(&[]).await?;
-        // Errors are ignored, because the dump also creates the superuser that exists.
-        let mut psql = old.psql();
-        psql.arg("-f").arg(&dump);
-        output(psql, "").await?;
-        server.stop().await?;
-        let new = self.private(&self.new, &self.new_dir(), settings).await?;
-        let began = Instant::now();
-        self.run_pg_upgrade(&old, &new).await?;
-        Ok(began.elapsed())
     }
 }

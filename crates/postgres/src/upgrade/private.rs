@@ -9,7 +9,7 @@ use nix::{
 use std::{fs, path::Path, process::Stdio, time::Duration};
 use tokio::{
     process::{Child, Command},
-    time::{Instant, sleep},
+    time::sleep,
 };
 
 /// The interval at which a starting server is checked.
@@ -52,11 +52,15 @@ impl Upgrade {
         // The client rules are included, so that the server refuses those that it cannot use.
         let hba = vec!["local all all trust".into(), self.old.client_rules(&settings.hba)?];
         instance.write_config(&Settings { admitted: true, hba, ..settings.clone() }).await?;
+        let (locks, workers) = self.old.lock_table_setting(installation.major);
         let mut options = vec![
             format!("--config_file={}", instance.config_file().display()),
             "--default_transaction_read_only=off".into(),
-            // The running server may use all huge pages.
-            "--huge_pages=try".into(),
+            // The running server may have most of the memory, and only catalogs are read here.
+            "--huge_pages=off".into(),
+            "--shared_buffers=256MB".into(),
+            "--min_dynamic_shared_memory=0".into(),
+            format!("--{locks}={workers}"),
         ];
         if data_dir != self.data_dir() {
             // The WAL of these servers does not belong to the cluster's history.
@@ -82,25 +86,31 @@ impl Private {
         server.arg("-D").arg(data_dir).args(options).args(&self.options);
         server.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         let mut child = server.spawn().map_err(Error::io("start", &program))?;
-        let deadline = Instant::now() + LIMIT;
-        while Instant::now() < deadline {
-            if let Some(status) = child.try_wait().map_err(Error::io("wait for", &program))? {
-                let log = fs::read_to_string(log_file).unwrap_or_default();
-                let name = format!("PostgreSQL {}", self.instance.installation.major);
-                return Err(command::failed(name, &status, &log));
+        let pid = child.id();
+        let started = async {
+            while !self.instance.is_ready(pid) {
+                if let Some(status) = child.try_wait().map_err(Error::io("wait for", &program))? {
+                    let log = fs::read_to_string(log_file).unwrap_or_default();
+                    let name = format!("PostgreSQL {}", self.instance.installation.major);
+                    return Err(command::failed(name, &status, &log));
+                }
+                sleep(POLL).await;
             }
-            if self.instance.is_ready(child.id()) {
-                return Ok(Running(child));
-            }
-            sleep(POLL).await;
-        }
-        Err(Error::TimedOut { what: "the start of the server".into(), after: LIMIT })
+            Ok(())
+        };
+        command::watch("the start of the server", pid, LIMIT, started).await??;
+        Ok(Running(child))
     }
 
     /// `psql`, logged in as the bootstrap superuser.
     pub fn psql(&self) -> Command {
+        self.psql_in("template1")
+    }
+
+    /// Like [`Self::psql`], in another database.
+    pub fn psql_in(&self, database: &str) -> Command {
         let mut psql = client(&self.instance, &self.instance.installation, "psql");
-        psql.args(["-XAtq", "-U", &self.superuser, "-d", "template1"]);
+        psql.env("PGDATABASE", database).args(["-XAtq", "-U", &self.superuser]);
         psql
     }
 }
@@ -120,8 +130,8 @@ impl Running {
             // The exit status shows whether it has failed before.
             let _ = kill(Pid::from_raw(pid), Signal::SIGINT);
         }
-        let late = Error::TimedOut { what: "the shutdown of the server".into(), after: LIMIT };
-        let status = tokio::time::timeout(LIMIT, self.0.wait()).await.map_err(|_| late)?;
+        let pid = self.0.id();
+        let status = command::watch("the server's shutdown", pid, LIMIT, self.0.wait()).await?;
         match status.map_err(Error::io("wait for", "postgres"))? {
             status if status.success() => Ok(()),
             status => Err(command::failed("postgres".into(), &status, "its shutdown failed")),

@@ -290,6 +290,62 @@ fn check_refuses_a_member_with_other_binaries() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL 16 or earlier and newer PostgreSQL versions: checks 18"]
+fn check_shows_its_progress_and_ends_with_its_command() {
+    let cluster = Cluster::start(vec![data("m3"), data("m2")], &[]);
+    let dir = wrapped(&cluster, "endless", "");
+    let started = Path::new(&dir).join("started");
+    let script = format!("#!/bin/sh\necho $$ > {}\nexec sleep 600\n", started.display());
+    fs::write(Path::new(&dir).join("pg_upgrade"), script).unwrap();
+    let (log, mut command) = (Path::new(&dir).join("log"), cluster.member("m2").command());
+    command.args(["upgrade", "--check", "--bin-dir", &dir]);
+    let mut command = command.stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
+    let pid = until("the progress is shown", || {
+        let is_shown = fs::read_to_string(&log).unwrap().contains("m3: running pg_upgrade");
+        fs::read_to_string(&started).ok().filter(|pid| is_shown && !pid.is_empty())
+    });
+    let (process, work) =
+        (Path::new("/proc").join(pid.trim()), cluster.member("m3").dir.join("data.sempre-upgrade"));
+    assert!(process.exists() && work.exists());
+    command.kill().unwrap();
+    command.wait().unwrap();
+    until("the check is cancelled", || (!process.exists() && !work.exists()).then_some(()));
+}
+
+#[test]
+#[ignore = "needs PostgreSQL 16 or earlier and newer PostgreSQL versions: upgrades to 18"]
+fn upgrade_handles_more_tables_than_the_lock_table_holds_and_large_objects() {
+    let mut cluster = Cluster::configure(vec![data("m3")]);
+    cluster.form(&["route_hold_timeout_ms=30min", "hang_ms=20s", "lease_ttl_ms=5s"]);
+    let small = ["postgresql.max_locks_per_transaction=10", "postgresql.max_connections=20"];
+    cluster.ok(&[&["config", "set"], &small[..]].concat());
+    cluster.ok(&["restart", "m3"]);
+    let each_table = |statement: &str| {
+        format!("do $$ begin for n in 1..4000 loop {statement}; end loop; end $$")
+    };
+    let direct = cluster.member("m3").direct();
+    let create = "execute format('create table \"T.%s\" ()', n); commit";
+    query(&format!("{direct}&options=-csynchronous_commit%3Doff"), &each_table(create)).unwrap();
+    let error = query(&direct, &each_table("execute format('lock \"T.%s\"', n)")).unwrap_err();
+    assert!(error.contains("out of shared memory"), "{error}");
+    sql(&cluster, "select count(lo_create(0)) from generate_series(1, 7)");
+
+    // The rehearsal's result is counted before it is removed.
+    let dir = wrapped(&cluster, "counting", "");
+    let count = "select count(*), (select count(*) from pg_largeobject_metadata) from pg_class where relname ~ '^T'";
+    let script = format!(
+        "#!/bin/sh\n{V18}/pg_upgrade \"$@\" || exit\ncase \"$*\" in */schema*) ;; *) exit ;; esac\n\
+         echo \"{count}\" | {V18}/postgres --single -D new postgres > {dir}/counted\n"
+    );
+    fs::write(Path::new(&dir).join("pg_upgrade"), script).unwrap();
+    upgrade(&cluster, &dir);
+    let counted = fs::read_to_string(Path::new(&dir).join("counted")).unwrap();
+    assert!(counted.contains("\"4000\"") && counted.contains("\"7\""), "{counted}");
+    assert_eq!(sql(&cluster, count), "4000|7");
+    assert_eq!(sql(&cluster, "show max_locks_per_transaction"), "10");
+}
+
+#[test]
 fn upgrade_is_refused_for_another_engine() {
     let mut cluster = Cluster::configure(vec![data("m3")]);
     cluster.ok_at("m3", &["init", "--engine", "mariadb"]);

@@ -1,0 +1,35 @@
+//! Sizes the lock table of a private server, on which `pg_dump` locks all tables of a database.
+//!
+//! The table has `max_locks_per_transaction` entries for each possible process. A higher value of
+//! that parameter or of `max_connections` would be written to the WAL, and would stop the replay of
+//! standbys with a lower one. The number of autovacuum workers counts too, and is not written.
+
+use crate::Instance;
+use std::{fs, path::Path};
+
+/// The default number of workers.
+const WORKERS_MIN: u64 = 3;
+/// The server allows 262,143 processes in all.
+const WORKERS_MAX: u64 = 100_000;
+
+/// The number of entries this many directories below `dir`.
+fn count(dir: &Path, depth: u8) -> u64 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.map(|entry| if depth == 0 { 1 } else { count(&entry.path(), depth - 1) }).sum()
+}
+
+impl Instance {
+    /// The parameter and its value that give a server of version `major` one more lock for each
+    /// relation file of this data directory.
+    pub fn lock_table_setting(&self, major: u32) -> (&'static str, u64) {
+        let data = &self.layout.data_dir;
+        let files = sempre_fs_util::run_blocking(|| {
+            count(&data.join("base"), 1) + count(&data.join("pg_tblspc"), 3)
+        });
+        let control = self.control_data().ok();
+        let locks = control.and_then(|c| c.floors.get("max_locks_per_transaction").copied());
+        let workers = WORKERS_MIN + files / locks.unwrap_or(64).max(1);
+        let name = if major >= 18 { "autovacuum_worker_slots" } else { "autovacuum_max_workers" };
+        (name, workers.min(WORKERS_MAX))
+    }
+}
