@@ -4,6 +4,7 @@
 mod archive;
 mod archived;
 mod base;
+mod catch_up;
 mod changes;
 mod configuration;
 mod coverage;
@@ -32,11 +33,12 @@ mod work;
 
 pub use archive::{Archive, FlushPolicy, WalSource};
 pub use base::{BaseBackup, ClusterView, back_up};
+pub use catch_up::complete_segment;
 pub use configuration::Configuration;
 pub use coverage::Coverage;
 pub use engine::{PostgresBackup, PostgresServer};
 pub use error::{Error, Result};
-pub use extend::{Position, archived_end, archived_history, extend_wal};
+pub use extend::{Position, archived_end, archived_history, extend_wal, timeline_of};
 pub use instant::{InstantServer, Listen};
 pub use restore::{Restore, installation_for};
 pub use seed::Seed;

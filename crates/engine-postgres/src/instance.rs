@@ -103,7 +103,9 @@ impl Instance for PostgresServer {
 
     async fn run_background(self: Arc<Self>, cluster: ClusterHandle) {
         let upgrades = self.clone().finish_upgrades(cluster.consensus.clone());
-        tokio::join!(upgrades, SlotSynchronizer::new(self, cluster).run());
+        let (consensus, snapshot) = (cluster.consensus.clone(), cluster.snapshot.clone());
+        let catch_up = crate::catch_up::run(self.clone(), ClusterHandle { consensus, snapshot });
+        tokio::join!(upgrades, catch_up, SlotSynchronizer::new(self, cluster).run());
     }
 
     async fn peer_call(

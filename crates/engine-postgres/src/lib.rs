@@ -4,6 +4,7 @@
 //! statements and files of a single server are in `sempre-postgres`.
 
 mod audit;
+mod catch_up;
 mod compare;
 mod configuration;
 mod demo;

@@ -3,7 +3,7 @@
 mod between_jobs;
 mod version;
 
-use crate::{routing::CatalogSessions, steps::Fallback};
+use crate::{catch_up::CatchUp, routing::CatalogSessions, steps::Fallback};
 use anyhow::{Context, Result};
 use between_jobs::BetweenJobs;
 use sempre_api::codes;
@@ -31,6 +31,7 @@ pub struct PostgresServer {
     /// Locks the work directory of a major upgrade, and tells when it was prepared.
     pub upgrade_work: Mutex<Option<std::time::Instant>>,
     pub between_jobs: BetweenJobs,
+    pub catch_up: CatchUp,
     pub fallback: Fallback,
     pub catalogs: CatalogSessions,
     /// The one connection that checks whether commits wait. When the standbys are down, all clients
@@ -94,6 +95,7 @@ impl PostgresServer {
             instance: version::CurrentInstance::new(instance),
             upgrade_work: Mutex::default(),
             between_jobs: BetweenJobs::default(),
+            catch_up: CatchUp::default(),
             fallback: Fallback::default(),
             catalogs: CatalogSessions::default(),
             commit_session: Mutex::default(),

@@ -1,6 +1,7 @@
 //! Executes jobs and steps on PostgreSQL.
 
 mod bootstrap;
+mod clone;
 mod configure;
 mod drain;
 mod fallback;
@@ -17,6 +18,7 @@ use crate::{PostgresServer, server::upstream};
 use anyhow::{Context, Result, bail};
 use sempre_decide::member::Step;
 use sempre_engine::{GUARD_TIMEOUT, Job, JobContext, Outcome};
+use sempre_fs_util::while_progressing;
 use sempre_guard::StopMode;
 use sempre_member::Applied;
 use sempre_model::{
@@ -25,7 +27,7 @@ use sempre_model::{
     cluster_state::{Cause, Fenced, Phase},
     command::Change,
 };
-use sempre_postgres::{CloneOptions, Instance, ServerRole, Upstream};
+use sempre_postgres::{Instance, ServerRole, Upstream};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -34,7 +36,7 @@ use std::{
     ops::{Deref, DerefMut},
     sync::Arc,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// The polling interval for short waits.
 pub(crate) const POLL: Duration = Duration::from_millis(10);
@@ -43,7 +45,7 @@ const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for the server to load a changed `pg_hba.conf`. The file is checked for errors after
 /// it.
 const HBA_LOAD_TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for a promotion, which takes long only if much WAL is left to replay.
+/// A promotion fails if the server makes no progress for this long. It first replays all its WAL.
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay of the checkpoint after a planned promotion.
 const CHECKPOINT_AFTER: Duration = Duration::from_millis(500);
@@ -83,6 +85,8 @@ impl PostgresJob {
         match job {
             Job::Step(step) => {
                 self.server.note_overrides();
+                let server = self.server.clone();
+                let _no_wal_is_added = server.catch_up.pause().await;
                 self.step(step).await
             }
             Job::Bootstrap => self.bootstrap().await,
@@ -159,7 +163,12 @@ impl PostgresJob {
             Step::Recover { repository, timeline, .. } => self.recover(repository, *timeline).await,
             Step::RestoreInPlace(order) => self.restore_in_place(order).await,
             Step::Upgrade(step) => self.upgrade(step).await,
-            Step::Restart => self.restart().await,
+            Step::Restart => {
+                if let Ok(session) = self.server.session().await {
+                    clone::disconnect_clones(&session).await;
+                }
+                self.restart().await
+            }
             Step::Group(_) | Step::ReplicaSet(_) => bail!("PostgreSQL supports only standbys"),
             Step::Rest => self.start_read_only().await,
             Step::EndRest => {
@@ -273,8 +282,9 @@ impl PostgresJob {
         // Two promotions must never give the same number to different timelines.
         self.instance().reserve_timelines(Timeline(u32::try_from(generation.0)?))?;
         let session = self.server.spare_session().await?;
-        let promoted = timeout(PROMOTE_TIMEOUT, self.server.promote_unblocked(&session)).await;
-        promoted.context("the promotion timed out")??;
+        let (pid, promoted) = (self.server.server_pid(), self.server.promote_unblocked(&session));
+        let promoted = while_progressing(pid, PROMOTE_TIMEOUT, promoted).await;
+        promoted.context("the promotion made no progress")??;
         self.applied.recovered = Some(session.flush_lsn().await?);
         self.applied.promoted = true;
         // The configuration was loaded before the promotion, so it applied to every commit.
@@ -399,6 +409,7 @@ impl PostgresJob {
         // Routers learn of the demotion at this time.
         let began = Instant::now();
         if let Ok(session) = self.server.spare_session().await {
+            clone::disconnect_clones(&session).await;
             self.drain(&session, began).await;
             // A shutdown waits until every connected standby has all WAL.
             for member in self.record.data_members().filter(|m| m.tags.is_delayed()) {
@@ -433,34 +444,5 @@ impl PostgresJob {
             member: Box::new(sempre_model::Member { own_certificate, ..me.clone() }),
             token_hash: None,
         })
-    }
-
-    pub(crate) async fn clone_data(&mut self, source: &MemberId, discard: bool) -> Result<Outcome> {
-        self.refuse_foreign().await?;
-        self.stop(StopMode::Fast).await?;
-        let upstream = self.upstream(source)?;
-        let report = self.progress.clone();
-        let from = source.clone();
-        let options = CloneOptions::default();
-        self.instance()
-            .clone_from(&upstream, &options, move |progress| {
-                let text = format!(
-                    "cloning from {from}: {} of {} MB",
-                    progress.done_bytes >> 20,
-                    progress.total_bytes.unwrap_or(0) >> 20
-                );
-                report(text);
-            })
-            .await?;
-        self.instance().prepare_role(true)?;
-        self.applied.by_hand = false;
-        self.applied.checked_for = self.record.generation;
-        self.applied.resting = false;
-        self.server.dir.set_applied(&self.applied)?;
-        let data = self.server.inspect_data().await;
-        let me = self.instance().me.clone();
-        let mut propose = if discard { vec![Change::ReinitDone(me)] } else { Vec::new() };
-        propose.extend(self.certificate_change().await);
-        Ok(Outcome { data: Some(data), checked: true, propose, ..self.done() })
     }
 }

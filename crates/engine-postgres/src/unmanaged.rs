@@ -8,6 +8,7 @@ use sempre_member::Config;
 use sempre_model::{
     Generation, Lsn, MemberId,
     cluster_state::Secrets,
+    incarnation::ReplicaNames,
     site::{LogPosition, SharedSettings, UnmanagedServer},
 };
 use sempre_postgres::{ADMIN_ROLE, Encryption, Installation, REPLICATION_ROLE, Upstream};
@@ -95,6 +96,18 @@ impl PostgresServer {
         if let Some(positions) = positions {
             session.ensure_slots(&record.data_members().map(|m| m.name.clone()).collect()).await?;
             session.advance_slots(positions, &Default::default()).await?;
+            // A former standby leader has left its last `xmin` there.
+            let used = record.standby_leader().map(|name| ReplicaNames::default().slot(name));
+            for slot in session.slots().await? {
+                if slot.has_horizon
+                    && slot.active_pid.is_none()
+                    && Some(&slot.name) != used.as_ref()
+                {
+                    let server = crate::server::upstream(&record, &source.name, None)?;
+                    let connection = self.instance.remote_replication(&server, "sempre:horizon");
+                    connection.await?.release_horizon(&slot.name).await?;
+                }
+            }
         }
         let (timeline, lsn) = (session.history().await?.timeline, session.flush_lsn().await?);
         *self.source_session.lock().await = Some(session);

@@ -182,6 +182,9 @@ impl Job {
         if let Job::Step(Step::ReplicaSet(set::Step::Seed(_))) = self {
             return record.fencing_restore().is_some();
         }
+        if let Job::Step(Step::Clone { from, .. }) = self {
+            return record.member_of_any_site(from).is_none();
+        }
         let Job::Step(Step::RestoreInPlace(order)) = self else { return false };
         record.backups.in_place.as_ref().is_none_or(|o| o.version != order.version)
     }

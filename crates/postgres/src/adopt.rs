@@ -22,8 +22,10 @@ use std::{
     time::Duration,
 };
 
-/// A clean shutdown first flushes all dirty buffers.
+/// The server may make no progress for this long. A clean shutdown first flushes all dirty buffers.
 const STOP_LIMIT: Duration = Duration::from_secs(300);
+/// The interval at which a stopping server is checked.
+const STOP_POLL: Duration = Duration::from_millis(20);
 /// The suffix of the copy that is kept of each file that adoption changes.
 const ORIGINAL: &str = ".before-sempre";
 /// Keeps the server's and the database's settings from failing the statements of adoption.
@@ -158,9 +160,14 @@ impl Instance {
         tracing::info!(pid, "shutting down the unmanaged server");
         let mut stop = command::command(&self.installation.program("pg_ctl"));
         stop.arg("stop").arg("-D").arg(&self.layout.data_dir);
-        stop.args(["--mode=fast", "--wait", "--silent"]);
-        stop.arg(format!("--timeout={}", STOP_LIMIT.as_secs()));
-        command::run(stop, "", STOP_LIMIT + Duration::from_secs(5)).await.map(|_| ())
+        stop.args(["--mode=fast", "--no-wait", "--silent"]);
+        command::run(stop, "", STOP_LIMIT).await?;
+        let stopped = async {
+            while self.running_pid() == Some(pid) {
+                tokio::time::sleep(STOP_POLL).await;
+            }
+        };
+        command::watch("the shutdown of the server", Some(pid), STOP_LIMIT, stopped).await
     }
 }
 

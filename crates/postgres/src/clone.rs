@@ -5,8 +5,10 @@ use crate::{
     external_dirs::ExternalDirs,
     files,
     init::{put_in_place, refuse_root},
+    retained::segment_start,
 };
 use rustix::fs::RenameFlags;
+use sempre_model::Lsn;
 use std::{fs, path::Path, process::Stdio, time::Duration};
 use tokio::io::{AsyncReadExt, BufReader};
 
@@ -32,6 +34,13 @@ pub struct Progress {
 /// The clone fails if `pg_basebackup` neither prints nor uses the disk for this long. It is idle
 /// during the initial checkpoint of a large, busy source.
 const SILENCE_LIMIT: Duration = Duration::from_secs(600);
+
+/// The limits of streaming replication detect a failure within seconds. A clone cannot be resumed,
+/// so both of its sides wait for [`SILENCE_LIMIT`]. Of two values for a key, libpq uses the last.
+const PATIENT: &str = "tcp_user_timeout=0 keepalives_idle=10 keepalives_interval=10 \
+    keepalives_count=60 connect_timeout=10 options='-c wal_sender_timeout=600s \
+    -c tcp_user_timeout=0 -c tcp_keepalives_idle=10 -c tcp_keepalives_interval=10 \
+    -c tcp_keepalives_count=60'";
 
 /// The message of `pg_basebackup` for a target directory that is not empty. It checks all
 /// directories before it writes.
@@ -106,7 +115,7 @@ impl Instance {
         let name = format!("{}:clone", self.me);
         let conninfo = source.conninfo(self, &name, &self.tool_pass_file(), None);
         let mut tool = command::command(&self.installation.program("pg_basebackup"));
-        tool.arg("-D").arg(work).arg("-d").arg(conninfo);
+        tool.arg("-D").arg(work).arg("-d").arg(format!("{conninfo} {PATIENT}"));
         tool.args(["--wal-method=stream", "--checkpoint=fast", "--progress", "--no-password"]);
         if let Some(wal) = wal {
             tool.arg("--waldir").arg(wal);
@@ -151,6 +160,17 @@ impl Instance {
         let words: Vec<&str> =
             text.split(['\r', '\n']).filter(|l| parse_progress(l).is_none()).collect();
         Err(command::failed("pg_basebackup".into(), &status, &words.join("\n")))
+    }
+
+    /// A position before which the running clone has all WAL that it needs.
+    pub fn cloned_wal(&self) -> Option<Lsn> {
+        let mut starts = Vec::new();
+        for entry in fs::read_dir(self.clone_dir().join("pg_wal")).ok()?.flatten() {
+            // Each segment has its full size from the start, apart from one that is being created.
+            let name = entry.file_name().to_string_lossy().into_owned();
+            starts.extend(segment_start(&name, entry.metadata().ok()?.len()));
+        }
+        starts.into_iter().max()
     }
 
     /// Whether the old data can stay until the clone is complete.

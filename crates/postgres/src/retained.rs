@@ -1,11 +1,15 @@
 //! Compares the WAL that a standby needs with the WAL that its upstream still has.
 
-use crate::{Instance, Result, Session, session::get};
-use sempre_model::ids::Lsn;
+use crate::{
+    ControlData, Error, Instance, Result, Session,
+    session::get,
+    wal::{has_page, segment_name},
+};
+use sempre_model::ids::{Lsn, Timeline};
 use std::{collections::BTreeSet, fs};
 
 /// The first position of the WAL segment with this file name.
-fn segment_start(name: &str, segment_bytes: u64) -> Option<Lsn> {
+pub(crate) fn segment_start(name: &str, segment_bytes: u64) -> Option<Lsn> {
     let number = |hex: Option<&str>| u32::from_str_radix(hex?, 16).ok().map(u64::from);
     let (high, low) = (number(name.get(8..16))?, number(name.get(16..))?);
     (name.len() == 24).then(|| Lsn(high << 32 | low.saturating_mul(segment_bytes)))
@@ -35,12 +39,37 @@ impl Session {
 }
 
 impl Instance {
+    /// The position at which `backup_label` lets recovery start, until the server has read it.
+    pub fn backup_start(&self) -> Option<Lsn> {
+        let label = fs::read_to_string(self.layout.data_dir.join("backup_label")).ok()?;
+        let start = label.lines().find_map(|line| line.strip_prefix("START WAL LOCATION: "))?;
+        start.split(' ').next()?.parse().ok()
+    }
+
+    /// Whether `pg_wal` has the WAL from the start of this segment. The rest may be missing.
+    pub fn has_segment(&self, control: &ControlData, timeline: Timeline, number: u64) -> bool {
+        has_page(&self.wal_dir(), control, timeline, Lsn(number * control.wal_segment_bytes + 1))
+    }
+
+    /// Whether this timeline's segment in `pg_wal` has other WAL than `content` before `end`.
+    pub fn segment_differs(&self, timeline: Timeline, content: &[u8], end: Lsn) -> bool {
+        let bytes = content.len() as u64;
+        let known = &content[..(end.0 % bytes) as usize];
+        let own = fs::read(self.wal_dir().join(segment_name(timeline, end.0 / bytes, bytes)));
+        own.is_ok_and(|own| !own.starts_with(known))
+    }
+
+    /// Puts a complete segment into `pg_wal`, atomically and durably. The server may be running.
+    pub fn put_segment(&self, timeline: Timeline, number: u64, content: &[u8]) -> Result<()> {
+        let path = self.wal_dir().join(segment_name(timeline, number, content.len() as u64));
+        let written = sempre_fs_util::write_durably(&path, content, 0o600);
+        written.map_err(Error::io("write", path))
+    }
+
     /// After a rewind: the first position that recovery needs and `pg_wal` does not contain.
     pub fn first_missing_wal(&self) -> Option<Lsn> {
         let segment_bytes = self.control_data().ok()?.wal_segment_bytes;
-        let label = fs::read_to_string(self.layout.data_dir.join("backup_label")).ok()?;
-        let start = label.lines().find_map(|line| line.strip_prefix("START WAL LOCATION: "))?;
-        let start: Lsn = start.split(' ').next()?.parse().ok()?;
+        let start = self.backup_start()?;
         let files = fs::read_dir(self.wal_dir()).ok()?.flatten();
         let present: BTreeSet<Lsn> = files
             .filter_map(|file| segment_start(file.file_name().to_str()?, segment_bytes))

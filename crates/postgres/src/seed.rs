@@ -17,6 +17,8 @@ impl Instance {
         refuse_root()?;
         self.refuse_running("replace")?;
         self.prepare_dirs()?;
+        // An interrupted clone may have left a copy of the database.
+        files::remove_tree(&self.clone_dir())?;
         // The links to external directories may be removed before seeding completes.
         self.record_external_dirs(&self.own_external_dirs()?)?;
         let data_dir = &self.layout.data_dir;

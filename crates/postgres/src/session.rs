@@ -348,6 +348,13 @@ impl Session {
         get(&row, 0, doing)
     }
 
+    /// Terminates the walsenders of clones. One whose client is stalled would hold up a shutdown.
+    pub async fn terminate_clones(&self) -> Result<()> {
+        let sql = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_replication \
+             WHERE application_name LIKE '%:clone'";
+        self.row("terminate the walsenders of clones", sql, &[]).await.map(drop)
+    }
+
     /// The server's `data_directory` setting.
     pub async fn data_directory(&self) -> Result<PathBuf> {
         let doing = "report its data directory";

@@ -2,6 +2,7 @@
 //! with a clone. The WAL that a rewind would discard is saved first, or else the data are kept.
 
 use super::{FENCE_TIMEOUT, POLL, PostgresJob};
+use crate::catch_up::Archives;
 use anyhow::{Context, Result, bail, ensure};
 use sempre_engine::Outcome;
 use sempre_guard::StopMode;
@@ -16,6 +17,8 @@ use std::{
 const STALL_LIMIT: Duration = Duration::from_secs(2);
 /// The same for a standby with a `restore_command`, which may still supply that WAL.
 const STALL_LIMIT_WITH_ARCHIVE: Duration = Duration::from_secs(60);
+/// The same while a repository may have that WAL, but cannot be read.
+const STALL_LIMIT_WITH_REPOSITORY: Duration = Duration::from_secs(600);
 
 impl PostgresJob {
     pub(crate) async fn rejoin(&mut self, upstream: &MemberId) -> Result<Outcome> {
@@ -143,12 +146,27 @@ impl PostgresJob {
     /// would never become consistent.
     async fn rewind(&self, primary: &MemberId, lsn: Lsn) -> Result<()> {
         let cluster = self.record.cluster.as_ref().context("the cluster is not initialized")?;
-        self.require_wal(primary, lsn).await?;
+        self.require_obtainable_wal(primary, lsn).await?;
         self.instance().rewind(&self.upstream(primary)?, &cluster.secrets.admin).await?;
         match self.instance().first_missing_wal() {
-            Some(missing) => self.require_wal(primary, missing).await,
+            Some(missing) => self.require_obtainable_wal(primary, missing).await,
             None => Ok(()),
         }
+    }
+
+    fn archives(&self) -> Archives {
+        Archives::new(&self.server, |name| self.refuse_other_history(name).is_ok())
+    }
+
+    /// Like [`Self::require_wal`], but a repository may have the WAL instead.
+    async fn require_obtainable_wal(&self, primary: &MemberId, needed: Lsn) -> Result<()> {
+        let Err(removed) = self.require_wal(primary, needed).await else { return Ok(()) };
+        let history = self.remote(primary).await?.history().await?;
+        let bytes = self.instance().control_data()?.wal_segment_bytes;
+        let number = needed.0 / bytes;
+        let segment = (sempre_backup_postgres::timeline_of(&history, number, bytes), number);
+        let found = self.archives().segment(segment, bytes).await;
+        found.ok().flatten().map(drop).ok_or(removed)
     }
 
     pub(super) async fn require_wal(&self, member: &MemberId, needed: Lsn) -> Result<()> {
@@ -163,7 +181,10 @@ impl PostgresJob {
         if oldest <= end || self.record.paused {
             return Ok(Vec::new());
         }
+        let may_be_archived =
+            !self.archives().is_empty() && !self.server.catch_up.archives_lack_wal();
         let limit = match self.server.session().await?.has_restore_command().await? {
+            _ if may_be_archived => STALL_LIMIT_WITH_REPOSITORY,
             true => STALL_LIMIT_WITH_ARCHIVE,
             false => STALL_LIMIT,
         };

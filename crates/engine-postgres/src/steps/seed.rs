@@ -15,8 +15,6 @@ use sempre_model::{
 use sempre_postgres::History;
 use std::time::Duration;
 
-/// The number of files that are restored concurrently.
-const THREADS: usize = 2;
 /// The number of attempts if the worker dies, which does not indicate a fault of the repository.
 /// Each attempt reuses the files of the previous one.
 const ATTEMPTS: u32 = 3;
@@ -117,7 +115,8 @@ impl PostgresJob {
         }
         self.instance().begin_seeding()?;
         let instance = Box::new(self.instance().clone());
-        let seed = Seed { instance, location, system_identifier, history, to, threads: THREADS };
+        let threads = sempre_backup_jobs::threads(&self.record.policy);
+        let seed = Seed { instance, location, system_identifier, history, to, threads };
         let report = self.progress.clone();
         let on_message = |message| {
             let WorkerMessage::Progress(now) = message else { return };

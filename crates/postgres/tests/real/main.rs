@@ -1,6 +1,7 @@
 //! Tests against real PostgreSQL servers. Under root, they run as the system user `postgres`.
 
 mod adopting;
+mod cloning;
 mod configuring;
 mod controlling;
 mod encrypting;

@@ -1,5 +1,6 @@
 //! The agent keeps control of PostgreSQL under unusual settings and manual changes.
 
+mod catch_up;
 mod clients;
 mod delayed;
 mod logins;

@@ -36,8 +36,8 @@ fn standby_site_catches_up_from_the_repository_and_fences_the_old_site_out_of_it
     west.run_site();
     until_equal(&east, &west);
     west.until_following();
-    let seeded = |event: &serde_json::Value| event["text"].as_str().unwrap().contains("was seeded");
-    assert!(west.events().iter().any(seeded), "{:?}", west.events());
+    let events = serde_json::to_string(&west.events()).unwrap();
+    assert!(events.contains("b1 takes it from the repository main"), "{events}");
 
     // The old site is down during the failover, and cannot learn of it afterwards.
     east.kill_site();

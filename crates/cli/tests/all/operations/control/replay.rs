@@ -3,7 +3,8 @@
 use super::{Client, primary, sql, standbys, start, until_event, until_sql};
 use crate::common::{cluster::Cluster, writer::Writer};
 
-const REPLAY_WAIT: &str = "select wait_event from pg_stat_activity where backend_type = 'startup'";
+pub(super) const REPLAY_WAIT: &str =
+    "select wait_event from pg_stat_activity where backend_type = 'startup'";
 
 #[test]
 fn failover_removes_what_holds_up_replay() {

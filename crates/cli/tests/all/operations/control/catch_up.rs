@@ -1,0 +1,88 @@
+//! A standby that is far behind gets its WAL without a clone.
+
+use super::{primary, sql, start, until_event, until_sql};
+use crate::common::cluster::{Cluster, signal};
+use nix::{sys::signal::Signal, unistd::Pid};
+use std::{
+    fs,
+    os::unix::fs::{MetadataExt, PermissionsExt},
+};
+
+/// A clone would replace the data directory.
+fn data_inode(cluster: &Cluster, member: &str) -> u64 {
+    fs::metadata(cluster.data_dir(member)).unwrap().ino()
+}
+
+/// Writes a row in each of ten segments of 4 MB. `is_safe` says when the next checkpoint may remove WAL.
+fn write_segments(cluster: &Cluster, member: &str, is_safe: impl Fn(&Cluster) -> Option<()>) {
+    let insert = "insert into w select count(*) from w; select pg_switch_wal()";
+    for _ in 0..10 {
+        sql(cluster, member, insert);
+        cluster.until("the WAL has a copy", &is_safe);
+        sql(cluster, member, "checkpoint");
+    }
+}
+
+#[test]
+fn standby_and_former_primary_take_removed_wal_from_a_repository() {
+    let settings = ["slot_max_wal_bytes=16MB", "postgresql.wal_keep_size=0"];
+    let mut cluster = start(&["m1", "m2", "m3"], &settings);
+    let dir = cluster.folder.path().join("repository");
+    fs::create_dir(&dir).unwrap();
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
+    cluster.ok(&["backup", "init", "main", "--dir", dir.to_str().unwrap()]);
+    cluster.ok(&["backup", "run"]);
+    let is_archived = |cluster: &Cluster| {
+        (cluster.status()?["repositories"][0]["lag_bytes"].as_u64()? < 4096).then_some(())
+    };
+    let returns = |cluster: &mut Cluster, member: &str, rows: &str| {
+        let inode = data_inode(cluster, member);
+        cluster.run(member);
+        until_event(cluster, &format!("{member} takes it from the repository main"));
+        until_sql(cluster, member, "select count(*) from w", rows);
+        cluster.until_healthy();
+        assert_eq!(data_inode(cluster, member), inode);
+    };
+
+    cluster.stop("m3");
+    write_segments(&cluster, "m1", is_archived);
+    returns(&mut cluster, "m3", "10");
+
+    // The primary is lost with WAL that no other member has.
+    for sender in sql(&cluster, "m1", "select pid from pg_stat_replication").lines() {
+        signal(Pid::from_raw(sender.parse().unwrap()), Signal::SIGSTOP);
+    }
+    cluster.write_local("m1", 1);
+    cluster.kill_members(&["m1"]);
+    cluster.until("a standby is promoted", |cluster| {
+        cluster.status().filter(|status| status["writable"] == true && status["primary"] != "m1")
+    });
+    write_segments(&cluster, &primary(&cluster), is_archived);
+    returns(&mut cluster, "m1", "20");
+    until_event(&cluster, "m1: rewound to");
+}
+
+#[test]
+fn standby_that_replays_a_backlog_keeps_receiving_wal() {
+    let settings = ["durability=async", "slot_max_wal_bytes=16MB", "postgresql.wal_keep_size=0"];
+    let mut cluster = start(&["m1", "m2", "m3"], &settings);
+    let inode = data_inode(&cluster, "m3");
+    sql(&cluster, "m3", "alter system set recovery_min_apply_delay = '1h'");
+    sql(&cluster, "m3", "select pg_reload_conf()");
+    until_sql(&cluster, "m3", "show recovery_min_apply_delay", "1h");
+    sql(&cluster, "m1", "create table backlog ()");
+    until_sql(&cluster, "m3", super::replay::REPLAY_WAIT, "RecoveryApplyDelay");
+    cluster.stop("m3");
+    cluster.run("m3");
+    until_sql(&cluster, "m3", super::replay::REPLAY_WAIT, "RecoveryApplyDelay");
+
+    let is_short = "select pg_current_wal_lsn() - restart_lsn < 10 << 20 \
+        from pg_replication_slots where slot_name = 'sempre_m3'";
+    write_segments(&cluster, "m1", |cluster| (sql(cluster, "m1", is_short) == "t").then_some(()));
+    assert_eq!(sql(&cluster, "m3", "select count(*) from pg_stat_wal_receiver"), "0");
+    sql(&cluster, "m3", "alter system reset recovery_min_apply_delay");
+    sql(&cluster, "m3", "select pg_reload_conf()");
+    until_sql(&cluster, "m3", "select count(*) from w", "10");
+    cluster.until_healthy();
+    assert_eq!(data_inode(&cluster, "m3"), inode);
+}
