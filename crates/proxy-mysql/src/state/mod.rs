@@ -53,6 +53,10 @@ pub(crate) struct State {
     insert_id: u64,
     /// A crash lost `LAST_INSERT_ID()`, and no statement has set it since.
     lost_insert_id: bool,
+    /// The last read could not check the sequences, because there are too many tables.
+    has_unlisted_sequences: bool,
+    /// The session was migrated after such a read.
+    lost_last_values: bool,
     pub variables: Variables,
     user_variables: UserVariables,
     objects: Objects,
@@ -185,6 +189,7 @@ impl State {
             (self.insert_id, self.lost_insert_id) = (0, true);
         }
         self.unread.sequences = false;
+        self.lost_last_values |= self.has_unlisted_sequences;
         self.user_variables.disconnected();
     }
 
@@ -218,7 +223,9 @@ impl State {
 
     /// Whether the statement reads a value that an earlier migration may have lost.
     pub fn may_lack(&self, effects: &Effects) -> bool {
-        self.lost_insert_id && effects.reads.insert_id || self.user_variables.may_lack(effects)
+        self.lost_insert_id && effects.reads.insert_id
+            || self.lost_last_values && effects.reads.last_value
+            || self.user_variables.may_lack(effects)
     }
 
     /// The state that another server cannot be given, described for an error message.

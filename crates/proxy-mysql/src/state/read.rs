@@ -82,6 +82,10 @@ impl State {
         server: &mut Server,
         catalogs: &Catalogs,
     ) -> Result<Option<String>, QueryError> {
+        if self.lost_last_values && effects.reads.last_value {
+            let what = "the last value of a sequence (LASTVAL), if it had one";
+            return Ok(Some(what.into()));
+        }
         let doubtful = self.user_variables.doubtful(effects);
         doubtful.iter().for_each(|name| self.user_variables.add(name));
         self.read(server, catalogs).await?;
@@ -172,6 +176,8 @@ impl State {
         if server.is_mariadb && !self.objects.tables_are_locked {
             let viewer = (self.account.clone(), self.role.clone());
             let names = catalogs.sequences(server, viewer).await?;
+            self.has_unlisted_sequences = names.is_none();
+            let names = names.unwrap_or_default();
             let select = |name: &Vec<u8>| server.select([b"LASTVAL(", &name[..], b")"].concat());
             let mut commands: Vec<_> = names.iter().map(select).collect();
             let begins = server.status & (status::AUTOCOMMIT | status::IN_TRANSACTION) == 0;

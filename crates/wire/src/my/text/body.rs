@@ -83,6 +83,9 @@ fn keyword(
         b"nextval" if is_call() => return next_value(effects),
         // A column, or `sequence.NEXTVAL` with `sql_mode=ORACLE`.
         b"nextval" => return before == Token::Symbol(b'.'),
+        b"value" if before.is("previous") => effects.reads.last_value = true,
+        b"lastval" => effects.reads.last_value |= is_call(),
+        b"currval" => effects.reads.last_value |= before == Token::Symbol(b'.'),
         b"row_count" => effects.reads.row_count |= is_call() || verb.is("get"),
         b"found_rows" => effects.reads.found_rows |= is_call(),
         b"warnings" | b"errors" => effects.reads.warnings |= verb.is("show"),

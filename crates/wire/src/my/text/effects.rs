@@ -64,6 +64,8 @@ pub struct Reads {
     pub warnings: bool,
     /// `LAST_INSERT_ID()`.
     pub insert_id: bool,
+    /// The last value of a sequence.
+    pub last_value: bool,
 }
 
 impl Reads {
@@ -145,6 +147,7 @@ impl Effects {
         self.reads.found_rows |= other.reads.found_rows;
         self.reads.warnings |= other.reads.warnings;
         self.reads.insert_id |= other.reads.insert_id;
+        self.reads.last_value |= other.reads.last_value;
         self.counts += other.counts;
         for (name, is_assigned) in &other.variables {
             self.variable(name.clone(), *is_assigned);
