@@ -3,6 +3,9 @@
 //! In ascending precedence: sempre's defaults, the member's own `config_file`, the cluster's
 //! parameters, and the settings that sempre manages.
 
+#[cfg(test)]
+mod reference;
+
 use anyhow::{Context, Result, ensure};
 use serde_json::{Map, Value, json};
 use std::{collections::BTreeMap, path::Path};

@@ -1,6 +1,9 @@
 //! Generates the server's option file before each start. Changes to a running server are made with
 //! statements.
 
+#[cfg(test)]
+mod reference;
+
 use crate::{
     Error, Flavour, Instance, Result, gtid, gtid_set, options::PLUGINS, schedule::SCHEDULER,
 };
@@ -96,16 +99,18 @@ pub(crate) const DEFAULTS: [(&str, &str); 3] = [
     // Three days: the time that a standby can be down without needing a new clone.
     ("binlog_expire_logs_seconds", "259200"),
 ];
-pub(crate) const MARIADB_DEFAULTS: [(&str, &str); 5] = [
+pub(crate) const MARIADB_DEFAULTS: [(&str, &str); 6] = [
     // For each standby that connects, the primary reads one file up to its GTID. Commits may wait
     // for that.
     ("max_binlog_size", "64M"),
     ("slave_parallel_threads", "4"),
+    // A standby syncs its relay log after each event, so a large statement should have few events.
+    ("binlog_row_event_max_size", "256K"),
     // In seconds. Releases a client's locks soon after its network fails, instead of after two
     // hours.
     ("tcp_keepalive_time", "10"),
-    ("tcp_keepalive_interval", "3"),
-    ("tcp_keepalive_probes", "3"),
+    ("tcp_keepalive_interval", "1"),
+    ("tcp_keepalive_probes", "10"),
 ];
 /// By default, MariaDB 11.4 lets no binary log expire on a server without replicas, except in Galera.
 const PURGE_WITHOUT_REPLICAS: (&str, &str) = ("slave_connections_needed_for_purge", "0");

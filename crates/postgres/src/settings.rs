@@ -1,5 +1,8 @@
 //! The desired settings of a server, and their rendering as `sempre.conf`.
 
+#[cfg(test)]
+mod reference;
+
 use crate::{
     Encryption, Instance, Upstream,
     parameters::{FLOORED, MIN_SENDERS, canonical, check_parameter, parse_integer},
@@ -145,8 +148,8 @@ pub(crate) const DEFAULTS: [(&str, &str); 12] = [
     // Dead clients are detected within about 20 s. `tcp_user_timeout` would also end a client that
     // does not read, so the audit finds the dead ones that have unacknowledged data.
     ("tcp_keepalives_idle", "10"),
-    ("tcp_keepalives_interval", "3"),
-    ("tcp_keepalives_count", "3"),
+    ("tcp_keepalives_interval", "1"),
+    ("tcp_keepalives_count", "10"),
     ("log_line_prefix", "%m [%p] %q%u@%d "),
     ("log_checkpoints", "on"),
     ("password_encryption", "scram-sha-256"),
@@ -388,7 +391,7 @@ mod tests {
         SyncSet { members: names.iter().map(|n| MemberId::new(*n).unwrap()).collect(), k }
     }
 
-    fn instance(major: u32) -> Instance {
+    pub(super) fn instance(major: u32) -> Instance {
         let path = PathBuf::new;
         Instance {
             installation: crate::Installation { bin_dir: path(), major },

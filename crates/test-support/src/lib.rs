@@ -15,6 +15,7 @@ pub mod released;
 pub mod route;
 #[cfg(feature = "backup")]
 pub mod s3;
+pub mod settings_page;
 pub mod template;
 pub mod tls;
 pub mod user;
