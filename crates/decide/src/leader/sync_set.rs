@@ -17,6 +17,8 @@ use std::collections::BTreeSet;
 /// The largest lag at which a standby joins the sync set, bytes. Commits may wait for it from then
 /// on.
 const SYNC_JOIN_LAG_BYTES: u64 = 16 << 20;
+/// The largest replay delay at which a standby joins that must first apply its log, ms.
+const SYNC_JOIN_REPLAY_MS: u64 = 3_000;
 /// The sync set changes only if the primary's last heartbeat is within this many intervals.
 const PRIMARY_CURRENT_HEARTBEATS: u64 = 4;
 /// An idle standby replies once per second, so this time is added to `sync_timeout_ms`, ms.
@@ -124,9 +126,12 @@ pub fn desired_sync(view: &LeaderView, primary: &MemberId, database: &Database) 
             // The flush position of a diverged standby does not refer to the primary's log.
             let fits = view.database(m).is_none_or(|d| d.fits == view.record.generation);
             let near = database.lsn.bytes_since(downstream.flush_lsn) < SYNC_JOIN_LAG_BYTES;
+            let is_busy = view
+                .database(m)
+                .is_some_and(|d| d.syncs_after_replay && d.replay.delay_ms > SYNC_JOIN_REPLAY_MS);
             downstream.state == "streaming"
                 && downstream.reply_age_ms < view.record.policy.sync_timeout_ms + IDLE_REPLY_MS
-                && (present || fits && near)
+                && (present || fits && near && !is_busy)
         })
         .collect();
     trim(view, primary, able)

@@ -288,6 +288,21 @@ fn a_primary_that_the_leader_itself_streams_from_is_not_lost() {
 }
 
 #[test]
+fn standby_that_must_apply_first_joins_the_sync_set_only_when_it_is_current() {
+    let mut all = Cluster3::serving("m0");
+    (all.record.sync, all.record.sync_wanted) = (set(1, &["m1"]), set(1, &["m1"]));
+    for (must_apply, delay_ms, joins) in
+        [(false, 9_000, true), (true, 9_000, false), (true, 0, true)]
+    {
+        let standby = all.database("m2");
+        (standby.syncs_after_replay, standby.replay.delay_ms) = (must_apply, delay_ms);
+        let primary = all.heard[&name("m0")].observation.database.as_ref().unwrap();
+        let desired = desired_sync(&all.view(), &name("m0"), primary);
+        assert_eq!(desired.members.contains(&name("m2")), joins, "{must_apply} {delay_ms}");
+    }
+}
+
+#[test]
 fn sync_durability_prefers_priority_over_current_membership() {
     let mut all = Cluster3::serving("m0");
     all.record.policy.sync_spares = 0;
