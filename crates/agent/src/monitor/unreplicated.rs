@@ -39,7 +39,7 @@ pub(super) async fn paced<T>(
     sleep_until(*next).await;
     let began = Instant::now();
     let found = timeout(TIMEOUT, search).await.unwrap_or_else(|late| Err(late.into()));
-    let factor = if found.is_ok() { PAUSE_FACTOR } else { 1 };
+    let factor = if found.is_ok() || began.elapsed() >= TIMEOUT { PAUSE_FACTOR } else { 1 };
     *next = Instant::now() + PAUSE_MIN.max(began.elapsed() * factor);
     found.inspect_err(|error| tracing::debug!(%error, "could not list unreplicated objects")).ok()
 }
