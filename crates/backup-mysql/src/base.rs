@@ -12,7 +12,7 @@ use sempre_backup::{Backup, Progress, Repository, Writing};
 use sempre_backup_jobs::{BaseBackupTask, Error, Result};
 use sempre_backup_log::{BaseBackup, Copied};
 use sempre_mysql::{Flavour, Installation, Session};
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// A backup fails if a standby that is behind the archive's start makes no progress for this long.
@@ -100,7 +100,14 @@ impl Source<'_> {
             if now.contains(start) {
                 return Ok(());
             }
-            if last.replace(now.lsn()) != Some(now.lsn()) {
+            // One statement, such as `ALTER TABLE`, can take any time.
+            let is_applying = async {
+                let is_busy = self.session.stays_busy(Duration::ZERO).await?;
+                sempre_mysql::Result::Ok(is_busy && !self.session.is_blocked(false).await?)
+            };
+            if last.replace(now.lsn()) != Some(now.lsn())
+                || is_applying.await.map_err(Error::engine)?
+            {
                 since = Instant::now();
             }
             if since.elapsed() > CATCH_UP_TIMEOUT {
@@ -112,20 +119,4 @@ impl Source<'_> {
             sleep(POLL).await;
         }
     }
-}
-
-/// The approximate size of a backup of a data directory, whose files may change meanwhile.
-pub(crate) fn estimate(dir: &Path) -> u64 {
-    const LOGS: [&str; 6] = ["binlog.", "relay", "ib_logfile", "ibtmp", "#innodb_", "galera."];
-    let size = |entry: fs::DirEntry| {
-        let (name, found) = (entry.file_name(), entry.metadata().ok()?);
-        let is_log = LOGS.iter().any(|log| name.to_string_lossy().starts_with(log));
-        let is_data = !is_log || name.to_string_lossy().ends_with(".ibd");
-        Some(if found.is_dir() {
-            estimate(&entry.path())
-        } else {
-            found.len() * u64::from(is_data)
-        })
-    };
-    fs::read_dir(dir).into_iter().flatten().flatten().filter_map(size).sum()
 }

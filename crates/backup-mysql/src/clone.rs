@@ -4,7 +4,7 @@
 //! clone before it is stored.
 
 use crate::{
-    base::{Files, Source, estimate},
+    base::{Files, Source},
     private::PrivateServer,
     server::query,
     state::State,
@@ -44,7 +44,7 @@ pub(crate) async fn copy(source: &mut Source<'_>, writing: &mut Writing) -> Resu
     source.staging.clear()?;
     let before = executed_without_load(source).await?;
     let staging = &source.staging.path;
-    let needed = estimate(&source.server.layout.data_dir) + SPARE_BYTES;
+    let needed = sempre_mysql::data_bytes(&source.server.layout.data_dir) + SPARE_BYTES;
     let free = sempre_fs_util::free_bytes(staging).map_err(Error::io("stat", staging))?;
     if free < needed {
         return Err(Error::Refused(format!(

@@ -78,6 +78,8 @@ pub(crate) struct Dump {
     /// The item that is returned after the rest of `body`.
     ready: Option<Item>,
     heard: Instant,
+    /// The last heartbeat event. It has the position that the server has reached.
+    pub heartbeat: Vec<u8>,
 }
 
 fn malformed(what: &str) -> Error {
@@ -127,6 +129,7 @@ impl Dump {
             body: BytesMut::new(),
             ready: None,
             heard: Instant::now(),
+            heartbeat: Vec::new(),
         };
         // MariaDB finds some errors only while it skips to the position.
         while dump.ready.is_none() && !dump.is_in_wanted_transaction() {
@@ -199,7 +202,9 @@ impl Dump {
                 self.has_checksums = normalized.ok_or_else(|| malformed("invalid format event"))?;
                 self.format = event;
             }
-            kind if event::HEARTBEATS.contains(&kind) => self.ready = Some(Item::Heartbeat),
+            kind if event::HEARTBEATS.contains(&kind) => {
+                (self.ready, self.heartbeat) = (Some(Item::Heartbeat), event);
+            }
             kind if event::OF_LOGS.contains(&kind) => {}
             event::INCIDENT if self.open.is_none() => self.incident = event,
             _ => {

@@ -40,4 +40,4 @@ pub use engine::MysqlBackup;
 pub use seed::Seed;
 pub use server::{MysqlServer, Primary};
 pub use staging::remove_abandoned_staging;
-pub use stopped::stopped_history;
+pub use stopped::{has_transactions, stopped_history};

@@ -43,7 +43,13 @@ const COMMON: [&str; 11] = [
     "--innodb-buffer-pool-dump-at-shutdown=0",
 ];
 /// Without symbolic links, MariaDB ignores `DATA DIRECTORY`. MySQL refuses it.
-const OF_MARIADB: [&str; 2] = ["--skip-slave-start", "--skip-symbolic-links"];
+/// Only transactions that the primary committed together are replayed in parallel.
+const OF_MARIADB: [&str; 4] = [
+    "--skip-slave-start",
+    "--skip-symbolic-links",
+    "--slave-parallel-threads=4",
+    "--slave-parallel-mode=conservative",
+];
 const OF_MYSQL: [&str; 9] = [
     "--skip-replica-start",
     "--gtid-mode=ON",
@@ -205,6 +211,7 @@ fn command(
         .arg(format!("--socket={}/socket", work.name))
         .arg(format!("--relay-log=./{}/relay", work.name))
         .arg(format!("--server-id={SERVER_ID}"))
+        .arg(format!("--innodb-buffer-pool-size={}", sempre_mysql::working_memory_bytes(dir)))
         .args(COMMON);
     match installation.flavour {
         Flavour::Mariadb => command.args(OF_MARIADB).arg(format!("--ignore-db-dirs={}", work.name)),

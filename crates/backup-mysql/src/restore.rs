@@ -147,6 +147,7 @@ impl<'a> Restore<'a> {
         command
             .arg(format!("--defaults-file={}", target.join("backup-my.cnf").display()))
             .arg("--prepare")
+            .args(sempre_mysql::prepare_options(target))
             .arg(format!("--tmpdir=./{}/tmp", work.name))
             .arg(format!("--target-dir={}", target.display()))
             .current_dir(target);

@@ -13,20 +13,23 @@ use sempre_mysql::Session;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The time for a server to find a transaction in one binary log.
+/// The time for which a server that searches a transaction may stay at one position.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The first transaction of a dump, if it is the wanted one.
 pub(crate) async fn first(dump: Option<Dump>, wanted: &Gtid) -> Result<Option<Transaction>> {
     let Some(mut dump) = dump else { return Ok(None) };
-    let ends = Instant::now() + SEARCH_TIMEOUT;
+    let (mut position, mut since) = (Vec::new(), Instant::now());
     loop {
         match dump.next(Instant::now() + Duration::from_secs(1)).await? {
             Some(Item::End(read)) => return Ok((read.begin.gtid == *wanted).then_some(read)),
             // MySQL also sends heartbeats for the transactions that it skips. It refuses the dump
             // if it has purged the wanted one.
             Some(Item::Heartbeat) if matches!(wanted, Gtid::Mariadb(..)) => return Ok(None),
-            Some(Item::Heartbeat) if Instant::now() >= ends => {
+            Some(Item::Heartbeat) if dump.heartbeat != position => {
+                (position, since) = (dump.heartbeat.clone(), Instant::now());
+            }
+            Some(Item::Heartbeat) if since.elapsed() >= SEARCH_TIMEOUT => {
                 return Err(Error::Refused(format!(
                     "the primary does not send its transaction {wanted}"
                 )));

@@ -2,39 +2,64 @@
 
 use crate::{
     event::{self, Begin, HEADER_BYTES, Header, MAGIC},
-    state::State,
+    state::{Gtid, State},
 };
 use sempre_backup_jobs::{Error, Result};
 use sempre_mysql::{Flavour, History, Instance};
 use std::{
     fs::File,
     io::{self, BufReader, ErrorKind, Read},
+    path::PathBuf,
 };
 
+/// MySQL begins a transaction with this event if `gtid_mode` is off.
+const ANONYMOUS_GTID: u8 = 34;
 /// MariaDB encrypts the events after this one.
 const START_ENCRYPTION: u8 = 164;
 /// No GTID event is longer.
 const GTID_BYTES_MAX: usize = 4 << 10;
 
-/// The history of a stopped server, including a last transaction that is incomplete. It blocks.
+/// The history of a stopped server, including a last transaction that is incomplete. Transactions
+/// that it wrote outside sempre are left out. It blocks.
 pub fn stopped_history(instance: &Instance) -> Result<History> {
-    if let Some(history) = instance.clean_end().filter(|_| instance.flavour() == Flavour::Mariadb) {
-        return Ok(history);
-    }
+    let clean_end = || instance.clean_end().filter(|_| instance.flavour() == Flavour::Mariadb);
     let unknown = || Error::Refused("the state of the binary log is not recorded yet".into());
-    let (recorded, logs) = instance.recorded_history().ok_or_else(unknown)?;
-    let mut state = State::parse(&recorded)?;
+    let Some(logs) = instance.recorded_logs() else { return clean_end().ok_or_else(unknown) };
+    if !logs.may_hide_start && !has_transactions(&logs.outside)? {
+        if let Some(history) = clean_end() {
+            return Ok(history);
+        }
+        if !logs.is_complete {
+            return Err(unknown());
+        }
+    }
+    let mut state = State::parse(&logs.history)?;
+    read(&logs.own, |gtid| {
+        gtid.filter(|gtid| !state.has(gtid)).iter().for_each(|new| state.insert(new))
+    })?;
+    state.to_string().parse().map_err(Error::engine)
+}
+
+/// Whether these binary logs have any transaction. It blocks.
+pub fn has_transactions(logs: &[PathBuf]) -> Result<bool> {
+    let mut has = false;
+    read(logs, |_| has = true)?;
+    Ok(has)
+}
+
+/// Visits each transaction, with its GTID if it has one.
+fn read(logs: &[PathBuf], mut visit: impl FnMut(Option<Gtid>)) -> Result<()> {
     for log in logs {
-        match File::open(&log).and_then(|file| add_transactions(file, &mut state)) {
+        match File::open(log).and_then(|file| read_log(file, &mut visit)) {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => {}
             read => read.map_err(Error::io("read", log))?,
         }
     }
-    state.to_string().parse().map_err(Error::engine)
+    Ok(())
 }
 
 /// Reads up to the end of the file, or up to the bytes that a crash has left unwritten.
-fn add_transactions(file: File, state: &mut State) -> io::Result<()> {
+fn read_log(file: File, visit: &mut impl FnMut(Option<Gtid>)) -> io::Result<()> {
     let encrypted = || Err(io::Error::other("it is encrypted"));
     let mut log = BufReader::with_capacity(256 << 10, file);
     let (mut magic, mut head) = ([0; MAGIC.len()], [0; HEADER_BYTES]);
@@ -48,15 +73,13 @@ fn add_transactions(file: File, state: &mut State) -> io::Result<()> {
         let Some(rest) = header.length.checked_sub(HEADER_BYTES) else { return Ok(()) };
         match header.kind {
             START_ENCRYPTION => return encrypted(),
-            event::MARIADB_GTID | event::MYSQL_GTID | event::TAGGED_GTID
+            event::MARIADB_GTID | event::MYSQL_GTID | ANONYMOUS_GTID | event::TAGGED_GTID
                 if rest < GTID_BYTES_MAX =>
             {
                 let mut event = head.to_vec();
                 event.resize(header.length, 0);
                 log.read_exact(&mut event[HEADER_BYTES..])?;
-                if let Some(begin) = Begin::parse(&event).filter(|begin| !state.has(&begin.gtid)) {
-                    state.insert(&begin.gtid);
-                }
+                visit(Begin::parse(&event).map(|begin| begin.gtid));
             }
             _ => log.seek_relative(rest as i64)?,
         }

@@ -5,7 +5,7 @@
 //! `mbstream` therefore unpacks those into the staging directory, and they are stored afterwards.
 
 use crate::{
-    base::{Files, Source, estimate},
+    base::{Files, Source},
     process::Process,
     server::query,
     state::State,
@@ -44,7 +44,7 @@ const POSITIONS: [&str; 2] = ["mariadb_backup_binlog_info", "xtrabackup_binlog_i
 pub(crate) async fn copy(source: &mut Source<'_>, writing: &mut Writing) -> Result<Files> {
     let (server, staging) = (source.server, &source.staging.path);
     source.staging.clear()?;
-    source.progress.expect(estimate(&server.layout.data_dir));
+    source.progress.expect(sempre_mysql::data_bytes(&server.layout.data_dir));
     let unpacked = staging.join("files");
     fs::create_dir(&unpacked).map_err(Error::io("create", &unpacked))?;
     let pipe = || io::pipe().map_err(Error::io("create", "a pipe"));
@@ -59,6 +59,7 @@ pub(crate) async fn copy(source: &mut Source<'_>, writing: &mut Writing) -> Resu
     command
         .arg(format!("--defaults-file={}", server.option_file().display()))
         .args(["--backup", "--stream=mbstream", &format!("--user={ADMIN}")])
+        .arg(sempre_mysql::open_files_option())
         .env("MYSQL_PWD", &server.admin_password)
         .arg(format!("--socket={}", server.socket().display()))
         .arg(format!("--target-dir={}", staging.display()))

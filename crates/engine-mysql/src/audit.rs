@@ -3,6 +3,7 @@
 mod addresses;
 mod copies;
 mod events;
+mod leftovers;
 mod repairs;
 mod site;
 mod tables;
@@ -30,6 +31,7 @@ pub struct Auditor {
     events: events::EventAuditor,
     site: site::SiteAuditor,
     tables: tables::TableAuditor,
+    leftovers: leftovers::LeftoverAuditor,
     unblocker: Unblocker,
 }
 
@@ -45,6 +47,7 @@ impl Auditor {
     pub async fn audit(&mut self, server: &Arc<MysqlServer>) -> Result<Audit> {
         let instance = &server.instance;
         instance.check_reserve().await;
+        server.donor.end_abandoned();
         sempre_backup_mysql::remove_abandoned_staging(&instance.layout);
         // Taken out, so that a session whose statement failed or was abandoned is not used again.
         let mut session = match self.session.take() {
@@ -91,6 +94,7 @@ impl Auditor {
             findings.warnings.extend(copies::audit(server, session).await?);
         }
         findings.warnings.extend(self.tables.audit(server));
+        findings.warnings.extend(self.leftovers.audit(me, &server.instance.layout));
         // Read last: a demotion records that clients are refused before it changes any setting.
         let applied = server.dir.applied();
         let is_open = applied.admitted && (server.runs_primary() || !has_standbys);

@@ -27,9 +27,13 @@ pub const HISTORY: &str = "mariadb/history";
 pub const GROUP: &str = "mysql/group";
 /// The time limit of one request. A donor that is not asked for this long may serve another member.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+/// A donor answers within this time, even if `mariadb-backup` has yet to write the chunk.
+const ANSWER_WITHIN: Duration = Duration::from_secs(50);
 /// A clone that has begun waits this long for a donor that is unreachable.
 const OUTAGE_MAX: Duration = Duration::from_secs(300);
 
+/// The interval at which the files of a MySQL clone are measured.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The retry interval while the donor is unreachable, or serves another member.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -67,6 +71,16 @@ pub struct CloneDonor {
     reading: Mutex<Option<ServedClone>>,
 }
 
+impl CloneDonor {
+    /// Ends a clone whose recipient has given up. Its `mariadb-backup` may hold a backup lock, and
+    /// it keeps copying the redo log to a temporary file.
+    pub(crate) fn end_abandoned(&self) {
+        if let Ok(mut slot) = self.reading.try_lock() {
+            slot.take_if(|reading| reading.asked.elapsed() > OUTAGE_MAX + 2 * CHUNK_TIMEOUT);
+        }
+    }
+}
+
 impl MysqlServer {
     /// Answers [`COPY`].
     pub async fn serve_chunk(
@@ -98,7 +112,9 @@ impl MysqlServer {
         };
         reading.asked = Instant::now();
         if asked.number == reading.next {
-            reading.last = reading.source.next().await.map_err(|e| failed(e.into()))?.into();
+            let chunk = timeout(ANSWER_WITHIN, reading.source.next()).await;
+            let chunk = chunk.map_err(|_| RpcError::Busy("`mariadb-backup` is running".into()))?;
+            reading.last = chunk.map_err(|e| failed(e.into()))?.into();
             reading.next += 1;
         } else if asked.number + 1 != reading.next {
             return Err(RpcError::BadRequest(
@@ -178,7 +194,17 @@ impl MysqlJob {
             let (password, parameters) = (self.password()?, self.file_parameters()?);
             // A stopped member leaves the sync set, which locks its synchronous account.
             upstream.counts = false;
-            server.instance.fetch(&upstream, &password, &parameters, identifier).await?;
+            let report = async {
+                loop {
+                    sleep(PROGRESS_INTERVAL).await;
+                    let bytes = sempre_fs_util::run_blocking(|| server.instance.fetched_bytes());
+                    (self.progress)(format!("cloning from {from}: {} MB", bytes >> 20));
+                }
+            };
+            tokio::select! {
+                done = server.instance.fetch(&upstream, &password, &parameters, identifier) => done?,
+                () = report => {}
+            }
             if self.record.topology() == Topology::Standbys
                 && let Ok(Some(why)) = server.clone_obstacle_of(from).await
             {
@@ -193,7 +219,10 @@ impl MysqlJob {
         loop {
             let asked = serde_json::to_vec(&ChunkRequest { copy, number })?;
             let chunk = match peers.call(from, COPY, asked.into(), CHUNK_TIMEOUT).await {
-                Err(CallError::Answered { error: RpcError::Busy(why), .. }) if number == 0 => {
+                Err(CallError::Answered { error: RpcError::Busy(why), .. })
+                    if number == 0 || server.record().generation == self.record.generation =>
+                {
+                    answered = Instant::now();
                     (self.progress)(format!("waiting: {why}"));
                     sleep(RETRY_INTERVAL).await;
                     continue;

@@ -5,7 +5,7 @@
 
 use crate::{MysqlJob, audit::member_hosts};
 use anyhow::Result;
-use sempre_mysql::{Flavour, Outcome, PROXY_NETWORKS, Session, proxy_networks};
+use sempre_mysql::{Flavour, Outcome, PROVIDER_OPTIONS, PROXY_NETWORKS, Session, proxy_networks};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -136,6 +136,11 @@ impl Configuration {
         self.state().needs_reload = true;
     }
 
+    /// The parameters of the last successful start.
+    pub fn started_with(&self) -> Parameters {
+        self.state().saved.started.clone().unwrap_or_default()
+    }
+
     /// The outcome of the last reload.
     pub fn outcome(&self) -> Outcome {
         self.state().outcome.clone()
@@ -182,6 +187,9 @@ impl MysqlJob {
             if !session.reset_parameter(name).await? && started.contains_key(name) {
                 outcome.waiting.push(name.clone());
             }
+        }
+        if started.get(PROVIDER_OPTIONS) != wanted.get(PROVIDER_OPTIONS) {
+            outcome.waiting.push(PROVIDER_OPTIONS.into());
         }
         let waiting = outcome.waiting.clone();
         server.configuration.state().outcome = outcome;

@@ -10,7 +10,7 @@ pub(crate) mod lineage;
 pub(crate) mod transfer;
 
 use crate::MysqlJob;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use sempre_decide::{
     group::member::Step as GroupStep,
     member::{DataDir, Step},
@@ -22,7 +22,7 @@ use sempre_mysql::{Flavour, GroupSettings, Peer};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The timeout for applying all that the group has committed. The step is retried after it.
+/// A member that catches up with the group may apply nothing for this long. The step is then retried.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The signal for a clean shutdown.
 const SIGTERM: i32 = 15;
@@ -47,11 +47,7 @@ impl MysqlJob {
             Job::Step(Step::Group(step)) => self.group_step(step).await,
             Job::Step(Step::RestoreInPlace(order)) => self.restore_in_place(order).await,
             Job::Step(Step::Reload) => self.reload_in_group().await,
-            Job::Step(Step::Restart) => {
-                self.drain_for_restart().await;
-                self.stop_in_group(false).await?;
-                self.restart().await
-            }
+            Job::Step(Step::Restart) => self.restart_in_group().await,
             // The other jobs do not apply to a group.
             _ => Ok(Outcome::default()),
         }
@@ -181,7 +177,7 @@ impl MysqlJob {
     /// Stops the server. It tells the group immediately that it leaves. The rest of MySQL's
     /// shutdown takes up to 15 s and is not needed. A server that is `cut` off from the majority
     /// cannot tell the group, and is not asked to.
-    async fn stop_in_group(&self, cut: bool) -> Result<()> {
+    pub(crate) async fn stop_in_group(&self, cut: bool) -> Result<()> {
         let mut status = self.server.guard.status();
         if status.borrow().nothing_runs() {
             return Ok(());
@@ -273,10 +269,20 @@ impl MysqlJob {
             self.stop_scheduler(&mut session).await?;
             return Ok(session.close_in_group().await?);
         }
-        let ahead = self.server.session().await?;
-        timeout(CATCH_UP_TIMEOUT, ahead.catch_up())
-            .await
-            .context("timed out waiting for the server to catch up with the group")??;
+        let mut caught_up = std::pin::pin!(self.server.session().await?.catch_up());
+        let mut applied = Some(session.committed().await?);
+        loop {
+            if let Ok(result) = timeout(CATCH_UP_TIMEOUT, &mut caught_up).await {
+                break result?;
+            }
+            let now = session.committed().await?;
+            ensure!(
+                applied.replace(now.clone()) != Some(now)
+                    && self.server.record().generation == self.record.generation,
+                "timed out waiting for the server to catch up with the group"
+            );
+            (self.progress)("catching up with the group".into());
+        }
         Ok(session.open_in_group(true).await?)
     }
 

@@ -7,6 +7,7 @@ use crate::{
     group::{lineage::LINEAGE, transfer::TRANSFER},
     lacks::{CLONE_OBSTACLE, LACKS},
     routing,
+    standbys::ADMIT,
 };
 use anyhow::Result;
 use async_trait::async_trait;
@@ -40,10 +41,7 @@ impl Instance for MysqlServer {
     }
 
     async fn log_end(&self) -> Result<sempre_model::site::LogPosition> {
-        let instance = self.instance.clone();
-        let read =
-            tokio::task::spawn_blocking(move || sempre_backup_mysql::stopped_history(&instance));
-        let (timeline, lsn) = read.await??.end();
+        let (timeline, lsn) = self.trusted_history().await?.end();
         Ok(sempre_model::site::LogPosition { timeline, lsn })
     }
 
@@ -174,6 +172,7 @@ impl Instance for MysqlServer {
             COPY => async { self.serve_chunk(from, &peer_call::read(body)?).await }.await,
             HISTORY => self.serve_history().await,
             LACKS | CLONE_OBSTACLE => self.serve_lacks(method, body).await,
+            ADMIT => self.serve_admit(from).await,
             LINEAGE => self.serve_lineage().await,
             TRANSFER => self.serve_transfer(body).await,
             GROUP => self.serve_group().await,

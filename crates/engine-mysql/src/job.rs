@@ -13,13 +13,11 @@ use std::{
 };
 use tokio::time::sleep;
 
-/// The timeout for applying the relay log. The step is retried after it.
-pub const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The polling interval for short waits.
 pub const POLL: Duration = Duration::from_millis(10);
 /// The signal that stops the server. MariaDB shuts down cleanly on SIGTERM. MySQL takes ten seconds
 /// for that while standbys are connected, and reports success for commits that still wait for them.
-/// MySQL is therefore killed; its committed data are on disk.
+/// MySQL is therefore killed, except for a requested restart; its committed data are on disk.
 const fn stop_signal(flavour: Flavour) -> i32 {
     match flavour {
         Flavour::Mariadb => 15,
@@ -80,6 +78,7 @@ impl MysqlJob {
         let server = &self.server;
         let command = server.instance.start_command()?;
         server.traces.begin().await;
+        server.instance.record_start().await;
         let program = Program {
             program: command.program,
             args: command.args,

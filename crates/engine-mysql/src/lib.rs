@@ -17,6 +17,7 @@ mod instance;
 mod job;
 mod lacks;
 mod only_copy;
+mod restart;
 mod restore;
 mod rotation;
 mod routing;

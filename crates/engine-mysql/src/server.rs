@@ -26,7 +26,7 @@ pub struct MysqlServer {
     pub(crate) load: tokio::sync::Mutex<sempre_mysql::LoadWatch>,
     pub(crate) target_check: tokio::sync::Mutex<crate::standbys::TargetCheck>,
     /// Held by a job while it runs, and by the audit while it repairs settings that jobs change.
-    pub control: tokio::sync::Mutex<()>,
+    pub control: Arc<tokio::sync::Mutex<()>>,
     /// The connection to an unmanaged source between two observations.
     pub(crate) source_session: tokio::sync::Mutex<Option<Session>>,
     pub(crate) applied_passwords: std::sync::Mutex<crate::rotation::AppliedPasswords>,
@@ -90,6 +90,13 @@ impl MysqlServer {
         instance.shared.passwords.get_or_init(|| Box::new(move || source.admin_passwords().ok()));
         let source = host.clone();
         instance.shared.site.get_or_init(|| Box::new(move || Site::from(&*source.record())));
+        let source = host.clone();
+        // The server may enforce a change before or after the cluster state has it.
+        let is_synchronous = move |member: &sempre_model::MemberId| {
+            sempre_decide::sync::enforced(&source.record()).members.contains(member)
+                || source.dir.applied().sync.members.contains(member)
+        };
+        instance.shared.is_synchronous.get_or_init(|| Box::new(is_synchronous));
         let saved = instance.layout.config_dir.join("parameters.json");
         Ok(Self {
             instance,

@@ -1,20 +1,21 @@
 //! The steps of the topology with one primary and standbys.
 
+mod applying;
 mod cascade;
+mod outside_run;
 mod rejoin;
 mod site;
 mod target;
 
+pub(crate) use applying::ADMIT;
 pub(crate) use cascade::counts_at;
 pub(crate) use rejoin::note;
 pub(crate) use site::{SITE_TIMEOUT, account_owners};
 pub(crate) use target::TargetCheck;
 
-use crate::{
-    MysqlJob,
-    job::{APPLY_TIMEOUT, POLL},
-};
+use crate::{MysqlJob, job::POLL};
 use anyhow::{Context, Result, anyhow, bail};
+use applying::APPLY_INTERVAL;
 use rejoin::is_not_applied;
 use sempre_api::codes;
 use sempre_decide::member::Step;
@@ -26,7 +27,7 @@ use sempre_model::{
     cluster_state::{Fenced, Phase},
     command::Change,
 };
-use sempre_mysql::{Busy, Recovery, ReplicationState, Session, Settings};
+use sempre_mysql::{Busy, Recovery, ReplicationState, Session, Settings, Upstream};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -90,7 +91,7 @@ impl MysqlJob {
             Step::HandOver => self.demote().await,
             Step::Rejoin { upstream } => self.rejoin(upstream).await,
             Step::Clone { from, discard } => self.clone_data(from, *discard).await,
-            Step::Restart => self.restart().await,
+            Step::Restart => self.restart_with_standbys().await,
             Step::Group(_) | Step::ReplicaSet(_) => {
                 bail!("the step does not apply to a cluster with standbys")
             }
@@ -176,10 +177,10 @@ impl MysqlJob {
             ..self.applied.clone()
         };
         self.save(next)?;
+        self.set_outside_run_apart().await?;
         self.write_settings(None, recovery)?;
         let Some(mut session) = self.start(None).await? else { return Ok(None) };
-        let password = self.password()?;
-        self.server.instance.settle(&mut session, &password, APPLY_TIMEOUT).await?;
+        self.apply_relay_log(&mut session).await?;
         // The accounts must exist before a promotion, because the other members connect
         // immediately.
         self.make_member_accounts(&mut session).await?;
@@ -232,24 +233,45 @@ impl MysqlJob {
         if self.applied.checked_for != self.record.generation && self.record.is_standby_site() {
             self.server.forget_harmless(None).await;
         }
-        let mut diverged = self.divergence_from_source(session, &password).await?;
+        if let Some(link) = self.follow_while_applying(session, upstream).await? {
+            return Ok(link);
+        }
+        let mut diverged = self.divergence_from_source(session).await?;
         if diverged.is_none() {
-            self.wait_for_upstream(session, &password, upstream).await?;
-            diverged = self.errant_transactions(session, &password, upstream).await?;
+            self.wait_for_upstream(session, upstream).await?;
+            diverged = self.errant_transactions(session, upstream).await?;
         }
         if let Some(why) = diverged {
             self.record_incompatible(upstream)?;
             return Ok(ReplicationState::Diverged(why));
         }
         let from = self.upstream(upstream)?;
-        self.server.instance.follow(session, &password, &from, APPLY_TIMEOUT).await?;
+        let instance = &self.server.instance;
+        while self
+            .keeps_waiting(instance.follow(session, &password, &from, APPLY_INTERVAL).await)?
+        {
+        }
+        self.record_following(upstream, &from)?;
+        self.wait_for_link(session, upstream, &from).await
+    }
+
+    fn record_following(&mut self, upstream: &MemberId, from: &Upstream) -> Result<()> {
         self.server.set_upstream_host(Some(from.host.clone()));
         self.server.applied_passwords().upstream = Some(from.password.clone());
         // The server refuses an incompatible history itself, and then acknowledges nothing.
         let checked_for = self.record.generation;
         let follows =
             Applied { upstream: Some(upstream.clone()), checked_for, ..self.applied.clone() };
-        self.save(follows)?;
+        self.save(follows).map(drop)
+    }
+
+    /// Waits briefly until the receiver has connected.
+    async fn wait_for_link(
+        &self,
+        session: &mut Session,
+        upstream: &MemberId,
+        from: &Upstream,
+    ) -> Result<ReplicationState> {
         let deadline = Instant::now() + STANDBY_TIMEOUT;
         let mut asked = Instant::now();
         loop {
@@ -303,13 +325,12 @@ impl MysqlJob {
     /// errant transactions may be unable to apply it. That standby reports the received position,
     /// because it may have acknowledged those transactions.
     async fn read_fence_with(&self, session: &mut Session) -> Result<Outcome> {
-        let password = self.password()?;
         let instance = &self.server.instance;
         instance.check_standby(session).await?;
         let mut has_errant_transactions = instance.has_errant_transactions(session).await?
             && !self.server.forget_harmless(None).await;
         if !has_errant_transactions {
-            instance.settle(session, &password, APPLY_TIMEOUT).await?;
+            self.apply_relay_log(session).await?;
             // A client may have written in the meantime.
             has_errant_transactions = instance.has_errant_transactions(session).await?;
         }
@@ -346,7 +367,7 @@ impl MysqlJob {
         let mut session = self.server.session().await?;
         let instance = self.server.instance.clone();
         session.stop_receiving().await?;
-        instance.settle(&mut session, &password, APPLY_TIMEOUT).await?;
+        self.apply_relay_log(&mut session).await?;
         instance.retire_removed_gtids(&mut session).await?;
         self.mark_data(true)?;
         let next = self.as_primary(generation, sync.clone());
@@ -363,7 +384,7 @@ impl MysqlJob {
         Ok(Outcome { observed, ..self.done() })
     }
 
-    async fn admit(&self, admitted: bool) -> Result<()> {
+    pub(crate) async fn admit(&self, admitted: bool) -> Result<()> {
         if admitted {
             self.server.instance.forget_end()?;
         }

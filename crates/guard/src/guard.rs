@@ -474,8 +474,8 @@ impl Guard {
         db.stop = Some(mode);
         match (mode, db.stop_signal) {
             (StopMode::Kill, _) | (StopMode::Immediate, Some(_)) => self.kill(KillReason::Asked),
-            (_, Some(clean)) => db.signal(clean),
-            (StopMode::Smart, None) => db.signal(Signal::SIGTERM),
+            (StopMode::Fast, Some(clean)) => db.signal(clean),
+            (StopMode::Smart, _) => db.signal(Signal::SIGTERM),
             (StopMode::Fast, None) => db.signal(Signal::SIGINT),
             (StopMode::Immediate, None) => db.signal(Signal::SIGQUIT),
         }

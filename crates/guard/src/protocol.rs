@@ -84,7 +84,7 @@ pub struct StartRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StopMode {
-    /// Wait for clients to disconnect (SIGTERM).
+    /// SIGTERM, whatever the server's stop signal is. PostgreSQL waits for its clients to disconnect.
     Smart,
     /// Disconnect clients and shut down cleanly (SIGINT).
     Fast,

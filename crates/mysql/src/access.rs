@@ -86,7 +86,12 @@ pub struct Shared {
     pub passwords: Arc<std::sync::OnceLock<PasswordSource>>,
     /// The server's site. Without it, the cluster counts as unpaired.
     pub site: Arc<std::sync::OnceLock<crate::site::SiteSource>>,
+    /// Tells whether a member is in the sync set. Without it, the member's account decides.
+    pub is_synchronous: Arc<std::sync::OnceLock<SyncSetSource>>,
 }
+
+/// See [`Shared::is_synchronous`].
+pub type SyncSetSource = Box<dyn Fn(&sempre_model::MemberId) -> bool + Send + Sync>;
 
 /// Returns the agent's password, and during a rotation the other one that the server may have.
 pub type PasswordSource = Box<dyn Fn() -> Option<(String, Option<String>)> + Send + Sync>;

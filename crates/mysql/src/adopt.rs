@@ -15,18 +15,17 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use sempre_fs_util::while_progressing;
 use std::{
     fs::{self, File},
     io::ErrorKind,
     path::{Path, PathBuf},
     time::Duration,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-/// Crash recovery can take long. The server exits if recovery fails.
-const START_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
-/// A server flushes its dirty pages before it shuts down.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(600);
+/// A shutdown may make no progress for this long.
+const STALL_LIMIT: Duration = Duration::from_secs(600);
 /// The interval between checks for the server's exit.
 const POLL: Duration = Duration::from_millis(50);
 
@@ -72,22 +71,22 @@ pub fn server_on(data_dir: &Path) -> Result<Option<Pid>> {
 impl Instance {
     /// Shuts down the unmanaged server that runs on the data directory, as `systemctl stop` would.
     pub async fn stop_unmanaged(&self) -> Result<()> {
-        let ends = Instant::now() + EXIT_TIMEOUT;
-        let mut told = None;
         while let Some(pid) = self.unmanaged_pid()? {
-            if told != Some(pid) {
-                tracing::info!(%pid, "shutting down the unmanaged server");
-                kill(pid, Signal::SIGTERM)
-                    .map_err(|e| Error::io("stop", "the server")(e.into()))?;
-                told = Some(pid);
-            }
-            if Instant::now() >= ends {
-                let within = EXIT_TIMEOUT.as_secs();
-                return Err(Error::InvalidState(format!(
-                    "server process {pid} did not exit within {within} s"
-                )));
-            }
-            sleep(POLL).await;
+            tracing::info!(%pid, "shutting down the unmanaged server");
+            kill(pid, Signal::SIGTERM).map_err(|e| Error::io("stop", "the server")(e.into()))?;
+            let exit = async {
+                while self.unmanaged_pid()? == Some(pid) {
+                    sleep(POLL).await;
+                }
+                Result::Ok(())
+            };
+            let exited = while_progressing(pid.as_raw().try_into().ok(), STALL_LIMIT, exit).await;
+            exited.ok_or_else(|| {
+                let limit = STALL_LIMIT.as_secs();
+                Error::InvalidState(format!(
+                    "the shutdown of server process {pid} made no progress for {limit} s"
+                ))
+            })??;
         }
         Ok(())
     }
@@ -111,8 +110,7 @@ impl Instance {
         if let Some(name) = self.old_relay_log(options) {
             command.arg(format!("--relay-log={name}"));
         }
-        let mut server =
-            PrivateServer::start(command, &socket, &log, ("root", ""), START_TIMEOUT).await?;
+        let mut server = PrivateServer::start(command, &socket, &log, ("root", "")).await?;
         let session = &mut server.session;
         let (history, source) = match self.flavour() {
             Flavour::Mariadb => {

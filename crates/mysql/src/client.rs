@@ -9,6 +9,10 @@ pub use stream::RowStream;
 
 use crate::{Error, Flavour, Repairs, Result, access::session_settings};
 use nix::unistd::Pid;
+use std::{
+    pin::Pin,
+    task::{Context, Waker},
+};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 
 /// A packet of this length continues in the next packet. This client does not support that.
@@ -56,6 +60,19 @@ pub struct Session {
     pub(crate) is_encrypted: bool,
     /// A result was not read completely, so further input does not belong to the next statement.
     is_broken: bool,
+    /// The login has succeeded, and the connection has not been closed.
+    pub(crate) is_open: bool,
+}
+
+impl Drop for Session {
+    /// Tells an idle server that the session ends. It would log the connection as aborted.
+    fn drop(&mut self) {
+        if self.is_open && !self.is_broken {
+            // The socket of an idle session has room, so the write does not wait.
+            let mut context = Context::from_waker(Waker::noop());
+            let _ = Pin::new(&mut self.stream).poll_write(&mut context, &[1, 0, 0, 0, COM_QUIT]);
+        }
+    }
 }
 
 impl Session {
@@ -71,12 +88,14 @@ impl Session {
             repairs,
             is_encrypted: false,
             is_broken: false,
+            is_open: false,
         }
     }
 
     /// Returns the transport. The server sends nothing unprompted, so the buffer is empty.
-    pub(crate) fn into_stream(self) -> Box<dyn Stream> {
-        self.stream.into_inner()
+    pub(crate) fn into_stream(mut self) -> Box<dyn Stream> {
+        self.is_open = false;
+        std::mem::replace(self.stream.get_mut(), Box::new(tokio::io::empty()))
     }
 
     /// Whether the server is MariaDB or MySQL.
@@ -101,7 +120,7 @@ impl Session {
 
     /// Closes the connection in a way that the server does not log as aborted.
     pub async fn close(mut self) {
-        self.sequence = 0;
+        (self.sequence, self.is_open) = (0, false);
         // The connection is closed either way.
         let _ = self.write(&[COM_QUIT]).await;
     }

@@ -36,8 +36,6 @@ const REFUSED: u16 = 3862;
 const TOO_MANY: &str = "3634";
 /// The pause before a busy donor is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// The start-up timeout of the temporary server.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Instance {
     /// Discards the replication metadata of a new clone. The clone of a standby names relay logs
@@ -53,6 +51,11 @@ impl Instance {
         std::fs::remove_file(&marker)
             .and_then(|()| std::fs::File::open(data)?.sync_all())
             .map_err(Error::io("remove", &marker))
+    }
+
+    /// The amount of data that [`Instance::fetch`] has received. It blocks.
+    pub fn fetched_bytes(&self) -> u64 {
+        crate::data_bytes(&sempre_fs_util::beside(&self.layout.data_dir, COPY))
     }
 
     /// Replaces the data with a clone of a remote server that uses the cluster's `parameters`. The
@@ -84,8 +87,7 @@ impl Instance {
             let file = self.layout.tls_dir.join(file);
             command.arg(format!("--loose-clone-ssl-{option}={}", file.display()));
         }
-        let mut server =
-            PrivateServer::start(command, &socket, &log, ("root", ""), START_TIMEOUT).await?;
+        let mut server = PrivateServer::start(command, &socket, &log, ("root", "")).await?;
         let session = &mut server.session;
         let donor = quoted(&format!("{}:{}", from.host, from.port));
         let clone = format!(

@@ -45,6 +45,7 @@ impl Instance {
             .command("mariadb-backup")?
             .arg(format!("--defaults-file={}", self.config_file().display()))
             .args(["--backup", "--stream=mbstream", &format!("--user={ADMIN}")])
+            .arg(crate::open_files_option())
             .env("MYSQL_PWD", password)
             .arg(format!("--socket={}", self.socket().display()))
             .arg(format!("--target-dir={}", self.layout.run_dir.display()))
@@ -196,7 +197,7 @@ impl Target {
         let mut prepare = copy.installation.command("mariadb-backup")?;
         // The file has the source's page size.
         prepare.arg(format!("--defaults-file={}", dir.join("backup-my.cnf").display()));
-        prepare.arg("--prepare").stdin(Stdio::null());
+        prepare.arg("--prepare").args(crate::prepare_options(dir)).stdin(Stdio::null());
         prepare.arg(copy.tmp_dir_option());
         prepare.arg(format!("--target-dir={}", dir.display()));
         finish("mariadb-backup", prepare).await?;

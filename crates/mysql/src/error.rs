@@ -43,6 +43,9 @@ pub enum Error {
     /// A standby received a transaction that it cannot apply.
     #[error("a transaction cannot be applied: {0}")]
     NotApplied(String),
+    /// A standby has this many received transactions left to apply, and continues with them.
+    #[error("the standby is applying its relay log (transactions left: {0})")]
+    StillApplying(u64),
     /// The server's configuration or state does not allow the operation.
     #[error("{0}")]
     InvalidState(String),

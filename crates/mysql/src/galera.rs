@@ -12,6 +12,7 @@
 
 mod durable;
 mod networks;
+pub(crate) mod options;
 mod transfer;
 mod watch;
 
@@ -25,6 +26,7 @@ use crate::{
     instance::finish,
     settings::{DEFAULTS, MARIADB_DEFAULTS, render},
 };
+use options::{SUSPECT, SUSPECT_DEFAULT};
 use sempre_fs_util::log_tail;
 use sempre_model::Lsn;
 use std::{
@@ -57,14 +59,10 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 const LAST_BYTES: u64 = 512;
 /// The UUID that means no history.
 const NONE: &str = "00000000-0000-0000-0000-000000000000";
-/// A lost member is evicted after 0.5 s of silence ([`SUSPECT_TIMEOUT`]), or after 1.5 s if no
-/// other member suspects it. With the default `join_retrans_period`, the remaining members do not
-/// agree in time. `pc.recovery` is off because the cluster state, not a file, decides how the group
-/// is formed after a power failure.
-const TIMES: &str = "evs.keepalive_period=PT0.1S;evs.inactive_check_period=PT0.1S;evs.join_retrans_period=PT0.1S;evs.inactive_timeout=PT1.5S;gmcast.peer_timeout=PT1S;pc.recovery=no";
-/// A member is suspected after this silence. It is long enough for a server that briefly gets no
-/// CPU time.
-const SUSPECT_TIMEOUT: &str = "evs.suspect_timeout=PT0.5S";
+/// With the default `join_retrans_period`, the members that remain after a failure do not agree in
+/// time. `pc.recovery` is off because the cluster state, not a file, decides how the group is formed
+/// after a power failure.
+const TIMES: &str = "evs.keepalive_period=PT0.1S;evs.inactive_check_period=PT0.1S;evs.join_retrans_period=PT0.1S;pc.recovery=no";
 /// The timeout when a member's database is known to have exited: three keepalive periods, the
 /// minimum that Galera accepts at start. It applies only briefly: if the remaining members suspect
 /// each other before they agree, the group must be bootstrapped again.
@@ -111,8 +109,9 @@ impl Session {
     /// Shortens the suspect timeout just long enough to evict a member that has exited. The server
     /// restores the timeout itself, so an agent crash does not leave it changed.
     pub async fn shorten_suspect_timeout(&mut self) -> Result<()> {
-        let set = |option| format!("SET GLOBAL wsrep_provider_options = '{option}'");
-        let (sooner, defaults) = (set(SHORT_SUSPECT_TIMEOUT), set(SUSPECT_TIMEOUT));
+        let set = |option: &str| format!("SET GLOBAL wsrep_provider_options = '{option}'");
+        let usual = format!("{SUSPECT}={SUSPECT_DEFAULT}");
+        let (sooner, defaults) = (set(SHORT_SUSPECT_TIMEOUT), set(&usual));
         // The handler ensures that the last statement runs after any error.
         let go_on = "DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END";
         self.run([format!("BEGIN NOT ATOMIC {go_on}; {sooner}; DO SLEEP(0.4); {defaults}; END")])
@@ -139,11 +138,14 @@ impl Instance {
         let (own, ca) = (tls("member.pem"), tls("ca.pem"));
         let GroupSettings { me, others, .. } = settings;
         let all: Vec<_> = others.iter().map(|peer| peer.at_port_offset(GROUP_PORT)).collect();
+        let chosen = options::chosen(&settings.parameters).into_iter();
+        let chosen: Vec<_> = chosen.map(|(name, value)| format!("{name}={value}")).collect();
         let provider = format!(
-            "\"gmcast.listen_addr=ssl://{}:{};ist.recv_addr={};socket.ssl_key={own};socket.ssl_cert={own};socket.ssl_ca={ca};{SUSPECT_TIMEOUT};{TIMES}\"",
+            "\"gmcast.listen_addr=ssl://{}:{};ist.recv_addr={};socket.ssl_key={own};socket.ssl_cert={own};socket.ssl_ca={ca};{};{TIMES}\"",
             listens_at(&me.host),
             me.agent_port.saturating_add(GROUP_PORT),
             me.at_port_offset(2),
+            chosen.join(";"),
         );
         let is_on = || "1".to_owned();
         let own_settings: Vec<(&str, String)> = vec![

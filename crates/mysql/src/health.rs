@@ -90,9 +90,7 @@ impl Session {
     /// Reads the [`StandbyHealth`].
     pub async fn standby_health(&mut self) -> Result<StandbyHealth> {
         let Some(status) = self.status().await? else { return Ok(StandbyHealth::default()) };
-        let now =
-            self.query(&self.translate("SELECT @@global.rpl_semi_sync_slave_enabled")).await?;
-        let is_on = is_same(now.value(), "ON");
+        let is_on = self.acknowledges().await?;
         let due = member_of(&status.user).map(|me| status.user == crate::account(&me, true));
         Ok(StandbyHealth {
             delay_s: status.delay_s,

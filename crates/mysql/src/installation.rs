@@ -89,7 +89,7 @@ impl Installation {
     }
 
     /// The release of the server binary that is installed now.
-    pub(crate) fn release_now(&self) -> Result<(u32, u32)> {
+    pub fn release_now(&self) -> Result<(u32, u32)> {
         release_of(self.flavour, &self.program(self.flavour.server())?)
     }
 

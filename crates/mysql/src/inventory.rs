@@ -11,6 +11,8 @@ const OF_USERS: &str = "FROM information_schema.TABLES WHERE TABLE_SCHEMA NOT IN
 /// The storage engines whose rows are on another server, in other tables, or nowhere.
 const WITHOUT_ROWS: [&str; 8] =
     ["", "BLACKHOLE", "CONNECT", "FEDERATED", "MRG_MYISAM", "S3", "SPHINX", "SPIDER"];
+/// Up to this many tables are looked up by name. For more, one list of all tables is faster.
+const LOOKED_UP_MAX: usize = 200;
 /// The file in the data directory that lists the tables which another member was found to lack.
 const UNIQUE: &str = "sempre-unreplicated.json";
 
@@ -65,7 +67,22 @@ impl Session {
         is_read: impl Fn(&Table) -> bool,
         known: impl IntoIterator<Item = &'a Table> + Copy,
     ) -> Result<Vec<Table>> {
-        let mut tables = self.list("UPPER(ENGINE)").await?;
+        let tables = self.list("UPPER(ENGINE)", "").await?;
+        self.check_rows(tables, is_read, known).await
+    }
+
+    /// Like [`Session::tables`], for those of `known` that exist.
+    pub async fn tables_among(&mut self, known: &[Table]) -> Result<Vec<Table>> {
+        let tables = self.list_among("UPPER(ENGINE)", known).await?;
+        self.check_rows(tables, |_| true, known).await
+    }
+
+    async fn check_rows<'a>(
+        &mut self,
+        mut tables: Vec<Table>,
+        is_read: impl Fn(&Table) -> bool,
+        known: impl IntoIterator<Item = &'a Table> + Copy,
+    ) -> Result<Vec<Table>> {
         for table in &mut tables {
             if table.stores_rows() && is_read(table) {
                 let found = self.has_rows(table).await?;
@@ -80,11 +97,8 @@ impl Session {
     /// list has those that it cannot read.
     pub async fn lacking(&mut self, theirs: Vec<Table>) -> Result<(Vec<Table>, Vec<Table>)> {
         let (mut lacking, mut unreadable) = (Vec::new(), Vec::new());
-        if theirs.is_empty() {
-            return Ok((lacking, unreadable));
-        }
         // Without the engine, MariaDB need not read the definitions.
-        let own = self.list("''").await?;
+        let own = self.list_among("''", &theirs).await?;
         let own: BTreeSet<_> = own.iter().map(|table| (&table.schema, &table.name)).collect();
         for table in theirs {
             if !own.contains(&(&table.schema, &table.name)) {
@@ -124,7 +138,7 @@ impl Session {
     /// `mariadb-backup` copies files.
     pub async fn uncloned_tables(&mut self) -> Result<Vec<Table>> {
         let mut uncloned = Vec::new();
-        for table in self.list("UPPER(ENGINE)").await? {
+        for table in self.list("UPPER(ENGINE)", "").await? {
             let is_copied = match self.flavour() {
                 Flavour::Mariadb => !table.is_volatile(),
                 Flavour::Mysql => table.is_innodb(),
@@ -136,9 +150,25 @@ impl Session {
         Ok(uncloned)
     }
 
-    async fn list(&mut self, engine: &str) -> Result<Vec<Table>> {
-        let found =
-            self.query(&format!("SELECT TABLE_SCHEMA, TABLE_NAME, {engine} {OF_USERS}")).await?;
+    async fn list_among(&mut self, engine: &str, wanted: &[Table]) -> Result<Vec<Table>> {
+        let names: BTreeSet<_> = wanted.iter().map(|table| (&table.schema, &table.name)).collect();
+        let mut found = Vec::new();
+        if names.len() > LOOKED_UP_MAX {
+            found = self.list(engine, "").await?;
+        } else {
+            for (schema, name) in &names {
+                let (schema, name) = (quoted(schema), quoted(name));
+                let only = format!("AND TABLE_SCHEMA = {schema} AND TABLE_NAME = {name}");
+                found.extend(self.list(engine, &only).await?);
+            }
+        }
+        found.retain(|table| names.contains(&(&table.schema, &table.name)));
+        Ok(found)
+    }
+
+    async fn list(&mut self, engine: &str, only: &str) -> Result<Vec<Table>> {
+        let select = format!("SELECT TABLE_SCHEMA, TABLE_NAME, {engine} {OF_USERS} {only}");
+        let found = self.query(&select).await?;
         let table = |row: Vec<Option<String>>| {
             let [schema, name, engine] =
                 <[_; 3]>::try_from(row).ok()?.map(Option::unwrap_or_default);

@@ -25,10 +25,12 @@
 //! | `site` | the place of a server in a pair of sites |
 //! | `unmanaged` | a source of a standby site that sempre does not manage |
 //! | `acknowledge` | acknowledgements that a MariaDB standby does not repeat |
+//! | `reconnect` | reconnecting a standby while it applies |
 //! | `stop` | stopping replication without waiting for the primary |
 //! | `blockers` | locks and delays that hold up a standby |
 //! | `busy` | detection of active client statements and transactions |
 //! | `reset` | detection and repair of a reset binary log |
+//! | `outside_run` | binary logs that a server wrote outside sempre |
 //! | `harmless` | removal of errant transactions that changed no data |
 //! | `outsiders` | replicas that acknowledge commits although they are not members |
 //! | `inventory`, `load` | data that were written without the binary log |
@@ -45,7 +47,7 @@
 //! | `adopt`, `running` | adoption of existing servers |
 //! | `restored` | a restored backup as the data directory |
 //! | `options`, `effective` | the settings of a server before adoption |
-//! | `private`, `orphans` | temporary servers, and their cleanup after an agent crash |
+//! | `private`, `resources`, `orphans` | temporary servers, their limits, and their cleanup after an agent crash |
 //! | `group`, `galera`, `group_replication` | the group topology |
 //! | `lineage` | the bootstraps of a group that the data have passed through |
 
@@ -86,12 +88,15 @@ mod net_timeout;
 mod observe;
 mod options;
 mod orphans;
+mod outside_run;
 mod outsiders;
 mod parameters;
 mod primary;
 mod private;
+mod reconnect;
 mod relay;
 mod reset;
+mod resources;
 mod restore_account;
 mod restored;
 mod running;
@@ -119,7 +124,10 @@ pub use copy::{PreparedCopy, Source, Target};
 pub use disk::{Data, MarkerFile};
 pub use error::{Error, Result};
 pub use flavour::Flavour;
-pub use galera::{GaleraPosition, StateTransfer};
+pub use galera::{
+    GaleraPosition, StateTransfer,
+    options::{PROVIDER_OPTIONS, has_default_suspect_timeout},
+};
 pub use group::{GroupSettings, GroupWatch, Peer};
 pub use group_replication::Others;
 pub use gtid::History;
@@ -132,8 +140,11 @@ pub use lineage::{Bootstrap, Lineage};
 pub use load::LoadWatch;
 pub use observe::{Watch, flushed, version};
 pub use options::{Options, filters, outside, shared};
+pub use outside_run::RecordedLogs;
 pub use outsiders::ACCOUNTS_WITH_UNDO;
 pub use parameters::{Outcome, check_parameter};
+pub use reconnect::Receiver;
+pub use resources::{data_bytes, open_files_option, prepare_options, working_memory_bytes};
 pub use restore_account::{RESTORE_ACCOUNT, RESTORE_ACCOUNT_CALL};
 pub use restored::{Staged, mark_restored};
 pub use saved_copy::is_disk_full;

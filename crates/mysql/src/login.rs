@@ -95,7 +95,10 @@ impl Session {
         session.write(&login.encode()).await?;
         loop {
             match Asked::decode(&session.read_checked().await?).map_err(malformed)? {
-                Asked::Done => return Ok(session),
+                Asked::Done => {
+                    session.is_open = true;
+                    return Ok(session);
+                }
                 Asked::Switch { plugin, data } => {
                     let scramble = data.get(..SCRAMBLE).and_then(|data| data.try_into().ok());
                     let scramble = scramble.unwrap_or(greeting.scramble);

@@ -8,7 +8,8 @@ use crate::{
     gtid::STANDBY_IDS,
     member_of,
     net_timeout::NetTimeout,
-    outsiders::{Outsiders, may_be_outsider},
+    outsiders::Outsiders,
+    parameters::is_same,
     standby::{self, Status},
     tables::Tables,
 };
@@ -52,7 +53,7 @@ const RECEIVERS: &str =
 struct Receiver {
     seen: Instant,
     address: String,
-    /// It uses its synchronous account.
+    /// It is in the sync set, and uses its synchronous account.
     counts: bool,
 }
 
@@ -94,7 +95,8 @@ impl Watch {
             if session.flavour() == Flavour::Mysql { "@@global.gtid_purged" } else { "''" };
         Ok(Self {
             own: format!(
-                "SELECT @@global.server_id AS id, @@version AS version, {history} AS history, {purged} AS purged, {}",
+                "SELECT @@global.server_id AS id, @@version AS version, {history} AS history, {purged} AS purged, {} AS acknowledges, {}",
+                session.translate("@@global.rpl_semi_sync_slave_enabled"),
                 enforced::columns(session.flavour())
             ),
             session,
@@ -189,7 +191,11 @@ impl Watch {
             database.replication_error = self.instance.fault().or_else(|| status.error());
             database.replay.paused = status.is_paused() && status.is_receiver_running();
             database.replay.last_commit_unix_ms = self.last_commit().await?;
-            let reached = status.synchronous_position(&self.instance.me);
+            let me = &self.instance.me;
+            let reached =
+                status.synchronous_position(me).filter(|_| is_same(own.get("acknowledges"), "ON"));
+            database.syncs_after_replay =
+                self.session.flavour() == Flavour::Mariadb && status.user != account(me, true);
             self.adjust_timeout(&status, heartbeats.get("Value")).await?;
             self.receives(status, heartbeats.get("Value"), &mut database);
             if self.instance.has_errant_transactions(&mut self.session).await? {
@@ -242,7 +248,8 @@ impl Watch {
         if progress != self.last_progress.0 {
             self.last_progress = (progress, Instant::now());
         }
-        if status.link() == ReplicationState::Streams {
+        let is_dead = self.net_timeout.is_overdue(self.last_progress.1.elapsed());
+        if status.link() == ReplicationState::Streams && !is_dead {
             // A placeholder: the agent knows the upstream member.
             database.streaming_from = MemberId::new("upstream").ok();
             database.sender_host = Some(status.host);
@@ -311,11 +318,11 @@ impl Watch {
             let mut values = row.into_iter().map(Option::unwrap_or_default);
             let (user, host) =
                 (values.next().unwrap_or_default(), values.next().unwrap_or_default());
-            self.has_other_readers |= may_be_outsider(&user);
+            self.has_other_readers |= self.instance.may_be_outsider(&user);
             if let Some(member) = member_of(&user) {
                 let address = host.rsplit_once(':').map_or(host.as_str(), |(address, _)| address);
                 let address = address.to_owned();
-                let counts = user == account(&member, true);
+                let counts = self.instance.may_acknowledge(&user);
                 self.receivers.insert(member, Receiver { seen: now, address, counts });
             }
         }

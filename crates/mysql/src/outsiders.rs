@@ -87,7 +87,8 @@ impl Outsiders {
     /// Stops every acknowledging replica that has no synchronous account.
     pub(crate) async fn check(&mut self, instance: &Instance, session: &mut Session) -> Result<()> {
         let dumps = session.dumps().await?;
-        let others: Vec<_> = dumps.iter().filter(|dump| may_be_outsider(&dump.user)).collect();
+        let others: Vec<_> =
+            dumps.iter().filter(|dump| instance.may_be_outsider(&dump.user)).collect();
         let since = self.unexplained_since.take();
         if others.is_empty() {
             return Ok(());
@@ -97,7 +98,7 @@ impl Outsiders {
         if session.dumps().await? != dumps {
             return Ok(());
         }
-        if clients <= dumps.iter().filter(|dump| dump.user.starts_with(SYNC)).count() {
+        if clients <= dumps.iter().filter(|dump| instance.may_acknowledge(&dump.user)).count() {
             for returned in others.iter().filter(|dump| dump.id > self.newest_at_stop) {
                 instance.shared.stopped_replicas.lock().remove(&returned.name());
             }
@@ -145,9 +146,17 @@ impl Outsiders {
     }
 }
 
-/// Whether a reader with this account must not acknowledge, but could.
-pub(crate) fn may_be_outsider(user: &str) -> bool {
-    !user.starts_with(SYNC) && ![ADMIN, ARCHIVER].contains(&user)
+impl Instance {
+    /// Whether this is the synchronous account of a member of the sync set.
+    pub(crate) fn may_acknowledge(&self, user: &str) -> bool {
+        let member = member_of(user).filter(|_| user.starts_with(SYNC));
+        member.is_some_and(|member| self.shared.is_synchronous.get().is_none_or(|is| is(&member)))
+    }
+
+    /// Whether a reader with this account must not acknowledge, but could.
+    pub(crate) fn may_be_outsider(&self, user: &str) -> bool {
+        ![ADMIN, ARCHIVER].contains(&user) && !self.may_acknowledge(user)
+    }
 }
 
 async fn stop(instance: &Instance, session: &mut Session, dump: &Dump, server_id: u32) {

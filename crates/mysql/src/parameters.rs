@@ -1,7 +1,7 @@
 //! Checks cluster parameters, and applies them without a restart where the server allows it.
 
 use crate::{
-    Error, PROXY_NETWORKS, Result, Session,
+    Error, PROVIDER_OPTIONS, PROXY_NETWORKS, Result, Session,
     options::{PLUGINS, is_data_path},
     quoted,
     schedule::SCHEDULER,
@@ -75,6 +75,9 @@ pub fn check_parameter(name: &str, value: &str) -> std::result::Result<(), Strin
             "`{name}` must stay off, because sempre reads a standby's relay logs after a crash. Encrypt the disk instead"
         ));
     }
+    if name == PROVIDER_OPTIONS && !value.contains(['\n', '\r']) {
+        return crate::galera::options::parse(value).map(drop);
+    }
     let of_group = GROUP.iter().any(|start| name.starts_with(start));
     if MANAGED.contains(&name)
         || of_group
@@ -127,8 +130,9 @@ pub struct Outcome {
 
 /// Whether `SET GLOBAL` sets it. `init_connect` goes with [`Session::admit`], the scheduler runs only
 /// on the primary, the list of plugins is no variable, and the audit adds the members to the proxies.
+/// Galera reads its options when it starts.
 fn is_set_directly(name: &str) -> bool {
-    !["init_connect", SCHEDULER, PLUGINS, PROXY_NETWORKS].contains(&name)
+    !["init_connect", SCHEDULER, PLUGINS, PROXY_NETWORKS, PROVIDER_OPTIONS].contains(&name)
 }
 
 impl Session {

@@ -1,14 +1,17 @@
 //! A temporary server without networking, which only the agent uses and stops afterwards.
 
 use crate::{Error, Result, Session};
+use sempre_fs_util::while_progressing;
 use std::{fs::File, path::Path, process::Stdio, time::Duration};
 use tokio::{
     process::{Child, Command},
-    time::{Instant, sleep},
+    time::sleep,
 };
 
 /// The interval between connection attempts.
 const POLL: Duration = Duration::from_millis(20);
+/// A server that starts may make no progress for this long. Crash recovery can take any time.
+const STALL_LIMIT: Duration = Duration::from_secs(600);
 
 /// A running server, and the connection to it.
 pub(crate) struct PrivateServer {
@@ -23,7 +26,6 @@ impl PrivateServer {
         socket: &Path,
         log: &Path,
         (user, password): (&str, &str),
-        within: Duration,
     ) -> Result<Self> {
         let output_text = File::create(log).map_err(Error::io("write", log))?;
         command
@@ -35,21 +37,26 @@ impl PrivateServer {
             .stderr(output_text)
             .kill_on_drop(true);
         let mut server = command.spawn().map_err(Error::io("run", "the server"))?;
-        let ends = Instant::now() + within;
-        loop {
-            match Session::connect(socket, user, password).await {
-                Ok(mut session) => {
-                    session.set_up().await?;
-                    return Ok(Self { server, session });
+        let (pid, mut refusal) = (server.id(), String::new());
+        let log_in = async {
+            loop {
+                match Session::connect(socket, user, password).await {
+                    Ok(session) => return Ok(session),
+                    Err(error) => refusal = error.to_string(),
                 }
-                Err(error) if Instant::now() >= ends => return Err(error),
-                Err(_) => sleep(POLL).await,
+                sleep(POLL).await;
+                if let Ok(Some(status)) = server.try_wait() {
+                    return Err(status.to_string());
+                }
             }
-            if let Ok(Some(status)) = server.try_wait() {
-                let why = format!("{status}; see {}", log.display());
-                return Err(Error::Program { program: "the server", why });
-            }
-        }
+        };
+        let session = while_progressing(pid, STALL_LIMIT, log_in).await.unwrap_or(Err(refusal));
+        let mut session = session.map_err(|why| Error::Program {
+            program: "the server",
+            why: format!("{why}; see {}", log.display()),
+        })?;
+        session.set_up().await?;
+        Ok(Self { server, session })
     }
 
     /// Shuts the server down cleanly.

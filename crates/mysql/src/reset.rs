@@ -7,7 +7,7 @@
 
 use crate::{
     Error, Flavour, History, Instance, Result, Session, disk::write_durably, events::MAGIC,
-    gtid::DOMAIN, quoted, settings::CLOSED,
+    gtid::DOMAIN, outside_run::log_number, quoted, settings::CLOSED,
 };
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
@@ -27,13 +27,16 @@ const FILE: &str = "sempre-binlog.json";
 /// The content of [`FILE`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Baseline {
+pub(crate) struct Baseline {
     format: u16,
     /// The name of the newest binary log.
-    log: String,
+    pub(crate) log: String,
     /// The time in its first event, seconds since 1970. A reset reuses names.
-    created: u32,
-    history: String,
+    pub(crate) created: u32,
+    pub(crate) history: String,
+    /// The highest number of a binary log that the agent's own server can have begun with.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) own_until: Option<u64>,
     /// Why this standby must be cloned again.
     #[serde(skip_serializing_if = "Option::is_none")]
     fault: Option<String>,
@@ -57,7 +60,7 @@ impl History {
 }
 
 /// The time at which a binary log was created. None if it does not exist.
-fn created(log: &Path) -> Result<Option<u32>> {
+pub(crate) fn created(log: &Path) -> Result<Option<u32>> {
     let mut head = [0; MAGIC.len() + 4];
     match File::open(log).and_then(|mut file| file.read_exact(&mut head)) {
         Ok(()) => Ok(Some(u32::from_le_bytes([head[4], head[5], head[6], head[7]]))),
@@ -66,12 +69,12 @@ fn created(log: &Path) -> Result<Option<u32>> {
     }
 }
 
-fn file_name(log: Option<&PathBuf>) -> String {
+pub(crate) fn file_name(log: Option<&PathBuf>) -> String {
     log.and_then(|log| log.file_name()).unwrap_or_default().to_string_lossy().into_owned()
 }
 
 impl Instance {
-    fn baseline(&self) -> Option<Baseline> {
+    pub(crate) fn baseline(&self) -> Option<Baseline> {
         serde_json::from_slice(&fs::read(self.layout.data_dir.join(FILE)).ok()?).ok()
     }
 
@@ -82,7 +85,7 @@ impl Instance {
     }
 
     /// A failure, such as a full disk, must not stop a failover. The older baseline stays valid.
-    fn advance_baseline(&self, baseline: Baseline) {
+    pub(crate) fn advance_baseline(&self, baseline: Baseline) {
         if let Err(error) = self.write_baseline(baseline) {
             tracing::debug!(%error, "the state of the binary log was not recorded");
         }
@@ -94,8 +97,8 @@ impl Instance {
         let log = file_name(self.binary_logs()?.last());
         let created = created(&self.layout.data_dir.join(&log))?.unwrap_or_default();
         let history = session.committed().await?;
-        let baseline =
-            Baseline { log, created, history: history.to_string(), ..Baseline::default() };
+        let (own_until, text) = (Some(log_number(Path::new(&log))), history.to_string());
+        let baseline = Baseline { log, created, history: text, own_until, ..Baseline::default() };
         Ok((baseline, history))
     }
 
@@ -128,7 +131,9 @@ impl Instance {
         if was_reset || seen.went_back {
             return Ok(Some(recorded));
         }
-        if present.log != baseline.log || now.end().0 != recorded.end().0 {
+        if (&present.log, present.own_until) != (&baseline.log, baseline.own_until)
+            || now.end().0 != recorded.end().0
+        {
             self.advance_baseline(Baseline { fault: baseline.fault, ..present });
         }
         Ok(None)
@@ -192,15 +197,6 @@ impl Instance {
             return Ok(());
         };
         self.mark_fault(fault)
-    }
-
-    /// A recorded history, and the binary logs that have every later transaction. `None` if there
-    /// is no such record.
-    pub fn recorded_history(&self) -> Option<(String, Vec<PathBuf>)> {
-        let (baseline, mut logs) = (self.baseline()?, self.binary_logs().ok()?);
-        let first = logs.iter().position(|log| file_name(Some(log)) == baseline.log)?;
-        (created(&logs[first]).ok()? == Some(baseline.created))
-            .then(|| (baseline.history, logs.split_off(first)))
     }
 
     /// Adds MySQL's `gtid_purged` to the recorded history, because no binary log shows a change of

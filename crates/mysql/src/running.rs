@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep, timeout};
 const SOCKETS: [&str; 3] = ["/run/mysqld/mysqld.sock", "mysql.sock", "/tmp/mysql.sock"];
 /// The login timeout.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time limit for applying the relay log. The agent tries again later.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(600);
+/// The time for which the replica may commit nothing. The agent tries again later.
+const STALL_LIMIT: Duration = Duration::from_secs(600);
 /// The interval between progress checks.
 const POLL: Duration = Duration::from_millis(50);
 
@@ -37,19 +37,22 @@ impl Instance {
         if session.flavour == Flavour::Mariadb && received == History::default() {
             return Err(Error::InvalidState("the replica does not use GTID replication".into()));
         }
-        let ends = Instant::now() + APPLY_TIMEOUT;
+        let (mut last, mut since) = (History::default(), Instant::now());
         loop {
             let applied = session.applied().await?;
-            if received.is_within(&applied) && applied.end().1 >= received.end().1 {
+            if applied.covers(&received) {
                 return Ok(applied);
             }
             if let ReplicationState::Broken(why) = session.link().await? {
                 return Err(Error::NotApplied(why));
             }
-            if Instant::now() >= ends {
+            if applied != last {
+                (last, since) = (applied, Instant::now());
+            }
+            if since.elapsed() >= STALL_LIMIT {
                 return Err(Error::InvalidState(format!(
-                    "the replica did not apply its relay log within {} s",
-                    APPLY_TIMEOUT.as_secs()
+                    "the replica has applied no transaction of its relay log for {} s",
+                    STALL_LIMIT.as_secs()
                 )));
             }
             sleep(POLL).await;

@@ -56,6 +56,11 @@ impl Instance {
         self.save(&name, &format!("--start-position={at}"), &logs).await.map(Some)
     }
 
+    /// Exports the binary logs of a server that ran outside sempre.
+    pub async fn save_outside_run(&self, logs: &[PathBuf]) -> Result<PathBuf> {
+        self.save("outside-run", "--start-position=4", logs).await
+    }
+
     /// The history up to the beginning of the oldest binary log. It cannot be exported.
     pub async fn purged(&self, session: &mut Session) -> Result<History> {
         match self.flavour() {

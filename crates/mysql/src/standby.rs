@@ -2,7 +2,7 @@
 
 use crate::{
     Error, Flavour, History, Instance, Result, SOURCE_ACCOUNT, Session, SourcePosition, account,
-    member_of, quoted,
+    quoted,
 };
 use sempre_model::{MemberId, site::UnmanagedServer};
 use std::time::Duration;
@@ -71,12 +71,12 @@ pub(crate) struct Status {
     applying: (u32, String),
     pub(crate) user: String,
     pub(crate) host: String,
-    port: u16,
+    pub(crate) port: u16,
     /// The source's binary log and the offset up to which it is in the relay log.
     read: (String, Option<u32>),
     /// The server has received by GTID since it started, so its relay logs are not left from a
     /// crash.
-    has_received: bool,
+    pub(crate) has_received: bool,
     /// Changes whenever the receiver gets data.
     pub(crate) progress: String,
     /// All received transactions, applied or not.
@@ -161,22 +161,9 @@ impl Session {
     /// the slowest part of a change of primary. They must stop if they are inside a transaction,
     /// whose rest will never arrive.
     async fn keeps_applying(&mut self) -> Result<bool> {
-        let is_sound = |status: Status| {
-            let is_broken = matches!(
-                status.link(),
-                ReplicationState::Broken(_) | ReplicationState::Diverged(_)
-            );
-            status.applies && status.has_received && member_of(&status.user).is_some() && !is_broken
-        };
         Ok(self.flavour == Flavour::Mysql
-            && self.status().await?.is_some_and(is_sound)
+            && self.status().await?.is_some_and(|status| status.is_sound(Flavour::Mysql))
             && self.query("SELECT @@global.gtid_owned").await?.value().is_empty())
-    }
-
-    /// Reconnects to the primary immediately instead of after the one-second retry interval.
-    pub async fn connect_again(&mut self) -> Result<()> {
-        self.stop_receiving().await?;
-        self.run([self.translate("START SLAVE IO_THREAD")]).await
     }
 }
 
@@ -278,17 +265,15 @@ impl Instance {
         }
         while let Some(now) = status {
             let history = session.committed().await?;
-            if now.received.is_within(&history) && history.end().1 >= now.received.end().1 {
+            if history.covers(&now.received) {
                 return Ok(());
             }
             if let ReplicationState::Broken(why) = now.link() {
                 return Err(Error::NotApplied(why));
             }
             if Instant::now() >= ends {
-                return Err(Error::InvalidState(format!(
-                    "the standby did not apply its relay log within {} s",
-                    within.as_secs()
-                )));
+                let left = now.received.count().saturating_sub(history.count());
+                return Err(Error::StillApplying(left.max(1)));
             }
             sleep(POLL).await;
             status = session.status().await?;
@@ -307,10 +292,6 @@ impl Instance {
     ) -> Result<()> {
         session.stop_receiving().await?;
         self.settle(session, password, settle).await?;
-        let is_member = upstream.unmanaged.is_none();
-        let path = |name: &str| self.layout.tls_dir.join(name).display().to_string();
-        let file = |name: &str| quoted(&if is_member { path(name) } else { String::new() });
-        let has_tls = upstream.unmanaged.is_none_or(|server| server.tls);
         let (change, position) = match session.flavour {
             Flavour::Mariadb => {
                 ("CHANGE MASTER TO", "MASTER_USE_GTID = slave_pos, MASTER_DELAY = 0")
@@ -321,7 +302,30 @@ impl Instance {
                 "SOURCE_AUTO_POSITION = 1, SOURCE_RETRY_COUNT = 4294967295",
             ),
         };
-        let from = [
+        if session.flavour == Flavour::Mysql {
+            self.record_own_number(session.last_own_number().await?)?;
+        }
+        if session.keeps_applying().await? {
+            return self.redirect_receiver(session, upstream).await;
+        }
+        session.set_acknowledges(upstream.counts).await?;
+        session.stop_replicating().await?;
+        let begin = match session.flavour {
+            Flavour::Mariadb => "SET GLOBAL gtid_slave_pos = @@global.gtid_binlog_pos",
+            Flavour::Mysql => "RESET REPLICA ALL",
+        };
+        let from = self.source_options(session.flavour, upstream);
+        let change = format!("{change} {from}, {position}");
+        session.run([begin, &change, &session.translate("START SLAVE")]).await
+    }
+
+    /// The options of `CHANGE MASTER` that describe the connection to `upstream`.
+    pub(crate) fn source_options(&self, flavour: Flavour, upstream: &Upstream) -> String {
+        let is_member = upstream.unmanaged.is_none();
+        let path = |name: &str| self.layout.tls_dir.join(name).display().to_string();
+        let file = |name: &str| quoted(&if is_member { path(name) } else { String::new() });
+        let has_tls = upstream.unmanaged.is_none_or(|server| server.tls);
+        let options = [
             ("MASTER_HOST", quoted(&upstream.host)),
             ("MASTER_PORT", upstream.port.to_string()),
             ("MASTER_USER", quoted(&upstream.account(&self.me))),
@@ -334,33 +338,17 @@ impl Instance {
             ("MASTER_SSL_KEY", file("member.pem")),
             ("MASTER_SSL_VERIFY_SERVER_CERT", u8::from(is_member).to_string()),
         ];
-        let from =
-            from.map(|(name, value)| format!("{} = {value}", session.translate(name))).join(", ");
-        let acknowledges = session.translate("SET GLOBAL rpl_semi_sync_slave_enabled");
-        session.run([format!("{acknowledges} = {}", i32::from(upstream.counts))]).await?;
-        if session.flavour == Flavour::Mysql {
-            self.record_own_number(session.last_own_number().await?)?;
-        }
-        if session.keeps_applying().await? {
-            return session.run([&format!("{change} {from}"), "START REPLICA IO_THREAD"]).await;
-        }
-        session.stop_replicating().await?;
-        let begin = match session.flavour {
-            Flavour::Mariadb => "SET GLOBAL gtid_slave_pos = @@global.gtid_binlog_pos",
-            Flavour::Mysql => "RESET REPLICA ALL",
-        };
-        let change = format!("{change} {from}, {position}");
-        session.run([begin, &change, &session.translate("START SLAVE")]).await
+        options.map(|(name, value)| format!("{} = {value}", flavour.translate(name))).join(", ")
     }
 
-    /// Whether the standby is set up with its synchronous account. `None` if it uses neither of its
+    /// Whether the standby is set up to acknowledge commits. `None` if it uses neither of its
     /// accounts.
     pub async fn counts(&self, session: &mut Session) -> Result<Option<bool>> {
         let user = session.status().await?.map_or(String::new(), |status| status.user);
-        if user == SOURCE_ACCOUNT {
-            return Ok(Some(false));
+        if user == account(&self.me, true) {
+            return Ok(Some(session.acknowledges().await?));
         }
-        Ok([true, false].into_iter().find(|counts| user == account(&self.me, *counts)))
+        Ok((user == SOURCE_ACCOUNT || user == account(&self.me, false)).then_some(false))
     }
 }
 

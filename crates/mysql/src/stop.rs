@@ -56,7 +56,7 @@ impl Session {
     }
 
     /// Stops the applier. The receiver keeps running.
-    pub(crate) async fn stop_applying(&mut self) -> Result<()> {
+    pub async fn stop_applying(&mut self) -> Result<()> {
         if self.flavour == Flavour::Mysql && self.link().await? != crate::ReplicationState::Streams
         {
             self.end_coordinator().await?;

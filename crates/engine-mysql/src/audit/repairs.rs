@@ -1,7 +1,7 @@
 //! Repairs of accounts and of the settings that depend on the member's role.
 
 use super::Audited;
-use crate::standbys::account_owners;
+use crate::standbys::{account_owners, counts_at};
 use anyhow::{Context, Result};
 use sempre_model::{MemberId, Topology, observation::Warning, rotation::Secret};
 use sempre_mysql::{Definitions, Error, Session};
@@ -218,7 +218,10 @@ impl Repairer {
             session.unlock_accounts().await?;
             report_locks(session);
         }
-        let due = session.standby_health().await?.acknowledgements_due;
+        // A standby outside the sync set may have kept its synchronous account.
+        let (me, upstream) = (&audited.server.instance.me, audited.server.dir.applied().upstream);
+        let counts = upstream.is_some_and(|upstream| counts_at(&audited.record, me, &upstream));
+        let due = session.standby_health().await?.acknowledgements_due.filter(|on| !on || counts);
         if self.persists("acknowledgements", due.is_some()) {
             session.set_back_acknowledgements(due == Some(true)).await?;
         }

@@ -20,6 +20,8 @@ use tokio::{
 /// The pause between two rounds is this, and [`PAUSE_PER_TABLE`] for each table.
 const PAUSE: Duration = Duration::from_secs(4);
 const PAUSE_PER_TABLE: Duration = Duration::from_millis(20);
+/// After a round that failed, the pause is also this many times as long as the round.
+const PAUSE_FACTOR_AFTER_FAILURE: u32 = 20;
 
 /// Runs each round in a task, because it waits for other members.
 #[derive(Default)]
@@ -32,6 +34,8 @@ pub(crate) struct TableAuditor {
 struct Survey {
     members: BTreeMap<MemberId, Difference>,
     tables: u32,
+    /// The duration of the last round, if it failed.
+    failed_after: Duration,
 }
 
 /// The tables that one member lacks. Replication lag causes differences too. So a difference is
@@ -67,8 +71,11 @@ impl TableAuditor {
             let (mut survey, server) = (ended.unwrap_or_default(), server.clone());
             self.warnings = survey.warnings(&server.instance.me);
             self.round.spawn(async move {
-                sleep(PAUSE + PAUSE_PER_TABLE * survey.tables).await;
+                let penalty = std::mem::take(&mut survey.failed_after) * PAUSE_FACTOR_AFTER_FAILURE;
+                sleep(PAUSE + PAUSE_PER_TABLE * survey.tables + penalty).await;
+                let began = Instant::now();
                 if let Err(error) = survey.run(&server).await {
+                    survey.failed_after = began.elapsed();
                     tracing::debug!(
                         error = format!("{error:#}"),
                         "could not compare the lists of tables"

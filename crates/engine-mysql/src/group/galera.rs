@@ -33,6 +33,7 @@ impl MysqlServer {
     pub async fn shorten_suspect_timeout(&self) {
         if self.instance.flavour() != Flavour::Mariadb
             || self.record().topology() != Topology::Group
+            || !sempre_mysql::has_default_suspect_timeout(&self.configuration.started_with())
         {
             return;
         }

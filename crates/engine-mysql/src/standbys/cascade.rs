@@ -1,6 +1,6 @@
 //! Cascading replication (`replicate_from`), where the upstream is another standby.
 
-use crate::{MysqlJob, job::APPLY_TIMEOUT};
+use crate::MysqlJob;
 use anyhow::{Context, Result, ensure};
 use sempre_decide::sync::enforced;
 use sempre_model::{ClusterState, MemberId};
@@ -8,6 +8,8 @@ use sempre_mysql::Session;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
+/// After this wait for the upstream, the rules choose the upstream again and the step is repeated.
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which the upstream's position is polled.
 const RETRY_INTERVAL: Duration = Duration::from_millis(40);
 
@@ -28,7 +30,6 @@ impl MysqlJob {
     pub(crate) async fn wait_for_upstream(
         &self,
         session: &mut Session,
-        password: &str,
         upstream: &MemberId,
     ) -> Result<()> {
         let instance = &self.server.instance;
@@ -37,7 +38,7 @@ impl MysqlJob {
             return Ok(());
         }
         session.stop_receiving().await?;
-        instance.settle(session, password, APPLY_TIMEOUT).await?;
+        self.apply_relay_log(session).await?;
         let end = session.history().await?.end();
         let caught_up = async {
             // An upstream on a newer timeline has passed this position, or never will.
@@ -48,8 +49,8 @@ impl MysqlJob {
             }
             anyhow::Ok(())
         };
-        let within = APPLY_TIMEOUT.as_secs();
-        timeout(APPLY_TIMEOUT, caught_up).await.with_context(|| {
+        let within = UPSTREAM_TIMEOUT.as_secs();
+        timeout(UPSTREAM_TIMEOUT, caught_up).await.with_context(|| {
             format!("{upstream} did not apply all of this member's transactions within {within} s")
         })?
     }

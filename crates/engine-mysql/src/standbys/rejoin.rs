@@ -1,7 +1,7 @@
 //! Rejoins a former primary as a standby. If it has errant transactions, they are saved to a file,
 //! and the member is cloned again.
 
-use crate::{MysqlJob, job::APPLY_TIMEOUT, only_copy::DISCARD};
+use crate::{MysqlJob, only_copy::DISCARD};
 use anyhow::{Context, Result, bail};
 use sempre_decide::member::DataDir;
 use sempre_engine::Outcome;
@@ -166,7 +166,6 @@ impl MysqlJob {
     pub(crate) async fn errant_transactions(
         &self,
         session: &mut Session,
-        password: &str,
         upstream: &MemberId,
     ) -> Result<Option<String>> {
         let instance = &self.server.instance;
@@ -180,7 +179,7 @@ impl MysqlJob {
             );
         }
         session.stop_receiving().await?;
-        instance.settle(session, password, APPLY_TIMEOUT).await?;
+        self.apply_relay_log(session).await?;
         let own = session.history().await?;
         let theirs = self.history_of(upstream).await?;
         if !own.is_within(&theirs) && self.server.forget_harmless(Some(&theirs)).await {

@@ -5,7 +5,7 @@
 //! each member compares its history with that of the primary itself, and saves the difference.
 
 use super::note;
-use crate::{MysqlJob, job::APPLY_TIMEOUT, only_copy::DISCARD};
+use crate::{MysqlJob, only_copy::DISCARD};
 use anyhow::{Context, Result, ensure};
 use sempre_engine::Outcome;
 use sempre_model::{ClusterState, MemberId};
@@ -34,7 +34,6 @@ impl MysqlJob {
     pub(crate) async fn divergence_from_source(
         &self,
         session: &mut Session,
-        password: &str,
     ) -> Result<Option<String>> {
         if !self.record.is_standby_site() || self.applied.checked_for == self.record.generation {
             return Ok(None);
@@ -42,7 +41,7 @@ impl MysqlJob {
         session.stop_receiving().await?;
         // The relay log of such a server may never be applied.
         if !self.server.instance.has_errant_transactions(session).await? {
-            self.server.instance.settle(session, password, APPLY_TIMEOUT).await?;
+            self.apply_relay_log(session).await?;
         }
         let own = session.history().await?;
         let (source, theirs) = self.source_history().await?;

@@ -93,14 +93,9 @@ impl MysqlJob {
         session: &mut Session,
         suspects: &[Table],
     ) -> Result<Option<String>> {
-        let is_suspect = |table: &Table| suspects.iter().any(|suspect| suspect.is(table));
-        let mut tables = if suspects.is_empty() {
-            Vec::new()
-        } else {
-            session.tables(is_suspect, suspects).await?
-        };
+        let mut tables = session.tables_among(suspects).await?;
         // The command has named the MEMORY tables, which any restart empties.
-        tables.retain(|table| is_suspect(table) && !table.is_volatile());
+        tables.retain(|table| !table.is_volatile());
         let (own, purged) = (session.history().await?, self.server.instance.purged(session).await?);
         while let Some(lacks) = self.server.lacks_of(to, &tables).await? {
             if !lacks.received.has_reached(&purged) {

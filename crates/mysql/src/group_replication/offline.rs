@@ -8,8 +8,6 @@ use sempre_model::MemberId;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Crash recovery can take long. The server exits if recovery fails.
-const START_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 /// The interval between progress checks.
 const POLL: Duration = Duration::from_millis(20);
 
@@ -44,8 +42,7 @@ impl Instance {
         // A full dump may have replaced the account.
         self.request_account_script(admin)?;
         command.args(self.account_script_option());
-        let mut server =
-            PrivateServer::start(command, &socket, &log, (ADMIN, admin), START_TIMEOUT).await?;
+        let mut server = PrivateServer::start(command, &socket, &log, (ADMIN, admin)).await?;
         let session = &mut server.session;
         self.remove_account_script();
         apply_received(session).await?;

@@ -102,6 +102,24 @@ async fn suspect_timeout_is_shortened_and_restored() {
     assert!(has_suspect_timeout(&mut session, "PT0.5S").await, "the server restores the timeout");
 }
 
+#[tokio::test]
+async fn provider_options_of_the_cluster_take_effect() {
+    let root = temp_dir();
+    let mut server = Server::place(root.path(), "a", 1);
+    server.prepare().await;
+    let mut settings = alone(&server.instance);
+    let options =
+        "gcache.size=16M; gcs.fc_limit=99; evs.suspect_timeout=PT5S; evs.inactive_timeout=PT5S";
+    settings.parameters.insert(sempre_mysql::PROVIDER_OPTIONS.into(), options.into());
+    server.instance.write_group_config(&settings).unwrap();
+    let mut session = server.run(&["--wsrep-new-cluster"]).await;
+    assert!(has_suspect_timeout(&mut session, "PT5S").await);
+    let options = session.query("SELECT @@wsrep_provider_options").await.unwrap();
+    for expected in ["gcache.size = 16M;", "gcs.fc_limit = 99;", "pc.recovery = false;"] {
+        assert!(options.value().contains(expected), "{expected}: {}", options.value());
+    }
+}
+
 /// The log has ended with the exit of the receiver thread for a long time.
 #[test]
 fn hung_join_is_detected_from_the_last_log_line() {

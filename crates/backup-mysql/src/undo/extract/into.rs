@@ -307,17 +307,17 @@ async fn discard(server: &MysqlServer, objects: &[String]) -> std::result::Resul
     }
     let statement = |object: &String| format!("DROP {}", object.replacen(' ', " IF EXISTS ", 1));
     let statements: Vec<_> = objects.iter().rev().map(statement).collect();
+    // Each statement has its own limit, because there may be any number of them.
     let run = async {
-        let mut session = log_in(server).await?;
-        session.run(["SET foreign_key_checks = 0"]).await.map_err(Error::engine)?;
-        session.run(&statements).await.map_err(Error::engine)?;
-        session.close().await;
-        Result::Ok(())
+        let mut session = log_in(server).await.map_err(|error| error.to_string())?;
+        for statement in
+            std::iter::once(&"SET foreign_key_checks = 0".to_owned()).chain(&statements)
+        {
+            let answer = tokio::time::timeout(DISCARD_TIMEOUT, session.query(statement)).await;
+            answer.map_err(|_| "the primary did not answer")?.map_err(|error| error.to_string())?;
+        }
+        Ok::<(), String>(())
     };
-    let why = match tokio::time::timeout(DISCARD_TIMEOUT, run).await {
-        Ok(Ok(())) => return Ok(()),
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => "the primary did not answer".to_owned(),
-    };
+    let Err(why) = run.await else { return Ok(()) };
     Err(format!("The cleanup failed ({why}). Run on the primary: {}", statements.join("; ")))
 }

@@ -1,6 +1,7 @@
 //! Data that was returned to a snapshot.
 
 mod machines;
+mod outside_run;
 
 use crate::{
     common::{

@@ -1,0 +1,122 @@
+//! Standbys that spend a long time on one statement, as they do on `ALTER TABLE`.
+
+use crate::{
+    common::{
+        cluster::{Cluster, signal},
+        until,
+    },
+    mariadb::{
+        operations::{patient, wait_for_value},
+        rig::{EngineSetup, MARIADB, administer, mysql},
+    },
+};
+use nix::{sys::signal::Signal, unistd::Pid};
+
+/// Keeps the appliers of `standbys` busy until [`release`].
+fn occupy(cluster: &Cluster, standbys: &[&str]) {
+    for member in standbys {
+        administer(cluster, member, "SET GLOBAL long_query_time = 77");
+    }
+    administer(
+        cluster,
+        "a",
+        "DELIMITER //
+        CREATE FUNCTION t.slow() RETURNS INT DETERMINISTIC BEGIN
+            WHILE @@global.long_query_time = 77 DO DO SLEEP(0.1); END WHILE; RETURN -1; END //
+        DELIMITER ;
+        SET binlog_format = STATEMENT; INSERT INTO t.w VALUES (t.slow())",
+    );
+    for member in standbys {
+        let sleeping =
+            "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE STATE = 'User sleep'";
+        wait_for_value(cluster, member, sleeping, "1");
+    }
+}
+
+fn server_pid(cluster: &Cluster, member: &str) -> i32 {
+    let file = administer(cluster, member, "SELECT @@pid_file");
+    std::fs::read_to_string(file.trim()).unwrap().trim().parse().unwrap()
+}
+
+fn release(cluster: &Cluster, member: &str) {
+    administer(cluster, member, "SET GLOBAL long_query_time = 10");
+}
+
+fn until_sync_set(cluster: &Cluster, members: &[&str]) {
+    cluster.until(&format!("the sync set is {members:?}"), |cluster| {
+        (cluster.status()?["sync"]["record"]["members"] == serde_json::json!(members)).then_some(())
+    });
+}
+
+/// Waits until the receiver of `member` has a new commit of `primary`.
+fn until_received(cluster: &Cluster, (primary, member): (&str, &str), row: u32) {
+    let position = |name: &str| {
+        let status = cluster.status()?;
+        let found = status["members"].as_array()?.iter().find(|known| known["name"] == name)?;
+        found["database"]["lsn"].as_str().map(str::to_owned)
+    };
+    let before = until("the primary has a position", || position(primary));
+    administer(cluster, primary, &format!("INSERT INTO t.w VALUES ({row})"));
+    until(&format!("{member} has received row {row}"), || {
+        position(member).filter(|own| *own != before && Some(own) == position(primary).as_ref())
+    });
+}
+
+fn standbys_return_to_the_sync_set(make: &EngineSetup) -> Cluster {
+    let cluster = patient(make, &["a", "b", "c"]);
+    until_sync_set(&cluster, &["b", "c"]);
+    occupy(&cluster, &["b", "c"]);
+    for (row, paused, left) in [(1, &["b"][..], &["c"][..]), (2, &["b", "c"], &[])] {
+        let servers: Vec<_> = paused.iter().map(|m| server_pid(&cluster, m)).collect();
+        servers.iter().for_each(|pid| signal(Pid::from_raw(*pid), Signal::SIGSTOP));
+        administer(&cluster, "a", &format!("INSERT INTO t.w VALUES (10{row})"));
+        until_sync_set(&cluster, left);
+        servers.iter().for_each(|pid| signal(Pid::from_raw(*pid), Signal::SIGCONT));
+        until_sync_set(&cluster, &["b", "c"]);
+        for member in ["b", "c"] {
+            until_received(&cluster, ("a", member), 10 * row + u32::from(member == "c"));
+            let applied = administer(&cluster, member, "SELECT COUNT(*) FROM t.w");
+            assert_eq!(applied.trim(), "0", "{member} must still be busy");
+        }
+    }
+    cluster
+}
+
+#[test]
+fn mariadb_standbys_keep_receiving_while_they_apply() {
+    let cluster = standbys_return_to_the_sync_set(&MARIADB);
+    let status = |name| {
+        administer(&cluster, "a", &format!("SHOW STATUS LIKE 'Rpl_semi_sync_master_{name}'"))
+    };
+    let until_clients = |count| {
+        until("the standbys acknowledge", || {
+            status("clients").trim().ends_with(count).then_some(())
+        })
+    };
+    until_clients("\t2");
+
+    // A standby that stays outside the sync set receives, but does not acknowledge.
+    cluster.ok(&["config", "set", "sync_spares=0"]);
+    until_sync_set(&cluster, &["b"]);
+    until_received(&cluster, ("a", "c"), 30);
+    until_clients("\t1");
+    for member in ["b", "c"] {
+        release(&cluster, member);
+        wait_for_value(&cluster, member, "SELECT COUNT(*) FROM t.w", "8");
+    }
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_standbys_keep_receiving_while_they_apply() {
+    let cluster = standbys_return_to_the_sync_set(&mysql());
+    release(&cluster, "b");
+    wait_for_value(&cluster, "b", "SELECT COUNT(*) FROM t.w", "7");
+    until("b is current enough for a switchover", || {
+        (cluster.at("a", &["switchover", "--to", "b", "--yes"]).0 == 0).then_some(())
+    });
+    until_received(&cluster, ("b", "c"), 30);
+    assert_eq!(administer(&cluster, "c", "SELECT COUNT(*) FROM t.w").trim(), "0");
+    release(&cluster, "c");
+    wait_for_value(&cluster, "c", "SELECT COUNT(*) FROM t.w", "8");
+}

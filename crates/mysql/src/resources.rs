@@ -1,0 +1,63 @@
+//! The memory and the open files that temporary servers and `mariadb-backup` get.
+
+use nix::sys::resource::{Resource, getrlimit};
+use std::{fs, path::Path};
+
+/// The servers' default size of the buffer pool.
+const MEMORY_MIN_BYTES: u64 = 128 << 20;
+/// A temporary server takes this part of the available memory. A database may run beside it.
+const MEMORY_DIVISOR: u64 = 4;
+/// The kernel's default ceiling.
+const OPEN_FILES_MAX: u64 = 1 << 20;
+
+/// The approximate size of a backup of a data directory, whose files may change meanwhile.
+pub fn data_bytes(dir: &Path) -> u64 {
+    const LOGS: [&str; 6] = ["binlog.", "relay", "ib_logfile", "ibtmp", "#innodb_", "galera."];
+    let size = |entry: fs::DirEntry| {
+        let (name, found) = (entry.file_name(), entry.metadata().ok()?);
+        let is_log = LOGS.iter().any(|log| name.to_string_lossy().starts_with(log));
+        let is_data = !is_log || name.to_string_lossy().ends_with(".ibd");
+        Some(if found.is_dir() {
+            data_bytes(&entry.path())
+        } else {
+            found.len() * u64::from(is_data)
+        })
+    };
+    fs::read_dir(dir).into_iter().flatten().flatten().filter_map(size).sum()
+}
+
+/// The size of the buffer pool with which the data in `dir` are recovered.
+pub fn working_memory_bytes(dir: &Path) -> u64 {
+    let data = sempre_fs_util::run_blocking(|| data_bytes(dir));
+    share(sempre_fs_util::available_memory_bytes().unwrap_or_default(), data)
+}
+
+/// It is a multiple of the minimum, because MySQL rounds up to that.
+fn share(available: u64, data: u64) -> u64 {
+    ((available / MEMORY_DIVISOR).min(data) / MEMORY_MIN_BYTES).max(1) * MEMORY_MIN_BYTES
+}
+
+/// The option that lets `mariadb-backup` open as many files as the system allows.
+pub fn open_files_option() -> String {
+    let hard = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(_, hard)| hard);
+    format!("--open-files-limit={}", hard.min(OPEN_FILES_MAX))
+}
+
+/// The limits for `mariadb-backup --prepare` on `dir`.
+pub fn prepare_options(dir: &Path) -> [String; 2] {
+    [format!("--use-memory={}", working_memory_bytes(dir)), open_files_option()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn working_memory_follows_the_data_up_to_a_share_of_the_machine() {
+        assert_eq!(share(64 << 30, 10 << 20), MEMORY_MIN_BYTES);
+        assert_eq!(share(64 << 30, 2 << 30), 2 << 30);
+        assert_eq!(share(64 << 30, 1 << 40), 16 << 30);
+        assert_eq!(share(0, 1 << 40), MEMORY_MIN_BYTES);
+        assert!(sempre_fs_util::available_memory_bytes().is_some_and(|bytes| bytes > 0));
+    }
+}
