@@ -12,16 +12,20 @@
 //! - [`faults`]: the catalogue of faults; [`runner`]: one fault under load; [`report`]: result
 //!   tables
 //! - [`sites`]: a cluster with a standby site, and its faults
+//! - [`scale`]: operations on a large database; [`soak`]: hundreds of operations on one cluster
+//! - [`dataset`]: bulk data and its checksums; [`usage`]: memory, descriptors and disk space
 //!
 //! A lab removes its resources on drop, on a panic, and on SIGINT and SIGTERM inside
 //! [`scope::run`]. The next lab cleans up after one that was killed.
 
 pub mod client;
 pub mod cost;
+pub mod dataset;
 pub mod disk;
 pub mod distance;
 pub mod engine;
 pub mod faults;
+mod flapping;
 pub mod galera;
 pub mod group_replication;
 pub mod http;
@@ -36,10 +40,13 @@ pub mod process;
 pub mod report;
 pub mod rig;
 pub mod runner;
+pub mod scale;
 pub mod scope;
 pub mod sempre;
 pub mod shell;
 pub mod sites;
+pub mod soak;
 pub mod station;
 pub mod topology;
+pub mod usage;
 pub mod virtual_ip;

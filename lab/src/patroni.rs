@@ -72,6 +72,8 @@ pub struct Options {
     pub profile: Profile,
     /// Commits wait for one of the standbys (`synchronous_mode: quorum`), as `sempre` does.
     pub synchronous: bool,
+    /// PostgreSQL's `max_connections`.
+    pub max_connections: u64,
 }
 
 /// A running rig. Dropping it removes all its processes and files.
@@ -165,7 +167,10 @@ impl Patroni {
                     "synchronous_mode": synchronous,
                     "postgresql": {
                         "use_pg_rewind": true,
-                        "parameters": {"wal_log_hints": "on", "max_connections": 100},
+                        "parameters": {
+                            "wal_log_hints": "on",
+                            "max_connections": self.options.max_connections,
+                        },
                     },
                 },
                 "initdb": ["data-checksums", {"encoding": "UTF8"}],

@@ -156,53 +156,18 @@ async fn attempt(rig: &mut dyn Rig, run: &mut Run, options: Options) -> Result<(
     run.primary.0.clone_from(&primary);
     let database = rig::database_pid(rig.base(), &primary);
     let table = format!("lab_acks_{}", run.number);
-    let load_options = load::Options {
-        writers: options.writers,
-        period: options.period,
-        think: options.think,
-        transactions: options.transactions,
-        ..load::Options::new(rig.endpoint(), &table)
-    };
     let is_mongodb = rig.base().engine == Engine::Mongodb;
-    let load = match is_mongodb {
-        true => Load::start_pymongo(rig.base(), &rig.mongodb_uri(None)?, &load_options)?,
-        false => Load::start(&rig.base().app, load_options).await?,
-    };
+    let load = start_load(rig, &table, options).await?;
     let probe = start_probe(rig, options.acceptance);
     let outcome = under_load(rig, run, &load, (&primary, &standby)).await;
     let report = load.finish().await;
     let seen = probe.finish().await?;
-    run.writers = seen.spans;
-    if options.acceptance != Acceptance::Group {
-        run.failures.extend(probe::violations(&run.writers));
-    }
+    run.writers.clone_from(&seen.spans);
     // The earliest failure is the best explanation.
-    if let Err(error) = outcome {
-        run.failures.insert(0, format!("{error:#}"));
-    }
+    run.failures.extend(outcome.err().map(|error| format!("{error:#}")));
+    run.failures.extend(probe_failures(rig, options.acceptance, seen).await);
     let report = report?;
-    if !seen.rows.is_empty() {
-        match probe::lost(&rig.base().app, rig.endpoint(), seen.rows).await {
-            Ok(0) => {}
-            Ok(lost) => {
-                run.failures.push(format!("{lost} rows that a group member acknowledged are lost"))
-            }
-            Err(error) => run.failures.push(format!("{error:#}")),
-        }
-    }
-    if report.lost > 0 {
-        let (count, rows) = (report.lost, &report.lost_rows);
-        run.failures.push(format!("{count} acknowledged rows lost (writer, number): {rows:?}"));
-    }
-    if report.wrong_answers > 0 {
-        let (count, rows) = (report.wrong_answers, &report.wrong_rows);
-        run.failures.push(format!(
-            "{count} rows exist that were reported as rolled back (SQLSTATE 40001; writer, number): {rows:?}"
-        ));
-    }
-    if report.duplicates > 0 {
-        run.failures.push(format!("{} rows are duplicated", report.duplicates));
-    }
+    run.failures.extend(row_failures(&report));
     if fault.no_errors_expected() && run.is_ours() && report.errors + report.sessions_cut > 0 {
         let (errors, cut, first) = (report.errors, report.sessions_cut, &report.first_errors);
         run.failures.push(format!(
@@ -236,6 +201,55 @@ async fn attempt(rig: &mut dyn Rig, run: &mut Run, options: Options) -> Result<(
         run.failures.extend(effects);
     }
     Ok(())
+}
+
+/// Starts the writers at the rig's endpoint.
+pub(crate) async fn start_load(rig: &dyn Rig, table: &str, options: Options) -> Result<Load> {
+    let Options { writers, period, think, transactions, .. } = options;
+    let (target, table) = (rig.endpoint(), table.to_owned());
+    let options = load::Options { target, table, writers, period, think, transactions };
+    match rig.base().engine {
+        Engine::Mongodb => Load::start_pymongo(rig.base(), &rig.mongodb_uri(None)?, &options),
+        _ => Load::start(&rig.base().app, options).await,
+    }
+}
+
+/// The evidence of a split brain that the probes found.
+pub(crate) async fn probe_failures(
+    rig: &dyn Rig,
+    acceptance: Acceptance,
+    seen: probe::Seen,
+) -> Vec<String> {
+    if acceptance != Acceptance::Group {
+        return probe::violations(&seen.spans);
+    }
+    if seen.rows.is_empty() {
+        return Vec::new();
+    }
+    match probe::lost(&rig.base().app, rig.endpoint(), seen.rows).await {
+        Ok(0) => Vec::new(),
+        Ok(lost) => vec![format!("{lost} rows that a group member acknowledged are lost")],
+        Err(error) => vec![format!("{error:#}")],
+    }
+}
+
+/// The differences between the stored rows and the answers that the writers got.
+pub(crate) fn row_failures(report: &load::Report) -> Vec<String> {
+    let mut failures = Vec::new();
+    if report.lost > 0 {
+        let (count, rows) = (report.lost, &report.lost_rows);
+        failures.push(format!("{count} acknowledged rows lost (writer, number): {rows:?}"));
+    }
+    if report.wrong_answers > 0 {
+        let (count, rows) = (report.wrong_answers, &report.wrong_rows);
+        failures.push(format!(
+            "{count} rows exist that were reported as rolled back (SQLSTATE 40001; writer, number): {rows:?}"
+        ));
+    }
+    if report.duplicates > 0 {
+        failures.push(format!("{} rows are duplicated", report.duplicates));
+    }
+    failures
 }
 
 /// The effects that a transient fault must not have. `database` is the main process on the
@@ -308,29 +322,38 @@ async fn under_load(
     })
     .await
     .with_context(|| last_error(load))?;
-    let injected = Instant::now();
-    run.fault_at_ms = millis(injected - load.began());
-    fault.inject(rig, primary, standby).await.context("could not inject the fault")?;
-    let replaced = replaced_if_needed(rig, fault, primary).await;
-    let lasted = Instant::now().max(injected + fault.lasts());
-    // The fault is still active, unless it heals by itself.
-    let gone_on = wait_until("writes resumed during the fault", WRITES_DEADLINE, async || {
-        load.all_written_since(lasted)
-    })
-    .await
-    .with_context(|| last_error(load));
-    let healed = Instant::now();
-    fault.heal(rig, primary, standby).await.context("could not heal the fault")?;
-    replaced.and(gone_on)?;
+    run.fault_at_ms = millis(load.began().elapsed());
+    let healed = inject_and_heal(rig, fault, (primary, standby), load, fault.lasts()).await?;
     rig::wait_whole(rig, WHOLE_DEADLINE).await.context("after the fault")?;
     run.whole_after_ms = millis(healed.elapsed());
     sleep(AFTERWARDS).await;
-    let whole = Instant::now();
-    wait_until("writes resumed after the recovery", WRITES_DEADLINE, async || {
-        load.all_written_since(whole)
-    })
-    .await
-    .with_context(|| last_error(load))
+    wait_written(load, Instant::now()).await.context("after the recovery")
+}
+
+/// Injects a fault, and heals it when it has lasted for `lasts` and writes have resumed. Returns the
+/// time at which the healing began.
+pub(crate) async fn inject_and_heal(
+    rig: &mut dyn Rig,
+    fault: Fault,
+    (primary, standby): (&str, &str),
+    load: &Load,
+    lasts: Duration,
+) -> Result<Instant> {
+    let injected = Instant::now();
+    fault.inject(rig, primary, standby).await.context("could not inject the fault")?;
+    let replaced = replaced_if_needed(rig, fault, primary).await;
+    // The fault is still active, unless it heals by itself.
+    let resumed = wait_written(load, Instant::now().max(injected + lasts)).await;
+    let healed = Instant::now();
+    fault.heal(rig, primary, standby).await.context("could not heal the fault")?;
+    replaced.and(resumed.context("during the fault")).map(|()| healed)
+}
+
+/// Waits until each writer has an acknowledgement for a row that it sent after `since`.
+pub(crate) async fn wait_written(load: &Load, since: Instant) -> Result<()> {
+    wait_until("each writer has written", WRITES_DEADLINE, async || load.all_written_since(since))
+        .await
+        .with_context(|| last_error(load))
 }
 
 /// Waits for a failover that the writers would not miss. MongoDB's secondaries form a majority that

@@ -1,7 +1,9 @@
 //! The sempre rig, set up as an operator would: `init` on the first host, `token` and `join` for
 //! the others, `run` on each, and `route run` on the application host.
 
+mod backups;
 mod compare;
+mod members;
 mod sites;
 
 use crate::{
@@ -34,6 +36,8 @@ use std::{
 pub const MAKE: &str = "sempre";
 /// The product name with the group topology.
 pub const GROUP_MAKE: &str = "sempre-group";
+/// The member that creates the cluster.
+pub const FIRST: &str = "h1";
 /// The role with which the router reads password verifiers.
 const READER: &str = "routing";
 const PASSWORD: &str = "lab";
@@ -126,11 +130,23 @@ impl Cluster {
     }
 
     async fn form(&mut self, options: &Options) -> Result<()> {
+        self.form_first(options).await?;
         let hosts = self.base.topology.hosts().to_vec();
-        for host in &hosts {
-            self.prepare(host, options.disks)?;
+        for host in &hosts[1..] {
+            self.join(host).await?;
         }
-        let (first, others) = hosts.split_first().context("a cluster has a first member")?;
+        // The clones share the machine.
+        let pairs = u32::try_from(hosts.len() / 2)?.max(1);
+        let primary = rig::wait_whole(self, START_DEADLINE * pairs).await?;
+        self.admit_application(&primary, &options.settings).await
+    }
+
+    /// Prepares all hosts, and creates the cluster on the first.
+    async fn form_first(&mut self, options: &Options) -> Result<()> {
+        for host in self.base.topology.hosts().to_vec() {
+            self.prepare(&host, options.disks)?;
+        }
+        let first = FIRST;
         let mut init = vec!["init", "--cluster", "lab", "--engine", options.engine.name()];
         init.extend(options.group.then_some(["--topology", "group"]).into_iter().flatten());
         // Database parameters can be set only in an existing cluster.
@@ -161,29 +177,28 @@ impl Cluster {
             // Some parameters take effect only after a restart.
             self.sempre(first, &["restart", first])?;
         }
-        for host in others {
-            let token = self.sempre(first, &["token"])?;
-            self.sempre(host, &["join", token.trim()])?;
-            self.start_agent(host).await?;
-        }
-        // The clones share the machine.
-        let pairs = u32::try_from(others.len().div_ceil(2))?.max(1);
-        rig::wait_whole(self, START_DEADLINE * pairs).await?;
-        if options.engine == Engine::Mongodb {
-            return self.admit_mongodb_application(&options.settings).await;
-        }
-        self.make_role(first)?;
-        self.reset_probe(first)?;
-        self.start_route(&options.settings)?;
-        rig::wait_reachable(&self.base, self.endpoint(), START_DEADLINE).await
+        Ok(())
     }
 
     /// Creates the application's user, starts the router, and waits until the user can log in.
-    async fn admit_mongodb_application(&mut self, settings: &[String]) -> Result<()> {
-        let primary = rig::wait_whole(self, START_DEADLINE).await?;
-        let path = self.base.root.join(&primary).join("mongodb/admin.password");
+    async fn admit_application(&mut self, primary: &str, settings: &[String]) -> Result<()> {
+        if self.base.engine == Engine::Mongodb {
+            return self.admit_mongodb_application(primary, settings).await;
+        }
+        self.make_role(primary)?;
+        self.reset_probe(primary)?;
+        self.start_route(settings)?;
+        rig::wait_reachable(&self.base, self.endpoint(), START_DEADLINE).await
+    }
+
+    async fn admit_mongodb_application(
+        &mut self,
+        primary: &str,
+        settings: &[String],
+    ) -> Result<()> {
+        let path = self.base.root.join(primary).join("mongodb/admin.password");
         let password = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-        let server = mongodb::address(&self.base, &primary);
+        let server = mongodb::address(&self.base, primary);
         let admin = self.uri_with_tls(("sempre", password.trim()), server, "admin");
         let (engine, client) = (self.base.engine, Client::start(&self.base)?);
         let create = Request::new(engine.database(), "createUser", json!(ROLE))
@@ -243,6 +258,11 @@ impl Cluster {
         }
         let path = self.config(host);
         fs::write(&path, config).with_context(|| format!("could not write {}", path.display()))
+    }
+
+    /// The copy of the binary that all members run.
+    pub fn binary(&self) -> &Path {
+        &self.binary
     }
 
     fn config(&self, host: &str) -> PathBuf {

@@ -151,6 +151,17 @@ pub fn sempre(
     settings: &[String],
     members: usize,
 ) -> Result<Start> {
+    sempre_options(engine, topology, binary, settings, members).map(Start::Sempre)
+}
+
+/// The options of a sempre cluster. Builds the binary if none is given.
+pub fn sempre_options(
+    engine: Engine,
+    topology: Topology,
+    binary: Option<PathBuf>,
+    settings: &[String],
+    members: usize,
+) -> Result<sempre::Options> {
     if engine == Engine::Mongodb {
         install_mongodb()?;
     }
@@ -158,7 +169,7 @@ pub fn sempre(
         Some(given) => given,
         None => project::build_sempre()?,
     };
-    Ok(Start::Sempre(sempre::Options {
+    Ok(sempre::Options {
         engine,
         group: topology == Topology::Group,
         binary,
@@ -166,7 +177,7 @@ pub fn sempre(
         settings: settings.to_vec(),
         disks: false,
         zones: false,
-    }))
+    })
 }
 
 /// Installs missing comparison products, and returns Patroni's binary directory.
@@ -228,12 +239,17 @@ pub fn pgbouncer() -> Result<PathBuf> {
 
 /// The recipe for Patroni, which is installed if it is missing.
 pub fn patroni(profile: Profile, synchronous: bool) -> Result<Start> {
+    patroni_options(profile, synchronous).map(Start::Patroni)
+}
+
+/// The options of Patroni, which is installed if it is missing.
+pub fn patroni_options(profile: Profile, synchronous: bool) -> Result<patroni::Options> {
     let environment = match std::env::var_os("PATRONI_BIN") {
         Some(given) => given.into(),
         None => install_peers()?,
     };
     let postgres_bin = rig::postgres_bin()?;
-    Ok(Start::Patroni(patroni::Options { environment, postgres_bin, profile, synchronous }))
+    Ok(patroni::Options { environment, postgres_bin, profile, synchronous, max_connections: 100 })
 }
 
 /// The probe's definition of an accepted write under these settings.

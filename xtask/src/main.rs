@@ -12,8 +12,10 @@ mod mongodb;
 mod overhead;
 mod project;
 mod proxies;
+mod scale;
 mod sim;
 mod sites;
+mod soak;
 mod tiers;
 mod virtual_ip;
 
@@ -35,6 +37,10 @@ enum Task {
     Lab(lab::Arguments),
     /// Inject faults into a cluster with a standby site (needs root)
     Sites(sites::Arguments),
+    /// Operate a large database and one of a tenth of its size, and compare them (needs root)
+    Scale(scale::Arguments),
+    /// Run hundreds of random commands and faults on one cluster under writes (needs root)
+    Soak(soak::Arguments),
     /// Compare a site switchover with that of Patroni's standby clusters (needs root)
     BenchSites(sites::bench::Arguments),
     /// Compare the write stalls of two sempre binaries under the lab's faults (needs root)
@@ -68,6 +74,8 @@ fn main() -> ExitCode {
         Task::Test(arguments) => tiers::main(&arguments),
         Task::Lab(arguments) => lab::main(&arguments),
         Task::Sites(arguments) => sites::main(&arguments),
+        Task::Scale(arguments) => scale::main(&arguments),
+        Task::Soak(arguments) => soak::main(&arguments),
         Task::BenchSites(arguments) => sites::bench::main(&arguments),
         Task::Compare(arguments) => compare::main(&arguments),
         Task::Bench(arguments) => bench::main(&arguments),

@@ -68,6 +68,11 @@ impl Client {
         Ok(Self { child, pipes: RefCell::new((input, BufReader::new(output))) })
     }
 
+    /// The ID of the process.
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Runs a command on the server at `uri`. The driver's timeouts limit the wait.
     pub fn run(&self, uri: &str, request: &Request) -> Result<Value> {
         let Request { database, name, value, fields } = request;

@@ -37,6 +37,11 @@ const LAB: [(Engine, &str, &str, &[&Need]); 4] = [
     (Engine::Mysql, MYSQL_FAULTS, "", &[&needs::MYSQL]),
 ];
 
+const SHORT_RUNS: [(&str, &str); 2] = [
+    ("scale", "--size-mb 20 --tables 50 --connections 20 --runs 1 --no-ratios"),
+    ("soak", "--topology standbys --rounds 8 --seed 1"),
+];
+
 /// For each simulation, its option and the number of seeds in a batch.
 const SIMULATIONS: [(&str, &str, u64); 4] = [
     ("clusters", "", 250),
@@ -51,8 +56,8 @@ pub fn all(first_seed: u64) -> Result<Vec<Unit>> {
     let tests_of_main = tests(Workspace::Main)?;
     let versions = versions(&tests_of_main)?;
     let simulator = tests(Workspace::Simulator)?;
-    let all =
-        [tests_of_main, versions, faults()?, lints::all(), simulator, seeds(first_seed), fuzz()?];
+    let lab = faults()?.into_iter().chain(short_runs()).collect();
+    let all = [tests_of_main, versions, lab, lints::all(), simulator, seeds(first_seed), fuzz()?];
     Ok(all.into_iter().flatten().collect())
 }
 
@@ -148,6 +153,19 @@ fn faults() -> Result<Vec<Unit>> {
     units.extend(sites::faults::Fault::all().map(|fault| unit("sites", "sites", fault.name, &[])));
     units.extend(zones);
     Ok(units)
+}
+
+/// Short runs of `scale` and `soak` with each engine, which show that these commands work.
+fn short_runs() -> impl Iterator<Item = Unit> {
+    SHORT_RUNS.into_iter().flat_map(|(task, options)| {
+        LAB.map(|(engine, _, _, needs)| Unit {
+            name: format!("{task}::{}", engine.name()),
+            is_quick: false,
+            needs: [needs, &[&needs::SUDO]].concat(),
+            stage: task.into(),
+            work: Work::Lab(format!("{task} --engine {} {options}", engine.name())),
+        })
+    })
 }
 
 fn words(text: &str) -> Vec<String> {

@@ -74,6 +74,7 @@ fn run_stage(units: &[&Unit], journal: &Journal, templates: &Path) -> Result<()>
     for unit in units {
         match &unit.work {
             Work::Command(command) => run_command(&unit.name, command(), journal)?,
+            Work::Lab(options) => run_command(&unit.name, lab(options), journal)?,
             Work::Test { workspace, binary, test, server } => {
                 let command = batch.get_or_insert_with(|| nextest::run(*workspace, *server));
                 command.arg("-E").arg(format!("binary_id(={binary}) & test(={test})"));

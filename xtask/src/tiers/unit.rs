@@ -21,6 +21,8 @@ pub enum Work {
     Test { workspace: Workspace, binary: String, test: String, server: Option<&'static Need> },
     /// A fault of `cargo xtask` with these options.
     Fault { options: String, fault: &'static str },
+    /// A task of `cargo xtask` that uses the lab, with its options. It must succeed.
+    Lab(String),
     /// A command that starts no server, and must succeed.
     Command(Box<dyn Fn() -> Command + Sync>),
 }

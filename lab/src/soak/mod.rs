@@ -1,0 +1,156 @@
+//! Keeps one cluster under writes through many rounds of random commands and faults, and checks
+//! that nothing is lost, held back or accumulated.
+
+mod action;
+mod growth;
+
+pub use growth::{ROUNDS_MIN, Trend};
+
+use crate::{
+    client::{CONNECT_TIMEOUT, Target},
+    engine::Engine,
+    load::{Load, Report},
+    probe::Acceptance,
+    rig::{self, Rig},
+    runner::{self, millis},
+    sempre::{self, Cluster},
+};
+use action::{Action, Round};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use growth::Samples;
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
+use tokio::time::timeout;
+
+/// Only an action or a recovery that hangs takes this long.
+const DEADLINE: Duration = Duration::from_secs(300);
+/// The time in which the standbys' feedback must let VACUUM remove deleted rows.
+const VACUUM_DEADLINE: Duration = Duration::from_secs(30);
+/// Few writers at a low rate keep the data small, so that late rounds are as short as early ones.
+const WRITERS: usize = 2;
+const PERIOD: Duration = Duration::from_millis(20);
+
+const RETENTION: &str = "backup_keep_last=3";
+/// With feedback, a forgotten slot holds back VACUUM. The WAL reaches its limit in the first rounds.
+const POSTGRESQL: [&str; 4] = [
+    "postgresql.hot_standby_feedback=on",
+    "postgresql.min_wal_size=32MB",
+    "postgresql.max_wal_size=64MB",
+    "postgresql.wal_keep_size=32MB",
+];
+
+/// Runs the rounds and the final checks, and returns the development of the resources. After a
+/// failure, the cluster's files are kept.
+pub async fn run(
+    options: &sempre::Options,
+    acceptance: Acceptance,
+    seed: u64,
+    rounds: u32,
+) -> Result<Vec<Trend>> {
+    let mut options = options.clone();
+    let of_engine = POSTGRESQL.into_iter().filter(|_| options.engine == Engine::Postgresql);
+    let settings = Vec::from_iter(of_engine.chain([RETENTION]).map(String::from));
+    options.settings.splice(..0, settings);
+    let mut cluster = Cluster::start(&options).await?;
+    soak(&mut cluster, acceptance, seed, rounds).await.map_err(|error| {
+        cluster.base_mut().keep = true;
+        anyhow!("{error:#}\n{}\nfiles: {}", cluster.status(), cluster.base().root.display())
+    })
+}
+
+async fn soak(
+    cluster: &mut Cluster,
+    acceptance: Acceptance,
+    seed: u64,
+    rounds: u32,
+) -> Result<Vec<Trend>> {
+    let usual = runner::Options::new(acceptance);
+    let writers = runner::Options { writers: WRITERS, period: PERIOD, ..usual };
+    let load = runner::start_load(cluster, "lab_acks", writers).await?;
+    cluster.back_up_to_new_repository().await?;
+    let (mut samples, mut ends_ms) = (Samples::default(), Vec::new());
+    for number in 1..=rounds {
+        let place = format!("round {number}");
+        let primary = rig::wait_whole(cluster, DEADLINE).await.context(place.clone())?;
+        let (began, base) = (Instant::now(), cluster.base());
+        let round = Round::choose((seed, number), base.engine, base.topology.hosts(), &primary);
+        let place = format!("{place}, {:?} with the primary {primary}", round.action);
+        play(cluster, &round, &load, acceptance).await.context(place.clone())?;
+        samples.take(cluster).context(place.clone())?;
+        ends_ms.push(millis(load.began().elapsed()));
+        eprintln!("{place}: {:.1?}", began.elapsed());
+    }
+    check_rows(&load.finish().await?, &ends_ms)?;
+    cluster.compare().await.context("after the last round")?;
+    if cluster.base().engine == Engine::Postgresql {
+        cluster.base().app.run(check_vacuum(cluster.endpoint())).await?;
+    }
+    cluster.operate(&["backup", "verify"]).await?;
+    cluster.restore_after_total_loss(DEADLINE).await.context("after the last round")?;
+    Ok(samples.trends())
+}
+
+/// Performs one round, and waits until the cluster is healthy and each writer writes.
+async fn play(
+    cluster: &mut Cluster,
+    round: &Round,
+    load: &Load,
+    acceptance: Acceptance,
+) -> Result<()> {
+    // A comparison would report the probe's rows that bypass the binary log.
+    let acceptance =
+        if round.action == Action::Compare { Acceptance::Anywhere } else { acceptance };
+    let probe = runner::start_probe(cluster, acceptance);
+    timeout(DEADLINE, round.perform(cluster, load)).await??;
+    let primary = rig::wait_whole(cluster, DEADLINE).await?;
+    runner::wait_written(load, Instant::now()).await?;
+    let failures = runner::probe_failures(cluster, acceptance, probe.finish().await?).await;
+    ensure!(failures.is_empty(), "{}", failures.join("; "));
+    ensure!(!round.keeps_primary() || primary == round.primary, "a false failover to {primary}");
+    if matches!(round.action, Action::Fault(_)) {
+        discard_salvage(cluster, &round.primary);
+    }
+    Ok(())
+}
+
+/// sempre never removes the unacknowledged transactions that a failed primary has saved, so that is
+/// the operator's task. Any other salvage stays, and counts as growth.
+fn discard_salvage(cluster: &Cluster, host: &str) {
+    for entry in fs::read_dir(cluster.dir(host).join("salvage")).into_iter().flatten().flatten() {
+        let _ = fs::remove_dir_all(entry.path()).or_else(|_| fs::remove_file(entry.path()));
+    }
+}
+
+/// `ends_ms` are the ends of the rounds, since the start of the load.
+fn check_rows(report: &Report, ends_ms: &[u64]) -> Result<()> {
+    let Report { acked, errors, sessions_cut, first_errors, .. } = report;
+    eprintln!("{acked} rows, {sessions_cut} sessions lost, {errors} errors: {first_errors:?}");
+    let failures = runner::row_failures(report).join("; ");
+    if let Some((first_ms, _)) = report.lost_between_ms {
+        let number = ends_ms.partition_point(|end_ms| *end_ms < first_ms) + 1;
+        bail!("{failures}; the first lost row was acknowledged in round {number}");
+    }
+    ensure!(failures.is_empty(), "{failures}");
+    Ok(())
+}
+
+/// VACUUM truncates a table only if it can remove all of its dead rows.
+async fn check_vacuum(target: Target) -> Result<()> {
+    let mut session = target.connect("lab-vacuum", CONNECT_TIMEOUT).await?;
+    session.query("create table dead_rows as select generate_series(1, 10000) as n").await?;
+    session.query("delete from dead_rows").await?;
+    let end = Instant::now() + VACUUM_DEADLINE;
+    loop {
+        session.query("vacuum dead_rows").await?;
+        if session.value("select pg_relation_size('dead_rows')").await?.as_deref() == Some("0") {
+            return Ok(());
+        }
+        if Instant::now() > end {
+            let slots = session.query("select slot_name, xmin from pg_replication_slots").await?;
+            bail!("VACUUM does not remove deleted rows; the slots and their xmin: {slots:?}");
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}

@@ -1,0 +1,102 @@
+//! `cargo xtask soak`: runs hundreds of random commands and faults on one cluster of each engine
+//! and topology.
+
+use crate::{
+    backups::figures::table,
+    lab::{self, Topology},
+};
+use anyhow::{Result, ensure};
+use clap::value_parser;
+use sempre_lab::{engine::Engine, scope, soak};
+use std::{
+    path::PathBuf,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+/// The clusters, and their default numbers of rounds.
+const CLUSTERS: [(Engine, Topology, u32); 6] = [
+    (Engine::Postgresql, Topology::Standbys, 500),
+    (Engine::Mariadb, Topology::Standbys, 100),
+    (Engine::Mariadb, Topology::Group, 100),
+    (Engine::Mysql, Topology::Standbys, 100),
+    (Engine::Mysql, Topology::Group, 100),
+    (Engine::Mongodb, Topology::Standbys, 100),
+];
+
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Engine: `postgresql`, `mariadb`, `mysql` or `mongodb` [default: each]
+    #[arg(long)]
+    engine: Option<Engine>,
+    /// Replication topology [default: each that the engine has]
+    #[arg(long, value_enum)]
+    topology: Option<Topology>,
+    /// Number of rounds [default: 500 with PostgreSQL, or else 100]
+    #[arg(long, value_parser = value_parser!(u32).range(1..))]
+    rounds: Option<u32>,
+    /// The seed that selects the commands and faults [default: a new one]
+    #[arg(long)]
+    seed: Option<u64>,
+    /// A setting, as for `cargo xtask lab`
+    #[arg(long = "set")]
+    settings: Vec<String>,
+    /// Use this sempre binary instead of building one
+    #[arg(long)]
+    binary: Option<PathBuf>,
+}
+
+pub fn main(arguments: &Arguments) -> Result<bool> {
+    let seed = arguments.seed.unwrap_or(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs());
+    let mut clusters = CLUSTERS.to_vec();
+    clusters.retain(|(engine, topology, _)| {
+        arguments.engine.is_none_or(|wanted| wanted == *engine)
+            && arguments.topology.is_none_or(|wanted| wanted == *topology)
+    });
+    ensure!(!clusters.is_empty(), "only MariaDB and MySQL have the group topology");
+    scope::run(async {
+        let mut all_passed = true;
+        for (engine, topology, rounds) in clusters {
+            let rounds = arguments.rounds.unwrap_or(rounds);
+            let name = if topology == Topology::Group { "group" } else { "standbys" };
+            let options = format!(
+                "--engine {} --topology {name} --seed {seed} --rounds {rounds}",
+                engine.name()
+            );
+            println!("==== {options}");
+            match run(arguments, (engine, topology), seed, rounds).await {
+                Ok(()) => println!("passed"),
+                Err(error) => {
+                    println!("FAILED with seed {seed}: {error:#}");
+                    println!("replay: cargo xtask soak {options}");
+                    all_passed = false;
+                }
+            }
+        }
+        Ok(all_passed)
+    })
+}
+
+async fn run(
+    arguments: &Arguments,
+    (engine, topology): (Engine, Topology),
+    seed: u64,
+    rounds: u32,
+) -> Result<()> {
+    let (binary, settings) = (arguments.binary.clone(), &arguments.settings);
+    let options = lab::sempre_options(engine, topology, binary, settings, 3)?;
+    let acceptance = lab::acceptance(engine, topology, settings);
+    let trends = soak::run(&options, acceptance, seed, rounds).await?;
+    let mut shown = table(&["resource", "second quarter", "last quarter", "limit"]);
+    for soak::Trend { name, early, late, limit } in &trends {
+        shown.add_row([name.clone(), early.to_string(), late.to_string(), limit.to_string()]);
+    }
+    println!("{shown}");
+    if (rounds as usize) < soak::ROUNDS_MIN {
+        println!("growth is not judged in fewer than {} rounds", soak::ROUNDS_MIN);
+        return Ok(());
+    }
+    let growing = trends.iter().filter(|trend| trend.late > trend.limit);
+    let growing = Vec::from_iter(growing.map(|trend| trend.name.as_str()));
+    ensure!(growing.is_empty(), "these resources grow: {}", growing.join("; "));
+    Ok(())
+}
