@@ -5,6 +5,7 @@ pub mod cluster;
 pub mod demo;
 pub mod doctor;
 pub mod plain_server;
+pub mod preload;
 pub mod rotation;
 pub mod site;
 pub mod writer;

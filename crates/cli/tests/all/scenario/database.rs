@@ -2,13 +2,13 @@
 
 use crate::{
     common::{
-        cluster::{Cluster, data, query},
+        cluster::{Cluster, Spec, data, query},
         writer,
     },
     mariadb::rig::{self as mysql, EngineSetup},
     mongodb::{ledger, rig as mongodb},
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::Path};
 
 /// The keys of rows or documents.
 pub type Rows = BTreeSet<String>;
@@ -28,7 +28,16 @@ pub enum Writer {
 
 impl Database {
     pub fn cluster(&self, names: &[&str]) -> Cluster {
-        let specs = names.iter().copied().map(data).collect();
+        self.cluster_of(names.iter().copied().map(data).collect())
+    }
+
+    /// Like `cluster`, with members that run this binary.
+    pub fn cluster_running(&self, binary: &Path, names: &[&str]) -> Cluster {
+        let spec = |name: &&str| Spec { binary: Some(binary.into()), ..data(name) };
+        self.cluster_of(names.iter().map(spec).collect())
+    }
+
+    fn cluster_of(&self, specs: Vec<Spec>) -> Cluster {
         match self {
             Self::Postgresql => Cluster::start(specs, &[]),
             Self::Mysql(engine, topology) => mysql::cluster_with(engine, topology, specs),
@@ -50,6 +59,24 @@ impl Database {
             Self::Mongodb => {
                 let uri = mongodb::uri(cluster, member, mongodb::READ_WRITE);
                 Writer::Mongodb(ledger::Writers::start(&uri))
+            }
+        }
+    }
+
+    /// Inserts a row on the primary, without TLS.
+    pub fn insert(&self, cluster: &Cluster, key: u32) {
+        let primary = mongodb::primary(cluster);
+        match self {
+            Self::Postgresql => {
+                query(&cluster.member(&primary).direct(), &format!("insert into w values ({key})"))
+                    .unwrap();
+            }
+            Self::Mysql(..) => {
+                mysql::administer(cluster, &primary, &format!("INSERT INTO t.w VALUES ({key})"));
+            }
+            Self::Mongodb => {
+                let insert = format!("app.ledger.insert_one({{'_id': '{key}'}}).inserted_id");
+                mongodb::on(cluster, &primary, &insert);
             }
         }
     }

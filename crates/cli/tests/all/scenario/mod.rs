@@ -3,7 +3,9 @@
 //!
 //! The full tier repeats each test with other versions of the engine that its name begins with.
 
+mod ageing;
 pub mod database;
+mod slow_disk;
 
 use crate::{
     common::{
@@ -38,12 +40,47 @@ fn checked_rows(database: &Database, cluster: &Cluster, acknowledged: &Rows) -> 
     rows
 }
 
+/// Creates a repository, and saves its key.
+fn start_archiving(cluster: &Cluster) {
+    cluster.ok(&["backup", "init", "main", "--dir", text(&shared_dir(cluster, "repository"))]);
+    fs::write(cluster.folder.path().join("key"), cluster.ok(&["backup", "key"])).unwrap();
+}
+
+/// Waits until all members have these rows, and the repository has the primary's log.
+fn until_replicated_and_archived(database: &Database, cluster: &Cluster, expected: &Rows) {
+    later_time();
+    cluster.until_healthy();
+    for member in MEMBERS {
+        until(&format!("{member} has the rows of the primary"), || {
+            database.rows(cluster, member).ok().filter(|rows| rows == expected)
+        });
+    }
+    until("the log is archived", || {
+        let repository = cluster.status()?["repositories"][0].take();
+        let flushed = repository["archive"]["flushed"].as_u64()?;
+        (flushed >= repository["primary_position"].as_u64()?).then_some(())
+    });
+}
+
+/// The rows of a new cluster that is restored from the repository of `cluster`.
+fn restored_rows(database: &Database, cluster: &Cluster, target: &[&str]) -> Rows {
+    let spec = Spec { name: "r".into(), ..cluster.members[0].spec.clone() };
+    let mut copy = Cluster::configure(vec![spec]);
+    let [repository, key] = ["repository", "key"].map(|name| cluster.folder.path().join(name));
+    let init = ["init", "--from-backup", "--dir", text(&repository), "--key-file", text(&key)];
+    copy.ok_at("r", &[&init[..], target].concat());
+    copy.run("r");
+    copy.primary_is("r");
+    until("the copy accepts clients", || database.rows(&copy, "r").ok())
+}
+
 fn run(database: &Database) {
-    let mut cluster = database.cluster(&MEMBERS);
-    let (repository, key) = (shared_dir(&cluster, "repository"), cluster.folder.path().join("key"));
+    run_on(database, database.cluster(&MEMBERS));
+}
+
+fn run_on(database: &Database, mut cluster: Cluster) {
     let writer = database.writer(&cluster, "c", 0);
-    cluster.ok(&["backup", "init", "main", "--dir", text(&repository)]);
-    fs::write(&key, cluster.ok(&["backup", "key"])).unwrap();
+    start_archiving(&cluster);
     cluster.ok(&["backup", "run"]);
     writer.until_progress();
 
@@ -65,27 +102,10 @@ fn run(database: &Database) {
     writer.until_progress();
     let at_end = checked_rows(database, &cluster, &writer.stop());
     assert!(at_end.is_superset(&at_target) && at_end != at_target);
-    later_time();
-    cluster.until_healthy();
-    for member in MEMBERS {
-        until(&format!("{member} has the rows of the primary"), || {
-            database.rows(&cluster, member).ok().filter(|rows| *rows == at_end)
-        });
-    }
-    until("the log is archived", || {
-        let repository = cluster.status()?["repositories"][0].take();
-        let flushed = repository["archive"]["flushed"].as_u64()?;
-        (flushed >= repository["primary_position"].as_u64()?).then_some(())
-    });
+    until_replicated_and_archived(database, &cluster, &at_end);
     cluster.kill_members(&MEMBERS);
 
-    let spec = Spec { name: "r".into(), ..cluster.members[0].spec.clone() };
-    let mut copy = Cluster::configure(vec![spec]);
-    let source = ["--dir", text(&repository), "--key-file", text(&key)];
-    copy.ok_at("r", &[["init", "--from-backup", "--to-time", &target], source].concat());
-    copy.run("r");
-    copy.primary_is("r");
-    assert_eq!(until("the copy accepts clients", || database.rows(&copy, "r").ok()), at_target);
+    assert_eq!(restored_rows(database, &cluster, &["--to-time", &target]), at_target);
 }
 
 mod smoke {
