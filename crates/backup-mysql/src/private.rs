@@ -43,13 +43,8 @@ const COMMON: [&str; 11] = [
     "--innodb-buffer-pool-dump-at-shutdown=0",
 ];
 /// Without symbolic links, MariaDB ignores `DATA DIRECTORY`. MySQL refuses it.
-/// Only transactions that the primary committed together are replayed in parallel.
-const OF_MARIADB: [&str; 4] = [
-    "--skip-slave-start",
-    "--skip-symbolic-links",
-    "--slave-parallel-threads=4",
-    "--slave-parallel-mode=conservative",
-];
+/// Replay has one thread: 10.11.19 crashed on these relay logs with `slave_parallel_threads`.
+const OF_MARIADB: [&str; 2] = ["--skip-slave-start", "--skip-symbolic-links"];
 const OF_MYSQL: [&str; 9] = [
     "--skip-replica-start",
     "--gtid-mode=ON",

@@ -27,9 +27,6 @@ const HEAD_BYTES: usize = 4 << 10;
 const POLL: Duration = Duration::from_millis(10);
 /// The number of polls for which an applier may be idle before it has applied everything.
 const IDLE_POLLS: u32 = 1_000;
-/// MariaDB's workers that have a transaction.
-const BUSY_WORKERS: &str = "SELECT ID FROM information_schema.PROCESSLIST WHERE COMMAND = 'Slave_worker' \
-    AND NOT STATE <=> 'Waiting for work from SQL thread'";
 
 /// Applies the transactions of `replay` that `backup` lacks.
 pub(crate) async fn apply(
@@ -49,10 +46,8 @@ pub(crate) async fn apply(
         // file takes the place of one that the server has created and closed.
         let name = match flavour {
             Flavour::Mariadb => {
-                // A parallel applier crashes the server if the source's log has no numbered name.
-                let source = "CHANGE MASTER TO MASTER_HOST = 'none', \
-                    MASTER_LOG_FILE = 'none.000001', MASTER_USE_GTID = no";
-                query(session, source).await?;
+                query(session, "CHANGE MASTER TO MASTER_HOST = 'none', MASTER_USE_GTID = no")
+                    .await?;
                 query(session, "FLUSH RELAY LOGS").await?;
                 let index = work.path.join("relay.index");
                 let index = fs::read_to_string(&index).map_err(Error::io("read", &index))?;
@@ -98,11 +93,9 @@ pub(crate) async fn applied(session: &mut Session) -> Result<State> {
 
 async fn wait_for(session: &mut Session, end: &State) -> Result<()> {
     let (flavour, mut idle) = (session.flavour(), 0);
-    let (status, unfinished) = match flavour {
-        Flavour::Mariadb => ("SHOW SLAVE STATUS", BUSY_WORKERS),
-        Flavour::Mysql => {
-            ("SHOW REPLICA STATUS FOR CHANNEL 'restore'", "SELECT @@global.gtid_owned")
-        }
+    let status = match flavour {
+        Flavour::Mariadb => "SHOW SLAVE STATUS",
+        Flavour::Mysql => "SHOW REPLICA STATUS FOR CHANNEL 'restore'",
     };
     loop {
         let (status, now) = (query(session, status).await?, applied(session).await?);
@@ -111,7 +104,8 @@ async fn wait_for(session: &mut Session, end: &State) -> Result<()> {
         }
         let get = |column| status.get(&flavour.translate(column));
         let is_idle = get("Slave_SQL_Running_State").contains("has read all relay log")
-            && query(session, unfinished).await?.value().is_empty();
+            && (flavour == Flavour::Mariadb
+                || query(session, "SELECT @@global.gtid_owned").await?.value().is_empty());
         idle = if is_idle { idle + 1 } else { 0 };
         if get("Slave_SQL_Running") != "Yes" || idle > IDLE_POLLS {
             return Err(Error::Refused(format!(
