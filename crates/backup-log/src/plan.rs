@@ -171,6 +171,10 @@ impl Plan {
         let last = format!("the commit of {}", show_time(self.end.unix_ms));
         let archived = moment.archived_unix_ms.unwrap_or_else(|| self.log.written_unix_ms());
         let why = match (gap, until) {
+            (Some(_), _) if self.offset < self.log.list.trimmed => format!(
+                "backup {} is older than the recovery window, so retention has removed the log after {last}",
+                self.backup.id
+            ),
             (Some(gap), _) => format!("the log can be restored only up to {last}: {gap}"),
             (None, Until::End) => return Ok(()),
             (None, Until::Time(unix_ms)) if unix_ms <= archived => {

@@ -3,7 +3,7 @@
 use crate::{
     Error, Repository, Result,
     manifest::Outcome,
-    names::{self, ACCEPTED, BACKUPS, FORGOTTEN, HELD, MARKS, PACKS, RELEASED, REMEMBERED},
+    names::{self, ACCEPTED, BACKUPS, FORGOTTEN, HELD, MARKS, RELEASED, REMEMBERED},
     seal::Kind,
     store::Listed,
 };
@@ -203,18 +203,7 @@ impl Repository {
         let Outcome::Published(backup) = self.outcome(id).await? else {
             return Err(Error::Refused("it was revoked".to_owned()));
         };
-        let listed = self.store.list(PACKS).await?;
-        let there: BTreeSet<&str> = listed.iter().map(|l| l.key.as_str()).collect();
-        for number in 0..backup.sorted_segments.saturating_add(backup.late_segments) {
-            for pack in self.packs_of(&names::segment(id, number)).await? {
-                let key = pack.name();
-                if !there.contains(key.as_str()) {
-                    let repository = self.store.name().to_owned();
-                    return Err(Error::Missing { key, repository });
-                }
-            }
-        }
-        Ok(())
+        self.existing_packs(&backup).await.map(drop)
     }
 
     /// Resolves the full ID of a backup. An unreadable backup, or one that already has the flag,

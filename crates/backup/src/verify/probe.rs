@@ -2,29 +2,37 @@
 //! be intact. Only [`Repository::verify`] reads all of them.
 
 use super::{pack::check_pack, references::BlockRefs};
-use crate::{Backup, Error, PackRef, Repository, Result, names};
+use crate::{Backup, Error, PackRef, Repository, Result, concurrently, names};
 use std::collections::{BTreeSet, HashSet};
 
 /// The number of packs in the sample.
 const READ: usize = 4;
 
 impl Repository {
+    /// The keys of the packs that a backup uses. It fails if one is missing.
+    pub(crate) async fn existing_packs(&self, backup: &Backup) -> Result<BTreeSet<String>> {
+        let numbers = 0..backup.sorted_segments.saturating_add(backup.late_segments);
+        let lists = Vec::from_iter(numbers.map(|number| names::segment(&backup.id, number)));
+        let used = concurrently(lists.iter().map(|list| self.packs_of(list))).await?.concat();
+        let prefix = |pack: &PackRef| format!("{}{}/", names::PACKS, pack.backup);
+        let prefixes = BTreeSet::from_iter(used.iter().map(prefix));
+        let listed = concurrently(prefixes.iter().map(|prefix| self.store.list(prefix))).await?;
+        let there: HashSet<&str> = listed.iter().flatten().map(|l| l.key.as_str()).collect();
+        let used: BTreeSet<String> = used.iter().map(PackRef::name).collect();
+        match used.iter().find(|name| !there.contains(name.as_str())).cloned() {
+            Some(key) => Err(Error::Missing { key, repository: self.store.name().to_owned() }),
+            None => Ok(used),
+        }
+    }
+
     /// Returns the first damage that a quick check of this backup finds. An error means that the
     /// store is unavailable.
     pub async fn probe(&self, backup: &Backup) -> Result<Option<String>> {
-        let mut used: HashSet<PackRef> = HashSet::new();
-        for number in 0..backup.sorted_segments.saturating_add(backup.late_segments) {
-            match self.packs_of(&names::segment(&backup.id, number)).await {
-                Ok(packs) => used.extend(packs),
-                Err(error) => return wrong(error),
-            }
-        }
-        let listed = self.store.list(names::PACKS).await?;
-        let there: HashSet<&str> = listed.iter().map(|listed| listed.key.as_str()).collect();
-        let used: BTreeSet<String> = used.iter().map(PackRef::name).collect();
-        if let Some(lost) = used.iter().find(|name| !there.contains(name.as_str())) {
-            return Ok(Some(format!("{lost} is missing")));
-        }
+        let used = match self.existing_packs(backup).await {
+            Ok(used) => used,
+            Err(Error::Missing { key, .. }) => return Ok(Some(format!("{key} is missing"))),
+            Err(error) => return wrong(error),
+        };
         let mut left: Vec<String> = used.into_iter().collect();
         for _ in 0..READ.min(left.len()) {
             let name = left.swap_remove(rand::random::<u64>() as usize % left.len());
