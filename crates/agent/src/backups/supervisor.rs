@@ -286,6 +286,11 @@ impl BackupSupervisor {
         let now = clock::now_unix_ms();
         for repository in drill::due(&snapshot.record, now) {
             let live_members = live_members(&snapshot, &repository);
+            let running = snapshot.record.backups.drills.get(&repository);
+            if running.is_some_and(|drill| live_members.contains_key(&drill.member)) {
+                // The drill is not lost, however long it takes.
+                continue;
+            }
             let Some(member) = drill::driller(&snapshot.record, &repository, &live_members) else {
                 continue;
             };
