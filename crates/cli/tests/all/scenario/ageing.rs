@@ -2,7 +2,8 @@
 //! running.
 //!
 //! The clock begins in the past and ends at the real time, so that the certificates are valid for
-//! the test's own clients in the end.
+//! the test's own clients in the end. MongoDB is left out, because `mongod` hangs at its start with
+//! libfaketime.
 
 use super::{
     MEMBERS,
@@ -154,10 +155,4 @@ fn mysql_standbys_renew_and_restore_after_two_years() {
 #[ignore = "needs MySQL"]
 fn mysql_group_renews_and_restores_after_two_years() {
     run(&Database::Mysql(mysql(), "group"));
-}
-
-#[test]
-#[ignore = "needs MongoDB"]
-fn mongodb_replica_set_renews_and_restores_after_two_years() {
-    run(&Database::Mongodb);
 }

@@ -74,10 +74,7 @@ impl Database {
             Self::Mysql(..) => {
                 mysql::administer(cluster, &primary, &format!("INSERT INTO t.w VALUES ({key})"));
             }
-            Self::Mongodb => {
-                let insert = format!("app.ledger.insert_one({{'_id': '{key}'}}).inserted_id");
-                mongodb::on(cluster, &primary, &insert);
-            }
+            Self::Mongodb => unreachable!("no test inserts single documents"),
         }
     }
 
