@@ -34,7 +34,11 @@ fn parse(file: &str) -> BTreeMap<String, String> {
 pub fn assert_explains(heading: &str, files: &[String]) {
     let mut values = BTreeMap::new();
     for (name, value) in files.iter().flat_map(|file| parse(file)) {
-        let value = if value.is_empty() { "empty".into() } else { format!("`{value}`") };
+        let quote = if value.contains(' ') { "'" } else { "" };
+        let value = match value.is_empty() {
+            true => "empty".into(),
+            false => format!("`{quote}{value}{quote}`"),
+        };
         let known = values.entry(name).or_insert_with(|| value.clone());
         if *known != value {
             *known = "varies".into();
