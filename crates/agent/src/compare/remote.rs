@@ -6,7 +6,7 @@ use super::{
 };
 use futures_util::future::join_all;
 use sempre_model::{Generation, MemberId};
-use sempre_net::CallError;
+use sempre_net::{CallError, RpcError};
 use serde::de::DeserializeOwned;
 use std::{
     collections::BTreeMap,
@@ -158,8 +158,15 @@ impl<'a> Remote<'a> {
     /// Whether the call is repeated. A reader that has ended meanwhile has released its locks, and
     /// its successor refuses to unpin, so a late reply cannot lead to a wrong verdict.
     fn may_return(&self, member: &MemberId, error: &anyhow::Error) -> bool {
-        matches!(error.downcast_ref(), Some(CallError::Unreachable { .. }))
-            && self.answered().get(member).is_some_and(|at| at.elapsed() < OUTAGE_MAX)
+        // An agent is busy while it starts.
+        let is_temporary = matches!(
+            error.downcast_ref(),
+            Some(
+                CallError::Unreachable { .. }
+                    | CallError::Answered { error: RpcError::Busy(_), .. }
+            )
+        );
+        is_temporary && self.answered().get(member).is_some_and(|at| at.elapsed() < OUTAGE_MAX)
     }
 
     async fn send(&self, member: &MemberId, call: &Call) -> anyhow::Result<Option<Reply>> {

@@ -68,6 +68,23 @@ fn postgresql_unread_member_is_never_equal_and_a_failover_ends_the_comparison() 
 }
 
 #[test]
+fn postgresql_comparison_waits_for_a_member_that_becomes_unreachable() {
+    let mut cluster = start(&Database::Postgresql, &["a", "b", "c"]);
+    let (primary, standby) = (cluster.member("a").direct(), cluster.member("c").direct());
+    query(&standby, "SELECT pg_wal_replay_pause()").unwrap();
+    query(&primary, "INSERT INTO w VALUES (1)").unwrap();
+    let mut command = cluster.member("b").command();
+    let running = command.arg("compare").stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let readers = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT pg_last_wal_replay_lsn() >=%'";
+    until("the comparison waits for c", || query(&standby, readers).ok().filter(|n| n != "0"));
+    cluster.kill_agent("c");
+    query(&standby, "SELECT pg_wal_replay_resume()").unwrap();
+    cluster.run("c");
+    let (code, out, err) = told(running.unwrap().wait_with_output().unwrap());
+    assert_eq!(code, 0, "{out}{err}");
+}
+
+#[test]
 fn mariadb_changed_row_is_found_in_a_table_without_key_that_is_being_written() {
     let database = Database::Mysql(MARIADB, "standbys");
     let cluster = start(&database, &["a", "b"]);
