@@ -223,37 +223,19 @@ impl Backlog<'_> {
                         .is_some_and(|end| server.instance.segment_differs(timeline, content, end))
                 });
             server.catch_up.archives_lack_wal.store(found.is_none(), Relaxed);
-            let Some((repository, content)) = found else {
-                if archives.is_empty() {
-                    return Ok(());
-                }
-                return self.clone_if_never_consistent(control).await;
-            };
+            let Some((repository, content)) = found else { return Ok(()) };
             self.put(history, &content).await?;
             if !std::mem::replace(&mut self.has_used_archive, true) {
                 let (me, from) = (&server.instance.me, &self.following.upstream);
                 let text = format!(
                     "{from} has removed the WAL that {me} needs; {me} takes it from the repository {repository}"
                 );
-                self.propose(Change::Note { rule: RULE.into(), text }).await?;
+                let change = Change::Note { rule: RULE.into(), text };
+                let command = Command { at_unix_ms: clock::now_unix_ms(), change };
+                self.cluster.consensus.propose(command).await?;
             }
         }
         Ok(())
-    }
-
-    /// A consistent standby is cloned by its rejoin. One that was rewound with the repository's
-    /// WAL in mind has no such step until it is consistent, and no data that could be used.
-    async fn clone_if_never_consistent(&self, control: &ControlData) -> Result<()> {
-        let (record, me) = (self.server.record(), &self.server.instance.me);
-        let needs_more = control.min_recovery_lsn.0 > (self.next + 1) * control.wal_segment_bytes;
-        let may = !record.paused && record.differing_data(me).is_none();
-        if !needs_more || !may || self.replayed().is_some() || record.reinits.contains_key(me) {
-            return Ok(());
-        }
-        let text =
-            format!("{me} needs WAL that no member and no repository has; it is cloned again");
-        let note = Change::Note { rule: RULE.into(), text };
-        self.propose(Change::Together(vec![note, Change::RequestReinit(me.clone())])).await
     }
 
     /// Writes the segment `next`.
@@ -268,12 +250,6 @@ impl Backlog<'_> {
         let timeline = timeline_of(history, self.next, content.len() as u64);
         sempre_fs_util::run_blocking(|| instance.put_segment(timeline, self.next, content))?;
         self.next += 1;
-        Ok(())
-    }
-
-    async fn propose(&self, change: Change) -> Result<()> {
-        let command = Command { at_unix_ms: clock::now_unix_ms(), change };
-        self.cluster.consensus.propose(command).await?;
         Ok(())
     }
 }

@@ -143,30 +143,20 @@ impl PostgresJob {
     }
 
     /// Rewinds to the fork at `lsn`. Without all WAL from the last common checkpoint on, the result
-    /// would never become consistent.
+    /// would never become consistent. A repository is no substitute: until the new timeline's first
+    /// segment is there, the server would read the old one's, which continues after the fork.
     async fn rewind(&self, primary: &MemberId, lsn: Lsn) -> Result<()> {
         let cluster = self.record.cluster.as_ref().context("the cluster is not initialized")?;
-        self.require_obtainable_wal(primary, lsn).await?;
+        self.require_wal(primary, lsn).await?;
         self.instance().rewind(&self.upstream(primary)?, &cluster.secrets.admin).await?;
         match self.instance().first_missing_wal() {
-            Some(missing) => self.require_obtainable_wal(primary, missing).await,
+            Some(missing) => self.require_wal(primary, missing).await,
             None => Ok(()),
         }
     }
 
     fn archives(&self) -> Archives {
         Archives::new(&self.server, |name| self.refuse_other_history(name).is_ok())
-    }
-
-    /// Like [`Self::require_wal`], but a repository may have the WAL instead.
-    async fn require_obtainable_wal(&self, primary: &MemberId, needed: Lsn) -> Result<()> {
-        let Err(removed) = self.require_wal(primary, needed).await else { return Ok(()) };
-        let history = self.remote(primary).await?.history().await?;
-        let bytes = self.instance().control_data()?.wal_segment_bytes;
-        let number = needed.0 / bytes;
-        let segment = (sempre_backup_postgres::timeline_of(&history, number, bytes), number);
-        let found = self.archives().segment(segment, bytes).await;
-        found.ok().flatten().map(drop).ok_or(removed)
     }
 
     pub(super) async fn require_wal(&self, member: &MemberId, needed: Lsn) -> Result<()> {

@@ -1,8 +1,7 @@
 //! A standby that is far behind gets its WAL without a clone.
 
 use super::{primary, sql, start, until_event, until_sql};
-use crate::common::cluster::{Cluster, signal};
-use nix::{sys::signal::Signal, unistd::Pid};
+use crate::common::cluster::Cluster;
 use std::{
     fs,
     os::unix::fs::{MetadataExt, PermissionsExt},
@@ -48,18 +47,13 @@ fn standby_and_former_primary_take_removed_wal_from_a_repository() {
     write_segments(&cluster, "m1", is_archived);
     returns(&mut cluster, "m3", "10");
 
-    // The primary is lost with WAL that no other member has.
-    for sender in sql(&cluster, "m1", "select pid from pg_stat_replication").lines() {
-        signal(Pid::from_raw(sender.parse().unwrap()), Signal::SIGSTOP);
-    }
-    cluster.write_local("m1", 1);
-    cluster.kill_members(&["m1"]);
+    // This WAL begins with a new timeline.
+    cluster.stop("m1");
     cluster.until("a standby is promoted", |cluster| {
         cluster.status().filter(|status| status["writable"] == true && status["primary"] != "m1")
     });
     write_segments(&cluster, &primary(&cluster), is_archived);
     returns(&mut cluster, "m1", "20");
-    until_event(&cluster, "m1: rewound to");
 }
 
 #[test]
