@@ -12,8 +12,6 @@ use sempre_model::{
 use serde::{Deserialize, Serialize};
 use std::{path::PathBuf, sync::Arc};
 
-/// The number of files that are restored concurrently.
-const THREADS: usize = 2;
 
 /// A request to restore into a member's staging directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -30,6 +28,9 @@ pub struct Seed {
     pub bin_dir: Option<PathBuf>,
     /// The staging directory.
     pub target: PathBuf,
+    /// The number of threads that restore files.
+    #[serde(default)]
+    pub threads: usize,
     /// The recovery target of an in-place restore. Without it, the member gets as much of the log
     /// as the repository has, and fetches the rest from the other members.
     pub to: Option<RecoveryTarget>,
@@ -58,7 +59,7 @@ impl Seed {
             bin_dir: self.bin_dir.as_deref(),
             target: &self.target,
             moment: self.to.clone().unwrap_or(latest),
-            options: RestoreOptions { threads: THREADS, ..RestoreOptions::default() },
+            options: RestoreOptions { threads: self.threads, ..RestoreOptions::default() },
             original_tablespaces: false,
             program: worker::program(),
         };

@@ -122,6 +122,7 @@ impl MongoJob {
         let cluster = record.cluster.as_ref().context("the cluster is not initialized")?;
         let location = RepositoryLocation::in_cluster(&record, repository, self.server.dir.tls());
         let seed = Seed {
+            threads: sempre_backup_jobs::threads(&record.policy),
             location: location.with_context(|| format!("there is no repository {repository}"))?,
             member: self.server.config.name.clone(),
             system_identifier: cluster.system_identifier.context("the cluster has no database")?,

@@ -179,6 +179,7 @@ impl MysqlJob {
             .with_context(|| format!("there is no repository {repository}"))?;
         let staged = instance.begin_restore()?;
         let seed = Seed {
+            threads: sempre_backup_jobs::threads(&self.record.policy),
             location,
             member: instance.me.clone(),
             system_identifier: self.system_identifier()?,

@@ -32,6 +32,7 @@ pub const HASTE: RetryPolicy = RetryPolicy {
     first_wait: Duration::from_millis(5),
     connect: Duration::from_secs(2),
     timeout: Duration::from_secs(10),
+    outage: Duration::ZERO,
 };
 
 pub fn key(secret: &str) -> Credentials {

@@ -12,8 +12,6 @@ use sempre_model::{Generation, Member, MemberId, backup::RecoveryTarget};
 use serde::{Deserialize, Serialize};
 use std::{path::PathBuf, sync::Arc};
 
-/// The number of files that are restored concurrently.
-const THREADS: usize = 2;
 /// The space that a restore leaves to the server that runs next to it, and to its own journal.
 const SPARE_BYTES: u64 = 1 << 30;
 /// The collection in `local` with the configuration of the set.
@@ -29,6 +27,9 @@ pub struct Seed {
     pub bin_dir: Option<PathBuf>,
     /// The staging directory. It exists, and is empty.
     pub target: PathBuf,
+    /// The number of threads that restore files.
+    #[serde(default)]
+    pub threads: usize,
     pub moment: RecoveryTarget,
     /// The member's server runs on the same file system, and would abort if that filled up.
     pub shares_disk: bool,
@@ -44,7 +45,7 @@ impl Seed {
             bin_dir: self.bin_dir.as_deref(),
             target: &self.target,
             moment: self.moment.clone(),
-            options: RestoreOptions { threads: THREADS, ..RestoreOptions::default() },
+            options: RestoreOptions { threads: self.threads, ..RestoreOptions::default() },
             original_tablespaces: false,
             program: worker::program(),
         };

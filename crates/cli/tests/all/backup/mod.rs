@@ -8,6 +8,7 @@ mod from_backup;
 mod image_sources;
 mod images;
 mod in_place;
+mod old_backups;
 mod recovery;
 mod repositories;
 mod s3_costs;
