@@ -12,7 +12,6 @@ use sempre_model::{
 use serde::{Deserialize, Serialize};
 use std::{path::PathBuf, sync::Arc};
 
-
 /// A request to restore into a member's staging directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Seed {

@@ -81,7 +81,9 @@ pub(super) fn database(name: &MemberId, database: &Database, found: &mut Vec<War
 pub(super) fn webhooks(snapshot: &Snapshot, found: &mut Vec<Warning>) {
     for (name, webhook) in &snapshot.record.webhooks.receivers {
         found.extend(webhook.error.as_ref().map(|why| {
-            let advice = format!("repair the receiver, or correct the URL with `sempre webhook add {name} URL`");
+            let advice = format!(
+                "repair the receiver, or correct the URL with `sempre webhook add {name} URL`"
+            );
             warning(format!("webhook {name} does not accept notifications"), why, advice)
         }));
     }
