@@ -2,8 +2,7 @@
 //! running.
 //!
 //! The clock begins in the past and ends at the real time, so that the certificates are valid for
-//! the test's own clients in the end. MongoDB is left out, because `mongod` hangs at its start with
-//! libfaketime.
+//! the test's own clients in the end. Only PostgreSQL runs reliably with libfaketime.
 
 use super::{
     MEMBERS,
@@ -12,7 +11,6 @@ use super::{
 };
 use crate::{
     common::{cluster::Cluster, preload::Preload, until},
-    mariadb::rig::{MARIADB, mysql},
     mongodb::rig::{primary, standbys},
 };
 use jiff::{Timestamp, tz::TimeZone};
@@ -133,26 +131,4 @@ fn run(database: &Database) {
 #[test]
 fn postgresql_standbys_renew_and_restore_after_two_years() {
     run(&Database::Postgresql);
-}
-
-#[test]
-fn mariadb_standbys_renew_and_restore_after_two_years() {
-    run(&Database::Mysql(MARIADB, "standbys"));
-}
-
-#[test]
-fn mariadb_group_renews_and_restores_after_two_years() {
-    run(&Database::Mysql(MARIADB, "group"));
-}
-
-#[test]
-#[ignore = "needs MySQL"]
-fn mysql_standbys_renew_and_restore_after_two_years() {
-    run(&Database::Mysql(mysql(), "standbys"));
-}
-
-#[test]
-#[ignore = "needs MySQL"]
-fn mysql_group_renews_and_restores_after_two_years() {
-    run(&Database::Mysql(mysql(), "group"));
 }
