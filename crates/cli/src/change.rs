@@ -70,7 +70,8 @@ fn check_primary(
 ) -> Result<Status, Fail> {
     let (is_switchover, to) = match action {
         Action::Switchover { to, .. } => (true, to.as_ref()),
-        Action::Failover { to, .. } => (false, Some(to)),
+        // After a rollback, a group or a replica set continues with the best copy.
+        Action::Failover { to, allow_data_loss } => (false, Some(to).filter(|_| !allow_data_loss)),
         _ => (false, None),
     };
     let (what, why) = match to.zip(after.primary.as_ref()) {
