@@ -252,8 +252,11 @@ async fn incremental_backup_contains_every_kind_of_change() -> Result<()> {
             }
         };
         // Neither the full backup nor every fourteenth one relies on summaries.
-        let relied = backup.compared_because.is_none();
-        assert_eq!(relied, round % 14 != 13, "round {round}: {:?}", backup.compared_because);
+        let is_due = made.last().is_some_and(|(last, _)| last.relied_on_summaries == 13);
+        let why = backup.compared_because.as_deref();
+        // The concurrent changes can cause a checkpoint.
+        let has_raced = is.is_none() && why.is_some_and(|why| why.contains("another checkpoint"));
+        assert!(why.is_some() == is_due || has_raced, "round {round}: {why:?}");
         assert!(backup.stats.unread_bytes + backup.stats.read_bytes <= backup.stats.bytes);
         made.push((backup, is));
     }
