@@ -8,6 +8,7 @@ use crate::{
     auth::RelayedClient,
     channel::Channel,
     errors::{hidden_address, lost_state},
+    exchange::is_out_of_group,
     handshake::{LoginError, hold_failed},
     internal_query::QueryError,
     secret::Secret,
@@ -186,7 +187,9 @@ async fn step<T>(
 fn not_ready(error: QueryError, purpose: Purpose) -> ConnectError {
     match error {
         QueryError::Lost(error) => error.into(),
-        QueryError::Failed(failure) if purpose == Purpose::Login => failure.into(),
+        QueryError::Failed(failure) if purpose == Purpose::Login && !is_out_of_group(&failure) => {
+            failure.into()
+        }
         QueryError::Failed(failure) => {
             let what = String::from_utf8_lossy(&failure.message);
             match code::UNAVAILABLE.contains(&failure.code) {

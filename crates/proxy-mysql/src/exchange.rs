@@ -40,13 +40,16 @@ impl From<QueryError> for ExchangeError {
     fn from(error: QueryError) -> Self {
         match error {
             QueryError::Lost(_) => ExchangeError::Lost,
+            QueryError::Failed(failure) if is_out_of_group(&failure) => {
+                ExchangeError::Refused { out_of_group: true }
+            }
             QueryError::Failed(failure) => ExchangeError::Failed(failure),
         }
     }
 }
 
 /// Whether a Galera member reports that it has lost its group or is not yet synchronized.
-fn is_out_of_group(failure: &Failure) -> bool {
+pub(crate) fn is_out_of_group(failure: &Failure) -> bool {
     // An unknown command has the same error number.
     failure.code == code::UNKNOWN_COMMAND && failure.message.starts_with(b"WSREP has not yet")
 }

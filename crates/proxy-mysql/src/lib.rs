@@ -49,7 +49,7 @@ pub(crate) struct Proxy {
     pub settings: MySqlSettings,
     pub verifier: Arc<dyn Verifier>,
     kills: kills::Kills,
-    headers: address::Headers,
+    headers: Arc<address::Headers>,
     catalogs: state::Catalogs,
     password_cache: rsa_password::PasswordCache,
 }

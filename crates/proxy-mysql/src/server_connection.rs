@@ -35,6 +35,9 @@ pub(crate) struct Server {
     pub version: Vec<u8>,
     /// The router's end of the connection.
     pub local: SocketAddr,
+    pub remote: SocketAddr,
+    /// The host name that was verified in its certificate.
+    pub host: String,
     pub peer: Peer,
     /// The latest [`status`] flags.
     pub status: u16,
@@ -142,7 +145,7 @@ impl Greeted {
         client: Option<RelayedClient<'_>>,
     ) -> Result<Server, ConnectError> {
         let is_mariadb = self.is_mariadb();
-        let Self { mut channel, greeting, local, peer, host, .. } = self;
+        let Self { mut channel, greeting, local, remote, peer, host } = self;
         let mut login = identity.login.clone();
         login.capabilities |= NEEDED;
         let lacks = login.capabilities & !greeting.capabilities;
@@ -163,7 +166,18 @@ impl Greeted {
         let done = Done::decode(&done, login.capabilities).unwrap_or_default();
         let Greeting { connection, version, .. } = greeting;
         let (capabilities, status) = (login.capabilities, done.status);
-        Ok(Server { channel, connection, capabilities, is_mariadb, version, local, peer, status })
+        Ok(Server {
+            channel,
+            connection,
+            capabilities,
+            is_mariadb,
+            version,
+            local,
+            remote,
+            host,
+            peer,
+            status,
+        })
     }
 }
 

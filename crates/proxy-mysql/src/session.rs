@@ -130,6 +130,18 @@ impl Session<'_> {
             if let Err(over) = done {
                 return over;
             }
+            if self.state.expired_sequences.is_some() {
+                self.list_sequences();
+            }
+        }
+    }
+
+    fn list_sequences(&mut self) {
+        if let (Some(list), Some(link)) = (self.state.expired_sequences.take(), &self.link)
+            && self.can_migrate()
+        {
+            let (identity, origin) = (self.identity.clone(), self.listing.origin);
+            list.read(&link.server, identity, origin, self.proxy);
         }
     }
 

@@ -14,6 +14,7 @@ mod objects;
 mod prepared;
 mod read;
 mod restore;
+mod sequences;
 mod user_variables;
 mod variables;
 
@@ -53,8 +54,10 @@ pub(crate) struct State {
     insert_id: u64,
     /// A crash lost `LAST_INSERT_ID()`, and no statement has set it since.
     lost_insert_id: bool,
-    /// The last read could not check the sequences, because there are too many tables.
+    /// The last read could not check the sequences, because their list was not ready.
     has_unlisted_sequences: bool,
+    /// The list of sequences, if the session must have it read.
+    pub expired_sequences: Option<sequences::ExpiredList>,
     /// The session was migrated after such a read.
     lost_last_values: bool,
     pub variables: Variables,

@@ -2,6 +2,7 @@
 
 use super::{Catalogs, Outcome, State, TRACK, next_transaction, objects};
 use crate::{
+    exchange::is_out_of_group,
     internal_query::{QueryError, number, query},
     server_connection::Server,
 };
@@ -35,6 +36,7 @@ impl State {
             self.restore_results(server).await
         };
         match read.await {
+            Err(QueryError::Failed(failure)) if is_out_of_group(&failure) => Err(failure.into()),
             // With an expired password no query runs. The read is repeated before each statement.
             Err(QueryError::Failed(failure)) if failure.code != code::ABORTED => Ok(()),
             result => result,
@@ -175,7 +177,8 @@ impl State {
     ) -> Result<(), QueryError> {
         if server.is_mariadb && !self.objects.tables_are_locked {
             let viewer = (self.account.clone(), self.role.clone());
-            let names = catalogs.sequences(server, viewer).await?;
+            let (names, expired) = catalogs.sequences.of(server, viewer).await?;
+            self.expired_sequences = expired;
             self.has_unlisted_sequences = names.is_none();
             let names = names.unwrap_or_default();
             let select = |name: &Vec<u8>| server.select([b"LASTVAL(", &name[..], b")"].concat());

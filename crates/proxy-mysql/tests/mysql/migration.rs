@@ -110,6 +110,22 @@ async fn many_tables_delay_no_statement_and_lose_no_last_value_silently() {
     assert_eq!(admin.value(opened).await, "1", "the router has read all definitions");
     let answer = session.query("select previous value for d.s").await;
     assert!(answer.starts_with("ERROR 1053") && answer.contains("LASTVAL"), "{answer}");
+
+    // A session that stays has the list read on a second connection.
+    let mut user = Plain::connect(routed.address, "tester").await;
+    let mut other = Plain::connect(routed.address, "tester").await;
+    user.run("insert into d.numbered values ()").await;
+    let lists = "(select count(*) from information_schema.processlist \
+        where info like 'SET STATEMENT max_statement_time=600%')";
+    admin.until(lists).await;
+    let began = std::time::Instant::now();
+    other.run("call d.nothing()").await;
+    assert!(began.elapsed().as_secs() < 1, "the statement waited for {:?}", began.elapsed());
+    admin.until(&format!("({lists} = 0)")).await;
+    switch_over(&routed, &mut admin, server.target()).await;
+    let answer = user.value("1").await;
+    assert!(answer.starts_with("ERROR 1053") && answer.contains("LASTVAL"), "{answer}");
+    assert_eq!(other.value("lastval(d.s) is null").await, "1");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -15,6 +15,22 @@ fn a_group_loses_no_acknowledged_row() {
     survives_failures(&MARIADB);
 }
 
+/// The server answers every statement as a member that has lost its group does.
+#[test]
+fn login_waits_while_the_primary_is_outside_its_group() {
+    let cluster = cluster_of(&MARIADB, "group", &ALL);
+    let pause = "SET GLOBAL wsrep_reject_queries = ALL; SELECT SLEEP(1); SET GLOBAL wsrep_reject_queries = NONE";
+    let writer = std::thread::scope(|scope| {
+        scope.spawn(|| administer(&cluster, "a", &format!("SET wsrep_on = OFF; {pause}")));
+        cluster.until("the primary refuses statements", |cluster| {
+            try_to_administer(cluster, "a", "SELECT COUNT(*) FROM t.w").is_err().then_some(())
+        });
+        Writer::through(&cluster, "b", 0)
+    });
+    writer.goes_on(20);
+    assert_eq!(writer.stop().errors, Vec::<String>::new());
+}
+
 /// Runs one group through a failure and return of the primary, a switchover, and a power failure of
 /// all members.
 pub fn survives_failures(make: &EngineSetup) {
