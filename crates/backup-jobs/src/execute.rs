@@ -108,7 +108,7 @@ async fn base_backup(
     task: &BaseBackupTask,
     send: Reporter,
 ) -> Result<BackupResult> {
-    let repository = &task.location.open().await?;
+    let repository = &task.location.open().await?.with_threads(task.threads);
     let made =
         with_progress(send, |progress| engine.base_backup(task, repository, progress)).await?;
     let mut alarms = made.alarms;

@@ -3,7 +3,8 @@
 
 use crate::{BackupEngine, Result, engine::newest, unix_ms};
 use sempre_backup::{
-    Backup, Repository, Retention, Verdict, mass_expiry_refusal, oldest_needed_wal,
+    Backup, Repository, Retention, Verdict, mass_expiry_refusal, mass_trim_refusal,
+    oldest_needed_wal,
 };
 use sempre_model::{Lsn, Policy, Timeline};
 
@@ -34,7 +35,7 @@ pub struct Pruned {
     pub too_early: usize,
     /// The reasons why possibly unreferenced objects were kept.
     pub blocked: Vec<String>,
-    /// Why no backup was forgotten, if the mass-deletion guard refused.
+    /// What the mass-deletion guard has refused.
     pub refusal: Option<String>,
     /// The number of backups that remain.
     pub remaining: u32,
@@ -86,10 +87,14 @@ pub async fn prune(
     repository.expect_owner().await?;
     let plan = plan_prune(engine, repository, rules, current).await?;
     let mut pruned = expire(repository, plan.clone(), mass_deletion).await?;
-    // Rules that the mass-deletion guard has refused do not shorten the window either.
-    let old = backups_without_window(repository, rules, &plan);
+    let (backups, old) =
+        (repository.backups().await?, backups_without_window(repository, rules, &plan));
+    if mass_deletion == MassDeletion::Refused && pruned.refusal.is_none() && !old.is_empty() {
+        pruned.refusal = window_refusal(&backups, &old, repository.trimmed_before().await?);
+    }
+    // Rules that the mass-deletion guard has refused do not shorten the window.
     let is_old = |backup: &Backup| pruned.refusal.is_none() && old.contains(&backup.id);
-    let (old, kept): (Vec<_>, Vec<_>) = repository.backups().await?.into_iter().partition(is_old);
+    let (old, kept): (Vec<_>, Vec<_>) = backups.into_iter().partition(is_old);
     // A backup in progress may need WAL from before its announcement, so none is removed meanwhile.
     let writers: Vec<Option<Lsn>> =
         if repository.has_live_writers().await? { vec![None] } else { Vec::new() };
@@ -101,6 +106,15 @@ pub async fn prune(
     };
     repository.fill_reserve().await?;
     Ok(pruned)
+}
+
+/// Refuses to remove the log after most of the backups that still have it. `old` are to lose it.
+fn window_refusal(backups: &[Backup], old: &[String], trimmed: Lsn) -> Option<String> {
+    let in_window = backups.iter().filter(|backup| backup.start >= trimmed);
+    let (leaving, staying): (Vec<_>, Vec<_>) = in_window.partition(|b| old.contains(&b.id));
+    let begin = staying.iter().map(|backup| backup.start.0).min()?;
+    let loses_log = |b: &&&Backup| b.stop.0 / b.wal_segment_bytes + 1 < begin / b.wal_segment_bytes;
+    mass_trim_refusal(leaving.iter().filter(loses_log).count(), leaving.len() + staying.len())
 }
 
 /// Forgets the backups that the plan does not keep, and removes unreferenced objects.

@@ -43,7 +43,7 @@ pub use key::{Keys, Secret};
 pub use manifest::{
     Backup, Block, Entry, EntryContent, PART_BYTES, PackRef, Part, Segment, Stamp, Stats,
 };
-pub use mass_deletion::{mass_deletion_alarm, mass_expiry_refusal};
+pub use mass_deletion::{mass_deletion_alarm, mass_expiry_refusal, mass_trim_refusal};
 pub use progress::{Progress, Snapshot};
 pub use protection::Protection;
 pub use repository::{Identity, Repository};

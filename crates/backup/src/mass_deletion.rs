@@ -21,6 +21,15 @@ pub fn mass_expiry_refusal(lost: usize, of: usize) -> Option<String> {
     })
 }
 
+/// The reason for refusing, if too many backups would lose the log that follows them.
+pub fn mass_trim_refusal(lost: usize, of: usize) -> Option<String> {
+    is_mass_deletion(lost, of).then(|| {
+        format!(
+            "retention would take {lost} of {of} backups out of the recovery window in one run, so it kept their log; `sempre backup prune --dry-run` lists them"
+        )
+    })
+}
+
 /// An alarm if too many backups have disappeared. `were` is the last count that retention or an
 /// operator confirmed, and `are` is the current count.
 pub fn mass_deletion_alarm(were: usize, are: usize) -> Option<String> {

@@ -4,6 +4,7 @@ use crate::{
     Error, Keys, Result, Secret, Store,
     names::{self, IDENTITY, KEYS, REPOSITORY},
     seal::{self, FORMAT, Kind},
+    task::REQUESTS_AT_ONCE,
 };
 use bytes::Bytes;
 use sempre_model::Engine;
@@ -82,6 +83,8 @@ pub struct Repository {
     pub(crate) site_epoch: u64,
     /// The prefix of an image's objects. It is empty for the database.
     pub(crate) namespace: Arc<str>,
+    /// The number of deletions in flight.
+    pub(crate) deletions: usize,
 }
 
 impl Repository {
@@ -110,7 +113,15 @@ impl Repository {
         let epoch = Secret::random();
         let keys = Arc::new(Keys::single(1, epoch.clone()));
         let (identity, namespace) = (Arc::new(identity), Arc::default());
-        let mut repository = Self { keys, identity, store, writer: None, site_epoch: 0, namespace };
+        let mut repository = Self {
+            keys,
+            identity,
+            store,
+            writer: None,
+            site_epoch: 0,
+            namespace,
+            deletions: REQUESTS_AT_ONCE,
+        };
         match repository.wrap(1, &epoch, backup_key).await {
             Err(Error::Exists { .. }) => {
                 repository.keys = Arc::new(unwrap_keys(&*repository.store, backup_key).await?);
@@ -154,7 +165,15 @@ impl Repository {
         let identity = seal::open(&keys, Kind::Identity, IDENTITY, &identity)?;
         let identity = from_json(IDENTITY, &identity)?;
         let (keys, identity) = (Arc::new(keys), Arc::new(identity));
-        Ok(Self { store, keys, identity, writer: None, site_epoch: 0, namespace: Arc::default() })
+        Ok(Self {
+            store,
+            keys,
+            identity,
+            writer: None,
+            site_epoch: 0,
+            namespace: Arc::default(),
+            deletions: REQUESTS_AT_ONCE,
+        })
     }
 
     /// The repository's identity.

@@ -17,8 +17,19 @@ pub fn concurrently<T, E, F>(requests: impl IntoIterator<Item = F>) -> Concurren
 where
     F: Future<Output = Result<T, E>>,
 {
+    at_most(REQUESTS_AT_ONCE, requests)
+}
+
+/// The same with `count` requests in flight.
+pub(crate) fn at_most<T, E, F>(
+    count: usize,
+    requests: impl IntoIterator<Item = F>,
+) -> Concurrent<F, T>
+where
+    F: Future<Output = Result<T, E>>,
+{
     // With the iterator's closure in its type, the compiler cannot prove that a caller is `Send`.
-    stream::iter(Vec::from_iter(requests)).buffered(REQUESTS_AT_ONCE).try_collect()
+    stream::iter(Vec::from_iter(requests)).buffered(count).try_collect()
 }
 
 /// Continues the panic of a task. A task that the runtime's shutdown has cancelled also ends its

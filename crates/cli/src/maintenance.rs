@@ -186,7 +186,7 @@ pub fn prune(
 ) -> Result<(), Fail> {
     let (place, policy, client) = prepare(global, repository)?;
     connect::block_on_threads(async {
-        let repository = open(&place).await?;
+        let repository = open(&place).await?.with_threads(sempre_backup_jobs::threads(&policy));
         let (engine, rules) = (location::engine(&repository)?, retention(&policy));
         let mut plan = plan_prune(engine, &repository, &rules, None).await.map_err(failed)?;
         let old = sempre_backup_jobs::backups_without_window(&repository, &rules, &plan);

@@ -40,7 +40,7 @@ use crate::{
     names::{self, BACKUPS, FORGOTTEN, HELD, KEEPS, MARKS, PACKS, SEGMENTS, WRITERS},
     seal::Kind,
     store::Listed,
-    task::concurrently,
+    task::{at_most, concurrently},
     writer::Announcement,
 };
 use decide::{View, WriterOutcome};
@@ -49,6 +49,8 @@ use std::collections::BTreeSet;
 
 /// The limit of S3's `DeleteObjects`.
 const DELETES_IN_REQUEST: usize = 1000;
+/// A deletion mostly waits for the store.
+const DELETIONS_PER_THREAD: usize = 8;
 /// The prefixes of a backup's objects other than its manifest.
 const PARTS: &[&str] = &[PACKS, SEGMENTS, WRITERS, KEEPS];
 
@@ -270,10 +272,20 @@ impl Repository {
         Ok(all - objects.len())
     }
 
+    /// Sets the number of deletions in flight from a number of threads.
+    pub fn with_threads(mut self, threads: usize) -> Self {
+        self.deletions = threads.max(1) * DELETIONS_PER_THREAD;
+        self
+    }
+
     /// Deletes objects in any order. Returns for each whether the store allowed it.
     pub(crate) async fn delete_many(&self, objects: &[Listed]) -> Result<Vec<bool>> {
         let Some(s3) = self.store.as_s3() else {
-            return concurrently(objects.iter().map(|listed| self.delete_due(&listed.key))).await;
+            return at_most(
+                self.deletions,
+                objects.iter().map(|listed| self.delete_due(&listed.key)),
+            )
+            .await;
         };
         let keys = Vec::from_iter(objects.iter().map(|listed| self.store_key(&listed.key)));
         let deletes = keys.chunks(DELETES_IN_REQUEST).map(|keys| {
@@ -282,7 +294,7 @@ impl Repository {
                 deleted => deleted.map(|()| vec![true; keys.len()]),
             })
         });
-        Ok(concurrently(deletes).await?.concat())
+        Ok(at_most(self.deletions, deletes).await?.concat())
     }
 
     /// Deletes an object. Returns false if the store does not allow it yet.

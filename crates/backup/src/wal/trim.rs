@@ -41,6 +41,16 @@ impl Repository {
         Ok(removed)
     }
 
+    /// The position before which the log between backups has been removed.
+    pub async fn trimmed_before(&self) -> Result<Lsn> {
+        let marks = self.store.list(HISTORIES).await?;
+        Ok(marks
+            .iter()
+            .filter_map(|listed| names::trimmed_of(&listed.key))
+            .max()
+            .unwrap_or_default())
+    }
+
     /// Records that the gaps between backups before this position are no damage.
     async fn mark_trimmed(&self, at: Lsn) -> Result<()> {
         let mut marks = self.store.list(HISTORIES).await?;

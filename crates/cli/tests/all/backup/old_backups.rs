@@ -44,3 +44,34 @@ fn held_backup_keeps_only_its_own_wal_and_restores_to_its_end() {
     restored.form(&[]);
     assert_eq!(query(&restored.member("m1").direct(), "select count(*) from t").unwrap(), "1");
 }
+
+#[test]
+fn mistyped_recovery_window_removes_no_wal_until_it_is_confirmed() {
+    let mut cluster = Cluster::configure(vec![data("m1")]);
+    cluster.form(&["backup_keep_last=10"]);
+    let folder = shared_folder(&cluster, "repository");
+    cluster.ok(&["backup", "init", "main", "--dir", folder.to_str().unwrap()]);
+    let direct = cluster.member("m1").direct();
+    query(&direct, "create table t (id int)").unwrap();
+    for _ in 0..4 {
+        cluster.ok(&["backup", "run"]);
+        for _ in 0..3 {
+            query(&direct, "insert into t values (1)").unwrap();
+            query(&direct, "select pg_switch_wal()::text").unwrap();
+        }
+    }
+    cluster.ok(&["config", "set", "backup_window_ms=7"]);
+    let (_, out, err) = cluster.at("m1", &["backup", "run"]);
+    assert!((out + &err).contains("out of the recovery window"), "{err}");
+    archived(&cluster);
+    let windows = || {
+        let listed = json(&cluster.ok(&["--json", "backup", "list"]));
+        listed["repositories"][0]["windows"].as_array().unwrap().len()
+    };
+    assert_eq!(windows(), 1);
+
+    cluster.ok(&["backup", "prune", "--yes"]);
+    assert!(windows() > 1);
+    let (_, out, err) = cluster.at("m1", &["backup", "run"]);
+    assert!(!(out + &err).contains("out of the recovery window"), "{err}");
+}
