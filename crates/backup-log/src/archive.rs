@@ -22,10 +22,12 @@ use tokio::sync::mpsc;
 const SEGMENT_BYTES: u64 = 16 << 20;
 /// The minimum time between two flushes. No commit waits for this archiver.
 const FLUSH_INTERVAL_MIN: Duration = Duration::from_millis(50);
-/// The interval between checks that no other cluster has taken the repository over.
+/// The interval between checks that no other cluster or archiver has taken over.
 const OWNER_INTERVAL: Duration = Duration::from_secs(5);
 /// The same on S3, where a takeover also makes the next append fail.
 const OWNER_INTERVAL_ON_S3: Duration = Duration::from_secs(600);
+/// Another archiver has stopped if it has written nothing for this long beyond its flush interval.
+const OTHER_QUIET: Duration = Duration::from_secs(2);
 /// The number of events that may wait for the repository.
 const QUEUED_MAX: usize = 16;
 
@@ -190,6 +192,8 @@ impl Archiver {
         let (cluster_id, generation) = (self.cluster_id.clone(), self.generation);
         let history = History { cluster_id, generation, segment_bytes, spans };
         self.repository.put_history(timeline, &serde_json::to_string(&history)?).await?;
+        // On S3, this makes an archiver that still writes an earlier timeline notice the new one.
+        self.repository.seal_partials().await?;
         Ok(Start { history, offset: begin, prefix: Bytes::new(), after })
     }
 
@@ -235,7 +239,7 @@ impl Archiver {
         let owner_interval = if is_s3 { OWNER_INTERVAL_ON_S3 } else { OWNER_INTERVAL };
         let interval = self.flush_interval.max(FLUSH_INTERVAL_MIN);
         let (mut flush_at, mut checked) = (tokio::time::Instant::now(), Instant::now());
-        let (mut lag, mut unflushed) = (Lag::default(), None);
+        let (mut lag, mut unflushed, mut checked_segment) = (Lag::default(), None, None);
         loop {
             let is_due = unflushed.is_some() && tokio::time::Instant::now() >= flush_at;
             let event = tokio::select! {
@@ -275,13 +279,37 @@ impl Archiver {
                     view.flushed = unflushed.take().unwrap_or(view.flushed);
                 }
             }
-            if checked.elapsed() >= owner_interval {
+            let is_due = checked.elapsed() >= owner_interval;
+            if is_due {
                 repository.expect_owner().await?;
                 checked = Instant::now();
+            }
+            let segment = Some(writer.end().0 / segment_bytes);
+            if std::mem::replace(&mut checked_segment, segment) != segment || is_due {
+                self.expect_newest(view.timeline).await?;
             }
             view.behind_ms = lag.behind_ms(view.flushed, Instant::now());
             report(view);
         }
+    }
+
+    /// Fails if another archiver has begun a later timeline, because a restore follows only that.
+    /// It first waits while the other one writes, so that the two do not begin timelines in turn.
+    async fn expect_newest(&self, timeline: Timeline) -> Result<()> {
+        let next = Timeline(timeline.0 + 1);
+        if self.repository.fetch_history(next).await?.is_none() {
+            return Ok(());
+        }
+        let mut known = None;
+        while let Some(log) = Log::open_from(&self.repository, None, u64::MAX).await? {
+            let end = log.last_where(Lsn(u64::MAX), &|_| true).await?.map(|point| point.offset);
+            let has_stopped = std::mem::replace(&mut known, end) == end;
+            if has_stopped || log.history.generation != self.generation {
+                break;
+            }
+            tokio::time::sleep(self.flush_interval + OTHER_QUIET).await;
+        }
+        Err(Error::Refused(format!("another archiver has begun timeline {next} of the archive")))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Changes of the primary and of the archiver.
 
-use crate::rig::Rig;
+use crate::rig::{Overtaken, Rig};
 use sempre_backup::oldest_needed_wal;
 use sempre_backup_jobs::LogCoverage;
 use sempre_backup_log::Coverage;
@@ -70,6 +70,22 @@ async fn restarted_archiver_continues_its_timeline() {
         primary.commit(count);
         assert_eq!(rig.archive(&primary).await.timeline, Timeline(1));
     }
+}
+
+#[tokio::test]
+async fn archiver_leaves_a_timeline_that_another_one_has_replaced() {
+    let (rig, mut primary) = Rig::start().await;
+    primary.commit(2);
+    // The other archiver cannot continue the timeline, so it begins one in the same generation.
+    let mut other = primary.clone();
+    other.purged = 2;
+    primary.commit(20);
+    let mut source = Overtaken(primary.clone(), Some((&rig, other)));
+    let stopped = rig.try_archive(1, &mut source).await.unwrap_err();
+    assert!(stopped.to_string().contains("another archiver"), "{stopped}");
+    let resumed = rig.archive(&primary).await;
+    assert_eq!(resumed.timeline, Timeline(2));
+    rig.back_up(&primary.last()).await.unwrap();
 }
 
 #[tokio::test]

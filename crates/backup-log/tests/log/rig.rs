@@ -123,6 +123,31 @@ impl LogSource for Broken {
     }
 }
 
+/// A primary that is archived a second time after the first archiver has begun to follow it.
+pub struct Overtaken<'a>(pub Primary, pub Option<(&'a Rig, Primary)>);
+
+#[async_trait]
+impl LogSource for Overtaken<'_> {
+    async fn position(&mut self) -> Result<Commit> {
+        self.0.position().await
+    }
+
+    async fn has(&mut self, commit: &Commit) -> Result<bool> {
+        self.0.has(commit).await
+    }
+
+    async fn follow(&mut self, after: &Commit) -> Result<bool> {
+        self.0.follow(after).await
+    }
+
+    async fn next(&mut self) -> Result<Event> {
+        if let Some((rig, other)) = self.1.take() {
+            rig.archive(&other).await;
+        }
+        self.0.next().await
+    }
+}
+
 const ENDED: &str = "the primary has stopped";
 
 pub struct Rig {
