@@ -16,11 +16,13 @@
 //! | `base` | the steps of a base backup that do not depend on the engine |
 //! | `coverage` | gaps and recovery windows |
 //! | `plan` | the choice of a backup and of the end of a restore |
+//! | `catch_up` | the part of the log that a standby lacks |
 //! | `generation` | the first generation of a cluster that is built from a backup |
 //! | `configuration` | the saved configuration |
 
 mod archive;
 mod base;
+mod catch_up;
 mod configuration;
 mod coverage;
 mod generation;
@@ -32,6 +34,7 @@ mod record;
 
 pub use archive::{Archiver, Event, LogSource};
 pub use base::{BaseBackup, Contains, Copied, Label, list_files};
+pub use catch_up::Missing;
 pub use configuration::Configuration;
 pub use coverage::Coverage;
 pub use generation::unused_generation;

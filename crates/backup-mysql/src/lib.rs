@@ -14,6 +14,7 @@
 //! | `private`, `process` | temporary servers and tools |
 
 mod base;
+mod catch_up;
 mod clone;
 mod dump;
 mod engine;
@@ -36,6 +37,7 @@ mod stopped;
 mod undo;
 mod xbstream;
 
+pub use catch_up::CatchUp;
 pub use engine::MysqlBackup;
 pub use seed::Seed;
 pub use server::{MysqlServer, Primary};

@@ -1,11 +1,10 @@
-//! Applies archived transactions to a private server.
+//! Applies archived transactions to a private server, or to a standby.
 //!
 //! The transactions are written to a relay log, which the server's own applier executes. They
 //! therefore have the same effect as on a standby, and keep their GTIDs.
 
 use crate::{
     event::{self, Begin, HEADER_BYTES, Header},
-    private::PrivateServer,
     server::query,
     state::State,
 };
@@ -19,6 +18,8 @@ use std::{
     time::Duration,
 };
 
+/// The relay log that is being written.
+pub(crate) const UNAPPLIED: &str = "sempre.transactions";
 /// The approximate size of a relay log, which takes space in the target until it is applied.
 const LOG_BYTES: u64 = 128 << 20;
 /// The start of a body that holds its format event, an incident event and its GTID event.
@@ -28,33 +29,48 @@ const POLL: Duration = Duration::from_millis(10);
 /// The number of polls for which an applier may be idle before it has applied everything.
 const IDLE_POLLS: u32 = 1_000;
 
+/// Where a server keeps its relay logs.
+pub(crate) struct RelayDir<'a> {
+    pub path: &'a Path,
+    /// The same, relative to the data directory, if the server is private. A standby uses its default
+    /// channel, so that an interruption leaves no second one.
+    pub private: Option<&'a str>,
+}
+
 /// Applies the transactions of `replay` that `backup` lacks.
 pub(crate) async fn apply(
-    server: &mut PrivateServer,
+    session: &mut Session,
+    work: RelayDir<'_>,
     mut replay: Replay,
     backup: &State,
 ) -> Result<()> {
-    let (session, work) = (&mut server.session, &server.work);
     let flavour = session.flavour();
+    let channel = work.private.filter(|_| flavour == Flavour::Mysql);
+    let on = if channel.is_some() { " FOR CHANNEL 'restore'" } else { "" };
     if flavour == Flavour::Mariadb {
         let start = quoted(&backup.position());
         query(session, &format!("SET GLOBAL gtid_slave_pos = {start}")).await?;
     }
-    let path = work.path.join("transactions");
+    let path = work.path.join(UNAPPLIED);
     while let Some(end) = RelayLog::write(&path, &mut replay, backup).await? {
-        // MySQL reads an existing index when it creates a channel. MariaDB replaces it, so the
-        // file takes the place of one that the server has created and closed.
-        let name = match flavour {
-            Flavour::Mariadb => {
-                query(session, "CHANGE MASTER TO MASTER_HOST = 'none', MASTER_USE_GTID = no")
-                    .await?;
+        // MySQL reads an existing index when it creates a channel. Otherwise the file takes the
+        // place of one that the server has created and closed.
+        let name = match channel {
+            None => {
+                let source = match flavour {
+                    Flavour::Mariadb => "MASTER TO MASTER_HOST = 'none', MASTER_USE_GTID = no",
+                    Flavour::Mysql => {
+                        "REPLICATION SOURCE TO SOURCE_HOST = 'none', SOURCE_AUTO_POSITION = 0"
+                    }
+                };
+                query(session, &format!("CHANGE {source}")).await?;
                 query(session, "FLUSH RELAY LOGS").await?;
                 let index = work.path.join("relay.index");
                 let index = fs::read_to_string(&index).map_err(Error::io("read", &index))?;
                 index.lines().next().unwrap_or_default().to_owned()
             }
-            Flavour::Mysql => {
-                let name = format!("./{}/relay-restore.000001", work.name);
+            Some(dir) => {
+                let name = format!("./{dir}/relay-restore.000001");
                 let index = work.path.join("relay-restore.index");
                 fs::write(&index, format!("{name}\n")).map_err(Error::io("write", &index))?;
                 name
@@ -68,14 +84,12 @@ pub(crate) async fn apply(
                 [format!("CHANGE MASTER TO {from}"), "START SLAVE SQL_THREAD".into()]
             }
             Flavour::Mysql => [
-                format!(
-                    "CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'none', {from} FOR CHANNEL 'restore'"
-                ),
-                "START REPLICA SQL_THREAD FOR CHANNEL 'restore'".into(),
+                format!("CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'none', {from}{on}"),
+                format!("START REPLICA SQL_THREAD{on}"),
             ],
         };
         session.run(start).await.map_err(Error::engine)?;
-        wait_for(session, &end).await?;
+        wait_for(session, on, &end).await?;
         let end = ["STOP SLAVE", "RESET SLAVE ALL"].map(|statement| flavour.translate(statement));
         session.run(end).await.map_err(Error::engine)?;
     }
@@ -91,12 +105,9 @@ pub(crate) async fn applied(session: &mut Session) -> Result<State> {
     State::parse(query(session, statement).await?.value())
 }
 
-async fn wait_for(session: &mut Session, end: &State) -> Result<()> {
+async fn wait_for(session: &mut Session, channel: &str, end: &State) -> Result<()> {
     let (flavour, mut idle) = (session.flavour(), 0);
-    let status = match flavour {
-        Flavour::Mariadb => "SHOW SLAVE STATUS",
-        Flavour::Mysql => "SHOW REPLICA STATUS FOR CHANNEL 'restore'",
-    };
+    let status = &(flavour.translate("SHOW SLAVE STATUS") + channel);
     loop {
         let (status, now) = (query(session, status).await?, applied(session).await?);
         if now.contains(end) {

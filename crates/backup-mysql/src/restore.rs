@@ -116,7 +116,8 @@ impl<'a> Restore<'a> {
         let is_mariadb = self.installation.flavour == Flavour::Mariadb;
         let is_locked = is_mariadb && !relocate(&mut server.session).await?.is_empty();
         let backup = State::parse(&self.description.state)?;
-        let replayed = replay::apply(&mut server, self.plan.replay(), &backup).await;
+        let dir = replay::RelayDir { path: &server.work.path, private: Some(&server.work.name) };
+        let replayed = replay::apply(&mut server.session, dir, self.plan.replay(), &backup).await;
         replayed.map_err(|error| server.explain(error))?;
         let (now, end) = (replay::applied(&mut server.session).await?, self.end()?);
         if now.set != end.set || now.last() != end.last() {

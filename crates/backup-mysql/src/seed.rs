@@ -33,6 +33,9 @@ pub struct Seed {
     /// The recovery target of an in-place restore. Without it, the member gets as much of the log
     /// as the repository has, and fetches the rest from the other members.
     pub to: Option<RecoveryTarget>,
+    /// A standby that only needs the log. `target` is then its data directory.
+    #[serde(default)]
+    pub catch_up: Option<crate::CatchUp>,
 }
 
 impl Seed {
@@ -48,6 +51,9 @@ impl Seed {
     ) -> Result<Seeded> {
         let repository = self.location.open().await?;
         repository.expect_cluster(self.member.as_str(), self.system_identifier)?;
+        if let Some(standby) = &self.catch_up {
+            return standby.run(&repository, &self.target).await;
+        }
         // Only the files have a position in a Galera group. Applying the log does not advance it.
         let is_galera =
             (repository.identity().engine, self.topology) == (Engine::Mariadb, Topology::Group);

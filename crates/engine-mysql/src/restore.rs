@@ -172,22 +172,29 @@ impl MysqlJob {
         }
     }
 
-    async fn prepare_once(&self, repository: &str, to: Option<RecoveryTarget>) -> Result<Prepared> {
+    /// A request for this member's data directory.
+    pub(crate) fn seed_request(&self, repository: &str) -> Result<Seed> {
         let instance = &self.server.instance;
         let tls = instance.layout.tls_dir.clone();
         let location = RepositoryLocation::in_cluster(&self.record, repository, tls)
             .with_context(|| format!("there is no repository {repository}"))?;
-        let staged = instance.begin_restore()?;
-        let seed = Seed {
+        Ok(Seed {
             threads: sempre_backup_jobs::threads(&self.record.policy),
             location,
             member: instance.me.clone(),
             system_identifier: self.system_identifier()?,
             topology: self.record.topology(),
             bin_dir: self.server.config.mariadb.bin_dir.clone(),
-            target: staged.dir().to_owned(),
-            to,
-        };
+            target: instance.layout.data_dir.clone(),
+            to: None,
+            catch_up: None,
+        })
+    }
+
+    async fn prepare_once(&self, repository: &str, to: Option<RecoveryTarget>) -> Result<Prepared> {
+        let request = self.seed_request(repository)?;
+        let staged = self.server.instance.begin_restore()?;
+        let seed = Seed { target: staged.dir().to_owned(), to, ..request };
         let on_message = |message| {
             let WorkerMessage::Progress(now) = message else { return };
             let (done, total) = (now.done_bytes >> 20, now.total_bytes >> 20);

@@ -2,6 +2,7 @@
 
 mod applying;
 mod cascade;
+mod catch_up;
 mod outside_run;
 mod rejoin;
 mod site;

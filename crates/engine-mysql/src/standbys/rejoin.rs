@@ -48,13 +48,25 @@ impl MysqlJob {
             started.context("the server exited during start-up")?;
         }
         let mut session = self.server.session().await?;
-        let (why, kind) = match self.follow_with(&mut session, upstream).await? {
+        let (mut link, mut supplier) = (self.follow_with(&mut session, upstream).await?, None);
+        // The upstream may purge more while the standby applies the archive.
+        while matches!(&link, ReplicationState::Diverged(why) if why.contains("purged"))
+            && let Some(repository) = self.take_archived_log(upstream).await
+        {
+            (link, supplier) = (self.follow_with(&mut session, upstream).await?, Some(repository));
+        }
+        let (why, kind) = match link {
             ReplicationState::Diverged(why) if why.contains("purged") => (why, LOGS_PURGED),
             ReplicationState::Diverged(why) => (why, "has errant transactions"),
             ReplicationState::Broken(why) => (why, NOT_APPLIED),
             ReplicationState::Streams => {
                 tracing::info!(%upstream, "the history is compatible with the upstream's; rejoining without a clone");
-                return self.finish_rejoin(saved).await;
+                let mut done = self.finish_rejoin(saved).await?;
+                let me = &self.server.instance.me;
+                let text =
+                    |name| format!("{me} {LOGS_PURGED}; it took them from the repository {name}");
+                done.propose.extend(supplier.map(text).map(note));
+                return Ok(done);
             }
             ReplicationState::Connects(why) => bail!("could not connect to {upstream}: {why}"),
             ReplicationState::Off => bail!("replication did not start"),

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     common::{cluster::signal, processes_below},
-    mariadb::rig::mysql,
+    mariadb::rig::{administer, mysql},
 };
 use nix::{sys::signal::Signal, unistd::Pid};
 
@@ -173,6 +173,51 @@ fn purged_log_is_a_gap(make: &EngineSetup) {
     rig.commit("INSERT INTO t.w VALUES (3)");
     rig.is_not_restored(&["--backup", first["id"].as_str().unwrap()], "--stop-at-gap");
     assert_eq!(rig.restore(&[]).1.sql("SELECT id FROM t.w"), "1\n2\n3\n");
+}
+
+/// The primary purges what a stopped standby lacks, and the log spans a change of primary.
+fn standby_catches_up_from_the_repository(make: &EngineSetup) {
+    let mut rig = Rig::start(make, "standbys", vec![data("a"), data("b"), data("c")]);
+    rig.commit("INSERT INTO t.w VALUES (-1)");
+    let kept = rig.cluster.data_dir("c").join("kept");
+    fs::write(&kept, "").unwrap();
+    rig.cluster.kill_members(&["c"]);
+    let writer = Writer::start(&rig.cluster, 0);
+    writer.goes_on(100);
+    rig.cluster.ok(&["switchover", "--to", "b", "--yes"]);
+    writer.goes_on(100);
+    writer.stop();
+    rig.commit("INSERT INTO t.w VALUES (-2)");
+    administer(&rig.cluster, "b", "FLUSH LOCAL BINARY LOGS");
+    until("the log is purged", || {
+        let purge = "PURGE BINARY LOGS BEFORE '2037-01-01'; SHOW BINARY LOGS";
+        (administer(&rig.cluster, "b", purge).lines().count() == 1).then_some(())
+    });
+    rig.cluster.run("c");
+    until("c has taken the log from the repository", || {
+        rig.cluster.ok(&["events"]).contains("it took them from the repository").then_some(())
+    });
+    rig.cluster.until_healthy();
+    rig.commit("INSERT INTO t.w VALUES (-3)");
+    let content = "CHECKSUM TABLE t.w";
+    until("c has all rows", || {
+        (administer(&rig.cluster, "c", content) == administer(&rig.cluster, "b", content))
+            .then_some(())
+    });
+    assert!(kept.exists(), "c was cloned");
+    rig.cluster.switchover(&["--to", "c"]);
+    rig.cluster.until_healthy();
+}
+
+#[test]
+fn mariadb_standby_takes_purged_logs_from_the_repository() {
+    standby_catches_up_from_the_repository(&OF_MARIADB);
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_standby_takes_purged_logs_from_the_repository() {
+    standby_catches_up_from_the_repository(&mysql());
 }
 
 /// The worker of a slow backup is killed, while clients write through the only standby.
