@@ -24,6 +24,7 @@ pub mod metrics;
 mod patroni_terms;
 pub mod plan;
 pub mod policy_edit;
+pub mod progress;
 pub mod render;
 mod responses;
 pub mod rotation;

@@ -8,10 +8,11 @@ use crate::{
     fail::Fail,
     show,
     terminal::{self, Progress},
-    wait::while_advancing,
+    wait::while_tracking,
 };
 use sempre_api::{
-    Action, Client, Done, codes, status::MemberStatus, units, webhook::WebhookRequest,
+    Action, Client, Done, codes, progress::Tracker, status::MemberStatus, units,
+    webhook::WebhookRequest,
 };
 use sempre_model::{
     MemberId,
@@ -20,12 +21,15 @@ use sempre_model::{
 };
 use std::time::Duration;
 
-/// How long `sempre restart` waits without progress.
+/// How long `sempre restart` and `sempre reinit` wait without progress.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
 /// Member states as the status reports them.
 const RUNNING: &str = "running";
 const STREAMING: &str = "streaming";
 const DELAYED: &str = "delayed";
+const VOTING: &str = "voting";
+const SILENT: &str = "silent";
+const NEVER_SEEN: &str = "never seen";
 const DOES_NOT_START: &str = "does not start";
 /// Interval between status polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -76,11 +80,19 @@ pub async fn run(global: &GlobalOptions, task: Task) -> Result<(), Fail> {
         }
         Task::Webhook { task } => simple(global, &client, Action::Webhook(webhook(task)?)).await,
         Task::Reload => simple(global, &client, Action::Reload).await,
-        Task::Reinit { member, from_backup, yes } => {
+        Task::Reinit { member, from_backup, no_wait, yes } => {
             let question = format!("Discard the data of {member} and clone it again?");
             terminal::confirm(yes, &question)?;
-            simple(global, &client, Action::Reinit { member, from_backup }).await?;
-            eprintln!("next: `sempre status --watch` shows the progress");
+            let action = Action::Reinit { member: member.clone(), from_backup };
+            let mut done = client.act(&action).await?;
+            let has_ended = !no_wait && wait_for_clone(&client, &member, done.version).await?;
+            if has_ended {
+                done.message = format!("{member} was cloned again");
+            }
+            say(global, &done);
+            if !has_ended {
+                eprintln!("next: `sempre status --watch` shows the progress");
+            }
             Ok(())
         }
         Task::Remove { member, force, yes } => {
@@ -176,6 +188,46 @@ pub fn moment(text: &str, option: &str) -> Result<u64, Fail> {
     })
 }
 
+/// Waits until the member runs with the clone that cluster state `version` requests. Returns false
+/// if its agent is not running, because the request then waits for that agent.
+async fn wait_for_clone(client: &Client, member: &MemberId, version: u64) -> Result<bool, Fail> {
+    let progress = Progress::start(format!("cloning {member}"));
+    let mut last: Option<MemberStatus> = None;
+    let cloned = async {
+        loop {
+            let status = client.status().await.ok().filter(|s| s.record_version >= version);
+            if let Some(status) = status {
+                let Some(seen) = status.members.into_iter().find(|m| m.name == *member) else {
+                    let why = "it was removed from the cluster";
+                    return Err(Fail::coded(
+                        codes::REFUSED,
+                        format!("{member} was not cloned"),
+                        why,
+                    ));
+                };
+                match seen.state.as_str() {
+                    SILENT | NEVER_SEEN if last.is_none() => return Ok(false),
+                    _ if seen.reinit_requested || seen.busy.is_some() => {}
+                    RUNNING | STREAMING | DELAYED | VOTING => return Ok(true),
+                    _ => {}
+                }
+                progress.note(format!("{member}: {}", seen.busy.as_ref().unwrap_or(&seen.state)));
+                last = Some(seen);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let tracker = Tracker::of([member.clone()]);
+    let cloned = while_tracking(client, tracker, RESTART_TIMEOUT, Some(&progress), cloned).await;
+    cloned.unwrap_or_else(|| {
+        let why = last
+            .map(|seen| [vec![format!("its state is \"{}\"", seen.state)], seen.notes].concat());
+        let what = format!("{member} has not been cloned yet");
+        let late = Fail::coded(codes::TIMED_OUT, what, why.unwrap_or_default().join("; "));
+        Err(late.next("The member keeps trying. `sempre status` shows the cause."))
+    })
+}
+
 fn not_started(member: &MemberId, notes: &[String]) -> Fail {
     let why = notes.first().map_or("the member reported no reason", String::as_str);
     let what = format!("the database of {member} was stopped and failed to start");
@@ -207,7 +259,9 @@ pub async fn restart(client: &Client, member: MemberId) -> Result<Done, Fail> {
         }
     };
     let late = || change::too_long(format!("the database of {member} has not restarted yet"));
-    let restarted = while_advancing(client, RESTART_TIMEOUT, Some(&progress), restarted).await;
+    let tracker = Tracker::of([member.clone()]);
+    let restarted =
+        while_tracking(client, tracker, RESTART_TIMEOUT, Some(&progress), restarted).await;
     restarted.ok_or_else(late)??;
     drop(progress);
     match client.events(last_event, Duration::ZERO).await {

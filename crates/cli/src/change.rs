@@ -1,7 +1,7 @@
 //! Requests a switchover or failover, waits for it, and reports the write stall.
 
-use crate::{connect::GlobalOptions, fail::Fail, show, terminal::Progress, wait::while_advancing};
-use sempre_api::{Action, Client, Status, codes, units};
+use crate::{connect::GlobalOptions, fail::Fail, show, terminal::Progress, wait::while_tracking};
+use sempre_api::{Action, Client, Status, codes, progress::Tracker, units};
 use serde_json::json;
 use std::time::Duration;
 
@@ -57,7 +57,11 @@ pub async fn request(
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let changed = while_advancing(client, CHANGE_TIMEOUT, Some(&progress), changed).await;
+    let tracker = match &action {
+        Action::Switchover { to, .. } => Tracker::of_switchover(before, to.as_ref()),
+        _ => Tracker::default(),
+    };
+    let changed = while_tracking(client, tracker, CHANGE_TIMEOUT, Some(&progress), changed).await;
     changed.ok_or_else(|| too_long(format!("{title} is not complete yet")))?
 }
 

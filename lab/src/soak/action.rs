@@ -5,17 +5,15 @@ use crate::{
     engine::Engine,
     faults::Fault,
     load::Load,
-    rig::{self, Rig},
+    rig::Rig,
     runner,
     sempre::{Cluster, FIRST},
 };
-use anyhow::{Context, Result};
+use anyhow::Result;
 use std::time::Duration;
 
 /// How long a fault lasts at most once writes have resumed. It is longer than a lease.
 const FAULT_MAX: Duration = Duration::from_millis(2_500);
-/// The time in which `reinit` must have stopped the member's server.
-const REINIT_DEADLINE: Duration = Duration::from_secs(60);
 
 /// What happens in a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,8 +129,8 @@ impl Round {
             Action::Switchover => format!("switchover --yes --to {standby}"),
             Action::Restart => format!("restart {}", pick(vec![primary, standby], *random)),
             Action::RollingRestart => "restart --rolling".into(),
-            Action::Reinit => return reinit(cluster, standby, &[]).await,
-            Action::ReinitFromBackup => return reinit(cluster, standby, &["--from-backup"]).await,
+            Action::Reinit => format!("reinit --yes {standby}"),
+            Action::ReinitFromBackup => format!("reinit --yes {standby} --from-backup"),
             Action::RemoveAndJoin => {
                 cluster.operate(&["remove", "--yes", expendable]).await?;
                 cluster.erase(expendable)?;
@@ -186,23 +184,6 @@ impl Round {
 fn pick<T>(mut choices: Vec<T>, random: u64) -> T {
     let index = random % choices.len() as u64;
     choices.swap_remove(index as usize)
-}
-
-/// Waits until the old server has gone, because the command returns when it has been accepted.
-async fn reinit(cluster: &Cluster, member: &str, options: &[&str]) -> Result<()> {
-    let server = || rig::database_pid(cluster.base(), member);
-    let old = server().with_context(|| format!("no database runs on {member}"))?;
-    cluster.operate(&[&["reinit", member, "--yes"], options].concat()).await?;
-    rig::wait_until("the member's server has stopped", REINIT_DEADLINE, async || {
-        server() != Some(old)
-    })
-    .await?;
-    rig::wait_until("the status shows the clone", REINIT_DEADLINE, async || {
-        let views = cluster.views().await.into_values().flatten().flatten();
-        let mut states = views.filter(|view| view.name == member).map(|view| view.state);
-        states.any(|state| state != "streaming") || server().is_some()
-    })
-    .await
 }
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! Patroni-compatible action endpoints. They respond in plain text with Patroni's status codes.
 
-use super::{Context, Shared, act, auth, response, v1};
+use super::{Context, Shared, act, auth, response, v1, wait};
 use crate::{
     Action, Snapshot,
     codes::{self, ActionError},
+    progress::Tracker,
+    status,
     units::{BadTime, parse_time},
 };
 use axum::{body::Body, extract::State};
@@ -13,10 +15,8 @@ use sempre_model::{ClusterState, MemberId, Phase};
 use serde_json::{Map, Value};
 use std::time::Duration;
 
-/// How long a request waits for a change of primary before it reports that the change continues.
+/// How long a request waits for a change of primary without progress.
 const SWITCHOVER_TIME: Duration = Duration::from_secs(20);
-/// How often a waiting request checks for completion.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The status code and text of a successful or failed action.
 pub(super) type Reply = Result<(u16, String), (u16, String)>;
@@ -96,8 +96,12 @@ async fn change_primary(shared: &Shared, headers: &HeaderMap, body: Body, failov
         return Ok((202, "the switchover is scheduled".into()));
     }
     v1::wait_for_version(shared, done.version).await;
+    let tracker = match failover {
+        true => Tracker::default(),
+        false => Tracker::of_switchover(&status::status(&snapshot), wanted.as_ref()),
+    };
     let committed = done.version.max(snapshot.record.version + 1);
-    watch_change(shared, &snapshot.record, committed, wanted.as_ref(), operation).await
+    watch_change(shared, &snapshot.record, committed, wanted.as_ref(), operation, tracker).await
 }
 
 /// Validates a switchover or failover request in the same order as Patroni.
@@ -181,10 +185,11 @@ async fn watch_change(
     committed: u64,
     wanted: Option<&MemberId>,
     operation: &str,
+    mut tracker: Tracker,
 ) -> Reply {
-    let until = tokio::time::Instant::now() + SWITCHOVER_TIME;
     loop {
-        let record = shared.backend.snapshot().record;
+        let now = shared.backend.snapshot();
+        let record = &now.record;
         let settled = record.phase == Phase::Serving && record.switchover.is_none();
         if settled && record.generation > before.generation {
             let primary = record.primary.as_ref().map_or("none", |primary| primary.as_str());
@@ -202,14 +207,13 @@ async fn watch_change(
             let why = record.events.last().map_or("", |event| event.text.as_str());
             return refuse(503, format!("{operation} failed: {why}"));
         }
-        if tokio::time::Instant::now() >= until {
+        if !wait::advances(&mut tracker, &now, SWITCHOVER_TIME).await {
             let seconds = SWITCHOVER_TIME.as_secs();
             return refuse(
                 503,
-                format!("{operation} did not finish within {seconds} s and may still complete"),
+                format!("{operation} made no progress for {seconds} s and may still complete"),
             );
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

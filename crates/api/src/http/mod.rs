@@ -25,6 +25,7 @@ mod site;
 mod transport;
 mod upgrade;
 mod v1;
+mod wait;
 
 pub use gateway::{Connection, Gateway};
 pub use metrics::serve_metrics;
@@ -45,7 +46,7 @@ use std::{sync::Arc, time::Duration};
 pub const BODY_MAX: usize = 1 << 20;
 /// The timeout for receiving a request body.
 pub const BODY_TIME: Duration = Duration::from_secs(10);
-/// The timeout of any request. It is long enough to wait for a switchover.
+/// The timeout of a request, unless it waits for a change of primary or a restart.
 pub const REQUEST_TIME: Duration = Duration::from_secs(90);
 /// The maximum duration of a long poll, so that intermediate proxies do not close it.
 pub const POLL_MAX: Duration = Duration::from_secs(30);

@@ -3,12 +3,12 @@
 
 use super::{
     Context, Shared, act,
-    actions::{POLL_INTERVAL, Reply, finish, object, read_schedule, refusal, refuse},
+    actions::{Reply, finish, object, read_schedule, refusal, refuse},
     auth,
     response::Response,
-    v1,
+    v1, wait,
 };
-use crate::{Action, Snapshot, codes, units::show_time};
+use crate::{Action, Snapshot, codes, progress::Tracker, units::show_time};
 use axum::{body::Body, extract::State};
 use http::HeaderMap;
 use sempre_model::{
@@ -18,7 +18,7 @@ use sempre_model::{
 use serde_json::{Map, Value};
 use std::time::Duration;
 
-/// How long a request waits for the restart to finish.
+/// How long a request waits for the restart without progress.
 const RESTART_TIME: Duration = Duration::from_secs(60);
 
 pub(crate) async fn restart(
@@ -73,7 +73,7 @@ async fn restart_now(shared: &Shared, snapshot: &Snapshot, only_if: &RestartCond
     let old_pid = snapshot.database(&member).and_then(|database| database.pid);
     let done = act(shared, Action::Restart { member: member.clone() }).await.map_err(refusal)?;
     v1::wait_for_version(shared, done.version).await;
-    let until = tokio::time::Instant::now() + RESTART_TIME;
+    let mut tracker = Tracker::of([member.clone()]);
     loop {
         // The request leaves the cluster state when the server has stopped.
         let now = shared.backend.snapshot();
@@ -87,10 +87,9 @@ async fn restart_now(shared: &Shared, snapshot: &Snapshot, only_if: &RestartCond
             }
             _ => {}
         }
-        if tokio::time::Instant::now() >= until {
+        if !wait::advances(&mut tracker, &now, RESTART_TIME).await {
             return refuse(503, "the restart has not finished yet and is still in progress");
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -113,7 +113,7 @@ routes! {
         .text(412, "The current cluster state does not allow it.")
         .text(422, "The time is invalid or in the past.")
         .text(500, "A restart cannot be scheduled while the cluster is paused.")
-        .text(503, "The conditions are not met, or the restart did not finish within 60 s.");
+        .text(503, "The conditions are not met, or the restart made no progress for 60 s.");
     /// Cancels the scheduled restart of this member.
     delete "/restart" => restart::cancel_restart, patroni_action()
         .text(200, "The restart was cancelled.")

@@ -276,6 +276,9 @@ async fn handle_request(
         return Ok(response::error(&refused));
     }
     let service = hyper_util::service::TowerToHyperService::new(site.router);
+    if super::wait::PATHS.contains(&request.uri().path()) {
+        return service.call(request).await;
+    }
     match tokio::time::timeout(REQUEST_TIME, service.call(request)).await {
         Ok(result) => result,
         Err(_) => Ok(response::error(&codes::TIMED_OUT.error(

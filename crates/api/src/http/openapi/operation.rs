@@ -85,7 +85,7 @@ pub fn patroni_primary_change() -> Operation {
         .text(200, "The primary was changed.")
         .text(400, INVALID)
         .text(412, "The current cluster state does not allow it.")
-        .text(503, "The change failed, or did not finish within 20 s.")
+        .text(503, "The change failed, or made no progress for 20 s.")
 }
 
 impl Operation {
