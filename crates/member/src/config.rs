@@ -53,6 +53,10 @@ pub struct Config {
     /// The member's failure domain, such as a rack or an availability zone.
     #[serde(default)]
     pub zone: Option<String>,
+    /// The number of days after which the agent removes an entry of
+    /// [`salvage/`](../concepts/unreplicated-data.md). 0 keeps every entry.
+    #[serde(default = "default_salvage_keep_days")]
+    pub salvage_keep_days: u64,
     /// The member's TCP ports, which are the same on each of its addresses. They must differ from
     /// each other.
     #[serde(default)]
@@ -181,6 +185,10 @@ pub enum RestTls {
     On,
     /// All requests from another machine require HTTPS.
     Required,
+}
+
+fn default_salvage_keep_days() -> u64 {
+    30
 }
 
 fn default_user() -> String {

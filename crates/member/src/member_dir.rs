@@ -18,6 +18,7 @@
 //! | `log/` | the database's log, and the previous one (`.1`) |
 //! | `served/` | the clock state of each directory that is served as a repository |
 //! | `salvage/` | diverged WAL that was saved before a rewind, and documents that MongoDB rolled back |
+//! | `salvage-ages.json` | the hours for which the agent has seen each entry of `salvage/` |
 
 mod format;
 

@@ -1,6 +1,7 @@
 //! Periodic checks of the running database: settings that safety depends on, the agent's own
 //! roles, and resources that a failover needs. Each engine has its own checks.
 
+use super::salvage::{AGE_STEP, Salvage};
 use crate::event::Event;
 use sempre_consensus::Consensus;
 use sempre_engine::{Auditor, Host, disk};
@@ -30,12 +31,15 @@ pub async fn run(
     events: mpsc::Sender<Event>,
 ) {
     let (mut salvage, mut salvage_checked) = (None, None::<Instant>);
+    let (dir, member) = (host.dir.salvage(), host.config.name.clone());
+    let saved = Salvage { dir, member, keep_days: host.config.salvage_keep_days };
+    let mut aged = Instant::now();
     loop {
         sleep(INTERVAL).await;
         if !host.is_running() {
             continue;
         }
-        let audit = match timeout(TIMEOUT, auditor.audit())
+        let mut audit = match timeout(TIMEOUT, auditor.audit())
             .await
             .unwrap_or_else(|late| Err(late.into()))
         {
@@ -50,9 +54,18 @@ pub async fn run(
         let space = tokio::task::spawn_blocking(move || disk::space_warning(&data_dir, &me));
         findings.warnings.extend(space.await.ok().flatten());
         if salvage_checked.is_none_or(|at| at.elapsed() >= SALVAGE_INTERVAL) {
-            let (dir, me) = (host.dir.salvage(), host.config.name.clone());
-            let check = move || super::salvage::warning(&dir, &me, SystemTime::now());
-            salvage = tokio::task::spawn_blocking(check).await.ok().flatten();
+            let (saved, ages) = (saved.clone(), aged.elapsed() >= AGE_STEP);
+            if ages {
+                aged = Instant::now();
+            }
+            let check = move || (ages.then(|| saved.age()), saved.warning(SystemTime::now()));
+            let removed;
+            (removed, salvage) = tokio::task::spawn_blocking(check).await.unwrap_or_default();
+            let event =
+                |name| format!("{}: salvage/{name} has expired and was removed", host.config.name);
+            audit
+                .repairs
+                .extend(removed.into_iter().flatten().map(|name| ("salvage", event(name))));
             salvage_checked = Some(Instant::now());
         }
         findings.warnings.extend(salvage.clone());

@@ -1,32 +1,98 @@
-//! Warns of a salvage directory that is large or forgotten. sempre removes nothing from it, because
-//! it may have the only copy of some transactions.
+//! Warns of a salvage directory that is large or forgotten, and removes its expired entries.
+//!
+//! An entry may have the only copy of some transactions. Its age is therefore the time for which an
+//! agent has seen it, so that neither an upgrade, a long stop nor a clock jump removes it without
+//! weeks of warnings.
 
 use sempre_model::{MemberId, observation::Warning};
 use std::{
+    collections::BTreeMap,
     fs,
-    path::Path,
+    path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
 
 const BYTES_MAX: u64 = 1 << 30;
-const DAYS_MAX: u64 = 7;
+/// An entry is reported from this age on.
+const QUIET_DAYS: u64 = 7;
+/// The step in which entries age.
+pub(super) const AGE_STEP: Duration = Duration::from_secs(3_600);
 
-pub(super) fn warning(dir: &Path, member: &MemberId, now: SystemTime) -> Option<Warning> {
-    let is_old = |entry: fs::DirEntry| {
-        let age = entry.metadata().ok()?.modified().ok().and_then(|at| now.duration_since(at).ok());
-        (age? > Duration::from_secs(DAYS_MAX * 86_400)).then_some(())
-    };
-    let why = if is_large(dir) {
-        format!("they take more than {} GB", BYTES_MAX >> 30)
-    } else {
-        fs::read_dir(dir).ok()?.flatten().find_map(is_old)?;
-        format!("some are older than {DAYS_MAX} days")
-    };
-    Some(Warning::new(
-        format!("{member} keeps salvaged transactions"),
-        format!("{why}, and sempre never removes them"),
-        format!("recover what you need from {}, and remove its contents", dir.display()),
-    ))
+/// The hours for which each entry has been seen.
+type Ages = BTreeMap<String, u64>;
+
+/// The salvage directory of a member.
+#[derive(Clone)]
+pub(super) struct Salvage {
+    pub dir: PathBuf,
+    pub member: MemberId,
+    /// 0 keeps every entry.
+    pub keep_days: u64,
+}
+
+impl Salvage {
+    /// The file is outside the directory, which an operator may empty.
+    fn ages_file(&self) -> PathBuf {
+        self.dir.with_file_name("salvage-ages.json")
+    }
+
+    fn ages(&self) -> Ages {
+        let stored = fs::read(self.ages_file()).unwrap_or_default();
+        let stored: Ages = serde_json::from_slice(&stored).unwrap_or_default();
+        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        let age = |name: String| (name.clone(), stored.get(&name).copied().unwrap_or(0));
+        names.filter(|name| name != "lost+found").map(age).collect()
+    }
+
+    /// Adds [`AGE_STEP`] to each entry, and removes the expired ones. Returns their names.
+    pub fn age(&self) -> Vec<String> {
+        if self.keep_days == 0 {
+            let _ = fs::remove_file(self.ages_file());
+            return Vec::new();
+        }
+        let (mut ages, mut removed) = (self.ages(), Vec::new());
+        ages.retain(|name, hours| {
+            *hours += 1;
+            let path = self.dir.join(name);
+            let is_gone = *hours >= self.keep_days.saturating_mul(24)
+                && fs::remove_dir_all(&path).or_else(|_| fs::remove_file(&path)).is_ok();
+            removed.extend(is_gone.then(|| name.clone()));
+            !is_gone
+        });
+        // If the file is lost or damaged, the entries are kept for longer.
+        let _ = match ages.is_empty() {
+            true => fs::remove_file(self.ages_file()),
+            false => fs::write(self.ages_file(), serde_json::to_vec(&ages).unwrap_or_default()),
+        };
+        removed
+    }
+
+    pub fn warning(&self, now: SystemTime) -> Option<Warning> {
+        let ages = self.ages();
+        let days = ages.values().max()? / 24;
+        let is_old = |name: &String| {
+            let changed = fs::metadata(self.dir.join(name)).and_then(|found| found.modified());
+            changed.is_ok_and(|at| at + Duration::from_secs(QUIET_DAYS * 86_400) < now)
+        };
+        let left = self.keep_days.checked_sub(1).map(|last| last.saturating_sub(days) + 1);
+        let fate = match left {
+            None => "sempre never removes them".to_owned(),
+            Some(days) => format!("sempre removes the oldest within {days} days"),
+        };
+        let why = if is_large(&self.dir) {
+            format!("they take more than {} GB, and {fate}", BYTES_MAX >> 30)
+        } else if days >= QUIET_DAYS || ages.keys().any(is_old) {
+            format!("some are older than {QUIET_DAYS} days, and {fate}")
+        } else {
+            left.filter(|days| *days <= QUIET_DAYS).map(|_| fate)?
+        };
+        Some(Warning::new(
+            format!("{} keeps salvaged transactions", self.member),
+            why,
+            format!("recover what you need from {}, and remove its contents", self.dir.display()),
+        ))
+    }
 }
 
 /// Stops at the limit, because the directory may hold a whole database.
@@ -49,19 +115,41 @@ fn is_large(dir: &Path) -> bool {
 mod tests {
     use super::*;
 
+    fn salvage(root: &Path, keep_days: u64) -> Salvage {
+        let dir = root.join("salvage");
+        fs::create_dir_all(dir.join("saved")).unwrap();
+        Salvage { dir, member: MemberId::new("a").unwrap(), keep_days }
+    }
+
     #[test]
     fn salvage_is_reported_when_it_is_old_or_large() {
-        let (dir, member) = (tempfile::tempdir().unwrap(), MemberId::new("a").unwrap());
+        let root = tempfile::tempdir().unwrap();
+        let salvage = salvage(root.path(), 30);
         let why_after = |days: u64| {
             let now = SystemTime::now() + Duration::from_secs(days * 86_400);
-            warning(dir.path(), &member, now).map(|warning| warning.why)
+            salvage.warning(now).map(|warning| warning.why)
         };
-        assert_eq!(why_after(30), None);
-        fs::create_dir(dir.path().join("saved")).unwrap();
-        let file = fs::File::create(dir.path().join("saved/wal")).unwrap();
+        let file = fs::File::create(salvage.dir.join("saved/wal")).unwrap();
         assert_eq!(why_after(6), None);
-        assert!(why_after(8).unwrap().contains("older than 7 days"));
+        assert!(
+            why_after(800).unwrap().contains("7 days, and sempre removes the oldest within 30")
+        );
         file.set_len(BYTES_MAX + 1).unwrap();
         assert!(why_after(0).unwrap().contains("more than 1 GB"));
+        fs::remove_dir_all(salvage.dir.join("saved")).unwrap();
+        assert_eq!(why_after(30), None);
+    }
+
+    #[test]
+    fn entry_is_removed_only_after_its_days_have_been_counted() {
+        let root = tempfile::tempdir().unwrap();
+        let salvage = salvage(root.path(), 2);
+        assert!((0..47).all(|_| salvage.age().is_empty()));
+        assert!(salvage.warning(SystemTime::now()).unwrap().why.contains("within 1 days"));
+        fs::write(salvage.dir.join("later.sql"), "").unwrap();
+        assert_eq!(salvage.age(), ["saved"]);
+        assert_eq!(Vec::from_iter(salvage.ages()), [("later.sql".to_owned(), 1)]);
+        let forever = Salvage { keep_days: 0, ..salvage };
+        assert!((0..100).all(|_| forever.age().is_empty()));
     }
 }
