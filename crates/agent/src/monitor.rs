@@ -4,6 +4,7 @@ pub mod audit;
 pub mod database;
 pub mod database_log;
 pub mod disk;
+mod overload;
 mod salvage;
 pub mod site_removal;
 pub mod source;

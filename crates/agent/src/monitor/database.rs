@@ -1,8 +1,10 @@
 //! The database watcher: polls the running database for its role, position and liveness.
 //!
 //! A server is hung only if it gives no sign of life for `hang_ms`. An error that the server itself
-//! returns is a sign of life, and so is a new login while a query is blocked.
+//! returns is a sign of life, and so is a new login while a query is blocked. An overloaded server
+//! gets more time.
 
+use super::overload::is_overloaded;
 use crate::{event::Event, state::Report};
 use anyhow::Result;
 use sempre_engine::{Hint, Host, Instance, Observer};
@@ -15,7 +17,7 @@ use sempre_model::{
 use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, watch},
-    task::JoinSet,
+    task::{JoinSet, spawn_blocking},
     time::{sleep, timeout},
 };
 
@@ -36,6 +38,8 @@ const START_IDLE_MS: u64 = 600_000;
 const NO_CONTROL_MS: u64 = 1_000;
 /// A blocked query is abandoned after this time, ms.
 const BLOCKED_MAX_MS: u64 = 10_000;
+/// An overloaded server is hung after this time without a sign of life, ms. Its threads may spin.
+const OVERLOADED_MAX_MS: u64 = 60_000;
 
 /// Watches one database.
 pub struct Watcher {
@@ -55,6 +59,8 @@ pub struct Watcher {
     start_advanced_at: u64,
     /// The time since which the server has been alive without returning an observation.
     no_control_since: Option<u64>,
+    /// The time since which only its overload has kept the server from counting as hung.
+    overloaded_since: Option<u64>,
     report: Report,
 }
 
@@ -79,6 +85,7 @@ impl Watcher {
             start_progress: JoinSet::new(),
             start_advanced_at: 0,
             no_control_since: None,
+            overloaded_since: None,
             report: Report::default(),
         }
     }
@@ -135,7 +142,7 @@ impl Watcher {
             self.seen = (pid, now);
             self.start_progress = JoinSet::new();
             self.start_advanced_at = now;
-            self.no_control_since = None;
+            (self.no_control_since, self.overloaded_since) = (None, None);
         }
         if self.answered_pid != Some(pid) {
             self.watch_start(pid, now);
@@ -152,7 +159,7 @@ impl Watcher {
                 sleep(half).await;
                 timeout(half, answers_login(&instance)).await.unwrap_or(false)
             };
-            let is_alive = tokio::select! {
+            let mut is_alive = tokio::select! {
                 answer = &mut asked => break answer,
                 is_alive = probe => is_alive,
             };
@@ -163,9 +170,11 @@ impl Watcher {
                     now,
                     format!("a query has been blocked for {} s", waited_ms / 1_000),
                 );
-                let _ = self.events.send(Event::Report(Box::new(self.report.clone()))).await;
             } else {
-                self.unanswered(pid, now, limit);
+                is_alive = self.unanswered_unless_overloaded(pid, now, limit).await;
+            }
+            if is_alive {
+                let _ = self.events.send(Event::Report(Box::new(self.report.clone()))).await;
             }
             if !is_alive && waited_ms >= limit || waited_ms >= BLOCKED_MAX_MS.max(limit) {
                 return;
@@ -176,7 +185,7 @@ impl Watcher {
             Ok(database) => {
                 self.answered_at = clock::now_ms();
                 self.answered_pid = Some(pid);
-                self.no_control_since = None;
+                (self.no_control_since, self.overloaded_since) = (None, None);
                 self.report =
                     Report { asked_at: now, database, answers: true, ..Report::default() };
             }
@@ -185,7 +194,7 @@ impl Watcher {
                 if timeout(half, instance.is_refusal(&error)).await.unwrap_or(false) {
                     self.alive(pid, now, format!("{error:#}"));
                 } else {
-                    self.unanswered(pid, now, limit);
+                    self.unanswered_unless_overloaded(pid, now, limit).await;
                 }
                 if self.answered_pid != Some(pid)
                     && now.saturating_sub(self.seen.1) >= START_STALLED_MS
@@ -212,12 +221,31 @@ impl Watcher {
     fn alive(&mut self, pid: i32, asked_at: u64, why: String) {
         let now = clock::now_ms();
         let since = *self.no_control_since.get_or_insert(asked_at);
-        self.answered_at = now;
+        (self.answered_at, self.overloaded_since) = (now, None);
         self.report.asked_at = asked_at;
         self.report.is_old = true;
         self.report.hung = false;
         self.report.answers = self.answered_pid == Some(pid);
         self.report.control_error = (now.saturating_sub(since) >= NO_CONTROL_MS).then_some(why);
+    }
+
+    /// Records a missing response. Returns true if an overload explains it.
+    async fn unanswered_unless_overloaded(&mut self, pid: i32, asked_at: u64, limit: u64) -> bool {
+        let (now, since) = (clock::now_ms(), self.overloaded_since.unwrap_or(self.answered_at));
+        let is_excused = self.answered_pid == Some(pid)
+            && now.saturating_sub(since) < OVERLOADED_MAX_MS
+            && spawn_blocking(move || is_overloaded(pid)).await.unwrap_or(false);
+        if is_excused {
+            self.alive(
+                pid,
+                asked_at,
+                "the server is overloaded: its sessions wait for a CPU".into(),
+            );
+            self.overloaded_since = Some(since);
+        } else {
+            self.unanswered(pid, asked_at, limit);
+        }
+        is_excused
     }
 
     /// Records a missing response. A server that never responded is still starting. Any other

@@ -1,0 +1,68 @@
+//! A primary that does not answer because it lacks CPU time.
+
+use crate::common::{
+    cluster::{Cluster, data, query, signal},
+    until,
+};
+use nix::{sys::signal::Signal, unistd::Pid};
+use std::{fs, thread, time::Duration};
+
+#[test]
+fn overloaded_primary_is_not_taken_for_hung() {
+    let sessions = 4 * thread::available_parallelism().unwrap().get() + 2;
+    let mut cluster = Cluster::configure(vec![data("m1")]);
+    cluster.form(&[]);
+    cluster.ok(&["config", "set", &format!("parameters.max_connections={}", sessions + 100)]);
+    cluster.until("a restart is pending", |cluster| {
+        cluster.status()?["members"][0]["database"]["pending_restart"].get(0).map(drop)
+    });
+    cluster.ok(&["restart", "m1"]);
+    let generation = cluster.until_healthy()["generation"].clone();
+    let direct = cluster.member("m1").direct();
+    let pids = |condition: &str| -> Vec<i32> {
+        let list = format!(
+            "select coalesce(string_agg(pid::text, ' '), '') from pg_stat_activity where {condition}"
+        );
+        query(&direct, &list).unwrap().split_whitespace().map(|pid| pid.parse().unwrap()).collect()
+    };
+    thread::scope(|scope| {
+        for _ in 0..sessions {
+            let spin = "do $$ begin perform pg_sleep(2); \
+                while clock_timestamp() < now() + '60 s' loop end loop; end $$";
+            scope.spawn(|| query(&direct, spin));
+        }
+        let busy = until("the sessions are busy", || {
+            Some(pids("query like 'do $$%'")).filter(|pids| pids.len() == sessions)
+        });
+        // They must not slow other tests down.
+        for pid in &busy {
+            let _ = fs::write(format!("/proc/{pid}/autogroup"), "19");
+            // SAFETY: the call takes only integers.
+            unsafe { nix::libc::setpriority(nix::libc::PRIO_PROCESS, *pid as u32, 19) };
+        }
+        until("they spin", || {
+            pids("query like 'do $$%' and wait_event is not null").is_empty().then_some(())
+        });
+        // Neither the agent's sessions nor a new login get an answer.
+        let of_agent = pids(
+            "backend_type = 'client backend' and query not like 'do $$%' and pid <> pg_backend_pid()",
+        );
+        query(&direct, "alter system set pre_auth_delay = 60").unwrap();
+        signal(Pid::from_raw(cluster.postmaster("m1").unwrap()), Signal::SIGHUP);
+        for pid in of_agent {
+            let _ = nix::sys::signal::kill(Pid::from_raw(pid), Signal::SIGSTOP);
+        }
+        cluster.until("the status names the cause", |cluster| {
+            cluster.status()?.to_string().contains("overloaded").then_some(())
+        });
+        thread::sleep(Duration::from_secs(5));
+        assert_eq!(cluster.status().unwrap()["generation"], generation);
+
+        fs::write(cluster.data_dir("m1").join("postgresql.auto.conf"), "").unwrap();
+        busy.iter().for_each(|pid| signal(Pid::from_raw(*pid), Signal::SIGINT));
+        cluster.until("the idle server counts as hung", |cluster| {
+            (cluster.status()?["generation"] != generation).then_some(())
+        });
+    });
+    cluster.until_healthy();
+}
