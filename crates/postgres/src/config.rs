@@ -5,6 +5,7 @@ use crate::{
     files::{remove_file, write_atomically, write_bytes_atomically, write_unsynced},
     hba,
     parameters::{ConfigFile, FLOORED, check_parameter, is_managed, parse_line, read_text},
+    recovery_sync,
     settings::Local,
 };
 use std::{
@@ -60,16 +61,21 @@ impl Instance {
             DataDir::Present(control) => control.floors,
             _ => BTreeMap::new(),
         };
+        let running_with =
+            self.running_pid().map(|_| fs::read_to_string(self.config_file()).unwrap_or_default());
         let local = Local {
+            // The files are counted only before a start, because clients may be waiting.
+            uses_syncfs: match &running_with {
+                Some(file) => file.contains(&format!("\n{} = 'syncfs'", recovery_sync::METHOD)),
+                None => recovery_sync::prefers_syncfs(&self.layout.data_dir),
+            },
             base: self.own_config_file(),
             own: self.own_parameters(),
             ident: self.ident_file()?,
             floors,
             slots: self.slot_count(),
             has_logical_slots: self.installed_logical_slots().is_ok_and(|slots| !slots.is_empty()),
-            running_with: self
-                .running_pid()
-                .map(|_| fs::read_to_string(self.config_file()).unwrap_or_default()),
+            running_with,
         };
         let config = settings.render(self, &local);
         let clients = settings.admitted.then(|| self.client_rules(&settings.hba)).transpose()?;

@@ -40,6 +40,7 @@ mod observe;
 pub mod parameters;
 pub mod patroni;
 mod records;
+mod recovery_sync;
 mod replay;
 mod replication;
 mod retained;

@@ -196,6 +196,8 @@ pub(crate) struct Local {
     pub slots: u64,
     /// Whether one of them is a logical slot.
     pub has_logical_slots: bool,
+    /// Whether its crash recovery should sync whole file systems.
+    pub uses_syncfs: bool,
     /// The current configuration file, if the server is running.
     pub running_with: Option<String>,
 }
@@ -227,6 +229,9 @@ impl Settings {
         let newer: &[_] = if instance.installation.major >= 17 { &DEFAULTS_17 } else { &[] };
         for (name, value) in DEFAULTS.iter().chain(newer) {
             line(name, value);
+        }
+        if local.uses_syncfs {
+            line(crate::recovery_sync::METHOD, "syncfs");
         }
         if let Some(base) = &local.base {
             line("include_if_exists", &base.to_string_lossy());

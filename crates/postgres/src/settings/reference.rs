@@ -37,7 +37,14 @@ fn settings_page_explains_postgresql() {
             (dir(), dir(), dir(), dir());
         let own = [("log_destination".into(), ["", "syslog"][usize::from(port % 2)].into())].into();
         let floors = super::BUILT_IN.map(|(name, _)| (name, 1_000)).into();
-        let local = Local { base: Some(dir()), ident: dir(), own, floors, ..Local::default() };
+        let local = Local {
+            base: Some(dir()),
+            ident: dir(),
+            own,
+            floors,
+            uses_syncfs: true,
+            ..Local::default()
+        };
         files.push(settings.render(&instance, &local));
     }
     sempre_test_support::settings_page::assert_explains("PostgreSQL", &files);
