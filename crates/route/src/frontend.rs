@@ -60,6 +60,8 @@ pub struct Port {
     pub verifier: Arc<dyn Verifier>,
     /// Verifies the primary with one request for all waiting clients.
     pub coalescer: VerifyCoalescer,
+    /// Orders the logins of held clients.
+    pub turns: crate::turns::Turns,
     /// The access rules of the servers.
     pub access: Arc<access::Source>,
     /// The registry of server connections.

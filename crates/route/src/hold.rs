@@ -7,6 +7,7 @@ use crate::{
     sessions::Ticket,
     stats::{Gauge, count},
     stream::Stream,
+    turns::Turn,
 };
 use sempre_model::MemberId;
 use std::{sync::Arc, time::Duration};
@@ -21,6 +22,9 @@ use tokio::{
 const RETRY_MIN: Duration = Duration::from_millis(50);
 /// Maximum retry delay.
 const RETRY_MAX: Duration = Duration::from_millis(500);
+
+/// A client that has waited this long for its turn logs in without one.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// A verified server connection for a client.
 pub struct RoutedConnection {
@@ -76,6 +80,8 @@ pub struct Hold<'a> {
     waited: bool,
     why: HoldReason,
     local: Option<&'a LocalSocket>,
+    /// It lasts until the client waits again, or this value is dropped.
+    turn: Option<Turn<'a>>,
 }
 
 impl<'a> Hold<'a> {
@@ -95,6 +101,7 @@ impl<'a> Hold<'a> {
             waited: false,
             why: String::new().into(),
             local: None,
+            turn: None,
         }
     }
 
@@ -183,6 +190,7 @@ impl<'a> Hold<'a> {
             .sessions
             .enter(candidate)
             .ok_or_else(|| format!("generation {} has ended", candidate.generation))?;
+        let turn = &mut self.turn;
         let led = async {
             let verified = async |made: Instant| {
                 if candidate.role != Role::Primary
@@ -202,6 +210,9 @@ impl<'a> Hold<'a> {
                 // waiting period suffices. The verification below admits the client.
                 verified(since).await?;
             }
+            if turn.is_none() && (waited || port.turns.has_queue()) {
+                *turn = time::timeout(TURN_WAIT_MAX, port.turns.take(since)).await.ok();
+            }
             let socket = local.filter(|local| local.member == *member).map(|local| &local.socket);
             let local =
                 socket.and_then(|path| Some((local_socket::connect(path).ok()?, path.clone())));
@@ -217,6 +228,9 @@ impl<'a> Hold<'a> {
                     (server, host, address)
                 }
             };
+            if turn.is_some() {
+                port.turns.set_round_trip(crate::socket::round_trip(&server));
+            }
             verified(Instant::now()).await?;
             match ticket.cut.reason() {
                 None => {
@@ -255,6 +269,7 @@ impl<'a> Hold<'a> {
 
     /// Waits for a new table or the retry delay, and enforces the hold limits.
     async fn wait(&mut self, client: &Stream, table: &Table) -> Result<(), HoldError> {
+        self.turn = None;
         let limits = &table.limits;
         let counters = &self.port.counters;
         if self.held.is_none() {

@@ -46,6 +46,7 @@ pub mod stream;
 mod table;
 mod threads;
 mod tls;
+pub mod turns;
 mod verify;
 mod write_batch;
 pub mod yield_budget;

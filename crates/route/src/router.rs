@@ -120,6 +120,7 @@ impl Router {
             table: table.clone(),
             verifier: verifier.clone(),
             coalescer: VerifyCoalescer::start(verifier.clone()),
+            turns: crate::turns::Turns::default(),
             access: Arc::new(access::Source::new(verifier.clone())),
             sessions: Arc::new(Sessions::new(table.clone())),
             counters: Arc::default(),

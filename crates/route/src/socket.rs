@@ -49,3 +49,22 @@ pub fn tune_to_server(stream: &TcpStream) {
     // error.
     unsafe { libc::setsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, TCP_RTO_MAX_MS, value, size) };
 }
+
+/// The round-trip time that the kernel has measured, or zero if it is unknown.
+pub(crate) fn round_trip(stream: &TcpStream) -> Duration {
+    // SAFETY: the structure has only integers, and the kernel writes at most `size` bytes to it.
+    let info = unsafe {
+        let mut info: libc::tcp_info = std::mem::zeroed();
+        let (value, mut size) =
+            ((&raw mut info).cast(), size_of::<libc::tcp_info>() as libc::socklen_t);
+        libc::getsockopt(
+            stream.as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            value,
+            &raw mut size,
+        );
+        info
+    };
+    Duration::from_micros(info.tcpi_rtt.into())
+}

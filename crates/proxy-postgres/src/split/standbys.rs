@@ -56,6 +56,7 @@ impl Standbys {
             mode: Mode::ReadOnly,
             table: shared.table.clone(),
             coalescer: shared.coalescer.clone(),
+            turns: sempre_route::turns::Turns::default(),
             verifier: shared.verifier.clone(),
             access: shared.access.clone(),
             sessions: shared.sessions.clone(),
