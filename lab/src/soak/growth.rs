@@ -7,7 +7,7 @@ use crate::{
     sempre::{Cluster, FIRST},
     usage,
 };
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use std::{collections::BTreeMap, fs};
 
 /// A shorter run is still filling its caches, its logs and its repository.
@@ -20,8 +20,8 @@ const PROCESSES_OR_SLOTS: u64 = 1;
 const FILES_KB: u64 = 4 << 10;
 /// One segment of WAL for each member.
 const SEGMENTS_KB: u64 = 48 << 10;
-/// The server's log grows until it is rotated.
-const SERVER_LOG_KB: u64 = 200 << 10;
+/// The server's log grows until it is rotated. MongoDB writes about 100 kB in a round.
+const SERVER_LOG_KB: u64 = 16 << 10;
 
 /// The development of one resource.
 #[derive(Clone, Debug)]
@@ -98,6 +98,14 @@ impl Samples {
         series.tolerance = tolerance;
         series.values.resize(self.rounds, 0);
         series.values[self.rounds - 1] += value;
+    }
+
+    /// Fails if a resource grows. A short run is not judged.
+    pub fn expect_flat(&self) -> Result<()> {
+        let mut trends = self.trends();
+        trends.retain(|trend| trend.late > trend.limit && self.rounds >= ROUNDS_MIN);
+        ensure!(trends.is_empty(), "these resources grow: {trends:?}");
+        Ok(())
     }
 
     /// Compares the last quarter of the rounds with the second. Steady growth from zero more than

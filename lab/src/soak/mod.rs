@@ -83,6 +83,7 @@ async fn soak(
         eprintln!("{place}: {:.1?}", began.elapsed());
     }
     check_rows(&load.finish().await?, &ends_ms)?;
+    samples.expect_flat()?;
     cluster.compare().await.context("after the last round")?;
     if cluster.base().engine == Engine::Postgresql {
         cluster.base().app.run(check_vacuum(cluster.endpoint())).await?;
