@@ -64,10 +64,13 @@ pub(crate) async fn apply(
                     }
                 };
                 query(session, &format!("CHANGE {source}")).await?;
-                query(session, "FLUSH RELAY LOGS").await?;
+                query(session, "FLUSH LOCAL RELAY LOGS").await?;
                 let index = work.path.join("relay.index");
                 let index = fs::read_to_string(&index).map_err(Error::io("read", &index))?;
-                index.lines().next().unwrap_or_default().to_owned()
+                let first = index.lines().next().unwrap_or_default();
+                // In its data directory, MariaDB finds only a name without a directory.
+                let is_bare = work.private.is_none() && flavour == Flavour::Mariadb;
+                if is_bare { first.trim_start_matches("./") } else { first }.to_owned()
             }
             Some(dir) => {
                 let name = format!("./{dir}/relay-restore.000001");

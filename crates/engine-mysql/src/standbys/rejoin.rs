@@ -8,12 +8,15 @@ use sempre_engine::Outcome;
 use sempre_guard::StopMode;
 use sempre_model::{MemberId, command::Change};
 use sempre_mysql::{Flavour, History, Recovery, ReplicationState, Session, gtid, is_disk_full};
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 /// The reason for cloning a standby whose data are inconsistent.
 const NOT_APPLIED: &str = "cannot apply replicated transactions";
 /// The reason for cloning a standby whose upstream has purged transactions that it lacks.
 const LOGS_PURGED: &str = "needs binary logs that its upstream no longer has";
+
+/// The time in which a nearby source refuses a position. A later refusal causes another rejoin.
+const REFUSAL_DELAY: Duration = Duration::from_millis(100);
 
 /// Whether the error says that a standby could not apply a transaction.
 pub(crate) fn is_not_applied(error: &anyhow::Error) -> bool {
@@ -48,12 +51,14 @@ impl MysqlJob {
             started.context("the server exited during start-up")?;
         }
         let mut session = self.server.session().await?;
-        let (mut link, mut supplier) = (self.follow_with(&mut session, upstream).await?, None);
+        let (mut link, mut supplier) =
+            (self.follow_and_confirm(&mut session, upstream).await?, None);
         // The upstream may purge more while the standby applies the archive.
         while matches!(&link, ReplicationState::Diverged(why) if why.contains("purged"))
             && let Some(repository) = self.take_archived_log(upstream).await
         {
-            (link, supplier) = (self.follow_with(&mut session, upstream).await?, Some(repository));
+            (link, supplier) =
+                (self.follow_and_confirm(&mut session, upstream).await?, Some(repository));
         }
         let (why, kind) = match link {
             ReplicationState::Diverged(why) if why.contains("purged") => (why, LOGS_PURGED),
@@ -80,6 +85,24 @@ impl MysqlJob {
             return Ok(done);
         }
         self.clone_instead(upstream, kind, saved.unwrap_or(why)).await
+    }
+
+    /// Follows `upstream`. A receiver counts as running before its source has refused its position,
+    /// so the state is read a second time.
+    async fn follow_and_confirm(
+        &mut self,
+        session: &mut Session,
+        upstream: &MemberId,
+    ) -> Result<ReplicationState> {
+        let link = self.follow_with(session, upstream).await?;
+        if link != ReplicationState::Streams {
+            return Ok(link);
+        }
+        tokio::time::sleep(REFUSAL_DELAY).await;
+        Ok(match session.link().await? {
+            refused @ ReplicationState::Diverged(_) => refused,
+            _ => link,
+        })
     }
 
     /// Clones the member, as the last resort.

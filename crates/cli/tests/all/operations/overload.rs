@@ -17,7 +17,7 @@ fn overloaded_primary_is_not_taken_for_hung() {
         cluster.status()?["members"][0]["database"]["pending_restart"].get(0).map(drop)
     });
     cluster.ok(&["restart", "m1"]);
-    let generation = cluster.until_healthy()["generation"].clone();
+    let generation = cluster.primary_is("m1")["generation"].clone();
     let direct = cluster.member("m1").direct();
     let pids = |condition: &str| -> Vec<i32> {
         let list = format!(
@@ -64,5 +64,5 @@ fn overloaded_primary_is_not_taken_for_hung() {
             (cluster.status()?["generation"] != generation).then_some(())
         });
     });
-    cluster.until_healthy();
+    until("the restarted server answers", || query(&direct, "select 'x'").ok());
 }

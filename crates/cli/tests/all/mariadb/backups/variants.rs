@@ -195,7 +195,10 @@ fn standby_catches_up_from_the_repository(make: &EngineSetup) {
     });
     rig.cluster.run("c");
     until("c has taken the log from the repository", || {
-        rig.cluster.ok(&["events"]).contains("it took them from the repository").then_some(())
+        rig.cluster
+            .ok(&["--json", "events"])
+            .contains("it took them from the repository")
+            .then_some(())
     });
     rig.cluster.until_healthy();
     rig.commit("INSERT INTO t.w VALUES (-3)");
@@ -205,6 +208,7 @@ fn standby_catches_up_from_the_repository(make: &EngineSetup) {
             .then_some(())
     });
     assert!(kept.exists(), "c was cloned");
+    assert!(!rig.cluster.ok(&["--json", "events"]).contains("errant"));
     rig.cluster.switchover(&["--to", "c"]);
     rig.cluster.until_healthy();
 }
