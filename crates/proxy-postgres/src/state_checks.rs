@@ -215,6 +215,7 @@ impl Session<'_> {
         let names = Effects::array(self.state.effects.settings.union(&routines.settings));
         self.key.guard(true);
         link.info.checks.asked();
+        link.info.checks.set_running(true);
         internal_query::query_state(link, &mut self.tracker, &names, check.then_some(&version));
         let (snapshot, routines) = Default::default();
         self.changes.query = Some(Box::new(StateQuery {
@@ -230,6 +231,7 @@ impl Session<'_> {
     /// Handles the end of the state query, and sends the ReadyForQuery that waited for it.
     pub(crate) fn finish_state_query(&mut self) {
         let Some(query) = self.changes.query.take() else { return };
+        self.link.iter().for_each(|link| link.info.checks.set_running(false));
         let awaited = query.awaited;
         if self.take_state(*query) {
             self.key.guard(false);
@@ -243,6 +245,7 @@ impl Session<'_> {
     /// the result of its last statement, and now gets the missing ReadyForQuery.
     pub(crate) fn abandon_state_query(&mut self) -> bool {
         let Some(query) = self.changes.query.take() else { return false };
+        self.link.iter().for_each(|link| link.info.checks.set_running(false));
         match query.awaited {
             true => write::ready_for_query(self.client.output(), self.tracker.status()),
             // The state remains unknown.

@@ -392,11 +392,16 @@ impl Pools {
     /// Periodically closes stale connections, updates the averages, and schedules state checks.
     pub async fn keep(self: Arc<Self>) {
         let mut every = tokio::time::interval(MAINTENANCE_INTERVAL);
-        loop {
-            every.tick().await;
-            self.close_stale();
-            self.average();
-            self.schedule_state_checks();
+        let maintain = async {
+            loop {
+                every.tick().await;
+                self.close_stale();
+                self.average();
+            }
+        };
+        tokio::select! {
+            () = maintain => {}
+            () = self.schedule_state_checks() => {}
         }
     }
 

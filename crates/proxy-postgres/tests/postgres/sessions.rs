@@ -323,3 +323,37 @@ async fn garbage_and_router_shutdown_produce_errors() {
     routed.router.shutdown().await;
     assert_eq!(code(&connection.await.unwrap().unwrap_err()), &SqlState::ADMIN_SHUTDOWN);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn states_of_idle_sessions_are_read_a_few_at_a_time() {
+    const SESSIONS: usize = 20;
+    let pair = pair();
+    let routed = Routed::proxy(table(1, Some(pair.old.target())));
+    let direct = dsn(([127, 0, 0, 1], pair.old.port).into(), "disable");
+    let (watcher, _connection) = connect(&direct).await.unwrap();
+    run(&watcher, "create database checked").await;
+    // Each state query waits for this lock.
+    let (holder, _connection) = connect(&format!("{direct} dbname=checked")).await.unwrap();
+    let mut sessions = Vec::new();
+    for _ in 0..SESSIONS {
+        sessions.push(connect(&format!("{} dbname=checked", routed.plain())).await.unwrap());
+    }
+    run(&holder, "begin; lock table pg_depend").await;
+    for (session, _) in &sessions {
+        run(session, "select 1").await;
+    }
+    let asked = async || {
+        let count = "select count(*) from pg_stat_activity where datname = 'checked' and query like 'with %'";
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        simple(&watcher, count).await.parse::<usize>().unwrap()
+    };
+    let reaches = async |count| {
+        let wait = async { while asked().await < count {} };
+        tokio::time::timeout(std::time::Duration::from_secs(60), wait).await.unwrap();
+    };
+    reaches(4).await;
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    assert!(asked().await < SESSIONS / 2);
+    run(&holder, "commit").await;
+    reaches(SESSIONS).await;
+}
