@@ -38,6 +38,9 @@ const START_IDLE_MS: u64 = 600_000;
 const NO_CONTROL_MS: u64 = 1_000;
 /// A blocked query is abandoned after this time, ms.
 const BLOCKED_MAX_MS: u64 = 10_000;
+/// An overload explains a silence for this long after it was last seen, ms. Most sessions may be
+/// waiting for a lock at the moment of a sample.
+const OVERLOAD_LASTS_MS: u64 = 10_000;
 /// An overloaded server is hung after this time without a sign of life, ms. Its threads may spin.
 const OVERLOADED_MAX_MS: u64 = 60_000;
 
@@ -61,6 +64,8 @@ pub struct Watcher {
     no_control_since: Option<u64>,
     /// The time since which only its overload has kept the server from counting as hung.
     overloaded_since: Option<u64>,
+    /// When this server process was last seen overloaded.
+    overloaded_at: Option<u64>,
     report: Report,
 }
 
@@ -86,6 +91,7 @@ impl Watcher {
             start_advanced_at: 0,
             no_control_since: None,
             overloaded_since: None,
+            overloaded_at: None,
             report: Report::default(),
         }
     }
@@ -141,7 +147,7 @@ impl Watcher {
         if self.seen.0 != pid {
             self.seen = (pid, now);
             self.start_progress = JoinSet::new();
-            self.start_advanced_at = now;
+            (self.start_advanced_at, self.overloaded_at) = (now, None);
             (self.no_control_since, self.overloaded_since) = (None, None);
         }
         if self.answered_pid != Some(pid) {
@@ -232,9 +238,13 @@ impl Watcher {
     /// Records a missing response. Returns true if an overload explains it.
     async fn unanswered_unless_overloaded(&mut self, pid: i32, asked_at: u64, limit: u64) -> bool {
         let (now, since) = (clock::now_ms(), self.overloaded_since.unwrap_or(self.answered_at));
-        let is_excused = self.answered_pid == Some(pid)
-            && now.saturating_sub(since) < OVERLOADED_MAX_MS
-            && spawn_blocking(move || is_overloaded(pid)).await.unwrap_or(false);
+        let may_be_excused =
+            self.answered_pid == Some(pid) && now.saturating_sub(since) < OVERLOADED_MAX_MS;
+        if may_be_excused && spawn_blocking(move || is_overloaded(pid)).await.unwrap_or(false) {
+            self.overloaded_at = Some(now);
+        }
+        let is_recent = |at: u64| now.saturating_sub(at) < OVERLOAD_LASTS_MS;
+        let is_excused = may_be_excused && self.overloaded_at.is_some_and(is_recent);
         if is_excused {
             self.alive(
                 pid,
