@@ -138,10 +138,18 @@ impl Server<'_> {
         }
     }
 
-    async fn session(&self, mut config: Config) -> Attempt<Session> {
-        let (instance, limit) = match self {
-            Server::Local(instance) => (Some((*instance).clone()), CONNECT_LIMIT),
-            Server::Remote { .. } => (None, REMOTE_LOGIN_LIMIT),
+    async fn session(&self, config: Config) -> Attempt<Session> {
+        let limit = match self {
+            Server::Local(_) => CONNECT_LIMIT,
+            Server::Remote { .. } => REMOTE_LOGIN_LIMIT,
+        };
+        self.session_within(config, limit).await
+    }
+
+    async fn session_within(&self, mut config: Config, limit: Duration) -> Attempt<Session> {
+        let instance = match self {
+            Server::Local(instance) => Some((*instance).clone()),
+            Server::Remote { .. } => None,
         };
         let login = async {
             let mut fallback = config.get_user() != Some(ADMIN_ROLE);
@@ -243,7 +251,10 @@ impl Instance {
 
     /// Connects from another process than the agent, which alone may change `pg_hba.conf`.
     pub async fn worker_session(&self, admin_password: &str) -> Result<Session> {
-        let session = self.login(ADMIN_ROLE, Some(admin_password), DATABASE).await;
+        // A backup detects no failures, so it waits as long as the server does for a login.
+        let limit = Duration::from_secs(60);
+        let config = self.login_config(ADMIN_ROLE, Some(admin_password), DATABASE);
+        let session = Server::Local(self).session_within(config, limit).await;
         session.map_err(|refusal| refusal.error)
     }
 
