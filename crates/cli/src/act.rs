@@ -28,8 +28,6 @@ const RUNNING: &str = "running";
 const STREAMING: &str = "streaming";
 const DELAYED: &str = "delayed";
 const VOTING: &str = "voting";
-const SILENT: &str = "silent";
-const NEVER_SEEN: &str = "never seen";
 const DOES_NOT_START: &str = "does not start";
 /// Interval between status polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -80,17 +78,19 @@ pub async fn run(global: &GlobalOptions, task: Task) -> Result<(), Fail> {
         }
         Task::Webhook { task } => simple(global, &client, Action::Webhook(webhook(task)?)).await,
         Task::Reload => simple(global, &client, Action::Reload).await,
-        Task::Reinit { member, from_backup, no_wait, yes } => {
+        Task::Reinit { member, from_backup, wait, yes } => {
             let question = format!("Discard the data of {member} and clone it again?");
             terminal::confirm(yes, &question)?;
             let action = Action::Reinit { member: member.clone(), from_backup };
             let mut done = client.act(&action).await?;
-            let has_ended = !no_wait && wait_for_clone(&client, &member, done.version).await?;
-            if has_ended {
+            // Scripts for 0.1.0 and 0.2.0 rely on an immediate return.
+            let waits = wait || !yes;
+            if waits {
+                wait_for_clone(&client, &member, done.version).await?;
                 done.message = format!("{member} was cloned again");
             }
             say(global, &done);
-            if !has_ended {
+            if !waits {
                 eprintln!("next: `sempre status --watch` shows the progress");
             }
             Ok(())
@@ -188,9 +188,8 @@ pub fn moment(text: &str, option: &str) -> Result<u64, Fail> {
     })
 }
 
-/// Waits until the member runs with the clone that cluster state `version` requests. Returns false
-/// if its agent is not running, because the request then waits for that agent.
-async fn wait_for_clone(client: &Client, member: &MemberId, version: u64) -> Result<bool, Fail> {
+/// Waits until the member runs with the clone that cluster state `version` requests.
+async fn wait_for_clone(client: &Client, member: &MemberId, version: u64) -> Result<(), Fail> {
     let progress = Progress::start(format!("cloning {member}"));
     let mut last: Option<MemberStatus> = None;
     let cloned = async {
@@ -206,9 +205,8 @@ async fn wait_for_clone(client: &Client, member: &MemberId, version: u64) -> Res
                     ));
                 };
                 match seen.state.as_str() {
-                    SILENT | NEVER_SEEN if last.is_none() => return Ok(false),
                     _ if seen.reinit_requested || seen.busy.is_some() => {}
-                    RUNNING | STREAMING | DELAYED | VOTING => return Ok(true),
+                    RUNNING | STREAMING | DELAYED | VOTING => return Ok(()),
                     _ => {}
                 }
                 progress.note(format!("{member}: {}", seen.busy.as_ref().unwrap_or(&seen.state)));

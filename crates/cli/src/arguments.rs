@@ -188,9 +188,9 @@ pub enum Task {
         /// member. The name can be omitted if there is only one repository
         #[arg(long, value_name = "REPOSITORY", num_args = 0..=1, default_missing_value = "")]
         from_backup: Option<String>,
-        /// Return when the request is accepted, without waiting for the clone
+        /// Wait until the member runs again. This is the default without `--yes`
         #[arg(long)]
-        no_wait: bool,
+        wait: bool,
         /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,

@@ -97,7 +97,7 @@ fn joining_member_never_overwrites_foreign_data() {
     first.until_warning(&["SEMPRE-0051", "m2", "another cluster"]);
     assert_eq!(control(&other.data()), before);
     // Not even `reinit` replaces the data of another cluster.
-    second.sempre(&["reinit", "m2", "--no-wait", "--yes"]).ok();
+    second.sempre(&["reinit", "m2", "--yes"]).ok();
     second.until_logged("a step failed");
     assert_eq!(control(&other.data()), before);
     second.stop();
