@@ -116,8 +116,8 @@ async fn play(
     Ok(())
 }
 
-/// sempre never removes the unacknowledged transactions that a failed primary has saved, so that is
-/// the operator's task. Any other salvage stays, and counts as growth.
+/// sempre keeps the unacknowledged transactions that a failed primary has saved for longer than a run
+/// lasts. Any other salvage stays, and counts as growth.
 fn discard_salvage(cluster: &Cluster, host: &str) {
     for entry in fs::read_dir(cluster.dir(host).join("salvage")).into_iter().flatten().flatten() {
         let _ = fs::remove_dir_all(entry.path()).or_else(|_| fs::remove_file(entry.path()));
