@@ -97,6 +97,11 @@ impl<'a> ServerSearch<'a> {
         Self { proxy, origin, hold: Hold::new(&proxy.shared) }
     }
 
+    /// Like [`Self::new`], for a session that had been `idle` for this long.
+    pub fn for_session(proxy: &'a Proxy, origin: &'a Origin, idle: Duration) -> Self {
+        Self { proxy, origin, hold: Hold::for_session(&proxy.shared, idle) }
+    }
+
     /// Connects to a server and reads its greeting.
     pub async fn open(&mut self, client: &Channel) -> Result<Opened, LoginError> {
         loop {

@@ -257,7 +257,8 @@ impl Session<'_> {
             }
             let (state, abandoned) =
                 ((&mut self.state, Purpose::Migration), self.abandoned.as_ref());
-            let mut search = ServerSearch::new(self.proxy, &self.listing.origin);
+            let idle = self.idle_since.elapsed();
+            let mut search = ServerSearch::for_session(self.proxy, &self.listing.origin, idle);
             search.link(None, &mut self.client, &mut identity, state, abandoned).await
         });
         let link = link.await?;

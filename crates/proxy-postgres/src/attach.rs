@@ -87,7 +87,7 @@ impl Session<'_> {
     }
 
     async fn find_server(&mut self) -> Result<(), AttachError> {
-        self.activity.waiting();
+        let idle = self.activity.waiting();
         let proxy = self.proxy;
         let mut permit = Some(proxy.pools.enter(&self.pool, self.client.stream()).await?);
         let mut warm = self.take_warm();
@@ -111,7 +111,7 @@ impl Session<'_> {
                 },
             );
         }
-        let mut hold = Hold::new(&proxy.shared);
+        let mut hold = Hold::for_session(&proxy.shared, idle);
         hold.prefer(proxy.near(&self.pool, &self.startup).filter(|_| !self.lease.is_indirect()));
         loop {
             proxy.pools.evict(&self.pool.pool);
@@ -210,6 +210,16 @@ impl Session<'_> {
         &mut self,
         link: &mut ServerConnection,
     ) -> Result<(), ConnectError> {
+        self.restore_state(link).await?;
+        self.report_parameters(link);
+        Ok(())
+    }
+
+    /// Restores the session state on a connection.
+    pub(crate) async fn restore_state(
+        &mut self,
+        link: &mut ServerConnection,
+    ) -> Result<(), ConnectError> {
         // This is the only setting that does not pin a session to its connection.
         let own = self.parameters.get(b"application_name").unwrap_or_default().to_vec();
         let is_own = link.client == self.activity.number() && self.lease.was_last(link.info.number);
@@ -240,7 +250,6 @@ impl Session<'_> {
             link.parameters.set(&name, &value);
         }
         self.client.queue(&restored.notifications);
-        self.report_parameters(link);
         Ok(())
     }
 

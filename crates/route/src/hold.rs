@@ -23,8 +23,8 @@ const RETRY_MIN: Duration = Duration::from_millis(50);
 /// Maximum retry delay.
 const RETRY_MAX: Duration = Duration::from_millis(500);
 
-/// A client that has waited this long for its turn logs in without one.
-const TURN_WAIT_MAX: Duration = Duration::from_secs(5);
+/// A session yields its turn for as long as it had been idle, up to this time.
+const YIELD_MAX: Duration = Duration::from_secs(5);
 
 /// A verified server connection for a client.
 pub struct RoutedConnection {
@@ -82,12 +82,20 @@ pub struct Hold<'a> {
     local: Option<&'a LocalSocket>,
     /// It lasts until the client waits again, or this value is dropped.
     turn: Option<Turn<'a>>,
+    /// How long the session had been idle. `None` for a new client.
+    idle: Option<Duration>,
 }
 
 impl<'a> Hold<'a> {
     /// Starts the time limit now.
     pub fn new(port: &'a Port) -> Self {
         Self::since(port, Instant::now())
+    }
+
+    /// Starts the time limit for a session that needs a new server connection. Busy sessions and
+    /// new clients log in before one that had been `idle` for longer.
+    pub fn for_session(port: &'a Port, idle: Duration) -> Self {
+        Self { idle: Some(idle), ..Self::new(port) }
     }
 
     /// Starts the time limit at `since`.
@@ -102,6 +110,7 @@ impl<'a> Hold<'a> {
             why: String::new().into(),
             local: None,
             turn: None,
+            idle: None,
         }
     }
 
@@ -190,7 +199,9 @@ impl<'a> Hold<'a> {
             .sessions
             .enter(candidate)
             .ok_or_else(|| format!("generation {} has ended", candidate.generation))?;
-        let turn = &mut self.turn;
+        let (turn, idle) = (&mut self.turn, self.idle);
+        // After half of its time limit, a client logs in without a turn.
+        let patience = Duration::from_millis(port.table.borrow().limits.hold_timeout_ms / 2);
         let led = async {
             let verified = async |made: Instant| {
                 if candidate.role != Role::Primary
@@ -210,8 +221,9 @@ impl<'a> Hold<'a> {
                 // waiting period suffices. The verification below admits the client.
                 verified(since).await?;
             }
-            if turn.is_none() && (waited || port.turns.has_queue()) {
-                *turn = time::timeout(TURN_WAIT_MAX, port.turns.take(since)).await.ok();
+            if turn.is_none() && (waited || idle.is_some() || port.turns.has_queue()) {
+                let place = since + idle.unwrap_or_default().min(YIELD_MAX);
+                *turn = time::timeout(patience, port.turns.take(place)).await.ok();
             }
             let socket = local.filter(|local| local.member == *member).map(|local| &local.socket);
             let local =

@@ -5,7 +5,7 @@ use crate::{
     server_connection::ServerConnection,
 };
 use sempre_route::clients::Listing;
-use std::sync::atomic::Ordering::Relaxed;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 /// Keeps the session's entries in the pool registry and in the router's client list consistent.
 pub(crate) struct Activity<'a> {
@@ -24,9 +24,11 @@ impl<'a> Activity<'a> {
         self.entry.info.number
     }
 
-    /// Notes that the session waits for a server connection.
-    pub fn waiting(&self) {
+    /// Notes that the session waits for a server connection. Returns how long it had been idle.
+    pub fn waiting(&self) -> Duration {
+        let idle = self.entry.info.times.since_request();
         self.entry.info.waits();
+        idle
     }
 
     pub fn attached(&self, link: &ServerConnection) {

@@ -138,18 +138,12 @@ impl Session<'_> {
         (link.role, link.generation) = (Role::Primary, candidate.generation);
         let cut = link.ticket.cut.clone();
         let restored = with_link(&cut, async {
-            // The answer reports that the server has left recovery.
-            let mut sync = Vec::new();
-            write::sync(&mut sync);
-            let mut exchange =
-                Exchange::new(&mut link.stream, Side::Backend, std::mem::take(&mut link.kept));
-            let answers = exchange.ask(&sync, 1).await.ok()?;
-            link.kept = exchange.rest();
-            for (name, value) in &answers.parameters {
-                link.parameters.set(name, value);
+            self.restore_state(&mut link).await.ok()?;
+            // The first answer on the connection reports that the server has left recovery.
+            if !has_left_recovery(&link) {
+                read_parameters(&mut link).await?;
             }
-            (link.parameters.get(b"in_hot_standby") == Some(b"off")).then_some(())?;
-            self.restore(&mut link).await.ok()
+            has_left_recovery(&link).then(|| self.report_parameters(&link))
         });
         if restored.await.is_none() {
             close_gracefully(link);
@@ -158,6 +152,24 @@ impl Session<'_> {
         count(&self.proxy.shared.counters.warm_used);
         Ok(Some(link))
     }
+}
+
+fn has_left_recovery(link: &ServerConnection) -> bool {
+    link.parameters.get(b"in_hot_standby") == Some(b"off")
+}
+
+/// Makes the server report its changed parameters. `None`: the connection is lost.
+async fn read_parameters(link: &mut ServerConnection) -> Option<()> {
+    let mut sync = Vec::new();
+    write::sync(&mut sync);
+    let mut exchange =
+        Exchange::new(&mut link.stream, Side::Backend, std::mem::take(&mut link.kept));
+    let answers = exchange.ask(&sync, 1).await.ok()?;
+    link.kept = exchange.rest();
+    for (name, value) in &answers.parameters {
+        link.parameters.set(name, value);
+    }
+    Some(())
 }
 
 /// Logs in on the standby.
