@@ -203,6 +203,7 @@ impl Session<'_> {
         if self.converted.is_some() || self.replay.waits() {
             return Step::Stop(Stop::Wait);
         }
+        self.note_code(tag, body, whole);
         match tag {
             b'X' => {
                 self.client.end(self.is_in_request());

@@ -313,7 +313,10 @@ impl Session<'_> {
         self.activity.request_ended(&self.pool.pool.counts, idle);
         self.transaction.request_ended(idle);
         self.changes.request_ended(self.tracker.take_hints());
-        if let Some(link) = self.link.as_ref().filter(|_| self.can_check_state()) {
+        if let Some(link) = &self.link
+            && self.changes.has_run_code()
+            && self.can_check_state()
+        {
             link.info.checks.note();
         }
         if self.transaction.withhold_ready() {

@@ -7,6 +7,8 @@
 //! - before a planned change of server, if the session has run a statement since the last check;
 //! - when the client has been idle for one or two seconds, because a lost server cannot be queried.
 //!
+//! The statements with which pools test their connections do not count ([`is_ping`]).
+//!
 //! State that only triggers, views, operators or C functions created is therefore lost if the
 //! server fails before the client has been idle for that long.
 
@@ -14,12 +16,14 @@ use crate::{from_client::string, internal_query, session::Session};
 use sempre_wire::pg::{
     Bind, BindNames, ErrorResponse, Fields, Parse, sqlstate,
     state::{Effects, RoutineRows, Snapshot},
-    track::{Hints, Prepared, Text, Verb},
+    track::{Hints, Text, Verb},
     write,
 };
 
 /// The maximum length of query text that is analyzed, in bytes.
 const TEXT_MAX: usize = 1 << 20;
+/// The maximum length of a ping that consists of a comment, in bytes.
+const PING_MAX: usize = 64;
 
 /// A state query in flight.
 struct StateQuery {
@@ -45,6 +49,8 @@ pub(crate) struct StateChanges {
     lasting: bool,
     /// The database's functions must be checked for changes.
     check: bool,
+    /// The client has sent more than pings since the last state query.
+    has_run_code: bool,
     /// The parts of a long query that have arrived so far.
     long_text: Option<Vec<u8>>,
     query: Option<Box<StateQuery>>,
@@ -93,6 +99,10 @@ impl StateChanges {
         (self.lasting, self.check, self.long_text) = (false, false, None);
     }
 
+    pub fn has_run_code(&self) -> bool {
+        self.has_run_code
+    }
+
     pub fn is_routine_check_due(&self) -> bool {
         self.check
     }
@@ -127,7 +137,32 @@ impl StateChanges {
     }
 }
 
+/// Whether a query is empty or `SELECT 1`. Neither can run code that changes the session.
+fn is_ping(text: &[u8]) -> bool {
+    let text = text.trim_ascii();
+    text.strip_suffix(b";").unwrap_or(text).eq_ignore_ascii_case(b"select 1")
+        || text.len() <= PING_MAX && Text::of(text, true) == Text::default()
+}
+
 impl Session<'_> {
+    /// Notes whether a client message may run code on the server.
+    pub(crate) fn note_code(&mut self, tag: u8, body: &[u8], whole: bool) {
+        if self.changes.has_run_code {
+            return;
+        }
+        self.changes.has_run_code = match tag {
+            b'Q' => !whole || !is_ping(string(body)),
+            b'B' => !self.bound_text(body).is_some_and(is_ping),
+            _ => tag == b'F',
+        };
+    }
+
+    /// The text of the statement that a Bind message names.
+    fn bound_text(&self, bind: &[u8]) -> Option<&[u8]> {
+        let statement = self.tracker.statement(BindNames::decode(bind).ok()?.statement)?;
+        Some(Parse::decode(statement.raw()?.get(5..)?).ok()?.text)
+    }
+
     /// Analyzes a statement that is sent to the server, if it may change the session state.
     pub(crate) fn read_statement(&mut self, tag: u8, body: &[u8]) {
         let Some(text) = self.text_of(tag, body) else { return };
@@ -137,10 +172,7 @@ impl Session<'_> {
         }
         if tag == b'Q' {
             self.read_text(string(body), &[], calls);
-        } else if let Ok(names) = BindNames::decode(body)
-            && let Some(raw) = self.tracker.statement(names.statement).and_then(Prepared::raw)
-            && let Some(Ok(Parse { text, .. })) = raw.get(5..).map(Parse::decode)
-        {
+        } else if let Some(text) = self.bound_text(body) {
             let parameters: Vec<_> =
                 Bind::decode(body).into_iter().flat_map(|b| b.parameters).collect();
             let text = text.to_vec();
@@ -207,6 +239,7 @@ impl Session<'_> {
     pub(crate) fn query_state(&mut self, awaited: bool) {
         let Some(link) = &mut self.link else { return };
         let touched = std::mem::take(&mut self.changes.touched);
+        self.changes.has_run_code = false;
         let routines = self.pool.pool.routines();
         // A plain SET does not wait for the functions to be checked.
         let check =
@@ -297,5 +330,20 @@ impl Session<'_> {
                 "Connect again. INSERT ... RETURNING is not affected by a change of primary.",
             )
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_empty_queries_and_select_1_are_pings() {
+        for text in ["", ";", "-- ping", "/* ping */", "select 1", " SELECT 1;\n"] {
+            assert!(is_ping(text.as_bytes()), "{text}");
+        }
+        for text in ["select 1 from v", "select 1; select f()", "select 1 + 1", "table v"] {
+            assert!(!is_ping(text.as_bytes()), "{text}");
+        }
     }
 }

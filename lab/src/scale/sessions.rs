@@ -2,6 +2,7 @@
 
 use crate::{
     client::{CONNECT_TIMEOUT, Target},
+    dataset,
     engine::Engine,
     mongodb::client::{Client, Request},
     rig::{self, Rig},
@@ -21,6 +22,8 @@ use tokio::time::sleep;
 
 /// The interval between the queries of a session, and between its attempts to connect.
 const PERIOD: Duration = Duration::from_secs(3);
+/// One in this many sessions reads a table. The others only test their connection.
+const READERS_ONE_IN: u64 = 10;
 
 #[derive(Debug, Default)]
 struct Counters {
@@ -45,7 +48,11 @@ impl Sessions {
         let (station, counters) = (rig.base().topology.station(APP)?, Arc::<Counters>::default());
         let start = |number| {
             let delay = PERIOD.mul_f64(number as f64 / count as f64);
-            station.spawn(keep_open(rig.endpoint(), delay, Arc::clone(&counters)))
+            let query = match number % READERS_ONE_IN {
+                0 => format!("select id from {}", dataset::MARKER),
+                _ => "select 1".to_owned(),
+            };
+            station.spawn(keep_open(rig.endpoint(), query, delay, Arc::clone(&counters)))
         };
         let tasks = match rig.base().engine {
             Engine::Mongodb => Vec::new(),
@@ -79,12 +86,12 @@ impl Sessions {
     }
 }
 
-async fn keep_open(target: Target, delay: Duration, counters: Arc<Counters>) {
+async fn keep_open(target: Target, query: String, delay: Duration, counters: Arc<Counters>) {
     sleep(delay).await;
     loop {
         if let Ok(mut session) = target.connect("lab-pool", CONNECT_TIMEOUT).await {
             counters.open.fetch_add(1, Relaxed);
-            while session.query("select 1").await.is_ok() || session.is_open().await {
+            while session.query(&query).await.is_ok() || session.is_open().await {
                 sleep(PERIOD).await;
             }
             counters.open.fetch_sub(1, Relaxed);
