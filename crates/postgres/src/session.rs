@@ -10,6 +10,7 @@ use crate::{Error, History, Instance, Result};
 pub use login::admin_options;
 pub(crate) use login::unprivileged_options;
 use sempre_model::ids::{Lsn, MemberId, Timeline};
+use sempre_wire::pg::state::STATE_QUERY;
 use serde::de::DeserializeOwned;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -292,19 +293,21 @@ impl Session {
 
     /// The number of client backends, excluding sempre's roles and replication, and the number of
     /// those with an open transaction or statement. With `before`, a time from [`Session::clock`],
-    /// only work that started earlier counts as open.
+    /// only work that started earlier counts as open, and a router's query for a session's state.
     pub async fn client_counts(&self, before: Option<SystemTime>) -> Result<(i64, i64)> {
         let doing = "count its clients";
         // A procedure may commit, and begin the next transaction, within one statement.
         let began = "coalesce(least(xact_start, query_start), '-infinity')";
         let sql = format!(
             "SELECT count(*), count(*) FILTER (WHERE state <> 'idle' \
-               AND ($1::bigint IS NULL OR extract(epoch FROM {began}) * 1000000 < $1::bigint)) {CLIENTS}"
+               AND ($1::bigint IS NULL OR extract(epoch FROM {began}) * 1000000 < $1::bigint \
+                 OR starts_with(query, $2))) {CLIENTS}"
         );
         let micros =
             |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
         let before = before.map(|time| micros(time).to_string());
-        let row = self.row(doing, &sql, &[&before]).await?;
+        let state_query = String::from_utf8_lossy(&STATE_QUERY[..64]).into_owned();
+        let row = self.row(doing, &sql, &[&before, &state_query]).await?;
         Ok((get(&row, 0, doing)?, get(&row, 1, doing)?))
     }
 

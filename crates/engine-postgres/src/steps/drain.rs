@@ -21,6 +21,9 @@ struct Sample {
     quiet: Duration,
     /// All routers have acknowledged. Only work that began before that counts as busy.
     all_acknowledged: bool,
+    /// How long that took. A router may need as long to read the state of a session whose last
+    /// transaction has just ended.
+    round_trip: Duration,
     clients: i64,
     /// The previous sample had more clients.
     leaving: bool,
@@ -30,7 +33,7 @@ struct Sample {
 impl Sample {
     /// Whether the remaining clients can be disconnected, because they are idle or not routed.
     fn is_drained(&self) -> bool {
-        let acknowledged = self.all_acknowledged && !self.leaving
+        let acknowledged = self.all_acknowledged && !self.leaving && self.quiet >= self.round_trip
             || self.since_start >= DRAIN_USUAL_ACK_TIME && self.quiet >= DRAIN_QUIET_FOR
             || self.since_start >= DRAIN_ACK_TIMEOUT;
         self.busy == 0 && (self.clients == 0 || acknowledged)
@@ -61,6 +64,7 @@ impl PostgresJob {
                 since_start: began.elapsed().saturating_sub(self.distant_ack_time()),
                 quiet: quiet.elapsed(),
                 all_acknowledged: before.is_some(),
+                round_trip: acknowledged.map_or(Duration::ZERO, |at| at - began),
                 clients,
                 leaving: clients < last,
                 busy,
@@ -120,8 +124,15 @@ mod tests {
 
     /// One idle client, 30 ms after the demotion began.
     fn sample() -> Sample {
-        let (since_start, quiet) = (30 * MS, 30 * MS);
-        Sample { since_start, quiet, all_acknowledged: false, clients: 1, leaving: false, busy: 0 }
+        Sample {
+            since_start: 30 * MS,
+            quiet: 30 * MS,
+            all_acknowledged: false,
+            round_trip: 5 * MS,
+            clients: 1,
+            leaving: false,
+            busy: 0,
+        }
     }
 
     #[test]
@@ -134,6 +145,11 @@ mod tests {
                 "a transaction from before",
                 false,
                 Sample { all_acknowledged: true, busy: 1, ..sample() },
+            ),
+            (
+                "a distant router has yet to read a session's state",
+                false,
+                Sample { all_acknowledged: true, round_trip: 40 * MS, ..sample() },
             ),
             (
                 "routers are migrating sessions",

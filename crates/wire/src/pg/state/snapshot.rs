@@ -10,6 +10,8 @@ use crate::pg::write;
 ///
 /// Every table is read with a condition that an index can serve. Otherwise `enable_seqscan = off`
 /// raises the plan's cost so far that the server spends a second on JIT compilation.
+///
+/// A primary that drains its clients recognizes the query by its first 64 bytes, and waits for it.
 pub const STATE_QUERY: &[u8] = b"with listed as (select name, setting, source, context from pg_catalog.pg_settings) \
     select case when long then 'x' else k end, \
         case when long then 'a value of more than 9000 bytes: ' || pg_catalog.left(n, 100) else n end, \
