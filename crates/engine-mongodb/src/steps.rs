@@ -4,6 +4,7 @@ use crate::{
     Connection, Server, audit,
     client::number,
     observe::{configuration, observe},
+    relay::DRAIN_GRACE,
     set_config,
 };
 use anyhow::{Context, Result, bail};
@@ -28,6 +29,8 @@ use tokio::{
 
 /// The polling interval for short waits.
 const POLL: Duration = Duration::from_millis(5);
+/// The same while the routers hold their clients.
+const DRAIN_POLL: Duration = Duration::from_millis(1);
 /// How long a step waits for its election. A candidate that is refused waits for the vote of the
 /// failed primary, and its agent must not wait with it.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
@@ -42,6 +45,23 @@ const CAUGHT_UP_MS: u64 = 250;
 const CATCH_UP_SECONDS: i32 = 5;
 /// How long a reconfiguration waits for a majority to have the configuration, ms.
 const RECONFIG_MS: i32 = 2_000;
+
+/// Whether the server may be running a client's request. Monitors and secondaries always have one.
+async fn has_requests(connection: &mut Connection) -> bool {
+    let absent = doc! { "$exists": false };
+    let running = doc! {
+        "currentOp": 1,
+        "active": true,
+        "client": { "$exists": true },
+        "ns": { "$ne": "local.oplog.rs" },
+        "command.hello": &absent,
+        "command.isMaster": &absent,
+        "command.ismaster": &absent,
+        "command.currentOp": &absent,
+    };
+    let reply = connection.admin(running).await;
+    !reply.is_ok_and(|reply| reply.get_array("inprog").is_ok_and(Vec::is_empty))
+}
 
 /// One job on MongoDB.
 pub struct MongoJob {
@@ -147,11 +167,11 @@ impl MongoJob {
         let mut connection = self.server.spare_session().await?;
         let drained = async {
             while !self.context.routers_acknowledged() {
-                sleep(POLL).await;
+                sleep(DRAIN_POLL).await;
             }
         };
         let _ = timeout(limit, drained).await;
-        sleep(crate::relay::DRAIN_GRACE).await;
+        // Requests in flight finish while the next commands run.
         let began = Instant::now();
         while began.elapsed() < limit {
             let set = observe(&self.server, &mut connection).await?.replica_set.unwrap_or_default();
@@ -163,6 +183,9 @@ impl MongoJob {
         // MongoDB would ask any secondary that has caught up to stand.
         let handoff = |on: bool| doc! { "setParameter": 1, "enableElectionHandoff": on };
         connection.admin(handoff(false)).await?;
+        while began.elapsed() < DRAIN_GRACE && has_requests(&mut connection).await {
+            sleep(DRAIN_POLL).await;
+        }
         let step_down = doc! {
             "replSetStepDown": 2 * CATCH_UP_SECONDS,
             "secondaryCatchUpPeriodSecs": CATCH_UP_SECONDS,
