@@ -20,6 +20,8 @@ const PROCESSES_OR_SLOTS: u64 = 1;
 const FILES_KB: u64 = 4 << 10;
 /// One segment of WAL for each member.
 const SEGMENTS_KB: u64 = 48 << 10;
+/// The soak's `max_wal_size` plus `wal_keep_size`. Below it, the size depends on the age of a clone.
+const WAL_LIMIT_KB: u64 = 96 << 10;
 /// The server's log grows until it is rotated. MongoDB writes about 100 kB in a round.
 const SERVER_LOG_KB: u64 = 16 << 10;
 
@@ -87,7 +89,8 @@ impl Samples {
         if cluster.base().engine == Engine::Postgresql {
             let slots = fs::read_dir(dir.join("data/pg_replslot")).map_or(0, Iterator::count);
             self.add("members: slots", PROCESSES_OR_SLOTS, slots as u64);
-            self.add("members: WAL, kB", SEGMENTS_KB, usage::disk_kb(&dir.join("data/pg_wal")));
+            let excess = usage::disk_kb(&dir.join("data/pg_wal")).saturating_sub(WAL_LIMIT_KB);
+            self.add("members: WAL above its limit, kB", SEGMENTS_KB, excess);
         }
         Ok(())
     }

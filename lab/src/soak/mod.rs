@@ -33,7 +33,7 @@ const WRITERS: usize = 2;
 const PERIOD: Duration = Duration::from_millis(20);
 
 const RETENTION: &str = "backup_keep_last=3";
-/// With feedback, a forgotten slot holds back VACUUM. The WAL reaches its limit in the first rounds.
+/// With feedback, a forgotten slot holds back VACUUM.
 const POSTGRESQL: [&str; 4] = [
     "postgresql.hot_standby_feedback=on",
     "postgresql.min_wal_size=32MB",
@@ -83,12 +83,12 @@ async fn soak(
         eprintln!("{place}: {:.1?}", began.elapsed());
     }
     check_rows(&load.finish().await?, &ends_ms)?;
-    samples.expect_flat()?;
     cluster.compare().await.context("after the last round")?;
     if cluster.base().engine == Engine::Postgresql {
         cluster.base().app.run(check_vacuum(cluster.endpoint())).await?;
     }
     cluster.operate(&["backup", "verify"]).await?;
+    samples.expect_flat()?;
     cluster.restore_after_total_loss(DEADLINE).await.context("after the last round")?;
     Ok(samples.trends())
 }
