@@ -51,7 +51,14 @@ impl Session<'_> {
                 && timeout(PROBE_TIMEOUT, self.accepts_connections(link)).await == Ok(Some(true))
                 && serves.await
         };
-        cut.during(goes_on).await == Some(true)
+        // A slow probe could otherwise reach the server after its restart.
+        let mut table = shared.table.clone();
+        let interrupted = table.wait_for(|table| table.primary.is_none());
+        tokio::select! {
+            biased;
+            Ok(()) = async { interrupted.await.map(drop) } => false,
+            goes_on = cut.during(goes_on) => goes_on == Some(true),
+        }
     }
 
     async fn accepts_connections(&self, link: &ServerConnection) -> Option<bool> {
