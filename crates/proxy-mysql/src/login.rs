@@ -63,6 +63,7 @@ pub(crate) async fn log_in<'a>(
         registration,
         is_mariadb: link.server.is_mariadb,
         idle_since: Instant::now(),
+        idle_before: std::time::Duration::ZERO,
         was_read_while_idle: false,
         link: None,
         abandoned: None,

@@ -23,6 +23,7 @@ use sempre_wire::my::{Failure, SCRAMBLE, capability::CACHE_METADATA, status};
 use std::{
     future::{pending, poll_fn},
     task::Poll,
+    time::Duration,
 };
 use tokio::time::{self, Instant};
 
@@ -36,6 +37,8 @@ pub(crate) struct Session<'a> {
     pub is_mariadb: bool,
     /// When the client's last command ended.
     pub idle_since: Instant,
+    /// How long the client had been idle before its latest command.
+    pub idle_before: Duration,
     /// The router has queried the server since then, which restarted the server's idle timer.
     pub was_read_while_idle: bool,
     pub link: Option<ServerConnection>,
@@ -112,6 +115,7 @@ impl Session<'_> {
         loop {
             let done = match self.idle().await {
                 Event::Command => {
+                    self.idle_before = self.idle_since.elapsed();
                     self.registration.set_running(true);
                     let done = self.command().await;
                     self.registration.set_running(false);
@@ -257,8 +261,8 @@ impl Session<'_> {
             }
             let (state, abandoned) =
                 ((&mut self.state, Purpose::Migration), self.abandoned.as_ref());
-            let idle = self.idle_since.elapsed();
-            let mut search = ServerSearch::for_session(self.proxy, &self.listing.origin, idle);
+            let (origin, idle) = (&self.listing.origin, self.idle_before);
+            let mut search = ServerSearch::for_session(self.proxy, origin, idle);
             search.link(None, &mut self.client, &mut identity, state, abandoned).await
         });
         let link = link.await?;

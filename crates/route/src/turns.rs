@@ -16,7 +16,7 @@ use tokio::{
 /// The number of concurrent logins.
 const TURNS: usize = 8;
 /// A turn ends after this time, because a slow login may not be using a CPU.
-const TURN_MAX: Duration = Duration::from_millis(100);
+const TURN_MAX: Duration = Duration::from_millis(250);
 /// With a longer round trip, logins mostly wait for the network, so they take no turns.
 const NEAR_MAX: Duration = Duration::from_millis(2);
 
@@ -30,7 +30,8 @@ pub struct Turns(Mutex<State>);
 #[derive(Default)]
 struct State {
     serial: u64,
-    is_distant: bool,
+    /// The number of consecutive connections with a long round trip.
+    distant: usize,
     /// The end of each turn.
     running: BTreeMap<Key, Instant>,
     waiting: BTreeMap<Key, Arc<Notify>>,
@@ -53,7 +54,7 @@ impl Turns {
     /// Records the round trip of a new server connection.
     pub(crate) fn set_round_trip(&self, round_trip: Duration) {
         let mut state = self.lock();
-        state.is_distant = round_trip > NEAR_MAX;
+        state.distant = if round_trip > NEAR_MAX { state.distant + 1 } else { 0 };
         state.wake_first();
     }
 
@@ -79,6 +80,11 @@ impl Turns {
 }
 
 impl State {
+    /// A single long round trip may come from a busy CPU.
+    fn is_distant(&self) -> bool {
+        self.distant >= TURNS
+    }
+
     /// Begins a turn if one is free and `key` is first. The first otherwise learns when one ends.
     fn begin(&mut self, key: Key) -> Result<(), Option<Instant>> {
         let now = Instant::now();
@@ -86,11 +92,11 @@ impl State {
         if self.waiting.keys().next() != Some(&key) {
             return Err(None);
         }
-        if self.running.len() >= TURNS && !self.is_distant {
+        if self.running.len() >= TURNS && !self.is_distant() {
             return Err(self.running.values().min().copied());
         }
         self.waiting.remove(&key);
-        self.running.extend((!self.is_distant).then_some((key, now + TURN_MAX)));
+        self.running.extend((!self.is_distant()).then_some((key, now + TURN_MAX)));
         self.wake_first();
         Ok(())
     }
@@ -135,6 +141,8 @@ mod tests {
     async fn logins_at_a_distant_server_do_not_wait() {
         let turns = Turns::default();
         turns.set_round_trip(Duration::from_millis(40));
+        assert!(!turns.lock().is_distant());
+        (1..TURNS).for_each(|_| turns.set_round_trip(Duration::from_millis(40)));
         let all = (0..10 * TURNS).map(|_| turns.take(Instant::now()).now_or_never());
         assert!(Vec::from_iter(all).iter().all(Option::is_some));
     }

@@ -317,6 +317,8 @@ pub(crate) struct Meter {
     transaction: Option<Instant>,
     /// When the query was sent.
     query: Option<Instant>,
+    /// When the last query ended, or was lost with its server.
+    ended: Option<Instant>,
 }
 
 impl Meter {
@@ -337,6 +339,7 @@ impl Meter {
         let add = |counter: &AtomicU64, since: Instant| {
             counter.fetch_add((now - since).as_micros() as u64, Relaxed);
         };
+        self.ended = Some(now);
         counts.queries.fetch_add(1, Relaxed);
         if let Some(since) = self.query.take() {
             add(&counts.query_us, since);
@@ -351,6 +354,12 @@ impl Meter {
 
     /// Discards the current measurements after the server was lost.
     pub fn forget(&mut self) {
-        *self = Self::default();
+        let ended = self.query.map(|_| Instant::now()).or(self.ended);
+        *self = Self { ended, ..Self::default() };
+    }
+
+    /// The time since the last query ended.
+    pub fn idle(&self) -> Option<std::time::Duration> {
+        self.ended.map(|ended| ended.elapsed())
     }
 }

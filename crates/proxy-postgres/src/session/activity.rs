@@ -26,7 +26,7 @@ impl<'a> Activity<'a> {
 
     /// Notes that the session waits for a server connection. Returns how long it had been idle.
     pub fn waiting(&self) -> Duration {
-        let idle = self.entry.info.times.since_request();
+        let idle = self.meter.idle().unwrap_or_else(|| self.entry.info.times.since_request());
         self.entry.info.waits();
         idle
     }
