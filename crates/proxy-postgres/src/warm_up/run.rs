@@ -17,8 +17,10 @@ use tokio::{
 
 /// The maximum number of warm connections per router. Further sessions log in after the promotion.
 const WARM_MAX: usize = 2_000;
-/// Concurrent logins: this many, or one for every [`ONE_IN`] sessions if that is more.
+/// Concurrent logins: one for every [`ONE_IN`] sessions, within these limits. More would overload
+/// the standby, which then falls behind.
 const CONCURRENT: usize = 4;
+const CONCURRENT_MAX: usize = 24;
 const ONE_IN: usize = 10;
 /// How long sessions may take to answer the call, and the pause between two checks for that.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
@@ -90,7 +92,8 @@ impl WarmUpRun {
                 break;
             }
             if round == 0 {
-                self.turns.add_permits((called / ONE_IN).saturating_sub(CONCURRENT));
+                self.turns
+                    .add_permits((called / ONE_IN).clamp(CONCURRENT, CONCURRENT_MAX) - CONCURRENT);
             }
             let answered = async {
                 while sessions.called() > 0 {
