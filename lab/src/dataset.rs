@@ -57,6 +57,10 @@ fn share(engine: Engine, loader: u64, megabytes: u64, tables: u64) -> Vec<String
         format!("insert into numbers_{loader} values {numbers}"),
         format!("create table bulk_{loader} (id bigint primary key, payload varchar(1000))"),
     ];
+    if engine == Engine::Postgresql {
+        // Old data need no VACUUM. It would write them again, and only in a run that lasts minutes.
+        statements.push(format!("alter table bulk_{loader} set (autovacuum_enabled = off)"));
+    }
     let is_own = |number: &u64| number % LOADERS == loader;
     for first in (0..megabytes).filter(is_own).map(|megabyte| megabyte * ROWS_PER_MB) {
         let random = match engine {

@@ -290,10 +290,11 @@ impl Trial {
         let took = began.elapsed();
         runner::wait_written(&load, Instant::now()).await.context(name)?;
 
+        let (lost, longest_ms) = self.sessions.wait_served(deadline).await.context(name)?;
         let (seen, report) = (probe.finish().await?, load.finish().await?);
         let mut failures = runner::probe_failures(&*rig, acceptance, seen).await;
         failures.extend(runner::row_failures(&report));
-        let sessions_lost = self.sessions.take_lost().await + report.sessions_cut as u64;
+        let sessions_lost = lost + report.sessions_cut as u64;
         let before = std::mem::replace(&mut self.generation, rig.generation(FIRST));
         let expected = before.map(|before| before + u64::from(step.interrupts_writes()));
         let extra_generations = match (self.generation, expected) {
@@ -304,6 +305,7 @@ impl Trial {
         let (stall_ms, rows, errors) = (report.stall_ms, report.acked, &report.first_errors);
         eprintln!(
             "{}: {name} took {took:.1?}; stall {stall_ms} ms, {rows} rows, \
+             idle sessions waited up to {longest_ms} ms, \
              {sessions_lost} sessions lost, errors: {errors:?}",
             rig.make()
         );

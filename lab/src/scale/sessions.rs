@@ -6,17 +6,19 @@ use crate::{
     engine::Engine,
     mongodb::client::{Client, Request},
     rig::{self, Rig},
+    runner::millis,
     station::{Station, Task},
     topology::APP,
     usage,
 };
 use anyhow::Result;
 use std::{
+    collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::time::sleep;
 
@@ -29,6 +31,16 @@ const READERS_ONE_IN: u64 = 10;
 struct Counters {
     open: AtomicU64,
     lost: AtomicU64,
+    /// When each session sent its last query that was answered.
+    served: Mutex<BTreeMap<u64, Instant>>,
+    /// The longest wait for an answer.
+    longest_ms: AtomicU64,
+}
+
+impl Counters {
+    fn served(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
+        self.served.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// The connections. Dropping the value closes them.
@@ -48,11 +60,7 @@ impl Sessions {
         let (station, counters) = (rig.base().topology.station(APP)?, Arc::<Counters>::default());
         let start = |number| {
             let delay = PERIOD.mul_f64(number as f64 / count as f64);
-            let query = match number % READERS_ONE_IN {
-                0 => format!("select id from {}", dataset::MARKER),
-                _ => "select 1".to_owned(),
-            };
-            station.spawn(keep_open(rig.endpoint(), query, delay, Arc::clone(&counters)))
+            station.spawn(keep_open(rig.endpoint(), number, delay, Arc::clone(&counters)))
         };
         let tasks = match rig.base().engine {
             Engine::Mongodb => Vec::new(),
@@ -78,20 +86,33 @@ impl Sessions {
         rig::wait_until(&what, deadline, async || open() >= count).await
     }
 
-    /// The number of SQL sessions that were lost since the previous call.
-    pub async fn take_lost(&self) -> u64 {
-        // A session notices its loss with its next query.
-        sleep(PERIOD).await;
-        self.counters.lost.swap(0, Relaxed)
+    /// Waits until each SQL session has the answer to a new query. Returns the number of sessions
+    /// that were lost since the previous call, and the longest wait for an answer in ms.
+    pub async fn wait_served(&self, deadline: Duration) -> Result<(u64, u64)> {
+        let (since, counters) = (Instant::now(), &self.counters);
+        let are_served = async || counters.served().values().all(|sent| *sent > since);
+        rig::wait_until("each session is served", deadline, are_served).await?;
+        Ok((counters.lost.swap(0, Relaxed), counters.longest_ms.swap(0, Relaxed)))
     }
 }
 
-async fn keep_open(target: Target, query: String, delay: Duration, counters: Arc<Counters>) {
+async fn keep_open(target: Target, number: u64, delay: Duration, counters: Arc<Counters>) {
+    let query = match number % READERS_ONE_IN {
+        0 => format!("select id from {}", dataset::MARKER),
+        _ => "select 1".to_owned(),
+    };
     sleep(delay).await;
     loop {
         if let Ok(mut session) = target.connect("lab-pool", CONNECT_TIMEOUT).await {
             counters.open.fetch_add(1, Relaxed);
-            while session.query(&query).await.is_ok() || session.is_open().await {
+            loop {
+                let sent = Instant::now();
+                if session.query(&query).await.is_ok() {
+                    counters.served().insert(number, sent);
+                    counters.longest_ms.fetch_max(millis(sent.elapsed()), Relaxed);
+                } else if !session.is_open().await {
+                    break;
+                }
                 sleep(PERIOD).await;
             }
             counters.open.fetch_sub(1, Relaxed);
