@@ -6,7 +6,7 @@
 use sempre_engine::compare::{DataObject, Read};
 use sempre_model::Generation;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, value::RawValue};
 
 /// The method. Its body is a [`Call`], and its answer an optional [`Reply`].
 pub const COMPARE: &str = "compare/1";
@@ -50,7 +50,8 @@ pub enum Request {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Reply {
-    pub result: Result<Value, (Cause, String)>,
+    /// It stays text, because a `Value` of a list of tables takes ten times the memory.
+    pub result: Result<Box<RawValue>, (Cause, String)>,
     /// The time for which the server worked, without the wait for the position.
     pub busy_us: u64,
 }

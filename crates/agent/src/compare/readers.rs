@@ -11,7 +11,7 @@ use sempre_engine::{
     compare::{Damaged, DataReader, Read, Select, Watchdog},
 };
 use sempre_model::Generation;
-use serde_json::{Value, to_value};
+use serde_json::value::{RawValue, to_raw_value};
 use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
 use tokio::{
     sync::{Mutex, watch},
@@ -168,29 +168,29 @@ impl Session {
         Ok(())
     }
 
-    async fn answer(&mut self, request: &Request) -> Result<Value> {
+    async fn answer(&mut self, request: &Request) -> Result<Box<RawValue>> {
         let reader = &mut *self.reader;
         Ok(match request {
-            Request::Databases => to_value(reader.databases().await?)?,
-            Request::Objects(database) => to_value(reader.objects(database).await?)?,
-            Request::Position { strict } => to_value(reader.position(*strict).await?)?,
+            Request::Databases => to_raw_value(&reader.databases().await?)?,
+            Request::Objects(database) => to_raw_value(&reader.objects(database).await?)?,
+            Request::Position { strict } => to_raw_value(&reader.position(*strict).await?)?,
             Request::Plan { object, from, rows } => {
-                to_value(reader.plan(object, from, *rows).await?)?
+                to_raw_value(&reader.plan(object, from, *rows).await?)?
             }
-            Request::Read(read) => to_value(reader.read(read).await?)?,
-            Request::Sample(read, ms) => to_value(sample(reader, read, *ms).await?)?,
+            Request::Read(read) => to_raw_value(&reader.read(read).await?)?,
+            Request::Sample(read, ms) => to_raw_value(&sample(reader, read, *ms).await?)?,
             Request::Pin { read, gaps } => {
                 self.is_pinned = true;
-                to_value(reader.pin(read, *gaps).await?)?
+                to_raw_value(&reader.pin(read, *gaps).await?)?
             }
             Request::Close => {
                 self.reader = self.instance.clone().data_reader();
-                Value::Null
+                RawValue::NULL.to_owned()
             }
             Request::Unpin => {
                 ensure!(std::mem::take(&mut self.is_pinned), "the locks were released early");
                 reader.unpin().await?;
-                Value::Null
+                RawValue::NULL.to_owned()
             }
         })
     }

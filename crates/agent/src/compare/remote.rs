@@ -73,7 +73,7 @@ impl<'a> Remote<'a> {
         let replies = self.exchange(members, after, request).await;
         let parse = |(member, reply): (&&MemberId, Reply)| {
             let parsed = reply.result.and_then(|value| {
-                serde_json::from_value(value).map_err(|e| (Cause::Unavailable, e.to_string()))
+                serde_json::from_str(value.get()).map_err(|e| (Cause::Unavailable, e.to_string()))
             });
             parsed.map_err(|(cause, why)| Failure { member: (*member).clone(), cause, why })
         };
