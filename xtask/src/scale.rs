@@ -17,6 +17,9 @@ use sempre_lab::{
 };
 use std::{env, path::PathBuf};
 
+/// The files that `mariadb-backup` opens besides those of the small tables.
+const SPARE_FILES: u64 = 200;
+
 #[derive(clap::Args)]
 pub struct Arguments {
     /// Engine: `postgresql`, `mariadb`, `mysql` or `mongodb`; may be repeated
@@ -64,11 +67,17 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
         !arguments.patroni || arguments.engines.contains(&Engine::Postgresql),
         "--patroni needs --engine postgresql"
     );
-    for engine in &arguments.engines {
-        check_disk(*engine, arguments.size(*engine))?;
-    }
     // The clients run in this process, and the members inherit its limit.
     let limit = getrlimit(Resource::Nofile);
+    for engine in &arguments.engines {
+        let size = arguments.size(*engine);
+        check_disk(*engine, size)?;
+        let needed = size.tables + SPARE_FILES;
+        ensure!(
+            *engine != Engine::Mariadb || limit.maximum.is_none_or(|files| files >= needed),
+            "`mariadb-backup` opens each table's file; raise `ulimit -Hn` to {needed}, or lower --tables"
+        );
+    }
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })?;
     scope::run(async {
         let mut passed = true;

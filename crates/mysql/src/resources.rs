@@ -37,10 +37,14 @@ fn share(available: u64, data: u64) -> u64 {
     ((available / MEMORY_DIVISOR).min(data) / MEMORY_MIN_BYTES).max(1) * MEMORY_MIN_BYTES
 }
 
-/// The option that lets `mariadb-backup` open as many files as the system allows.
+/// The number of files that the system lets `mariadb-backup` open. It keeps one open for each table.
+pub fn open_files_limit() -> u64 {
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(_, hard)| hard).min(OPEN_FILES_MAX)
+}
+
+/// The option that gives `mariadb-backup` that limit.
 pub fn open_files_option() -> String {
-    let hard = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(_, hard)| hard);
-    format!("--open-files-limit={}", hard.min(OPEN_FILES_MAX))
+    format!("--open-files-limit={}", open_files_limit())
 }
 
 /// The limits for `mariadb-backup --prepare` on `dir`.

@@ -69,7 +69,11 @@ impl TableAuditor {
         let ended = self.round.try_join_next().and_then(Result::ok);
         if self.round.is_empty() {
             let (mut survey, server) = (ended.unwrap_or_default(), server.clone());
-            self.warnings = survey.warnings(&server.instance.me);
+            let (me, limit) = (&server.instance.me, sempre_mysql::open_files_limit());
+            self.warnings = survey.warnings(me);
+            if server.instance.flavour() == Flavour::Mariadb {
+                self.warnings.extend(open_files_warning(me, survey.tables.into(), limit));
+            }
             self.round.spawn(async move {
                 let penalty = std::mem::take(&mut survey.failed_after) * PAUSE_FACTOR_AFTER_FAILURE;
                 sleep(PAUSE + PAUSE_PER_TABLE * survey.tables + penalty).await;
@@ -160,6 +164,19 @@ impl Survey {
     }
 }
 
+/// Warns from nine tenths of the limit on, before a backup or a clone fails.
+fn open_files_warning(me: &MemberId, tables: u64, limit: u64) -> Option<Warning> {
+    (tables * 10 >= limit * 9).then(|| {
+        Warning::new(
+            format!("{me} has nearly too many tables for a backup or a clone"),
+            format!(
+                "`mariadb-backup` keeps a file open for each of {tables} tables, and may open {limit} files"
+            ),
+            "Raise `LimitNOFILE` of the agent's systemd unit, and restart the agent.",
+        )
+    })
+}
+
 /// The members that this one replicates from or to.
 async fn neighbours(server: &MysqlServer, session: &mut Session) -> Result<BTreeSet<MemberId>> {
     let record = server.record();
@@ -175,6 +192,12 @@ async fn neighbours(server: &MysqlServer, session: &mut Session) -> Result<BTree
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tables_are_reported_before_they_reach_the_limit_of_open_files() {
+        let warns = |tables| open_files_warning(&MemberId::new("a").unwrap(), tables, 20_000);
+        assert!(warns(17_999).is_none() && warns(18_000).is_some());
+    }
 
     #[test]
     fn missing_table_is_confirmed_only_after_both_members_have_caught_up() {
