@@ -381,6 +381,9 @@ pub enum DrillTask {
         /// Keep the restored files
         #[arg(long)]
         keep: bool,
+        /// Number of threads that restore files, as for `sempre restore`
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64), conflicts_with = "images")]
+        threads: Option<u16>,
         /// Directory of the PostgreSQL binaries [default: detected automatically]
         #[arg(long, value_name = "DIR")]
         bin_dir: Option<PathBuf>,

@@ -18,10 +18,11 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs the command.
 pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
-    let DrillTask::Restore { target, repository, check, keep, bin_dir, images } = task;
+    let DrillTask::Restore { target, repository, check, keep, threads, bin_dir, images } = task;
     if let Some(name) = images {
         return crate::images::drill(global, &name, &target, &check, keep);
     }
+    let threads = threads.map_or_else(restore::threads, usize::from);
     let config = global.read_config()?;
     let place = connect::block_on(location::from_cluster(global, repository))?;
     let client = global.client()?;
@@ -46,7 +47,7 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
             bin_dir: bin_dir.as_deref().or(config.bin_dir(engine)),
             target: &target,
             moment: TargetPoint::Latest.into(),
-            options: RestoreOptions { threads: restore::threads(), ..RestoreOptions::default() },
+            options: RestoreOptions { threads, ..RestoreOptions::default() },
             original_tablespaces: false,
             program: restore::program()?,
         };

@@ -55,6 +55,7 @@ pub fn init(
     let failed = |error| Fail::agent(NOT_MADE, &error);
     setup::check_first(&config).map_err(failed)?;
     let target = MemberDir::new(&config).data();
+    let threads = how.threads.map_or_else(restore::threads, usize::from);
     let name = connect::block_on_threads(async {
         let repository = place.open().await.map_err(restore::failed)?;
         let engine = repository.identity().engine;
@@ -66,7 +67,7 @@ pub fn init(
             bin_dir: config.bin_dir(engine),
             target: &target,
             moment,
-            options: RestoreOptions { threads: restore::threads(), delta: how.delta, tablespaces },
+            options: RestoreOptions { threads, delta: how.delta, tablespaces },
             original_tablespaces: true,
             program: restore::program()?,
         };

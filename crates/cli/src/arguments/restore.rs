@@ -148,6 +148,9 @@ pub struct FromBackup {
     /// attempt
     #[arg(long, requires = "from_backup")]
     pub delta: bool,
+    /// Number of threads that restore files, as for `sempre restore`
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64), requires = "from_backup")]
+    pub threads: Option<u16>,
     /// Directory for the tablespace with this OID [default: its original directory]
     #[arg(long = "tablespace", value_name = "OID=DIR", requires = "from_backup")]
     pub tablespaces: Vec<String>,

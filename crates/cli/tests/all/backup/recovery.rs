@@ -51,7 +51,7 @@ fn new_cluster_takes_over_the_repository_with_the_saved_configuration() {
     new.ok_at("m1", &with(&["backup", "verify"]));
     let (code, _, err) = new.at("m1", &with(&["init"]));
     assert!(code == 2 && err.contains("--from-backup"), "{err}");
-    new.ok_at("m1", &with(&["init", "--from-backup", "--take-over"]));
+    new.ok_at("m1", &with(&["init", "--from-backup", "--take-over", "--threads", "1"]));
     new.run("m1");
     let direct = new.member("m1").direct();
     let state = "select count(*) || current_setting('work_mem') from w";
@@ -79,7 +79,7 @@ fn new_cluster_takes_over_the_repository_with_the_saved_configuration() {
     archived(&new);
     let check = "test $(psql -Atc 'select sum(id) from w') = 3";
     let target = new.folder.path().join("missing/drill");
-    new.ok(&["drill", "restore", "--target", text(&target), "--check", check]);
+    new.ok(&["drill", "restore", "--target", text(&target), "--check", check, "--threads", "1"]);
     new.join("m2");
     new.until_healthy();
 }
