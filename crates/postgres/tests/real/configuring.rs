@@ -5,7 +5,27 @@ use anyhow::{Context, Result};
 use sempre_fs_util::rotate_log;
 use sempre_model::cluster_state::SyncSet;
 use sempre_postgres::{Error, check_parameter, parameters::Configuration};
+use sempre_wire::pg::state::STATE_QUERY;
 use std::{collections::BTreeMap, fs};
+
+#[tokio::test]
+async fn state_query_of_a_router_counts_as_open_work() -> Result<()> {
+    let root = temp_dir();
+    let mut server = Server::new(root.path(), "a").await;
+    let settings = server.primary_settings();
+    let session = server.start(&settings).await?;
+    session.execute("CREATE ROLE app LOGIN PASSWORD 'app'").await?;
+    let (router, before) = (client(&server, "app").await?, session.clock().await?);
+    // A slow query with the same beginning.
+    let first_part = str::from_utf8(STATE_QUERY)?.split_inclusive(')').next().context("no part")?;
+    let slow = format!("{first_part} select pg_sleep(60)");
+    let counted =
+        until("it is counted", async || Ok(session.client_counts(Some(before)).await? == (1, 1)));
+    tokio::select! {
+        ended = router.batch_execute(&slow) => panic!("{ended:?}"),
+        counted = counted => counted,
+    }
+}
 
 #[tokio::test]
 async fn clients_connect_only_while_admitted() -> Result<()> {

@@ -55,6 +55,22 @@ async fn a_terminated_session_ends_whatever_it_was_doing() {
     }
 }
 
+/// The server accepts connections throughout, as it does again soon after a restart.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn session_that_is_terminated_while_no_primary_serves_continues() {
+    let pair = pair();
+    let routed = Routed::proxy(table(1, Some(pair.old.target())));
+    let (client, _connection) = connect(&routed.plain()).await.unwrap();
+    client.batch_execute("set application_name = 'restarted'").await.unwrap();
+    routed.change(|table| table.primary = None);
+    terminate(&pair.old, "restarted").await;
+    let left = "select count(*) from pg_stat_activity where application_name = 'restarted'";
+    until_answers(&direct(&pair.old).await, left, "0").await;
+    until("the server counts as lost", || routed.stats().server_gone == 1).await;
+    routed.change(|table| table.primary = Some(pair.old.target()));
+    assert_eq!(simple(&client, "show application_name").await, "restarted");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timeouts_end_the_session_also_after_a_migration() {
     let pair = pair();
