@@ -340,7 +340,7 @@ async fn states_of_idle_sessions_are_read_a_few_at_a_time() {
     }
     run(&holder, "begin; lock table pg_depend").await;
     for (session, _) in &sessions {
-        run(session, "select 1").await;
+        run(session, "select 2").await;
     }
     let asked = async || {
         let count = "select count(*) from pg_stat_activity where datname = 'checked' and query like 'with %'";

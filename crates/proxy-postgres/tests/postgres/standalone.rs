@@ -65,6 +65,8 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
+        // The abort takes effect later, and an open connection may answer until then.
+        self.say(|says| says.holds = false);
         self.serving.abort();
     }
 }

@@ -176,7 +176,7 @@ async fn a_server_lost_while_an_idle_session_reads_its_state_does_not_end_the_se
     let routed = Routed::proxy(table(1, Some(stuck.target())));
     let (client, _connection) = connect(&routed.plain()).await.unwrap();
     run(&admin, "begin; lock table pg_catalog.pg_cursors in access exclusive mode").await;
-    run(&client, "select 1").await;
+    run(&client, "select 2").await;
     until_answers(&admin, "select count(*) from pg_locks where not granted", "1").await;
     let answer = tokio::spawn(async move { server_of(&client).await });
     moves_to(&routed, &pair.new);
