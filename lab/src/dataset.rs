@@ -123,7 +123,8 @@ pub async fn checksums(rig: &dyn Rig, host: &str) -> Result<BTreeSet<(String, St
     let base = rig.base();
     let found = if base.engine == Engine::Mongodb {
         let request = Request::new(base.engine.database(), "dbHash", json!(1));
-        let reply = Client::start(base)?.run(&rig.mongodb_uri(Some(host))?, &request)?;
+        let uri = format!("{}&appName=checksums", rig.mongodb_uri(Some(host))?);
+        let reply = Client::start(base)?.run(&uri, &request)?;
         let collections = reply["collections"].as_object().into_iter().flatten();
         collections.map(|(name, checksum)| (name.clone(), checksum.to_string())).collect()
     } else {

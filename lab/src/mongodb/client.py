@@ -127,11 +127,13 @@ def run_commands() -> None:
         request = json.loads(line)
         uri = request["uri"]
         if uri not in clients:
+            # 0 is no limit. The time of a checksum grows with the data.
+            limit_ms = 0 if "appName=checksums" in uri else COMMAND_TIMEOUT_MS
             clients[uri] = MongoClient(
                 uri,
                 connectTimeoutMS=CONNECT_TIMEOUT_MS,
                 serverSelectionTimeoutMS=CONNECT_TIMEOUT_MS,
-                socketTimeoutMS=COMMAND_TIMEOUT_MS,
+                socketTimeoutMS=limit_ms,
             )
         database = clients[uri][request["database"]]
         try:
