@@ -50,7 +50,7 @@ pub enum Request {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Reply {
-    /// It stays text, because a `Value` of a list of tables takes ten times the memory.
+    /// It stays text, because a `Value` of a list of tables takes far more memory.
     pub result: Result<Box<RawValue>, (Cause, String)>,
     /// The time for which the server worked, without the wait for the position.
     pub busy_us: u64,
