@@ -145,7 +145,8 @@ pub use outsiders::ACCOUNTS_WITH_UNDO;
 pub use parameters::{Outcome, check_parameter};
 pub use reconnect::Receiver;
 pub use resources::{
-    data_bytes, open_files_limit, open_files_option, prepare_options, working_memory_bytes,
+    data_bytes, open_files_limit, open_files_option, prepare_options, tablespace_count,
+    working_memory_bytes,
 };
 pub use restore_account::{RESTORE_ACCOUNT, RESTORE_ACCOUNT_CALL};
 pub use restored::{Staged, mark_restored};

@@ -26,6 +26,18 @@ pub fn data_bytes(dir: &Path) -> u64 {
     fs::read_dir(dir).into_iter().flatten().flatten().filter_map(size).sum()
 }
 
+/// The number of InnoDB tablespaces in a data directory. Each table and each partition has one.
+pub fn tablespace_count(dir: &Path) -> u32 {
+    let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
+    // An `.isl` file names a tablespace outside the data directory.
+    let is_tablespace = |entry: &fs::DirEntry| {
+        entry.path().extension().is_some_and(|suffix| suffix == "ibd" || suffix == "isl")
+    };
+    let count =
+        entries(dir).flat_map(|schema| entries(&schema.path())).filter(is_tablespace).count();
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
 /// The size of the buffer pool with which the data in `dir` are recovered.
 pub fn working_memory_bytes(dir: &Path) -> u64 {
     let data = sempre_fs_util::run_blocking(|| data_bytes(dir));
@@ -37,7 +49,7 @@ fn share(available: u64, data: u64) -> u64 {
     ((available / MEMORY_DIVISOR).min(data) / MEMORY_MIN_BYTES).max(1) * MEMORY_MIN_BYTES
 }
 
-/// The number of files that the system lets `mariadb-backup` open. It keeps one open for each table.
+/// The number of files that the system lets `mariadb-backup` open. It keeps each tablespace open.
 pub fn open_files_limit() -> u64 {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(_, hard)| hard).min(OPEN_FILES_MAX)
 }
@@ -55,6 +67,16 @@ pub fn prepare_options(dir: &Path) -> [String; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn partitions_and_external_tables_count_as_tablespaces() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("shop")).unwrap();
+        for name in ["a.frm", "a#P#p0.ibd", "a#P#p1.ibd", "b.isl", "c.MYD", "../ibdata1"] {
+            fs::write(dir.path().join("shop").join(name), "").unwrap();
+        }
+        assert_eq!(tablespace_count(dir.path()), 3);
+    }
 
     #[test]
     fn working_memory_follows_the_data_up_to_a_share_of_the_machine() {

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    task::JoinSet,
+    task::{JoinSet, spawn_blocking},
     time::{Instant, sleep, timeout},
 };
 
@@ -34,6 +34,8 @@ pub(crate) struct TableAuditor {
 struct Survey {
     members: BTreeMap<MemberId, Difference>,
     tables: u32,
+    /// The number of InnoDB tablespaces, on MariaDB.
+    tablespaces: u32,
     /// The duration of the last round, if it failed.
     failed_after: Duration,
 }
@@ -71,12 +73,16 @@ impl TableAuditor {
             let (mut survey, server) = (ended.unwrap_or_default(), server.clone());
             let (me, limit) = (&server.instance.me, sempre_mysql::open_files_limit());
             self.warnings = survey.warnings(me);
-            if server.instance.flavour() == Flavour::Mariadb {
-                self.warnings.extend(open_files_warning(me, survey.tables.into(), limit));
-            }
+            self.warnings.extend(open_files_warning(me, survey.tablespaces.into(), limit));
             self.round.spawn(async move {
                 let penalty = std::mem::take(&mut survey.failed_after) * PAUSE_FACTOR_AFTER_FAILURE;
-                sleep(PAUSE + PAUSE_PER_TABLE * survey.tables + penalty).await;
+                let tables = survey.tables.max(survey.tablespaces);
+                sleep(PAUSE + PAUSE_PER_TABLE * tables + penalty).await;
+                if server.instance.flavour() == Flavour::Mariadb {
+                    let dir = server.instance.layout.data_dir.clone();
+                    let count = spawn_blocking(move || sempre_mysql::tablespace_count(&dir));
+                    survey.tablespaces = count.await.unwrap_or_default();
+                }
                 let began = Instant::now();
                 if let Err(error) = survey.run(&server).await {
                     survey.failed_after = began.elapsed();
@@ -165,12 +171,12 @@ impl Survey {
 }
 
 /// Warns from nine tenths of the limit on, before a backup or a clone fails.
-fn open_files_warning(me: &MemberId, tables: u64, limit: u64) -> Option<Warning> {
-    (tables * 10 >= limit * 9).then(|| {
+fn open_files_warning(me: &MemberId, tablespaces: u64, limit: u64) -> Option<Warning> {
+    (tablespaces > 0 && tablespaces * 10 >= limit * 9).then(|| {
         Warning::new(
             format!("{me} has nearly too many tables for a backup or a clone"),
             format!(
-                "`mariadb-backup` keeps a file open for each of {tables} tables, and may open {limit} files"
+                "`mariadb-backup` keeps a file open for each of {tablespaces} tables and partitions, and may open {limit} files"
             ),
             "Raise `LimitNOFILE` of the agent's systemd unit, and restart the agent.",
         )
