@@ -1,11 +1,13 @@
 //! Atomic replacement of a file.
 
+use rustix::fs::{Mode, OFlags, open};
 use std::{
     fs::{self, File},
     io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
+    os::{fd::OwnedFd, unix::fs::OpenOptionsExt},
     path::Path,
 };
+use tokio::runtime::Handle;
 
 /// The extension that is added to a file's name while it is written. A crash can leave such a file.
 pub const TEMPORARY_EXTENSION: &str = "sempre-tmp";
@@ -15,6 +17,7 @@ pub const TEMPORARY_EXTENSION: &str = "sempre-tmp";
 /// The file is always a new one: it belongs to this process and has `mode`, less the umask. A
 /// symbolic link at `path` is replaced, not followed. Writes to one path must not overlap.
 pub fn write_durably(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    let _old = OldFile::hold(path);
     write(path, content, mode, File::sync_all)?;
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     crate::sync(parent.unwrap_or(Path::new(".")))
@@ -23,7 +26,29 @@ pub fn write_durably(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 /// Like [`write_durably`], but does not wait for the disk. After a power failure the file may be
 /// stale or empty.
 pub fn write_unsynced(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    let _old = OldFile::hold(path);
     write(path, content, mode, |_| Ok(()))
+}
+
+/// Keeps a file that is being replaced, and lets another thread free it.
+///
+/// A rename that frees a file waits until its blocks are written and discarded. That can take as
+/// long as the sync, and a change of primary replaces many files while clients wait. A process
+/// without a runtime frees the file itself, because it may need to have one thread.
+struct OldFile(Option<OwnedFd>);
+
+impl OldFile {
+    fn hold(path: &Path) -> Self {
+        Self(open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).ok())
+    }
+}
+
+impl Drop for OldFile {
+    fn drop(&mut self) {
+        if let (Some(file), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
+            runtime.spawn_blocking(move || drop(file));
+        }
+    }
 }
 
 fn write(
@@ -58,6 +83,24 @@ mod tests {
         assert_eq!(fs::symlink_metadata(&path).unwrap().mode() & 0o777, 0o600);
         assert_eq!(fs::read(&other).unwrap(), b"other");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
+    }
+
+    #[test]
+    fn replaced_files_do_not_stay_open() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state");
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        runtime.block_on(async {
+            write_durably(&path, b"first", 0o600).unwrap();
+            write_unsynced(&path, b"second", 0o600).unwrap();
+            write_durably(&path, b"third", 0o600).unwrap();
+        });
+        // This waits for the runtime's threads.
+        drop(runtime);
+        assert_eq!(fs::read(&path).unwrap(), b"third");
+        let open = fs::read_dir("/proc/self/fd").unwrap().flatten();
+        let mut targets = open.filter_map(|entry| fs::read_link(entry.path()).ok());
+        assert!(!targets.any(|target| target.starts_with(dir.path())));
     }
 
     #[test]
