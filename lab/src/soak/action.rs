@@ -14,6 +14,9 @@ use std::time::Duration;
 
 /// How long a fault lasts at most once writes have resumed. It is longer than a lease.
 const FAULT_MAX: Duration = Duration::from_millis(2_500);
+/// MySQL suspects a member after 5 s of silence, and expels it some seconds later. That can happen after
+/// a short partition has ended, and belongs to its round.
+const EXPULSION_DELAY: Duration = Duration::from_secs(10);
 
 /// What happens in a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,9 +175,15 @@ impl Round {
             Action::Fault(fault) => {
                 let members = (primary.as_str(), expendable.as_str());
                 let lasts = fault.lasts().min(FAULT_MAX);
-                return runner::inject_and_heal(cluster, fault, members, load, lasts)
-                    .await
-                    .map(drop);
+                runner::inject_and_heal(cluster, fault, members, load, lasts).await?;
+                let is_partition = matches!(
+                    fault,
+                    Fault::CutOff | Fault::StandbyCutOff | Fault::OneWayIn | Fault::OneWayOut
+                );
+                if is_partition && engine == Engine::Mysql && cluster.base().group {
+                    tokio::time::sleep(EXPULSION_DELAY).await;
+                }
+                return Ok(());
             }
         };
         cluster.operate(&Vec::from_iter(line.split(' '))).await.map(drop)
