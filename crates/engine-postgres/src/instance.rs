@@ -105,7 +105,8 @@ impl Instance for PostgresServer {
         let upgrades = self.clone().finish_upgrades(cluster.consensus.clone());
         let (consensus, snapshot) = (cluster.consensus.clone(), cluster.snapshot.clone());
         let catch_up = crate::catch_up::run(self.clone(), ClusterHandle { consensus, snapshot });
-        tokio::join!(upgrades, catch_up, SlotSynchronizer::new(self, cluster).run());
+        let slots = SlotSynchronizer::new(self.clone(), cluster);
+        tokio::join!(upgrades, catch_up, slots.run(), self.watch_shutdowns());
     }
 
     async fn peer_call(

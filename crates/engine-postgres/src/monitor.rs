@@ -4,6 +4,7 @@ use crate::PostgresServer;
 use anyhow::Result;
 use async_trait::async_trait;
 use sempre_engine::Observer;
+use sempre_guard::GuardStatus;
 use sempre_model::{
     observation::{Database, Role},
     rollback::LogSample,
@@ -15,9 +16,11 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UnixStream,
     task::JoinSet,
-    time::sleep,
+    time::{sleep, timeout},
 };
 
+/// The time for which a shutdown waits for a silent replication client.
+const SILENT_CLIENTS_AFTER: Duration = Duration::from_secs(2);
 /// An SSLRequest. The postmaster answers it with one byte from a new process, which is a cheap proof
 /// that the server still accepts connections.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
@@ -86,6 +89,24 @@ impl PostgresServer {
         let pid_file = tokio::fs::read_to_string(self.dir.data().join("postmaster.pid")).await;
         pid_file.is_ok_and(|text| text.lines().nth(7).map(str::trim) == Some("ready"))
             && self.probe_postmaster().await.is_ok()
+    }
+
+    /// Ends the silent replication clients of each shutdown that takes long.
+    pub async fn watch_shutdowns(&self) {
+        let mut status = self.guard.status();
+        let is_stopping =
+            |status: &GuardStatus| status.postmaster.as_ref().is_some_and(|p| p.stopping.is_some());
+        while status.wait_for(is_stopping).await.is_ok() {
+            let ends = async { status.wait_for(|status| !is_stopping(status)).await.is_ok() };
+            if timeout(SILENT_CLIENTS_AFTER, ends).await.is_ok() {
+                continue;
+            }
+            if let Err(error) = self.instance.shorten_sender_timeout() {
+                tracing::warn!(%error, "could not limit the wait for replication clients");
+            }
+            // If the guard is gone, the loop ends.
+            let _ = status.wait_for(|status| !is_stopping(status)).await;
+        }
     }
 
     /// Returns when the data are shut down cleanly, and only a lagging archiver keeps the server up.

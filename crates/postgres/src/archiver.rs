@@ -2,6 +2,7 @@
 //! and processes, so that it is also known during a shutdown.
 
 use crate::Instance;
+use nix::unistd::Pid;
 use std::{fs, time::Duration};
 
 /// The WAL files that wait for the archiver.
@@ -35,21 +36,20 @@ impl Instance {
         if !self.control_data().is_ok_and(|control| control.state.is_clean()) {
             return false;
         }
-        let titles = self.process_titles();
-        let runs = |kind: &str| {
-            let title = format!("postgres: {}: {kind}", self.me);
-            titles.iter().any(|found| found.starts_with(title.as_bytes()))
-        };
+        let runs = |kind| !self.processes_of_kind(kind).is_empty();
         runs("archiver") && !runs("walsender")
     }
 
-    /// The command lines of the processes that work in the data directory.
-    fn process_titles(&self) -> Vec<Vec<u8>> {
+    /// The processes that work in the data directory, and whose title begins with `kind`.
+    pub(crate) fn processes_of_kind(&self, kind: &str) -> Vec<Pid> {
+        let title = format!("postgres: {}: {kind}", self.me);
+        let has_title = |line: Vec<u8>| line.starts_with(title.as_bytes());
         let data_dir = fs::canonicalize(&self.layout.data_dir).ok();
         let processes = fs::read_dir("/proc").into_iter().flatten().flatten().map(|p| p.path());
         processes
             .filter(|process| fs::read_link(process.join("cwd")).ok() == data_dir)
-            .filter_map(|process| fs::read(process.join("cmdline")).ok())
+            .filter(|process| fs::read(process.join("cmdline")).is_ok_and(has_title))
+            .filter_map(|process| process.file_name()?.to_str()?.parse().ok().map(Pid::from_raw))
             .collect()
     }
 }

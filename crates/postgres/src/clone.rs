@@ -113,7 +113,7 @@ impl Instance {
         files::write_atomically(&self.tool_pass_file(), &source.pass_lines())?;
         // Member names have no colon, so this connection is not mistaken for the standby.
         let name = format!("{}:clone", self.me);
-        let conninfo = source.conninfo(self, &name, &self.tool_pass_file(), None);
+        let conninfo = source.conninfo(self, &name, &self.tool_pass_file(), None, "");
         let mut tool = command::command(&self.installation.program("pg_basebackup"));
         tool.arg("-D").arg(work).arg("-d").arg(format!("{conninfo} {PATIENT}"));
         tool.args(["--wal-method=stream", "--checkpoint=fast", "--progress", "--no-password"]);

@@ -257,17 +257,18 @@ impl Upstream {
     /// A connection string without a password, for PostgreSQL's tools and `primary_conninfo`.
     ///
     /// The upstream ignores the placeholder parameter `sempre.upstream`. It makes
-    /// `pg_stat_wal_receiver` show which member this standby streams from.
+    /// `pg_stat_wal_receiver` show which member this standby streams from. `options` are appended to it.
     pub(crate) fn conninfo(
         &self,
         instance: &Instance,
         application_name: &str,
         pass_file: &std::path::Path,
         database: Option<&str>,
+        options: &str,
     ) -> String {
         let hosts = self.hosts.join(",");
         let ports = vec![self.port.to_string(); self.hosts.len().max(1)].join(",");
-        let upstream = format!("-c sempre.upstream={}", self.member);
+        let upstream = format!("-c sempre.upstream={}{options}", self.member);
         let pass_file = pass_file.to_string_lossy();
         let mut parts = vec![
             ("host", hosts.as_str()),
@@ -351,7 +352,7 @@ mod tests {
             encryption: Encryption::Mutual,
         };
         let instance = instance();
-        let text = upstream.conninfo(&instance, "a", Path::new("/x/pg'pass"), None);
+        let text = upstream.conninfo(&instance, "a", Path::new("/x/pg'pass"), None, "");
         assert!(text.contains("host='10.0.0.2,fd00::2' port='5432,5432'"), "{text}");
         assert!(text.contains(r"passfile='/x/pg\'pass'"), "{text}");
         assert!(!text.contains("cret"), "{text}");

@@ -49,6 +49,7 @@ mod roles;
 mod salvage;
 mod saved_config;
 mod seed;
+mod sender_timeout;
 mod session;
 mod settings;
 mod slot_copy;

@@ -49,7 +49,7 @@ impl Instance {
         let passwords = source.pass_lines_of(ADMIN_ROLE, admin_password);
         files::write_atomically(&self.tool_pass_file(), &passwords)?;
         let name = format!("{}:rewind", self.me);
-        let conninfo = source.conninfo(self, &name, &self.tool_pass_file(), Some(DATABASE));
+        let conninfo = source.conninfo(self, &name, &self.tool_pass_file(), Some(DATABASE), "");
         // Of two values for a key, libpq uses the last.
         let options = quote_conninfo(&admin_options(self.installation.major));
         let conninfo = format!("{conninfo} user={ADMIN_ROLE} options={options}");

@@ -6,6 +6,7 @@ mod reference;
 use crate::{
     Encryption, Instance, Upstream,
     parameters::{FLOORED, MIN_SENDERS, canonical, check_parameter, parse_integer},
+    sender_timeout,
 };
 use sempre_model::{
     cluster_state::SyncSet, ids::MemberId, incarnation::ReplicaNames, policy::Durability,
@@ -136,7 +137,7 @@ pub(crate) fn quote(value: &str) -> String {
 ///
 /// The timeouts detect a dead connection quickly. Each side sends a message at least once per
 /// second, or replies to a request after half the timeout.
-pub(crate) const DEFAULTS: [(&str, &str); 12] = [
+pub(crate) const DEFAULTS: [(&str, &str); 11] = [
     ("hot_standby_feedback", "off"),
     // The allowed lag of a standby that has no slot yet, such as a running clone.
     ("wal_keep_size", "128MB"),
@@ -144,7 +145,6 @@ pub(crate) const DEFAULTS: [(&str, &str); 12] = [
     ("wal_retrieve_retry_interval", "100ms"),
     ("wal_receiver_status_interval", "1s"),
     ("wal_receiver_timeout", "5s"),
-    ("wal_sender_timeout", "5s"),
     // Dead clients are detected within about 20 s. `tcp_user_timeout` would also end a client that
     // does not read, so the audit finds the dead ones that have unacknowledged data.
     ("tcp_keepalives_idle", "10"),
@@ -247,7 +247,7 @@ impl Settings {
                 line(name, value);
             }
         }
-        for (name, value) in self.managed(instance, &local.ident, runs_logical) {
+        for (name, value) in self.managed(instance, local, runs_logical) {
             line(name, &value);
         }
         let destination = self.wanted("log_destination", local);
@@ -286,7 +286,7 @@ impl Settings {
     fn managed(
         &self,
         instance: &Instance,
-        ident: &Path,
+        local: &Local,
         runs_logical: bool,
     ) -> Vec<(&'static str, String)> {
         let path = |p: &Path| p.to_string_lossy().into_owned();
@@ -299,9 +299,11 @@ impl Settings {
             self.is_logical() && runs_logical && major >= 17 && self.replay_delay_ms == 0;
         let database = sync_slots.then_some(crate::roles::DATABASE);
         let name = self.names.application_name(&instance.me);
+        let has_timeout = self.wanted(sender_timeout::PARAMETER, local).is_some();
+        let options = if has_timeout { "" } else { sender_timeout::OPTION };
         let (conninfo, slot) = match &self.upstream {
             Some(upstream) => (
-                upstream.conninfo(instance, &name, &instance.pass_file(), database),
+                upstream.conninfo(instance, &name, &instance.pass_file(), database, options),
                 self.names.slot(&instance.me),
             ),
             None => (String::new(), String::new()),
@@ -313,7 +315,7 @@ impl Settings {
         let mut lines = vec![
             ("data_directory", path(&instance.layout.data_dir)),
             ("hba_file", path(&instance.hba_file())),
-            ("ident_file", path(ident)),
+            ("ident_file", path(&local.ident)),
             ("listen_addresses", instance.listen_addresses.join(",")),
             ("port", instance.port.to_string()),
             ("unix_socket_directories", sockets.join(",")),

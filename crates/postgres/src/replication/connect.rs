@@ -48,14 +48,14 @@ impl Instance {
                 });
             }
         };
-        let options = admin_options(self.installation.major);
+        let options = admin_options(self.installation.major) + self.sender_timeout_option();
         let login = LoginParameters { role: ADMIN_ROLE, password: admin_password, name, options };
         log_in(Box::new(stream), at, &login, None).await
     }
 
     /// A replication connection to another member's server, on its first address that answers.
     pub async fn remote_replication(&self, upstream: &Upstream, name: &str) -> Result<Replication> {
-        let options = unprivileged_options(self.installation.major);
+        let options = unprivileged_options(self.installation.major) + self.sender_timeout_option();
         let login =
             LoginParameters { role: REPLICATION_ROLE, password: &upstream.password, name, options };
         let mut failures = Vec::new();

@@ -31,7 +31,7 @@ async fn clone_outlasts_a_stall_that_would_end_streaming() -> Result<()> {
         assert!(b.instance.cloned_wal() <= Some(on_a.flush_lsn().await?));
         let group = base_backup(root.path()).unwrap();
         killpg(group, Signal::SIGSTOP)?;
-        // `wal_sender_timeout` is 5 s.
+        // A standby is disconnected after 5 s.
         tokio::time::sleep(Duration::from_secs(8)).await;
         killpg(group, Signal::SIGCONT)?;
         anyhow::Ok(())

@@ -45,7 +45,10 @@ fn switchover_is_validated_scheduled_and_executed() {
     cluster.ok(&["config", "set", "postgresql.wal_sender_timeout=0"]);
     cluster.until("the timeout is off", |cluster| {
         let shown = query(&cluster.member("m1").direct(), "show wal_sender_timeout").ok()?;
-        (shown == "0").then_some(())
+        let sql = "select conninfo !~ 'wal_sender_timeout' from pg_stat_wal_receiver \
+             where status = 'streaming'";
+        let has_reconnected = query(&cluster.member("m2").direct(), sql).ok()? == "t";
+        (shown == "0" && has_reconnected).then_some(())
     });
     let receiver = cluster.backend("m2", "walreceiver").unwrap();
     signal(receiver, Signal::SIGSTOP);
