@@ -37,7 +37,14 @@ impl PhysicalSlots {
         let kept = self.primary.take().filter(|(generation, _)| *generation == record.generation);
         let round = match (record.phase == Phase::Serving, is_primary, is_standby) {
             (true, true, false) => on_primary(server, own, record).await,
-            (true, false, true) => self.on_standby(server, own, record, kept).await,
+            (true, false, true) => {
+                let round = async {
+                    let mut warnings = self.on_standby(server, own, record, kept).await?;
+                    warnings.extend(horizon_warning(server, own, record).await?);
+                    Ok(warnings)
+                };
+                round.await
+            }
             _ => return Vec::new(),
         };
         round.unwrap_or_else(|error| {
@@ -168,6 +175,27 @@ async fn on_primary(
         )
     });
     Ok(undeclared.into_iter().chain(lost).collect())
+}
+
+/// Reports the users' unused slots on a standby that have an `xmin`, as a former primary's do.
+/// Housekeeping releases only those that the policy declares.
+async fn horizon_warning(
+    server: &PostgresServer,
+    own: &Session,
+    record: &ClusterState,
+) -> Result<Option<Warning>> {
+    let (me, declared) = (&server.instance.me, record.policy.physical_slot_names());
+    let mut slots = own.user_slots().await?;
+    slots.retain(|slot| {
+        slot.has_horizon && slot.active_pid.is_none() && !declared.contains(&slot.name.as_str())
+    });
+    Ok(list(slots.into_iter().map(|slot| slot.name)).map(|names| {
+        Warning::new(
+            format!("the unused physical slot {names} on the standby {me} has an xmin"),
+            "with hot_standby_feedback, it keeps VACUUM on the primary from removing rows",
+            format!("start its consumer, or run pg_drop_replication_slot() on {me}"),
+        )
+    }))
 }
 
 fn retains_wal(slot: &Slot) -> bool {

@@ -37,3 +37,17 @@ fn status_names_the_transaction_that_holds_the_horizon() {
     sql(&cluster, "m1", "rollback prepared 'forgotten'");
     cluster.until_healthy();
 }
+
+#[test]
+fn status_names_a_users_slot_that_holds_the_horizon_on_a_former_primary() {
+    let mut cluster = start(&["m1", "m2", "m3"], &["postgresql.hot_standby_feedback=on"]);
+    until_sql(&cluster, "m1", "select count(xmin) from pg_replication_slots", "2");
+    cluster.stop("m3");
+    sql(&cluster, "m1", "select pg_copy_physical_replication_slot('sempre_m3', 'reports')");
+    cluster.switchover(&["--to", "m2"]);
+    until_warning(&cluster, "reports on the standby m1 has an xmin");
+    sql(&cluster, "m1", "select pg_drop_replication_slot('reports')");
+    cluster.until("the warning is gone", |cluster| {
+        (!cluster.status()?["oddities"].to_string().contains("has an xmin")).then_some(())
+    });
+}
