@@ -29,6 +29,8 @@ const FILTERS: [&str; 9] = [
 ];
 /// MariaDB received a GTID with a lower number than it has: the primary's binary log was reset.
 const OUT_OF_ORDER: u32 = 1950;
+/// The error code of a statement that waited too long for a lock.
+const LOCK_WAIT_TIMEOUT: u16 = 1205;
 
 /// The replication source of a standby.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -155,6 +157,21 @@ impl Session {
     /// The state of replication.
     pub async fn link(&mut self) -> Result<ReplicationState> {
         Ok(self.status().await?.map_or(ReplicationState::Off, |status| status.link()))
+    }
+
+    /// Makes MariaDB's replication begin at the end of its own binary log.
+    ///
+    /// The statement holds a mutex while it waits for a backup lock, and `mariadb-backup` needs that
+    /// mutex to finish. So it waits only briefly, and is repeated.
+    async fn continue_from_binary_log(&mut self) -> Result<()> {
+        let set = "SET STATEMENT lock_wait_timeout = 1 FOR \
+            SET GLOBAL gtid_slave_pos = @@global.gtid_binlog_pos";
+        loop {
+            match self.run([set]).await {
+                Err(Error::Server { code: LOCK_WAIT_TIMEOUT, .. }) => sleep(20 * POLL).await,
+                done => return done,
+            }
+        }
     }
 
     /// Whether MySQL's applier threads can keep running when the source changes. Starting them is
@@ -310,13 +327,13 @@ impl Instance {
         }
         session.set_acknowledges(upstream.counts).await?;
         session.stop_replicating().await?;
-        let begin = match session.flavour {
-            Flavour::Mariadb => "SET GLOBAL gtid_slave_pos = @@global.gtid_binlog_pos",
-            Flavour::Mysql => "RESET REPLICA ALL",
-        };
+        match session.flavour {
+            Flavour::Mariadb => session.continue_from_binary_log().await?,
+            Flavour::Mysql => session.run(["RESET REPLICA ALL"]).await?,
+        }
         let from = self.source_options(session.flavour, upstream);
         let change = format!("{change} {from}, {position}");
-        session.run([begin, &change, &session.translate("START SLAVE")]).await
+        session.run([&change, &session.translate("START SLAVE")]).await
     }
 
     /// The options of `CHANGE MASTER` that describe the connection to `upstream`.

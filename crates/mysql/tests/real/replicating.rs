@@ -305,3 +305,28 @@ async fn end_of_a_transaction_is_seen_despite_frequent_polling() {
     client.run(["COMMIT"]).await.unwrap();
     until("it is over", async || !busy.look(&mut session).await.unwrap()).await;
 }
+
+#[tokio::test]
+async fn standby_that_reconnects_lets_its_backup_finish() {
+    let root = temp_dir();
+    let a = Server::first(root.path()).await;
+    let b = a.standby_of(root.path(), "b", 2, true).await;
+    a.write(1).await;
+    until("b has it", async || b.rows().await == ["1"]).await;
+    let (mut backup, mut session) = (b.session().await, b.session().await);
+    backup.run(["BACKUP STAGE START", "BACKUP STAGE BLOCK_COMMIT"]).await.unwrap();
+    let finish = async {
+        let waiting = "SELECT COUNT(*) FROM information_schema.PROCESSLIST \
+            WHERE STATE = 'Waiting for backup lock' AND INFO LIKE '%gtid_slave_pos%'";
+        let mut other = b.session().await;
+        until("the standby waits", async || other.query(waiting).await.unwrap().value() == "1")
+            .await;
+        // This is what `mariadb-backup` does under its lock.
+        let read = timeout(Duration::from_secs(20), backup.query("SHOW VARIABLES")).await;
+        read.expect("the backup is deadlocked").unwrap();
+        backup.run(["BACKUP STAGE END"]).await.unwrap();
+    };
+    tokio::join!(b.follow(&mut session, &a, true), finish);
+    a.write(2).await;
+    until("b has both rows", async || b.rows().await == ["1", "2"]).await;
+}
