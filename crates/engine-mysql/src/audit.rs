@@ -60,6 +60,11 @@ impl Auditor {
                 session
             }
         };
+        if let Some(to) = server.donor.end_blocking(&mut session).await? {
+            let text =
+                format!("ended the stalled clone of {to}, because clients waited for its lock");
+            instance.shared.repairs.report("stalled-clone", text);
+        }
         let findings = self.check(server, &mut session).await?;
         self.session = Some(session);
         let name =

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use sempre_engine::Outcome;
 use sempre_guard::StopMode;
 use sempre_model::{MemberId, Topology, command::Change};
-use sempre_mysql::{Flavour, History, Source};
+use sempre_mysql::{Flavour, History, Session, Source};
 use sempre_net::{CallError, RpcError};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -31,6 +31,8 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 const ANSWER_WITHIN: Duration = Duration::from_secs(50);
 /// A clone that has begun waits this long for a donor that is unreachable.
 const OUTAGE_MAX: Duration = Duration::from_secs(300);
+/// While clients wait for the clone's backup lock, the donor waits this long for a request.
+const BLOCKING_MAX: Duration = Duration::from_secs(10);
 
 /// The interval at which the files of a MySQL clone are measured.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -78,6 +80,24 @@ impl CloneDonor {
         if let Ok(mut slot) = self.reading.try_lock() {
             slot.take_if(|reading| reading.asked.elapsed() > OUTAGE_MAX + 2 * CHUNK_TIMEOUT);
         }
+    }
+
+    /// Ends a stalled clone whose backup lock holds up clients. Returns its recipient.
+    pub(crate) async fn end_blocking(&self, session: &mut Session) -> Result<Option<MemberId>> {
+        let is_stalled = |reading: &ServedClone| {
+            !reading.is_complete() && reading.asked.elapsed() > BLOCKING_MAX
+        };
+        if !self.reading.try_lock().is_ok_and(|slot| slot.as_ref().is_some_and(is_stalled)) {
+            return Ok(None);
+        }
+        let waiting = "SELECT COUNT(*) FROM information_schema.PROCESSLIST \
+            WHERE STATE = 'Waiting for backup lock' AND USER <> 'system user' AND TIME >= 2";
+        if session.query(waiting).await?.value() == "0" {
+            return Ok(None);
+        }
+        let slot = self.reading.try_lock().ok();
+        let ended = slot.and_then(|mut slot| slot.take_if(|reading| is_stalled(reading)));
+        Ok(ended.map(|reading| reading.to))
     }
 }
 

@@ -21,6 +21,7 @@ mod rotation;
 mod routing;
 mod shutdown;
 mod sites;
+mod stalled_clone;
 mod undo;
 mod waiting_commits;
 mod zones;
