@@ -59,6 +59,12 @@ pub enum BackupRequest {
         /// The repository's name.
         name: String,
     },
+    /// Ends the base backup that is running.
+    Cancel {
+        /// The repository. It may be omitted if there is only one.
+        #[serde(default)]
+        repository: Option<String>,
+    },
     /// Makes a base backup.
     Run {
         /// The repository. It may be omitted if there is only one.

@@ -17,7 +17,7 @@ use std::{
 };
 
 /// A backup fails if the log that it waits for does not grow for this long.
-const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The first and the longest interval at which the archive is polled.
 const POLL_MIN: Duration = Duration::from_millis(25);
 const POLL_MAX: Duration = Duration::from_secs(2);

@@ -10,7 +10,7 @@ use std::{
 };
 
 /// Waiting ends when the archive or the standby has made no progress for this long.
-const STALL: Duration = Duration::from_secs(120);
+const STALL: Duration = Duration::from_secs(600);
 /// The longest pause between two checks.
 const POLL_MAX: Duration = Duration::from_secs(1);
 /// How often a backup is started before a gap after its start is an error.

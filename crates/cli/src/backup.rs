@@ -85,6 +85,10 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
         BackupTask::Run { repository, member, full, .. } => {
             make(global, &client, BackupRequest::Run { repository, member, full }).await
         }
+        BackupTask::Cancel { repository } => {
+            let request = BackupRequest::Cancel { repository };
+            ask(global, &client, &request, "the backup was cancelled").await
+        }
         BackupTask::Forget { backup, repository, yes } => {
             forget(global, &client, repository, &backup, yes).await
         }

@@ -22,8 +22,15 @@ pub(super) fn live_members(snapshot: &AgentSnapshot, repository: &str) -> BTreeM
     live_members.map(|(member, heard)| (member.clone(), does(heard))).collect()
 }
 
+/// Whether the replay of a standby is paused or far behind.
+pub(super) fn is_stale(snapshot: &AgentSnapshot, member: &MemberId) -> bool {
+    let database = snapshot.heard.get(member).and_then(|heard| heard.observation.database.as_ref());
+    database.is_some_and(|d| d.role == Role::Standby && d.replay.is_stale())
+}
+
 /// The default source of a base backup: an idle streaming standby with the highest position,
-/// otherwise the primary. A delayed standby is never the source.
+/// otherwise the primary. A delayed or stale standby is never the source, because the backup would
+/// be older than its date.
 ///
 /// Only physical replication gives all members the same blocks. With the other engines, a backup of
 /// another member would store everything again, so the previous source is preferred.
@@ -37,6 +44,7 @@ pub(super) fn backup_source(snapshot: &AgentSnapshot, repository: &str) -> Optio
         runs && stored.is_reached_by(name)
             && record.members.contains_key(*name)
             && !record.is_delayed(name)
+            && !is_stale(snapshot, name)
             && !record.is_restoring(name)
             && now.saturating_sub(heard.at) < record.policy.detect_ms * SILENT
     });

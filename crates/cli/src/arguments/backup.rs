@@ -77,6 +77,12 @@ pub enum BackupTask {
         #[arg(long, value_name = "NAME", conflicts_with_all = ["repository", "member", "files"])]
         images: Option<String>,
     },
+    /// End the base backup that is running
+    Cancel {
+        /// Its repository, if there are several
+        #[arg(long, value_name = "NAME")]
+        repository: Option<String>,
+    },
     /// Manage backups of block devices, raw files and NBD exports
     Images {
         /// The subcommand.

@@ -7,7 +7,11 @@ mod repository;
 mod rotate;
 
 use super::{
-    RepositoryAccess, access::open, listing, listing::is_archived, members::backup_source,
+    RepositoryAccess,
+    access::open,
+    listing,
+    listing::is_archived,
+    members::{backup_source, is_stale},
 };
 use crate::proposal;
 use sempre_api::{ActionError, BackupRequest, codes};
@@ -54,6 +58,16 @@ impl BackupRequestHandler {
                 let version = self.propose(BackupChange::RemoveRepository { name }).await?;
                 Ok(json!({"version": version}))
             }
+            BackupRequest::Cancel { repository } => {
+                let repository = resolve_name(record, repository.as_deref())?.to_owned();
+                let Some(order) = record.backups.orders.get(&repository) else {
+                    let why = format!("no base backup to {repository} is running");
+                    return Err(codes::REFUSED.error("no backup was cancelled", why));
+                };
+                let outcome = Err("an operator cancelled it".to_owned());
+                let end = BackupChange::End { repository, version: order.version, outcome };
+                Ok(json!({"version": self.propose(end).await?}))
+            }
             BackupRequest::Run { repository, member, full } => {
                 let repository = resolve_name(record, repository.as_deref())?.to_owned();
                 let member = match member {
@@ -62,10 +76,15 @@ impl BackupRequestHandler {
                         let error = codes::REFUSED.error("the backup was not started", why);
                         return Err(error.next("Choose another member."));
                     }
+                    Some(member) if is_stale(&snapshot, &member) => {
+                        let why = format!("the replay of {member} is paused or far behind");
+                        let error = codes::REFUSED.error("the backup was not started", why);
+                        return Err(error.next("Choose another member, or wait until it is current."));
+                    }
                     Some(member) => member,
                     None => backup_source(&snapshot, &repository).ok_or_else(|| {
-                        let why = format!("no member with a running database has access to repository {repository}");
-let next = "Start the database on a member with access to the repository.";
+                        let why = format!("no member with a running and current database has access to repository {repository}");
+let next = "Start the database on a member with access to the repository, and let it catch up.";
 codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
                     })?,
                 };

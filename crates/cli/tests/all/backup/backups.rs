@@ -219,3 +219,28 @@ fn backup_commands_report_results_and_refusals() {
     cluster.ok(&["backup", "detach", "main", "--yes"]);
     assert!(cluster.ok(&["backup", "list"]).contains("no repository"));
 }
+
+#[test]
+fn cancelled_backup_ends_its_command_and_leaves_the_repository_usable() {
+    let mut cluster = Cluster::configure(vec![data("m1")]);
+    cluster.form(&["backup_max_bytes_per_s=10kB"]);
+    let folder = shared_folder(&cluster, "repository");
+    cluster.ok(&["backup", "init", "main", "--dir", folder.to_str().unwrap()]);
+    let (exit, _, error) = cluster.at("m1", &["backup", "cancel"]);
+    assert!(exit == 3 && error.contains("no base backup to main"), "{error}");
+    std::thread::scope(|scope| {
+        let run = scope.spawn(|| cluster.at("m1", &["backup", "run"]));
+        cluster.until("the backup copies files", |cluster| {
+            let status = cluster.status()?;
+            (status["repositories"][0]["progress"]["done_bytes"].as_u64()? > 0).then_some(())
+        });
+        cluster.ok(&["backup", "cancel"]);
+        let (exit, _, error) = run.join().unwrap();
+        assert!(exit != 0 && error.contains("an operator cancelled it"), "{error}");
+    });
+    cluster.ok(&["config", "set", "backup_max_bytes_per_s=0"]);
+    cluster.ok(&["backup", "run"]);
+    cluster.ok(&["backup", "verify"]);
+    let listed = json(&cluster.ok(&["--json", "backup", "list"]));
+    assert_eq!(listed["repositories"][0]["backups"].as_array().unwrap().len(), 1, "{listed}");
+}
