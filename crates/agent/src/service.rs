@@ -146,7 +146,10 @@ impl Service {
         if record.primary.as_ref() == Some(&to) && !forms {
             return Err(codes::ALREADY_PRIMARY.error(what, format!("{to} is the primary")));
         }
-        let request = Switchover { to: Some(to.clone()), at_unix_ms: None };
+        let request = Switchover {
+            accepts_replay_delay: record.feature_level >= sempre_model::FeatureLevel::REPLAY_WAIT,
+            ..Switchover::now(Some(to.clone()))
+        };
         let orderly = record.phase == Phase::Serving
             && record.primary.as_ref().is_some_and(|primary| {
                 snapshot.with_view(|view| leader::target(view, primary, &request)).is_ok()
@@ -341,7 +344,7 @@ impl Backend for Service {
         validate::check_action(self.driver, &action)?;
         match action {
             Action::Switchover { to, at_unix_ms } => {
-                self.switchover(Switchover { to, at_unix_ms }).await
+                self.switchover(Switchover::new(to, at_unix_ms)).await
             }
             Action::CancelSwitchover => {
                 self.commit(Change::CancelSwitchover, "switchover cancelled".into()).await

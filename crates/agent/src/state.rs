@@ -88,6 +88,8 @@ pub struct State {
     /// The guard killed the database at `crashed_at` because the lease expired.
     pub ended_by_lease: bool,
     pub not_streaming_since: Option<Millis>,
+    /// When the database last began to answer.
+    pub answers_since: Millis,
     /// The time since which the disk or the database has been unresponsive.
     pub hangs_since: Option<Millis>,
     pub fenced: Option<Fenced>,
@@ -190,6 +192,7 @@ impl State {
             crashed_at: None,
             ended_by_lease: false,
             not_streaming_since: None,
+            answers_since: 0,
             hangs_since: None,
             fenced: None,
             has_errant_transactions: false,
@@ -404,6 +407,8 @@ impl State {
             database.sync = Some(self.applied.sync.clone());
             database.sync_since_lsn = self.applied.sync_since.unwrap_or(Lsn(u64::MAX));
             database.promoted = self.applied.promoted;
+            database.awaits_standbys =
+                now < self.answers_since + sempre_decide::leader::FIRST_STREAM_MS;
             database.recovered_lsn = self.applied.recovered.unwrap_or(Lsn(u64::MAX));
             // The primary accepts clients only while it has a lease.
             let ends = running.is_some_and(|postmaster| postmaster.stopping.is_some());

@@ -81,8 +81,7 @@ mod tests {
         let cancel = Command { at_unix_ms: 1, change: Change::CancelSwitchover };
         let first = outcomes.apply(&mut record, 9, &cancel).unwrap_err();
         // The command would succeed now, but its proposer was already told that it was rejected.
-        record.switchover =
-            Some(sempre_model::cluster_state::Switchover { to: None, at_unix_ms: None });
+        record.switchover = Some(sempre_model::cluster_state::Switchover::now(None));
         assert_eq!(outcomes.apply(&mut record, 9, &cancel), Err(first));
         assert!(record.switchover.is_some());
     }

@@ -17,10 +17,10 @@ use sempre_model::{
     observation::{Database, DiskState, ProcessState, Role},
 };
 use std::collections::BTreeSet;
-use sync_set::{FIRST_STREAM_MS, keep_sync_set, trim};
+use sync_set::{keep_sync_set, trim};
 
-pub use sync_set::desired_sync;
 pub(crate) use sync_set::show;
+pub use sync_set::{FIRST_STREAM_MS, desired_sync};
 
 /// How long a switchover waits for the other standbys of the sync set to be fenced, ms. Those that
 /// are fenced by then form the initial sync set of the new primary.
@@ -348,7 +348,8 @@ fn replace_lost_primary(view: &LeaderView, why_not: &mut Vec<String>) -> Option<
     let ago = view.now.saturating_sub(failure.served_until);
     let served_until_unix_ms = match &view.record.phase {
         Phase::Promoting { served_until_unix_ms, .. } => *served_until_unix_ms,
-        _ => view.now_unix_ms.saturating_sub(ago),
+        // Clients have waited since a demotion began.
+        _ => view.now_unix_ms.saturating_sub(ago).min(served_until_hand_over(view)),
     };
     Some(Change::BeginFailover {
         expect: view.record.generation,
@@ -412,7 +413,7 @@ pub(crate) fn leave_full_disk(view: &LeaderView, why_not: &mut Vec<String>) -> O
     if view.observation(primary)?.disk != DiskState::Full {
         return None;
     }
-    let wish = Switchover { to: None, at_unix_ms: None };
+    let wish = Switchover::now(None);
     match target(view, primary, &wish) {
         Ok(to) => Some(Change::BeginHandOver { expect: view.record.generation, to }),
         Err(why) => {
@@ -430,11 +431,18 @@ pub(crate) fn begin_hand_over(view: &LeaderView, why_not: &mut Vec<String>) -> O
         return None;
     }
     let primary = view.record.primary.as_ref()?;
-    // The API has checked an immediate request, and a stopping primary has no alternative.
+    // The API has compared the target of an immediate request, and a stopping primary has no
+    // alternative.
     let is_unchecked = wish.at_unix_ms.is_some() && wish.to.is_none();
+    // Replay can fall behind during the checkpoint. Below the level, a failover's request looks like
+    // any other.
+    let waits_for_replay = wish.at_unix_ms.is_some()
+        || view.record.feature_level >= sempre_model::FeatureLevel::REPLAY_WAIT
+            && !wish.accepts_replay_delay
+            && view.observation(primary).is_some_and(|o| o.stopping.is_none());
     let chosen = target(view, primary, wish).and_then(|to| {
         let objection = crate::compare::switchover_objection(view.record, &to);
-        let late = || wish.at_unix_ms.and_then(|_| replay_objection(view, &to));
+        let late = || replay_objection(view, &to).filter(|_| waits_for_replay);
         objection.filter(|_| is_unchecked).or_else(late).map_or(Ok(to), Err)
     });
     match chosen {

@@ -60,7 +60,7 @@ pub fn check(view: &LeaderView) -> Result<MemberId, String> {
         }
         leader::replay_objection(view, name).map_or(Ok(()), Err)?;
         if member.can_lead() {
-            let wish = Switchover { to: Some(name.clone()), at_unix_ms: None };
+            let wish = Switchover::now(Some(name.clone()));
             leader::target(view, &primary, &wish)?;
         }
     }

@@ -70,7 +70,7 @@ pub(crate) fn fail_back(view: &LeaderView, _: &mut Vec<String>) -> Option<Change
 }
 
 fn can_take_over(view: &LeaderView, primary: &MemberId, member: &MemberId) -> bool {
-    let wish = Switchover { to: Some(member.clone()), at_unix_ms: None };
+    let wish = Switchover::now(Some(member.clone()));
     leader::target(view, primary, &wish).is_ok()
         && !view.record.comparisons.differs(member)
         && view.observation(member).is_some_and(|o| o.disk == DiskState::Healthy)

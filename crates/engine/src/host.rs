@@ -189,9 +189,12 @@ impl Host {
     pub(crate) fn forced_stop_event(&self) -> Option<Change> {
         let why = self.forced_stop.lock().unwrap_or_else(PoisonError::into_inner).take()?;
         let me = &self.config.name;
-        let text = format!(
-            "{me}: the shutdown {why} and was forced; crash recovery follows, which empties PostgreSQL's unlogged tables"
-        );
+        let effect = match self.record().engine() {
+            sempre_model::Engine::Postgresql => ", which empties unlogged tables",
+            _ => "",
+        };
+        let text =
+            format!("{me}: the shutdown {why} and was forced; crash recovery follows{effect}");
         Some(Change::Note { rule: crate::FORCED_STOP.into(), text })
     }
 

@@ -219,6 +219,21 @@ pub struct Switchover {
     pub to: Option<MemberId>,
     /// The earliest start, Unix ms. If absent, the switchover starts immediately.
     pub at_unix_ms: Option<u64>,
+    /// The switchover does not wait for a target that is behind in replay.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_replay_delay: bool,
+}
+
+impl Switchover {
+    /// A switchover that starts at `at_unix_ms`, or else immediately.
+    pub fn new(to: Option<MemberId>, at_unix_ms: Option<u64>) -> Self {
+        Self { to, at_unix_ms, accepts_replay_delay: false }
+    }
+
+    /// An immediate switchover.
+    pub fn now(to: Option<MemberId>) -> Self {
+        Self::new(to, None)
+    }
 }
 
 /// A single-use token for joining the cluster.

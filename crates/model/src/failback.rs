@@ -144,7 +144,7 @@ impl ClusterState {
                 self.failback.attempts = self.recent_failbacks(at_unix_ms).saturating_add(1);
                 self.failback.attempted_unix_ms = at_unix_ms;
                 self.failback.requested = true;
-                self.switchover = Some(Switchover { to: Some(to.clone()), at_unix_ms: None });
+                self.switchover = Some(Switchover::now(Some(to.clone())));
                 Ok(Some(format!(
                     "switchover to {to} requested: it is preferred, and has been healthy for {wait_ms} ms"
                 )))

@@ -53,6 +53,8 @@ impl FeatureLevel {
     pub const VERIFIED_COPIES: Self = Self(3);
     /// The level that adds backups of large files in parts, and concurrent uploads of the log.
     pub const LARGE_BACKUPS: Self = Self(3);
+    /// The level at which an immediate switchover waits for its target's replay.
+    pub const REPLAY_WAIT: Self = Self(3);
     /// The highest level that this binary supports.
     pub const SUPPORTED: Self = Self(3);
 
@@ -139,6 +141,9 @@ Change::RenewIncarnation { .. } => FeatureLevel::VERIFIED_COPIES,
                 BackupChange::Image { .. } => FeatureLevel::IMAGES,
                 _ => FeatureLevel::FIRST,
             },
+            Change::RequestSwitchover(request) if request.accepts_replay_delay => {
+                FeatureLevel::REPLAY_WAIT
+            }
             Change::Webhook(_) => FeatureLevel::WEBHOOKS,
             Change::Compared(_) => FeatureLevel::VERIFIED_COPIES,
             Change::Together(changes) => {

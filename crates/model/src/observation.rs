@@ -201,6 +201,9 @@ pub struct Database {
     /// received.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub syncs_after_replay: bool,
+    /// Primary: it has only just started, so its standbys may not have reconnected yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_standbys: bool,
 }
 
 /// A member's place in the queue for automatic clones and rewinds.

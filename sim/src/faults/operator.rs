@@ -33,7 +33,7 @@ impl World {
             0..35 => {
                 self.stats.count("operator: switchover");
                 let to = self.rng.chance(500).then_some(name);
-                Change::RequestSwitchover(Switchover { to, at_unix_ms: None })
+                Change::RequestSwitchover(Switchover::now(to))
             }
             35..40 => Change::CancelSwitchover,
             40..50 => {

@@ -218,7 +218,7 @@ impl World {
             }
             Fault::Switchover => {
                 let to = Some(name).filter(|name| self.record.primary.as_ref() != Some(name));
-                self.commit(Change::RequestSwitchover(Switchover { to, at_unix_ms: None }));
+                self.commit(Change::RequestSwitchover(Switchover::now(to)));
                 if self.rng.chance(300) {
                     let fault = [Fault::Crash, Fault::Cut, Fault::Hang][self.rng.index(3)];
                     let at = self.now + self.rng.range(0, 200);

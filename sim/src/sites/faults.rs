@@ -121,7 +121,7 @@ impl World {
         match takeover::switchover_target(&self.view(m, &self.voters(m))) {
             Ok(to) => {
                 self.stats.count("operator: site switchover");
-                let wish = Switchover { to: Some(to), at_unix_ms: None };
+                let wish = Switchover::now(Some(to));
                 self.ask_leader(m, Change::RequestSwitchover(wish));
             }
             Err(_) => self.stats.count("operator: site switchover refused"),
@@ -160,7 +160,7 @@ impl World {
         self.stats.count("operator: action within a site");
         let name = self.names[m].clone();
         let change = match self.rng.index(6) {
-            0 | 1 => Change::RequestSwitchover(Switchover { to: None, at_unix_ms: None }),
+            0 | 1 => Change::RequestSwitchover(Switchover::now(None)),
             2 => Change::BeginFailover {
                 expect: self.members[m].agent.record.generation,
                 cause: Cause::Manual,

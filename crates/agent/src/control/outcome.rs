@@ -34,6 +34,7 @@ impl ControlLoop {
                 && (old.database.downstreams != report.database.downstreams
                     || old.database.lsn != report.database.lsn));
         if report.answers && !old.answers {
+            self.state.answers_since = now;
             self.state.succeeded();
             self.state.configuring = true;
             self.schedule_housekeeping(now);

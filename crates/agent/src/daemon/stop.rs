@@ -88,7 +88,7 @@ impl Preparation {
         if !snapshot.is_primary() || snapshot.record.paused {
             return;
         }
-        let request = Switchover { to: None, at_unix_ms: None };
+        let request = Switchover::now(None);
         let refusal = |snapshot: &AgentSnapshot| {
             let barrier = snapshot.record.promotion_barrier().map(str::to_owned);
             barrier.or_else(|| {

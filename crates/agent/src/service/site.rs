@@ -146,7 +146,7 @@ impl Service {
             })
         };
         let to = Some(self.with_fresh_state(check).await?);
-        let request = Change::RequestSwitchover(Switchover { to, at_unix_ms: None });
+        let request = Change::RequestSwitchover(Switchover::now(to));
         Ok(self.propose(request).await?.version)
     }
 

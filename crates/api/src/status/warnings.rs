@@ -516,14 +516,19 @@ fn retained_log(snapshot: &Snapshot, member: &MemberStatus, found: &mut Vec<Warn
         return;
     }
     let (name, engine) = (&member.name, snapshot.record.engine());
+    let is_over_limit = limit != 0 && kept > limit;
     let kept = show_distance(engine, kept);
     let (what, why) = match engine.capabilities().positions {
+        Positions::Bytes if is_over_limit => (
+            format!("{name} lacks {kept} of WAL, which is more than its slot may retain"),
+            "once that WAL is removed, it needs a repository or a new clone".to_owned(),
+        ),
         Positions::Bytes => (
             format!("the replication slot of {name} retains {kept} of WAL"),
             match limit {
                 0 => "slot_max_wal_bytes sets no limit, so the disk can fill up".to_owned(),
                 limit => format!(
-                    "above {} the slot is invalidated, and {name} must be reinitialized",
+                    "above {} the slot is invalidated, and {name} needs a repository or a new clone",
                     show_bytes(limit)
                 ),
             },
@@ -531,7 +536,7 @@ fn retained_log(snapshot: &Snapshot, member: &MemberStatus, found: &mut Vec<Warn
         Positions::Timestamps => return,
         Positions::Transactions => (
             format!("{name} still needs {kept} from the primary's binary log"),
-            format!("if the primary purges them, {name} must be reinitialized"),
+            format!("if the primary purges them, {name} needs a repository or a new clone"),
         ),
     };
     found.push(warning(what, why, format!("repair {name}, or run `sempre remove {name}`")));

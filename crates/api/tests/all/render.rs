@@ -45,8 +45,7 @@ fn warnings_show_cause_and_advice() {
     change_record(&mut snapshot, |record| {
         record.paused = true;
         record.sync.members.remove(&id("m3"));
-        record.switchover =
-            Some(Switchover { to: Some(id("m2")), at_unix_ms: Some(common::NOW + 3_600_000) });
+        record.switchover = Some(Switchover::new(Some(id("m2")), Some(common::NOW + 3_600_000)));
     });
     change_database(&mut snapshot, "m3", |d| d.lsn = Lsn(0x100_0000));
     change_database(&mut snapshot, "m1", |d| {

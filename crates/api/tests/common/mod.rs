@@ -335,8 +335,7 @@ impl Backend for FakeAgent {
             for action in &parts {
                 match action {
                     Action::Switchover { to, at_unix_ms: Some(at) } => {
-                        record.switchover =
-                            Some(Switchover { to: to.clone(), at_unix_ms: Some(*at) });
+                        record.switchover = Some(Switchover::new(to.clone(), Some(*at)));
                     }
                     Action::Switchover { to, at_unix_ms: None } => {
                         record.generation = record.generation.next();

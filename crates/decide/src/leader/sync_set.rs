@@ -23,8 +23,8 @@ const SYNC_JOIN_REPLAY_MS: u64 = 3_000;
 const PRIMARY_CURRENT_HEARTBEATS: u64 = 4;
 /// An idle standby replies once per second, so this time is added to `sync_timeout_ms`, ms.
 const IDLE_REPLY_MS: u64 = 1_500;
-/// How long the first standbys of a new primary may take to stream from it, ms.
-pub(super) const FIRST_STREAM_MS: u64 = 3_000;
+/// How long the standbys of a new or restarted primary may take to stream from it, ms.
+pub const FIRST_STREAM_MS: u64 = 3_000;
 
 pub(super) fn keep_sync_set(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
     let record = view.record;
@@ -114,8 +114,9 @@ pub fn desired_sync(view: &LeaderView, primary: &MemberId, database: &Database) 
         .chain(archive::eligible(view))
         .filter(|m| {
             let present = view.record.sync.members.contains(m);
-            // Its fence confirmed the standby, and it needs a moment to start streaming.
-            let first = present && database.promoted && waited < FIRST_STREAM_MS;
+            // The standby needs a moment to start streaming. Without it, commits would have one copy.
+            let is_new = database.promoted && waited < FIRST_STREAM_MS || database.awaits_standbys;
+            let first = present && is_new;
             let Some(downstream) = database.downstreams.get(m) else {
                 // An eligible repository without a connection is changing its archiver.
                 return first || present && view.record.archive(m).is_some();

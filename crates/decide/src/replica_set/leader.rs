@@ -134,7 +134,7 @@ pub(super) fn planned_target(view: &LeaderView) -> Option<MemberId> {
     if !must_leave || record.paused || record.phase != Phase::Serving {
         return None;
     }
-    leader::target(view, &primary.name, &Switchover { to: None, at_unix_ms: None }).ok()
+    leader::target(view, &primary.name, &Switchover::now(None)).ok()
 }
 
 fn hand_over_first(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {

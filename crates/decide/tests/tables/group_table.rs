@@ -101,7 +101,7 @@ pub fn promoted(all: &Cluster3) -> Option<String> {
 #[test]
 fn every_rule_is_reached() {
     let wish = |all: &mut Cluster3| {
-        all.record.switchover = Some(Switchover { to: Some(name("m1")), at_unix_ms: None });
+        all.record.switchover = Some(Switchover::now(Some(name("m1"))));
     };
     let hand_over = |all: &mut Cluster3| {
         all.record.phase = Phase::HandingOver { to: name("m1"), began_unix_ms: 0 };

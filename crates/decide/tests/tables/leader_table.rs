@@ -134,7 +134,7 @@ fn table() -> Vec<(&'static str, Cluster3, Change)> {
     let in_place_change = Change::Backup(Box::new(BackupChange::InPlace(begin)));
 
     let mut wish = Cluster3::serving("m1");
-    wish.record.switchover = Some(Switchover { to: Some(name("m2")), at_unix_ms: None });
+    wish.record.switchover = Some(Switchover::now(Some(name("m2"))));
     wish.observation("m0").hand_over_ready = true;
 
     let mut keep = Cluster3::serving("m1");
@@ -299,6 +299,17 @@ fn standby_that_must_apply_first_joins_the_sync_set_only_when_it_is_current() {
         let primary = all.heard[&name("m0")].observation.database.as_ref().unwrap();
         let desired = desired_sync(&all.view(), &name("m0"), primary);
         assert_eq!(desired.members.contains(&name("m2")), joins, "{must_apply} {delay_ms}");
+    }
+}
+
+#[test]
+fn restarted_primary_keeps_its_standbys_until_they_can_have_reconnected() {
+    let mut all = Cluster3::serving("m0");
+    all.database("m0").downstreams.clear();
+    for (awaits_standbys, k) in [(true, 1), (false, 0)] {
+        all.database("m0").awaits_standbys = awaits_standbys;
+        let primary = all.heard[&name("m0")].observation.database.as_ref().unwrap();
+        assert_eq!(desired_sync(&all.view(), &name("m0"), primary).k, k);
     }
 }
 

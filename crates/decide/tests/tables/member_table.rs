@@ -374,7 +374,7 @@ fn each_request_restarts_the_database_once() {
 #[test]
 fn checkpoint_precedes_the_demotion() {
     let mut situation = serving("m0");
-    situation.all.record.switchover = Some(Switchover { to: None, at_unix_ms: None });
+    situation.all.record.switchover = Some(Switchover::now(None));
     // No checkpoint while any router warms up, because it would be outdated afterwards.
     situation.all.observation("m2").warming = true;
     assert_eq!(situation.next(), None);

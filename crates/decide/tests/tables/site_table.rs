@@ -179,7 +179,7 @@ fn switchover_needs_a_reachable_ready_and_current_standby_site() {
 #[test]
 fn request_for_a_switchover_to_an_unreachable_site_is_dropped_after_a_wait() {
     let mut site = primary_site();
-    let request = Switchover { to: Some(name("r0")), at_unix_ms: None };
+    let request = Switchover::now(Some(name("r0")));
     apply(&mut site.record, Change::RequestSwitchover(request)).unwrap();
     contact(&mut site).age_ms = REACHABLE_MS;
     for (now_unix_ms, expected) in [(2_000, None), (60_000, Some("drop-site-switchover"))] {
@@ -221,7 +221,7 @@ fn release_is_refused_after_the_switchover_was_aborted() {
 #[test]
 fn standby_site_refuses_changes_that_belong_to_the_primary_site() {
     for change in [
-        Change::RequestSwitchover(Switchover { to: None, at_unix_ms: None }),
+        Change::RequestSwitchover(Switchover::now(None)),
         Change::SetHba { lines: Vec::new() },
         Change::SetMaintenance(true),
     ] {

@@ -49,7 +49,7 @@ fn switchover_waits_briefly_for_the_other_sync_standbys() {
 #[test]
 fn standby_without_a_reported_position_is_no_switchover_target() {
     let mut all = Cluster3::serving("m0");
-    let wish = Switchover { to: Some(name("m2")), at_unix_ms: None };
+    let wish = Switchover::now(Some(name("m2")));
     assert_eq!(target(&all.view(), &name("m0"), &wish), Ok(name("m2")));
     let old = &mut all.heard.get_mut(&name("m0")).unwrap().observation;
     let database = old.database.as_mut().unwrap();
@@ -74,7 +74,7 @@ fn clean_switchover_skips_a_standby_on_another_timeline() {
 fn scheduled_switchover_takes_a_standby_that_has_applied_the_log_or_waits() {
     for (delays, expected) in [([0, 0], Some("m1")), ([9_000, 0], Some("m2")), ([9_000; 2], None)] {
         let mut all = Cluster3::serving("m1");
-        all.record.switchover = Some(Switchover { to: None, at_unix_ms: Some(0) });
+        all.record.switchover = Some(Switchover::new(None, Some(0)));
         all.observation("m0").hand_over_ready = true;
         all.database("m1").replay.delay_ms = delays[0];
         all.database("m2").replay.delay_ms = delays[1];
@@ -84,9 +84,29 @@ fn scheduled_switchover_takes_a_standby_that_has_applied_the_log_or_waits() {
 }
 
 #[test]
+fn immediate_switchover_waits_for_replay_unless_it_is_urgent() {
+    let stop = Some(sempre_model::observation::Stopping::Member);
+    for (level, accepts_replay_delay, stopping, begins) in [
+        (3, false, None, false),
+        (3, true, None, true),
+        (3, false, stop, true),
+        (2, false, None, true),
+    ] {
+        let mut all = Cluster3::serving("m1");
+        all.record.feature_level = sempre_model::FeatureLevel(level);
+        all.record.switchover =
+            Some(Switchover { accepts_replay_delay, ..Switchover::now(Some(name("m2"))) });
+        (all.observation("m0").hand_over_ready, all.observation("m0").stopping) = (true, stopping);
+        all.database("m2").replay.delay_ms = 9_000;
+        let has_begun = proposed(&all).is_some_and(|(rule, _)| rule == "begin-hand-over");
+        assert_eq!(has_begun, begins, "{level} {accepts_replay_delay} {stopping:?}");
+    }
+}
+
+#[test]
 fn switchover_waits_for_routers_that_report_a_warm_up() {
     let mut all = Cluster3::serving("m1");
-    all.record.switchover = Some(Switchover { to: Some(name("m2")), at_unix_ms: None });
+    all.record.switchover = Some(Switchover::now(Some(name("m2"))));
     all.observation("m0").hand_over_ready = true;
     all.observation("m2").warming = true;
     let decision = sempre_decide::leader::decide(&all.view());
@@ -94,7 +114,7 @@ fn switchover_waits_for_routers_that_report_a_warm_up() {
     assert_eq!(decision.why_not, ["switchover: waiting for the connection warm-up on m2"]);
     // An unreachable member is not waited for, because only that member knows its time limit.
     all.silent_for("m2", 600);
-    all.record.switchover = Some(Switchover { to: Some(name("m1")), at_unix_ms: None });
+    all.record.switchover = Some(Switchover::now(Some(name("m1"))));
     assert_eq!(proposed(&all).map(|(rule, _)| rule), Some("begin-hand-over"));
 }
 
@@ -104,7 +124,7 @@ fn switchover_leaves_the_zone_for_a_standby_that_has_applied_the_log() {
     for (member, zone) in all.record.members.values_mut().zip(["a", "a", "b"]) {
         member.zone = Some(zone.into());
     }
-    let request = Switchover { to: None, at_unix_ms: None };
+    let request = Switchover::now(None);
     assert_eq!(target(&all.view(), &name("m0"), &request), Ok(name("m1")));
     all.database("m1").replay.delay_ms = 9_000;
     assert_eq!(target(&all.view(), &name("m0"), &request), Ok(name("m2")));
@@ -118,4 +138,21 @@ fn major_upgrade_needs_standbys_that_have_applied_the_log() {
     all.database("m2").replay.delay_ms = 5_000;
     let why = sempre_decide::major_upgrade::check(&all.view()).unwrap_err();
     assert!(why.contains("m2 has not applied the log"), "{why}");
+}
+
+#[test]
+fn stall_of_a_primary_that_fails_in_its_demotion_begins_with_the_demotion() {
+    let mut all = handing_over("m1");
+    all.silent_for("m0", 900);
+    for member in ["m1", "m2"] {
+        all.observation(member).grant_ms = 100;
+        all.database(member).receiver_age_ms = Some(900);
+    }
+    let proposal = proposed(&all);
+    let Some(("replace-lost-primary", Change::BeginFailover { served_until_unix_ms, .. })) =
+        proposal
+    else {
+        panic!("{proposal:?}")
+    };
+    assert_eq!(served_until_unix_ms, 77);
 }

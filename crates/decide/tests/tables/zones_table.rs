@@ -49,7 +49,7 @@ fn failover_and_switchover_prefer_the_primarys_zone_then_the_policy() {
             all
         });
         assert_eq!(promoted(&fencing).unwrap(), expected, "{zones:?} {zone} {member}");
-        let any = Switchover { to: None, at_unix_ms: None };
+        let any = Switchover::now(None);
         assert_eq!(target(&serving.view(), &name("m0"), &any), Ok(name(expected)));
     }
 }
@@ -159,7 +159,7 @@ fn failback_waits_for_uninterrupted_health() {
     assert!(!requests_at(&mut all, 110));
     assert!(!requests_at(&mut all, 119));
     assert!(requests_at(&mut all, 120));
-    assert_eq!(all.record.switchover, Some(Switchover { to: Some(name("m2")), at_unix_ms: None }));
+    assert_eq!(all.record.switchover, Some(Switchover::now(Some(name("m2")))));
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn failback_is_withdrawn_if_its_target_fails_but_an_operators_request_is_not() {
         let mut all = away();
         assert!(!requests_at(&mut all, 100) && requests_at(&mut all, 110));
         if is_replaced {
-            let wish = Switchover { to: Some(name("m2")), at_unix_ms: None };
+            let wish = Switchover::now(Some(name("m2")));
             apply(&mut all, Change::RequestSwitchover(wish));
         }
         all.observation("m2").disk = DiskState::Stalled;

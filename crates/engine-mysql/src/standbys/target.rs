@@ -5,10 +5,11 @@
 
 use crate::{MysqlJob, job::POLL, lacks::names};
 use anyhow::Result;
+use sempre_decide::leader::TARGET_DELAY_MAX_MS;
 use sempre_engine::Outcome;
 use sempre_model::{MemberId, Phase, command::Change};
 use sempre_mysql::{Session, Table};
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The time limit for the first comparison. The periodic one stands in if it is exceeded.
@@ -17,6 +18,8 @@ const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 const SURVEY_VALID_FOR: Duration = Duration::from_secs(1);
 /// The time that a late target gets to catch up. The leader aborts a demotion after 15 s.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(7);
+/// After this time, a standby that has not applied the log reports a delay that the leader rejects.
+const APPLY_TIMEOUT: Duration = Duration::from_millis(TARGET_DELAY_MAX_MS + 1_000);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state that the steps of a switchover share.
@@ -30,12 +33,15 @@ pub(crate) struct TargetCheck {
 }
 
 impl MysqlJob {
-    /// Finds the tables that the possible targets may lack.
+    /// Lets the possible targets apply the present log, and finds the tables that they may lack.
     pub(super) async fn survey_targets(&self) {
         let mut check = self.server.target_check.lock().await;
         if check.surveyed.is_some_and(|at| at.elapsed() < SURVEY_VALID_FOR) {
             return sleep(POLL).await;
         }
+        // A short delay proves nothing, because a long statement may have only just arrived. If this
+        // wait fails, the check after the writes have stopped remains.
+        let _ = timeout(APPLY_TIMEOUT, self.wait_for_targets()).await;
         check.suspects = self.server.instance.unique_tables().into_iter().collect();
         let survey = timeout(SURVEY_TIMEOUT, self.add_suspects(&mut check.suspects)).await;
         if let Err(error) = survey.unwrap_or_else(|late| Err(late.into())) {
@@ -47,12 +53,31 @@ impl MysqlJob {
         check.surveyed = Some(Instant::now());
     }
 
-    async fn add_suspects(&self, suspects: &mut Vec<Table>) -> Result<()> {
-        let mut session = self.server.brief_session().await?;
-        let targets = match self.record.switchover.as_ref().and_then(|request| request.to.clone()) {
+    async fn possible_targets(&self, session: &mut Session) -> Result<BTreeSet<MemberId>> {
+        Ok(match self.record.switchover.as_ref().and_then(|request| request.to.clone()) {
             Some(to) => [to].into(),
             None => session.connected_members().await?,
-        };
+        })
+    }
+
+    async fn wait_for_targets(&self) -> Result<()> {
+        let mut session = self.server.brief_session().await?;
+        let (targets, own) =
+            (self.possible_targets(&mut session).await?, session.committed().await?);
+        session.close().await;
+        for target in targets {
+            while let Ok(Some(lacks)) = self.server.lacks_of(&target, &[]).await
+                && !lacks.applied.has_all(&own)
+            {
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn add_suspects(&self, suspects: &mut Vec<Table>) -> Result<()> {
+        let mut session = self.server.brief_session().await?;
+        let targets = self.possible_targets(&mut session).await?;
         let known = self.server.instance.unique_tables();
         let tables = session.tables(|table| !table.is_volatile(), &known).await?;
         session.close().await;

@@ -148,6 +148,7 @@ impl PostgresJob {
     async fn rewind(&self, primary: &MemberId, lsn: Lsn) -> Result<()> {
         let cluster = self.record.cluster.as_ref().context("the cluster is not initialized")?;
         self.require_wal(primary, lsn).await?;
+        (self.progress)(format!("rewinding to {lsn}, after a checkpoint on {primary}"));
         self.instance().rewind(&self.upstream(primary)?, &cluster.secrets.admin).await?;
         match self.instance().first_missing_wal() {
             Some(missing) => self.require_wal(primary, missing).await,

@@ -11,6 +11,7 @@ use crate::{
     },
 };
 use nix::{sys::signal::Signal, unistd::Pid};
+use std::time::{Duration, Instant};
 
 /// Keeps the appliers of `standbys` busy until [`release`].
 fn occupy(cluster: &Cluster, standbys: &[&str]) {
@@ -104,6 +105,27 @@ fn mariadb_standbys_keep_receiving_while_they_apply() {
         release(&cluster, member);
         wait_for_value(&cluster, member, "SELECT COUNT(*) FROM t.w", "8");
     }
+}
+
+#[test]
+fn switchover_just_after_a_long_statement_waits_while_writes_go_on() {
+    let cluster = patient(&MARIADB, &["a", "b"]);
+    until_sync_set(&cluster, &["b"]);
+    occupy(&cluster, &["b"]);
+    std::thread::scope(|scope| {
+        let command = scope.spawn(|| cluster.at("a", &["switchover", "--yes"]));
+        let began = Instant::now();
+        cluster.until("the preparation of the switchover is over", |cluster| {
+            let status = cluster.status()?;
+            assert_eq!(status["phase"], "serving", "{status}");
+            (began.elapsed() > Duration::from_secs(7)).then_some(())
+        });
+        administer(&cluster, "a", "INSERT INTO t.w VALUES (1)");
+        release(&cluster, "b");
+        let (exit, _, error) = command.join().unwrap();
+        assert_eq!(exit, 0, "{error}");
+    });
+    assert_eq!(administer(&cluster, "b", "SELECT COUNT(*) FROM t.w").trim(), "2");
 }
 
 #[test]

@@ -1,7 +1,10 @@
 //! Standbys that cannot replay, or cannot get their WAL, do not hold up the cluster.
 
 use super::{Client, primary, sql, standbys, start, until_event, until_sql};
-use crate::common::{cluster::Cluster, writer::Writer};
+use crate::{
+    backup::backups::{json, shared_folder},
+    common::{cluster::Cluster, writer::Writer},
+};
 
 pub(super) const REPLAY_WAIT: &str =
     "select wait_event from pg_stat_activity where backend_type = 'startup'";
@@ -117,4 +120,24 @@ fn members_whose_wal_was_removed_are_cloned_again() {
     until_event(&cluster, &format!("{next} has removed the WAL at"));
     cluster.until_healthy();
     until_sql(&cluster, "m1", "select id from w", "1");
+}
+
+#[test]
+fn standby_with_paused_replay_takes_no_backup_and_is_accepted_only_by_a_failover() {
+    let cluster = start(&["m1", "m2"], &["sync_count=1"]);
+    let folder = shared_folder(&cluster, "repository");
+    cluster.ok(&["backup", "init", "main", "--dir", folder.to_str().unwrap()]);
+    sql(&cluster, "m2", "select pg_wal_replay_pause()");
+    sql(&cluster, "m1", "create table t as select 7 as n");
+    super::until_warning(&cluster, "replay is paused on m2");
+    let (exit, _, error) = cluster.at("m1", &["backup", "run", "--member", "m2"]);
+    assert!(exit == 3 && error.contains("paused or far behind"), "{error}");
+    cluster.ok(&["backup", "run"]);
+    let listed = json(&cluster.ok(&["--json", "backup", "list"]));
+    assert_eq!(listed["repositories"][0]["backups"][0]["member"], "m1", "{listed}");
+    // The delay of m2 is then above the limit for a switchover.
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    cluster.refused(&["switchover", "--to", "m2", "--yes"], "SEMPRE-0023");
+    cluster.ok(&["failover", "--to", "m2", "--yes"]);
+    assert_eq!(sql(&cluster, "m2", "table t"), "7");
 }

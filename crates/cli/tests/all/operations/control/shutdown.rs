@@ -1,8 +1,8 @@
 //! A restart waits for a shutdown that advances, and reports one that it had to force.
 
-use super::{PATIENT, sql, until_sql};
+use super::{PATIENT, sql, start, until_sql};
 use crate::common::cluster::{Cluster, data, signal};
-use nix::sys::signal::Signal;
+use nix::{sys::signal::Signal, unistd::Pid};
 use std::{
     process::Command,
     time::{Duration, Instant},
@@ -37,4 +37,39 @@ fn restart_waits_for_a_slow_checkpoint_and_reports_a_stuck_one() {
     signal(checkpointer(), Signal::SIGSTOP);
     let (_, _, messages) = cluster.at("m1", &["restart", "m1"]);
     assert!(messages.contains("warning: m1: the shutdown made no progress"), "{messages}");
+}
+
+#[test]
+fn silent_consumer_stays_connected_and_does_not_force_a_shutdown() {
+    let cluster = start(&["m1", "m2"], &["postgresql.wal_level=logical"]);
+    sql(&cluster, "m1", "select pg_create_logical_replication_slot('feed', 'test_decoding')");
+    let dsn = cluster.member("m1").direct();
+    let mut consumer = Command::new("pg_recvlogical")
+        .args(["-d", &dsn, "-S", "feed", "--start", "--no-loop", "-f", "/dev/null"])
+        .spawn()
+        .unwrap();
+    let active = "select active from pg_replication_slots where slot_name = 'feed'";
+    until_sql(&cluster, "m1", active, "t");
+    signal(Pid::from_raw(consumer.id().try_into().unwrap()), Signal::SIGSTOP);
+    sql(&cluster, "m1", "create unlogged table carts as select 1; insert into w values (1)");
+    // A member is disconnected after 5 s.
+    std::thread::sleep(Duration::from_secs(7));
+    let is_active = sql(&cluster, "m1", active);
+    let (exit, _, messages) = cluster.at("m1", &["restart", "m1"]);
+    consumer.kill().unwrap();
+    consumer.wait().unwrap();
+    assert_eq!((is_active.as_str(), exit), ("t", 0), "{messages}");
+    until_sql(&cluster, "m1", "select count(*) from carts", "1");
+}
+
+#[test]
+fn restarted_primary_does_not_commit_alone() {
+    // The standbys reconnect only after the leader has seen the primary without them.
+    let cluster = start(&["m1", "m2", "m3"], &["postgresql.wal_retrieve_retry_interval=1s"]);
+    let before = cluster.events().len();
+    cluster.ok(&["restart", "m1"]);
+    cluster.until_healthy();
+    let events = cluster.events().split_off(before);
+    let is_alone = |event: &serde_json::Value| event.to_string().contains("relies on 0 of");
+    assert!(!events.iter().any(is_alone), "{events:#?}");
 }
