@@ -1,9 +1,10 @@
 //! The parts of a heartbeat that describe the member's health.
 
-use super::{Report, State};
+use super::{Report, State, replay_delay::ends_in_next_record};
 use sempre_decide::Millis;
 use sempre_model::{
     Topology,
+    engine::Positions,
     observation::{Role, Warning},
 };
 
@@ -45,6 +46,9 @@ impl State {
         let primary = self.record.primary.as_ref().and_then(|primary| self.heard.get(primary));
         let primary = primary.and_then(|heard| heard.observation.database.as_ref());
         let end = primary.filter(|d| d.role == Role::Primary).map_or(own.lsn, |d| d.lsn);
-        self.replay_delay.sample(end.max(own.lsn), own.replay_lsn, now)
+        let end = end.max(own.lsn);
+        let is_physical = self.record.capabilities().positions == Positions::Bytes;
+        let has_all = is_physical && end == own.lsn && ends_in_next_record(end, own.replay_lsn);
+        self.replay_delay.sample(end, if has_all { end } else { own.replay_lsn }, now)
     }
 }

@@ -10,6 +10,17 @@ use std::collections::VecDeque;
 /// The most samples that are kept. Beyond it, the delay is underestimated as replay catches up.
 const SAMPLES_MAX: usize = 16_384;
 
+/// The size of a page of PostgreSQL's WAL.
+const PAGE_BYTES: u64 = 8_192;
+/// The longest record that may be taken for an incomplete one. A page image fits.
+const RECORD_BYTES_MAX: u64 = 2 * PAGE_BYTES;
+
+/// Whether the WAL up to `end` may lack only the rest of one record. The WAL writer flushes whole
+/// pages, and an idle primary can leave the rest unflushed for 15 s.
+pub fn ends_in_next_record(end: Lsn, replayed: Lsn) -> bool {
+    end.0.is_multiple_of(PAGE_BYTES) && end.bytes_since(replayed) <= RECORD_BYTES_MAX
+}
+
 /// The WAL positions that are not replayed yet, and when each was first seen.
 #[derive(Default)]
 pub struct ReplayDelay(VecDeque<(Millis, Lsn)>);
@@ -30,6 +41,14 @@ impl ReplayDelay {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_short_rest_before_a_page_boundary_may_be_an_incomplete_record() {
+        let end = 100 * PAGE_BYTES;
+        assert!(ends_in_next_record(Lsn(end), Lsn(end - 5_000)));
+        assert!(!ends_in_next_record(Lsn(end + 8), Lsn(end - 5_000)));
+        assert!(!ends_in_next_record(Lsn(end), Lsn(end - 50_000)));
+    }
 
     #[test]
     fn delay_is_the_age_of_the_oldest_wal_that_is_not_replayed() {
