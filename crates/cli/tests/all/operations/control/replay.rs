@@ -135,8 +135,9 @@ fn standby_with_paused_replay_takes_no_backup_and_is_accepted_only_by_a_failover
     cluster.ok(&["backup", "run"]);
     let listed = json(&cluster.ok(&["--json", "backup", "list"]));
     assert_eq!(listed["repositories"][0]["backups"][0]["member"], "m1", "{listed}");
-    // The delay of m2 is then above the limit for a switchover.
-    std::thread::sleep(std::time::Duration::from_secs(4));
+    cluster.until("the replay of m2 is too late for a switchover", |cluster| {
+        (cluster.status_at("m1")?["members"][1]["database"]["replay_is_late"] == true).then_some(())
+    });
     cluster.refused(&["switchover", "--to", "m2", "--yes"], "SEMPRE-0023");
     cluster.ok(&["failover", "--to", "m2", "--yes"]);
     assert_eq!(sql(&cluster, "m2", "table t"), "7");

@@ -66,10 +66,12 @@ fn silent_consumer_stays_connected_and_does_not_force_a_shutdown() {
 fn restarted_primary_does_not_commit_alone() {
     // The standbys reconnect only after the leader has seen the primary without them.
     let cluster = start(&["m1", "m2", "m3"], &["postgresql.wal_retrieve_retry_interval=1s"]);
-    let before = cluster.events().len();
+    let before = cluster.events();
+    let is_alone = |event: &serde_json::Value| event.to_string().contains("relies on 0 of");
+    assert!(before.iter().any(is_alone), "the first join is reported in these words");
     cluster.ok(&["restart", "m1"]);
     cluster.until_healthy();
-    let events = cluster.events().split_off(before);
-    let is_alone = |event: &serde_json::Value| event.to_string().contains("relies on 0 of");
+    let mut events = cluster.events();
+    events.retain(|event| !before.contains(event));
     assert!(!events.iter().any(is_alone), "{events:#?}");
 }
