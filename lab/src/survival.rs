@@ -63,9 +63,10 @@ async fn test(cluster: &mut Cluster, shape: &str) -> Result<usize> {
             cluster.operate_at(&primary, &["pause"]).await?;
         }
         let place = format!("the loss of {} {} with the primary {primary}", failure.0, failure.1);
-        if failure.objection(cluster, &primary)?.is_some() {
-            // The status may not have seen the end of the previous failure yet.
-            tokio::time::sleep(LEASE).await;
+        // The status may not have seen the end of the previous failure yet.
+        let settled = Instant::now() + LEASE;
+        while failure.objection(cluster, &primary)?.is_some() && Instant::now() < settled {
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
         if let Some(why) = failure.objection(cluster, &primary)? {
             eprintln!("{place} is not claimed: {why}");

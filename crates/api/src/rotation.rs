@@ -45,6 +45,9 @@ pub struct RotationProgress {
     pub held: bool,
     /// The rotation was cancelled, and the members drop the new secrets.
     pub cancelled: bool,
+    /// A member that was removed during the rotation may know the new secrets.
+    #[serde(default)]
+    pub exposed: bool,
     /// The members that have not applied the phase, each with the reason.
     pub waiting: BTreeMap<MemberId, String>,
     /// The other site, if the phase cannot end without it.
@@ -69,6 +72,7 @@ impl RotationStatus {
                 phase: rotation.phase,
                 held: rotation.held,
                 cancelled: rotation.cancelled,
+                exposed: rotation.exposed,
                 waiting: late.map(|name| (name.clone(), why(name))).collect(),
                 waiting_site: record
                     .pair()

@@ -130,6 +130,9 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
             if rotate {
                 eprintln!("the key was replaced: the previous key no longer opens the repository");
             }
+            if let Some(warning) = place["warning"].as_str() {
+                eprintln!("warning: {warning}");
+            }
             match global.json {
                 true => show::print_json(&place),
                 false => {

@@ -136,11 +136,13 @@ async fn request_and_wait(
     let (began, started) = (done.data["began_unix_ms"].as_u64(), Instant::now());
     let progress = Progress::start("rotating");
     let mut shown = String::from("no member has answered");
+    let mut is_exposed = done.data["exposed"] == true;
     loop {
         // The client is created each time, because the CA file changes.
         let status = global.client()?.get::<RotationStatus>("/v1/rotation", READ_TIMEOUT).await;
         if let Some(status) = status.ok().filter(|status| status.record_version >= done.version) {
             let ours = status.current.as_ref().filter(|now| Some(now.began_unix_ms) == began);
+            is_exposed |= ours.is_some_and(|ours| ours.exposed);
             match ours {
                 Some(ours) if ours.is_prepared() => return Ok((status, BTreeSet::new())),
                 Some(ours) if ours.describe() != shown => {
@@ -149,7 +151,7 @@ async fn request_and_wait(
                 }
                 Some(_) => {}
                 None => {
-                    if done.data["exposed"] == true {
+                    if is_exposed {
                         eprintln!(
                             "warning: a member that was removed during this rotation may know its secrets; run `sempre rotate` again"
                         );

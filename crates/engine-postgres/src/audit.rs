@@ -152,8 +152,14 @@ impl Auditor {
 
         let edited = instance.edited_file();
         let mut overrides = drift::overrides(&files.settings, &instance.config_file(), edited);
-        if server.replay_delay_ms(&record) > 0 && !server.is_skipping_delay() {
-            overrides.extend(drift::delay_override(&files.settings));
+        match server.replay_delay_ms(&record) {
+            0 => {}
+            _ if server.is_skipping_delay() => audit.findings.warnings.push(Warning::new(
+                format!("{me} replays without its delay"),
+                "a major upgrade was prepared, for which it must catch up",
+                "wait; the delay returns when the upgrade ends, or after 10 minutes if it does not begin",
+            )),
+            _ => overrides.extend(drift::delay_override(&files.settings)),
         }
         let unreported = std::mem::take(&mut *server.between_jobs.unreported());
         audit.repairs = unreported.repairs;

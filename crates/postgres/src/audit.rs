@@ -17,8 +17,8 @@ SELECT json_build_object(
  'failover_slots', ARRAY(SELECT slot_name FROM pg_get_replication_slots() s
    WHERE (to_jsonb(s)->>CASE WHEN pg_is_in_recovery() THEN 'synced' ELSE 'failover' END)::boolean
    AND NOT temporary AND to_jsonb(s)->>'invalidation_reason' IS NULL ORDER BY 1),
- 'oldest_waiting_commit', (SELECT min(query_start) FROM pg_stat_get_activity(NULL)
-   WHERE wait_event = 'SyncRep'),
+ 'oldest_waiting_commit', (SELECT concat_ws(' ', pid, query_start, backend_xid)
+   FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep' ORDER BY query_start, pid LIMIT 1),
  'configuration_loaded_at', pg_conf_load_time(),
  'connections', json_build_object(
    'used', (SELECT count(*) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend'),
@@ -125,7 +125,8 @@ pub struct Facts {
     pub streaming: bool,
     /// The valid logical slots with the option `failover`, or on a standby their usable copies.
     pub failover_slots: Vec<String>,
-    /// Identifies the oldest statement that waits for a synchronous standby.
+    /// Identifies the oldest commit that waits for a synchronous standby. One statement can commit
+    /// many times.
     pub oldest_waiting_commit: Option<String>,
     /// Changes with each reload.
     pub configuration_loaded_at: String,

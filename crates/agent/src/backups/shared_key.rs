@@ -33,18 +33,20 @@ pub enum KeyStep {
     End(BackupKey),
 }
 
-/// Has the other site perform a step. Returns whether it has a repository with the key `old`.
+/// Has the other site perform a step. Returns whether it has a repository with the key `old`,
+/// or `None` if it does not answer and is not known to have any repository.
 pub async fn call(
     peers: &Peers,
     snapshot: &AgentSnapshot,
     old: &BackupKey,
     step: KeyStep,
-) -> Result<bool> {
+) -> Result<Option<bool>> {
     let record = &snapshot.record;
     let has_repository = snapshot.with_view(site::contact).and_then(|it| it.report.has_repository);
     let Some(pair) = record.pair().filter(|pair| pair.unmanaged.is_none()) else {
-        return Ok(false);
+        return Ok(Some(false));
     };
+    let is_question = matches!(step, KeyStep::Ask);
     let (body, mut errors) = (write(&(hash_secret(&old.0), step))?, Vec::new());
     for member in record.remote_members() {
         match peers.call(&member.name, SITE_BACKUP_KEY, body.clone(), TIMEOUT).await {
@@ -53,9 +55,10 @@ pub async fn call(
         }
     }
     match has_repository {
-        Some(false) => Ok(false),
+        Some(false) => Ok(Some(false)),
+        None if is_question => Ok(None),
         _ => Err(anyhow!(
-            "the site {} may use the same key, and is unreachable or runs an older sempre: {}",
+            "the site {} may use the same key, and is unreachable: {}",
             pair.other.name,
             errors.join("; ")
         )),

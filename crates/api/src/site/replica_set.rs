@@ -82,7 +82,7 @@ pub fn refusal(request: &SiteRequest, status: &SiteStatus) -> ActionError {
         SiteRequest::CheckFailover | SiteRequest::Failover(_) => refused(
             "a site with a majority of the votes elects a primary by itself, and a minority must form the set again",
             &format!(
-                "If the majority is gone for good, stop all members, and run `sempre recover` on {}. That loses the writes of this period: {}.",
+                "If the majority is permanently lost, stop all members, and run `sempre recover` on {}. That loses the writes of this period: {}.",
                 status
                     .leader
                     .as_ref()

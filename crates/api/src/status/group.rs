@@ -64,6 +64,6 @@ fn without_majority(snapshot: &Snapshot) -> Option<Warning> {
     Some(warning(
         format!("writes are unavailable: the database of {primary} has lost its group's quorum"),
         format!("it is connected to {} of {all} databases, including itself", group.size),
-        "restore the other databases or their network; if a member is lost for good, run `sempre failover --to MEMBER --allow-data-loss`",
+        "restore the other databases or their network; if a member is permanently lost, run `sempre failover --to MEMBER --allow-data-loss`",
     ))
 }

@@ -269,6 +269,7 @@ pub(crate) fn is_writable(snapshot: &Snapshot) -> bool {
         && database.is_some_and(member::accepts_writes)
         && disk.is_some_and(|disk| *disk == DiskState::Healthy)
         && !lacks_acknowledgements(snapshot)
+        && !replica_set::waits_for_locked_member(snapshot)
 }
 
 /// Whether commits wait for standbys that are gone. Without `strict`, they soon stop waiting.

@@ -28,6 +28,19 @@ fn view<'a>(snapshot: &'a Snapshot, member: &Member) -> Option<&'a ReplicaSetVie
     database?.replica_set.as_ref()
 }
 
+/// Whether a majority write needs a secondary that applies nothing.
+pub(super) fn waits_for_locked_member(snapshot: &Snapshot) -> bool {
+    let record = &snapshot.record;
+    let primary = record.primary.as_ref().and_then(|name| view(snapshot, record.member(name)?));
+    let is_locked = |host: &str| {
+        let database = record.member_at(host).and_then(|member| snapshot.database(&member.name));
+        database.is_some_and(|database| database.not_writable.is_some())
+    };
+    primary.is_some_and(|set| {
+        set.data_voters().filter(|voter| !is_locked(&voter.host)).count() < set.write_majority()
+    })
+}
+
 pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
     let record = &snapshot.record;
     let primary = record.primary.as_ref().and_then(|name| view(snapshot, record.member(name)?));

@@ -1,4 +1,4 @@
-//! What the sites tell each other about a major upgrade.
+//! The reports that the sites exchange during a major upgrade.
 
 use super::{current_report, partner, report};
 use crate::{
@@ -52,7 +52,7 @@ pub(crate) fn other_conversion(
 }
 
 /// The major versions of this site and of the other one, if they differ. After a site failover that
-/// interrupted an upgrade, they differ for good.
+/// interrupted an upgrade, they differ permanently.
 pub fn differing_versions(view: &LeaderView) -> Option<(u32, u32)> {
     let own = view.record.cluster.as_ref()?.major_version?;
     let other = current_report(view)?.major_version?;

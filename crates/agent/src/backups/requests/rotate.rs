@@ -20,7 +20,8 @@ impl BackupRequestHandler {
         let mut opened = open(&known).await?;
         let snapshot = self.snapshot.borrow().clone();
         let at_other_site = |step| shared_key::call(&self.peers, &snapshot, &known.key, step);
-        let is_shared = at_other_site(KeyStep::Ask).await.map_err(unfinished)?;
+        let answer = at_other_site(KeyStep::Ask).await.map_err(unfinished)?;
+        let is_shared = answer == Some(true);
         if is_shared && record.is_standby_site() && known.next_key.is_none() {
             // Two sites that began at once would each refuse the other's key.
             let refusal =
@@ -53,7 +54,11 @@ impl BackupRequestHandler {
         }
         self.propose(BackupChange::Rotated { repository, key: next.clone() }).await?;
         let location = RepositoryLocation { key: next, next_key: None, ..known };
-        Ok(serde_json::to_value(location).unwrap_or_default())
+        let mut location = serde_json::to_value(location).unwrap_or_default();
+        if answer.is_none() {
+            location["warning"] = "the other site is unreachable or runs an older sempre; if it uses this repository, detach it there, and attach it with the new key".into();
+        }
+        Ok(location)
     }
 }
 

@@ -151,11 +151,13 @@ fn parameters_are_checked_applied_and_survive_exhausted_connections() {
 
 #[test]
 #[ignore = "needs MongoDB"]
-fn locked_primary_is_not_writable() {
+fn cluster_is_not_writable_while_a_needed_member_is_locked() {
     let cluster = rig::start(vec![data("m1"), data("m2")]);
-    rig::on(&cluster, "m1", "admin.command('fsync', lock=True)['ok']");
-    rig::until_warning(&cluster, "fsyncLock");
-    assert_eq!(cluster.status().unwrap()["writable"], false);
-    rig::on(&cluster, "m1", "admin.command('fsyncUnlock')['ok']");
-    cluster.until("it is writable", |c| c.status().filter(|status| status["writable"] == true));
+    for name in ["m1", "m2"] {
+        rig::on(&cluster, name, "admin.command('fsync', lock=True)['ok']");
+        rig::until_warning(&cluster, "fsyncLock");
+        assert_eq!(cluster.status().unwrap()["writable"], false);
+        rig::on(&cluster, name, "admin.command('fsyncUnlock')['ok']");
+        cluster.until("it is writable", |c| c.status().filter(|status| status["writable"] == true));
+    }
 }

@@ -156,3 +156,21 @@ fn primary_whose_commits_wait_for_a_paused_replay_is_not_writable() {
     writer.join().unwrap();
     cluster.until_healthy();
 }
+
+#[test]
+fn procedure_that_commits_in_a_loop_leaves_the_primary_writable() {
+    let cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
+    let [primary, standby] = ["m1", "m2"].map(|name| cluster.member(name).direct());
+    let sql = |dsn: &str, text| crate::common::cluster::query(dsn, text).unwrap();
+    // The procedure then waits for the standby nearly all the time.
+    sql(&standby, "alter system set recovery_min_apply_delay = '300ms'");
+    sql(&standby, "select pg_reload_conf()");
+    let write = "do $$ begin set synchronous_commit = remote_apply;
+        for n in 1..30 loop insert into w values (n); commit; end loop; end $$";
+    let writer = std::thread::spawn(move || sql(&primary, write));
+    cluster.until("the procedure has ended", |cluster| {
+        assert_eq!(cluster.status()?["writable"], true);
+        writer.is_finished().then_some(())
+    });
+    writer.join().unwrap();
+}

@@ -252,7 +252,9 @@ fn mariadb_standby_site_catches_up_from_a_shared_repository() {
     administer(&east, "a1", "INSERT INTO t.w VALUES (2)");
     west.run_site();
     until_equal(&east, &west);
-    let events = events(&west, &["rejoin"]);
+    let events = west.until("the rejoin is recorded", |west| {
+        Some(events(west, &["rejoin"])).filter(|events| !events.is_empty())
+    });
     let is_expected = |text: &String| text.ends_with("took them from the repository main");
     assert!(matches!(&events[..], [text] if is_expected(text)), "{events:?}");
 }

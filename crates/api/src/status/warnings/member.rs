@@ -1,0 +1,340 @@
+//! The warnings about a single member.
+
+use super::{WITHOUT_DATA, Warning, has_no_copy, unless_no_quorum, warning};
+use crate::{
+    codes::{self, Code},
+    snapshot::Snapshot,
+    status::{MemberRole, MemberStatus, PathState, Status, health},
+    units::{show_bytes, show_distance, show_ms, show_time_short},
+};
+use sempre_decide::rollback::shortfalls;
+use sempre_model::{
+    MemberKind,
+    engine::Positions,
+    observation::{DiskState, ProcessState, Role, Stopping},
+    operation::Kind,
+};
+
+/// The warning threshold for one member's retained log when `slot_max_wal_bytes` sets no limit.
+const RETAINED_LOG_WARNING_BYTES: u64 = 4 << 30;
+
+pub(super) fn members(
+    snapshot: &Snapshot,
+    status: &Status,
+    member: &MemberStatus,
+    found: &mut Vec<Warning>,
+) {
+    let name = &member.name;
+    let Some(seen) = snapshot.seen.get(name) else {
+        found.push(warning(
+            format!("this member has received no heartbeat from {name}"),
+            "its agent is not running, or is unreachable on every network path",
+            format!(
+                "run `systemctl status sempre` on {name}, and check its addresses and peer port"
+            ),
+        ));
+        return;
+    };
+    if snapshot.is_silent(name) {
+        found.push(warning(
+            format!("{name} is silent: its last heartbeat arrived {} ago", show_ms(seen.age_ms)),
+            match seen.observation.stopping {
+                Some(Stopping::Agent) => "its agent was stopped and left the database running",
+                Some(Stopping::Member) => "the member was stopped",
+                None => "its host, its agent or every network path to it is down",
+            },
+            format!("check the host and agent of {name}; it rejoins automatically when it is back"),
+        ));
+        retained_log(snapshot, member, found);
+        return;
+    }
+    let lost: Vec<_> = member
+        .paths
+        .iter()
+        .filter(|path| matches!(path.state, PathState::Lost | PathState::Unheard))
+        .map(|path| path.host.as_str())
+        .collect();
+    if !lost.is_empty() {
+        found.push(warning(
+            format!("network path {} to {name} is down", lost.join(", ")),
+            match lost.len() < member.paths.len() {
+                true => "no heartbeats arrive on this path, but another path works",
+                false => "its last heartbeat is overdue on every path",
+            },
+            "check that network; the cluster keeps running, with less network redundancy",
+        ));
+    }
+    if let Some(disk) = &member.disk {
+        found.push(warning(
+            format!("the disk of {name} failed its health check: {disk}"),
+            "a test write and fsync in the data directory did not succeed",
+            match snapshot.seen.get(name).map(|seen| &seen.observation.disk) {
+                Some(DiskState::Full) => {
+                    let hint = match snapshot.record.capabilities().positions {
+                        Positions::Bytes => {
+                            "WAL retained for an unreachable member is the usual cause"
+                        }
+                        Positions::Transactions => "check the size of the binary logs",
+                        Positions::Timestamps => "check the size of the oplog",
+                    };
+                    format!("free disk space on {name}; {hint} ({})", codes::DISK_FULL)
+                }
+                _ => format!("check the disk of {name}: free space, mount state and kernel log"),
+            },
+        ));
+    }
+    if let Some(database) = snapshot.database(name) {
+        let kind = snapshot.record.member(name).map(|m| m.kind);
+        if kind == Some(MemberKind::Data) || snapshot.record.is_replica_set() {
+            database_warnings(snapshot, status, member, database, found);
+        }
+    }
+    for reported in &seen.observation.warnings {
+        found.push(warning(&reported.what, &reported.why, &reported.what_to_do));
+    }
+    for note in &member.notes {
+        // Other notes only explain the warnings above. This one needs an action of its own.
+        if let Some(code) = Code::named_in(note).filter(|code| *code == codes::BAD_HBA) {
+            found.push(warning(
+                format!("pg_hba.conf of {name} has not taken effect"),
+                note.clone(),
+                code.entry().next,
+            ));
+        }
+    }
+    if member.restart_requested {
+        found.push(warning(
+            format!("a restart of {name} is pending"),
+            "an operator requested it",
+            "wait",
+        ));
+    }
+    if member.reinit_requested {
+        found.push(warning(
+            format!("a reinitialization of {name} is pending"),
+            "an operator requested it",
+            match status.operations.iter().find(|it| {
+                it.kind == Kind::Reinit && !it.mandatory && it.member.as_ref() == Some(name)
+            }) {
+                Some(operation) if !status.has_writable_source() => format!(
+                    "there is no primary to clone; if the data of {name} are good, run `sempre operations --cancel {id}`, so that it can be promoted",
+                    id = operation.id
+                ),
+                _ => match member.notes.iter().find(|note| note.starts_with("clone: ")) {
+                    Some(error) => format!("remove the cause of its last failure ({error}), or cancel it; see `sempre operations`"),
+                    None => "wait".into(),
+                },
+            },
+        ));
+    }
+}
+
+/// Also reported for a silent member, which may miss its scheduled time.
+pub(super) fn scheduled_restart(
+    snapshot: &Snapshot,
+    member: &MemberStatus,
+    found: &mut Vec<Warning>,
+) {
+    let Some(request) = &member.scheduled_restart else { return };
+    let name = &member.name;
+    let what = if request.at_unix_ms > snapshot.now_unix_ms {
+        format!("a restart of {name} is scheduled for {} UTC", show_time_short(request.at_unix_ms))
+    } else {
+        format!("a scheduled restart of {name} is pending")
+    };
+    found.push(warning(
+        what,
+        "an operator requested it",
+        format!("to cancel it, run `sempre restart {name} --cancel`"),
+    ));
+}
+
+fn database_warnings(
+    snapshot: &Snapshot,
+    status: &Status,
+    member: &MemberStatus,
+    database: &sempre_model::observation::Database,
+    found: &mut Vec<Warning>,
+) {
+    let name = &member.name;
+    match &database.process {
+        ProcessState::Failing(why) => found.push(warning(
+            format!("the database of {name} does not start"),
+            why.clone(),
+            match Code::named_in(why).filter(|code| *code != codes::DATABASE_DOES_NOT_START) {
+                Some(code) => code.entry().next.to_owned(),
+                None if !status.has_writable_source() => format!(
+                    "fix the error and run `sempre restart {name}`; keep its data, which may be the best copy"
+                ),
+                None => format!(
+                    "fix the error that {} reports and run `sempre restart {name}`, or run `sempre reinit {name}`",
+                    snapshot.record.engine().name()
+                ),
+            },
+        )),
+        ProcessState::Crashed | ProcessState::Stopped if member.busy.is_none() && has_no_copy(snapshot) => {
+            found.push(warning(
+                format!("the data directory of {name} is missing or empty"),
+                "no member has the data, so neither a restart nor a failover is possible",
+                WITHOUT_DATA,
+            ));
+        }
+        // The warning of data that went backwards says why it is held back.
+        ProcessState::Stopped if snapshot.with_view(|view| !shortfalls(view).is_empty()) => {}
+        ProcessState::Crashed | ProcessState::Hung | ProcessState::Stopped if member.busy.is_none() => {
+            let advice = if status.paused {
+                format!("a paused cluster does not restart it; run `sempre resume` or `sempre restart {name}`")
+            } else {
+                unless_no_quorum(status, "wait for the automatic restart or failover").to_owned()
+            };
+            found.push(warning(
+                format!("the database of {name}: {}", member.state),
+                member.notes.first().cloned().unwrap_or_else(|| "the cause is unknown".into()),
+                advice,
+            ));
+        }
+        _ => {}
+    }
+    health::database(name, database, found);
+    if !database.pending_restart.is_empty() {
+        let mut all = snapshot.seen.values().filter_map(|seen| seen.observation.database.as_ref());
+        found.push(warning(
+            format!("{name} waits for a restart"),
+            format!(
+                "these parameters take effect only after a restart: {}",
+                database.pending_restart.join(", ")
+            ),
+            match all.any(|database| database.configuration_error.is_some()) {
+                true => "correct the configuration first".to_owned(),
+                false => format!("run `sempre restart {name}`"),
+            },
+        ));
+    }
+    if member.role == MemberRole::FormerPrimary {
+        found.push(warning(
+            format!("{name} is a former primary that has not rejoined yet"),
+            format!("the primary is {}", status.primary.as_ref().map_or("none", |p| p.as_str())),
+            "no action is needed; it receives no routed clients, cannot commit, and rejoins automatically",
+        ));
+    }
+    if database.role == Role::Standby
+        && database.process == ProcessState::Running
+        && status.has_writable_source()
+        && member.busy.is_none()
+    {
+        standby(snapshot, member, database, found);
+    }
+}
+
+fn standby(
+    snapshot: &Snapshot,
+    member: &MemberStatus,
+    database: &sempre_model::observation::Database,
+    found: &mut Vec<Warning>,
+) {
+    let (name, is_delayed) = (&member.name, member.tags.is_delayed());
+    if is_delayed && database.replays_backlog {
+        return retained_log(snapshot, member, found);
+    }
+    // A failed rejoin explains why the agent does not repair the member.
+    let refusal = member.notes.iter().find(|note| note.starts_with("rejoin: "));
+    if let (None, Some(error), Some(refusal)) =
+        (&database.streaming_from, &database.replication_error, refusal)
+    {
+        found.push(warning(
+            format!("{name} is not replicating"),
+            format!("{error}; {refusal}"),
+            format!(
+                "remove the cause, or copy what only {name} has and run `sempre reinit {name}`"
+            ),
+        ));
+        return retained_log(snapshot, member, found);
+    }
+    if database.streaming_from.is_none() {
+        found.push(warning(
+            format!("{name} is not replicating"),
+            database.replication_error.as_ref().or(member.notes.first()).cloned().unwrap_or_else(|| "it has no connection to its upstream server".into()),
+            format!("wait for the agent to reconnect, rewind or clone it; if this persists, run `sempre reinit {name}`"),
+        ));
+        retained_log(snapshot, member, found);
+        return;
+    }
+    let (policy, engine) = (&snapshot.record.policy, snapshot.record.engine());
+    let lags = member.database.as_ref().map(|d| (d.receive_lag_bytes, d.replay_lag_bytes));
+    match lags {
+        Some((Some(receive), _)) if receive > policy.route_max_lag_bytes => {
+            found.push(warning(
+                format!("{name} is {} behind", show_distance(engine, receive)),
+                "it receives changes more slowly than the primary writes them",
+                "check its network and disk; it receives no read-only clients until it catches up",
+            ));
+            retained_log(snapshot, member, found);
+        }
+        _ if is_delayed => found.extend(health::beyond_delay(member, database)),
+        Some((_, Some(replay))) if replay > policy.route_max_lag_bytes => found.push(warning(
+            format!("replay on {name} is {} behind", show_distance(engine, replay)),
+            "it replays changes more slowly than the primary writes them, or a query blocks replay",
+            "check it for long-running queries; it receives no read-only clients until it catches up",
+        )),
+        _ => found.extend(health::late_replay(name, database)),
+    }
+    if let Some(upstream) = &member.tags.replicate_from
+        && database.streaming_from.as_ref() != Some(upstream)
+    {
+        let is_streaming = snapshot.database(upstream).is_some_and(|d| d.streaming_from.is_some());
+        let (why, advice) = match is_streaming && member.in_sync_set {
+            true => (
+                "replicate_from names that member, but this standby stays in the sync set until enough others can replace it",
+                format!(
+                    "wait; if this persists, raise `sync_spares` or set the tag `no_sync` on {name}"
+                ),
+            ),
+            false => (
+                "replicate_from names that member, but it is not available as an upstream server",
+                format!(
+                    "check {upstream}; until it is available, {name} replicates from the primary"
+                ),
+            ),
+        };
+        found.push(warning(format!("{name} is not replicating from {upstream}"), why, advice));
+    }
+}
+
+/// Warns about a large amount of the primary's log that a member has not received.
+fn retained_log(snapshot: &Snapshot, member: &MemberStatus, found: &mut Vec<Warning>) {
+    let (Some(primary), Some(own)) = (snapshot.primary_lsn(), snapshot.database(&member.name))
+    else {
+        return;
+    };
+    let kept = snapshot.lag_bytes(primary, own.lsn).unwrap_or(0);
+    let limit = snapshot.record.policy.slot_max_wal_bytes;
+    let threshold = if limit == 0 { RETAINED_LOG_WARNING_BYTES } else { limit / 2 };
+    if kept <= threshold {
+        return;
+    }
+    let (name, engine) = (&member.name, snapshot.record.engine());
+    let is_over_limit = limit != 0 && kept > limit;
+    let kept = show_distance(engine, kept);
+    let (what, why) = match engine.capabilities().positions {
+        Positions::Bytes if is_over_limit => (
+            format!("{name} lacks {kept} of WAL, which is more than its slot may retain"),
+            "once that WAL is removed, it needs a repository or a new clone".to_owned(),
+        ),
+        Positions::Bytes => (
+            format!("the replication slot of {name} retains {kept} of WAL"),
+            match limit {
+                0 => "slot_max_wal_bytes sets no limit, so the disk can fill up".to_owned(),
+                limit => format!(
+                    "above {} the slot is invalidated, and {name} needs a repository or a new clone",
+                    show_bytes(limit)
+                ),
+            },
+        ),
+        Positions::Timestamps => return,
+        Positions::Transactions => (
+            format!("{name} still needs {kept} from the primary's binary log"),
+            format!("if the primary purges them, {name} needs a repository or a new clone"),
+        ),
+    };
+    found.push(warning(what, why, format!("repair {name}, or run `sempre remove {name}`")));
+}
