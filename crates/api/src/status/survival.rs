@@ -86,6 +86,11 @@ pub(super) fn survival(snapshot: &Snapshot, members: &[MemberStatus]) -> Option<
             && !record.capabilities().group_changes_network
         {
             Some("a paused group is not formed again on another network".into())
+        } else if record.paused
+            && record.topology() == Topology::Standbys
+            && record.engine() == sempre_model::Engine::Mariadb
+        {
+            Some("MariaDB can hang when its standbys reconnect, and a paused cluster does not fail over".into())
         } else {
             let names = list(lost.iter().copied());
             why_fatal(lost).map(|why| format!("no other network reaches {names}, and {why}"))
