@@ -20,4 +20,12 @@ if [ ! -d "$where" ]; then
     rm -f "$where.new"/var/cache/apt/archives/*.deb
     mv "$where.new" "$where"
 fi
+# A test installs MariaDB from these packages, without a network.
+if [ ! -d "$where/mariadb" ]; then
+    mkdir -p "$where/mariadb.new/partial"
+    apt-get install --yes --quiet=2 --download-only --no-install-recommends \
+        -o Dir::State::status="$where/var/lib/dpkg/status" -o Dir::Cache::archives="$where/mariadb.new" \
+        -o Dir::Cache::pkgcache= mariadb-server mariadb-backup </dev/null >&2
+    mv "$where/mariadb.new" "$where/mariadb"
+fi
 echo "$where"

@@ -75,6 +75,7 @@ pub async fn run(
             codes::CONFIG_FILE.error(format!("{} cannot be used", file.display()), why)
         })?;
     dir.create()?;
+    let inherited = sempre_member::Inherited::read(&config)?;
     let identity = Identity::load(&dir.tls());
     let identity =
         Arc::new(identity.with_context(|| {
@@ -122,8 +123,15 @@ pub async fn run(
     let record = consensus.record().borrow().clone();
     peers.set_members(record.members_of_all_sites());
     let (table_in, table) = watch::channel(Arc::new(Table::default()));
-    let host =
-        Arc::new(Host::new(&config, member_identity.node, guard, peers, table.clone(), record));
+    let host = Arc::new(Host::new(
+        &config,
+        inherited,
+        member_identity.node,
+        guard,
+        peers,
+        table.clone(),
+        record,
+    ));
     if !matches!(accepted, Some(Ok(()))) {
         let refusal = accepted.and_then(Result::err);
         if refusal.is_some() || matches!(*stop.borrow(), Some(Stop::Member | Stop::Cluster)) {
@@ -134,7 +142,7 @@ pub async fn run(
     }
     host.set_member_parameters(parameters);
     let instance = driver.open(host.clone())?;
-    let state = initial_state(driver, &host, &*instance, &*consensus, member_identity).await;
+    let mut state = initial_state(driver, &host, &*instance, &*consensus, member_identity).await;
     let (snapshot_in, snapshot) = watch::channel(Arc::new(state.snapshot(clock::now_ms())));
 
     let standalone_routers = StandaloneRouters::default();
@@ -165,7 +173,13 @@ pub async fn run(
             &config,
         )),
         virtual_ips,
+        audit: crate::service::AuditStore::open(host.clone()),
+        usage: Default::default(),
+        undo: Default::default(),
+        database_certificate: Default::default(),
     });
+    let mut sessions = crate::service::SessionMonitor::new(service.clone());
+    state.sessions = sessions.check();
     let _ = handler.service.set(Arc::downgrade(&service));
     let rest_transport = rest_tls::transport(&config.rest, identity)?;
     let listen = addresses(&config, config.ports.rest)?;
@@ -180,6 +194,7 @@ pub async fn run(
     *service.routers.lock().unwrap_or_else(|e| e.into_inner()) = routers;
 
     let mut tasks = start_tasks(&service, transport, reload);
+    tasks.spawn(sessions.run(state.sessions.clone()));
     tasks.spawn(watch_other_machines(admission, snapshot.clone(), events_in.clone()));
     tracing::info!(member = %config.name, node = host.node, "running");
     let hook_task = HookRunner {
@@ -332,7 +347,12 @@ fn start_routers(service: &Arc<Service>, threads: &Threads) -> Result<Vec<Router
         instance: service.instance.clone(),
     });
     let reloader = Arc::new(Reloader(Arc::downgrade(service)));
-    let options = options::load(service.driver, &config.route, &service.identity, reloader);
+    let certificates = options::Certificates {
+        identity: &service.identity,
+        database: &service.database_certificate,
+        snapshot: service.snapshot.clone(),
+    };
+    let options = options::load(service.driver, &config.route, certificates, reloader);
     let frontend =
         service.instance.clone().frontend(options.context("invalid `[route]` in the config file")?);
     let start = |port, mode| {
@@ -368,6 +388,9 @@ fn start_tasks(
     tasks.spawn(renewal.run(events.clone()));
     tasks.spawn(service.clone().reload_at(reload));
     tasks.spawn(Notifier { backend: service.clone(), consensus: consensus.clone() }.run());
+    tasks.spawn(service.audit.clone().store());
+    tasks.spawn(service.audit.clone().exchange());
+    tasks.spawn(service.clone().sample_usage());
     tasks.spawn(service.clone().follow_rotations());
     tasks.spawn(service.clone().report_starts());
     tasks.spawn(service.clone().expire_rolling_restarts());

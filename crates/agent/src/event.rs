@@ -31,6 +31,8 @@ pub enum Event {
     HookFailures(Vec<Warning>),
     /// The machines that recently used a member's identity.
     OtherMachines(Vec<Warning>),
+    /// The sessions that cannot migrate, or the database's certificate, have changed.
+    Sessions(Box<crate::state::SessionFindings>),
     /// A planned stop begins.
     Stopping(Stopping),
     /// An attempt to begin or end the hold of the lease ended.

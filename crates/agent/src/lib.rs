@@ -37,6 +37,7 @@ pub mod drill;
 mod event;
 mod hooks;
 mod identity;
+mod journal;
 mod monitor;
 mod peer;
 mod proposal;

@@ -1,5 +1,8 @@
 //! The agent's implementation of the REST API.
 
+mod access;
+mod applications;
+mod audit;
 mod checks;
 mod configuration;
 mod maintenance;
@@ -8,20 +11,25 @@ mod peer_calls;
 mod plan_reports;
 mod reload;
 mod rotation;
+mod sessions;
 mod site;
 mod site_archive;
 mod site_fence;
+mod undo;
 mod unreplicated;
 mod upgrade;
 mod upgrade_checks;
+mod usage;
 mod virtual_ips;
 mod visibility;
 mod webhooks;
 
+pub use audit::AuditStore;
 use configuration::CHECK;
 pub use peer_calls::PeerHandler;
 pub use plan_reports::PlanReportStore;
 pub use reload::{ConfigFile, Reloader};
+pub use sessions::SessionMonitor;
 pub use upgrade_checks::UpgradeChecks;
 
 use crate::{
@@ -80,6 +88,10 @@ pub struct Service {
     pub plan_reports: PlanReportStore,
     pub upgrade_checks: Arc<UpgradeChecks>,
     pub virtual_ips: Arc<crate::virtual_ip::VirtualIps>,
+    pub audit: Arc<AuditStore>,
+    pub usage: watch::Sender<Vec<sempre_api::usage::Sample>>,
+    pub undo: undo::UndoJobs,
+    pub database_certificate: sempre_net::DatabaseCertificate,
 }
 
 impl Service {
@@ -406,8 +418,27 @@ impl Backend for Service {
             }
             Action::IssueToken { ttl_seconds } => self.token(ttl_seconds).await,
             Action::Operation(request) => self.operation(request).await,
+            Action::Access(request) => self.change_access(request).await,
+            Action::Application(request) => self.application(request).await,
+            Action::Undo(request) => self.undo.request(&self.config_file.path, request),
             Action::Rotate(request) => self.rotate(request).await,
         }
+    }
+
+    fn audit(&self, entry: sempre_api::audit::AuditEntry) {
+        self.audit.add(entry);
+    }
+
+    fn audit_log(&self) -> Arc<sempre_api::audit::AuditLog> {
+        self.audit.log()
+    }
+
+    fn usage(&self) -> Vec<sempre_api::usage::Sample> {
+        self.usage.borrow().clone()
+    }
+
+    fn undo_state(&self) -> sempre_api::undo::UndoState {
+        self.undo.state.borrow().clone()
     }
 
     async fn backups(&self, request: BackupRequest) -> Result<serde_json::Value, ActionError> {

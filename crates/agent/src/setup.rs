@@ -35,6 +35,13 @@ pub async fn preview_adoption(config: &Config, driver: &dyn Driver) -> Result<Ve
     driver.preview_adoption(config).await
 }
 
+/// The settings that a member keeps of the server in its data directory, if there is one.
+pub async fn inherited(config: &Config, driver: &dyn Driver) -> Option<sempre_member::Inherited> {
+    config.data_dir()?;
+    // The adoption reports a server whose configuration cannot be read.
+    Some(driver.applications().existing_server(config).await.ok()??.inherited)
+}
+
 /// Creates a cluster with this member as the first. The daemon creates or adopts the database.
 ///
 /// Returns the generated passwords. Only the demo uses them, and no other caller prints them.

@@ -17,6 +17,7 @@ mod views;
 pub use reports::{BackupView, Report, WarmUpStatus};
 
 use backoff::Backoff;
+pub use health::SessionFindings;
 use heartbeat::{Answer, Heartbeat, Renewal};
 use replay_delay::ReplayDelay;
 use sempre_consensus::RaftStatus;
@@ -129,6 +130,7 @@ pub struct State {
     pub hook_warnings: Vec<Warning>,
     /// Warnings about machines that used a member's identity.
     pub identity_warnings: Vec<Warning>,
+    pub sessions: SessionFindings,
     /// The planned stop that is in progress.
     pub stopping: Option<Stopping>,
     /// Jobs that failed.
@@ -217,6 +219,7 @@ impl State {
             config_warnings: Vec::new(),
             hook_warnings: Vec::new(),
             identity_warnings: Vec::new(),
+            sessions: Default::default(),
             stopping: None,
             backoff: Backoff::default(),
             rejected: Backoff::default(),
@@ -533,6 +536,7 @@ impl State {
             busy: self.busy.clone(),
             notes: self.all_notes(),
             warnings: self.warnings(now),
+            sessions: self.sessions.report.clone(),
             virtual_ips: self.virtual_ips.clone(),
             site: self.record.pair().and_then(|_| self.site.contact(now)).map(Box::new),
             at_unix_ms: clock::now_unix_ms(),

@@ -5,6 +5,7 @@
 
 mod delivery;
 pub mod http;
+mod mail;
 mod warnings;
 
 use sempre_api::{Backend, Snapshot, status::status};

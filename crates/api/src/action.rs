@@ -101,6 +101,12 @@ pub enum Action {
     Rotate(crate::rotation::RotateBody),
     /// Cancels a long operation, or registers a rolling restart.
     Operation(crate::operations::OperationRequest),
+    /// Adds or removes a named token.
+    Access(crate::access::AccessRequest),
+    /// Creates an application's account, or performs a step of a failover drill.
+    Application(crate::application::ApplicationRequest),
+    /// Starts or cancels a search for mistakes, or the restore of a table.
+    Undo(crate::undo::UndoRequest),
 }
 
 /// The result of an action.
@@ -297,7 +303,10 @@ fn plain(key: &str, value: &Value) -> Result<String, ActionError> {
 impl Action {
     /// The action names that `POST /v1/NAME` accepts. `switchover` and `restart` also accept
     /// `DELETE`. The configuration is changed with `PATCH /v1/config`.
-    pub const NAMES: [&str; 13] = [
+    pub const NAMES: [&str; 16] = [
+        "access",
+        "applications",
+        "undo",
         "switchover",
         "failover",
         "pause",
@@ -325,6 +334,9 @@ impl Action {
             }
             Action::Rotate(body) => ("POST", "/v1/rotate", json!(body)),
             Action::Operation(request) => ("POST", "/v1/operations", json!(request)),
+            Action::Access(request) => ("POST", "/v1/access", json!(request)),
+            Action::Application(request) => ("POST", "/v1/applications", json!(request)),
+            Action::Undo(request) => ("POST", "/v1/undo", json!(request)),
             Action::Pause => ("POST", "/v1/pause", json!({})),
             Action::Resume => ("POST", "/v1/resume", json!({})),
             Action::Maintenance { on, force } => {
@@ -399,6 +411,9 @@ impl Action {
             }
             "webhooks" => Action::Webhook(read(name, body)?),
             "operations" => Action::Operation(read(name, body)?),
+            "access" => Action::Access(read(name, body)?),
+            "applications" => Action::Application(read(name, body)?),
+            "undo" => Action::Undo(read(name, body)?),
             "rotate" => Action::Rotate(read(name, body)?),
             "restart" => read::<RestartBody>(name, body)?.action(),
             "reinit" => {

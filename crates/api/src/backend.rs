@@ -34,6 +34,22 @@ pub trait Backend: Send + Sync + 'static {
     /// necessary.
     async fn act(&self, action: Action) -> Result<Done, ActionError>;
 
+    /// Adds an entry to the audit log. It must not block.
+    fn audit(&self, entry: crate::audit::AuditEntry);
+
+    /// This member's copy of the audit log.
+    fn audit_log(&self) -> Arc<crate::audit::AuditLog>;
+
+    /// The samples of the last day, oldest first.
+    fn usage(&self) -> Vec<crate::usage::Sample> {
+        Vec::new()
+    }
+
+    /// This member's newest search for mistakes or restore of a table.
+    fn undo_state(&self) -> crate::undo::UndoState {
+        Default::default()
+    }
+
     /// Executes a backup request.
     async fn backups(&self, request: BackupRequest) -> Result<serde_json::Value, ActionError>;
 

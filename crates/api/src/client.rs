@@ -157,6 +157,12 @@ impl Client {
         Self { endpoints, missing_members: None, ..self.clone() }.status().await
     }
 
+    /// The body of `/health`, which needs no token.
+    pub async fn health(&self) -> Result<Value, ClientError> {
+        let response = self.send(Method::GET, "/health", &Value::Null, READ_TIME).await?;
+        read(&Response { status: 200, ..response })
+    }
+
     /// What would stop working without a member.
     pub async fn removal_effects(
         &self,
@@ -190,8 +196,9 @@ impl Client {
 
     /// The routed clients of the member at this REST address.
     pub async fn clients_at(&self, address: &str) -> Result<crate::Clients, ClientError> {
-        let one =
-            Self { endpoints: vec![endpoint(address)?], missing_members: None, ..self.clone() };
+        // The status has `http` URLs, but the token must be encrypted if that is possible.
+        let endpoints = vec![Endpoint { tls: None, ..endpoint(address)? }];
+        let one = Self { endpoints, missing_members: None, ..self.clone() };
         one.get(crate::clients::CLIENTS_PATH, READ_TIME).await
     }
 

@@ -32,6 +32,9 @@ pub struct ClientView {
     /// The router's end of the server connection. It is null for a Unix-domain socket.
     #[schema(value_type = Option<String>)]
     pub backend_source: Option<SocketAddr>,
+    /// Why a switchover would end the session. Null if the router knows no reason.
+    #[serde(default)]
+    pub blocker: Option<sempre_model::sessions::MigrationBlocker>,
 }
 
 /// The clients of one member's routed ports.

@@ -57,6 +57,8 @@ codes! {
         "Check the member's log for the cause. If it shows none, report a bug and include the log."
     8 CLEAR_TEXT 403 "HTTPS required"
         "Use https:// on the same port, and trust the cluster's CA (`tls/ca.pem` in a member directory). If the token was sent unencrypted over a shared network, treat it as compromised."
+    9 FORBIDDEN 403 "Permission denied"
+        "Ask an admin to do it, or for a token with the role that the message names."
     10 NOT_INITIALISED 503 "Cluster not initialized"
         "Run `sempre init` on the first member and `sempre join TOKEN` on the others. If that is done, wait until `sempre status` shows a primary."
     11 NO_QUORUM 503 "No quorum"

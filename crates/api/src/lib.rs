@@ -12,7 +12,10 @@
 //!
 //! Only [`http`] and [`client`] perform IO. Changes go through [`Backend`].
 
+pub mod access;
 pub mod action;
+pub mod application;
+pub mod audit;
 pub mod backend;
 pub mod backup;
 pub mod client;
@@ -32,8 +35,10 @@ pub mod rotation;
 pub mod site;
 pub mod snapshot;
 pub mod status;
+pub mod undo;
 pub mod units;
 pub mod upgrade;
+pub mod usage;
 pub mod webhook;
 
 pub use action::{Action, Done};

@@ -80,6 +80,7 @@ pub(crate) fn as_map(policy: &Policy) -> Map<String, Value> {
             map.insert("preferred_zone".into(), policy.preferred_zone.as_str().into());
             map.insert("sync_across_zones".into(), policy.sync_across_zones.into());
             map.insert("physical_slots".into(), policy.physical_slots.as_str().into());
+            map.insert("restrict_anonymous_reads".into(), policy.restrict_anonymous_reads.into());
             map.insert("route_tls".into(), policy.route_tls.into());
             map.insert("virtual_ips".into(), policy.virtual_ips.to_string().into());
             let follows = policy.virtual_ip_follows_primary;
@@ -215,6 +216,7 @@ mod tests {
             archive_flush_interval_ms: 0,
             virtual_ips: "10.0.0.9/24".to_owned().try_into().unwrap(),
             virtual_ip_follows_primary: true,
+            restrict_anonymous_reads: true,
             ..Policy::default()
         };
         let toml_order: Vec<String> = serde_json::to_string(&policy)

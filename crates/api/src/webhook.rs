@@ -26,7 +26,7 @@ pub enum WebhookRequest {
     Add {
         /// The webhook's name.
         name: String,
-        /// The `http` or `https` URL that receives the notifications.
+        /// The `http`, `https`, `smtp` or `smtps` URL that receives the notifications.
         url: Url,
     },
     /// Removes a webhook.
@@ -71,8 +71,7 @@ pub struct Origin<'a> {
 /// The JSON body of a notification. Slack and compatible services display the `text` of the general
 /// form.
 pub fn body(service: Service, origin: &Origin, subject: &Subject) -> Value {
-    let (event, text, details) = describe(subject);
-    let text: String = format!("[{}] {text}", origin.cluster).chars().take(TEXT_MAX).collect();
+    let ((event, _, details), text) = (describe(subject), text(origin.cluster, subject));
     if let Some(message) = service.message(&text) {
         return message;
     }
@@ -86,6 +85,11 @@ pub fn body(service: Service, origin: &Origin, subject: &Subject) -> Value {
         "text": text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
         "details": details,
     })
+}
+
+/// The plain text of a notification. Its first line is a summary.
+pub fn text(cluster: &str, subject: &Subject) -> String {
+    format!("[{cluster}] {}", describe(subject).1).chars().take(TEXT_MAX).collect()
 }
 
 fn describe(subject: &Subject) -> (&'static str, String, Value) {

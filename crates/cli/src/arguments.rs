@@ -12,6 +12,7 @@ mod reference;
 mod repository;
 mod restore;
 mod route;
+mod setup;
 mod undo;
 mod webhook;
 
@@ -22,6 +23,7 @@ pub use plan::{CopyArgs, PlanFile, PlanTask};
 pub use repository::{BucketOptions, CredentialOptions, Location};
 pub use restore::{FromBackup, RestoreArgs, TargetArgs};
 pub use route::{RouteArgs, RoutePool, RouteSplit, RouteStyle, RouteTask};
+pub use setup::{NewDatabase, SetupArgs};
 pub use undo::{ExtractArgs, FindArgs};
 pub use webhook::WebhookTask;
 
@@ -59,6 +61,26 @@ pub struct Arguments {
 pub enum Task {
     /// Run a demo cluster with routing on this host; Ctrl-C stops it
     Demo(DemoArgs),
+    /// Make this machine the first member of a cluster, or with --join a further one
+    ///
+    /// Proposes a name and addresses, finds an existing server, checks the machine, and shows its
+    /// steps before it changes anything. A repeated run does only what is missing.
+    Setup(Box<SetupArgs>),
+    /// Describe the existing server that the config file names (started by `setup`)
+    #[command(hide = true)]
+    InspectServer {
+        /// Database engine
+        #[arg(value_parser = engine)]
+        engine: Engine,
+    },
+    /// Manage the named tokens of people and programs
+    Access {
+        /// The subcommand.
+        #[command(subcommand)]
+        task: crate::access::AccessTask,
+    },
+    /// List changes, reads of secrets and refused requests, with their callers
+    Audit,
     /// Create a cluster with this member as its first member
     Init {
         /// Cluster name [default: `main`, `standby` with --standby-of, or the name in the backup]
@@ -70,16 +92,18 @@ pub enum Task {
         engine: Option<Engine>,
         /// Create the standby site of the cluster on which `sempre site token` printed this token,
         /// or of the unmanaged server `ENGINE://SUPERUSER@HOST:PORT`
-        #[arg(long, value_name = "TOKEN|URI", conflicts_with_all = ["topology", "from_backup"])]
+        #[arg(long, value_name = "TOKEN|URI", conflicts_with_all = ["topology", "from_backup", "new_database"])]
         standby_of: Option<String>,
         /// Replication topology: `standbys` (one primary with standbys) or `group` (Galera for
         /// MariaDB, Group Replication for MySQL)
         #[arg(long, default_value = "standbys", value_name = "TOPOLOGY", value_parser = topology)]
         topology: Topology,
-        /// Set a policy key, such as `durability=async` (see docs/reference/policy.md); may be
-        /// repeated
+        /// Set a policy key, such as `durability=async` (see docs/reference/policy.md), or a
+        /// database parameter, such as `parameters.max_connections=200`; may be repeated
         #[arg(long, value_name = "KEY=VALUE")]
         set: Vec<String>,
+        #[command(flatten)]
+        database: NewDatabase,
         #[command(flatten)]
         recovery: Box<FromBackup>,
     },
@@ -146,7 +170,7 @@ pub enum Task {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Pause automatic failover and all other automatic actions
+    /// Pause automatic failover and scheduled jobs. A failed standby is still restarted
     Pause,
     /// Resume automatic actions after `pause`
     Resume,
@@ -271,7 +295,7 @@ pub enum Task {
     /// With --target, the database is restored into a separate directory and the cluster keeps
     /// running. When started as root, the command runs as the `user` of the config file.
     Restore(Box<RestoreArgs>),
-    /// Test that backups can be restored
+    /// Test a failover, or that backups can be restored
     Drill {
         /// The subcommand.
         #[command(subcommand)]
@@ -352,6 +376,12 @@ pub enum ConfigTask {
         #[arg(required = true, value_name = "KEY=VALUE")]
         changes: Vec<String>,
     },
+    /// List, add and remove the access rules of PostgreSQL (pg_hba.conf)
+    Hba {
+        /// The subcommand.
+        #[command(subcommand)]
+        task: Option<crate::config::HbaTask>,
+    },
     /// Edit the configuration in $VISUAL or $EDITOR
     Edit,
 }
@@ -359,6 +389,12 @@ pub enum ConfigTask {
 /// `sempre drill ...`.
 #[derive(Debug, Subcommand)]
 pub enum DrillTask {
+    /// Write through routing while the primary changes, and report what clients saw
+    ///
+    /// The drill has its own user and database, `sempre_drill`, and removes them afterwards. It
+    /// reports the longest stall, the rows lost and the sessions ended. Applications are affected as
+    /// by any switchover or crash. The exit code is 1 if a row was lost.
+    Failover(crate::failover_drill::FailoverArgs),
     /// Restore and check the latest backup, and record how long it took
     ///
     /// Restores the latest backup and all archived WAL into a scratch directory, starts the

@@ -1,6 +1,9 @@
 //! `sempre config`: shows and changes the cluster-wide configuration.
 
 mod changes;
+pub mod hba;
+
+pub use hba::HbaTask;
 
 use crate::{arguments::ConfigTask, connect::GlobalOptions, fail::Fail, member, show, terminal};
 use changes::{Changes, Parameters};
@@ -37,6 +40,7 @@ pub async fn run(global: &GlobalOptions, task: ConfigTask) -> Result<(), Fail> {
             print_config(global, &document)
         }
         ConfigTask::Set { changes } => set(global, &client, &changes).await,
+        ConfigTask::Hba { task } => hba::run(global, &client, task.unwrap_or(HbaTask::List)).await,
         ConfigTask::Edit => edit(global, &client).await,
     }
 }

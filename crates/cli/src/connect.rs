@@ -22,6 +22,10 @@ use std::{
 
 /// The file in the member directory that holds the REST token.
 pub const TOKEN_FILE: &str = "rest.token";
+/// The variable with a named token, which replaces that file.
+const TOKEN_VARIABLE: &str = "SEMPRE_ACCESS_TOKEN";
+/// The variable with the REST addresses of the members, which replaces the config file.
+const URL_VARIABLE: &str = "SEMPRE_REST_URL";
 /// Worker threads of a daemon: enough for routing, and few enough to keep memory use small.
 const THREADS_MAX: usize = 4;
 /// How long an exiting daemon waits for disk operations in progress.
@@ -61,8 +65,36 @@ impl GlobalOptions {
 
     /// A REST client that tries this member first, then the other known members.
     pub fn client(&self) -> Result<Client, Fail> {
-        Ok(client_of(&self.read_config()?)?)
+        match variable(URL_VARIABLE) {
+            Some(urls) => remote_client(&urls),
+            None => Ok(client_of(&self.read_config()?)?),
+        }
     }
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
+/// A client on a machine without a config file. It always uses TLS.
+fn remote_client(urls: &str) -> Result<Client, Fail> {
+    let next = "Set SEMPRE_CA_FILE to a copy of `tls/ca.pem` from a member directory.";
+    let unusable = |why| Fail::usage(format!("{URL_VARIABLE} cannot be used"), why, next);
+    let file = variable("SEMPRE_CA_FILE").ok_or_else(|| unusable("no CA is named".into()))?;
+    let pem = crate::fail::read_option_file("SEMPRE_CA_FILE", file.as_ref(), next)?;
+    let tls =
+        sempre_net::https_client_by(file.as_ref(), &pem).map_err(|it| unusable(it.to_string()))?;
+    let urls = urls.split(',').map(|url| url.trim().trim_start_matches("http://"));
+    Ok(Client::new(urls, variable(TOKEN_VARIABLE))?.with_tls(Arc::new(tls)))
+}
+
+/// A client that can send the requests which are never accepted unencrypted from another host.
+pub fn private_client(global: &GlobalOptions) -> Result<Client, Fail> {
+    let config = global.read_config().ok().filter(|_| variable(URL_VARIABLE).is_none());
+    let Some(config) = config.filter(|it| it.rest.tls == RestTls::Off) else {
+        return global.client();
+    };
+    Ok(client_of(&Config { addresses: vec!["127.0.0.1".into()], ..config })?)
 }
 
 /// A REST client for the cluster of the member with this config.
@@ -73,8 +105,15 @@ pub fn client_of(config: &Config) -> Result<Client, ClientError> {
     let others = known.iter().filter(|member| member.name != own.name);
     let addresses: Vec<String> = std::iter::once(&own).chain(others).flat_map(rest).collect();
     let token_file = dir.root().join(TOKEN_FILE);
-    let token = token(&token_file);
-    let trust = trust(config, &dir, token.is_ok())?;
+    let named = variable(TOKEN_VARIABLE);
+    let token = named.clone().map_or_else(|| token(&token_file), Ok);
+    let trust = match trust(config, &dir, token.is_ok()) {
+        // This user cannot read the CA, and loopback needs none.
+        Err(_) if named.is_some() => {
+            return Client::new([authority("127.0.0.1", config.ports.rest)], named);
+        }
+        trust => trust?,
+    };
     let mut client = match token {
         Ok(token) => Client::new(addresses, Some(token))?,
         Err(error) => {
@@ -107,7 +146,7 @@ fn token(file: &Path) -> io::Result<String> {
 fn token_error(config: &Config, file: &Path, error: &io::Error) -> ActionError {
     let next = match error.kind() {
         ErrorKind::PermissionDenied => {
-            format!("Run the command as root or as the system user `{}`.", config.user)
+            format!("Run the command as root or as the system user `{}`. Or set {TOKEN_VARIABLE} to your own token.", config.user)
         }
         _ => "Check that --config names this member's config file. Every member has the same token, so the file can be copied from another member.".into(),
     };

@@ -26,8 +26,14 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs the command.
 pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
-    let DrillTask::Restore { target, repository, check, keep, threads, bin_dir, images, files } =
-        task;
+    let (target, repository, check, keep, threads, bin_dir, images, files) = match task {
+        DrillTask::Failover(how) => {
+            return connect::block_on(crate::failover_drill::run(global, &how));
+        }
+        DrillTask::Restore { target, repository, check, keep, threads, bin_dir, images, files } => {
+            (target, repository, check, keep, threads, bin_dir, images, files)
+        }
+    };
     let threads = threads.map_or_else(restore::threads, usize::from);
     let parent = target.as_deref().unwrap_or(Path::new("/var/tmp")).to_owned();
     if let Some(name) = images {

@@ -6,6 +6,7 @@
 //!                                            ▶ route, demo
 //! ```
 
+mod access;
 mod act;
 mod arguments;
 mod backup;
@@ -23,6 +24,7 @@ mod doctor;
 mod drill;
 mod engines;
 mod fail;
+mod failover_drill;
 mod files;
 mod from_backup;
 mod images;
@@ -42,6 +44,7 @@ mod rolling;
 mod rotate;
 mod route;
 mod route_options;
+mod setup;
 mod show;
 mod site;
 mod terminal;
@@ -107,7 +110,7 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
         Task::Init { cluster, set, recovery, .. } if recovery.from_backup => {
             from_backup::init(&global, cluster, &set, &recovery)
         }
-        Task::Init { cluster, engine, standby_of, topology, set, recovery } => {
+        Task::Init { cluster, engine, standby_of, topology, set, database, recovery } => {
             from_backup::refuse_options(&global, &recovery)?;
             let name = |default| cluster.as_deref().unwrap_or(default);
             match standby_of {
@@ -117,9 +120,12 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
                     name("main"),
                     (engine.unwrap_or_default(), topology),
                     &set,
+                    database.options(),
                 ),
             }
         }
+        Task::Setup(how) => setup::run(&global, *how),
+        Task::InspectServer { engine } => setup::inspect_server(&global, engine),
         Task::Join { token, from_backup } => member::join(&global, &token, from_backup),
         Task::Run(how) => daemon::run(&global, &how),
         Task::Guard { dir } => match sempre_guard::main(&dir) {
@@ -155,6 +161,8 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
                 Task::Status { watch } => show::status(&global, watch).await,
                 Task::Rotate(how) => rotate::run(&global, how).await,
                 Task::Compare(how) => compare::run(&global, how).await,
+                Task::Access { task } => access::run(&global, task).await,
+                Task::Audit => access::audit(&global).await,
                 Task::Clients => show::clients(&global).await,
                 Task::Operations(how) => operations::run(&global, how).await,
                 Task::History => show::history(&global).await,

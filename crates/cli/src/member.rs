@@ -7,9 +7,12 @@ use crate::{
     privileges,
 };
 use sempre_agent::setup;
-use sempre_api::{apply_policy_changes, codes};
-use sempre_model::{Engine, MemberKind, Policy, Topology, policy::PolicyError};
+use sempre_api::{Action, apply_policy_changes, codes};
+use sempre_engine::{applications::InitOptions, validate::configuration};
+use sempre_member::{Inherited, MemberDir};
+use sempre_model::{Engine, MemberKind, Policy, Topology, command::Change, policy::PolicyError};
 use sempre_net::JoinToken;
+use std::collections::BTreeMap;
 
 /// `KEY=VALUE`.
 pub fn pair(text: &str) -> Result<(String, String), Fail> {
@@ -43,20 +46,82 @@ pub fn policy(engine: Engine, set: &[String]) -> Result<Policy, Fail> {
         .map_err(|error| policy_error(&error))
 }
 
+/// The policy of a new cluster, and the change that sets the database parameters among `set`.
+pub fn settings(engine: Engine, set: &[String]) -> Result<(Policy, Option<Change>), Fail> {
+    let (mut keys, mut parameters) = (Vec::new(), BTreeMap::new());
+    for text in set {
+        let (key, value) = pair(text)?;
+        match key.split_once('.').filter(|(it, _)| *it == "parameters" || engine.accepts_prefix(it))
+        {
+            Some((_, name)) => drop(parameters.insert(name.to_owned(), Some(value))),
+            None => keys.push(text.clone()),
+        }
+    }
+    let change = (!parameters.is_empty()).then(|| {
+        configuration(
+            engines::driver(engine),
+            &Default::default(),
+            Action::SetParameters(parameters),
+        )
+    });
+    Ok((policy(engine, &keys)?, change.transpose()?.map(|(change, _)| change)))
+}
+
+/// What clients of an adopted server need to know.
+pub fn describe(inherited: &Inherited, routed_port: u16) -> Vec<String> {
+    let sockets = inherited.sockets.iter().map(|it| format!("kept: the socket {}", it.display()));
+    let addresses = inherited.addresses.iter().map(|it| format!("kept: the listen address {it}"));
+    let certificate = inherited.certificate.iter().map(|(file, _)| format!(
+        "warning: only the routed ports of this member present {}; clients that verify it must use port {routed_port}, or trust the cluster's CA",
+        file.display()
+    ));
+    sockets.chain(addresses).chain(certificate).collect()
+}
+
 /// `sempre init`.
 pub fn init(
     global: &GlobalOptions,
     cluster: &str,
     (engine, topology): (Engine, Topology),
     set: &[String],
+    options: Option<InitOptions>,
 ) -> Result<(), Fail> {
     let config = global.read_config()?;
-    let (driver, policy) = (engines::driver(engine), policy(engine, set)?);
+    let (driver, (policy, parameters)) = (engines::driver(engine), settings(engine, set)?);
+    if options.is_some()
+        && MemberDir::new(&config).data().join(engine.capabilities().data_file).exists()
+    {
+        let why =
+            "the locale, the encoding and the case of names of an existing database are fixed";
+        return Err(Fail::usage("no cluster was created", why, "Remove these options."));
+    }
     privileges::become_member(&config)?;
     let adoption = connect::block_on(async {
         let failed = |error| Fail::agent("no cluster was created", &error);
-        let adoption = setup::preview_adoption(&config, driver).await.map_err(failed)?;
-        setup::init(&config, cluster, driver, topology, policy).await.map_err(failed)?;
+        let mut adoption = setup::preview_adoption(&config, driver).await.map_err(failed)?;
+        let (inherited, fixed) = match &options {
+            None => {
+                (setup::inherited(&config, driver).await.unwrap_or_default(), Default::default())
+            }
+            Some(options) => {
+                driver.applications().init_settings(&config, options).await.map_err(|why| {
+                    Fail::usage(
+                        "no cluster was created",
+                        format!("{why:#}"),
+                        "Correct the options.",
+                    )
+                })?
+            }
+        };
+        adoption.extend(describe(&inherited, config.ports.read_write));
+        let fixed: BTreeMap<_, _> = fixed.into_iter().map(|(name, it)| (name, Some(it))).collect();
+        let fixed = (!fixed.is_empty()).then_some(Change::SetParameters { parameters: fixed });
+        let (id, changes) =
+            (setup::new_cluster_id(), parameters.into_iter().chain(fixed).collect());
+        setup::init_with(&config, (cluster, id), (driver, topology), policy, changes)
+            .await
+            .map_err(failed)?;
+        inherited.write(&config).map_err(|error| failed(error.into()))?;
         Ok(adoption)
     })?;
     eprintln!("created cluster `{cluster}` with {} as its first member", config.name);
@@ -100,9 +165,16 @@ pub fn join(global: &GlobalOptions, token: &str, from_backup: Option<String>) ->
     }
     privileges::become_member(&config)?;
     let unreplicated = connect::block_on(async {
-        setup::join(&config, &token, from_backup)
-            .await
-            .map_err(|error| Fail::agent(format!("{} could not join", config.name), &error))
+        let joined = async {
+            let unreplicated = setup::join(&config, &token, from_backup).await?;
+            let engine =
+                MemberDir::new(&config).identity()?.map(|it| it.engine).unwrap_or_default();
+            if let Some(inherited) = setup::inherited(&config, engines::driver(engine)).await {
+                inherited.write(&config)?;
+            }
+            Ok(unreplicated)
+        };
+        joined.await.map_err(|error| Fail::agent(format!("{} could not join", config.name), &error))
     })?;
     if config.kind == MemberKind::Data {
         crate::terminal::warn_unreplicated(config.name.as_str(), &unreplicated);

@@ -44,13 +44,15 @@ pub fn become_member(config: &Config) -> Result<(), Fail> {
     }
     // A directory below /run disappears at each boot. An existing one may be /tmp, so it is left
     // alone.
-    let sockets = config.route.unix_socket_dir.as_ref().filter(|dir| !dir.exists());
-    if let Some(sockets) = sockets {
+    let sockets =
+        config.route.unix_socket_dir.clone().into_iter().chain(database_socket_dirs(config));
+    let missing: Vec<_> = sockets.filter(|dir| !dir.exists()).collect();
+    for sockets in &missing {
         make(sockets, &user)?;
     }
     become_user(&user)?;
     // Do this as the user: the path may have been replaced, and root would expose the replacement.
-    if let Some(sockets) = sockets {
+    for sockets in &missing {
         fs::set_permissions(sockets, Permissions::from_mode(0o755)).map_err(|error| {
             Fail::new(
                 format!("cannot make {} accessible to all users", sockets.display()),
@@ -60,6 +62,20 @@ pub fn become_member(config: &Config) -> Result<(), Fail> {
         })?;
     }
     Ok(())
+}
+
+/// The directories of the database's public sockets. The member's user can change the inherited ones,
+/// so root creates only those of the packages.
+fn database_socket_dirs(config: &Config) -> impl Iterator<Item = std::path::PathBuf> {
+    let usual = ["/run/postgresql", "/var/run/postgresql", "/run/mysqld", "/var/run/mysqld"];
+    let sockets = sempre_member::Inherited::read(config).unwrap_or_default().sockets;
+    let engine =
+        sempre_member::MemberDir::new(config).identity().ok().flatten().map(|it| it.engine);
+    let dirs = sockets.into_iter().filter_map(move |socket| match engine?.capabilities().hba {
+        true => Some(socket),
+        false => socket.parent().map(Path::to_owned),
+    });
+    dirs.filter(move |dir| config.socket.is_some() || usual.iter().any(|it| dir == Path::new(it)))
 }
 
 /// Raises the priority of this process, if permitted (as root, or through systemd's `Nice=`).

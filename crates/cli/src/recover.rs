@@ -41,7 +41,7 @@ pub fn run(global: &GlobalOptions, yes: bool) -> Result<(), Fail> {
 fn refuse_running(global: &GlobalOptions, config: &sempre_member::Config) -> Result<(), Fail> {
     let own = config.addresses.iter().map(|host| connect::authority(host, config.ports.rest));
     let client = sempre_api::Client::new(own, None)?;
-    let answer = connect::block_on(async { Ok(client.status().await) })?;
+    let answer = connect::block_on(async { Ok(client.health().await) })?;
     if answer.is_err() {
         return Ok(());
     }

@@ -28,6 +28,8 @@ pub struct Sessions {
     pub reader: Option<(String, String)>,
     /// The zone whose standbys are preferred.
     pub zone: Option<String>,
+    /// The token with which the access rules are read.
+    pub token: Option<String>,
 }
 
 /// The two ports of a standalone router.
@@ -48,8 +50,9 @@ impl Routing {
         tls: Option<Arc<ClientConfig>>,
         sessions: Sessions,
     ) -> Result<Self, Fail> {
-        let Sessions { engine, options, reader, zone } = sessions;
+        let Sessions { engine, options, reader, zone, token } = sessions;
         let (table, verifier) = ClusterWatcher::start_in_zone(members, tls, zone);
+        token.into_iter().for_each(|token| verifier.set_token(token));
         let reader = reader.map(|(user, password)| Reader { user, password, table: table.clone() });
         let frontend = engines::driver(engine).frontend(options, reader);
         let threads = Threads::start()
@@ -132,7 +135,15 @@ pub fn run(how: &RouteArgs) -> Result<(), Fail> {
     let pools = [Mode::ReadWrite, Mode::ReadOnly]
         .into_iter()
         .any(|port| options.route.pool.mode_on(port) != PoolMode::Off);
+    let token = how.token_file.as_deref().map(|file| {
+        crate::fail::read_option_file(
+            "--token-file",
+            file,
+            "Store a token from `sempre access add NAME --role viewer` in it.",
+        )
+    });
     let sessions = Sessions {
+        token: token.transpose()?.map(|token| token.trim().to_owned()),
         engine: how.engine,
         options,
         reader: route_options::reader(how)?,

@@ -55,9 +55,12 @@ pub fn confirm(yes: bool, question: &str) -> Result<(), crate::fail::Fail> {
     }
 }
 
-/// Warns of the data and the slots that a change of primary would lose.
+/// Warns of the data, the sessions and the slots that a change of primary would lose.
 pub fn warn_before_promotion(status: &sempre_api::Status) {
     warn_unreplicated("the new primary", &status.unreplicated);
+    for sessions in &status.blocked_sessions {
+        eprintln!("warning: {}", sempre_api::render::clean(&sessions.summary()));
+    }
     let warnings = status.oddities.iter().map(|warning| &warning.what);
     for lost in warnings.filter(|what| what.starts_with(sempre_api::status::LOSES_SLOTS)) {
         eprintln!("warning: {}", sempre_api::render::clean(lost));

@@ -155,6 +155,11 @@ dialog.addEventListener("submit", (event) => {
   post(event.target, Object.fromEntries(filled));
 });
 
+// The slider over the recovery window sets the time of a restore.
+dialog.addEventListener("input", ({ target }) => {
+  if (target.type === "range") target.form.elements.value.value = new Date(target.value * 1000).toISOString();
+});
+
 // The token must not stay in the document.
 dialog.addEventListener("close", () => dialog.open || dialog.replaceChildren());
 document.addEventListener("visibilitychange", follow);

@@ -10,9 +10,10 @@ use axum::{
 };
 use sempre_api::{
     Action, ActionError, BackupRequest, codes,
-    http::{Connection, error_response, read_json},
+    http::{Connection, Permit, error_response, read_json},
+    undo::UndoRequest,
 };
-use sempre_model::MemberId;
+use sempre_model::{MemberId, access::Role};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
 use std::{sync::Arc, time::Instant};
@@ -28,14 +29,36 @@ struct Login {
 }
 
 /// The fields of a confirmation form. `generation` is the one that the dialog described.
-#[derive(Debug, Deserialize)]
+#[derive(Deserialize)]
 #[serde(tag = "action", rename_all = "snake_case", deny_unknown_fields)]
 enum Confirmed {
-    Switchover { generation: String, to: Option<MemberId> },
-    Restart { generation: String, member: MemberId },
+    Switchover {
+        generation: String,
+        to: Option<MemberId>,
+    },
+    Restart {
+        generation: String,
+        member: MemberId,
+    },
     Pause {},
     Resume {},
-    Backup { repository: String, full: Option<String> },
+    Backup {
+        repository: String,
+        full: Option<String>,
+    },
+    Find {
+        repository: String,
+        min_rows: String,
+    },
+    Undo {
+        repository: String,
+        database: String,
+        table: Option<String>,
+        into: String,
+        option: String,
+        value: String,
+    },
+    CancelUndo {},
 }
 
 pub async fn log_in(
@@ -47,10 +70,11 @@ pub async fn log_in(
     let result = async {
         check_origin(&headers)?;
         let token = read::<Login>(body).await?.token.trim().to_owned();
-        console.gateway.check_token(&token).map_err(|error| match error.code {
+        let permit = console.gateway.permit(&connection, Some(&token));
+        permit.require(Role::Viewer, "console login").map_err(|error| match error.code {
             codes::UNAUTHORISED => codes::UNAUTHORISED
-                .error("the login failed", "the token is not valid for this cluster")
-                .next("Paste the contents of `rest.token` from a member directory."),
+                .error("the login failed", error.why.replace("its token", "the token"))
+                .next("Paste your own token, or `rest.token` from a member directory."),
             _ => error,
         })?;
         let session = console.sessions.open(token, Instant::now());
@@ -82,19 +106,22 @@ pub async fn act(
     body: Body,
 ) -> Response {
     let result = async {
-        let key = check_origin(&headers)?;
+        let (key, permit) = (check_origin(&headers)?, console.permit(&connection, &headers));
         if !console.session(&connection, &headers).is_some_and(|s| s.has_csrf_key(key)) {
             let error = codes::UNAUTHORISED.error(REJECTED, "it has no valid console session");
-            return Err(error.next("Log in again."));
+            return Err(permit.refuse("console action", error.next("Log in again.")));
         }
         let confirmed = read(body).await?;
-        tracing::info!(from = %connection.from, ?confirmed, "received a console action");
-        Ok(Json(json!({"message": execute(&console, confirmed).await?})))
+        Ok(Json(json!({"message": execute(&console, &permit, confirmed).await?})))
     };
     finish(result.await)
 }
 
-async fn execute(console: &Console, confirmed: Confirmed) -> Result<String, ActionError> {
+async fn execute(
+    console: &Console,
+    permit: &Permit,
+    confirmed: Confirmed,
+) -> Result<String, ActionError> {
     let action = match confirmed {
         Confirmed::Switchover { generation, to } => {
             check_generation(console, &generation)?;
@@ -109,11 +136,31 @@ async fn execute(console: &Console, confirmed: Confirmed) -> Result<String, Acti
         Confirmed::Backup { repository, full } => {
             let message = format!("backup to repository {repository} requested");
             let (repository, full) = (Some(repository), full.is_some());
-            console.gateway.backups(BackupRequest::Run { repository, member: None, full }).await?;
+            permit.backups(BackupRequest::Run { repository, member: None, full }).await?;
             return Ok(message);
         }
+        Confirmed::Find { repository, min_rows } => {
+            let invalid = |_| codes::BAD_REQUEST.error(REJECTED, "the number of rows is not valid");
+            Action::Undo(UndoRequest::Find {
+                repository,
+                min_rows: min_rows.parse().map_err(invalid)?,
+            })
+        }
+        Confirmed::Undo { repository, database, table, into, option, value } => {
+            Action::Undo(UndoRequest::Restore {
+                repository,
+                database,
+                table,
+                into,
+                point: (option, value),
+            })
+        }
+        Confirmed::CancelUndo {} => Action::Undo(UndoRequest::Cancel {}),
     };
-    console.gateway.act(action).await
+    if matches!(action, Action::Undo(_)) {
+        permit.require_privacy("undo")?;
+    }
+    permit.submit(action).await
 }
 
 /// A dialog can stay open during a failover. The standby that it offers to restart may then be the

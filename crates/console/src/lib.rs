@@ -4,8 +4,8 @@
 //! events, and a small script applies the differences. `maud` escapes every value, and the content
 //! security policy forbids inline scripts and styles, and all other origins.
 //!
-//! The rules are those of REST. Reading needs no token, except for the client list. An action needs
-//! a session, which the token opens, and a connection on which REST accepts write requests.
+//! The rules are those of REST. A token opens a session, and each request of that session has the
+//! token's role.
 
 mod actions;
 mod listings;

@@ -4,7 +4,7 @@
 //! therefore share one, and a task refreshes it, so that a slow repository delays no page.
 
 use crate::view::View;
-use sempre_api::{ActionError, BackupRequest, backup::Listing, codes, http::Gateway};
+use sempre_api::{ActionError, backup::Listing, codes, http::Gateway};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -122,7 +122,7 @@ async fn list(
 ) -> Result<Option<Listing>, ActionError> {
     let what = "the repository was not listed";
     let limit = sempre_api::http::REQUEST_TIME;
-    let answer = tokio::time::timeout(limit, gateway.backups(BackupRequest::List { repository }));
+    let answer = tokio::time::timeout(limit, gateway.list_backups(repository));
     let answer = answer.await.map_err(|_| {
         codes::REPOSITORY.error(what, format!("it did not respond within {} s", limit.as_secs()))
     })??;

@@ -16,14 +16,17 @@ use sempre_api::{
     http::{Connection, error_response},
     status::status,
 };
+use sempre_model::access::Role;
 use serde::Deserialize;
 use std::sync::Arc;
 
 impl Console {
     fn view(&self, connection: &Connection, headers: &HeaderMap) -> View {
         let snapshot = self.gateway.backend().snapshot();
-        let logged_in = self.session(connection, headers).is_some();
-        View { status: status(&snapshot), snapshot, logged_in }
+        let permit = self.permit(connection, headers);
+        let (caller, may_read) = (permit.caller().cloned(), permit.may_read());
+        let is_private = connection.is_private();
+        View { status: status(&snapshot), snapshot, caller, may_read, is_private }
     }
 
     /// Renders the part of a page that changes.
@@ -34,6 +37,9 @@ impl Console {
         headers: &HeaderMap,
     ) -> (View, Markup) {
         let view = self.view(connection, headers);
+        if !view.may_read {
+            return (view, view::locked());
+        }
         let backend = self.gateway.backend();
         let content = match page {
             Page::Overview => view::overview::render(&view),
@@ -42,13 +48,25 @@ impl Console {
                 let listings = self.listings.get(&self.gateway, &view).await;
                 view::backups::render(&view, &listings)
             }
+            Page::Graphs => view::graphs::render(&view, &backend.usage()),
+            Page::Settings => view::settings::render(&view),
+            Page::Audit => view
+                .refusal(page, Role::Viewer)
+                .unwrap_or_else(|| view::audit::render(&backend.audit_log())),
+            Page::Undo => match view.refusal(page, Role::Admin) {
+                Some(refusal) => refusal,
+                None => {
+                    let listings = self.listings.get(&self.gateway, &view).await;
+                    view::undo::render(&view, &listings, &backend.undo_state())
+                }
+            },
             Page::Plans => view::plans::render(&view, &backend.plan_reports().reports),
             Page::Routing => {
-                let clients = view.logged_in.then(|| backend.clients());
+                let clients = view.has(Role::Viewer).then(|| backend.clients());
                 view::routing::render(&view, &backend.pools(), clients.as_deref())
             }
         };
-        let markup = view::frame(&view, page, content);
+        let markup = view::frame(&view, page, view.without_secrets(content));
         (view, markup)
     }
 }
@@ -91,7 +109,7 @@ pub async fn dialog(
     let markup = if !connection.may_write {
         let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
         Some(dialogs::needs_https(host))
-    } else if !view.logged_in || name == "login" {
+    } else if view.caller.is_none() || name == "login" {
         Some(dialogs::login(&view))
     } else {
         dialogs::confirmation(&view, &name, &subject.of)

@@ -7,7 +7,7 @@
 
 use crate::Console;
 use axum::http::{HeaderMap, header};
-use sempre_api::http::Connection;
+use sempre_api::http::{Connection, Permit};
 use std::{
     collections::VecDeque,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -88,11 +88,17 @@ impl Console {
             .filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().split_once('='))
             .filter(|(given, _)| *given == name)
             .find_map(|(_, id)| self.sessions.find(id, Instant::now()))?;
-        if self.gateway.check_token(&session.token).is_err() {
+        if self.gateway.permit(connection, Some(&session.token)).caller().is_none() {
             self.sessions.close(&session.id);
             return None;
         }
         Some(session)
+    }
+
+    /// The permissions of a request's session.
+    pub(crate) fn permit(&self, connection: &Connection, headers: &HeaderMap) -> Permit {
+        let token = self.session(connection, headers).map(|session| session.token);
+        self.gateway.permit(connection, token.as_deref())
     }
 
     /// The `Set-Cookie` value that stores a session's ID, or that deletes the cookie.

@@ -3,8 +3,10 @@
 //! This file has the frame that all pages share. The script matches elements by position, so an
 //! optional part sits in a container that is always present.
 
+pub mod audit;
 pub mod backups;
 pub mod dialogs;
+pub mod graphs;
 pub mod history;
 mod images;
 pub mod overview;
@@ -12,23 +14,66 @@ mod parts;
 mod picture;
 pub mod plans;
 pub mod routing;
+pub mod settings;
 mod sites;
 mod sources;
+pub mod undo;
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
 use parts::{icon, names};
-use sempre_api::{Snapshot, Status, render::Tone, status::MemberStatus, units::show_time_short};
+use sempre_api::{
+    Snapshot, Status,
+    access::{Caller, secrets},
+    render::Tone,
+    status::MemberStatus,
+    units::show_time_short,
+};
+use sempre_model::access::Role;
 
 /// The state from which a page is rendered.
 pub struct View {
     pub snapshot: Snapshot,
     pub status: Status,
-    pub logged_in: bool,
+    /// The holder of the session's token.
+    pub caller: Option<Caller>,
+    /// False if the page must show nothing but the login.
+    pub may_read: bool,
+    /// The connection is encrypted or local.
+    pub is_private: bool,
 }
 
 impl View {
     pub fn now(&self) -> u64 {
         self.status.at_unix_ms
+    }
+
+    pub fn has(&self, role: Role) -> bool {
+        self.caller.as_ref().is_some_and(|caller| caller.role >= role)
+    }
+
+    /// Whether the buttons of actions are shown. Without a session, they lead to the login.
+    fn offers_actions(&self) -> bool {
+        self.caller.is_none() || self.has(Role::Operator)
+    }
+
+    /// The content of a page that needs `role` and a private connection, if one is missing.
+    pub fn refusal(&self, page: Page, role: Role) -> Option<Markup> {
+        (!self.has(role) || !self.is_private).then(|| {
+            html! {
+                div.heading { h1 { (page.title()) } }
+                section #refusal .card.blank {
+                    h2 { "This page needs the role " (role) @if !self.is_private { ", and HTTPS" } }
+                    p { button data-dialog="login" { "Log in with a token" } }
+                }
+            }
+        })
+    }
+
+    /// Masks the secrets that messages of the database quote.
+    pub fn without_secrets(&self, content: Markup) -> Markup {
+        let all = secrets::quotable(&self.snapshot.record);
+        let escaped: Vec<_> = all.iter().map(|secret| secret.render().into_string()).collect();
+        PreEscaped(secrets::masked_text(&content.0, &escaped))
     }
 
     fn is_silent(&self, member: &MemberStatus) -> bool {
@@ -64,11 +109,24 @@ pub enum Page {
     Backups,
     Routing,
     Plans,
+    Graphs,
+    Undo,
+    Settings,
+    Audit,
 }
 
 impl Page {
-    const ALL: [Page; 5] =
-        [Page::Overview, Page::History, Page::Backups, Page::Routing, Page::Plans];
+    const ALL: [Page; 9] = [
+        Page::Overview,
+        Page::Graphs,
+        Page::History,
+        Page::Backups,
+        Page::Undo,
+        Page::Routing,
+        Page::Settings,
+        Page::Plans,
+        Page::Audit,
+    ];
 
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|page| page.name() == name)
@@ -82,6 +140,10 @@ impl Page {
             Page::Backups => "backups",
             Page::Routing => "routing",
             Page::Plans => "plans",
+            Page::Graphs => "graphs",
+            Page::Undo => "undo",
+            Page::Settings => "settings",
+            Page::Audit => "audit",
         }
     }
 
@@ -125,6 +187,19 @@ pub fn document(view: &View, page: Page, frame: Markup) -> Markup {
     }
 }
 
+/// Replaces the [`frame`] for a visitor who may read nothing.
+pub fn locked() -> Markup {
+    html! {
+        main #main tabindex="-1" {
+            section #locked .card.blank {
+                h1 { "This console needs a login" }
+                p { button.main data-dialog="login" { "Log in" } }
+                span #updated hidden {}
+            }
+        }
+    }
+}
+
 /// The navigation, the banners and the content. Each event replaces this part.
 pub fn frame(view: &View, page: Page, content: Markup) -> Markup {
     let me = &view.status.answered_by;
@@ -150,7 +225,8 @@ pub fn frame(view: &View, page: Page, content: Markup) -> Markup {
                     span.when-live { "Live from " (me) }
                     span.when-waiting { "Not live" }
                 }
-                @if view.logged_in {
+                @if let Some(caller) = &view.caller {
+                    span #caller .note { (caller.name) span.tag { (caller.role) } }
                     button data-post="/ui/logout" { "Log out" }
                 } @else {
                     button data-dialog="login" { "Log in" }

@@ -108,7 +108,8 @@ async fn check(config: &Config, own: &Settings) -> Result<(Option<String>, Vec<S
 /// See [`sempre_engine::Driver::preview_adoption`].
 pub async fn preview(config: &Config) -> Result<Vec<String>> {
     let program = Installation::find(config)?.program;
-    let own = settings::read_file(&program, config.mongodb.config_file.as_deref()).await?;
+    let mut own = settings::read_file(&program, config.mongodb.config_file.as_deref()).await?;
+    own.extend(running_settings(&program, &MemberDir::new(config).data()).await?);
     let (set_name, _) = check(config, &own).await?;
     if !data_dir::has_database(&MemberDir::new(config).data()) {
         return Ok(Vec::new());
@@ -119,7 +120,33 @@ pub async fn preview(config: &Config) -> Result<Vec<String>> {
         ),
         None => "it becomes the first member of a replica set".into(),
     };
-    Ok(vec![kind, "authentication is on: existing users stay, and clients must log in".into()])
+    let login = match requires_login(&own) {
+        true => "authentication is on: existing users stay, and clients must log in",
+        false => {
+            "warning: clients must log in from then on, unless the parameter `security.transitionToAuth` is true"
+        }
+    };
+    Ok(vec![kind, login.into()])
+}
+
+pub fn requires_login(own: &Settings) -> bool {
+    own.contains_key(KEY_FILE)
+        || own.get("security.authorization").is_some_and(|it| it == "enabled")
+}
+
+/// The settings of the running server's command line, and of the file that it names.
+pub async fn running_settings(program: &Path, data: &Path) -> Result<Settings> {
+    let Some(pid) = running_process(data) else { return Ok(Settings::new()) };
+    let arguments = fs::read_to_string(format!("/proc/{pid}/cmdline"))?;
+    let mut command = tokio::process::Command::new(program);
+    command.args(arguments.split_terminator('\0').skip(1));
+    // The arguments may have relative paths.
+    if let Some(dir) =
+        fs::read_link(format!("/proc/{pid}/cwd")).ok().filter(|it| it.join(".").is_dir())
+    {
+        command.current_dir(dir);
+    }
+    settings::read_options(command, "the command line of the running server").await
 }
 
 impl Server {

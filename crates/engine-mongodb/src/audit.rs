@@ -111,6 +111,14 @@ impl Auditor {
         crate::backup::resume_abandoned(&own_dir(&server.dir), connection).await?;
         let warnings = &mut audit.findings.warnings;
         warnings.extend(self.member_warnings());
+        let optional_login = server.running_settings().remove(crate::settings::OPTIONAL_LOGIN);
+        if optional_login.is_some_and(|value| value == "true") {
+            warnings.push(Warning::new(
+                format!("{me} gives every client full access without a login"),
+                "`security.transitionToAuth` is on",
+                "give the applications users, reset the parameter, and run `sempre restart --rolling`",
+            ));
+        }
         if let Some(warning) = self.connections(connection).await? {
             if database.role == Role::Primary && warning.0 == 0 {
                 audit.findings.not_writable = Some("no connection is free".into());

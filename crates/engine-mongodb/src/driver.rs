@@ -123,6 +123,10 @@ impl Driver for MongoDriver {
         Some(&crate::backup::MongoBackup)
     }
 
+    fn applications(&self) -> &dyn sempre_engine::applications::Applications {
+        self
+    }
+
     fn tools(&self) -> &dyn Tools {
         self
     }

@@ -159,6 +159,18 @@ impl Instance for Server {
         crate::rotation::apply(self, state).await
     }
 
+    async fn create_account(&self, account: &sempre_api::application::Account) -> Result<bool> {
+        crate::applications::create_account(self, account).await
+    }
+
+    async fn drop_drill_account(&self) -> Result<()> {
+        crate::applications::drop_drill_account(self).await
+    }
+
+    async fn counters(&self) -> Result<sempre_engine::applications::Counters> {
+        crate::applications::counters(self).await
+    }
+
     fn configuration_error(&self) -> Option<String> {
         self.memory().configuration_error.as_ref().map(|(_, why)| why.clone())
     }

@@ -7,6 +7,7 @@
 //! key. So it needs no user in the database, and it works on an arbiter, which stores none.
 
 mod adopt;
+mod applications;
 mod audit;
 mod backup;
 mod client;

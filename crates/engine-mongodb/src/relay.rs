@@ -4,6 +4,7 @@
 //! relay closes a connection as soon as its server is known to be lost or about to step down, and
 //! holds the next one until a primary serves. So the one retry always reaches the new primary.
 
+mod affinity;
 mod request;
 
 use futures_util::future::BoxFuture;
@@ -44,15 +45,15 @@ impl Frontend for Relay {
     }
 
     fn start(&self, port: Arc<Port>, _tasks: &mut JoinSet<()>) -> Arc<dyn Handler> {
-        Arc::new(RelayPort(port))
+        Arc::new(RelayPort(port, Default::default()))
     }
 }
 
-struct RelayPort(Arc<Port>);
+struct RelayPort(Arc<Port>, affinity::Affinities);
 
 impl Handler for RelayPort {
     fn serve<'a>(&'a self, client: Stream, listing: &'a Listing) -> BoxFuture<'a, ()> {
-        Box::pin(serve(&self.0, client, listing))
+        Box::pin(serve(self, client, listing))
     }
 
     /// A response must name its request, which may be encrypted. The connection is only closed.
@@ -61,10 +62,17 @@ impl Handler for RelayPort {
     }
 }
 
-async fn serve(port: &Port, mut client: Stream, listing: &Listing) {
+async fn serve(RelayPort(port, affinities): &RelayPort, mut client: Stream, listing: &Listing) {
+    let affinity = (port.mode == sempre_route::Mode::ReadOnly).then(|| {
+        let table = port.table.borrow().clone();
+        let eligible = port.sessions.next_candidates(&table, port.mode).into_iter();
+        let eligible: Vec<_> = eligible.map(|candidate| candidate.target.member).collect();
+        affinities.of(listing.origin.address.map(|address| address.ip()), &eligible)
+    });
+    let first = affinity.as_ref().and_then(affinity::Affinity::member);
     let mut closing = port.closing.clone();
     let routed = tokio::select! {
-        routed = Box::pin(async { Hold::new(port).lead(&client).await }) => routed,
+        routed = Box::pin(async { Hold::new(port).trying_first(first).lead(&client).await }) => routed,
         _ = closing.wait_for(|closing| *closing) => return,
     };
     let RoutedConnection { server, ticket, candidate, .. } = match routed {
@@ -78,8 +86,15 @@ async fn serve(port: &Port, mut client: Stream, listing: &Listing) {
         }
     };
     let (member, source) = (candidate.target.member, server.local_addr().ok());
-    listing.set_backend(Some(RoutedBackend { member, id: None, source }));
-    let request = relay(port, &mut client, Stream::plain(server), &ticket.cut).await;
+    listing.set_backend(Some(RoutedBackend { member: member.clone(), id: None, source }));
+    let moved = async {
+        affinity.as_ref()?.until_moved_from(&member).await;
+        Some(())
+    };
+    let request = tokio::select! {
+        request = relay(port, &mut client, Stream::plain(server), &ticket.cut) => request,
+        Some(()) = moved => None,
+    };
     drop(ticket);
     if let Some(request) = request {
         Box::pin(end(&mut client, request)).await;

@@ -138,10 +138,12 @@ impl Server {
         self.key_after(self.data_restore())
     }
 
-    /// The settings in the member's own `config_file`.
+    /// The settings in the member's own `config_file`, and on the command line of an adopted server.
     pub async fn own_settings(&self) -> Result<Settings> {
         let file = self.config.mongodb.config_file.as_deref();
-        settings::read_file(&self.installation.program, file).await
+        let mut own = settings::read_file(&self.installation.program, file).await?;
+        own.extend(self.inherited.settings.clone());
+        Ok(own)
     }
 
     /// All settings of the server, with these cluster parameters.
@@ -183,6 +185,7 @@ impl Server {
         let members = record.members.values().flat_map(|member| &member.paths);
         let mut names: Vec<_> = members.map(|path| path.host.clone()).collect();
         names.extend(self.config.addresses.iter().cloned());
+        names.extend(record.policy.virtual_ips.iter().map(|net| net.addr().to_string()));
         names.extend(["localhost", "127.0.0.1", "::1"].map(String::from));
         names.sort();
         names.dedup();

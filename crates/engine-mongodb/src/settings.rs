@@ -19,11 +19,13 @@ pub const SET_PARAMETER: &str = "setParameter.";
 pub const TLS_MODE: &str = "net.tls.mode";
 pub const CERTIFICATE: &str = "net.tls.certificateKeyFile";
 pub const KEY_FILE: &str = "security.keyFile";
+/// Admits clients that do not log in.
+pub const OPTIONAL_LOGIN: &str = "security.transitionToAuth";
 pub const SET_NAME: &str = "replication.replSetName";
 
 /// The settings that an administrator cannot change, with the reason. An entry also covers the
 /// paths below it.
-const MANAGED: [(&str, &str); 19] = [
+const MANAGED: [(&str, &str); 18] = [
     ("storage.dbPath", "set `data_dir` in the member's config file"),
     ("net.port", "set `[ports] database` in the member's config file"),
     ("net.bindIp", "set `addresses` in the member's config file"),
@@ -40,8 +42,7 @@ const MANAGED: [(&str, &str); 19] = [
     ("replication.replSet", "the name of a replica set cannot change"),
     (KEY_FILE, "members and agents authenticate with the cluster's key"),
     ("security.clusterAuthMode", "members and agents authenticate with the cluster's key"),
-    ("security.authorization", "authentication is always on"),
-    ("security.transitionToAuth", "authentication is always on"),
+    ("security.authorization", "authentication is on; see `security.transitionToAuth`"),
     ("sharding", "sharded clusters are not supported"),
 ];
 
@@ -93,6 +94,7 @@ pub struct Place<'a> {
 /// All settings of a member's server.
 pub fn effective(place: &Place, own: &Settings, parameters: &BTreeMap<String, String>) -> Settings {
     let mut chosen = own.clone();
+    chosen.remove(OPTIONAL_LOGIN);
     chosen.extend(parameters.iter().map(|(name, value)| (name.clone(), json!(value))));
     chosen.retain(|name, _| why_managed(name).is_none());
     let mut all = pairs([
@@ -182,10 +184,16 @@ pub fn differences(a: &Settings, b: &Settings) -> Vec<String> {
 pub async fn read_file(program: &Path, file: Option<&Path>) -> Result<Settings> {
     let Some(file) = file else { return Ok(Settings::new()) };
     let mut command = Command::new(program);
-    let output = command.arg("--outputConfig").arg("--config").arg(file).output().await?;
+    command.arg("--config").arg(file);
+    read_options(command, &file.to_string_lossy()).await
+}
+
+/// The settings that a server would have if `command` started it. `source` names them in an error.
+pub async fn read_options(mut command: Command, source: &str) -> Result<Settings> {
+    let output = command.arg("--outputConfig").output().await?;
     let error = String::from_utf8_lossy(&output.stderr);
     let error = error.lines().next().unwrap_or_default();
-    ensure!(output.status.success(), "MongoDB cannot read {}: {error}", file.display());
+    ensure!(output.status.success(), "MongoDB cannot read {source}: {error}");
     let mut settings = parse(&String::from_utf8_lossy(&output.stdout));
     settings.retain(|name, _| name.contains('.'));
     Ok(settings)

@@ -19,7 +19,7 @@ impl MysqlJob {
         if let Some(why) = external_data(&options, &instance.layout.data_dir) {
             bail!("the server cannot be adopted yet: {why}");
         }
-        let (parameters, own) = shared(&options);
+        let (mut parameters, own) = shared(&options);
         if !own.is_empty() {
             tracing::info!(
                 options = own.join(", "),
@@ -56,7 +56,11 @@ impl MysqlJob {
                 file.display()
             );
         }
-        let old = instance.open_unmanaged(&options).await?;
+        let mut old = instance.open_unmanaged(&options).await?;
+        // A server without any option is a restored one, or has none that are known.
+        if !options.is_empty() && old.has_named_hosts().await? {
+            parameters.entry("skip_name_resolve".into()).or_insert("0".into());
+        }
         match self.first_timeline(old.source.as_deref(), &old.history) {
             Ok(timeline) => {
                 old.take(instance, password).await?;

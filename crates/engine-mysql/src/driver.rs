@@ -171,6 +171,10 @@ impl Driver for MysqlDriver {
         Some(&sempre_backup_mysql::MysqlBackup)
     }
 
+    fn applications(&self) -> &dyn sempre_engine::applications::Applications {
+        self
+    }
+
     fn tools(&self) -> &dyn Tools {
         self
     }

@@ -111,6 +111,19 @@ impl Instance for MysqlServer {
         current: &ClusterState,
         candidate: &Candidate,
     ) -> Result<bool, ActionError> {
+        let name_case = |all: &std::collections::BTreeMap<String, String>| {
+            all.get(crate::applications::NAME_CASE).cloned().unwrap_or("0".into())
+        };
+        let wanted = name_case(&candidate.parameters);
+        if self.instance.flavour() == sempre_mysql::Flavour::Mysql
+            && wanted != name_case(&current.parameters)
+            && let Ok(mut session) = self.session().await
+            && let Ok(found) = session.query("SELECT @@lower_case_table_names").await
+            && found.value() != wanted
+        {
+            let why = "MySQL fixes `lower_case_table_names` when the database is created";
+            return Err(bad_parameter(UNCHANGED, why.into()));
+        }
         if candidate.only_resets(current) {
             return Ok(true);
         }
@@ -123,6 +136,22 @@ impl Instance for MysqlServer {
 
     async fn apply_rotation(&self, state: &ClusterState) -> Result<()> {
         crate::rotation::apply(self, state).await
+    }
+
+    fn certificate_for_router(&self) -> Option<sempre_engine::applications::OwnCertificate> {
+        crate::applications::certificate(self)
+    }
+
+    async fn create_account(&self, account: &sempre_api::application::Account) -> Result<bool> {
+        crate::applications::create_account(self, account).await
+    }
+
+    async fn drop_drill_account(&self) -> Result<()> {
+        crate::applications::drop_drill_account(self).await
+    }
+
+    async fn counters(&self) -> Result<sempre_engine::applications::Counters> {
+        crate::applications::counters(self).await
     }
 
     fn configuration_error(&self) -> Option<String> {

@@ -150,7 +150,7 @@ impl MysqlJob {
         let (timeline, parameters): (Timeline, _) = match data {
             DataDir::Unusable(why) => bail!("{why}"),
             DataDir::Missing => {
-                instance.init_db(&password).await?;
+                instance.init_db_with(&password, &self.record.parameters).await?;
                 Default::default()
             }
             DataDir::Present { .. } => self.adopt_first(&password).await?,

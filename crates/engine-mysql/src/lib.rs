@@ -5,6 +5,7 @@
 //! statements and files of a single server are in `sempre-mysql`.
 
 mod adopt;
+mod applications;
 mod audit;
 mod clone;
 mod compare;

@@ -78,13 +78,16 @@ impl MysqlServer {
             false => Installation::absent(flavour),
         };
         let instance = Instance {
-            listen_addresses: host.listen_addresses(),
+            listen_addresses: host.inherited.with_addresses(host.listen_addresses()),
             node: host.node,
             ..describe(config, installation)
         };
         if host.has_database() {
             instance.prepare_dirs()?;
             instance.kill_orphans();
+        }
+        if let Some(socket) = host.inherited.sockets.first() {
+            instance.shared.public_socket.get_or_init(|| socket.clone());
         }
         let source = host.clone();
         instance.shared.passwords.get_or_init(|| Box::new(move || source.admin_passwords().ok()));

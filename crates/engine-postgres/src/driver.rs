@@ -126,6 +126,10 @@ impl Driver for PostgresDriver {
         Some(&sempre_backup_postgres::PostgresBackup)
     }
 
+    fn applications(&self) -> &dyn sempre_engine::applications::Applications {
+        self
+    }
+
     fn tools(&self) -> &dyn Tools {
         self
     }

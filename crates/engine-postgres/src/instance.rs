@@ -181,6 +181,22 @@ impl Instance for PostgresServer {
         crate::rotation::apply(self, state).await
     }
 
+    fn certificate_for_router(&self) -> Option<sempre_engine::applications::OwnCertificate> {
+        crate::applications::certificate(self)
+    }
+
+    async fn create_account(&self, account: &sempre_api::application::Account) -> Result<bool> {
+        crate::applications::create_account(self, account).await
+    }
+
+    async fn drop_drill_account(&self) -> Result<()> {
+        crate::applications::drop_drill_account(self).await
+    }
+
+    async fn counters(&self) -> Result<sempre_engine::applications::Counters> {
+        crate::applications::counters(self).await
+    }
+
     fn configuration_error(&self) -> Option<String> {
         self.fallback.error()
     }

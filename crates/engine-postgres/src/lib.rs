@@ -3,6 +3,7 @@
 //! [`POSTGRESQL`] opens a `PostgresServer`, which executes each job as a `PostgresJob`. The
 //! statements and files of a single server are in `sempre-postgres`.
 
+mod applications;
 mod audit;
 mod catch_up;
 mod compare;

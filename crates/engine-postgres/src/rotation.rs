@@ -12,10 +12,12 @@ pub fn switches_passwords(record: &ClusterState) -> bool {
 }
 
 pub async fn apply(server: &PostgresServer, record: &ClusterState) -> Result<()> {
-    if record.rotations.phase_of(Secret::Ca).is_some()
-        && encryption_of(record, server.own_certificate()) != Encryption::Own
-    {
-        server.instance.load_certificate().await?;
+    if record.rotations.phase_of(Secret::Ca).is_some() {
+        match encryption_of(record, server.own_certificate()) {
+            // Only the CA of delegated logins changes.
+            Encryption::Own => server.session().await?.reload().await?,
+            _ => server.instance.load_certificate().await?,
+        }
     }
     if switches_passwords(record) {
         let facts = server.session().await?.audit().await?;

@@ -89,7 +89,9 @@ impl PostgresServer {
             Err(_) if !host.has_database() => Installation { bin_dir: PathBuf::new(), major: 0 },
             found => found?,
         };
-        let instance = describe(&host.config, installation, host.listen_addresses());
+        let addresses = host.inherited.with_addresses(host.listen_addresses());
+        let socket_dirs = host.inherited.sockets.clone();
+        let instance = Instance { socket_dirs, ..describe(&host.config, installation, addresses) };
         if host.has_database() {
             instance.prepare_dirs()?;
         }

@@ -167,6 +167,9 @@ pub trait Driver: Send + Sync {
         (secret != Secret::Token).then_some("the engine does not support it")
     }
 
+    /// The steps of a first use.
+    fn applications(&self) -> &dyn crate::applications::Applications;
+
     /// The programs that come with the database.
     fn tools(&self) -> &dyn Tools;
 

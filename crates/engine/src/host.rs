@@ -27,6 +27,8 @@ pub const GUARD_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Host {
     /// The config file as it was at the start.
     pub config: Config,
+    /// What the server keeps from before its adoption.
+    pub inherited: sempre_member::Inherited,
     /// The member directory.
     pub dir: MemberDir,
     /// The member's Raft node.
@@ -53,6 +55,7 @@ impl Host {
     /// Creates the host with the cluster state that is known at the start.
     pub fn new(
         config: &Config,
+        inherited: sempre_member::Inherited,
         node: NodeId,
         guard: GuardClient,
         peers: Arc<Peers>,
@@ -61,6 +64,7 @@ impl Host {
     ) -> Self {
         Self {
             config: config.clone(),
+            inherited,
             dir: MemberDir::new(config),
             node,
             guard,

@@ -135,6 +135,21 @@ pub trait Instance: Send + Sync {
         false
     }
 
+    /// The administrator's certificate, which the router presents too. It may read files.
+    fn certificate_for_router(&self) -> Option<crate::applications::OwnCertificate> {
+        None
+    }
+
+    /// Creates a user and its database on this primary, as far as they are missing. Returns whether
+    /// the user is new. The caller has checked the names.
+    async fn create_account(&self, account: &sempre_api::application::Account) -> Result<bool>;
+
+    /// Drops the user and the database of a failover drill on this primary.
+    async fn drop_drill_account(&self) -> Result<()>;
+
+    /// Reads the counters for the console's graphs.
+    async fn counters(&self) -> Result<crate::applications::Counters>;
+
     /// Describes this server for a backup worker, with the connection to `primary` if one is given.
     /// A witness needs a description too, because it can archive the primary's log. The
     /// description has the agent's password only if the worker `logs_in` to the local server.

@@ -9,6 +9,7 @@
 //! [`JobContext`], which also has the steps that all engines share. Facts on which the rule tables
 //! depend are in [`sempre_model::Capabilities`].
 
+pub mod applications;
 pub mod compare;
 mod context;
 pub mod demo;

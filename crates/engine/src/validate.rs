@@ -162,9 +162,15 @@ pub fn configuration(
                 return Err(refused(why));
             }
             zones::check(record, &policy)?;
+            let restricts =
+                policy.restrict_anonymous_reads && !record.policy.restrict_anonymous_reads;
+            let note = match restricts && record.capabilities().hba {
+                true => "; standalone routers now need `--token-file`",
+                false => "",
+            };
             let change = Change::SetPolicy { policy: Box::new(policy), expect_version: None };
             let keys: Vec<_> = changes.iter().map(|(k, v)| format!("{k} = {v}")).collect();
-            (change, keys.join(", "))
+            (change, keys.join(", ") + note)
         }
         Action::SetParameters(parameters) => set_parameters(driver, record, &parameters)?,
         Action::SetHba(lines) => {

@@ -53,6 +53,10 @@ pub struct Config {
     /// The member's failure domain, such as a rack or an availability zone.
     #[serde(default)]
     pub zone: Option<String>,
+    /// Where local programs find the database: PostgreSQL's socket directory, or the socket file of
+    /// MariaDB or MySQL. If it is not set, an adopted server keeps its socket.
+    #[serde(default)]
+    pub socket: Option<PathBuf>,
     /// The number of days after which the agent removes an entry of
     /// [`salvage/`](../concepts/unreplicated-data.md). 0 keeps every entry.
     #[serde(default = "default_salvage_keep_days")]
@@ -316,6 +320,7 @@ impl Config {
     /// directory is separate from sempre's own files.
     fn check_paths(&self) -> Result<(), String> {
         let paths = [
+            ("socket", &self.socket),
             ("bin_dir", &self.postgres.bin_dir),
             ("data_dir", &self.postgres.data_dir),
             ("bin_dir", &self.mariadb.bin_dir),

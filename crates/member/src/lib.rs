@@ -2,7 +2,9 @@
 
 pub mod clock;
 pub mod config;
+mod inherited;
 pub mod member_dir;
 
 pub use config::Config;
+pub use inherited::Inherited;
 pub use member_dir::{Applied, MemberDir, MemberIdentity};

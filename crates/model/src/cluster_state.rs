@@ -374,6 +374,9 @@ pub struct ClusterState {
     /// The long operations, and the outcomes of earlier ones.
     #[serde(default, skip_serializing_if = "crate::operation::Operations::is_default")]
     pub operations: crate::operation::Operations,
+    /// The named tokens of the REST API.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub access: BTreeMap<String, crate::access::AccessToken>,
 }
 
 impl ClusterState {

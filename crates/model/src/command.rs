@@ -216,6 +216,13 @@ pub enum Change {
     ReinitDone(MemberId),
     /// Adds a join token.
     IssueToken(JoinToken),
+    /// Adds or removes a named token of the REST API.
+    SetAccess {
+        /// Its name.
+        name: String,
+        /// The new token. `None` removes the name.
+        token: Option<crate::access::AccessToken>,
+    },
     /// Changes the webhooks or their queue.
     Webhook(WebhookChange),
     /// Stores the result of a comparison of the members' data.

@@ -87,6 +87,12 @@ pub struct Capabilities {
     pub join_one_at_a_time: bool,
     /// A group moves to another network by itself. Otherwise it must be formed again there.
     pub group_changes_network: bool,
+    /// A primary can hang when its standbys reconnect after a network failure.
+    pub may_hang_at_reconnect: bool,
+    /// Access can be limited by the address of a routed client.
+    pub checks_client_address: bool,
+    /// The scheme of connection strings.
+    pub url_scheme: &'static str,
 }
 
 /// The unit of an engine's log positions.
@@ -139,6 +145,9 @@ const POSTGRESQL: Capabilities = Capabilities {
     cascade_position: CascadePosition::Received,
     join_one_at_a_time: false,
     group_changes_network: false,
+    may_hang_at_reconnect: false,
+    checks_client_address: true,
+    url_scheme: "postgresql",
 };
 
 const MYSQL: Capabilities = Capabilities {
@@ -170,6 +179,9 @@ const MYSQL: Capabilities = Capabilities {
     cascade_position: CascadePosition::Applied,
     join_one_at_a_time: false,
     group_changes_network: false,
+    may_hang_at_reconnect: false,
+    checks_client_address: false,
+    url_scheme: "mysql",
 };
 
 const MARIADB: Capabilities = Capabilities {
@@ -181,6 +193,9 @@ const MARIADB: Capabilities = Capabilities {
     standbys_report_position: true,
     join_one_at_a_time: true,
     group_changes_network: true,
+    may_hang_at_reconnect: true,
+    checks_client_address: true,
+    url_scheme: "mysql",
     ..MYSQL
 };
 
@@ -213,6 +228,9 @@ const MONGODB: Capabilities = Capabilities {
     cascade_position: CascadePosition::Applied,
     join_one_at_a_time: false,
     group_changes_network: false,
+    may_hang_at_reconnect: false,
+    checks_client_address: false,
+    url_scheme: "mongodb",
 };
 
 impl Engine {

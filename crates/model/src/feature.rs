@@ -8,7 +8,7 @@
 //! |---|---|
 //! | 1 | the first release |
 //! | 2 | maintenance mode, lease holds, the policy keys `agent_restart_ms`, `route_tls` and `archive_flush_interval_ms`, S3 credential providers, sealed WAL parts, virtual IPs, webhooks, delayed standbys, physical slots, rotations, major upgrades, disk images, standby sites, zone preferences and failback |
-//! | 3 | the checks of each copy's identity, history and contents, the policy keys `backup_threads` and `backup_old_wal`, backups of large files in parts, concurrent uploads of the log, alarms and drills of file sets, the results of verifications, the trial before an in-place restore, and the log of long operations |
+//! | 3 | the checks of each copy's identity, history and contents, the policy keys `backup_threads` and `backup_old_wal`, backups of large files in parts, concurrent uploads of the log, alarms and drills of file sets, the results of verifications, the trial before an in-place restore, the log of long operations, named tokens, the policy key `restrict_anonymous_reads`, notifications by e-mail, and routers that present the database's certificate |
 
 use crate::{
     ClusterState, Policy,
@@ -61,6 +61,10 @@ impl FeatureLevel {
     pub const OPERATIONS: Self = Self(3);
     /// Rotations and major upgrades in which two sites take part.
     pub const PAIRED_OPERATIONS: Self = Self(3);
+    /// The level that adds named tokens and notifications by e-mail.
+    pub const TEAMS: Self = Self(3);
+    /// The level at which every member reports the certificate of its database.
+    pub const DATABASE_CERTIFICATES: Self = Self(3);
     /// The highest level that this binary supports.
     pub const SUPPORTED: Self = Self(3);
 
@@ -96,6 +100,7 @@ impl Policy {
     pub fn feature_level(&self) -> FeatureLevel {
         if self.compare_interval_ms != 0
             || self.backup_threads != 0
+            || self.restrict_anonymous_reads
             || !self.backup_old_wal.is_auto()
         {
             return FeatureLevel::VERIFIED_COPIES;
@@ -162,6 +167,10 @@ Change::RenewIncarnation { .. } => FeatureLevel::VERIFIED_COPIES,
             },
             Change::RequestSwitchover(request) if request.accepts_replay_delay => {
                 FeatureLevel::REPLAY_WAIT
+            }
+            Change::SetAccess { .. } => FeatureLevel::TEAMS,
+            Change::Webhook(crate::webhook::WebhookChange::Put { url, .. }) if url.is_mail() => {
+                FeatureLevel::TEAMS
             }
             Change::Webhook(_) => FeatureLevel::WEBHOOKS,
             Change::Compared(_) => FeatureLevel::VERIFIED_COPIES,

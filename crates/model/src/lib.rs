@@ -21,6 +21,7 @@
 //! * [`webhook`]: webhooks and their queue of notifications;
 //! * [`path_timeout`]: the adaptive timeout for declaring a network path down.
 
+pub mod access;
 pub mod backup;
 pub mod claim;
 pub mod cluster_state;
@@ -47,6 +48,7 @@ pub mod repository_maintenance;
 pub mod restart;
 pub mod rollback;
 pub mod rotation;
+pub mod sessions;
 pub mod site;
 pub mod software;
 pub mod unreplicated;

@@ -409,6 +409,9 @@ pub struct Observation {
     /// What the member knows of the other site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<Box<crate::site::SiteContact>>,
+    /// The sessions that cannot migrate, and the database's certificates.
+    #[serde(default, skip_serializing_if = "crate::sessions::SessionReport::is_empty")]
+    pub sessions: crate::sessions::SessionReport,
 }
 
 impl Observation {
@@ -454,6 +457,7 @@ impl Observation {
             at_unix_ms: 0,
             virtual_ips: BTreeMap::new(),
             site: None,
+            sessions: Default::default(),
         }
     }
 }

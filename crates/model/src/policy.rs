@@ -202,6 +202,9 @@ pub struct Policy {
     /// The virtual IPs move to the primary whenever it can hold them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub virtual_ip_follows_primary: bool,
+    /// Without a token, only the health checks and the metrics can be read.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub restrict_anonymous_reads: bool,
 }
 
 impl Default for Policy {
@@ -266,6 +269,7 @@ impl Default for Policy {
             compare_interval_ms: 0,
             virtual_ips: VirtualIps::default(),
             virtual_ip_follows_primary: false,
+            restrict_anonymous_reads: false,
         }
     }
 }

@@ -24,6 +24,13 @@ pub const QUEUE_MAX: usize = 100;
 #[schema(as = WebhookUrl)]
 pub struct Url(pub String);
 
+impl Url {
+    /// Whether the URL names a mail server.
+    pub fn is_mail(&self) -> bool {
+        self.0.starts_with("smtp://") || self.0.starts_with("smtps://")
+    }
+}
+
 impl fmt::Debug for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Url(..)")

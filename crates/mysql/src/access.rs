@@ -85,6 +85,8 @@ pub struct Shared {
     pub(crate) ran_account_script: Arc<std::sync::atomic::AtomicBool>,
     /// Takes precedence over the password of a caller, whose copy may predate a rotation.
     pub passwords: Arc<std::sync::OnceLock<PasswordSource>>,
+    /// The socket for local programs, if the server has one.
+    pub public_socket: Arc<std::sync::OnceLock<std::path::PathBuf>>,
     /// The server's site. Without it, the cluster counts as unpaired.
     pub site: Arc<std::sync::OnceLock<crate::site::SiteSource>>,
     /// Tells whether a member is in the sync set. Without it, the member's account decides.

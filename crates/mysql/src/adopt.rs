@@ -200,6 +200,14 @@ impl Instance {
 }
 
 impl Old {
+    /// Whether an account may log in over TCP by a host name. That includes `localhost`.
+    pub async fn has_named_hosts(&mut self) -> Result<bool> {
+        let query = "SELECT 1 FROM mysql.user WHERE Host REGEXP '[a-z]' AND Host NOT LIKE '%:%' \
+            AND User NOT REGEXP '^(mysql|mariadb)[.]|^sempre' \
+            AND authentication_string NOT IN ('', 'invalid')";
+        Ok(!self.server.session.query(query).await?.rows.is_empty())
+    }
+
     /// Adopts the server: creates the agent's account, removes the old replication setup, and shuts
     /// the server down.
     pub async fn take(mut self, instance: &Instance, password: &str) -> Result<()> {

@@ -16,10 +16,19 @@ const CHANGED_IN_MARIADB: &str = "SELECT LOWER(VARIABLE_NAME), GLOBAL_VALUE, GLO
 const CHANGED_IN_MYSQL: &str = "SELECT VARIABLE_NAME, VARIABLE_VALUE, VARIABLE_SOURCE = 'DYNAMIC' \
     FROM performance_schema.variables_info JOIN performance_schema.global_variables \
     USING (VARIABLE_NAME) WHERE VARIABLE_SOURCE NOT IN ('COMPILED', 'COMMAND_LINE')";
+const LOADED_PLUGINS: &str =
+    "SELECT LOWER(PLUGIN_NAME) FROM information_schema.PLUGINS WHERE PLUGIN_LIBRARY IS NOT NULL";
 /// The file of `SET PERSIST`.
 const PERSISTED: &str = "mysqld-auto.cnf";
 
 impl Instance {
+    /// The socket of a server whose options name none.
+    pub fn default_socket() -> PathBuf {
+        let packaged =
+            ["/run/mysqld", "/etc/mysql"].iter().any(|dir| fs::exists(dir).is_ok_and(|it| it));
+        if packaged { "/run/mysqld/mysqld.sock" } else { "/tmp/mysql.sock" }.into()
+    }
+
     /// The options of the server in order of precedence: its option file, its command line,
     /// `SET PERSIST` and `SET GLOBAL`. The command line is known only while the server runs, and
     /// `SET GLOBAL` only if the agent can log in.
@@ -38,8 +47,11 @@ impl Instance {
         }
         options.extend(arguments);
         let mut changed = self.persisted();
+        let mut plugins = Vec::new();
         if let Ok(mut session) = self.connect_running(&options).await {
             let all = session.changed_variables().await?;
+            plugins
+                .extend(session.query(LOADED_PLUGINS).await?.rows.into_iter().flatten().flatten());
             let is_new = |(name, _, at_run_time): &(String, String, bool)| {
                 *at_run_time || !options.contains_key(name)
             };
@@ -52,7 +64,13 @@ impl Instance {
         let known = self.read_options(&Options::new()).await?.known;
         changed.retain(|name, value| match is_filter(name) {
             true => !value.is_empty() && value != "OFF",
-            false => known.contains(name) || options.contains_key(name),
+            // The program does not list the options of components and installed plugins.
+            false => {
+                name.contains('.')
+                    || plugins.iter().any(|it| name.starts_with(it))
+                    || known.contains(name)
+                    || options.contains_key(name)
+            }
         });
         options.extend(changed);
         Ok(options)

@@ -3,23 +3,33 @@
 //! complete one, and cleanup after an interruption touches only the staging directory.
 
 use crate::{
-    Data, Error, Flavour, Instance, Result,
+    Data, Error, Flavour, Instance, Options, Result,
     copy::COPY,
     instance::{finish, make_dir},
     quoted,
 };
 use std::{io::Write, process::Stdio};
 
+/// The parameters that are fixed when the data directory is created.
+const FIXED_PARAMETERS: [&str; 2] = ["innodb_page_size", "lower_case_table_names"];
+
 impl Instance {
     /// Creates an empty database with the agent's account. The operating system users `root` and
     /// the current user get administrator accounts with socket authentication.
     pub async fn init_db(&self, password: &str) -> Result<()> {
+        self.init_db_with(password, &Options::new()).await
+    }
+
+    /// Like [`Self::init_db`], with those of the `parameters` that cannot be changed later.
+    pub async fn init_db_with(&self, password: &str, parameters: &Options) -> Result<()> {
+        let option = |name: &&str| Some(format!("--{name}={}", parameters.get(*name)?));
+        let options: Vec<_> = FIXED_PARAMETERS.iter().filter_map(option).collect();
         let data_dir = &self.layout.data_dir;
         self.remove_staging()?;
         let new = self.staging(COPY)?;
         make_dir(&new.layout.data_dir)?;
-        new.install().await?;
-        new.make_admin(password, &[], &[]).await?;
+        new.install(&options).await?;
+        new.make_admin(password, &options, &[]).await?;
         if self.inspect()? != Data::Missing {
             let why = format!("files appeared in {} during initialization", data_dir.display());
             return Err(Error::InvalidState(why));
@@ -27,11 +37,11 @@ impl Instance {
         new.move_to(data_dir)
     }
 
-    async fn install(&self) -> Result<()> {
+    async fn install(&self, options: &[String]) -> Result<()> {
         let user = nix::unistd::User::from_uid(nix::unistd::geteuid());
         let user = user.ok().flatten().map(|user| user.name);
         if self.flavour() == Flavour::Mysql {
-            return self.initialize(&[], &administrators(user)).await;
+            return self.initialize(options, &administrators(user)).await;
         }
         let mut command = self.installation.command("mariadb-install-db")?;
         command
@@ -41,6 +51,7 @@ impl Instance {
             // The host name need not resolve.
             .args(["--force", "--skip-name-resolve", "--skip-test-db"])
             .arg("--auth-root-authentication-method=socket")
+            .args(options)
             .stdin(Stdio::null());
         if let Some(user) = user {
             command.arg(format!("--auth-root-socket-user={user}"));

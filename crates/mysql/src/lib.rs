@@ -94,6 +94,7 @@ mod outsiders;
 mod parameters;
 mod primary;
 mod private;
+mod public_socket;
 mod reconnect;
 mod relay;
 mod relay_sync;

@@ -64,7 +64,7 @@ pub(crate) fn is_filter(name: &str) -> bool {
 
 /// Checks that the cluster's configuration may set a parameter.
 pub fn check_parameter(name: &str, value: &str) -> std::result::Result<(), String> {
-    let is_name = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
+    let is_name = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"_.".contains(&b);
     if name.is_empty() || !name.bytes().all(is_name) {
         return Err(format!(
             "`{name}` is not a valid parameter name; use lower case and underscores, as in max_connections"

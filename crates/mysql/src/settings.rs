@@ -208,7 +208,7 @@ impl Instance {
         let pid_file = format!("{}.pid", self.flavour().file_name());
         [
             ("datadir", shown(layout.data_dir.clone())),
-            ("socket", shown(self.socket())),
+            ("socket", shown(self.place_socket())),
             ("pid_file", shown(layout.run_dir.join(pid_file))),
             ("tmpdir", shown(self.tmp_dir())),
             ("port", self.port.to_string()),

@@ -70,7 +70,7 @@ impl ResolvesServerCert for CertificateFiles {
     }
 }
 
-fn read(paths: &[PathBuf; 2]) -> Result<Arc<CertifiedKey>, TrustError> {
+pub(crate) fn read(paths: &[PathBuf; 2]) -> Result<Arc<CertifiedKey>, TrustError> {
     let text = |path: &Path| {
         sempre_fs_util::read_input(path).map_err(|error| TrustError::Unusable {
             what: "the server certificate",

@@ -19,6 +19,7 @@
 mod authority;
 mod certificate_files;
 mod connect;
+mod database_certificate;
 mod delegation;
 mod identity;
 mod join;
@@ -35,6 +36,7 @@ mod traffic;
 mod trust;
 
 pub use authority::{Authority, CA_LIFETIME, CertError, MEMBER_LIFETIME, fingerprint_of_pem};
+pub use database_certificate::DatabaseCertificate;
 pub use delegation::common_name;
 pub use identity::{CA_FILE, Identity, IdentityError, MEMBER_FILE, create_request};
 pub use join::{UnauthenticatedCallError, call_unauthenticated, call_unverified};
@@ -46,7 +48,7 @@ pub use rpc::{
 };
 pub use server::{IsMember, PeerServer, ServerError};
 pub use tls::{
-    FOREIGN_AUTHORITY, TrustError, client_config, https_client, https_client_by, https_client_of,
+    FOREIGN_AUTHORITY, TrustError, client_config, database_client, https_client, https_client_by,
     https_server, https_server_with, private_socket_client, provider, self_signed, server_for,
     unverified_client,
 };

@@ -229,12 +229,20 @@ pub fn https_client(
     https_config(pem_verifier(ca_pem, others)?)
 }
 
-/// Like [`https_client`], with the CAs that the member trusts at the time of each handshake.
-pub fn https_client_of(
+/// Like [`https_client`], with the CAs that the member trusts at the time of each handshake. It also
+/// trusts a certificate whose fingerprint `is_known`.
+pub fn database_client(
     identity: Arc<Identity>,
     others: Option<&str>,
+    is_known: impl Fn(&str) -> bool + Send + Sync + 'static,
 ) -> Result<ClientConfig, TrustError> {
-    https_config(https_verifier(move || identity.trust().roots.clone(), others)?)
+    let by_ca = https_verifier(move || identity.trust().roots.clone(), others)?;
+    https_config(CustomVerifier::new(move |end_entity, intermediates, name, now| {
+        match is_known(&fingerprint(end_entity)) {
+            true => Ok(()),
+            false => (by_ca.0)(end_entity, intermediates, name, now),
+        }
+    }))
 }
 
 fn pem_verifier(ca_pem: Option<&str>, others: Option<&str>) -> Result<CustomVerifier, TrustError> {

@@ -71,6 +71,8 @@ impl Instance {
             },
             base: self.own_config_file(),
             own: self.own_parameters(),
+            has_ca: self.ca_pem().exists(),
+            auto_conf: self.read_auto_file().to_ascii_lowercase(),
             ident: self.ident_file()?,
             floors,
             slots: self.slot_count(),
@@ -79,7 +81,8 @@ impl Instance {
         };
         let config = settings.render(self, &local);
         let clients = settings.admitted.then(|| self.client_rules(&settings.hba)).transpose()?;
-        let clients = clients.map(|lines| hba::delegation_rules(settings.encryption) + &lines);
+        let clients =
+            clients.map(|lines| hba::leading_rules(settings.trusts_routers(&local)) + &lines);
         let hba = hba::render(clients.as_deref(), settings.encryption);
         let hba = write_unsynced(&self.hba_file(), &hba)?;
         let config = write_unsynced(&self.config_file(), &config)?;

@@ -6,8 +6,8 @@
 //! with channel binding protects them from a man in the middle, whatever certificate the server
 //! presents.
 
-use crate::{Instance, Result, command, files};
-use std::{fs, path::PathBuf, time::Duration};
+use crate::{Instance, Result, command, files, parameters::ConfigFile};
+use std::{collections::BTreeMap, fs, path::PathBuf, time::Duration};
 
 /// How a server and the members that connect to it authenticate each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -119,6 +119,16 @@ impl Instance {
         asked.arg(format!("config_file={}", base.display())).args(["-C", "ssl"]);
         let output = command::run(asked, "", READ_LIMIT).await?;
         Ok(String::from_utf8_lossy(&output.stdout).trim() == "on")
+    }
+
+    /// The parameters of the member's own files, with the cluster's `parameters` in their place of
+    /// precedence.
+    pub fn merged_parameters(
+        &self,
+        parameters: BTreeMap<String, String>,
+    ) -> BTreeMap<String, String> {
+        let altered = ConfigFile::read([self.auto_conf().as_path()]).unwrap_or_default().values;
+        self.own_parameters().into_iter().chain(parameters).chain(altered).collect()
     }
 
     /// Makes the key file private, as PostgreSQL requires.

@@ -24,16 +24,16 @@ pub(crate) const ADMISSION_PROBE: &str = "sempre_admission";
 /// has authenticated itself, and shows a certificate of the cluster's CA in the client's name.
 pub const DELEGATION_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 115, 101, 109);
 
-/// The rules for delegated logins, which come before the client lines. They exist only if the
-/// server trusts no CA but the cluster's.
-pub(crate) fn delegation_rules(encryption: Encryption) -> String {
-    match encryption {
-        Encryption::Mutual => format!(
+/// The rules before the client lines: those for delegated logins, and one for the role that exists
+/// during a failover drill.
+pub(crate) fn leading_rules(trusts_routers: bool) -> String {
+    let delegation = trusts_routers.then(|| {
+        format!(
             "hostssl all,replication all {DELEGATION_ADDRESS}/32 cert\n\
-             host all,replication all {DELEGATION_ADDRESS}/32 reject\n"
-        ),
-        _ => String::new(),
-    }
+         host all,replication all {DELEGATION_ADDRESS}/32 reject\n"
+        )
+    });
+    delegation.unwrap_or_default() + "host sempre_drill sempre_drill all scram-sha-256\n"
 }
 
 /// Renders `pg_hba.conf`. `clients` holds the client lines; `None` rejects all clients.

@@ -26,6 +26,20 @@ impl Instance {
     /// superuser `postgres` and sempre's two roles. It is built in a staging directory and renamed
     /// into place once it is complete and synced.
     pub async fn init_db(&self, secrets: &Secrets) -> Result<()> {
+        self.init_db_with(secrets, &[]).await
+    }
+
+    /// Tries options of `initdb` in a temporary directory.
+    pub async fn check_initdb(&self, options: &[String]) -> Result<()> {
+        self.prepare_dirs()?;
+        let work = self.layout.config_dir.join("initdb");
+        files::remove_tree(&work)?;
+        let made = self.initdb(&work, &[options, &["--no-sync".into()]].concat()).await;
+        files::remove_tree(&work).and(made)
+    }
+
+    /// Like [`Self::init_db`], with options of `initdb` that override the defaults.
+    pub async fn init_db_with(&self, secrets: &Secrets, options: &[String]) -> Result<()> {
         let data_dir = &self.layout.data_dir;
         refuse_root()?;
         match self.inspect() {
@@ -48,7 +62,7 @@ impl Instance {
         if let Some(parent) = work.parent() {
             files::private_dir(parent)?;
         }
-        let made = self.init_in(&work, secrets).await;
+        let made = self.init_in(&work, secrets, options).await;
         if made.is_err() {
             let _ = files::remove_tree(&work);
         }
@@ -65,7 +79,7 @@ impl Instance {
         config.starts_with(CONFIG_HEAD) && !data_dir.join("postmaster.opts").exists()
     }
 
-    async fn init_in(&self, work: &Path, secrets: &Secrets) -> Result<()> {
+    async fn initdb(&self, work: &Path, options: &[String]) -> Result<()> {
         let mut initdb = command::command(&self.installation.program("initdb"));
         initdb.arg("-D").arg(work).args([
             "--username=postgres",
@@ -80,8 +94,12 @@ impl Instance {
             "--wal-segsize=4",
             locale_argument().await,
         ]);
-        command::run(initdb, "", INIT_LIMIT).await?;
+        initdb.args(options);
+        command::run(initdb, "", INIT_LIMIT).await.map(drop)
+    }
 
+    async fn init_in(&self, work: &Path, secrets: &Secrets, options: &[String]) -> Result<()> {
+        self.initdb(work, options).await?;
         // Single-user mode accepts no connections and reads one statement per line.
         let mut single = command::command(&self.installation.program("postgres"));
         single.arg("--single").arg("-D").arg(work).args(["-c", "exit_on_error=on"]);

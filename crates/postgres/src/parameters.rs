@@ -62,7 +62,7 @@ const MANAGED: [(&str, &str); 33] = [
     ("ident_file", HBA),
     ("listen_addresses", MEMBER),
     ("port", MEMBER),
-    ("unix_socket_directories", MEMBER),
+    ("unix_socket_directories", "set `socket` in the member's configuration file"),
     ("cluster_name", "it is the name of the member"),
     ("primary_conninfo", REPLICATION),
     ("primary_slot_name", REPLICATION),

@@ -28,11 +28,15 @@ pub(crate) const FALLBACK_DATABASE: &str = "template1";
 
 const UNLIMITED_LOGIN: &str = "LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity'";
 
+/// The SCRAM verifier of a password. It needs no escaping.
+pub fn verifier(password: &str) -> String {
+    postgres_protocol::password::scram_sha_256(password.as_bytes())
+}
+
 /// The statements, each on one line, that create or correct both roles. The passwords appear only
 /// as SCRAM verifiers, so that neither logs nor statistics show them.
 pub(crate) fn statements(secrets: &Secrets, exists: bool) -> Vec<String> {
     let verb = if exists { "ALTER" } else { "CREATE" };
-    let verifier = |password: &str| postgres_protocol::password::scram_sha_256(password.as_bytes());
     let mut statements = vec![
         format!(
             "{verb} ROLE {ADMIN_ROLE} SUPERUSER {UNLIMITED_LOGIN} PASSWORD '{}'",

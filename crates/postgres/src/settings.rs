@@ -8,6 +8,7 @@ use crate::{
     parameters::{FLOORED, MIN_SENDERS, canonical, check_parameter, parse_integer},
     sender_timeout,
 };
+use nix::unistd::{AccessFlags, access};
 use sempre_model::{
     cluster_state::SyncSet, ids::MemberId, incarnation::ReplicaNames, policy::Durability,
 };
@@ -188,6 +189,10 @@ pub(crate) struct Local {
     pub base: Option<PathBuf>,
     /// The parameters of that file.
     pub own: BTreeMap<String, String>,
+    /// Whether it has the cluster's CA. It has none in the check before an adoption.
+    pub has_ca: bool,
+    /// Its `postgresql.auto.conf`, in lower case.
+    pub auto_conf: String,
     /// Its `pg_ident.conf`.
     pub ident: PathBuf,
     /// The minimum values with which it can run as a standby.
@@ -242,6 +247,9 @@ impl Settings {
         for (name, value) in instance.encryption_lines(self.encryption) {
             line(name, &value);
         }
+        if self.encryption == Encryption::Own && self.trusts_routers(local) {
+            line("ssl_ca_file", &instance.ca_pem().to_string_lossy());
+        }
         for (name, value) in &self.parameters {
             if !FLOORED.contains(&name.to_ascii_lowercase().as_str()) {
                 line(name, value);
@@ -273,6 +281,14 @@ impl Settings {
         self.parameter(name).or_else(|| Some(canonical(name, local.own.get(name)?)))
     }
 
+    /// Whether the server trusts the client certificates of the cluster's CA, and no others.
+    pub(crate) fn trusts_routers(&self, local: &Local) -> bool {
+        let files = ["ssl_ca_file", "ssl_crl_file", "ssl_crl_dir"];
+        let is_set = |name| self.wanted(name, local).is_some() || local.auto_conf.contains(name);
+        self.encryption == Encryption::Mutual
+            || self.encryption == Encryption::Own && local.has_ca && !files.into_iter().any(is_set)
+    }
+
     fn is_logical(&self) -> bool {
         self.parameter("wal_level").as_deref() == Some("logical")
     }
@@ -291,7 +307,9 @@ impl Settings {
     ) -> Vec<(&'static str, String)> {
         let path = |p: &Path| p.to_string_lossy().into_owned();
         let mut sockets = vec![path(&instance.layout.run_dir)];
-        sockets.extend(instance.socket_dirs.iter().map(|d| path(d)));
+        // The server does not start if it cannot create one of its sockets.
+        let is_usable = |dir: &&PathBuf| access(*dir, AccessFlags::W_OK).is_ok();
+        sockets.extend(instance.socket_dirs.iter().filter(is_usable).map(|d| path(d)));
         // From 17 on, the server keeps logical slots made with `failover` on standbys too.
         // Some minor releases shut down when that is enabled before `wal_level` is in effect.
         let major = instance.installation.major;

@@ -67,6 +67,17 @@ impl Connector {
     }
 }
 
+/// Connects as a client with `sslmode=prefer` would.
+pub async fn connect_as_client(
+    config: &tokio_postgres::Config,
+    tls: ClientConfig,
+) -> std::result::Result<tokio_postgres::Client, tokio_postgres::Error> {
+    let name = ServerName::from(std::net::Ipv4Addr::LOCALHOST);
+    let (client, connection) = config.connect(Connector { config: Arc::new(tls), name }).await?;
+    tokio::spawn(connection);
+    Ok(client)
+}
+
 fn read(file: &Path) -> Result<Vec<u8>> {
     fs::read(file).map_err(Error::io("read", file))
 }

@@ -112,7 +112,13 @@ enum Event {
 impl Session<'_> {
     /// Serves the client until the session ends.
     pub async fn serve(&mut self) -> SessionEnd {
+        let mut listed = None;
         loop {
+            let blocker = self.lasting_blocker();
+            if blocker != listed {
+                self.listing.set_blocker(blocker.clone());
+                listed = blocker;
+            }
             let done = match self.idle().await {
                 Event::Command => {
                     self.idle_before = self.idle_since.elapsed();
@@ -234,6 +240,16 @@ impl Session<'_> {
         let login = "its login, which only the client can repeat";
         let is_relayed = matches!(self.identity.secret, Secret::Relayed);
         self.state.migration_blocker().or_else(|| is_relayed.then(|| login.into()))
+    }
+
+    /// Why the session would not survive a planned switchover.
+    fn lasting_blocker(&self) -> Option<sempre_model::sessions::MigrationBlocker> {
+        use sempre_model::sessions::MigrationBlocker;
+        if matches!(self.identity.secret, Secret::Relayed) {
+            let advice = "connect with TLS to a data member, or set `[route] ask_passwords`";
+            return Some(MigrationBlocker::new("the router cannot repeat the login", advice));
+        }
+        self.state.known_blockers().next().map(MigrationBlocker::of_state)
     }
 
     /// Whether another server could continue the session.

@@ -21,6 +21,10 @@ pub(crate) async fn run(
     let pool = proxy.pools.key(startup);
     let (logged_in, _, said) = log_in_first(client, proxy, startup, &pool).await?;
     let LoggedIn { mut link, parameters, notices, .. } = logged_in;
+    listing.set_blocker(Some(sempre_model::sessions::MigrationBlocker::new(
+        "it is a replication connection",
+        "let its client reconnect",
+    )));
     listing.set_backend(Some(link.backend()));
     let mut welcome = Vec::new();
     write::authentication_ok(&mut welcome);

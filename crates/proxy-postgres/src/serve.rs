@@ -36,6 +36,7 @@ pub(crate) async fn run(client: Stream, listing: &Listing, proxy: &Proxy) {
         }
     };
     let Some(mut session) = logged_in else { return };
+    session.publish_blocker();
     let over = loop {
         let event = if session.link.is_some() {
             session.forward().await

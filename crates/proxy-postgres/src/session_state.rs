@@ -152,6 +152,18 @@ impl Session<'_> {
         }
     }
 
+    /// Shows in the client list whether the session can migrate.
+    pub(crate) fn publish_blocker(&self) {
+        use sempre_model::sessions::MigrationBlocker;
+        self.activity.set_blocker(match self.password_was_relayed() {
+            true => Some(MigrationBlocker::new(
+                "the router cannot repeat the login",
+                "log in with a password, and give a standalone router `--auth-user`",
+            )),
+            false => self.migration_blocker().as_deref().map(MigrationBlocker::of_state),
+        });
+    }
+
     fn unrestorable(&self) -> Option<String> {
         let SavedState { snapshot, effects, unread, .. } = &self.state;
         let mut all: Vec<_> =

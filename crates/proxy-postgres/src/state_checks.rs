@@ -315,6 +315,7 @@ impl Session<'_> {
             }
         }
         self.lease.set_private_state(self.shares() && self.has_private_state());
+        self.publish_blocker();
         true
     }
 

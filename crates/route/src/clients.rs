@@ -1,7 +1,7 @@
 //! The list of a router's clients, with their addresses and backends.
 
 use crate::origin::Origin;
-use sempre_model::MemberId;
+use sempre_model::{MemberId, sessions::MigrationBlocker};
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
@@ -27,6 +27,8 @@ pub struct RoutedClient {
     pub database: String,
     /// None: it has no server connection at present.
     pub backend: Option<RoutedBackend>,
+    /// Why a switchover would end the session.
+    pub blocker: Option<MigrationBlocker>,
 }
 
 /// The server connection of a client.
@@ -61,6 +63,7 @@ impl Clients {
             user: String::new(),
             database: String::new(),
             backend: None,
+            blocker: None,
         }));
         let number = self.next.fetch_add(1, Relaxed);
         lock(&self.all).insert(number, client.clone());
@@ -93,6 +96,11 @@ impl Listing {
     /// Removes the entry: the connection is not a client's.
     pub fn hide(&self) {
         lock(&self.clients.all).remove(&self.number);
+    }
+
+    /// Records why the session cannot migrate at present.
+    pub fn set_blocker(&self, blocker: Option<MigrationBlocker>) {
+        lock(&self.client).blocker = blocker;
     }
 
     /// Records the current server connection.

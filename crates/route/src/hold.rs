@@ -84,6 +84,8 @@ pub struct Hold<'a> {
     turn: Option<Turn<'a>>,
     /// How long the session had been idle. `None` for a new client.
     idle: Option<Duration>,
+    /// The member that is tried first, if it is eligible.
+    first: Option<MemberId>,
 }
 
 impl<'a> Hold<'a> {
@@ -111,7 +113,13 @@ impl<'a> Hold<'a> {
             local: None,
             turn: None,
             idle: None,
+            first: None,
         }
+    }
+
+    /// Tries this member before the other eligible ones.
+    pub fn trying_first(self, first: Option<MemberId>) -> Self {
+        Self { first, ..self }
     }
 
     /// Sets the local socket to use if the client is routed to its member. `None` uses TCP.
@@ -124,7 +132,9 @@ impl<'a> Hold<'a> {
         loop {
             let table = self.table.borrow_and_update().clone();
             self.why = table.why_no_primary.clone().into();
-            for candidate in self.port.sessions.candidates(&table, self.port.mode) {
+            let mut candidates = self.port.sessions.candidates(&table, self.port.mode);
+            candidates.sort_by_key(|it| Some(&it.target.member) != self.first.as_ref());
+            for candidate in candidates {
                 match self.attempt(&candidate).await {
                     Ok(led) => {
                         count(&self.port.counters.led);

@@ -49,11 +49,12 @@ pub(crate) struct Client {
     /// `None` for plain HTTP.
     tls: Option<Arc<ClientConfig>>,
     sender: Option<SendRequest<Empty<Bytes>>>,
+    token: Option<String>,
 }
 
 impl Client {
     pub fn new(host: impl Into<String>, port: u16, tls: Option<Arc<ClientConfig>>) -> Self {
-        Self { host: host.into(), port, tls, sender: None }
+        Self { host: host.into(), port, tls, sender: None, token: None }
     }
 
     /// Gets `path`, within `timeout`.
@@ -73,8 +74,11 @@ impl Client {
                 true => format!("[{}]:{}", self.host, self.port),
                 false => format!("{}:{}", self.host, self.port),
             };
-            let request =
-                Request::get(path).header(header::HOST, host).body(Empty::<Bytes>::new())?;
+            let mut request = Request::get(path).header(header::HOST, host);
+            if let Some(token) = &self.token {
+                request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+            }
+            let request = request.body(Empty::<Bytes>::new())?;
             let response = sender.send_request(request).await?;
             let status = response.status();
             let body = Limited::new(response.into_body(), BODY_MAX);
@@ -104,6 +108,7 @@ impl Client {
 /// Sends occasional requests, and reuses their connections. Held clients wait for these requests,
 /// and a new connection costs one round trip more, or two with TLS.
 pub(crate) struct Pool {
+    pub token: std::sync::OnceLock<String>,
     tls: Option<Arc<ClientConfig>>,
     /// The idle connections with the end of their last request, oldest first.
     idle: Mutex<Vec<(Client, Instant)>>,
@@ -111,7 +116,7 @@ pub(crate) struct Pool {
 
 impl Pool {
     pub fn new(tls: Option<Arc<ClientConfig>>) -> Self {
-        Self { tls, idle: Mutex::default() }
+        Self { token: Default::default(), tls, idle: Mutex::default() }
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<(Client, Instant)>> {
@@ -137,6 +142,7 @@ impl Pool {
         let is_reused = kept.is_some();
         let mut client =
             kept.unwrap_or_else(|| Client::new(&endpoint.0, endpoint.1, self.tls.clone()));
+        client.token = self.token.get().cloned();
         let response = match client.get(path, timeout).await {
             // The member may have closed the connection just now.
             Err(HttpError::Protocol(_)) if is_reused => {

@@ -75,6 +75,11 @@ type Held = Option<(MemberId, Generation)>;
 type Warmed = Arc<OnceLock<watch::Receiver<Option<MemberId>>>>;
 
 impl ClusterWatcher {
+    /// Sets the token with which the access rules are read.
+    pub fn set_token(&self, token: String) {
+        let _ = self.pool.token.set(token);
+    }
+
     /// Starts watching. `members` lists the hosts and REST ports of members, possibly several per
     /// member. Further members are discovered through them. Must be called inside a tokio runtime.
     ///
@@ -84,7 +89,8 @@ impl ClusterWatcher {
         members: Vec<(String, u16)>,
         tls: Option<Arc<ClientConfig>>,
     ) -> (watch::Receiver<Arc<Table>>, Arc<dyn Verifier>) {
-        Self::start_in_zone(members, tls, None)
+        let (table, watcher) = Self::start_in_zone(members, tls, None);
+        (table, watcher)
     }
 
     /// Like [`Self::start`], for a router that prefers the standbys of `zone`.
@@ -92,7 +98,7 @@ impl ClusterWatcher {
         members: Vec<(String, u16)>,
         tls: Option<Arc<ClientConfig>>,
         zone: Option<String>,
-    ) -> (watch::Receiver<Arc<Table>>, Arc<dyn Verifier>) {
+    ) -> (watch::Receiver<Arc<Table>>, Arc<Self>) {
         let (publish, table) = watch::channel(Arc::new(Table::default()));
         let (publish_endpoints, endpoints) = watch::channel(Endpoints::new());
         let (publish_held, held) = watch::channel(None);
@@ -204,6 +210,9 @@ impl Verifier for ClusterWatcher {
         while let Some(answer) = answers.next().await {
             match answer.map(|(status, body)| (status, serde_json::from_slice(&body))) {
                 Some((StatusCode::NOT_FOUND, _)) => return Ok(None),
+                Some((StatusCode::UNAUTHORIZED, _)) => {
+                    return Err("the router needs a valid token in `--token-file`".into());
+                }
                 Some((_, Ok(AccessAnswer { member: from, access: access @ Some(_) })))
                     if from == *member =>
                 {

@@ -31,6 +31,7 @@ const AGENT_LAYERS: &[&str] = &[
     "state",
     "event",
     "secrets",
+    "journal",
     "proposal",
     "hooks",
     "webhooks",

@@ -40,8 +40,10 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
         own_zone: record.zone(&state.me).map(str::to_owned),
         limits: Limits {
             // An administrator who gave the databases a certificate wants clients to use it.
-            client_tls: record.policy.client_tls || own_certificates(record),
-            database_tls: own_certificates(record),
+            client_tls: record.policy.client_tls
+                || own_certificates(record)
+                || state.sessions.presents_certificate,
+            database_tls: own_certificates(record) && !state.sessions.presents_certificate,
             ..Limits::from(&record.policy)
         },
         ..Table::default()

@@ -30,11 +30,13 @@ pub fn pools<'a>(routers: impl IntoIterator<Item = &'a Router>) -> Vec<PoolView>
 /// The clients of both ports.
 pub fn clients<'a>(routers: impl IntoIterator<Item = &'a Router>) -> Vec<ClientView> {
     let view = |port: &str, client: RoutedClient| {
-        let RoutedClient { address, balancer, connected, user, database, backend } = client;
+        let RoutedClient { address, balancer, connected, user, database, backend, blocker } =
+            client;
         let since = connected.duration_since(UNIX_EPOCH).unwrap_or_default();
         ClientView {
             port: port.into(),
             address,
+            blocker,
             load_balancer: balancer,
             connected_unix_ms: since.as_millis() as u64,
             user,

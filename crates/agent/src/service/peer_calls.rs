@@ -137,6 +137,17 @@ impl Handler for PeerHandler {
             }
             (ANNOUNCE, Caller::Member(name)) => self.announce(name, read(&body)?).await,
             (CHECK, _) => write(&self.service()?.check_here(&read(&body)?).await),
+            (super::audit::AUDIT_ADD, _) => {
+                self.service()?.audit.merge(read(&body)?);
+                write(&())
+            }
+            (super::audit::AUDIT_FETCH, _) => {
+                write(&self.service()?.audit.unless_equal(read(&body)?))
+            }
+            (super::applications::APPLICATION, _) => {
+                write(&self.service()?.application_here(read(&body)?).await)
+            }
+            (super::usage::USAGE, _) => write(&self.service()?.own_reading().await),
             (UNREPLICATED, _) => write(&self.service()?.own_unreplicated().await),
             (CHECK_ADDRESS, _) => write(&self.service()?.check_address(read(&body)?).await),
             (backups::CHECK_PATHS, _) => write(&backups::check_paths(read(&body)?).await),

@@ -24,7 +24,7 @@ use tokio::{
 
 /// The member's config file.
 pub struct ConfigFile {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     /// The settings with which the member started.
     started: Config,
     /// Serializes reloads. Otherwise an older version of the file could be applied last.
@@ -152,6 +152,7 @@ fn needs_restart(started: &Config, read: &Config) -> Vec<&'static str> {
         user,
         kind,
         zone,
+        socket,
         salvage_keep_days,
         ports,
         tags,
@@ -194,6 +195,7 @@ fn needs_restart(started: &Config, read: &Config) -> Vec<&'static str> {
         ("user", *user != started.user),
         ("kind", *kind != started.kind),
         ("zone", *zone != started.zone),
+        ("socket", *socket != started.socket),
         ("salvage_keep_days", *salvage_keep_days != started.salvage_keep_days),
         ("[ports]", *ports != started.ports),
         ("[tags]", *tags != started.tags),

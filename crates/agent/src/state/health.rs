@@ -8,6 +8,15 @@ use sempre_model::{
     observation::{Role, Warning},
 };
 
+/// The result of a check of the sessions, the sockets and the database's certificate.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SessionFindings {
+    pub report: sempre_model::sessions::SessionReport,
+    /// The router ends TLS with the database's certificate.
+    pub presents_certificate: bool,
+    pub warnings: Vec<Warning>,
+}
+
 impl State {
     /// Explanations for `status`. The first is shown as the cause when the database is down.
     pub(super) fn all_notes(&self) -> Vec<String> {
@@ -25,7 +34,11 @@ impl State {
         });
         let own =
             self.config_warnings.iter().chain(&self.hook_warnings).chain(&self.identity_warnings);
-        own.chain(&self.findings.warnings).cloned().chain(failing).collect()
+        own.chain(&self.sessions.warnings)
+            .chain(&self.findings.warnings)
+            .cloned()
+            .chain(failing)
+            .collect()
     }
 
     /// Whether the running database has yet to load the configuration, or its effect is not known

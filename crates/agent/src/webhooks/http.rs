@@ -1,5 +1,6 @@
 //! The HTTP request of a notification. No message contains more of a URL than its host.
 
+use super::mail::Mail;
 use reqwest::{
     Client,
     header::{CONTENT_TYPE, RETRY_AFTER},
@@ -7,13 +8,14 @@ use reqwest::{
 };
 use sempre_api::{
     Snapshot,
-    webhook::{Origin, Service, body, retry_after_ms},
+    access::secrets,
+    webhook::{Origin, Service, body, retry_after_ms, text},
 };
 use sempre_model::webhook::{Subject, Url};
 use std::time::Duration;
 
 /// The time limit of one request.
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum length of a URL.
 const URL_MAX: usize = 2_048;
 
@@ -42,12 +44,18 @@ pub fn site(url: &Url) -> Result<String, String> {
     if url.0.len() > URL_MAX || url.0.contains(char::is_whitespace) {
         return Err(format!("the URL contains white space or is longer than {URL_MAX} bytes"));
     }
+    if url.is_mail() {
+        return Ok(Mail::parse(&url.0)?.site());
+    }
     match reqwest::Url::parse(&url.0) {
         Ok(url) if matches!(url.scheme(), "http" | "https") => {
             Ok(url.origin().ascii_serialization())
         }
         Err(error) if url.0.contains("://") => Err(format!("the URL is not valid: {error}")),
-        _ => Err("the URL does not begin with http:// or https://".into()),
+        _ => {
+            Err("the URL does not begin with http:// or https://, or with smtp:// or smtps://"
+                .into())
+        }
     }
 }
 
@@ -60,10 +68,17 @@ pub async fn post(
 ) -> Result<(), Failure> {
     let site = site(url)?;
     let service = reqwest::Url::parse(&url.0).map_or(Service::General, |url| {
-        Service::of(url.host_str().unwrap_or_default(), url.path())
+        let by_host = Service::of(url.host_str().unwrap_or_default(), url.path());
+        url.fragment().and_then(Service::named).unwrap_or(by_host)
     });
     let cluster_id = snapshot.record.cluster.as_ref().map_or("", |cluster| &cluster.id);
     let (id, cluster) = (format!("{cluster_id}-{id}"), snapshot.cluster_name());
+    let mut masked = serde_json::json!(subject);
+    secrets::mask_messages(&mut masked, &secrets::quotable(&snapshot.record));
+    let subject = &serde_json::from_value(masked).map_err(|error| error.to_string())?;
+    if url.is_mail() {
+        return Mail::parse(&url.0)?.send(&id, text(cluster, subject)).await;
+    }
     let body = body(service, &Origin { id, cluster, sender: &snapshot.me, at_unix_ms }, subject);
     let failed = |error: reqwest::Error| {
         let error = anyhow::Error::new(error.without_url());

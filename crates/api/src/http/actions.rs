@@ -1,6 +1,6 @@
 //! Patroni-compatible action endpoints. They respond in plain text with Patroni's status codes.
 
-use super::{Context, Shared, act, auth, response, v1, wait};
+use super::{Context, Permit, response, v1, wait};
 use crate::{
     Action, Snapshot,
     codes::{self, ActionError},
@@ -8,8 +8,7 @@ use crate::{
     status,
     units::{BadTime, parse_time},
 };
-use axum::{body::Body, extract::State};
-use http::HeaderMap;
+use axum::{body::Body, extract::Extension};
 use response::Response;
 use sempre_model::{ClusterState, MemberId, Phase};
 use serde_json::{Map, Value};
@@ -45,13 +44,8 @@ pub(super) fn refuse<T>(code: u16, text: impl Into<String>) -> Result<T, (u16, S
     Err((code, text.into()))
 }
 
-/// Checks the token, then reads the body as an object.
-pub(super) async fn object(
-    shared: &Shared,
-    headers: &HeaderMap,
-    body: Body,
-) -> Result<Map<String, Value>, (u16, String)> {
-    auth::check(shared, headers).map_err(refusal)?;
+/// Reads the body as an object.
+pub(super) async fn object(body: Body) -> Result<Map<String, Value>, (u16, String)> {
     match response::read_json(body).await.map_err(refusal)? {
         Value::Null => Ok(Map::new()),
         Value::Object(map) => Ok(map),
@@ -59,28 +53,20 @@ pub(super) async fn object(
     }
 }
 
-pub(crate) async fn switchover(
-    State(shared): State<Context>,
-    headers: HeaderMap,
-    body: Body,
-) -> Response {
-    finish(change_primary(&shared, &headers, body, false).await)
+pub(crate) async fn switchover(Extension(shared): Extension<Context>, body: Body) -> Response {
+    finish(change_primary(&shared, body, false).await)
 }
 
-pub(crate) async fn failover(
-    State(shared): State<Context>,
-    headers: HeaderMap,
-    body: Body,
-) -> Response {
-    finish(change_primary(&shared, &headers, body, true).await)
+pub(crate) async fn failover(Extension(shared): Extension<Context>, body: Body) -> Response {
+    finish(change_primary(&shared, body, true).await)
 }
 
 fn text<'a>(request: &'a Map<String, Value>, key: &str) -> Option<&'a str> {
     request.get(key).and_then(Value::as_str).filter(|text| !text.is_empty())
 }
 
-async fn change_primary(shared: &Shared, headers: &HeaderMap, body: Body, failover: bool) -> Reply {
-    let request = object(shared, headers, body).await?;
+async fn change_primary(shared: &Permit, body: Body, failover: bool) -> Reply {
+    let request = object(body).await?;
     let snapshot = shared.backend.snapshot();
     let action = plan_change(&snapshot, &request, failover)?;
     let scheduled = matches!(action, Action::Switchover { at_unix_ms: Some(_), .. });
@@ -91,7 +77,7 @@ async fn change_primary(shared: &Shared, headers: &HeaderMap, body: Body, failov
     };
     let operation =
         if matches!(action, Action::Failover { .. }) { "failover" } else { "switchover" };
-    let done = act(shared, action).await.map_err(refusal)?;
+    let done = shared.act(action).await.map_err(refusal)?;
     if scheduled {
         return Ok((202, "the switchover is scheduled".into()));
     }
@@ -180,7 +166,7 @@ pub(super) fn read_schedule(text: &str, now_unix_ms: u64) -> Result<u64, (u16, S
 
 /// Waits until the change of primary in cluster state version `committed` succeeds or fails.
 async fn watch_change(
-    shared: &Shared,
+    shared: &Permit,
     before: &ClusterState,
     committed: u64,
     wanted: Option<&MemberId>,
@@ -217,13 +203,9 @@ async fn watch_change(
     }
 }
 
-pub(crate) async fn cancel_switchover(
-    State(shared): State<Context>,
-    headers: HeaderMap,
-) -> Response {
+pub(crate) async fn cancel_switchover(Extension(shared): Extension<Context>) -> Response {
     let reply = async {
-        auth::check(&shared, &headers).map_err(refusal)?;
-        match act(&shared, Action::CancelSwitchover).await {
+        match shared.act(Action::CancelSwitchover).await {
             Ok(_) => Ok((200, "the scheduled switchover was cancelled".to_owned())),
             Err(error) if error.code == codes::NOTHING_TO_CANCEL => {
                 refuse(404, "no switchover is scheduled")
@@ -235,28 +217,20 @@ pub(crate) async fn cancel_switchover(
     finish(reply.await)
 }
 
-pub(crate) async fn reload(
-    State(shared): State<Context>,
-    headers: HeaderMap,
-    body: Body,
-) -> Response {
+pub(crate) async fn reload(Extension(shared): Extension<Context>, body: Body) -> Response {
     let reply = async {
-        object(&shared, &headers, body).await?;
-        act(&shared, Action::Reload).await.map_err(refusal)?;
+        object(body).await?;
+        shared.act(Action::Reload).await.map_err(refusal)?;
         Ok((202, "the configuration was reloaded".to_owned()))
     };
     finish(reply.await)
 }
 
-pub(crate) async fn reinitialize(
-    State(shared): State<Context>,
-    headers: HeaderMap,
-    body: Body,
-) -> Response {
+pub(crate) async fn reinitialize(Extension(shared): Extension<Context>, body: Body) -> Response {
     let reply = async {
-        object(&shared, &headers, body).await?;
+        object(body).await?;
         let member = shared.backend.snapshot().me;
-        match act(&shared, Action::Reinit { member, from_backup: None }).await {
+        match shared.act(Action::Reinit { member, from_backup: None }).await {
             Ok(_) => Ok((200, "reinitialization started".to_owned())),
             Err(error) => refuse(503, error.to_string()),
         }

@@ -1,36 +1,47 @@
 //! Token authentication of REST requests.
 
-use super::{Shared, response::REJECTED};
-use crate::codes::{self, ActionError};
+use crate::{
+    Snapshot,
+    access::{CLUSTER_TOKEN, Caller, hash},
+};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderMap, header};
+use sempre_model::access::Role;
 use sha2::{Digest, Sha256};
 
-/// Checks the request's token.
-///
-/// Both `Bearer TOKEN` and `Basic` with the token as the password are accepted, because tools
-/// written for Patroni send the latter. The user name is ignored.
-pub(crate) fn check(shared: &Shared, headers: &HeaderMap) -> Result<(), ActionError> {
-    let snapshot = shared.backend.snapshot();
-    let Some(cluster) = &snapshot.record.cluster else {
-        return Err(codes::NOT_INITIALISED.error(REJECTED, "this member has no cluster state yet"));
-    };
-    // During a rotation, both the old and the new token are valid.
-    let other = snapshot.record.rotations.alternates().and_then(|other| other.token.as_ref());
-    let mut valid = std::iter::once(&cluster.secrets.rest).chain(other);
-    let Some(given) = token(headers) else {
-        return Err(codes::UNAUTHORISED.error(REJECTED, "it has no token"));
-    };
-    // An empty secret must not authenticate anyone.
-    if given.is_empty()
-        || !valid.any(|wanted| constant_time_eq(given.as_bytes(), wanted.as_bytes()))
-    {
-        return Err(codes::UNAUTHORISED.error(REJECTED, "its token is not valid for this cluster"));
-    }
-    Ok(())
+/// Why a request has no caller.
+#[derive(Clone, Debug)]
+pub(crate) enum Anonymous {
+    NoToken,
+    UnknownToken,
+    /// The token of this name has expired.
+    Expired(String),
+    /// The token came from another host without TLS.
+    Unencrypted,
 }
 
-fn token(headers: &HeaderMap) -> Option<String> {
+/// The holder of a token.
+pub(crate) fn identify(snapshot: &Snapshot, given: Option<&str>) -> Result<Caller, Anonymous> {
+    let (state, given) = (&snapshot.record, given.ok_or(Anonymous::NoToken)?);
+    // During a rotation, both the old and the new token are valid.
+    let other = state.rotations.alternates().and_then(|other| other.token.as_ref());
+    let mut own = state.cluster.iter().map(|cluster| &cluster.secrets.rest).chain(other);
+    // An empty secret must not authenticate anyone.
+    if !given.is_empty() && own.any(|it| constant_time_eq(given.as_bytes(), it.as_bytes())) {
+        return Ok(Caller { name: CLUSTER_TOKEN.into(), role: Role::Admin });
+    }
+    let hash = hash(given);
+    let found = state.access.iter().find(|(_, token)| token.hash == hash);
+    let (name, token) = found.ok_or(Anonymous::UnknownToken)?;
+    match token.expires_unix_ms.is_some_and(|at| at <= snapshot.now_unix_ms) {
+        true => Err(Anonymous::Expired(name.clone())),
+        false => Ok(Caller { name: name.clone(), role: token.role }),
+    }
+}
+
+/// The token of a request. Both `Bearer TOKEN` and `Basic` with the token as the password are
+/// accepted, because tools written for Patroni send the latter. The user name is ignored.
+pub(crate) fn token(headers: &HeaderMap) -> Option<String> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, rest) = value.split_once(' ')?;
     let rest = rest.trim();

@@ -1,10 +1,9 @@
 //! The REST server's checks and limits, for pages that another crate serves on the same port.
 
-use super::{Context, action_permit, auth, v1};
-use crate::{Action, ActionError, Backend, BackupRequest};
-use http::{HeaderMap, HeaderValue, header};
-use std::net::IpAddr;
-use tokio::sync::watch;
+use super::{ACTIONS_MAX, POLLS_MAX, response::overloaded};
+use crate::{ActionError, Backend, BackupRequest};
+use std::{net::IpAddr, sync::Arc};
+use tokio::sync::{Semaphore, watch};
 
 /// The connection on which a request arrived.
 #[derive(Clone, Debug)]
@@ -19,32 +18,38 @@ pub struct Connection {
     pub stopping: watch::Receiver<bool>,
 }
 
-/// Access to the agent, with the validation and the limits of REST requests.
+impl Connection {
+    /// Whether the connection is encrypted or crosses no network.
+    pub fn is_private(&self) -> bool {
+        self.encrypted || self.from.to_canonical().is_loopback()
+    }
+}
+
+/// Access to the agent, with the limits of REST requests. A change needs a [`super::Permit`].
 #[derive(Clone)]
-pub struct Gateway(pub(super) Context);
+pub struct Gateway {
+    pub(super) backend: Arc<dyn Backend>,
+    pub(super) polls: Arc<Semaphore>,
+    pub(super) actions: Arc<Semaphore>,
+}
 
 impl Gateway {
+    pub(super) fn new(backend: Arc<dyn Backend>) -> Self {
+        let [polls, actions] = [POLLS_MAX, ACTIONS_MAX].map(|most| Arc::new(Semaphore::new(most)));
+        Self { backend, polls, actions }
+    }
+
     /// The agent, for reading its state.
     pub fn backend(&self) -> &dyn Backend {
-        &*self.0.backend
+        &*self.backend
     }
 
-    /// Checks that a REST request with this token would be accepted now.
-    pub fn check_token(&self, token: &str) -> Result<(), ActionError> {
-        let value = HeaderValue::try_from(format!("Bearer {token}")).ok();
-        let headers: HeaderMap = value.map(|v| (header::AUTHORIZATION, v)).into_iter().collect();
-        auth::check(&self.0, &headers)
-    }
-
-    /// Executes an action, and returns a description of its result. The caller has checked the
-    /// token.
-    pub async fn act(&self, action: Action) -> Result<String, ActionError> {
-        v1::do_all(&self.0, vec![action]).await
-    }
-
-    /// Executes a backup request. The caller has checked the token, unless the request only lists.
-    pub async fn backups(&self, request: BackupRequest) -> Result<serde_json::Value, ActionError> {
-        let _permit = action_permit(&self.0)?;
-        self.0.backend.backups(request).await
+    /// Lists the backups of one repository, or of all.
+    pub async fn list_backups(
+        &self,
+        repository: Option<String>,
+    ) -> Result<serde_json::Value, ActionError> {
+        let _slot = self.actions.try_acquire().map_err(|_| overloaded("actions", ACTIONS_MAX))?;
+        self.backend.backups(BackupRequest::List { repository }).await
     }
 }

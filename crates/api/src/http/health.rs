@@ -9,7 +9,7 @@ use crate::{
     patroni_terms::{in_sync_set, replication_state, runs},
     units::parse_bytes,
 };
-use axum::extract::{OriginalUri, State};
+use axum::extract::{Extension, OriginalUri};
 use response::{Query, Response};
 use sempre_model::{
     Tags,
@@ -23,7 +23,7 @@ const LIVENESS_FLOOR_MS: u64 = 10_000;
 
 /// Responds to `GET` and `HEAD` with the status code and the `/patroni` document.
 pub(crate) async fn check(
-    State(shared): State<Context>,
+    Extension(shared): Extension<Context>,
     OriginalUri(uri): OriginalUri,
 ) -> Response {
     let snapshot = shared.backend.snapshot();
@@ -33,7 +33,7 @@ pub(crate) async fn check(
 
 /// Responds with only the status code.
 pub(crate) async fn check_code(
-    State(shared): State<Context>,
+    Extension(shared): Extension<Context>,
     OriginalUri(uri): OriginalUri,
 ) -> Response {
     let snapshot = shared.backend.snapshot();

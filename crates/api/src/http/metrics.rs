@@ -19,7 +19,7 @@ pub fn serve_metrics(
             get(move || ready(response::json(200, &Clients { member: None, clients: clients() }))),
         )
         .fallback(not_found);
-    serve_router(vec![address], router, Transport::clear())
+    serve_router(vec![address], router, Transport::clear(), None)
 }
 
 async fn not_found() -> response::Response {

@@ -1,8 +1,8 @@
 //! The REST server (HTTP/1.1): Patroni's endpoints, for existing load balancers, exporters and
 //! operators, and sempre's own under `/v1/`.
 //!
-//! Read requests need no token, except for the client list. Write requests need the cluster's REST
-//! token, and TLS if they come from another host ([`Transport`]). Every limit is a named constant.
+//! The route table gives each route an access rule. Write requests need a token with a sufficient
+//! role, and TLS if they come from another host ([`Transport`]). Every limit is a named constant.
 //! A malformed request, slow client or large body costs at most one connection.
 
 mod actions;
@@ -16,10 +16,12 @@ mod metrics;
 mod openapi;
 mod patroni;
 mod patroni_config;
+mod permit;
 mod plans;
 mod response;
 mod restart;
 mod routes;
+mod rule;
 mod server;
 mod site;
 mod transport;
@@ -29,15 +31,13 @@ mod wait;
 
 pub use gateway::{Connection, Gateway};
 pub use metrics::serve_metrics;
+pub use permit::Permit;
 pub use response::{error as error_response, read_json};
 pub use routes::ROUTES;
 pub use server::{ApiError, ApiServer, serve, serve_with, serve_with_pages};
 pub use transport::{Clear, Transport};
 
-use crate::{
-    backend::Backend,
-    codes::{self, ActionError},
-};
+use crate::codes;
 use axum::{extract::OriginalUri, response::Response};
 use routes::router;
 use std::{sync::Arc, time::Duration};
@@ -55,14 +55,7 @@ pub const POLLS_MAX: usize = 256;
 /// The maximum number of concurrent actions. An operator normally has one or two in progress.
 pub const ACTIONS_MAX: usize = 16;
 
-/// The state that all handlers share.
-pub(crate) struct Shared {
-    pub backend: Arc<dyn Backend>,
-    pub polls: tokio::sync::Semaphore,
-    pub actions: tokio::sync::Semaphore,
-}
-
-pub(crate) type Context = Arc<Shared>;
+pub(crate) type Context = Arc<Permit>;
 
 async fn not_found(OriginalUri(uri): OriginalUri) -> Response {
     response::error(&codes::NO_SUCH_PAGE.error(shown_path(&uri), "the endpoint does not exist"))
@@ -76,22 +69,4 @@ async fn wrong_method(OriginalUri(uri): OriginalUri, method: http::Method) -> Re
 /// The path, truncated for use in a message.
 fn shown_path(uri: &http::Uri) -> String {
     uri.path().chars().take(100).collect()
-}
-
-fn action_permit(shared: &Shared) -> Result<tokio::sync::SemaphorePermit<'_>, ActionError> {
-    shared.actions.try_acquire().map_err(|_| response::overloaded("actions", ACTIONS_MAX))
-}
-
-/// Executes an action, subject to [`ACTIONS_MAX`].
-pub(crate) async fn act(
-    shared: &Shared,
-    action: crate::Action,
-) -> Result<crate::Done, ActionError> {
-    let _permit = action_permit(shared)?;
-    tracing::info!(?action, "received a REST action");
-    let done = shared.backend.act(action).await;
-    if let Err(error) = &done {
-        tracing::info!(%error, "the REST action failed");
-    }
-    done
 }

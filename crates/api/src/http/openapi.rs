@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 const DESCRIPTION: &str = "Every member serves health checks, status and actions on its REST port. \
-    Requests that change something require the cluster's REST token. Every `GET` endpoint also \
+    Requests that change something require a token. Every `GET` endpoint also \
     answers `HEAD`. Paths and status codes outside `/v1` are compatible with Patroni. Fields that \
     end in `_unix_ms` are milliseconds since the Unix epoch, and sizes are bytes.";
 
@@ -23,6 +23,7 @@ pub(super) struct Route {
     pub method: &'static str,
     pub paths: &'static [&'static str],
     pub summary: &'static str,
+    pub rule: super::rule::Rule,
     pub operation: Operation,
 }
 

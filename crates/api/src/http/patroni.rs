@@ -8,7 +8,7 @@ use crate::{
     status::{self, MemberRole, MemberStatus},
     units::show_time,
 };
-use axum::extract::State;
+use axum::extract::Extension;
 use response::Response;
 use sempre_model::{
     Lsn, Tags,
@@ -17,19 +17,19 @@ use sempre_model::{
 };
 use serde_json::{Map, Value, json};
 
-pub(crate) async fn patroni(State(shared): State<Context>) -> Response {
+pub(crate) async fn patroni(Extension(shared): Extension<Context>) -> Response {
     response::json(200, &document(&shared.backend.snapshot()))
 }
 
-pub(crate) async fn cluster(State(shared): State<Context>) -> Response {
+pub(crate) async fn cluster(Extension(shared): Extension<Context>) -> Response {
     response::json(200, &cluster_document(&shared.backend.snapshot()))
 }
 
-pub(crate) async fn history(State(shared): State<Context>) -> Response {
+pub(crate) async fn history(Extension(shared): Extension<Context>) -> Response {
     response::json(200, &history_document(&shared.backend.snapshot()))
 }
 
-pub(crate) async fn metrics(State(shared): State<Context>) -> Response {
+pub(crate) async fn metrics(Extension(shared): Extension<Context>) -> Response {
     response::metrics(prometheus::render(&shared.backend.snapshot(), &shared.backend.pools()))
 }
 

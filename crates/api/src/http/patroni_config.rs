@@ -5,36 +5,27 @@
 
 mod plan;
 
-use super::{Context, Shared, auth, response, v1};
+use super::{Context, Permit, response, v1};
 use crate::{
     codes::{self, ActionError},
     policy_edit::{non_default_values, patroni::EQUIVALENTS},
 };
-use axum::{body::Body, extract::State};
-use http::HeaderMap;
+use axum::{body::Body, extract::Extension};
 use plan::Plan;
 use response::{Response, finish};
 use sempre_model::{ClusterState, policy::Durability};
 use serde_json::{Map, Value, json};
 
-pub(crate) async fn get_config(State(shared): State<Context>) -> Response {
-    response::json(200, &document(&shared.backend.snapshot().record))
+pub(crate) async fn get_config(Extension(shared): Extension<Context>) -> Response {
+    response::json(200, &document(&shared.visible_configuration().record))
 }
 
-pub(crate) async fn patch_config(
-    State(shared): State<Context>,
-    headers: HeaderMap,
-    body: Body,
-) -> Response {
-    finish(change(&shared, &headers, body, false).await)
+pub(crate) async fn patch_config(Extension(shared): Extension<Context>, body: Body) -> Response {
+    finish(change(&shared, body, false).await)
 }
 
-pub(crate) async fn put_config(
-    State(shared): State<Context>,
-    headers: HeaderMap,
-    body: Body,
-) -> Response {
-    finish(change(&shared, &headers, body, true).await)
+pub(crate) async fn put_config(Extension(shared): Extension<Context>, body: Body) -> Response {
+    finish(change(&shared, body, true).await)
 }
 
 /// The configuration in Patroni's format. `loop_wait` and `retry_timeout` have no equivalent. Tools
@@ -73,22 +64,20 @@ fn document(record: &ClusterState) -> Value {
     map.into()
 }
 
-async fn change(
-    shared: &Shared,
-    headers: &HeaderMap,
-    body: Body,
-    replace: bool,
-) -> Result<Response, ActionError> {
-    auth::check(shared, headers)?;
+async fn change(shared: &Permit, body: Body, replace: bool) -> Result<Response, ActionError> {
     let request = match response::read_json(body).await? {
         Value::Object(map) if !map.is_empty() => map,
         _ => return Err(refused("the request body must be a non-empty JSON object")),
     };
-    let record = shared.backend.snapshot().record;
+    let mut record = shared.backend.snapshot().record;
+    if !shared.has(sempre_model::access::Role::Admin) {
+        // Otherwise the response would confirm a guessed secret.
+        record = shared.visible_configuration().record;
+    }
     let Plan { actions, ignored, warnings } =
         Plan::new(&*shared.backend, &record, &request, replace)?;
     v1::do_all(shared, actions).await?;
-    let mut body = document(&shared.backend.snapshot().record);
+    let mut body = document(&shared.visible_configuration().record);
     if !ignored.is_empty() {
         tracing::warn!(keys = ?ignored.keys(), "keys of a /config request were ignored");
         body["ignored"] = json!(ignored);

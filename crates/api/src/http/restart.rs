@@ -2,15 +2,13 @@
 //! member. It responds in plain text with Patroni's status codes.
 
 use super::{
-    Context, Shared, act,
+    Context, Permit,
     actions::{Reply, finish, object, read_schedule, refusal, refuse},
-    auth,
     response::Response,
     v1, wait,
 };
 use crate::{Action, Snapshot, codes, progress::Tracker, units::show_time};
-use axum::{body::Body, extract::State};
-use http::HeaderMap;
+use axum::{body::Body, extract::Extension};
 use sempre_model::{
     observation::ProcessState,
     restart::{RestartConditions, ScheduledRestart, WantedRole},
@@ -21,16 +19,12 @@ use std::time::Duration;
 /// How long a request waits for the restart without progress.
 const RESTART_TIME: Duration = Duration::from_secs(60);
 
-pub(crate) async fn restart(
-    State(shared): State<Context>,
-    headers: HeaderMap,
-    body: Body,
-) -> Response {
-    finish(try_restart(&shared, &headers, body).await)
+pub(crate) async fn restart(Extension(shared): Extension<Context>, body: Body) -> Response {
+    finish(try_restart(&shared, body).await)
 }
 
-async fn try_restart(shared: &Shared, headers: &HeaderMap, body: Body) -> Reply {
-    let request = object(shared, headers, body).await?;
+async fn try_restart(shared: &Permit, body: Body) -> Reply {
+    let request = object(body).await?;
     let snapshot = shared.backend.snapshot();
     if snapshot.record.paused && request.contains_key("schedule") {
         return refuse(500, "a restart cannot be scheduled while the cluster is paused");
@@ -43,7 +37,7 @@ async fn try_restart(shared: &Shared, headers: &HeaderMap, body: Body) -> Reply 
 }
 
 async fn schedule(
-    shared: &Shared,
+    shared: &Permit,
     snapshot: &Snapshot,
     at_unix_ms: u64,
     parsed: RestartRequest,
@@ -51,7 +45,7 @@ async fn schedule(
     let RestartRequest { only_if, timeout_seconds, .. } = parsed;
     let wish = ScheduledRestart { at_unix_ms, only_if, timeout_seconds };
     let action = Action::ScheduleRestart { member: snapshot.me.clone(), wish };
-    match act(shared, action).await {
+    match shared.act(action).await {
         Ok(done) => {
             v1::wait_for_version(shared, done.version).await;
             Ok((202, format!("the restart is scheduled for {}", show_time(at_unix_ms))))
@@ -63,7 +57,7 @@ async fn schedule(
     }
 }
 
-async fn restart_now(shared: &Shared, snapshot: &Snapshot, only_if: &RestartConditions) -> Reply {
+async fn restart_now(shared: &Permit, snapshot: &Snapshot, only_if: &RestartConditions) -> Reply {
     let member = snapshot.me.clone();
     if let Some(why) =
         only_if.unmet(snapshot.database(&member), snapshot.record.standby_leader() == Some(&member))
@@ -71,7 +65,7 @@ async fn restart_now(shared: &Shared, snapshot: &Snapshot, only_if: &RestartCond
         return refuse(503, format!("the conditions for a restart are not met: {why}"));
     }
     let old_pid = snapshot.database(&member).and_then(|database| database.pid);
-    let done = act(shared, Action::Restart { member: member.clone() }).await.map_err(refusal)?;
+    let done = shared.act(Action::Restart { member: member.clone() }).await.map_err(refusal)?;
     v1::wait_for_version(shared, done.version).await;
     let mut tracker = Tracker::of([member.clone()]);
     loop {
@@ -93,11 +87,10 @@ async fn restart_now(shared: &Shared, snapshot: &Snapshot, only_if: &RestartCond
     }
 }
 
-pub(crate) async fn cancel_restart(State(shared): State<Context>, headers: HeaderMap) -> Response {
+pub(crate) async fn cancel_restart(Extension(shared): Extension<Context>) -> Response {
     let reply = async {
-        auth::check(&shared, &headers).map_err(refusal)?;
         let member = shared.backend.snapshot().me;
-        match act(&shared, Action::CancelRestart { member }).await {
+        match shared.act(Action::CancelRestart { member }).await {
             Ok(done) => {
                 v1::wait_for_version(&shared, done.version).await;
                 Ok((200, "the scheduled restart was cancelled".to_owned()))

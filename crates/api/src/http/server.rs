@@ -1,8 +1,7 @@
 //! The REST server's listeners, connections and connection limits.
 
 use super::{
-    ACTIONS_MAX, Connection, Context, Gateway, POLLS_MAX, REQUEST_TIME, Shared, Transport,
-    response, router,
+    Connection, Gateway, REQUEST_TIME, Transport, response, router,
     transport::{Opened, Origin, open},
 };
 use crate::{backend::Backend, codes};
@@ -112,13 +111,9 @@ pub fn serve_with_pages(
     transport: Transport,
     pages: impl FnOnce(Gateway) -> Router,
 ) -> Result<ApiServer, ApiError> {
-    let shared: Context = Arc::new(Shared {
-        backend,
-        polls: Semaphore::new(POLLS_MAX),
-        actions: Semaphore::new(ACTIONS_MAX),
-    });
-    let pages = pages(Gateway(shared.clone()));
-    serve_router(listen, router(shared).merge(pages), transport)
+    let gateway = Gateway::new(backend);
+    let router = router(&gateway).merge(pages(gateway.clone()));
+    serve_router(listen, router, transport, Some(gateway))
 }
 
 /// Serves `router` on every address.
@@ -126,6 +121,7 @@ pub(super) fn serve_router(
     listen: Vec<SocketAddr>,
     router: Router,
     transport: Transport,
+    gateway: Option<Gateway>,
 ) -> Result<ApiServer, ApiError> {
     if listen.is_empty() {
         return Err(ApiError::NoAddress);
@@ -136,7 +132,7 @@ pub(super) fn serve_router(
         .into_iter()
         .map(|address| bind(address).map_err(|source| listen_error(address, source)))
         .collect::<Result<Vec<_>, _>>()?;
-    let site = Site { router, transport: Arc::new(transport) };
+    let site = Site { router, transport: Arc::new(transport), gateway };
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let stop = watch::Sender::new(false);
     let addresses = listeners.iter().map(|(address, _)| *address).collect();
@@ -156,6 +152,8 @@ pub(super) fn serve_router(
 struct Site {
     router: Router,
     transport: Arc<Transport>,
+    /// Logs refusals. A standalone router has no audit log.
+    gateway: Option<Gateway>,
 }
 
 fn bind(address: SocketAddr) -> io::Result<(SocketAddr, TcpListener)> {
@@ -273,6 +271,10 @@ async fn handle_request(
     if let Err(refused) = site.transport.clear.check(origin, request.method()) {
         // Unauthenticated clients can trigger this at any rate, so it is logged at debug level.
         tracing::debug!(from = %origin.from, path = request.uri().path(), "rejected an unencrypted request");
+        if let (Some(gateway), Some(connection)) = (&site.gateway, request.extensions().get()) {
+            let text = format!("{} {}", request.method(), super::shown_path(request.uri()));
+            gateway.permit(connection, None).refuse(&text, refused.clone());
+        }
         return Ok(response::error(&refused));
     }
     let service = hyper_util::service::TowerToHyperService::new(site.router);

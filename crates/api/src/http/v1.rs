@@ -1,6 +1,6 @@
 //! Handlers of sempre's own endpoints under `/v1/`. The route table describes their parameters.
 
-use super::{Context, POLL_MAX, POLLS_MAX, Shared, act as do_act, auth, response};
+use super::{Context, POLL_MAX, POLLS_MAX, Permit, response};
 use crate::{
     Snapshot,
     action::{Action, ConfigChange},
@@ -11,9 +11,8 @@ use crate::{
 };
 use axum::{
     body::Body,
-    extract::{OriginalUri, State},
+    extract::{Extension, OriginalUri},
 };
-use http::HeaderMap;
 use response::{Query, Response, bad_parameter, finish, overloaded};
 
 use std::time::Duration;
@@ -25,20 +24,20 @@ const APPLY_TIME: Duration = Duration::from_secs(3);
 
 type Handled = Result<Response, ActionError>;
 
-pub(crate) async fn status(State(shared): State<Context>) -> Response {
+pub(crate) async fn status(Extension(shared): Extension<Context>) -> Response {
     response::json(200, &views::status(&shared.backend.snapshot()))
 }
 
-pub(crate) async fn rotation(State(shared): State<Context>) -> Response {
+pub(crate) async fn rotation(Extension(shared): Extension<Context>) -> Response {
     response::json(200, &crate::rotation::RotationStatus::of(&shared.backend.snapshot()))
 }
 
-pub(crate) async fn operations(State(shared): State<Context>) -> Response {
+pub(crate) async fn operations(Extension(shared): Extension<Context>) -> Response {
     response::json(200, &crate::operations::OperationList::of(&shared.backend.snapshot()))
 }
 
 pub(crate) async fn removal_effects(
-    State(shared): State<Context>,
+    Extension(shared): Extension<Context>,
     OriginalUri(uri): OriginalUri,
 ) -> Response {
     let (record, query) = (shared.backend.snapshot().record, Query::of(&uri));
@@ -48,19 +47,19 @@ pub(crate) async fn removal_effects(
     finish(found.ok_or_else(|| bad_parameter("member", "the name of a member")))
 }
 
-pub(crate) async fn history(State(shared): State<Context>) -> Response {
+pub(crate) async fn history(Extension(shared): Extension<Context>) -> Response {
     response::json(200, &History { history: shared.backend.snapshot().record.history.clone() })
 }
 
 /// Returns the events after `after`, and waits up to `wait_ms` if there are none.
 pub(crate) async fn events(
-    State(shared): State<Context>,
+    Extension(shared): Extension<Context>,
     OriginalUri(uri): OriginalUri,
 ) -> Response {
     finish(find_events(&shared, &Query::of(&uri)).await)
 }
 
-async fn find_events(shared: &Shared, query: &Query) -> Handled {
+async fn find_events(shared: &Permit, query: &Query) -> Handled {
     let after = query.number("after", 0)?;
     let until = tokio::time::Instant::now() + wait(query)?;
     let _permit = poll_permit(shared)?;
@@ -80,12 +79,12 @@ fn wait(query: &Query) -> Result<Duration, ActionError> {
     Ok(Duration::from_millis(query.number("wait_ms", 0)?).min(POLL_MAX))
 }
 
-fn poll_permit(shared: &Shared) -> Result<tokio::sync::SemaphorePermit<'_>, ActionError> {
+fn poll_permit(shared: &Permit) -> Result<tokio::sync::SemaphorePermit<'_>, ActionError> {
     shared.polls.try_acquire().map_err(|_| overloaded("long polls", POLLS_MAX))
 }
 
-pub(crate) async fn get_config(State(shared): State<Context>) -> Response {
-    response::json(200, &config_document(&shared.backend.snapshot()))
+pub(crate) async fn get_config(Extension(shared): Extension<Context>) -> Response {
+    response::json(200, &config_document(&shared.visible_configuration()))
 }
 
 /// The cluster configuration and the pending restarts.
@@ -110,16 +109,11 @@ fn config_document(snapshot: &Snapshot) -> Config {
     }
 }
 
-pub(crate) async fn patch_config(
-    State(shared): State<Context>,
-    headers: HeaderMap,
-    body: Body,
-) -> Response {
-    finish(change_config(&shared, &headers, body).await)
+pub(crate) async fn patch_config(Extension(shared): Extension<Context>, body: Body) -> Response {
+    finish(change_config(&shared, body).await)
 }
 
-async fn change_config(shared: &Shared, headers: &HeaderMap, body: Body) -> Handled {
-    auth::check(shared, headers)?;
+async fn change_config(shared: &Permit, body: Body) -> Handled {
     let body = response::read_json(body).await?;
     let change: ConfigChange = serde_json::from_value(body).map_err(|why| {
         codes::BAD_REQUEST.error("the configuration was not changed", why.to_string())
@@ -131,11 +125,11 @@ async fn change_config(shared: &Shared, headers: &HeaderMap, body: Body) -> Hand
             .next("Set at least one of `policy`, `parameters` and `hba`."));
     }
     let message = Some(do_all(shared, actions).await?);
-    Ok(response::json(200, &Config { message, ..config_document(&shared.backend.snapshot()) }))
+    Ok(response::json(200, &Config { message, ..config_document(&shared.visible_configuration()) }))
 }
 
 /// Applies several configuration changes atomically, and returns a description of the result.
-pub(crate) async fn do_all(shared: &Shared, actions: Vec<Action>) -> Result<String, ActionError> {
+pub(crate) async fn do_all(shared: &Permit, actions: Vec<Action>) -> Result<String, ActionError> {
     let snapshot = shared.backend.snapshot();
     for action in &actions {
         precheck(&snapshot, action)?;
@@ -145,7 +139,7 @@ pub(crate) async fn do_all(shared: &Shared, actions: Vec<Action>) -> Result<Stri
         Err(none) if none.is_empty() => return Ok(String::new()),
         Err(several) => Action::Together(several),
     };
-    let done = do_act(shared, all).await?;
+    let done = shared.act(all).await?;
     wait_for_version(shared, done.version).await;
     Ok(done.message)
 }
@@ -175,7 +169,7 @@ fn precheck(snapshot: &Snapshot, action: &Action) -> Result<(), ActionError> {
 }
 
 /// Waits briefly until this member has applied `version`, so that a later read shows the change.
-pub(crate) async fn wait_for_version(shared: &Shared, version: u64) {
+pub(crate) async fn wait_for_version(shared: &Permit, version: u64) {
     let until = tokio::time::Instant::now() + APPLY_TIME;
     while shared.backend.snapshot().record.version < version && tokio::time::Instant::now() < until
     {
@@ -185,46 +179,35 @@ pub(crate) async fn wait_for_version(shared: &Shared, version: u64) {
 
 /// `POST /v1/NAME`.
 pub(crate) async fn act(
-    State(shared): State<Context>,
+    Extension(shared): Extension<Context>,
     OriginalUri(uri): OriginalUri,
-    headers: HeaderMap,
     body: Body,
 ) -> Response {
     let name = uri.path().strip_prefix("/v1/").unwrap_or_default();
-    finish(try_act(&shared, name, &headers, body).await)
+    finish(try_act(&shared, name, body).await)
 }
 
-async fn try_act(shared: &Shared, name: &str, headers: &HeaderMap, body: Body) -> Handled {
-    auth::check(shared, headers)?;
+async fn try_act(shared: &Permit, name: &str, body: Body) -> Handled {
     let action = Action::from_request(name, response::read_json(body).await?)?;
     precheck(&shared.backend.snapshot(), &action)?;
-    let done = do_act(shared, action).await?;
+    let done = shared.act(action).await?;
     wait_for_version(shared, done.version).await;
     Ok(response::json(200, &done))
 }
 
-pub(crate) async fn cancel_switchover(
-    State(shared): State<Context>,
-    headers: HeaderMap,
-) -> Response {
+pub(crate) async fn cancel_switchover(Extension(shared): Extension<Context>) -> Response {
     let cancelled = async {
-        auth::check(&shared, &headers)?;
-        let done = do_act(&shared, Action::CancelSwitchover).await?;
+        let done = shared.act(Action::CancelSwitchover).await?;
         Ok(response::json(200, &done))
     };
     finish(cancelled.await)
 }
 
-pub(crate) async fn cancel_restart(
-    State(shared): State<Context>,
-    headers: HeaderMap,
-    body: Body,
-) -> Response {
+pub(crate) async fn cancel_restart(Extension(shared): Extension<Context>, body: Body) -> Response {
     let cancelled = async {
-        auth::check(&shared, &headers)?;
         let action = Action::from_cancel_restart(response::read_json(body).await?)?;
         precheck(&shared.backend.snapshot(), &action)?;
-        let done = do_act(&shared, action).await?;
+        let done = shared.act(action).await?;
         wait_for_version(&shared, done.version).await;
         Ok(response::json(200, &done))
     };
@@ -237,7 +220,7 @@ pub(crate) async fn openapi() -> Response {
 
 /// Returns the routing table when its version exceeds `after`.
 pub(crate) async fn route(
-    State(shared): State<Context>,
+    Extension(shared): Extension<Context>,
     OriginalUri(uri): OriginalUri,
 ) -> Response {
     let routed = async {
@@ -253,7 +236,7 @@ pub(crate) async fn route(
 
 /// Responds with 200 if this member is the serving primary of `generation`, and otherwise with 503.
 pub(crate) async fn verify_route(
-    State(shared): State<Context>,
+    Extension(shared): Extension<Context>,
     OriginalUri(uri): OriginalUri,
 ) -> Response {
     let verified = async {
@@ -273,7 +256,7 @@ pub(crate) async fn verify_route(
 
 /// Looks up the outcome of a transaction whose COMMIT got no response.
 pub(crate) async fn committed(
-    State(shared): State<Context>,
+    Extension(shared): Extension<Context>,
     OriginalUri(uri): OriginalUri,
 ) -> Response {
     let found = async {
@@ -291,7 +274,7 @@ pub(crate) async fn committed(
 
 /// Reports whether a cancel request would interrupt a wait for synchronous standbys.
 pub(crate) async fn waiting(
-    State(shared): State<Context>,
+    Extension(shared): Extension<Context>,
     OriginalUri(uri): OriginalUri,
 ) -> Response {
     let found = async {
@@ -306,7 +289,7 @@ pub(crate) async fn waiting(
 
 /// Returns the `pg_hba.conf` rules for one login, or all rules if `user` is absent.
 pub(crate) async fn access(
-    State(shared): State<Context>,
+    Extension(shared): Extension<Context>,
     OriginalUri(uri): OriginalUri,
 ) -> Response {
     let found = async {
@@ -320,9 +303,25 @@ pub(crate) async fn access(
 }
 
 /// Lists the routed clients. Their names and addresses are not public, so the token is required.
-pub(crate) async fn clients(State(shared): State<Context>, headers: HeaderMap) -> Response {
-    finish(auth::check(&shared, &headers).map(|()| {
-        let member = Some(shared.backend.snapshot().me);
-        response::json(200, &crate::Clients { member, clients: shared.backend.clients() })
-    }))
+pub(crate) async fn clients(Extension(shared): Extension<Context>) -> Response {
+    let member = Some(shared.backend.snapshot().me);
+    response::json(200, &crate::Clients { member, clients: shared.backend.clients() })
+}
+
+pub(crate) async fn tokens(Extension(shared): Extension<Context>) -> Response {
+    let snapshot = shared.backend.snapshot();
+    response::json(200, &crate::access::TokenList::of(&snapshot.record, snapshot.now_unix_ms))
+}
+
+pub(crate) async fn audit(Extension(shared): Extension<Context>) -> Response {
+    response::json(200, &*shared.backend.audit_log())
+}
+
+pub(crate) async fn undo(Extension(shared): Extension<Context>) -> Response {
+    response::json(200, &shared.backend.undo_state())
+}
+
+pub(crate) async fn connection_strings(Extension(shared): Extension<Context>) -> Response {
+    let state = shared.backend.snapshot().record;
+    response::json(200, &crate::application::ConnectionStrings::of(&state))
 }

@@ -46,6 +46,7 @@ const ROUTING: &str = "Routing";
 const SLOTS: &str = "Replication slots";
 const ARCHIVING: &str = "Log archiving";
 const BACKUPS: &str = "Backups and restore drills";
+const ACCESS: &str = "Access";
 const RETENTION: &str = "Backup retention";
 
 macro_rules! keys {
@@ -126,9 +127,9 @@ keys! {
     route_hold_timeout_ms ROUTING Milliseconds,
         "How long a client connection is held while there is no primary."
     client_tls ROUTING Flag,
-        "Offer TLS to clients. A standalone router without a certificate passes TLS through to the database. If you configure your own database certificate, TLS is always offered."
+        "Every router offers TLS, even if encrypted sessions then cannot migrate: a standalone router without a certificate passes TLS through to the database. Use it for MariaDB. For PostgreSQL, prefer `route_tls`."
     route_tls ROUTING Flag,
-        "PostgreSQL only. Offer TLS and terminate it in the router, so that encrypted sessions survive a failover. `sempre init` turns it on unless it is given `client_tls`. Needs feature level 2."
+        "PostgreSQL only. A router offers TLS if it can end TLS itself, so that encrypted sessions migrate. If the database has a certificate of yours, members present that one. `sempre init` turns it on unless it is given `client_tls`. Needs feature level 2."
     slot_max_wal_bytes SLOTS Bytes,
         "The maximum amount of WAL that a replication slot may retain. 0 means no limit."
     logical_slots SLOTS Flag,
@@ -179,6 +180,8 @@ keys! {
         "The [virtual IPs](../guides/virtual-ip.md) on which one member's routing ports answer, such as `10.0.0.100/24,fd00::100/64`. At most one per network, and 8 in all. Needs feature level 2."
     virtual_ip_follows_primary ROUTING Flag,
         "Move the virtual IPs to the primary whenever it can hold them. A switchover then ends the sessions that use them. Needs feature level 2."
+    restrict_anonymous_reads ACCESS Flag,
+        "Without a [token](../guides/access.md#anonymous-reads), the REST port answers only health checks and metrics. A standalone PostgreSQL router then needs `--token-file`. `sempre setup` turns it on. Needs feature level 3."
 }
 
 #[cfg(test)]

@@ -48,8 +48,10 @@ pub fn render_clients(routers: &[crate::Clients], colours: bool, width: u16) -> 
         value.map_or("-".into(), |value| value.to_string())
     }
     let mut table = new_table(colours, width.max(WIDTH_MIN));
-    table
-        .set_header(header(&["router", "port", "client", "user", "database", "server", "backend"]));
+    let titles = ["router", "port", "client", "user", "database", "server", "backend", "migrates"];
+    table.set_header(header(&titles));
+    let clients = routers.iter().flat_map(|router| &router.clients);
+    let blockers: std::collections::BTreeSet<_> = clients.flat_map(|it| &it.blocker).collect();
     for router in routers {
         for client in &router.clients {
             table.add_row([
@@ -60,8 +62,46 @@ pub fn render_clients(routers: &[crate::Clients], colours: bool, width: u16) -> 
                 clean(&client.database),
                 or_dash(client.backend_member.as_ref()),
                 or_dash(client.backend_id),
+                match blockers.iter().position(|it| Some(*it) == client.blocker.as_ref()) {
+                    Some(index) => format!("no ({})", index + 1),
+                    None => "yes".into(),
+                },
             ]);
         }
+    }
+    let notes = blockers.iter().zip(1..).map(|(it, number)| {
+        format!("({number}) a switchover ends it: {}; {}\n", clean(&it.why), clean(&it.what_to_do))
+    });
+    format!("{}\n{}", table.trim_fmt(), notes.collect::<String>())
+}
+
+/// Renders the audit log, one entry per line.
+pub fn render_audit(log: &crate::audit::AuditLog) -> String {
+    let line = |entry: &crate::audit::AuditEntry| {
+        let (time, name) =
+            (show_time_zoned(entry.at_unix_ms), entry.name.as_deref().unwrap_or("-"));
+        let (from, on) = (entry.address, &entry.member);
+        let (request, result) = (&entry.request, entry.result_text());
+        clean(&format!("{time}  {name} from {from} on {on}  {request}  {result}")) + "\n"
+    };
+    match log.entries.is_empty() {
+        true => "The audit log is empty.\n".into(),
+        false => log.entries.iter().map(line).collect(),
+    }
+}
+
+/// Renders the tokens.
+pub fn render_tokens(list: &crate::access::TokenList, colours: bool, width: u16) -> String {
+    let mut table = new_table(colours, width.max(WIDTH_MIN));
+    table.set_header(header(&["name", "role", "created", "expires"]));
+    for token in &list.tokens {
+        let expires = token.expires_unix_ms.map_or("never".into(), show_time_zoned);
+        table.add_row([
+            clean(&token.name),
+            token.role.to_string(),
+            token.created_unix_ms.map(show_time_zoned).unwrap_or_default(),
+            if token.expired { format!("expired at {expires}") } else { expires },
+        ]);
     }
     format!("{}\n", table.trim_fmt())
 }

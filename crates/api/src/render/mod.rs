@@ -10,7 +10,10 @@ mod topology;
 
 pub use backups::render_backups;
 pub use lists::cause_text;
-pub use lists::{render_clients, render_config, render_events, render_history, render_operations};
+pub use lists::{
+    render_audit, render_clients, render_config, render_events, render_history, render_operations,
+    render_tokens,
+};
 pub use paint::{Tone, clean};
 pub use topology::{details as member_details, tone as member_tone};
 
@@ -34,7 +37,12 @@ pub fn render_status(status: &Status, colours: bool, width: u16) -> String {
         let why = operation.why.as_deref().unwrap_or_default();
         format!("operation {}, {}: {why}", operation.id, operation.title())
     });
-    for text in status.site.iter().filter_map(|site| site.lost_by_role_change()).chain(operations) {
+    let sessions = status
+        .blocked_sessions
+        .iter()
+        .map(|it| clean(&format!("{}; {}", it.summary(), it.blocker.what_to_do)));
+    let site = status.site.iter().filter_map(|site| site.lost_by_role_change());
+    for text in site.chain(operations).chain(sessions) {
         lines.extend(wrap(&text, usize::from(width) - 2).iter().map(|line| format!("  {line}")));
     }
     lines.extend(warnings(status, paint, width));

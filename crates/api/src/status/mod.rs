@@ -8,7 +8,7 @@ mod files;
 mod group;
 mod health;
 mod images;
-mod member;
+pub(crate) mod member;
 mod replica_set;
 mod repositories;
 mod rollback;
@@ -116,6 +116,9 @@ pub struct Status {
     pub agent: AgentView,
     /// The warnings, most urgent first.
     pub oddities: Vec<Warning>,
+    /// The sessions that a switchover would end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocked_sessions: Vec<sempre_model::sessions::BlockedSessions>,
     /// The virtual IPs.
     #[serde(default)]
     pub virtual_ips: Vec<VirtualIpStatus>,
@@ -220,6 +223,12 @@ pub fn status(snapshot: &Snapshot) -> Status {
         phase: (&record.phase).into(),
         primary: record.primary.clone(),
         writable: is_writable(snapshot),
+        blocked_sessions: snapshot
+            .seen
+            .iter()
+            .filter(|(name, _)| !snapshot.is_silent(name))
+            .flat_map(|(_, seen)| seen.observation.sessions.blocked.clone())
+            .collect(),
         lease,
         sync: SyncStatus {
             durability: policy.durability,

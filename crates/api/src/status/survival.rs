@@ -88,9 +88,9 @@ pub(super) fn survival(snapshot: &Snapshot, members: &[MemberStatus]) -> Option<
             Some("a paused group is not formed again on another network".into())
         } else if record.paused
             && record.topology() == Topology::Standbys
-            && record.engine() == sempre_model::Engine::Mariadb
+            && record.capabilities().may_hang_at_reconnect
         {
-            Some("MariaDB can hang when its standbys reconnect, and a paused cluster does not fail over".into())
+            Some("the primary can hang when its standbys reconnect, and a paused cluster does not fail over".into())
         } else {
             let names = list(lost.iter().copied());
             why_fatal(lost).map(|why| format!("no other network reaches {names}, and {why}"))

@@ -38,6 +38,16 @@ impl Service {
         }
     }
 
+    /// The service that a URL's fragment names, for a receiver with another host.
+    pub fn named(fragment: &str) -> Option<Self> {
+        match fragment {
+            "discord" => Some(Self::Discord),
+            "teams" => Some(Self::Teams),
+            "google-chat" => Some(Self::GoogleChat),
+            _ => None,
+        }
+    }
+
     /// The service's own body, in which `text` mentions no user and has no markup for links.
     pub(super) fn message(self, text: &str) -> Option<Value> {
         Some(match self {

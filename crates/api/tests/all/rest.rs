@@ -1,5 +1,6 @@
 //! Tests of the REST endpoints, authentication, the client and malformed requests.
 
+mod access;
 mod patroni;
 
 use crate::common::{FakeAgent, NOW, TOKEN, change_database, change_record, id, silence, snapshot};

@@ -265,6 +265,7 @@ pub struct FakeAgent {
     pub answer: Mutex<Option<ActionError>>,
     /// Accepts the next change of primary without performing it.
     pub give_up_next: Mutex<bool>,
+    pub audit: Mutex<sempre_api::audit::AuditLog>,
 }
 
 impl FakeAgent {
@@ -274,6 +275,7 @@ impl FakeAgent {
             asked: Mutex::new(Vec::new()),
             answer: Mutex::new(None),
             give_up_next: Mutex::new(false),
+            audit: Mutex::default(),
         })
     }
 
@@ -294,6 +296,14 @@ impl FakeAgent {
 impl Backend for FakeAgent {
     fn patroni_parameter(&self, name: &str, value: &str) -> Result<String, String> {
         sempre_postgres::patroni::parameter_value(name, value)
+    }
+
+    fn audit(&self, entry: sempre_api::audit::AuditEntry) {
+        self.audit.lock().unwrap().entries.push(entry);
+    }
+
+    fn audit_log(&self) -> Arc<sempre_api::audit::AuditLog> {
+        Arc::new(self.audit.lock().unwrap().clone())
     }
 
     fn clients(&self) -> Vec<sempre_api::ClientView> {

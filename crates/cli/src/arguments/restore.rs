@@ -134,7 +134,7 @@ pub struct TargetArgs {
 #[command(next_help_heading = "Disaster recovery")]
 pub struct FromBackup {
     /// Restore the database, its configuration and the policy from a repository
-    #[arg(long, conflicts_with_all = ["engine", "topology"])]
+    #[arg(long, conflicts_with_all = ["engine", "topology", "new_database"])]
     pub from_backup: bool,
     /// Replace the original cluster: fence it out of the repository and continue archiving there.
     /// Without this option, the new cluster is a copy with no repository, archiving, subscriptions

@@ -25,6 +25,10 @@ pub struct RouteArgs {
     /// of any member)
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
+    /// File with a viewer's token. A PostgreSQL router needs it to read the access rules if the policy
+    /// has `restrict_anonymous_reads`
+    #[arg(long, value_name = "FILE", requires = "ca")]
+    pub token_file: Option<PathBuf>,
     /// Listen address for connections to the primary
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:6432")]
     pub read_write: SocketAddr,

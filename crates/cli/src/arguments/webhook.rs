@@ -9,8 +9,9 @@ pub enum WebhookTask {
     Add {
         /// Name of the webhook
         name: String,
-        /// The http or https URL that receives JSON, such as a Slack incoming webhook. `-` reads it
-        /// from standard input
+        /// The http or https URL that receives JSON, such as a Slack incoming webhook, or a mail
+        /// server as `smtp://USER:PASSWORD@HOST:PORT?from=ADDRESS&to=ADDRESS`. `-` reads it from
+        /// standard input
         url: String,
     },
     /// List the webhooks, with their pending notifications and errors

@@ -68,6 +68,7 @@ impl Login {
         let tls = tls.map(|(server, client)| RouteTls { server, always: true, client });
         let reader = tls.is_none().then(|| (READER.into(), self.login.reader_password.clone()));
         Sessions {
+            token: None,
             zone: None,
             engine: self.engine,
             options: RouteOptions { tls, ..Default::default() },

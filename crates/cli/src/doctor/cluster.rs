@@ -88,7 +88,7 @@ impl View {
         let status = clocks(&client, rest, report).await;
         if status.is_none() {
             let what = format!("no member sent its status on port {}", config.ports.rest);
-            let fix = "open the members' REST port, or run the command again after joining";
+            let fix = "the port is closed or needs a token; run the command again after joining";
             report.add(Level::Skipped, "versions", what, fix);
         }
         Self { status, agent_pid: None }
@@ -164,6 +164,11 @@ pub fn judge(config: &Config, status: &Status, is_member: bool, report: &mut Rep
         );
     }
     report.otherwise_ok("cluster", "the status has no warning");
+    for sessions in &status.blocked_sessions {
+        let what = sempre_api::render::clean(&sessions.summary());
+        report.add(Level::Warning, "sessions", what, &sessions.blocker.what_to_do);
+    }
+    report.otherwise_ok("sessions", "no session is known that a switchover would end");
     backups(status, report);
 }
 

@@ -48,6 +48,9 @@ impl Reader<'_> {
                 }
                 Event::Alias(anchor) => {
                     let value = self.anchors.get(&anchor).ok_or("an alias refers to itself")?;
+                    if depth + depth_of(value) > DEPTH_MAX {
+                        return Err(format!("an alias nests it more than {DEPTH_MAX} deep"));
+                    }
                     self.aliased += value.to_string().len();
                     if self.aliased > ALIASED_MAX {
                         return Err("its aliases repeat more than 1 MiB".into());
@@ -66,6 +69,9 @@ impl Reader<'_> {
     fn mapping(&mut self, depth: usize) -> Result<Value, String> {
         let mut map = Map::new();
         while let Some(key) = self.node(depth)? {
+            if key.is_object() || key.is_array() {
+                return Err("a key is a mapping or a list".into());
+            }
             let key = key.as_str().map_or_else(|| key.to_string(), str::to_owned);
             let value = self.node(depth)?.unwrap_or_default();
             if key != "<<" {
@@ -79,6 +85,18 @@ impl Reader<'_> {
         }
         Ok(Value::Object(map))
     }
+}
+
+fn depth_of(value: &Value) -> usize {
+    let fields = value.as_object().into_iter().flat_map(Map::values);
+    value
+        .as_array()
+        .into_iter()
+        .flatten()
+        .chain(fields)
+        .map(|it| 1 + depth_of(it))
+        .max()
+        .unwrap_or(0)
 }
 
 fn plain(text: String) -> Value {

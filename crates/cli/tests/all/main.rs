@@ -10,6 +10,7 @@ mod bad_input;
 mod cluster;
 mod copies;
 mod demo;
+mod first_use;
 mod manual;
 mod mariadb;
 mod mongodb;

@@ -22,6 +22,7 @@ pub fn render(view: &View, listings: &ByRepository) -> Markup {
     let repositories = &view.status.repositories;
     html! {
         div.heading { h1 { "Backups" } }
+        div.optional { (failures(view)) }
         @for status in repositories {
             (repository(view, status, listings.get(&Some(status.name.clone())).map(|l| &**l)))
         }
@@ -42,13 +43,27 @@ pub fn render(view: &View, listings: &ByRepository) -> Markup {
     }
 }
 
+/// The failed backups in the event log, including those that a later backup has followed.
+fn failures(view: &View) -> Markup {
+    let mut all = view.snapshot.record.events.clone();
+    all.retain(|event| event.text.starts_with("backup ") && event.text.contains(" failed on "));
+    html! {
+        @if !all.is_empty() {
+            section #failures .card {
+                h2 { "Recent failures" }
+                (super::parts::events(&all, ROWS_MAX))
+            }
+        }
+    }
+}
+
 fn repository(view: &View, status: &RepositoryStatus, listed: Option<&Listed>) -> Markup {
     let listing = listed.and_then(|listed| listed.result.as_ref().ok()?.as_ref());
     html! {
         section.card.repository {
             header {
                 div { h2 { (status.name) } p.note { (status.place) } }
-                @if !view.is_standby_site() {
+                @if !view.is_standby_site() && view.offers_actions() {
                     button data-dialog="backup" data-of=(status.name) { "Back up now…" }
                 }
             }
@@ -156,14 +171,14 @@ fn facts(view: &View, status: &RepositoryStatus, listing: Option<&Listing>) -> M
 }
 
 /// The end of a window. The listing may be minutes old, so the archiver's report ends an open one.
-fn window_end(now: u64, rpo_ms: Option<u64>, window: &Window) -> u64 {
+pub(super) fn window_end(now: u64, rpo_ms: Option<u64>, window: &Window) -> u64 {
     match rpo_ms.filter(|_| window.open) {
         Some(behind_ms) => now.saturating_sub(behind_ms).max(window.from_unix_ms),
         None => window.to_unix_ms,
     }
 }
 
-fn windows(view: &View, status: &RepositoryStatus, listing: &Listing) -> Markup {
+pub(super) fn windows(view: &View, status: &RepositoryStatus, listing: &Listing) -> Markup {
     let now = view.now();
     let end = |window| window_end(now, status.rpo_ms, window);
     html! {

@@ -10,7 +10,7 @@ pub fn login(view: &View) -> Markup {
         form method="dialog" data-post="/ui/login" {
             h2 #dialog-title { "Log in to " (view.status.cluster) }
             p {
-                "Actions and the client list need the cluster's REST token. It is in the file "
+                "Use your token, or the cluster's own: the file "
                 code { "rest.token" } " in the directory of each member."
             }
             label.field {
@@ -105,6 +105,17 @@ pub fn confirmation(view: &View, action: &str, subject: &str) -> Option<Markup> 
             };
             (format!("Back up to {subject} now?"), "Back up", content)
         }
+        "find" => {
+            ("Search the log for mistakes?".into(), "Search", super::undo::find_form(subject))
+        }
+        "undo" => {
+            ("Restore under a new name?".into(), "Restore", super::undo::restore_form(subject)?)
+        }
+        "cancel_undo" => (
+            "End the running job?".into(),
+            "End it",
+            html! { p { "Its temporary files are removed." } },
+        ),
         _ => return None,
     };
     Some(html! {
@@ -122,7 +133,7 @@ pub fn confirmation(view: &View, action: &str, subject: &str) -> Option<Markup> 
     })
 }
 
-fn hidden(name: &str, value: &str) -> Markup {
+pub(super) fn hidden(name: &str, value: &str) -> Markup {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
@@ -133,6 +144,9 @@ fn switchover(view: &View) -> Markup {
     };
     html! {
         p { "Writes stall until the new primary serves. No acknowledged commit is lost." }
+        @for sessions in &view.status.blocked_sessions {
+            p.caution { (parts::capitalized(&sessions.summary())) "." }
+        }
         fieldset {
             legend { "New primary" }
             label.choice {

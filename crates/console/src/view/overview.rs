@@ -26,7 +26,7 @@ pub fn render(view: &View) -> Markup {
                 h1 aria-live="polite" { (headline) }
                 p { (summary(view)) }
             }
-            div.actions {
+            div.actions hidden[!view.offers_actions()] {
                 span.optional {
                     @if !view.is_standby_site() {
                         button data-dialog="switchover" { "Switch over…" }
@@ -168,6 +168,7 @@ fn members(view: &View) -> Markup {
                     span.tag.warn { "Restart requested" }
                 } @else if member.role != MemberRole::Witness {
                     button.small data-dialog="restart" data-of=(member.name)
+                        hidden[!view.offers_actions()]
                         aria-label={ "Restart " (member.name) } { "Restart…" }
                 }
             },

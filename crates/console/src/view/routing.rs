@@ -2,11 +2,13 @@
 
 use super::{
     Page, View, other_consoles,
-    parts::{ago, fact, table},
+    parts::{ago, fact, problem, table},
 };
 use maud::{Markup, Render, html};
 use sempre_api::{
     ClientView, PoolView,
+    application::ConnectionStrings,
+    render::Tone,
     units::{show_bytes, show_ms},
 };
 
@@ -15,6 +17,7 @@ const ROWS_MAX: usize = 200;
 
 /// `clients` is `None` without a login.
 pub fn render(view: &View, pools: &[PoolView], clients: Option<&[ClientView]>) -> Markup {
+    let strings = ConnectionStrings::of(&view.snapshot.record);
     let route = &view.snapshot.route;
     let ports = view.snapshot.own_member().map(|member| member.ports).unwrap_or_default();
     let pools: Vec<_> = pools.iter().filter(|pool| pool.user.is_some()).collect();
@@ -26,6 +29,16 @@ pub fn render(view: &View, pools: &[PoolView], clients: Option<&[ClientView]>) -
             p {
                 "Clients of other members and of standalone routers are not included. "
                 (other_consoles(view, Page::Routing))
+            }
+        }
+        section #connect .card {
+            h2 { "Connection strings" }
+            (table(["Port", "URL"], [
+                ["Read-write".render(), html! { code { (strings.read_write) } }],
+                ["Read-only".render(), html! { code { (strings.read_only) } }],
+            ].into_iter()))
+            @for sessions in &view.status.blocked_sessions {
+                (problem(Tone::Warn, &sessions.summary(), "", &sessions.blocker.what_to_do))
             }
         }
         dl.facts.card {
@@ -113,7 +126,10 @@ fn client_table(view: &View, clients: &[ClientView]) -> Markup {
     let row = |client: &ClientView| {
         [
             client.address.map_or("local socket".into(), |address| address.to_string()).render(),
-            client.user.render(),
+            html! {
+                (client.user)
+                @if let Some(blocker) = &client.blocker { p.note { "Cannot migrate: " (blocker.why) } }
+            },
             client.database.render(),
             port(&client.port),
             html! { @if let Some(member) = &client.backend_member { (member) } },

@@ -2,9 +2,8 @@
 //! presents one with the same name to the server. It is signed by the cluster's CA, which the
 //! servers trust.
 
-use crate::{PostgresServer, server::encryption_of};
+use crate::PostgresServer;
 use sempre_net::{Authority, CertError, common_name};
-use sempre_postgres::Encryption;
 use sempre_proxy_postgres::CertificateIssuer;
 use std::{
     collections::HashMap,
@@ -39,9 +38,7 @@ impl DelegatedCertificates {
         let record = self.server.record();
         let cluster = record.cluster.as_ref()?;
         // If the administrator has configured a CA, PostgreSQL does not trust the cluster's.
-        let is_trusted = record
-            .data_members()
-            .all(|member| encryption_of(&record, member.own_certificate) == Encryption::Mutual);
+        let is_trusted = !record.parameters.keys().any(|it| it.eq_ignore_ascii_case("ssl_ca_file"));
         is_trusted.then(|| {
             Authority::from_pem(&cluster.ca_certificate, &cluster.ca_key)?.delegate(
                 &self.config,

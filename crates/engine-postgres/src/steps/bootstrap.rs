@@ -15,7 +15,11 @@ impl PostgresJob {
         let (data, _, _) = self.server.inspect_data().await;
         match data {
             DataDir::Unusable(why) => bail!("{why}"),
-            DataDir::Missing => self.instance().init_db(&cluster.secrets).await?,
+            DataDir::Missing => {
+                self.instance()
+                    .init_db_with(&cluster.secrets, &self.server.inherited.initdb)
+                    .await?
+            }
             DataDir::Present { .. } => {
                 let propose = self.adopt(&cluster.secrets).await?;
                 if !propose.is_empty() {

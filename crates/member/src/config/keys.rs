@@ -8,6 +8,7 @@ pub(super) const KEYS: &[&str] = &[
     "user",
     "kind",
     "zone",
+    "socket",
     "salvage_keep_days",
     "ports",
     "tags",

@@ -19,8 +19,8 @@ pub struct Route {
     pub style: RouteStyle,
     /// A certificate with its chain (PEM) that the router always offers to clients. Without it, the
     /// router offers the member's certificate if the policy key `route_tls` or `client_tls` is on.
-    /// If it is not set and the database has a certificate of your own, TLS passes through to the
-    /// database, and such sessions are not migrated.
+    /// If the database has [a certificate of your own](../guides/security.md#tls-for-clients), the
+    /// router offers that one instead.
     pub cert_file: Option<PathBuf>,
     /// The private key (PEM) of `cert_file`. Set both or neither.
     pub key_file: Option<PathBuf>,

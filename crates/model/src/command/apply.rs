@@ -456,6 +456,9 @@ impl ClusterState {
                 event("lease-hold", self.begin_hold(*generation, *limit_ms)?)
             }
             Change::EndHold { version, why } => event("lease-hold", self.end_hold(*version, why)?),
+            Change::SetAccess { name, token } => {
+                event("access", self.set_access(name, token.as_ref())?)
+            }
             Change::Compared(result) => event("compare", self.store_comparison(at, result)),
             Change::Webhook(change) => {
                 Ok(self.webhooks.change(at, change)?.map(|text| ("webhook".into(), text)))

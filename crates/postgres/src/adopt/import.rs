@@ -17,6 +17,7 @@ use std::{
 };
 
 const CONFIG: &str = "postgresql.conf";
+const SOCKETS: &str = "unix_socket_directories";
 /// How long `pg_controldata` may take.
 const READ_LIMIT: Duration = Duration::from_secs(10);
 /// Parameters that only locate files, which the import reads.
@@ -186,10 +187,23 @@ fn reason_of(error: BadParameter) -> String {
 }
 
 impl Instance {
-    /// Reads the configuration of the server that is to be adopted. Changes nothing.
-    pub async fn plan_import(&self) -> Result<Import> {
-        let data_dir = &self.layout.data_dir;
+    /// The parameters of a server that sempre does not manage, with the default of its build for
+    /// `unix_socket_directories`.
+    pub async fn unmanaged_parameters(&self) -> Result<BTreeMap<String, String>> {
         let options = self.last_options();
+        let mut program = command::command(&self.installation.program("postgres"));
+        program.arg("--describe-config");
+        let described = command::run(program, "", READ_LIMIT).await?.stdout;
+        let described = String::from_utf8_lossy(&described);
+        let sockets = described.lines().find(|line| line.starts_with(SOCKETS));
+        let sockets =
+            sockets.and_then(|line| Some((SOCKETS.into(), line.split('\t').nth(4)?.into())));
+        let (_, config) = self.unmanaged_config(&options)?;
+        Ok(sockets.into_iter().chain(config.values).chain(options.values).collect())
+    }
+
+    fn unmanaged_config(&self, options: &Options) -> Result<(PathBuf, ConfigFile)> {
+        let data_dir = &self.layout.data_dir;
         let option = |name: &str| options.values.get(name).map(PathBuf::from);
         let found = [option("config_file"), options.directory.clone().map(|d| d.join(CONFIG))];
         let found = found.into_iter().flatten().find(|file| file.is_absolute() && file.exists());
@@ -199,8 +213,18 @@ impl Instance {
         }
         let config_file = config_file.unwrap_or_else(|| data_dir.join(CONFIG));
         let config = ConfigFile::read([config_file.as_path(), &self.auto_conf()])?;
+        Ok((config_file, config))
+    }
+
+    /// Reads the configuration of the server that is to be adopted. Changes nothing.
+    pub async fn plan_import(&self) -> Result<Import> {
+        let (data_dir, options) = (&self.layout.data_dir, self.last_options());
+        let (config_file, config) = self.unmanaged_config(&options)?;
         let mut values = config.values;
+        // The member keeps these.
+        let is_kept = |name: &String| name == SOCKETS || name == "listen_addresses";
         values.extend(options.values.clone());
+        values.retain(|name, _| !is_kept(name));
         self.keep_replication_settings(&mut values).await?;
 
         let locate = |configured: &Option<PathBuf>, parameter: &str, name: &str| {

@@ -235,12 +235,15 @@ impl State {
     pub fn migration_blocker(&self) -> Option<String> {
         let unread =
             "variables, a role or other state that changed just before the server was lost";
-        let all = self.objects.migration_blockers().chain(self.user_variables.migration_blocker());
-        let all =
-            all.chain(self.variables.migration_blocker()).chain(self.prepared.migration_blocker());
         let is_unread = self.wants_read(self.unread.change);
-        let all: Vec<_> = all.chain(is_unread.then_some(unread)).collect();
+        let all: Vec<_> = self.known_blockers().chain(is_unread.then_some(unread)).collect();
         (!all.is_empty()).then(|| all.join(", "))
+    }
+
+    /// The part of that state which has been read.
+    pub fn known_blockers(&self) -> impl Iterator<Item = &'static str> {
+        let all = self.objects.migration_blockers().chain(self.user_variables.migration_blocker());
+        all.chain(self.variables.migration_blocker()).chain(self.prepared.migration_blocker())
     }
 
     /// The settings under which a statement is prepared now.

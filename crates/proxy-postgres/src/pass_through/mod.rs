@@ -75,6 +75,10 @@ pub(crate) async fn run(
     };
     let Some((mut led, mut streams)) = started else { return };
     let (member, source) = (led.candidate.target.member.clone(), led.server.local_addr().ok());
+    listing.set_blocker(Some(sempre_model::sessions::MigrationBlocker::new(
+        "the router passes the session or its TLS through",
+        "use the style `migrate`, and let the router end TLS",
+    )));
     listing.set_backend(Some(RoutedBackend { member, id: None, source }));
     let copy = Copy {
         client: &mut client,

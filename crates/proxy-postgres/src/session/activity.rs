@@ -38,6 +38,10 @@ impl<'a> Activity<'a> {
         link.info.used_by(self.number());
     }
 
+    pub fn set_blocker(&self, blocker: Option<sempre_model::sessions::MigrationBlocker>) {
+        self.listing.set_blocker(blocker);
+    }
+
     pub fn detached(&self) {
         self.entry.info.is(ClientState::Idle);
         self.listing.set_backend(None);

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 const AUTHENTICATION: &str = "\
 Send the token as `Authorization: Bearer TOKEN`, or as the password of basic authentication with
-any user name. [Security](../guides/security.md) describes the token and TLS, and the
+any user name. [Access](../guides/access.md) describes tokens and roles, and the
 [error index](../errors/README.md) lists the error codes. Each member serves this reference in
 OpenAPI format at `/v1/openapi.json`.";
 
@@ -74,8 +74,14 @@ fn endpoint(route: &Route) -> String {
     let operation = &route.operation.json;
     let method = route.method.to_uppercase();
     let mut out = format!("\n### {method} {}\n\n{}\n", route.paths.join(", "), route.summary);
-    if operation["security"].is_array() {
-        out += "Requires the token.\n";
+    use crate::http::rule::Rule;
+    match route.rule {
+        Rule::Public => out += "Never requires a token.\n",
+        Rule::Read => {}
+        Rule::Token(role) => out += &format!("Requires at least the role {role}.\n"),
+        Rule::Private(role) => {
+            out += &format!("Requires at least the role {role}, and HTTPS from another host.\n");
+        }
     }
     if operation["requestBody"].is_object() {
         out += &format!("Request body: {}.\n", body(&operation["requestBody"]));

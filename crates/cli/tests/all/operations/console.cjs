@@ -1,13 +1,10 @@
 // Uses the console in Chromium as an operator would. `console.rs` runs it and causes the faults.
-// If SEMPRE_SCREENSHOTS names a directory, screenshots are written to it.
 const assert = require("node:assert/strict");
 const readline = require("node:readline");
 const { Client } = require("pg");
-const { chromium } = require("playwright-core");
+const inBrowser = require("../common/browser.cjs");
 
 const { rest, token, client } = JSON.parse(process.argv[2]);
-const DESKTOP = { width: 1240, height: 800 };
-const PHONE = { width: 375, height: 760 };
 const answers = readline.createInterface({ input: process.stdin })[Symbol.asyncIterator]();
 
 async function ask(request) {
@@ -15,21 +12,7 @@ async function ask(request) {
   return JSON.parse((await answers.next()).value);
 }
 
-async function run(browser) {
-  // The browser does not know the CA of the test's cluster.
-  const context = await browser.newContext({ viewport: DESKTOP, ignoreHTTPSErrors: true });
-  context.setDefaultTimeout(120000);
-  const page = await context.newPage();
-  const problems = [];
-  page.on("pageerror", (error) => problems.push(error.message));
-  page.on("console", (message) => {
-    if (/Content.Security.Policy/i.test(message.text())) problems.push(message.text());
-  });
-  page.on("request", (request) => {
-    if (request.url().split("/")[2] !== rest) problems.push(request.url());
-  });
-
-  const see = (selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
+async function run({ context, page, see, look }) {
   const press = (key) => page.keyboard.press(key);
   async function choose(selector, hasText) {
     const target = page.locator(selector, { hasText }).first();
@@ -43,22 +26,6 @@ async function run(browser) {
   async function confirm(verb, message) {
     await choose("dialog button.main", verb);
     await see("#toast", message);
-  }
-  // Checks that the page fits a desktop and a phone.
-  async function look(name) {
-    for (const [variant, viewport, colorScheme] of [
-      ["phone", PHONE, "light"],
-      ["dark", DESKTOP, "dark"],
-      ["light", DESKTOP, "light"],
-    ]) {
-      await page.setViewportSize(viewport);
-      await page.emulateMedia({ colorScheme });
-      const width = await page.locator("html").evaluate((html) => html.scrollWidth);
-      if (width > viewport.width) problems.push(`${name} is ${width} px wide (${variant})`);
-      const directory = process.env.SEMPRE_SCREENSHOTS;
-      const path = `${directory}/${name}-${variant}.png`;
-      if (directory) await page.screenshot({ path, fullPage: true, caret: "initial" });
-    }
   }
 
   // The page follows a failover without a reload.
@@ -161,23 +128,6 @@ async function run(browser) {
   await see("#cut-off", "db3 has lost contact with db1 and db2");
   await see("h1", "state is unknown");
   await look("cut-off");
-  assert.deepEqual(problems, []);
 }
 
-async function main() {
-  const browser = await chromium.launch({
-    executablePath: "/usr/bin/chromium",
-    // The browser resolves no names, so it cannot contact its vendor.
-    args: ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*"],
-  });
-  try {
-    await run(browser);
-  } catch (error) {
-    console.error(error, await browser.contexts()[0].pages()[0].innerText("body"));
-    process.exitCode = 1;
-  }
-  await browser.close();
-  process.exit();
-}
-
-main();
+inBrowser(rest, run);

@@ -8,7 +8,7 @@ mod doctor;
 mod import;
 mod manual;
 mod monitoring;
-mod notifications;
+pub mod notifications;
 mod outcomes;
 mod overload;
 pub mod package;

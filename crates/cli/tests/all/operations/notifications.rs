@@ -17,15 +17,15 @@ use std::{
 
 /// An HTTP server that stores the bodies that it accepts.
 #[derive(Default)]
-struct Receiver {
+pub struct Receiver {
     is_broken: bool,
     /// The statuses of the next responses, last first.
     script: Vec<u16>,
     requested: Vec<Instant>,
-    accepted: Vec<Value>,
+    pub accepted: Vec<Value>,
 }
 
-fn receive(port: u16) -> Arc<Mutex<Receiver>> {
+pub fn receive(port: u16) -> Arc<Mutex<Receiver>> {
     let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
     let shared = Arc::<Mutex<Receiver>>::default();
     let receiver = shared.clone();

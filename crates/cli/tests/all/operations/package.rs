@@ -13,7 +13,7 @@ fn ok(command: &mut Command) -> String {
 }
 
 /// Packs the binary under test, and returns the paths of the .deb and the tarball.
-fn pack(dir: &Path, revision: &str) -> [String; 2] {
+pub fn pack(dir: &Path, revision: &str) -> [String; 2] {
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/package.sh"));
     script.arg(env!("CARGO_BIN_EXE_sempre")).arg(dir).env("SEMPRE_PACKAGE_REVISION", revision);
     ok(&mut script).lines().map(str::to_owned).collect::<Vec<_>>().try_into().unwrap()

@@ -1,5 +1,6 @@
 //! Test fixture: a Debian container with systemd as process 1, on an overlay of the directory that
-//! `scripts/container.sh` makes. It shares the test's loopback interface.
+//! `scripts/container.sh` makes. It shares the test's loopback interface, unless it is given a
+//! network namespace.
 
 use crate::common::{told, until};
 use nix::{
@@ -19,7 +20,7 @@ for cgroup; do echo $$ >"$cgroup/cgroup.procs"; done
 mount -t tmpfs none /run
 mkdir -p upper work root
 mount -t overlay -o "lowerdir=$IMAGE,upperdir=upper,workdir=work" none root
-for file in root/etc/postgresql/*/main/start.conf; do echo manual >"$file"; done
+[ "$OWN_NETWORK" ] || for file in root/etc/postgresql/*/main/start.conf; do echo manual >"$file"; done
 ln -sf /dev/null root/etc/systemd/system/timers.target
 lib=$(echo "$IMAGE"/usr/lib/*-linux-gnu)
 exec "$lib"/ld-linux*.so.? --library-path "$lib:$lib/systemd" "$IMAGE/usr/bin/systemd-nspawn" \
@@ -30,6 +31,8 @@ exec "$lib"/ld-linux*.so.? --library-path "$lib:$lib/systemd" "$IMAGE/usr/bin/sy
 /// The container. Dropping it ends its processes, and removes its files and cgroups.
 pub struct Container {
     nspawn: Option<Child>,
+    /// The name of its network namespace.
+    pub network: Option<String>,
     cgroups: Vec<PathBuf>,
     dir: tempfile::TempDir,
 }
@@ -50,7 +53,7 @@ impl Container {
             };
             Some(format!("/sys/fs/cgroup{hierarchy}{path}/{name}").into())
         });
-        Self { nspawn: None, cgroups: cgroups.collect(), dir }
+        Self { nspawn: None, network: None, cgroups: cgroups.collect(), dir }
     }
 
     /// The directory that appears as `/packages`.
@@ -64,8 +67,10 @@ impl Container {
             fs::create_dir(cgroup).unwrap();
         }
         let image = std::env::var_os("SEMPRE_CONTAINER");
-        let mut command = Command::new("unshare");
-        command.args(["--mount", "sh", "-ec", BOOT, "sh"]).args(&self.cgroups);
+        let mut command = Command::new("nsenter");
+        command.args(self.network.iter().map(|name| format!("--net=/run/netns/{name}")));
+        command.env("OWN_NETWORK", self.network.as_deref().unwrap_or_default());
+        command.args(["unshare", "--mount", "sh", "-ec", BOOT, "sh"]).args(&self.cgroups);
         command.env("IMAGE", image.unwrap_or("/var/tmp/sempre-container".into()));
         command.current_dir(self.dir.path()).stdin(Stdio::null()).stdout(Stdio::null());
         self.nspawn = Some(command.spawn().unwrap());

@@ -1,0 +1,93 @@
+//! The settings that an operator may change. Every other setting needs an admin, because any
+//! extension can add a parameter that runs a command or names a file.
+
+use crate::{apply_policy_changes, policy_edit::policy_pairs};
+use sempre_model::{Policy, policy::Durability};
+
+const POLICY_KEYS: [&str; 14] = [
+    "agent_restart_ms",
+    "backup_max_bytes_per_s",
+    "backup_threads",
+    "compare_interval_ms",
+    "detect_ms",
+    "drain_timeout_ms",
+    "failback_after_ms",
+    "hang_ms",
+    "on_crash",
+    "path_detect_ms",
+    "route_max_lag_bytes",
+    "route_read_only_fallback",
+    "route_stale_reads",
+    "virtual_ip_follows_primary",
+];
+const POLICY_PREFIXES: [&str; 3] = ["preferred_", "route_hold_", "switchover_"];
+
+const PARAMETERS: [&str; 13] = [
+    "jit",
+    "log_checkpoints",
+    "log_connections",
+    "log_disconnections",
+    "log_lock_waits",
+    "log_temp_files",
+    "long_query_time",
+    "net.maxincomingconnections",
+    "operationprofiling.slowopthresholdms",
+    "setparameter.cursortimeoutmillis",
+    "slow_query_log",
+    "storage.wiredtiger.engineconfig.cachesizegb",
+    "table_open_cache",
+];
+const PREFIXES: [&str; 11] = [
+    "autovacuum",
+    "bgwriter_",
+    "checkpoint_",
+    "enable_",
+    "innodb_io_",
+    "log_min_",
+    "max_",
+    "min_",
+    "optimizer_",
+    "tcp_",
+    "vacuum_",
+];
+const SUFFIXES: [&str; 9] = [
+    "_buffer_size",
+    "_buffers",
+    "_cache_size",
+    "_concurrency",
+    "_cost",
+    "_mem",
+    "_pool_size",
+    "_statistics_target",
+    "_timeout",
+];
+/// The parts of names that concern durability or the retention of the log.
+const DURABILITY: [&str; 5] = ["archive", "binlog", "flush", "slot", "sync"];
+
+/// Whether a parameter only tunes resources, timeouts, the planner or logging.
+pub fn is_tuning_parameter(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let has_pattern = PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
+    let is_built_in = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
+    PARAMETERS.contains(&name.as_str())
+        || has_pattern && is_built_in && !DURABILITY.iter().any(|part| name.contains(part))
+}
+
+/// The keys whose values would change, with the new values. An invalid request is returned as it is.
+pub fn changed_keys(old: &Policy, changes: &[(String, String)]) -> Vec<(String, String)> {
+    let Ok(new) = apply_policy_changes(old, changes) else { return changes.to_vec() };
+    let pairs = policy_pairs(&new).into_iter().zip(policy_pairs(old));
+    pairs.filter(|(new, old)| new != old).map(|((key, value), _)| (key.into(), value)).collect()
+}
+
+/// Whether a change leaves durability, backups and access at least as they are.
+pub fn is_routine_policy_change(old: &Policy, changes: &[(String, String)]) -> bool {
+    let Ok(new) = apply_policy_changes(old, changes) else { return false };
+    changed_keys(old, changes).iter().all(|(key, _)| match key.as_str() {
+        "durability" => new.durability != Durability::Async,
+        "strict" => new.strict,
+        "sync_count" => new.sync_count > old.sync_count,
+        key => POLICY_KEYS.contains(&key) || POLICY_PREFIXES.iter().any(|it| key.starts_with(it)),
+    })
+}

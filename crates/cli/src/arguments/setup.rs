@@ -1,0 +1,146 @@
+//! The arguments of `sempre setup`, and those that it shares with `sempre init`.
+
+use clap::Args;
+use ipnet::IpNet;
+use sempre_engine::applications::InitOptions;
+use sempre_model::{Engine, MemberId};
+use std::path::PathBuf;
+
+/// The options of a new database.
+#[derive(Debug, Args)]
+#[group(id = "new_database")]
+pub struct NewDatabase {
+    /// Locale of a new PostgreSQL database, or default collation of MariaDB and MySQL [default:
+    /// `C.UTF-8`, or the server's]
+    #[arg(long, visible_alias = "collation", value_name = "NAME")]
+    pub locale: Option<String>,
+    /// Encoding or character set of a new database [default: UTF-8]
+    #[arg(long, value_name = "NAME")]
+    pub encoding: Option<String>,
+    /// MariaDB and MySQL: with 1, table names are stored in lower case and compared without case
+    #[arg(long, value_name = "0|1", value_parser = clap::value_parser!(u8).range(0..=1))]
+    pub lower_case_table_names: Option<u8>,
+}
+
+impl NewDatabase {
+    /// The options, if any is given.
+    pub fn options(&self) -> Option<InitOptions> {
+        let (locale, encoding) = (self.locale.clone(), self.encoding.clone());
+        let options =
+            InitOptions { locale, encoding, lower_case_table_names: self.lower_case_table_names };
+        (options != InitOptions::default()).then_some(options)
+    }
+}
+
+/// `sempre setup ...`.
+#[derive(Debug, Args)]
+pub struct SetupArgs {
+    /// Join the cluster of this token, which `sempre setup` or `sempre token` has printed
+    #[arg(long, value_name = "TOKEN")]
+    #[arg(conflicts_with_all = ["cluster", "topology", "set", "members", "new_database", "app_user", "allow", "repository"])]
+    pub join: Option<String>,
+    /// Accept every proposal, and ask nothing
+    #[arg(long, short)]
+    pub yes: bool,
+    /// Run the checks and show the steps, but change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not use systemd. Start `sempre run` yourself, and repeat the command to finish
+    #[arg(long)]
+    pub no_start: bool,
+    /// Name of this member [default: the host name]
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<MemberId>,
+    /// Address of this machine; repeat it for each network [default: the one that leads to the other
+    /// members, or the first private one]
+    #[arg(
+        long = "address",
+        visible_alias = "addresses",
+        value_name = "HOST",
+        value_delimiter = ','
+    )]
+    pub addresses: Vec<String>,
+    /// Member directory [default: /var/lib/sempre]
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Failure domain of this machine
+    #[arg(long, value_name = "NAME")]
+    pub zone: Option<String>,
+    /// A key of `[ports]`, such as `read_write=7432`; may be repeated
+    #[arg(long = "port", value_name = "KEY=PORT")]
+    pub ports: Vec<String>,
+    /// Join as a member that votes and has no data
+    #[arg(long, requires = "join", conflicts_with_all = ["data_dir", "config_file"])]
+    pub witness: bool,
+    /// Database engine [default: that of the cluster, or the only one that is installed]
+    #[arg(long, value_name = "ENGINE", value_parser = super::engine)]
+    pub engine: Option<Engine>,
+    /// System user of the database [default: that of its package]
+    #[arg(long, value_name = "NAME")]
+    pub system_user: Option<String>,
+    /// Directory of the database's binaries [default: detected automatically]
+    #[arg(long, value_name = "DIR")]
+    pub bin_dir: Option<PathBuf>,
+    /// Data directory of the server to adopt, or of the new database [default: that of the packaged
+    /// server on the first machine, and otherwise `data` in the member directory]
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Configuration file of the server to adopt
+    #[arg(long, value_name = "FILE", conflicts_with = "new")]
+    pub config_file: Option<PathBuf>,
+    /// Do not adopt the packaged server, and stop it if it has the member's port, even if it has
+    /// data. Its files stay
+    #[arg(long)]
+    pub new: bool,
+    /// Cluster name [default: `main`]
+    #[arg(long, value_name = "NAME")]
+    pub cluster: Option<String>,
+    /// Replication topology, as for `sempre init`
+    #[arg(long, value_name = "TOPOLOGY", value_parser = ["standbys", "group"])]
+    pub topology: Option<String>,
+    /// Set a policy key or a database parameter, as `sempre init` does; may be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub set: Vec<String>,
+    /// Number of machines. The command prints a join command for each one that is missing
+    #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=9))]
+    pub members: u8,
+    #[command(flatten)]
+    pub database: NewDatabase,
+    /// Create this database user for the application
+    #[arg(long, value_name = "NAME")]
+    pub app_user: Option<String>,
+    /// Create this database for that user [default: the user's name]
+    #[arg(long, value_name = "NAME", requires = "app_user")]
+    pub app_database: Option<String>,
+    /// File with that user's password [default: a random password, which is printed once]
+    #[arg(long, value_name = "FILE", requires = "app_user")]
+    pub app_password_file: Option<PathBuf>,
+    /// PostgreSQL and MariaDB: a network that may connect, such as `10.0.0.0/24`; may be repeated
+    /// [default with --app-user: the networks of this member's addresses]
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
+    pub allow: Vec<IpNet>,
+    /// Create the backup repository `main` in this directory, which this member serves to the others
+    #[arg(long, value_name = "DIR", group = "repository")]
+    pub backup_dir: Option<PathBuf>,
+    /// Every member mounts --backup-dir at the same path
+    #[arg(long, requires = "backup_dir")]
+    pub backup_shared: bool,
+    /// Create the backup repository `main` in this bucket
+    #[arg(long, value_name = "BUCKET[/PREFIX]", group = "repository", requires = "s3_credentials")]
+    pub backup_s3: Option<String>,
+    /// URL of the store [default: Amazon S3]
+    #[arg(long, value_name = "URL", requires = "backup_s3")]
+    pub s3_endpoint: Option<String>,
+    /// Region of the bucket
+    #[arg(long, value_name = "REGION", requires = "backup_s3")]
+    pub s3_region: Option<String>,
+    /// File with `aws_access_key_id` and `aws_secret_access_key`
+    #[arg(long, value_name = "FILE", requires = "backup_s3")]
+    pub s3_credentials: Option<PathBuf>,
+    /// Interval between base backups [default: 1d]
+    #[arg(long, value_name = "DURATION", requires = "repository")]
+    pub backup_every: Option<String>,
+    /// How far back the repository can restore. Older backups are removed [default: 14d]
+    #[arg(long, value_name = "DURATION", requires = "repository")]
+    pub backup_keep: Option<String>,
+}

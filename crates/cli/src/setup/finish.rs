@@ -1,0 +1,179 @@
+//! The steps of `sempre setup` that need the running member.
+
+use super::{
+    commands::{self, option},
+    plan::Plan,
+};
+use crate::{
+    arguments::SetupArgs,
+    change,
+    config::hba,
+    connect::{self, GlobalOptions},
+    fail::Fail,
+    show,
+    terminal::Progress,
+    wait,
+};
+use sempre_api::{
+    Action, Client, Status,
+    action::TOKEN_TTL_SECONDS,
+    application::{Account, ApplicationRequest, ConnectionStrings},
+    status::{MemberRole, MemberState},
+};
+use std::time::Duration;
+
+/// How long the member may make no progress.
+const STALL_LIMIT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The rule of a new cluster that admits every network.
+const OPEN_RULE: &str = "host all all all scram-sha-256";
+
+/// Waits for the member, creates what is missing, and prints how to go on.
+pub async fn run(
+    global: &GlobalOptions,
+    how: &SetupArgs,
+    plan: &Plan,
+    account: Option<Account>,
+) -> Result<(), Fail> {
+    let (client, status) = until_serving(global, plan).await?;
+    if !how.allow.is_empty() && plan.engine.capabilities().hba {
+        allow(global, &client, how, plan).await?;
+    }
+    if (how.backup_dir.is_some() || how.backup_s3.is_some()) && status.repositories.is_empty() {
+        create_repository(global, &client, how, plan).await?;
+    }
+    let mut tokens = Vec::new();
+    for _ in (status.members.len()..how.members.into()).filter(|_| how.join.is_none()) {
+        let done = client.act(&Action::IssueToken { ttl_seconds: TOKEN_TTL_SECONDS }).await?;
+        tokens.extend(done.data["token"].as_str().map(str::to_owned));
+    }
+    let mut url =
+        client.get::<ConnectionStrings>("/v1/applications", READ_TIMEOUT).await?.read_write;
+    // The account comes last, so that no failure can keep its password from being printed.
+    if let Some(account) = account {
+        let done =
+            client.act(&Action::Application(ApplicationRequest::Create(account.clone()))).await?;
+        eprintln!("{}", done.message);
+        let Account { user, database, password, .. } = account;
+        let is_shown = done.data["created"] == true && how.app_password_file.is_none();
+        let login = if is_shown { format!("{user}:{password}@") } else { format!("{user}@") };
+        url = url.replacen("/DATABASE", &format!("/{database}"), 1).replacen("USER@", &login, 1);
+    }
+    if global.json {
+        let member = &plan.config.name;
+        show::print_json(
+            &serde_json::json!({"member": member, "join_tokens": tokens, "connection_string": url}),
+        );
+        return Ok(());
+    }
+    let mut text =
+        format!("\n{} is a member of the cluster {}.\n", plan.config.name, status.cluster);
+    if !tokens.is_empty() {
+        text += "Within an hour, run one of these commands on each other machine:\n\n";
+        text.extend(tokens.iter().map(|token| format!("    sempre setup --join {token}\n")));
+        text += "\nThe last of them prints the connection string with all addresses.\n";
+    }
+    show::print(&format!("{text}Applications connect with:\n\n    {url}\n"));
+    Ok(())
+}
+
+async fn until_serving(global: &GlobalOptions, plan: &Plan) -> Result<(Client, Status), Fail> {
+    let (me, progress) = (&plan.config.name, Progress::start("waiting for the member"));
+    let stalled = |why: String| {
+        change::too_long(format!("{me} does not serve yet{why}"))
+            .next("Read `sempre status` and `journalctl -u sempre`. Repeat the command to finish.")
+    };
+    let until = async |is_ready: &dyn Fn(&Status) -> bool| loop {
+        // A new member has the token only after it has received the cluster state.
+        if let Ok(client) = connect::private_client(global)
+            && client.get::<ConnectionStrings>("/v1/applications", READ_TIMEOUT).await.is_ok()
+            && let Some(status) = client.status().await.ok().filter(is_ready)
+        {
+            return (client, status);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    let answered = tokio::time::timeout(STALL_LIMIT, until(&|_| true)).await;
+    let (client, _) = answered.map_err(|_| stalled(String::new()))?;
+    let serves = |status: &Status| {
+        let own = status.members.iter().find(|member| member.name == *me);
+        status.has_writable_source()
+            && own.is_some_and(|own| {
+                own.role == MemberRole::Witness
+                    || matches!(
+                        own.state,
+                        MemberState::Running | MemberState::Streaming | MemberState::Delayed
+                    )
+            })
+    };
+    if let Some(ready) =
+        wait::while_advancing(&client, STALL_LIMIT, Some(&progress), until(&serves)).await
+    {
+        return Ok(ready);
+    }
+    let warnings = client.status().await?.oddities;
+    Err(stalled(warnings.iter().map(|it| format!("; {}: {}", it.what, it.why)).collect()))
+}
+
+/// Adds a rule for each network. In a new cluster, they replace the rule that admits all networks.
+async fn allow(
+    global: &GlobalOptions,
+    client: &Client,
+    how: &SetupArgs,
+    plan: &Plan,
+) -> Result<(), Fail> {
+    let (before, is_shared) = hba::current(global, client).await?;
+    let mut rules = before.clone();
+    if !is_shared && plan.adopted().is_none() {
+        rules.retain(|rule| !hba::is_same(rule, OPEN_RULE));
+    }
+    let [database, user] = [&how.app_database, &how.app_user].map(|name| match name {
+        Some(name) if is_shared => format!("\"{name}\""),
+        _ => "all".into(),
+    });
+    for network in &how.allow {
+        let rule = format!("host {database} {user} {} scram-sha-256", network.trunc());
+        match rules.iter().find(|earlier| hba::covers(earlier, &rule)) {
+            Some(earlier) if hba::is_same(earlier, &rule) => {}
+            Some(earlier) => {
+                eprintln!("{network} gets no rule, because this one applies: {earlier}")
+            }
+            None => rules.push(rule),
+        }
+    }
+    if rules != before {
+        client.act(&Action::SetHba(rules)).await?;
+    }
+    Ok(())
+}
+
+async fn create_repository(
+    global: &GlobalOptions,
+    client: &Client,
+    how: &SetupArgs,
+    plan: &Plan,
+) -> Result<(), Fail> {
+    let dir = how.backup_dir.as_ref().and_then(|dir| std::path::absolute(dir).ok());
+    let is_served = plan.config.repository.iter().any(|it| Some(&it.folder) == dir.as_ref());
+    let holder = (dir.is_some() && !how.backup_shared).then_some(&plan.config.name);
+    let options = [
+        option("dir", dir.as_ref().map(|dir| dir.display())),
+        option(if is_served { "on" } else { "member" }, holder),
+        option("s3", how.backup_s3.as_ref()),
+        option("s3-endpoint", how.s3_endpoint.as_ref()),
+        option("s3-region", how.s3_region.as_ref()),
+        option("s3-credentials", how.s3_credentials.as_ref().map(|file| file.display())),
+    ];
+    // A repeated run skips this function once the repository exists.
+    client.act(&Action::SetPolicy(super::schedule(how))).await?;
+    let words = ["backup", "init", "main"].map(String::from).into_iter();
+    commands::sempre(
+        &global.config,
+        &words.chain(options.into_iter().flatten()).collect::<Vec<_>>(),
+    )?;
+    eprintln!(
+        "warning: the backups cannot be read without their key; store the output of `sempre backup key` off-site"
+    );
+    Ok(())
+}

@@ -1,0 +1,327 @@
+//! `sempre setup`: writes the config file, and runs the commands that create and start a member.
+
+mod commands;
+mod finish;
+mod machine;
+mod plan;
+mod questions;
+
+use crate::{
+    arguments::SetupArgs,
+    connect::{self, GlobalOptions},
+    engines,
+    fail::{Fail, read_option_file},
+    member, privileges, show, terminal,
+};
+use commands::{option, system};
+use nix::unistd::Uid;
+use plan::{Plan, WITNESS_USER, unusable};
+use sempre_api::{Client, application::Account, apply_policy_changes};
+use sempre_model::{Engine, Policy};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path};
+
+/// The config file that the packaged unit names.
+const UNIT_CONFIG: &str = "/etc/sempre/sempre.toml";
+
+/// A password that needs no escaping, and that has each class of character for password policies.
+pub fn random_password() -> String {
+    format!("Pw-1{:032x}", rand::random::<u128>())
+}
+
+/// `sempre inspect-server`. It runs the server's programs, so it gives up root first.
+pub fn inspect_server(global: &GlobalOptions, engine: Engine) -> Result<(), Fail> {
+    let config = global.read_config()?;
+    if Uid::effective().is_root() {
+        privileges::become_user(&privileges::find(&config.user)?)?;
+    }
+    connect::block_on(async {
+        let found = engines::driver(engine).applications().existing_server(&config).await;
+        show::print_json(
+            &found.map_err(|it| Fail::agent("the existing server was not examined", &it))?,
+        );
+        Ok(())
+    })
+}
+
+/// `sempre setup`.
+pub fn run(global: &GlobalOptions, mut how: SetupArgs) -> Result<(), Fail> {
+    let is_packaged = global.config == Path::new(UNIT_CONFIG);
+    if is_packaged && !Uid::effective().is_root() {
+        return Err(unusable(
+            "the command needs root",
+            "Run it with sudo, or name another --config.",
+        ));
+    }
+    let uses_unit = is_packaged && !how.no_start && Path::new("/run/systemd/system").exists();
+    for path in [&mut how.dir, &mut how.data_dir, &mut how.config_file].into_iter().flatten() {
+        *path = std::path::absolute(&path).unwrap_or(path.clone());
+    }
+    let plan = Plan::new(global, &mut how)?;
+    let account = check_options(&how, &plan)?;
+    let rest = connect::rest(&plan.config.member(0));
+    let runs = plan.is_member
+        && connect::block_on(async { Ok(Client::new(rest, None)?.health().await?) }).is_ok();
+    if !plan.is_member {
+        check_machine(&how, &plan, uses_unit)?;
+    }
+    let steps = steps(global, &how, &plan, uses_unit && !runs);
+    let text: String = steps.iter().map(|step| format!("  - {step}\n")).collect();
+    if how.dry_run {
+        match global.json {
+            true => show::print_json(&serde_json::json!({"steps": steps, "config": plan.text})),
+            false => show::print(&format!("Without --dry-run, the command would:\n{text}")),
+        }
+        return Ok(());
+    }
+    eprint!("The command will:\n{text}");
+    terminal::confirm(how.yes, "Continue?")?;
+    create_member(global, &how, &plan)?;
+    if !runs && !uses_unit {
+        let config = show::shell_word(&global.config);
+        eprintln!("next: start `sempre --config {config} run`, and repeat this command to finish");
+        return Ok(());
+    }
+    if !runs {
+        start(&plan)?;
+    }
+    connect::block_on(finish::run(global, &how, &plan, account))
+}
+
+fn schedule(how: &SetupArgs) -> Vec<(String, String)> {
+    let keys = [("backup_interval_ms", &how.backup_every), ("backup_window_ms", &how.backup_keep)];
+    keys.into_iter().filter_map(|(key, value)| Some((key.into(), value.clone()?))).collect()
+}
+
+/// Refuses what a later step would refuse. Returns the application's account.
+fn check_options(how: &SetupArgs, plan: &Plan) -> Result<Option<Account>, Fail> {
+    let engine = plan.engine.capabilities();
+    member::settings(plan.engine, &how.set)?;
+    apply_policy_changes(&Policy::default(), &schedule(how))
+        .map_err(|it| member::policy_error(&it))?;
+    if let Some(token) = how.join.as_deref().filter(|_| plan.is_member) {
+        let ca = fs::read_to_string(
+            sempre_member::MemberDir::new(&plan.config).tls().join(sempre_net::CA_FILE),
+        );
+        if sempre_net::fingerprint_of_pem(&ca.unwrap_or_default()).ok()
+            != Some(member::join_token(token)?.ca_fingerprint)
+        {
+            let why =
+                format!("{} is a member of another cluster than the token's", plan.config.name);
+            return Err(unusable(
+                why,
+                "Stop the member, and move its config file and directory away.",
+            ));
+        }
+    }
+    if !how.allow.is_empty() && !engine.checks_client_address {
+        let why = format!("{} cannot see the address of a routed client", engine.name);
+        return Err(unusable(why, "Remove --allow, and restrict the ports with a firewall."));
+    }
+    if !engine.hba && how.allow.iter().any(|it| how.app_user.is_none() || it.addr().is_ipv6()) {
+        let why = format!("{} limits single accounts, and only to IPv4 networks", engine.name);
+        return Err(unusable(
+            why,
+            "Give --app-user and IPv4 networks. 0.0.0.0/0 admits every address.",
+        ));
+    }
+    let in_use =
+        plan.adopted().filter(|it| !it.server.is_empty && !plan.is_member && how.join.is_none());
+    if let Some(name) = in_use.and_then(|it| it.server.open_access.as_ref())
+        && !how.set.iter().any(|setting| setting.contains(name))
+    {
+        let next = format!(
+            "Add --set parameters.{name}=false to require a login. With true, every client that reaches the member's addresses has full access."
+        );
+        return Err(unusable(
+            "the server's clients connect without a login, and a member requires one",
+            &next,
+        ));
+    }
+    let Some((user, database)) = how.app_user.clone().zip(how.app_database.clone()) else {
+        return Ok(None);
+    };
+    let password = match &how.app_password_file {
+        Some(file) => read_option_file("--app-password-file", file, "Store the password in it.")?
+            .trim_end_matches(['\r', '\n'])
+            .into(),
+        None => random_password(),
+    };
+    let networks = how.allow.iter().filter(|_| !engine.hba).map(ToString::to_string).collect();
+    let account = Account { user, database, password, networks };
+    account.check().map_err(|why| unusable(why, "Correct the application's account."))?;
+    Ok(Some(account))
+}
+
+/// Runs `sempre doctor`, and disregards the findings that the steps remove.
+fn check_machine(how: &SetupArgs, plan: &Plan, uses_unit: bool) -> Result<(), Fail> {
+    let mut arguments = vec!["doctor", "--engine", plan.engine.capabilities().key];
+    arguments.extend(how.join.iter().flat_map(|token| ["--token", token]));
+    let (report, mut problems) = (commands::query(&plan.text, &arguments)?, Vec::new());
+    for finding in report["findings"].as_array().into_iter().flatten() {
+        let [check, level, what, fix] =
+            ["check", "level", "what", "fix"].map(|key| finding[key].as_str().unwrap_or_default());
+        let mut units = plan.servers.iter().filter_map(|it| it.unit.as_ref()?.split('@').next());
+        let is_removed = match check {
+            "services" => {
+                uses_unit && units.any(|unit| what.starts_with(&format!("{unit}.service")))
+            }
+            "ports" => {
+                what.contains("(`database`)")
+                    && (level == "warning" || uses_unit && plan.displaced().is_some())
+            }
+            "limits" => uses_unit,
+            "user" => plan.config.user == WITNESS_USER,
+            _ => false,
+        };
+        match level {
+            "problem" if !is_removed => problems.push(format!("{what} ({fix})")),
+            "warning" if !is_removed => eprintln!("warning: {what}; {fix}"),
+            _ => {}
+        }
+    }
+    if uses_unit && system("systemctl", &["cat", "sempre"]).is_err() {
+        problems.push(
+            "sempre.service is not installed (install the package, or add --no-start)".into(),
+        );
+    }
+    match problems.is_empty() {
+        true => Ok(()),
+        false => Err(Fail::new(
+            "nothing was done",
+            problems.join("; "),
+            "Correct each problem, and repeat the command.",
+        )),
+    }
+}
+
+/// The steps in words.
+fn steps(global: &GlobalOptions, how: &SetupArgs, plan: &Plan, starts: bool) -> Vec<String> {
+    let mut all = Vec::new();
+    if !global.config.exists() {
+        let lines =
+            plan.text.lines().filter(|it| !it.is_empty()).map(|it| format!("\n        {it}"));
+        all.push(format!("write {}:{}", global.config.display(), lines.collect::<String>()));
+    }
+    all.extend(needs_user(plan).then(|| format!("create the system user {WITNESS_USER}")));
+    if !plan.is_member {
+        all.push(match &how.cluster {
+            Some(name) => format!("create the {} cluster {name}", plan.engine.name()),
+            None => "join the cluster".into(),
+        });
+        if let Some(found) = plan.adopted() {
+            let notes = member::describe(&found.server.inherited, plan.config.ports.read_write);
+            let notes: String = notes.iter().map(|note| format!("\n        {note}")).collect();
+            all.push(format!(
+                "adopt the server in {}, which restarts it{notes}",
+                found.server.data_dir.display()
+            ));
+        }
+    }
+    if starts {
+        all.extend(plan.displaced().map(|it| {
+            format!("stop the server in {}, and keep its files", it.server.data_dir.display())
+        }));
+        let units = plan.adopted().into_iter().chain(plan.displaced()).flat_map(|it| &it.unit);
+        all.extend(
+            units.map(|unit| format!("mask {unit}.service, so that nothing starts it again")),
+        );
+        all.push("enable and start sempre.service".into());
+    }
+    all.extend(how.allow.iter().map(|network| format!("let {network} connect with a password")));
+    let place =
+        how.backup_dir.as_ref().map(|it| it.display().to_string()).or(how.backup_s3.clone());
+    let [every, keep] =
+        [&how.backup_every, &how.backup_keep].map(|it| it.as_deref().unwrap_or("-"));
+    all.extend(place.map(|it| {
+        format!("back up to {it} every {every} and keep {keep}, unless a repository exists")
+    }));
+    let account = how.app_user.as_ref().zip(how.app_database.as_ref());
+    all.extend(account.map(|(user, it)| {
+        format!("create the user {user} and its database {it}, unless they exist")
+    }));
+    all.push("print the connection string".into());
+    all
+}
+
+fn needs_user(plan: &Plan) -> bool {
+    plan.config.user == WITNESS_USER && privileges::find(WITNESS_USER).is_err()
+}
+
+fn create_member(global: &GlobalOptions, how: &SetupArgs, plan: &Plan) -> Result<(), Fail> {
+    if needs_user(plan) {
+        system(
+            "useradd",
+            &["--system", "--user-group", "--shell", "/usr/sbin/nologin", WITNESS_USER],
+        )?;
+    }
+    if let Some(dir) = how.backup_dir.as_deref().filter(|_| Uid::effective().is_root()) {
+        privileges::make(
+            &std::path::absolute(dir).unwrap_or(dir.into()),
+            &privileges::find(&plan.config.user)?,
+        )?;
+    }
+    if plan.is_member {
+        return Ok(());
+    }
+    let (file, is_new) = (&global.config, !global.config.exists());
+    if is_new {
+        write_config(file, &plan.text)
+            .map_err(|it| unusable(format!("{}: {it}", file.display()), "Correct --config."))?;
+    }
+    let arguments = match &how.join {
+        Some(token) => vec!["join".into(), token.clone()],
+        None => init_arguments(how, plan.engine),
+    };
+    commands::sempre(file, &arguments).inspect_err(|_| {
+        if is_new {
+            // The next attempt may have other answers. If the file stays, that attempt says so.
+            let _ = fs::remove_file(file);
+        }
+    })
+}
+
+/// The member's user must be able to read the file, whatever root's umask is.
+fn write_config(file: &Path, text: &str) -> std::io::Result<()> {
+    let file = std::path::absolute(file)?;
+    if let Some(dir) = file.parent().filter(|dir| !dir.exists()) {
+        fs::create_dir_all(dir)?;
+        fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
+    }
+    sempre_fs_util::write_durably(&file, text.as_bytes(), 0o644)?;
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o644))
+}
+
+fn init_arguments(how: &SetupArgs, engine: Engine) -> Vec<String> {
+    let mut keys = vec!["restrict_anonymous_reads"];
+    // The other engines' routed ports offer TLS anyway.
+    keys.extend(engine.capabilities().group.then_some("client_tls"));
+    keys.retain(|key| !how.set.iter().any(|setting| setting.starts_with(key)));
+    let settings = keys.iter().map(|key| format!("{key}=true")).chain(how.set.clone());
+    let options = [
+        Some("init".into()),
+        option("engine", Some(engine.capabilities().key)),
+        option("cluster", how.cluster.as_ref()),
+        option("topology", how.topology.as_ref()),
+        option("locale", how.database.locale.as_ref()),
+        option("encoding", how.database.encoding.as_ref()),
+        option("lower-case-table-names", how.database.lower_case_table_names),
+    ];
+    options.into_iter().chain(settings.map(|it| option("set", Some(it)))).flatten().collect()
+}
+
+/// Replaces the package's service by sempre's. The agent itself stops an adopted server, after it has
+/// read the server's settings. The mask also keeps an upgrade of the package from starting a server.
+fn start(plan: &Plan) -> Result<(), Fail> {
+    if let Some(unit) = plan.displaced().and_then(|it| it.unit.as_deref()) {
+        system("systemctl", &["stop", unit])?;
+    }
+    for unit in plan.adopted().into_iter().chain(plan.displaced()).flat_map(|it| it.unit.as_deref())
+    {
+        system("systemctl", &["mask", unit])?;
+        // On Debian, one further unit starts all servers.
+        if let Some((all, _)) = unit.split_once('@').filter(|_| plan.servers.len() == 1) {
+            system("systemctl", &["disable", all])?;
+        }
+    }
+    system("systemctl", &["enable", "--now", "sempre"])
+}

@@ -1,0 +1,198 @@
+//! The steps of a first use of MariaDB and MySQL.
+
+use crate::{MysqlServer, driver::MysqlDriver, server::describe};
+use anyhow::{Context, Result, bail, ensure};
+use async_trait::async_trait;
+use sempre_api::application::{Account, DRILL};
+use sempre_engine::applications::{
+    Applications, Counters, DrillSession, ExistingServer, InitOptions, OwnCertificate, Packaging,
+    entries,
+};
+use sempre_member::{Config, Inherited};
+use sempre_mysql::{Flavour, Installation, Instance, Session, quoted};
+use std::{
+    collections::BTreeMap,
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+use tokio::net::TcpStream;
+
+pub const NAME_CASE: &str = "lower_case_table_names";
+const SYSTEM_SCHEMAS: [&str; 4] = ["mysql", "performance_schema", "sys", "lost+found"];
+
+#[async_trait]
+impl Applications for MysqlDriver {
+    fn packaging(&self) -> Packaging {
+        let is_debian = Path::new("/etc/mysql/my.cnf").exists();
+        let file = PathBuf::from(if is_debian { "/etc/mysql/my.cnf" } else { "/etc/my.cnf" });
+        let unit = match self.0 {
+            Flavour::Mariadb => "mariadb",
+            Flavour::Mysql if is_debian => "mysql",
+            Flavour::Mysql => "mysqld",
+        };
+        let socket =
+            if is_debian { "/run/mysqld/mysqld.sock" } else { "/var/lib/mysql/mysql.sock" };
+        let servers = file.exists().then(|| (file, unit.to_owned())).into_iter().collect();
+        Packaging { port: 3306, socket: Some(socket), servers }
+    }
+
+    async fn existing_server(&self, config: &Config) -> Result<Option<ExistingServer>> {
+        let table = &config.mariadb;
+        if table.data_dir.is_none() && table.config_file.is_none() {
+            return Ok(None);
+        }
+        let mut instance = describe(config, Installation::find(self.0, table.bin_dir.as_deref())?);
+        if let (None, Some(file)) = (&table.data_dir, &table.config_file) {
+            let named = instance.old_options(file).await?.remove("datadir");
+            instance.layout.data_dir = named.unwrap_or("/var/lib/mysql".into()).into();
+        }
+        let data_dir = instance.layout.data_dir.clone();
+        if !data_dir.join("ibdata1").exists() {
+            return Ok(None);
+        }
+        let options = instance.effective_options(table.config_file.clone()).await?;
+        let path = |name: &str| Some(data_dir.join(options.get(name)?));
+        // Without any known option, the defaults may not have applied either.
+        let default = if options.is_empty() { "" } else { "*" };
+        let is_offline = options.get("networking").is_some_and(|it| it == "0")
+            || options.get("skip_networking").is_some_and(|it| it != "0" && it != "OFF");
+        let addresses = options.get("bind_address").map_or(default, String::as_str).split(',');
+        let inherited = Inherited {
+            sockets: path("socket")
+                .or((!options.is_empty()).then(Instance::default_socket))
+                .into_iter()
+                .collect(),
+            addresses: addresses
+                .filter(|it| !it.is_empty() && !is_offline)
+                .map(Into::into)
+                .collect(),
+            certificate: path("ssl_cert").zip(path("ssl_key").or(path("ssl_cert"))),
+            ..Inherited::default()
+        };
+        let is_of_user = |path: &PathBuf| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            path.is_dir() && !name.starts_with(['#', '.']) && !SYSTEM_SCHEMAS.contains(&&*name)
+        };
+        Ok(Some(ExistingServer {
+            port: options.get("port").and_then(|port| port.parse().ok()).unwrap_or(3306),
+            is_empty: !entries(&data_dir).iter().any(is_of_user),
+            bin_dir: None,
+            open_access: None,
+            data_dir,
+            inherited,
+        }))
+    }
+
+    async fn init_settings(
+        &self,
+        config: &Config,
+        options: &InitOptions,
+    ) -> Result<(Inherited, BTreeMap<String, String>)> {
+        let all = [
+            ("collation_server", options.locale.clone()),
+            ("character_set_server", options.encoding.clone()),
+            (NAME_CASE, options.lower_case_table_names.map(|value| value.to_string())),
+        ];
+        let parameters =
+            all.into_iter().filter_map(|(name, it)| Some((name.into(), it?))).collect();
+        let instance =
+            describe(config, Installation::find(self.0, config.mariadb.bin_dir.as_deref())?);
+        instance.prepare_dirs()?;
+        match instance.rejected_options(&parameters).await? {
+            Some(why) => bail!(why),
+            None => Ok((Inherited::default(), parameters)),
+        }
+    }
+
+    async fn drill_session(
+        &self,
+        address: SocketAddr,
+        account: &Account,
+    ) -> Result<Box<dyn DrillSession>> {
+        let (stream, tls) = (TcpStream::connect(address).await?, sempre_net::unverified_client()?);
+        let session = Session::over(stream, Some(Arc::new(tls)), &account.user, &account.password);
+        let mut session = session.await?;
+        session.run(["SET autocommit = 1".to_owned(), format!("USE {DRILL}")]).await?;
+        Ok(Box::new(Drill(session)))
+    }
+}
+
+struct Drill(Session);
+
+#[async_trait]
+impl DrillSession for Drill {
+    async fn create_table(&mut self) -> Result<()> {
+        Ok(self.0.run(["CREATE TABLE written (id bigint PRIMARY KEY) ENGINE = InnoDB"]).await?)
+    }
+
+    async fn insert(&mut self, id: i64) -> Result<()> {
+        Ok(self.0.run([format!("INSERT INTO written VALUES ({id})")]).await?)
+    }
+
+    async fn is_open(&mut self) -> bool {
+        self.0.run(["SELECT 1"]).await.is_ok()
+    }
+
+    async fn ids(&mut self) -> Result<Vec<i64>> {
+        let rows = self.0.query("SELECT id FROM written").await?.rows;
+        rows.into_iter().flatten().flatten().map(|id| Ok(id.parse()?)).collect()
+    }
+}
+
+/// The host of an account for an IPv4 network.
+fn host_of(network: &str) -> Option<String> {
+    let (address, bits) = network.split_once('/')?;
+    let host_bits = 32u32.checked_sub(bits.parse().ok()?)?;
+    let Some(mask) = u32::MAX.checked_shl(host_bits) else { return Some("%".into()) };
+    let mask = Ipv4Addr::from(mask);
+    Some(format!("{}/{mask}", address.parse::<Ipv4Addr>().ok()? & mask))
+}
+
+pub async fn create_account(server: &MysqlServer, account: &Account) -> Result<bool> {
+    let (mut session, Account { user, database, password, networks }) =
+        (server.session().await?, account);
+    let host = |it: &String| host_of(it).with_context(|| format!("{it} is not an IPv4 network"));
+    let mut hosts = networks.iter().map(host).collect::<Result<std::collections::BTreeSet<_>>>()?;
+    hosts.extend(networks.is_empty().then(|| "%".into()));
+    if !session
+        .query(&format!("SELECT 1 FROM mysql.user WHERE User = '{user}'"))
+        .await?
+        .rows
+        .is_empty()
+    {
+        return Ok(false);
+    }
+    let tables =
+        format!("SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = '{database}'");
+    ensure!(session.query(&tables).await?.rows.is_empty(), "database {database} is already in use");
+    let all = |suffix: &str| {
+        hosts.iter().map(|host| format!("'{user}'@'{host}'{suffix}")).collect::<Vec<_>>().join(", ")
+    };
+    // In a grant, `_` matches any character, unless MySQL has partial revokes.
+    let is_literal =
+        session.query("SELECT @@partial_revokes").await.is_ok_and(|it| it.value() == "1");
+    let pattern = if is_literal { database.clone() } else { database.replace('_', "\\_") };
+    let statements = [
+        format!("CREATE DATABASE IF NOT EXISTS `{database}`"),
+        format!("CREATE USER {}", all(&format!(" IDENTIFIED BY {}", quoted(password)))),
+        format!("GRANT ALL ON `{pattern}`.* TO {}", all("")),
+    ];
+    session.run(statements).await?;
+    Ok(true)
+}
+
+pub async fn drop_drill_account(server: &MysqlServer) -> Result<()> {
+    let statements = ["DATABASE", "USER"].map(|kind| format!("DROP {kind} IF EXISTS {DRILL}"));
+    Ok(server.session().await?.run(statements).await?)
+}
+
+pub async fn counters(server: &MysqlServer) -> Result<Counters> {
+    let status =
+        server.session().await?.query("SHOW GLOBAL STATUS LIKE 'Threads_connected'").await?;
+    Ok(Counters { commits: None, connections: status.get("Value").parse()? })
+}
+
+pub fn certificate(server: &MysqlServer) -> Option<OwnCertificate> {
+    Some(OwnCertificate { files: server.inherited.certificate.clone()?.into(), blocker: None })
+}

@@ -1,0 +1,67 @@
+//! A member's report on the sessions that a change of primary would end.
+
+use serde::{Deserialize, Serialize};
+
+/// The reason why a session cannot migrate.
+#[derive(
+    Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema,
+)]
+pub struct MigrationBlocker {
+    /// The cause.
+    pub why: String,
+    /// The change with which the session would migrate.
+    pub what_to_do: String,
+}
+
+impl MigrationBlocker {
+    /// A blocker with its advice.
+    pub fn new(why: impl Into<String>, what_to_do: impl Into<String>) -> Self {
+        Self { why: why.into(), what_to_do: what_to_do.into() }
+    }
+
+    /// State that another server cannot be given.
+    pub fn of_state(state: &str) -> Self {
+        let advice = "release that state after its use, or let the application reconnect";
+        Self::new(format!("the session has {state}"), advice)
+    }
+}
+
+/// Sessions that cannot migrate for the same reason.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct BlockedSessions {
+    /// The member to which they are connected.
+    pub member: crate::MemberId,
+    /// Their number. Null if the reason applies to every encrypted session.
+    pub count: Option<usize>,
+    /// The reason.
+    pub blocker: MigrationBlocker,
+}
+
+impl BlockedSessions {
+    /// A sentence with the sessions and the cause.
+    pub fn summary(&self) -> String {
+        let sessions = match self.count {
+            None => "every TLS session".into(),
+            Some(1) => "1 session".into(),
+            Some(count) => format!("{count} sessions"),
+        };
+        format!("a switchover would end {sessions} on {}: {}", self.member, self.blocker.why)
+    }
+}
+
+/// The part of a heartbeat that concerns the migration of sessions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SessionReport {
+    /// The sessions that cannot migrate.
+    pub blocked: Vec<BlockedSessions>,
+    /// The fingerprints of the administrator's certificate that the database presents, and of the
+    /// one before it. Routers trust them.
+    pub certificates: Vec<String>,
+}
+
+impl SessionReport {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
