@@ -117,7 +117,7 @@ pub struct Status {
     /// The warnings, most urgent first.
     pub oddities: Vec<Warning>,
     /// The sessions that a switchover would end.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub blocked_sessions: Vec<sempre_model::sessions::BlockedSessions>,
     /// The virtual IPs.
     #[serde(default)]

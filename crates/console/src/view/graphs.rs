@@ -21,12 +21,13 @@ pub fn render(view: &View, samples: &[Sample]) -> Markup {
     };
     let commits = if is_set { "Writes per second" } else { "Commits per second" };
     let graphs = [
-        graph(view, samples, commits, |it| it.commits_per_s, |value| format!("{value:.1}")),
-        graph(view, samples, "Largest replication lag", |it| Some(it.lag? as f64), lag),
+        graph(view, samples, commits, 1.0, |it| it.commits_per_s, |value| format!("{value:.1}")),
+        graph(view, samples, "Largest replication lag", 0.0, |it| Some(it.lag? as f64), lag),
         graph(
             view,
             samples,
             "Database connections",
+            1.0,
             |it| Some(it.connections? as f64),
             |n| n.to_string(),
         ),
@@ -34,6 +35,7 @@ pub fn render(view: &View, samples: &[Sample]) -> Markup {
             view,
             samples,
             "Fullest data disk",
+            100.0,
             |it| it.disk_percent,
             |used| format!("{used:.0} %"),
         ),
@@ -51,6 +53,7 @@ fn graph(
     view: &View,
     samples: &[Sample],
     title: &str,
+    smallest_scale: f64,
     value: fn(&Sample) -> Option<f64>,
     show: impl Fn(f64) -> String,
 ) -> Markup {
@@ -58,7 +61,8 @@ fn graph(
     let changes = view.snapshot.record.history.iter();
     let changes = changes.filter(|it| it.cause != Cause::Bootstrap && it.at_unix_ms >= from);
     let to = changes.clone().map(|change| change.at_unix_ms).fold(to, u64::max);
-    let peak = samples.iter().filter_map(value).reduce(f64::max);
+    let peak =
+        samples.iter().filter_map(value).reduce(f64::max).map(|peak| peak.max(smallest_scale));
     html! {
         section.card.graph {
             h2 { (title) }

@@ -123,6 +123,19 @@ impl Applicant {
         Err(ErrorResponse::fatal(sqlstate::INVALID_AUTHORIZATION, message, "", ""))
     }
 
+    /// The rule of a client on a member's loopback interface, if none matches the router's address.
+    /// A packaged server has only such rules. Only a rule that demands a password applies.
+    async fn loopback_rule<'a>(
+        &self,
+        rules: &'a [Rule],
+        address: Option<IpAddr>,
+        router: &Peer,
+    ) -> Option<&'a Rule> {
+        let address = address.filter(|_| rules::first(rules, router).is_none())?;
+        let rule = rules::first(rules, &self.peer(rules, address).await);
+        rule.filter(|rule| rule.demand() != Demand::Nothing)
+    }
+
     async fn peer(&self, rules: &[Rule], address: IpAddr) -> Peer {
         let name = match rules.iter().any(|rule| rule.host_name.is_some()) {
             true => timeout(TIMEOUT, host_name(address)).await.ok().flatten(),
@@ -145,7 +158,10 @@ impl Applicant {
         })?;
         let client = self.address(router);
         let mut admission = Admission { way: AccessPath::Tcp, rule: None, version: None, router };
-        let is_needed = client != router || used == AccessPath::Socket || abilities.pools;
+        let loopback = self.origin.address.map(|address| address.ip());
+        let loopback = loopback.filter(|address| *address != client && abilities.delegates);
+        let is_needed =
+            client != router || loopback.is_some() || used == AccessPath::Socket || abilities.pools;
         let member = &led.candidate.target.member;
         let access = match is_needed {
             true => shared.access.latest(member, self.login.as_ref()).await,
@@ -166,7 +182,10 @@ impl Applicant {
             };
             let from_router = self.peer(rules, router).await;
             let way = if self.login.is_some() {
-                let rule = self.rule(rules, router).await.map_err(Denied::Refused)?;
+                let rule = match self.loopback_rule(rules, loopback, &from_router).await {
+                    Some(rule) => rule,
+                    None => self.rule(rules, router).await.map_err(Denied::Refused)?,
+                };
                 admission.rule = Some(rule.clone());
                 let way = rules::way(rules, rule, &from_router, means);
                 way.or((client == router).then_some(AccessPath::Tcp))
