@@ -9,6 +9,10 @@ use utoipa::ToSchema;
 pub const ACCEPTED_MAX: usize = 2_000;
 /// The number of refusals that are kept of known tokens, and also of all other callers.
 pub const REFUSED_MAX: usize = 250;
+/// The request of an admin who reads the configuration. Monitoring may repeat it, so these entries
+/// are a class of their own.
+pub(crate) const CONFIGURATION_READ: &str = "config show, with secrets";
+const CONFIGURATION_READS_MAX: usize = 250;
 /// The maximum length of a text in an entry, in bytes.
 const TEXT_MAX: usize = 800;
 
@@ -82,10 +86,12 @@ impl AuditLog {
         self.entries.extend(new.iter().cloned());
         self.entries.sort_by(|a, b| b.cmp(a));
         self.entries.dedup();
-        let mut room = [ACCEPTED_MAX, ACCEPTED_MAX, REFUSED_MAX, REFUSED_MAX];
+        let mut room =
+            [ACCEPTED_MAX, ACCEPTED_MAX, REFUSED_MAX, REFUSED_MAX, CONFIGURATION_READS_MAX];
         self.entries.retain(|entry| {
             let class = match entry.result {
                 AuditResult::Refused => 2 + usize::from(entry.name.is_some()),
+                _ if entry.request == CONFIGURATION_READ => 4,
                 _ => usize::from(entry.role == Some(Role::Admin)),
             };
             room[class].checked_sub(1).map(|left| room[class] = left).is_some()

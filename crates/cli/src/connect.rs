@@ -105,12 +105,22 @@ pub fn client_of(config: &Config) -> Result<Client, ClientError> {
     let others = known.iter().filter(|member| member.name != own.name);
     let addresses: Vec<String> = std::iter::once(&own).chain(others).flat_map(rest).collect();
     let token_file = dir.root().join(TOKEN_FILE);
-    let named = variable(TOKEN_VARIABLE);
+    // An empty variable is an invalid token. It must not select the cluster's token.
+    let named = std::env::var(TOKEN_VARIABLE).ok().map(|value| value.trim().to_owned());
     let token = named.clone().map_or_else(|| token(&token_file), Ok);
     let trust = match trust(config, &dir, token.is_ok()) {
-        // This user cannot read the CA, and loopback needs none.
+        // This user cannot read the CA, and loopback needs none. Without any trusted CA, a request
+        // to another member fails before the token is sent.
         Err(_) if named.is_some() => {
-            return Client::new([authority("127.0.0.1", config.ports.rest)], named);
+            let tls = ClientConfig::builder_with_provider(
+                rustls::crypto::ring::default_provider().into(),
+            )
+            .with_safe_default_protocol_versions()
+            .map_err(|error| ClientError::Untrusted(error.to_string()))?
+            .with_root_certificates(rustls::RootCertStore::empty())
+            .with_no_client_auth();
+            let own = format!("http://127.0.0.1:{}", config.ports.rest);
+            return Ok(Client::new([own], named)?.with_tls(Arc::new(tls)));
         }
         trust => trust?,
     };

@@ -56,6 +56,11 @@ impl Instance {
                 *at_run_time || !options.contains_key(name)
             };
             changed.extend(all.into_iter().filter(is_new).map(|(name, value, _)| (name, value)));
+            // MariaDB does not report this default as changed, and `character_set_server` resets it.
+            let collation = session.query("SELECT @@global.collation_server").await?;
+            if collation.value().contains("uca1400") {
+                changed.insert("collation_server".into(), collation.value().into());
+            }
         }
         if let Some(zone) = changed.remove("time_zone").filter(|zone| zone != "SYSTEM") {
             changed.insert("default_time_zone".into(), zone);

@@ -293,6 +293,10 @@ pub(crate) fn render<N: std::fmt::Display>(
     }
     // With `loose_`, a parameter unknown to this release does not prevent the start.
     for (name, value) in parameters {
+        // MySQL ignores the value of this option, so only its absence turns it off.
+        if name == "skip_name_resolve" && (value == "0" || value.eq_ignore_ascii_case("off")) {
+            continue;
+        }
         let value = value.replace('\\', "\\\\").replace('"', "\\\"");
         let _ = writeln!(text, "loose_{name} = \"{value}\"");
     }

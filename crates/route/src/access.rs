@@ -118,6 +118,9 @@ pub struct Relay {
 /// did not respond.
 pub type AccessReport = Result<Option<Access>, String>;
 
+/// The error of a member that refuses the router's token.
+pub(crate) const TOKEN_REFUSED: &str = "the router needs a valid token in `--token-file`";
+
 type Key = (MemberId, Option<Login>);
 
 /// The last report and the time of its request. It is locked while the next one is fetched.
@@ -169,6 +172,11 @@ impl Source {
     /// agent restarts.
     pub async fn latest(&self, member: &MemberId, login: Option<&Login>) -> AccessReport {
         self.current(member, login).await.or_else(|why| {
+            // A refusal is permanent, so the cached rules would never be updated.
+            if why == TOKEN_REFUSED {
+                tracing::warn!("cannot read pg_hba.conf of {member}: {why}");
+                return Err(why);
+            }
             let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
             let last = kept.get(&(member.clone(), login.cloned())).cloned();
             last.map(Some).ok_or_else(|| format!("cannot read pg_hba.conf of {member}: {why}"))
@@ -198,6 +206,34 @@ mod tests {
             let version = self.0.fetch_add(1, Relaxed).to_string();
             tokio::time::sleep(Duration::from_millis(10)).await;
             Ok(Some(Access { version, ..Access::default() }))
+        }
+    }
+
+    /// Answers once, and then fails with this error.
+    struct Failing(AtomicU32, &'static str);
+
+    #[async_trait::async_trait]
+    impl Verifier for Failing {
+        async fn verify(&self, _: &MemberId, _: Generation) -> bool {
+            true
+        }
+
+        async fn access(&self, _: &MemberId, _: Option<&Login>) -> AccessReport {
+            if self.0.fetch_add(1, Relaxed) == 0 {
+                Ok(Some(Access::default()))
+            } else {
+                Err(self.1.into())
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn cached_rules_are_not_used_with_a_refused_token() {
+        for (error, is_used) in [("no response", true), (TOKEN_REFUSED, false)] {
+            let source = Source::new(Arc::new(Failing(AtomicU32::new(0), error)));
+            let member = MemberId::new("a").unwrap();
+            source.latest(&member, None).await.unwrap();
+            assert_eq!(source.latest(&member, None).await.is_ok(), is_used);
         }
     }
 

@@ -211,7 +211,7 @@ impl Verifier for ClusterWatcher {
             match answer.map(|(status, body)| (status, serde_json::from_slice(&body))) {
                 Some((StatusCode::NOT_FOUND, _)) => return Ok(None),
                 Some((StatusCode::UNAUTHORIZED, _)) => {
-                    return Err("the router needs a valid token in `--token-file`".into());
+                    return Err(crate::access::TOKEN_REFUSED.into());
                 }
                 Some((_, Ok(AccessAnswer { member: from, access: access @ Some(_) })))
                     if from == *member =>

@@ -158,8 +158,18 @@ impl Service {
             })
         };
         let to = Some(self.with_fresh_state(check).await?);
-        let request = Change::RequestSwitchover(Switchover::now(to));
-        Ok(self.propose(request).await?.version)
+        let request = Change::RequestSwitchover(Switchover::now(to.clone()));
+        let error = match self.propose(request).await {
+            Ok(state) => return Ok(state.version),
+            Err(error) => error,
+        };
+        // A hedged call arrives twice, and its other copy may have been committed since the check.
+        let state = self.record();
+        let target = match &state.phase {
+            Phase::HandingOver { to, .. } => Some(to),
+            _ => state.switchover.as_ref().and_then(|request| request.to.as_ref()),
+        };
+        if target == to.as_ref() { Ok(state.version) } else { Err(error) }
     }
 
     pub(super) async fn switchover_for_standby_site(&self, epoch: u64) -> Result<u64, RpcError> {

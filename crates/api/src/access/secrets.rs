@@ -10,10 +10,12 @@ use std::ops::Range;
 pub const MASK: &str = "********";
 
 /// The endings of the names of secret parameters and options.
-const SECRET_NAMES: [&str; 11] = [
+const SECRET_NAMES: [&str; 13] = [
     "password",
     "passwd",
     "pwd",
+    "pw",
+    "salt",
     "_pass",
     "passphrase",
     "secret",
@@ -61,6 +63,7 @@ pub fn masked_parameter<'a>(name: &str, value: &'a str) -> &'a str {
     let is_secret = ends_with_any(name, &SECRET_NAMES)
         || ends_with_any(name, &FREE_FORMS)
         || name.to_ascii_lowercase().contains("secret")
+        || value.split("\":").any(|key| key != value && ends_with_any(key, &SECRET_NAMES))
         || !secret_ranges(value).is_empty();
     if is_secret && !switches.iter().any(|it| value.eq_ignore_ascii_case(it)) {
         MASK

@@ -22,20 +22,28 @@ const POLICY_KEYS: [&str; 14] = [
 ];
 const POLICY_PREFIXES: [&str; 3] = ["preferred_", "route_hold_", "switchover_"];
 
-const PARAMETERS: [&str; 13] = [
+const PARAMETERS: [&str; 21] = [
+    "from_collapse_limit",
+    "huge_pages",
     "jit",
+    "join_collapse_limit",
+    "log_autovacuum_min_duration",
     "log_checkpoints",
     "log_connections",
     "log_disconnections",
     "log_lock_waits",
+    "log_slow_query_time",
     "log_temp_files",
     "long_query_time",
     "net.maxincomingconnections",
     "operationprofiling.slowopthresholdms",
+    "plan_cache_mode",
     "setparameter.cursortimeoutmillis",
     "slow_query_log",
     "storage.wiredtiger.engineconfig.cachesizegb",
+    "table_definition_cache",
     "table_open_cache",
+    "tmp_table_size",
 ];
 const PREFIXES: [&str; 11] = [
     "autovacuum",
@@ -61,8 +69,22 @@ const SUFFIXES: [&str; 9] = [
     "_statistics_target",
     "_timeout",
 ];
-/// The parts of names that concern durability or the retention of the log.
-const DURABILITY: [&str; 5] = ["archive", "binlog", "flush", "slot", "sync"];
+/// The parts of names that concern durability, replication, logins or the logging of errors.
+const RESTRICTED: [&str; 13] = [
+    "archive",
+    "binlog",
+    "flush",
+    "slot",
+    "sync",
+    "wal_sender",
+    "wal_receiver",
+    "replica",
+    "slave",
+    "wsrep",
+    "password",
+    "log_min_messages",
+    "log_min_error",
+];
 
 /// Whether a parameter only tunes resources, timeouts, the planner or logging.
 pub fn is_tuning_parameter(name: &str) -> bool {
@@ -71,7 +93,7 @@ pub fn is_tuning_parameter(name: &str) -> bool {
         || SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
     let is_built_in = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
     PARAMETERS.contains(&name.as_str())
-        || has_pattern && is_built_in && !DURABILITY.iter().any(|part| name.contains(part))
+        || has_pattern && is_built_in && !RESTRICTED.iter().any(|part| name.contains(part))
 }
 
 /// The keys whose values would change, with the new values. An invalid request is returned as it is.
@@ -90,4 +112,19 @@ pub fn is_routine_policy_change(old: &Policy, changes: &[(String, String)]) -> b
         "sync_count" => new.sync_count > old.sync_count,
         key => POLICY_KEYS.contains(&key) || POLICY_PREFIXES.iter().any(|it| key.starts_with(it)),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replication_timeouts_and_login_limits_need_an_admin() {
+        for name in
+            ["wal_sender_timeout", "max_wal_senders", "max_password_errors", "log_min_messages"]
+        {
+            assert!(!is_tuning_parameter(name), "{name}");
+        }
+        assert!(is_tuning_parameter("statement_timeout"));
+    }
 }

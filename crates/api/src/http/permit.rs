@@ -9,7 +9,7 @@ use super::{
 use crate::{
     Action, ActionError, Backend, BackupRequest, Done, Snapshot,
     access::{Caller, Guarded, secrets},
-    audit::{AuditEntry, AuditResult, shortened},
+    audit::{AuditEntry, AuditResult, CONFIGURATION_READ, shortened},
     codes,
 };
 use sempre_model::access::Role;
@@ -180,7 +180,7 @@ impl Permit {
         let mut snapshot = self.backend.snapshot();
         match secrets::masked_state(&snapshot.record) {
             Some(_) if self.has(Role::Admin) => {
-                self.backend.audit(self.entry("config show, with secrets", AuditResult::Ok));
+                self.backend.audit(self.entry(CONFIGURATION_READ, AuditResult::Ok));
             }
             Some(masked) => snapshot.record = Arc::new(masked),
             None => {}

@@ -136,6 +136,13 @@ async fn allow(
         let rule = format!("host {database} {user} {} scram-sha-256", network.trunc());
         match rules.iter().find(|earlier| hba::covers(earlier, &rule)) {
             Some(earlier) if hba::is_same(earlier, &rule) => {}
+            Some(earlier) if earlier.split_whitespace().any(|word| word == "reject") => {
+                let why = format!("this rule rejects {network}: {earlier}");
+                let next = format!(
+                    "Put the rule `{rule}` before it with `sempre config edit`, and repeat the command."
+                );
+                return Err(Fail::new("the setup is not finished", why, next));
+            }
             Some(earlier) => {
                 eprintln!("{network} gets no rule, because this one applies: {earlier}")
             }

@@ -98,7 +98,9 @@ impl Plan {
             }
         }
         if token.is_none() {
-            offer(how, how.yes || identity.is_some(), engine)?;
+            fill(&mut how.cluster, how.yes || identity.is_some(), "Cluster name", "main")?;
+            // The answers of an unfinished run are not stored, so a repeated run asks again.
+            offer(how, how.yes, engine)?;
         }
         if let Some(dir) = how.backup_dir.as_deref().filter(|_| !how.backup_shared) {
             file.insert(

@@ -53,7 +53,6 @@ pub fn fill<T: FromStr<Err: Display>>(
 
 /// Offers the application's account, its networks, and backups.
 pub fn offer(how: &mut SetupArgs, yes: bool, engine: Engine) -> Result<(), Fail> {
-    fill(&mut how.cluster, yes, "Cluster name", "main")?;
     fill(&mut how.app_user, yes, "Database user to create for the application", "")?;
     if let Some(user) = &how.app_user {
         fill(&mut how.app_database, yes, "Its database", user)?;

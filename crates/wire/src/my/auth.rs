@@ -56,13 +56,13 @@ impl NativeKey {
     }
 
     /// Binds a certificate (DER) to the password hash, for a client that cannot verify the
-    /// certificate otherwise. MariaDB clients require this since 11.4.
+    /// certificate otherwise. MariaDB clients require this since 11.4, in upper case.
     pub fn vouch(&self, scramble: &[u8; SCRAMBLE], certificate: &[u8]) -> Vec<u8> {
         let digest = Sha256::new()
             .chain_update(Sha1::digest(self.0))
             .chain_update(scramble)
             .chain_update(Sha256::digest(certificate));
-        let digits = digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let digits = digest.finalize().iter().map(|byte| format!("{byte:02X}")).collect::<String>();
         [&[1], digits.as_bytes()].concat()
     }
 
@@ -116,6 +116,12 @@ pub fn ed25519_proof(password: &[u8], nonce: &[u8; 32]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn certificate_proof_is_in_upper_case() {
+        let proof = NativeKey::of(b"p").vouch(&[1; SCRAMBLE], b"certificate");
+        assert_eq!((proof.len(), proof.to_ascii_uppercase()), (65, proof));
+    }
 
     #[test]
     fn native_proof_and_stored_hash_reveal_the_key() {

@@ -140,6 +140,12 @@ async fn secrets_are_masked_and_survive_writing_the_document_back() {
         }
     }
     assert_eq!(rig.agent.audit_log().entries.last().unwrap().request, "config show, with secrets");
+    let mut log = (*rig.agent.audit_log()).clone();
+    let read = log.entries.last().unwrap().clone();
+    let entry = |at_unix_ms| sempre_api::audit::AuditEntry { at_unix_ms, ..read.clone() };
+    let change = sempre_api::audit::AuditEntry { request: "pause".into(), ..entry(0) };
+    log.merge((1..3_000).map(entry).chain([change.clone()]).collect());
+    assert!(log.entries.contains(&change), "reads have displaced a change");
     let edited = own.replace("host all a", "host all b");
     assert_eq!(send(&rig, "admin", "PATCH", "/v1/config", &edited).await.0, 400);
 }

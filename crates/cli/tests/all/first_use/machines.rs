@@ -132,6 +132,7 @@ fn packaged_mariadb_becomes_a_cluster_in_six_commands() {
     machines.0[0].ok("mariadb -e \"CREATE DATABASE d; CREATE TABLE d.t (id int PRIMARY KEY) SELECT 7 id; GRANT ALL ON d.* TO old@localhost IDENTIFIED BY 'x'\"");
     let url = machines
         .set_up("apt install ./sempre_*.deb", "sempre setup --yes --engine mariadb --app-user app");
+    machines.0[0].ok("mariadb -u old -px -e 'CREATE FUNCTION d.f() RETURNS int RETURN 1'");
     let password = url.split([':', '@']).nth(2).unwrap();
     machines.drill_and_reboot(&format!(
         "mariadb -h 10.0.0.3 -P 6432 -u app -p{password} app -e 'DO 1'; mariadb -h 127.0.0.1 -u old -px -e 'DO 1'

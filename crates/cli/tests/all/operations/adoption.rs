@@ -84,7 +84,7 @@ fn members_that_join_an_adopted_debian_server_have_its_configuration() {
 
     let (code, _, printed) = cluster.at("m1", &init);
     assert_eq!(code, 0, "{printed}");
-    for text in ["work_mem", "not imported: synchronous_commit", "not imported: listen_addresses"] {
+    for text in ["work_mem", "not imported: synchronous_commit", "kept: the listen address"] {
         assert!(printed.contains(text), "{text}: {printed}");
     }
     assert_eq!(show(&cluster, "m1", "cluster_name").unwrap(), "", "the old server still runs");
