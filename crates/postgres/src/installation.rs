@@ -60,7 +60,8 @@ impl Installation {
                     best = Some(found);
                 }
                 Ok(_) => {}
-                Err(error) => unusable = Some(error),
+                // `PATH` comes last, and often has links to only some of the programs.
+                Err(error) => unusable = unusable.or(Some(error)),
             }
         }
         match (best, unusable) {
@@ -83,8 +84,10 @@ impl Installation {
             .output()
             .map_err(Error::io("run", &program))?;
         let text = String::from_utf8_lossy(&output.stdout);
-        let version = parse_version(&text)
-            .ok_or_else(|| bad(format!("`postgres --version` printed `{}`", text.trim())))?;
+        let version = parse_version(&text).ok_or_else(|| {
+            let printed = format!("{text}{}", String::from_utf8_lossy(&output.stderr));
+            bad(format!("`postgres --version` printed `{}` ({})", printed.trim(), output.status))
+        })?;
         if version.0 < *VERSIONS.start() {
             return Err(Error::UnsupportedVersion {
                 found: version.1,
@@ -117,7 +120,7 @@ impl Installation {
     }
 }
 
-/// The directories to search, in no particular order.
+/// The directories to search.
 fn candidates() -> Vec<PathBuf> {
     let below = |dir: &str, prefix: &str| -> Vec<PathBuf> {
         let Ok(entries) = std::fs::read_dir(dir) else { return Vec::new() };

@@ -10,7 +10,7 @@ use std::{
 };
 use tempfile::TempDir;
 
-const SLOW_DISK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/common/slow_disk.c");
+const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/common");
 const LIBRARY_DIRS: [&str; 4] =
     ["/usr/lib/x86_64-linux-gnu", "/usr/lib/aarch64-linux-gnu", "/usr/lib", "/usr/lib64"];
 
@@ -32,7 +32,10 @@ impl Preload {
         this.set_clock(offset);
         let file = this.0.path().join("offset");
         this.write_script(
-            library.expect("libfaketime (Debian's package faketime)"),
+            &[
+                &this.compile("no_named_semaphores"),
+                library.expect("libfaketime (Debian's package faketime)"),
+            ],
             &format!("FAKETIME_TIMESTAMP_FILE={file:?} FAKETIME_DONT_FAKE_MONOTONIC=1 {variables}"),
         );
         this
@@ -45,16 +48,22 @@ impl Preload {
         fs::rename(next, self.0.path().join("offset")).unwrap();
     }
 
-    /// Delays writes and flushes. The compiler is the one that links Rust programs.
+    /// Delays writes and flushes.
     pub fn slow_disk() -> Self {
         let this = Self::new();
-        let library = this.0.path().join("slow_disk.so");
+        this.write_script(&[&this.compile("slow_disk")], "");
+        this
+    }
+
+    /// The compiler is the one that links Rust programs.
+    fn compile(&self, name: &str) -> PathBuf {
+        let (source, library) =
+            (format!("{SOURCES}/{name}.c"), self.0.path().join(format!("{name}.so")));
         let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).args([SLOW_DISK, "-ldl"]);
+        compiler.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).args([&source, "-ldl"]);
         let (code, _, errors) = told(compiler.output().unwrap());
         assert_eq!(code, 0, "{errors}");
-        this.write_script(&library, "");
-        this
+        library
     }
 
     /// The script, which replaces the binary under test.
@@ -68,9 +77,10 @@ impl Preload {
         maps.contains(self.0.path().to_str().unwrap())
     }
 
-    fn write_script(&self, library: &Path, variables: &str) {
+    fn write_script(&self, libraries: &[&Path], variables: &str) {
+        let libraries = std::env::join_paths(libraries).unwrap();
         let script = format!(
-            "#!/bin/sh\nexport LD_PRELOAD={library:?} {variables}\nexec {:?} \"$@\"\n",
+            "#!/bin/sh\nexport LD_PRELOAD={libraries:?} {variables}\nexec {:?} \"$@\"\n",
             sempre().get_program()
         );
         fs::write(self.binary(), script).unwrap();
