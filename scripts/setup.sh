@@ -55,6 +55,7 @@ have make || missing+=(make)
 if [ "$for_test" = true ]; then
     have ip || missing+=(iproute2)
     have nft || missing+=(nftables)
+    have openssl || missing+=(openssl)
     have sysctl || missing+=(procps)
     have mkfs.ext4 || missing+=(e2fsprogs)
     have unshare || missing+=(util-linux)

@@ -15,6 +15,7 @@ pub(crate) const CONFIGURATION_READ: &str = "config show, with secrets";
 const CONFIGURATION_READS_MAX: usize = 250;
 /// The maximum length of a text in an entry, in bytes.
 const TEXT_MAX: usize = 800;
+const PARTS_MAX: usize = 20;
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -69,6 +70,16 @@ pub(crate) fn shortened(text: &str) -> String {
         true => format!("{}…", &line[..line.floor_char_boundary(TEXT_MAX)]),
         false => line,
     }
+}
+
+/// Splits a long request into the texts of up to [`PARTS_MAX`] entries.
+pub(crate) fn parts(mut text: &str) -> Vec<String> {
+    let mut all = Vec::new();
+    while !text.is_empty() && all.len() < PARTS_MAX {
+        all.push(shortened(text));
+        text = &text[text.floor_char_boundary(TEXT_MAX)..];
+    }
+    all
 }
 
 /// The audit log of a cluster.

@@ -12,7 +12,7 @@ mod reference;
 mod repository;
 mod restore;
 mod route;
-mod setup;
+pub mod setup;
 mod undo;
 mod webhook;
 
@@ -51,6 +51,9 @@ pub struct Arguments {
     /// Print JSON instead of text
     #[arg(long, global = true)]
     pub json: bool,
+    /// End as after SIGTERM when standard input is closed
+    #[arg(long, hide = true)]
+    pub end_with_input: bool,
     /// The command to run.
     #[command(subcommand)]
     pub task: Task,

@@ -231,9 +231,9 @@ fn differences(current: &ClusterConfig, edited: &Edited) -> Vec<Action> {
 async fn edit(global: &GlobalOptions, client: &Client) -> Result<(), Fail> {
     let current = read(&client.config().await?)?;
     let text = in_editor(&as_toml(&current, engine(client).await?.unwrap_or_default()))?;
-    let edited: Edited = toml::from_str(&text).map_err(|error| {
-        Fail::usage("nothing was changed", error.to_string(), "Run `sempre config edit` again.")
-    })?;
+    let invalid = |why| Fail::usage("nothing was changed", why, "Run `sempre config edit` again.");
+    sempre_member::check_nesting(&text).map_err(invalid)?;
+    let edited: Edited = toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
     apply(global, client, &current.policy, differences(&current, &edited), &BTreeMap::new()).await
 }
 

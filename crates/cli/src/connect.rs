@@ -94,7 +94,16 @@ pub fn private_client(global: &GlobalOptions) -> Result<Client, Fail> {
     let Some(config) = config.filter(|it| it.rest.tls == RestTls::Off) else {
         return global.client();
     };
-    Ok(client_of(&Config { addresses: vec!["127.0.0.1".into()], ..config })?)
+    Ok(client_of(&Config { addresses: vec![loopback(&config)], ..config })?)
+}
+
+/// A loopback address on which the member's REST API listens.
+fn loopback(config: &Config) -> String {
+    let own = config
+        .addresses
+        .iter()
+        .find(|it| it.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback()));
+    own.map_or("127.0.0.1".into(), Clone::clone)
 }
 
 /// A REST client for the cluster of the member with this config.
@@ -119,7 +128,7 @@ pub fn client_of(config: &Config) -> Result<Client, ClientError> {
             .map_err(|error| ClientError::Untrusted(error.to_string()))?
             .with_root_certificates(rustls::RootCertStore::empty())
             .with_no_client_auth();
-            let own = format!("http://127.0.0.1:{}", config.ports.rest);
+            let own = format!("http://{}", authority(&loopback(config), config.ports.rest));
             return Ok(Client::new([own], named)?.with_tls(Arc::new(tls)));
         }
         trust => trust?,
@@ -145,7 +154,11 @@ pub fn client_of(config: &Config) -> Result<Client, ClientError> {
 /// Reads the REST token. The member's user owns the directory and sees what is sent, so a symbolic
 /// link there must not make root send another secret.
 fn token(file: &Path) -> io::Result<String> {
-    let text = read_input_no_follow(file)?;
+    parse_token(&read_input_no_follow(file)?)
+}
+
+/// The token in the content of a file.
+pub fn parse_token(text: &str) -> io::Result<String> {
     let token = text.trim();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(io::Error::new(ErrorKind::InvalidData, "the file does not contain a token"));

@@ -75,7 +75,8 @@ pub fn describe(inherited: &Inherited, routed_port: u16) -> Vec<String> {
         "warning: only the routed ports of this member present {}; clients that verify it must use port {routed_port}, or trust the cluster's CA",
         file.display()
     ));
-    sockets.chain(addresses).chain(certificate).collect()
+    let warnings = inherited.warnings.iter().map(|it| format!("warning: {it}"));
+    sockets.chain(addresses).chain(certificate).chain(warnings).collect()
 }
 
 /// `sempre init`.

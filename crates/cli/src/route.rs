@@ -28,8 +28,8 @@ pub struct Sessions {
     pub reader: Option<(String, String)>,
     /// The zone whose standbys are preferred.
     pub zone: Option<String>,
-    /// The token with which the access rules are read.
-    pub token: Option<String>,
+    /// The file of the token with which the access rules are read.
+    pub token: Option<std::path::PathBuf>,
 }
 
 /// The two ports of a standalone router.
@@ -52,7 +52,9 @@ impl Routing {
     ) -> Result<Self, Fail> {
         let Sessions { engine, options, reader, zone, token } = sessions;
         let (table, verifier) = ClusterWatcher::start_in_zone(members, tls, zone);
-        token.into_iter().for_each(|token| verifier.set_token(token));
+        if let Some(file) = token {
+            follow_token(file, verifier.clone())?;
+        }
         let reader = reader.map(|(user, password)| Reader { user, password, table: table.clone() });
         let frontend = engines::driver(engine).frontend(options, reader);
         let threads = Threads::start()
@@ -135,15 +137,8 @@ pub fn run(how: &RouteArgs) -> Result<(), Fail> {
     let pools = [Mode::ReadWrite, Mode::ReadOnly]
         .into_iter()
         .any(|port| options.route.pool.mode_on(port) != PoolMode::Off);
-    let token = how.token_file.as_deref().map(|file| {
-        crate::fail::read_option_file(
-            "--token-file",
-            file,
-            "Store a token from `sempre access add NAME --role viewer` in it.",
-        )
-    });
     let sessions = Sessions {
-        token: token.transpose()?.map(|token| token.trim().to_owned()),
+        token: how.token_file.clone(),
         engine: how.engine,
         options,
         reader: route_options::reader(how)?,
@@ -177,6 +172,28 @@ pub fn run(how: &RouteArgs) -> Result<(), Fail> {
         routing.shutdown().await;
         Ok(())
     })
+}
+
+/// Reads the token now, and again each second. While the file is unusable, the last token applies.
+fn follow_token(file: std::path::PathBuf, watcher: Arc<ClusterWatcher>) -> Result<(), Fail> {
+    let read = move |file: &std::path::Path| {
+        let next = "Store a token from `sempre access add NAME --role viewer` in it.";
+        let text = crate::fail::read_option_file("--token-file", file, next)?;
+        connect::parse_token(&text)
+            .map(|token| watcher.set_token(token))
+            .map_err(|why| Fail::usage("--token-file cannot be used", why.to_string(), next))
+    };
+    read(&file)?;
+    // A pipe can be read only once.
+    if file.is_file() {
+        std::thread::spawn(move || {
+            loop {
+                std::thread::sleep(std::time::Duration::from_secs(1));
+                let _ = read(&file);
+            }
+        });
+    }
+    Ok(())
 }
 
 /// The TLS configuration that verifies the members' REST certificates.

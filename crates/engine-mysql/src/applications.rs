@@ -9,7 +9,7 @@ use sempre_engine::applications::{
     entries,
 };
 use sempre_member::{Config, Inherited};
-use sempre_mysql::{Flavour, Installation, Instance, Session, quoted};
+use sempre_mysql::{Flavour, Installation, Session, quoted};
 use std::{
     collections::BTreeMap,
     net::{Ipv4Addr, SocketAddr},
@@ -52,24 +52,7 @@ impl Applications for MysqlDriver {
             return Ok(None);
         }
         let options = instance.effective_options(table.config_file.clone()).await?;
-        let path = |name: &str| Some(data_dir.join(options.get(name)?));
-        // Without any known option, the defaults may not have applied either.
-        let default = if options.is_empty() { "" } else { "*" };
-        let is_offline = options.get("networking").is_some_and(|it| it == "0")
-            || options.get("skip_networking").is_some_and(|it| it != "0" && it != "OFF");
-        let addresses = options.get("bind_address").map_or(default, String::as_str).split(',');
-        let inherited = Inherited {
-            sockets: path("socket")
-                .or((!options.is_empty()).then(Instance::default_socket))
-                .into_iter()
-                .collect(),
-            addresses: addresses
-                .filter(|it| !it.is_empty() && !is_offline)
-                .map(Into::into)
-                .collect(),
-            certificate: path("ssl_cert").zip(path("ssl_key").or(path("ssl_cert"))),
-            ..Inherited::default()
-        };
+        let inherited = crate::inherited::of_server(self.0, &options, &data_dir);
         let is_of_user = |path: &PathBuf| {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             path.is_dir() && !name.starts_with(['#', '.']) && !SYSTEM_SCHEMAS.contains(&&*name)

@@ -341,7 +341,7 @@ impl MysqlJob {
         let mut session = self.server.session().await?;
         // If commits hang, the server must be stopped, and that job would wait for this one.
         session.wait_briefly().await?;
-        session.load_certificate().await?;
+        self.server.instance.load_certificate(&mut session).await?;
         if session.flavour() == Flavour::Mysql {
             self.configure_group_member(&mut session).await?;
         }

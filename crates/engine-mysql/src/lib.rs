@@ -14,6 +14,7 @@ mod demo;
 mod driver;
 mod group;
 mod incarnations;
+mod inherited;
 mod instance;
 mod job;
 mod lacks;

@@ -45,7 +45,7 @@ pub async fn apply(server: &MysqlServer, record: &ClusterState) -> Result<()> {
     // The login also gives the agent's account its current password.
     let mut session = server.session().await?;
     if record.rotations.phase_of(Secret::Ca).is_some() {
-        session.load_certificate().await?;
+        server.instance.load_certificate(&mut session).await?;
     }
     if !record.rotations.is_switching(Secret::ReplicationPassword) {
         return Ok(());

@@ -86,6 +86,11 @@ impl MysqlServer {
             instance.prepare_dirs()?;
             instance.kill_orphans();
         }
+        let named =
+            config.mariadb.client_ca_file.as_deref().map(crate::inherited::read_ca).transpose()?;
+        if let Some(ca) = named.or_else(|| host.inherited.client_ca.clone()) {
+            instance.shared.client_ca.get_or_init(|| ca);
+        }
         if let Some(socket) = host.inherited.sockets.first() {
             instance.shared.public_socket.get_or_init(|| socket.clone());
         }

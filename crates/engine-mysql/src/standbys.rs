@@ -441,7 +441,7 @@ impl MysqlJob {
         if self.applied.admitted && !is_standby {
             self.admit(true).await?;
         }
-        session.load_certificate().await?;
+        self.server.instance.load_certificate(&mut session).await?;
         let waiting = self.apply_parameters(&mut session).await?;
         Ok(Outcome {
             settings_written: Some(self.settings_change),

@@ -61,7 +61,11 @@ impl Applications for PostgresDriver {
             items.map(|item| item.trim().trim_matches('"').to_owned()).filter(|it| !it.is_empty())
         };
         let sockets = list("unix_socket_directories", "").map(PathBuf::from);
+        let lost = sockets.clone().filter(|dir| !dir.is_absolute() || dir.starts_with(&data_dir));
         let inherited = Inherited {
+            warnings: lost
+                .map(|dir| format!("the socket in {} is not kept", dir.display()))
+                .collect(),
             sockets: sockets
                 .filter(|dir| dir.is_absolute() && !dir.starts_with(&data_dir))
                 .collect(),

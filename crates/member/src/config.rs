@@ -151,6 +151,8 @@ pub struct Mariadb {
     pub data_dir: Option<PathBuf>,
     /// The option file (`my.cnf`) of an adopted server.
     pub config_file: Option<PathBuf>,
+    /// The CA (PEM) of client certificates, for accounts with `REQUIRE X509`. An adopted server keeps its own.
+    pub client_ca_file: Option<PathBuf>,
 }
 
 /// The `[mongodb]` table.
@@ -262,6 +264,7 @@ impl Config {
         if text.trim().is_empty() {
             return Err("the file is empty; it must set `name`, `dir` and `addresses`".into());
         }
+        crate::check_nesting(text)?;
         let config: Config = toml::from_str(text).map_err(|e| explain(&e, text))?;
         if config.addresses.is_empty() || config.addresses.len() > ADDRESSES_MAX {
             return Err(format!(
@@ -325,6 +328,7 @@ impl Config {
             ("data_dir", &self.postgres.data_dir),
             ("bin_dir", &self.mariadb.bin_dir),
             ("data_dir", &self.mariadb.data_dir),
+            ("client_ca_file", &self.mariadb.client_ca_file),
             ("config_file", &self.postgres.config_file),
             ("bin_dir", &self.mongodb.bin_dir),
             ("data_dir", &self.mongodb.data_dir),

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 const FILE: &str = "inherited.json";
 
-/// What the member keeps of an adopted server, or the options of a new one.
+/// The settings that the member keeps of an adopted server, or the options of a new one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inherited {
@@ -19,6 +19,10 @@ pub struct Inherited {
     pub addresses: Vec<String>,
     /// The certificate and the key of a MariaDB or MySQL server.
     pub certificate: Option<(PathBuf, PathBuf)>,
+    /// The CA of its clients' certificates (PEM).
+    pub client_ca: Option<String>,
+    /// The differences that its clients will notice.
+    pub warnings: Vec<String>,
     /// MongoDB's settings from its command line.
     pub settings: BTreeMap<String, serde_json::Value>,
     /// Options for PostgreSQL's `initdb`.

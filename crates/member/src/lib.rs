@@ -4,7 +4,9 @@ pub mod clock;
 pub mod config;
 mod inherited;
 pub mod member_dir;
+mod nesting;
 
 pub use config::Config;
 pub use inherited::Inherited;
 pub use member_dir::{Applied, MemberDir, MemberIdentity};
+pub use nesting::check_nesting;

@@ -87,6 +87,8 @@ pub struct Shared {
     pub passwords: Arc<std::sync::OnceLock<PasswordSource>>,
     /// The socket for local programs, if the server has one.
     pub public_socket: Arc<std::sync::OnceLock<std::path::PathBuf>>,
+    /// The CA of applications' certificates (PEM), which the server trusts beside the cluster's.
+    pub client_ca: Arc<std::sync::OnceLock<String>>,
     /// The server's site. Without it, the cluster counts as unpaired.
     pub site: Arc<std::sync::OnceLock<crate::site::SiteSource>>,
     /// Tells whether a member is in the sync set. Without it, the member's account decides.

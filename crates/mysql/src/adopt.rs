@@ -53,8 +53,13 @@ pub struct Old {
 
 /// The process that holds the lock on the data files in a directory.
 pub fn server_on(data_dir: &Path) -> Result<Option<Pid>> {
-    let path = data_dir.join("ibdata1");
-    let file = File::open(&path).map_err(Error::io("open", &path))?;
+    // MySQL loses the lock on each file that it sends to a clone. The temporary tablespace is not sent.
+    let temporary = lock_holder(&data_dir.join("ibtmp1")).ok().flatten();
+    Ok(lock_holder(&data_dir.join("ibdata1"))?.or(temporary))
+}
+
+fn lock_holder(path: &Path) -> Result<Option<Pid>> {
+    let file = File::open(path).map_err(Error::io("open", path))?;
     let mut lock = libc::flock {
         l_type: libc::F_WRLCK as libc::c_short,
         l_whence: libc::SEEK_SET as libc::c_short,
@@ -63,7 +68,7 @@ pub fn server_on(data_dir: &Path) -> Result<Option<Pid>> {
         l_pid: 0,
     };
     fcntl(&file, FcntlArg::F_GETLK(&mut lock))
-        .map_err(|e| Error::io("check the lock on", &path)(e.into()))?;
+        .map_err(|e| Error::io("check the lock on", path)(e.into()))?;
     let is_free = lock.l_type == libc::F_UNLCK as libc::c_short;
     Ok((!is_free).then(|| Pid::from_raw(lock.l_pid)))
 }

@@ -60,6 +60,7 @@ mod adopt;
 mod binlog;
 mod blockers;
 mod busy;
+mod certificates;
 mod client;
 mod clone;
 mod commit_markers;

@@ -138,14 +138,6 @@ impl Session {
         Ok(())
     }
 
-    /// Reloads the TLS certificate without writing to the binary log, which a standby must not do.
-    pub async fn load_certificate(&mut self) -> Result<()> {
-        match self.flavour {
-            Flavour::Mariadb => self.run(["FLUSH LOCAL SSL"]).await,
-            Flavour::Mysql => self.run(["ALTER INSTANCE RELOAD TLS"]).await,
-        }
-    }
-
     /// Kills the replication connections from one address of a member. The member reconnects
     /// through another network, or already has.
     pub async fn disconnect(&mut self, member: &MemberId, address: &str) -> Result<()> {

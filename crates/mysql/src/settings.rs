@@ -195,6 +195,7 @@ impl Instance {
     /// inside the data directory, MySQL mistakes their files for its own.
     pub(crate) fn replace_config(&self, text: &str) -> Result<()> {
         self.remove_staging()?;
+        self.write_trusted()?;
         let path = self.config_file();
         sempre_fs_util::write_unsynced(&path, text.as_bytes(), 0o666)
             .map_err(Error::io("write", &path))
@@ -215,7 +216,7 @@ impl Instance {
             ("bind_address", self.listen_addresses.join(",")),
             ("ssl_cert", tls("member.pem")),
             ("ssl_key", tls("member.pem")),
-            ("ssl_ca", tls("ca.pem")),
+            ("ssl_ca", shown(self.trusted_file())),
         ]
     }
 

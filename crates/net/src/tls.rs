@@ -13,8 +13,11 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor,
     },
-    crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature_with_raw_key},
+    pki_types::{
+        CertificateDer, PrivateKeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
+        pem::PemObject,
+    },
     server::{
         ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert,
         WebPkiClientVerifier,
@@ -338,7 +341,19 @@ pub(crate) fn certified(chain: &str, key: &str) -> Result<CertifiedKey, TrustErr
     }
     let key =
         PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|e| unusable(format!("key: {e}")))?;
-    CertifiedKey::from_der(chain, key, &provider()).map_err(|e| unusable(e.to_string()))
+    let failed = TrustError::of("the server certificate");
+    let key = PROVIDER.key_provider.load_private_key(key).map_err(&failed)?;
+    if key.public_key() != Some(public_key(&chain[0]).map_err(&failed)?) {
+        return Err(failed(rustls::InconsistentKeys::KeyMismatch.into()));
+    }
+    Ok(CertifiedKey::new(chain, key))
+}
+
+/// The key of a certificate. The parser of `rustls` refuses version 1, which `openssl x509 -req` creates.
+fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfoDer<'_>, Error> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
+        .map_err(|_| rustls::CertificateError::BadEncoding)?;
+    Ok(parsed.tbs_certificate.subject_pki.raw.into())
 }
 
 /// The configuration for a database's socket in the member directory. Only the member's user can
@@ -429,7 +444,7 @@ impl ServerCertVerifier for CustomVerifier {
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = &PROVIDER.signature_verification_algorithms;
-        verify_tls13_signature(message, cert, dss, algorithms)
+        verify_tls13_signature_with_raw_key(message, &public_key(cert)?, dss, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

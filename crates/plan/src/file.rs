@@ -199,6 +199,7 @@ impl Plan {
     pub fn parse(text: &str, path: &Path, config: &Path) -> Result<Self, Vec<String>> {
         // A shell takes a carriage return for a part of the command.
         let text = text.replace("\r\n", "\n");
+        sempre_member::check_nesting(&text).map_err(|why| vec![why])?;
         let table: Table = text.parse().map_err(|error| vec![explain(&error, &text)])?;
         let dir = path.parent().unwrap_or(Path::new("/"));
         let mut keys = Keys::new(&table, dir);

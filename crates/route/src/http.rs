@@ -108,7 +108,7 @@ impl Client {
 /// Sends occasional requests, and reuses their connections. Held clients wait for these requests,
 /// and a new connection costs one round trip more, or two with TLS.
 pub(crate) struct Pool {
-    pub token: std::sync::OnceLock<String>,
+    pub token: tokio::sync::watch::Sender<Option<String>>,
     tls: Option<Arc<ClientConfig>>,
     /// The idle connections with the end of their last request, oldest first.
     idle: Mutex<Vec<(Client, Instant)>>,
@@ -142,7 +142,7 @@ impl Pool {
         let is_reused = kept.is_some();
         let mut client =
             kept.unwrap_or_else(|| Client::new(&endpoint.0, endpoint.1, self.tls.clone()));
-        client.token = self.token.get().cloned();
+        client.token = self.token.borrow().clone();
         let response = match client.get(path, timeout).await {
             // The member may have closed the connection just now.
             Err(HttpError::Protocol(_)) if is_reused => {

@@ -77,7 +77,7 @@ type Warmed = Arc<OnceLock<watch::Receiver<Option<MemberId>>>>;
 impl ClusterWatcher {
     /// Sets the token with which the access rules are read.
     pub fn set_token(&self, token: String) {
-        let _ = self.pool.token.set(token);
+        self.pool.token.send_replace(Some(token));
     }
 
     /// Starts watching. `members` lists the hosts and REST ports of members, possibly several per

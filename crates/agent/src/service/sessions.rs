@@ -104,7 +104,7 @@ impl SessionMonitor {
         let passes = |why: &str, advice| {
             MigrationBlocker::new(format!("TLS passes through, because {why}"), advice)
         };
-        let replace = "use an X.509 v3 certificate whose key has no passphrase";
+        let replace = "give each member a readable certificate, and a key without a passphrase";
         match self.service.database_certificate.load(&own.files) {
             Ok(fingerprint) if self.certificates.first() != Some(&fingerprint) => {
                 self.certificates.insert(0, fingerprint);

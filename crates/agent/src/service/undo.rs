@@ -55,7 +55,8 @@ impl Drop for Running {
 impl UndoJobs {
     pub(super) fn request(&self, config: &Path, request: UndoRequest) -> Result<Done, ActionError> {
         let mut command = Command::new("/proc/self/exe");
-        command.arg("--config").arg(config).stdin(Stdio::null());
+        // The pipe closes when the agent is killed.
+        command.args(["--end-with-input", "--config"]).arg(config).stdin(Stdio::piped());
         // Each value is joined to its option, so that it cannot become an option itself.
         match &request {
             UndoRequest::Cancel {} if self.cancel.send(()).is_ok() => {
@@ -117,6 +118,8 @@ async fn run(
         // The command must not inherit the agent's raised priority. A lower one is no fault.
         let _ = rustix::process::setpriority_process(Some(pid), 0);
     }
+    // The wait for the command would close the pipe.
+    let _input = child.0.stdin.take();
     let pipes = child.0.stdout.take().zip(child.0.stderr.take());
     let (mut stdout, stderr) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
     let (mut output, mut lines) = (String::new(), BufReader::new(stderr).lines());

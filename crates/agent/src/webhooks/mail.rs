@@ -3,6 +3,7 @@
 use super::http::{Failure, TIMEOUT};
 use lettre::{
     Message, SmtpTransport, Transport,
+    address::Envelope,
     message::{MessageBuilder, header::ContentType},
 };
 use reqwest::Url;
@@ -70,9 +71,38 @@ impl Mail {
             let _ = rustls::crypto::ring::default_provider().install_default();
             let message = self.message.subject(subject).message_id(Some(id)).body(text)?;
             let transport = SmtpTransport::from_url(self.server.as_str())?.timeout(Some(TIMEOUT));
-            anyhow::Ok(transport.build().send(&message)?)
+            deliver(&transport.build(), &message)
         });
-        let sent = sent.await.unwrap_or_else(|error| Err(error.into()));
-        sent.map(drop).map_err(|why| format!("{site} did not accept the mail: {why}").into())
+        match sent.await.unwrap_or_else(|error| Err(error.into())) {
+            Ok(None) => Ok(()),
+            // A repetition would reach the other recipients again, and hold up later notifications.
+            Ok(Some(rejected)) => Err(Failure {
+                is_final: true,
+                ..format!("{site} accepted the mail except for {rejected}").into()
+            }),
+            Err(why) => Err(format!("{site} did not accept the mail: {why}").into()),
+        }
     }
+}
+
+/// Sends the mail to each recipient alone if the server rejects it. Returns the rejected recipients
+/// if others have received it.
+fn deliver(transport: &SmtpTransport, message: &Message) -> anyhow::Result<Option<String>> {
+    let (all, began) = (message.envelope(), std::time::Instant::now());
+    let error = match transport.send(message) {
+        Ok(_) => return Ok(None),
+        Err(error) if error.is_permanent() && all.to().len() > 1 => error,
+        Err(error) if error.status().is_none() && began.elapsed() >= TIMEOUT => anyhow::bail!(
+            "it did not answer in time; a port that begins with TLS, such as 465, needs smtps://"
+        ),
+        Err(error) => return Err(error.into()),
+    };
+    let mut rejected = Vec::new();
+    for (to, number) in all.to().iter().zip(1..) {
+        let envelope = Envelope::new(all.from().cloned(), vec![to.clone()])?;
+        let failure = transport.send_raw(&envelope, &message.formatted()).err();
+        rejected.extend(failure.map(|why| format!("recipient {number} ({why})")));
+    }
+    anyhow::ensure!(rejected.len() < all.to().len(), error);
+    Ok((!rejected.is_empty()).then(|| rejected.join(", ")))
 }

@@ -27,6 +27,11 @@ pub trait Guarded {
     /// The request in words, without secrets.
     fn describe(&self, state: &ClusterState) -> String;
 
+    /// A setting in the request that only an admin may change.
+    fn restricted_setting(&self, _: &ClusterState) -> Option<String> {
+        None
+    }
+
     /// Whether the request only reads or renews something. It is then audited only if it is refused.
     fn is_routine(&self) -> bool {
         false
@@ -84,14 +89,9 @@ impl Guarded for Action {
             }
             Self::Failover { allow_data_loss, .. } => admin_if(*allow_data_loss),
             Self::Maintenance { force, .. } => admin_if(*force),
-            Self::SetPolicy(changes) => {
-                admin_if(!settings::is_routine_policy_change(&state.policy, changes))
+            Self::SetPolicy(_) | Self::SetParameters(_) | Self::SetHba(_) => {
+                admin_if(self.restricted_setting(state).is_some())
             }
-            Self::SetParameters(all) => admin_if(all.iter().any(|(name, value)| {
-                !settings::is_tuning_parameter(name)
-                    && !secrets::keeps_parameter(state, name, value.as_deref())
-            })),
-            Self::SetHba(lines) => admin_if(*lines != secrets::masked_rules(&state.hba)),
             Self::Together(parts) => {
                 parts.iter().map(|part| part.role(state)).fold(Role::Operator, Role::max)
             }
@@ -104,6 +104,22 @@ impl Guarded for Action {
             | Self::Access(_)
             | Self::Application(_)
             | Self::Undo(_) => Role::Admin,
+        }
+    }
+
+    fn restricted_setting(&self, state: &ClusterState) -> Option<String> {
+        match self {
+            Self::SetPolicy(changes) => settings::restricted_key(&state.policy, changes),
+            Self::SetParameters(all) => all.iter().find_map(|(name, value)| {
+                let is_allowed = settings::is_tuning_parameter(name)
+                    || secrets::keeps_parameter(state, name, value.as_deref());
+                (!is_allowed).then(|| name.clone())
+            }),
+            Self::SetHba(lines) => {
+                (*lines != secrets::masked_rules(&state.hba)).then(|| "hba".into())
+            }
+            Self::Together(parts) => parts.iter().find_map(|part| part.restricted_setting(state)),
+            _ => None,
         }
     }
 
@@ -130,7 +146,25 @@ impl Guarded for Action {
             }
             Self::SetHba(lines) => {
                 let (old, new) = (secrets::masked_rules(&state.hba), secrets::masked_rules(lines));
-                let added = new.iter().filter(|it| !old.contains(it)).map(|it| format!("+[{it}]"));
+                // The rules between the unchanged beginning and end include moved ones and new secrets.
+                let is_kept = |(line, stored): &(&String, &String)| {
+                    line == stored || **line == secrets::masked_rule(stored)
+                };
+                let head = lines.iter().zip(&state.hba).take_while(is_kept).count();
+                let tail = lines[head..]
+                    .iter()
+                    .rev()
+                    .zip(state.hba[head..].iter().rev())
+                    .take_while(is_kept)
+                    .count();
+                let added = (head..new.len() - tail).map(|at| {
+                    format!(
+                        "{}{}[{}]",
+                        if old.contains(&new[at]) { "" } else { "+" },
+                        at + 1,
+                        new[at]
+                    )
+                });
                 let removed = old.iter().filter(|it| !new.contains(it));
                 list("config hba", added.chain(removed.map(|it| format!("-[{it}]"))).collect())
             }

@@ -63,6 +63,7 @@ pub fn masked_parameter<'a>(name: &str, value: &'a str) -> &'a str {
     let is_secret = ends_with_any(name, &SECRET_NAMES)
         || ends_with_any(name, &FREE_FORMS)
         || name.to_ascii_lowercase().contains("secret")
+        || name.rsplit_once('.').is_some_and(|(_, last)| last.contains("password"))
         || value.split("\":").any(|key| key != value && ends_with_any(key, &SECRET_NAMES))
         || !secret_ranges(value).is_empty();
     if is_secret && !switches.iter().any(|it| value.eq_ignore_ascii_case(it)) {

@@ -88,7 +88,7 @@ const RESTRICTED: [&str; 13] = [
 
 /// Whether a parameter only tunes resources, timeouts, the planner or logging.
 pub fn is_tuning_parameter(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
+    let name = name.to_ascii_lowercase().replace('-', "_");
     let has_pattern = PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         || SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
     let is_built_in = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
@@ -103,10 +103,11 @@ pub fn changed_keys(old: &Policy, changes: &[(String, String)]) -> Vec<(String, 
     pairs.filter(|(new, old)| new != old).map(|((key, value), _)| (key.into(), value)).collect()
 }
 
-/// Whether a change leaves durability, backups and access at least as they are.
-pub fn is_routine_policy_change(old: &Policy, changes: &[(String, String)]) -> bool {
-    let Ok(new) = apply_policy_changes(old, changes) else { return false };
-    changed_keys(old, changes).iter().all(|(key, _)| match key.as_str() {
+/// The first key of a change that is invalid, or that may weaken durability, backups or access.
+pub fn restricted_key(old: &Policy, changes: &[(String, String)]) -> Option<String> {
+    let mut keys = changed_keys(old, changes).into_iter().map(|(key, _)| key);
+    let Ok(new) = apply_policy_changes(old, changes) else { return keys.next() };
+    keys.find(|key| !match key.as_str() {
         "durability" => new.durability != Durability::Async,
         "strict" => new.strict,
         "sync_count" => new.sync_count > old.sync_count,

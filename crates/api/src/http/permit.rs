@@ -9,7 +9,7 @@ use super::{
 use crate::{
     Action, ActionError, Backend, BackupRequest, Done, Snapshot,
     access::{Caller, Guarded, secrets},
-    audit::{AuditEntry, AuditResult, CONFIGURATION_READ, shortened},
+    audit::{AuditEntry, AuditResult, CONFIGURATION_READ, parts, shortened},
     codes,
 };
 use sempre_model::access::Role;
@@ -35,6 +35,7 @@ impl Deref for Permit {
 struct Pending<'a> {
     backend: &'a dyn Backend,
     entry: AuditEntry,
+    text: String,
     is_repeated: bool,
 }
 
@@ -44,7 +45,9 @@ impl Drop for Pending<'_> {
         let is_same =
             |it: &AuditEntry| (&it.name, &it.request, &it.result) == (name, request, result);
         if !self.is_repeated || !self.backend.audit_log().entries.iter().any(is_same) {
-            self.backend.audit(self.entry.clone());
+            for request in parts(&self.text) {
+                self.backend.audit(AuditEntry { request, ..self.entry.clone() });
+            }
         }
     }
 }
@@ -138,13 +141,20 @@ impl Permit {
     ) -> Result<T, ActionError> {
         let state = self.backend.snapshot().record;
         let text = request.describe(&state);
-        self.require(request.role(&state), &text)?;
+        self.require(request.role(&state), &text).map_err(|error| {
+            match request.restricted_setting(&state) {
+                Some(name) if self.has(Role::Operator) => {
+                    error.next(format!("Ask an admin to change `{}`.", shortened(&name)))
+                }
+                _ => error,
+            }
+        })?;
         let _slot = self.actions.try_acquire().map_err(|_| overloaded("actions", ACTIONS_MAX))?;
         if request.is_routine() {
             return work(request).await;
         }
         let (entry, is_repeated) = (self.entry(&text, AuditResult::Unknown), request.is_repeated());
-        let mut pending = Pending { backend: &*self.backend, entry, is_repeated };
+        let mut pending = Pending { backend: &*self.backend, entry, text, is_repeated };
         let result = work(request).await;
         let code = result.as_ref().err().map(|error| error.code);
         // The error's own text may quote a secret of the request.

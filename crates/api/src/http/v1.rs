@@ -114,7 +114,14 @@ pub(crate) async fn patch_config(Extension(shared): Extension<Context>, body: Bo
 }
 
 async fn change_config(shared: &Permit, body: Body) -> Handled {
-    let body = response::read_json(body).await?;
+    let mut body = response::read_json(body).await?;
+    // The document of `GET /v1/config` can be written back.
+    if let Some(fields) = body.as_object_mut() {
+        fields.retain(|key, _| {
+            !["record_version", "pending_restart", "member_parameters", "message"]
+                .contains(&key.as_str())
+        });
+    }
     let change: ConfigChange = serde_json::from_value(body).map_err(|why| {
         codes::BAD_REQUEST.error("the configuration was not changed", why.to_string())
     })?;

@@ -64,6 +64,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status) -> Vec<Warning> {
     super::software::warnings(snapshot, &mut found);
     snapshot.with_view(|view| super::slots::warnings(view, &mut found));
     certificate(snapshot, &mut found);
+    tokens(snapshot, &mut found);
     found.extend(crate::rotation::warning(snapshot));
     repositories::warnings(snapshot, &status.repositories, &mut found);
     snapshot.with_view(|view| super::rollback::warnings(view, &mut found));
@@ -282,6 +283,30 @@ fn sync_set(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
             ),
             "no action is needed unless this persists",
         ));
+    }
+}
+
+/// Warns from a week before the expiry of a viewer's token, which a standalone router may depend on.
+fn tokens(snapshot: &Snapshot, found: &mut Vec<Warning>) {
+    const WEEK_MS: u64 = 7 * 86_400_000;
+    let (state, now) = (&snapshot.record, snapshot.now_unix_ms);
+    let is_needed = state.policy.restrict_anonymous_reads && state.capabilities().hba;
+    for (name, token) in state
+        .access
+        .iter()
+        .filter(|(_, it)| is_needed && it.role == sempre_model::access::Role::Viewer)
+    {
+        let Some(expires) = token.expires_unix_ms else { continue };
+        if now + WEEK_MS.min(expires.saturating_sub(token.created_unix_ms) / 10) >= expires {
+            found.push(warning(
+                format!(
+                    "the token of {name} {}",
+                    if now < expires { "expires soon" } else { "has expired" }
+                ),
+                "a standalone router with an expired token admits no remote client",
+                format!("give its holder a new token, and run `sempre access remove {name}`"),
+            ));
+        }
     }
 }
 

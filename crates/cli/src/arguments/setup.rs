@@ -118,7 +118,11 @@ pub struct SetupArgs {
     /// PostgreSQL and MariaDB: a network that may connect, such as `10.0.0.0/24`; may be repeated
     /// [default with --app-user: the networks of this member's addresses]
     #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
+    #[arg(value_parser = |text: &str| text.parse().map(|Network(it)| it))]
     pub allow: Vec<IpNet>,
+    /// The networks are the proposed ones, so they must not widen the access of an existing user.
+    #[arg(skip)]
+    pub allow_is_proposed: bool,
     /// Create the backup repository `main` in this directory, which this member serves to the others
     #[arg(long, value_name = "DIR", group = "repository")]
     pub backup_dir: Option<PathBuf>,
@@ -143,4 +147,15 @@ pub struct SetupArgs {
     /// How far back the repository can restore. Older backups are removed [default: 14d]
     #[arg(long, value_name = "DURATION", requires = "repository")]
     pub backup_keep: Option<String>,
+}
+
+/// A network, or a single address.
+pub struct Network(pub IpNet);
+
+impl std::str::FromStr for Network {
+    type Err = ipnet::AddrParseError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse::<std::net::IpAddr>().map_or_else(|_| text.parse(), |it| Ok(it.into())).map(Self)
+    }
 }

@@ -37,9 +37,13 @@ pub async fn run(
     account: Option<Account>,
 ) -> Result<(), Fail> {
     let (client, status) = until_serving(global, plan).await?;
-    if !how.allow.is_empty() && plan.engine.capabilities().hba {
-        allow(global, &client, how, plan).await?;
+    if how.cluster.iter().any(|name| *name != status.cluster) {
+        return Err(super::unusable(
+            format!("the cluster's name is {}", status.cluster),
+            "Remove --cluster.",
+        ));
     }
+    allow(global, &client, how, plan, !how.allow_is_proposed).await?;
     if (how.backup_dir.is_some() || how.backup_s3.is_some()) && status.repositories.is_empty() {
         create_repository(global, &client, how, plan).await?;
     }
@@ -55,8 +59,23 @@ pub async fn run(
         let done =
             client.act(&Action::Application(ApplicationRequest::Create(account.clone()))).await?;
         eprintln!("{}", done.message);
-        let Account { user, database, password, .. } = account;
-        let is_shown = done.data["created"] == true && how.app_password_file.is_none();
+        let Account { user, database, password, networks } = account;
+        let is_new = done.data["created"] == true;
+        if is_new
+            && how.allow_is_proposed
+            && let Err(error) = allow(global, &client, how, plan, true).await
+        {
+            eprintln!(
+                "warning: {user} has no rule; repeat the command with --allow: {}",
+                error.summary()
+            );
+        }
+        if !is_new && !how.allow_is_proposed && !networks.is_empty() {
+            eprintln!(
+                "warning: --allow does not change the hosts of {user}; use RENAME USER or CREATE USER"
+            );
+        }
+        let is_shown = is_new && how.app_password_file.is_none();
         let login = if is_shown { format!("{user}:{password}@") } else { format!("{user}@") };
         url = url.replacen("/DATABASE", &format!("/{database}"), 1).replacen("USER@", &login, 1);
     }
@@ -96,6 +115,7 @@ async fn until_serving(global: &GlobalOptions, plan: &Plan) -> Result<(Client, S
     };
     let answered = tokio::time::timeout(STALL_LIMIT, until(&|_| true)).await;
     let (client, _) = answered.map_err(|_| stalled(String::new()))?;
+    check_certificate_files(&client, plan).await?;
     let serves = |status: &Status| {
         let own = status.members.iter().find(|member| member.name == *me);
         status.has_writable_source()
@@ -116,17 +136,49 @@ async fn until_serving(global: &GlobalOptions, plan: &Plan) -> Result<(Client, S
     Err(stalled(warnings.iter().map(|it| format!("; {}: {}", it.what, it.why)).collect()))
 }
 
+/// A server does not start without the certificate files that the cluster's parameters name.
+async fn check_certificate_files(client: &Client, plan: &Plan) -> Result<(), Fail> {
+    if plan.config.kind == sempre_model::MemberKind::Witness {
+        return Ok(());
+    }
+    let config = client.config().await?;
+    for name in ["ssl_cert_file", "ssl_key_file", "ssl_ca_file"] {
+        let file = std::path::Path::new(config["parameters"][name].as_str().unwrap_or_default());
+        let is_cloned = file.is_relative()
+            || file.starts_with(sempre_member::MemberDir::new(&plan.config).data());
+        if !is_cloned && file.try_exists().is_ok_and(|exists| !exists) {
+            let why = format!(
+                "the cluster's `{name}`, {}, does not exist on this machine",
+                file.display()
+            );
+            return Err(Fail::new(
+                "the setup is not finished",
+                why,
+                "Install the file, and repeat the command.",
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Adds a rule for each network. In a new cluster, they replace the rule that admits all networks.
 async fn allow(
     global: &GlobalOptions,
     client: &Client,
     how: &SetupArgs,
     plan: &Plan,
+    may_widen: bool,
 ) -> Result<(), Fail> {
+    if how.allow.is_empty() || !plan.engine.capabilities().hba {
+        return Ok(());
+    }
     let (before, is_shared) = hba::current(global, client).await?;
     let mut rules = before.clone();
     if !is_shared && plan.adopted().is_none() {
         rules.retain(|rule| !hba::is_same(rule, OPEN_RULE));
+    }
+    if !may_widen && rules == before {
+        return Ok(());
     }
     let [database, user] = [&how.app_database, &how.app_user].map(|name| match name {
         Some(name) if is_shared => format!("\"{name}\""),
@@ -143,6 +195,7 @@ async fn allow(
                 );
                 return Err(Fail::new("the setup is not finished", why, next));
             }
+            Some(_) if how.allow_is_proposed => {}
             Some(earlier) => {
                 eprintln!("{network} gets no rule, because this one applies: {earlier}")
             }

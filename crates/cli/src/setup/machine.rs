@@ -1,4 +1,4 @@
-//! What `sempre setup` finds out about this machine.
+//! The name, the addresses and the networks of this machine.
 
 use ipnet::IpNet;
 use nix::{ifaddrs::getifaddrs, net::if_::InterfaceFlags, sys::socket::SockaddrStorage};

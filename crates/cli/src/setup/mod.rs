@@ -217,6 +217,11 @@ fn steps(global: &GlobalOptions, how: &SetupArgs, plan: &Plan, starts: bool) -> 
             ));
         }
     }
+    if plan.is_member
+        && (!how.set.is_empty() || how.topology.is_some() || how.database.options().is_some())
+    {
+        all.push("not apply --set, --topology and the options of a new database, because the cluster exists".into());
+    }
     if starts {
         all.extend(plan.displaced().map(|it| {
             format!("stop the server in {}, and keep its files", it.server.data_dir.display())
@@ -227,7 +232,10 @@ fn steps(global: &GlobalOptions, how: &SetupArgs, plan: &Plan, starts: bool) -> 
         );
         all.push("enable and start sempre.service".into());
     }
-    all.extend(how.allow.iter().map(|network| format!("let {network} connect with a password")));
+    let condition = if how.allow_is_proposed { ", if the user is new" } else { "" };
+    all.extend(
+        how.allow.iter().map(|network| format!("let {network} connect with a password{condition}")),
+    );
     let place =
         how.backup_dir.as_ref().map(|it| it.display().to_string()).or(how.backup_s3.clone());
     let [every, keep] =

@@ -98,7 +98,9 @@ impl Plan {
             }
         }
         if token.is_none() {
-            fill(&mut how.cluster, how.yes || identity.is_some(), "Cluster name", "main")?;
+            if identity.is_none() {
+                fill(&mut how.cluster, how.yes, "Cluster name", "main")?;
+            }
             // The answers of an unfinished run are not stored, so a repeated run asks again.
             offer(how, how.yes, engine)?;
         }

@@ -1,7 +1,10 @@
 //! The questions of `sempre setup`. A flag answers its question.
 
 use super::machine;
-use crate::{arguments::SetupArgs, fail::Fail};
+use crate::{
+    arguments::{SetupArgs, setup::Network},
+    fail::Fail,
+};
 use sempre_model::Engine;
 use std::{
     fmt::Display,
@@ -59,7 +62,9 @@ pub fn offer(how: &mut SetupArgs, yes: bool, engine: Engine) -> Result<(), Fail>
         if how.allow.is_empty() && engine.capabilities().checks_client_address {
             let own: Vec<_> =
                 machine::networks_of(&how.addresses).iter().map(ToString::to_string).collect();
-            how.allow = ask(yes, "Networks that may connect", &own.join(","))?;
+            let answer = ask(yes, "Networks that may connect", &own.join(","))?;
+            how.allow = answer.into_iter().map(|Network(it)| it).collect();
+            how.allow_is_proposed = how.allow.iter().map(ToString::to_string).eq(own);
         }
     }
     if how.backup_s3.is_none() {

@@ -12,6 +12,7 @@ use sempre_model::cluster_state::Cause;
 /// The size of a graph's own coordinates.
 const WIDTH: f64 = 1000.0;
 const HEIGHT: f64 = 100.0;
+const DAY_MS: u64 = 86_400_000;
 
 pub fn render(view: &View, samples: &[Sample]) -> Markup {
     let is_set = view.snapshot.record.is_replica_set();
@@ -22,7 +23,7 @@ pub fn render(view: &View, samples: &[Sample]) -> Markup {
     let commits = if is_set { "Writes per second" } else { "Commits per second" };
     let graphs = [
         graph(view, samples, commits, 1.0, |it| it.commits_per_s, |value| format!("{value:.1}")),
-        graph(view, samples, "Largest replication lag", 0.0, |it| Some(it.lag? as f64), lag),
+        graph(view, samples, "Largest replication lag", 1.0, |it| Some(it.lag? as f64), lag),
         graph(
             view,
             samples,
@@ -59,7 +60,8 @@ fn graph(
 ) -> Markup {
     let [from, to] = [samples.first(), samples.last()].map(|it| it.map_or(0, |it| it.at_unix_ms));
     let changes = view.snapshot.record.history.iter();
-    let changes = changes.filter(|it| it.cause != Cause::Bootstrap && it.at_unix_ms >= from);
+    let changes = changes.filter(|it| it.cause != Cause::Bootstrap && it.at_unix_ms + DAY_MS >= to);
+    let from = changes.clone().map(|change| change.at_unix_ms).fold(from, u64::min);
     let to = changes.clone().map(|change| change.at_unix_ms).fold(to, u64::max);
     let peak =
         samples.iter().filter_map(value).reduce(f64::max).map(|peak| peak.max(smallest_scale));

@@ -35,7 +35,7 @@ pub fn render(view: &View, listings: &ByRepository, state: &UndoState) -> Markup
             h1 { "Undo" }
             p { "Restore a table or a database under a new name. Existing data does not change." }
         }
-        div.optional { @if let Some(running) = &state.job { (job(running)) } }
+        div.optional { @if let Some(running) = &state.job { (job(view, running)) } }
         @for status in &view.status.repositories {
             @let listed = listings.get(&Some(status.name.clone())).map(|listed| &listed.result);
             @let listing = listed.and_then(|listed| listed.as_ref().ok()?.as_ref());
@@ -68,7 +68,7 @@ pub fn render(view: &View, listings: &ByRepository, state: &UndoState) -> Markup
     }
 }
 
-fn job(job: &UndoJob) -> Markup {
+fn job(view: &View, job: &UndoJob) -> Markup {
     let title = match &job.request {
         UndoRequest::Restore { database, table, into, .. } => {
             format!("Restore of {} as {into}", table.as_ref().unwrap_or(database))
@@ -88,14 +88,16 @@ fn job(job: &UndoJob) -> Markup {
                 }
                 @if job.succeeded.is_none() { button data-dialog="cancel_undo" { "End…" } }
             }
-            p.note { "Began at " (show_time_short(job.began_unix_ms)) }
+            p.note { "Began " (super::parts::ago(view, job.began_unix_ms)) }
             @if job.succeeded.is_none() && matches!(job.request, UndoRequest::Restore { .. }) {
                 div.progress {
                     span {
-                        @if job.percent < 100 { "Fetching the backup: " (job.percent) " %" }
+                        // A private server may read the backup on demand, which has no percentage.
+                        @if job.percent == 0 { "Reading the backup and the log" }
+                        @else if job.percent < 100 { "Fetching the backup: " (job.percent) " %" }
                         @else { "Replaying the log and copying the rows" }
                     }
-                    (meter(job.percent, 100))
+                    @if job.percent > 0 { (meter(job.percent, 100)) }
                 }
             }
             @for line in &job.output { p { (prose(line)) } }

@@ -1,4 +1,4 @@
-//! What the clients of an adopted MongoDB server keep.
+//! The clients of an adopted MongoDB server.
 
 use super::{set_up, words};
 use crate::{

@@ -26,6 +26,7 @@ fn mail_server(port: u16) -> Arc<Mutex<String>> {
                 let reply = match line.split(' ').next().unwrap() {
                     "EHLO" => "250-hello\r\n250 AUTH PLAIN",
                     "AUTH" => "235 accepted",
+                    "RCPT" if line.contains("gone@") => "550 no such user",
                     "MAIL" | "RCPT" | "." => "250 accepted",
                     "DATA" => "354 go on",
                     "QUIT" => "221 bye",
@@ -51,6 +52,9 @@ fn switchover_is_reported_by_mail_and_to_discord_and_teams() {
     cluster.ok(&["webhook", "add", "mail", &format!("{url}&tls=required")]);
     cluster.refused(&["webhook", "test", "mail"], "STARTTLS");
     assert!(!mail.lock().unwrap().contains("AUTH"), "the password was sent unencrypted");
+    cluster.ok(&["webhook", "add", "mail", &format!("{url},gone@example.org")]);
+    cluster.refused(&["webhook", "test", "mail"], "except for recipient 3");
+    assert_eq!(std::mem::take(&mut *mail.lock().unwrap()).matches("Subject:").count(), 2);
     cluster.ok(&["webhook", "add", "mail", &url]);
     for name in ["discord", "teams"] {
         cluster.ok(&["webhook", "add", name, &format!("http://127.0.0.1:{}/#{name}", port + 1)]);

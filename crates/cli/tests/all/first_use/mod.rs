@@ -1,17 +1,28 @@
 //! The way from a stock server to a cluster that a team uses.
 
 mod adoption;
+mod certificates;
 mod console;
 mod engines;
 mod machines;
 mod mail;
 mod smoke;
+mod team;
 
 use crate::common::cluster::Cluster;
 use serde_json::{Value, json};
 
 fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
+}
+
+/// A running PostgreSQL cluster with the member `m1`.
+fn single_member() -> Cluster {
+    let mut cluster = Cluster::configure(vec![crate::common::cluster::data("m1")]);
+    cluster.ok_at("m1", &["init"]);
+    cluster.run("m1");
+    cluster.primary_is("m1");
+    cluster
 }
 
 /// Runs `sempre setup` as on a machine without systemd, and returns the result of its second run.

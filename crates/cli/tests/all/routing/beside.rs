@@ -15,7 +15,7 @@ use std::{
 };
 
 /// `sempre route run`; killed when dropped.
-pub struct StandaloneRouter(Child);
+pub struct StandaloneRouter(pub Child);
 
 impl Drop for StandaloneRouter {
     fn drop(&mut self) {
