@@ -51,7 +51,7 @@ Architecture: $architecture
 Maintainer: ${SEMPRE_PACKAGE_MAINTAINER:-sempre maintainers <root@localhost>}
 Installed-Size: $(du -sk --apparent-size "$usr" | cut -f 1)
 Depends: libc6 (>= $glibc), libgcc-s1, init-system-helpers
-Recommends: dbus
+Recommends: dbus, openssh-client, tzdata
 Suggests: postgresql | mariadb-server | mysql-server, fuse3
 Section: database
 Priority: optional

@@ -17,6 +17,7 @@ new_mariadb=false
 [ -x /usr/bin/etcd ] || missing="$missing etcd-server"
 [ -x /usr/sbin/haproxy ] || missing="$missing haproxy"
 [ -x /usr/bin/pgbackrest ] || missing="$missing pgbackrest"
+[ -x /usr/bin/rclone ] || missing="$missing rclone"
 [ -x /usr/sbin/mariadbd ] || { missing="$missing mariadb-server"; new_mariadb=true; }
 [ -e /usr/lib/galera/libgalera_smm.so ] || missing="$missing galera-4"
 [ -x /usr/sbin/keepalived ] || missing="$missing keepalived"

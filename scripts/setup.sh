@@ -63,6 +63,7 @@ if [ "$for_test" = true ]; then
     have faketime || missing+=(faketime)
     have fusermount3 || missing+=(fuse3)
     have restic || missing+=(restic)
+    [ -d /usr/share/zoneinfo/Asia ] || missing+=(tzdata)
     have shellcheck || missing+=(shellcheck)
 fi
 if [ "$for_mariadb" = true ]; then
@@ -77,6 +78,7 @@ if [ "$for_full" = true ]; then
     have c++ || missing+=(g++)
     have bzip2 || missing+=(bzip2)
     have strace || missing+=(strace)
+    have ssh || missing+=(openssh-client)
     have debootstrap || missing+=(debootstrap)
 fi
 

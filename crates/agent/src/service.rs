@@ -48,6 +48,7 @@ use sempre_consensus::Consensus;
 use sempre_decide::{detect, leader, operations::reinit_request};
 use sempre_engine::{
     AgentSnapshot, Driver, Host, Instance,
+    no_database::expect_database,
     validate::{self, configuration},
 };
 use sempre_member::clock;
@@ -444,14 +445,22 @@ impl Backend for Service {
     async fn backups(&self, request: BackupRequest) -> Result<serde_json::Value, ActionError> {
         let engine = validate::backup_engine(self.driver)?;
         let (consensus, snapshot) = (self.consensus.clone(), self.snapshot.clone());
-        let (access, peers) = (self.repositories.clone(), self.host.peers.clone());
-        BackupRequestHandler { engine, consensus, snapshot, access, peers }.answer(request).await
+        let (access, host) = (self.repositories.clone(), self.host.clone());
+        BackupRequestHandler { engine, consensus, snapshot, access, host }.answer(request).await
+    }
+
+    async fn browse(
+        &self,
+        request: sempre_model::backup::browse::BrowseRequest,
+    ) -> Result<sempre_api::backup::Browsed, ActionError> {
+        self.repositories.browse(&self.record(), request).await
     }
 
     async fn upgrade(
         &self,
         request: sempre_api::upgrade::UpgradeRequest,
     ) -> Result<sempre_api::upgrade::UpgradeState, ActionError> {
+        expect_database(self.driver.engine())?;
         self.upgrade_step(request).await
     }
 
@@ -460,6 +469,7 @@ impl Backend for Service {
         request: sempre_api::compare::CompareRequest,
     ) -> Result<sempre_api::compare::CompareReport, ActionError> {
         self.check_feature_level(sempre_model::FeatureLevel::VERIFIED_COPIES)?;
+        expect_database(self.driver.engine())?;
         self.comparer.clone().answer(request).await
     }
 
@@ -467,6 +477,7 @@ impl Backend for Service {
         &self,
         request: sempre_api::site::SiteRequest,
     ) -> Result<sempre_api::site::SiteAnswer, ActionError> {
+        expect_database(self.driver.engine())?;
         self.site_request(request).await
     }
 

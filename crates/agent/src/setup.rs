@@ -114,7 +114,10 @@ fn check_new_cluster(
     (driver, topology): (&dyn Driver, Topology),
     policy: &Policy,
 ) -> Result<()> {
-    check_first(config)?;
+    match driver.engine().has_database() {
+        true => check_first(config)?,
+        false => refuse_existing_member(&MemberDir::new(config))?,
+    }
     policy.validate()?;
     for net in policy.virtual_ips.iter() {
         sempre_virtual_ip::locate(net).map_err(|why| {

@@ -87,6 +87,7 @@ impl ConnectionStrings {
     pub fn of(state: &ClusterState) -> Self {
         let virtual_ip = state.policy.virtual_ips.iter().next().map(|net| net.addr().to_string());
         let scheme = state.capabilities().url_scheme;
+        let needs_tls = state.parameters.get("net.tls.mode").is_some_and(|it| it == "requireTLS");
         let url = |port: fn(Ports) -> u16, options: &str| {
             let hosts = state.data_members().filter_map(|member| {
                 let host = virtual_ip.as_ref().unwrap_or(&member.paths.first()?.host);
@@ -94,7 +95,12 @@ impl ConnectionStrings {
             });
             let most = if virtual_ip.is_some() { 1 } else { usize::MAX };
             let hosts = hosts.take(most).collect::<Vec<_>>().join(",");
-            format!("{scheme}://USER@{hosts}/DATABASE{options}")
+            let tls = match (needs_tls, options.is_empty()) {
+                (false, _) => "",
+                (true, true) => "?tls=true",
+                (true, false) => "&tls=true",
+            };
+            format!("{scheme}://USER@{hosts}/DATABASE{options}{tls}")
         };
         let routed = |options| Self {
             read_write: url(|ports| ports.read_write, options),

@@ -53,6 +53,14 @@ pub trait Backend: Send + Sync + 'static {
     /// Executes a backup request.
     async fn backups(&self, request: BackupRequest) -> Result<serde_json::Value, ActionError>;
 
+    /// Lists a directory of a file snapshot, or reads a file.
+    async fn browse(
+        &self,
+        _request: sempre_model::backup::browse::BrowseRequest,
+    ) -> Result<crate::backup::Browsed, ActionError> {
+        Err(crate::codes::REFUSED.error("nothing was read", "there is no member"))
+    }
+
     /// Executes a step of a major upgrade.
     async fn upgrade(
         &self,

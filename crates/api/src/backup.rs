@@ -1,5 +1,6 @@
 //! Requests and responses of `/v1/backups`, and the status of repositories.
 
+pub mod copies;
 mod files;
 mod images;
 
@@ -47,7 +48,9 @@ pub enum BackupRequest {
         #[serde(default)]
         take_over: bool,
     },
-    /// Replaces the credentials of an S3 repository.
+    /// An operation on a copy of a repository.
+    Copy(copies::CopyRequest),
+    /// Replaces the credentials of a repository.
     Credentials {
         /// The repository's name.
         name: String,
@@ -409,3 +412,9 @@ pub struct ObjectLock {
     /// How long a new object is protected.
     pub retention_ms: u64,
 }
+
+/// Entries of a file snapshot, and the content of a requested file.
+pub type Browsed = (
+    Vec<sempre_model::backup::browse::SnapshotEntry>,
+    Box<dyn tokio::io::AsyncRead + Send + Unpin>,
+);

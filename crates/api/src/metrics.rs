@@ -8,6 +8,7 @@
 //! counter. That would rename counters such as `patroni_xlog_location` and `sempre_generation`.
 
 mod compare;
+mod copies;
 mod files;
 mod group;
 mod images;
@@ -42,15 +43,26 @@ pub fn render(snapshot: &Snapshot, pools: &[PoolView]) -> String {
         text: String::with_capacity(16 << 10),
         own: vec![("scope", snapshot.cluster_name().to_owned()), ("name", snapshot.me.to_string())],
     };
-    patroni(snapshot, &mut page);
-    cluster(snapshot, &status, &mut page);
-    members(snapshot, &status, &mut page);
-    replay::write(snapshot, &mut page);
-    compare::write(snapshot, &mut page);
-    group::write(snapshot, &mut page);
-    site::write(&status, &mut page);
+    if status.engine.has_database() {
+        patroni(snapshot, &mut page);
+        cluster(snapshot, &status, &mut page);
+        members(snapshot, &status, &mut page);
+        replay::write(snapshot, &mut page);
+        compare::write(snapshot, &mut page);
+        group::write(snapshot, &mut page);
+        site::write(&status, &mut page);
+    } else {
+        page.gauge(
+            "sempre_oddities",
+            "Number of warnings in the cluster status.",
+            status.oddities.len(),
+        );
+    }
     agent(snapshot, &mut page);
-    repositories::write(&status, &mut page);
+    if status.engine.has_database() {
+        repositories::write(&status, &mut page);
+    }
+    copies::write(&status, &mut page);
     files::write(&status, &mut page);
     images::write(&status, &mut page);
     pools::write(pools, &mut page);

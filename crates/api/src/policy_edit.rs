@@ -83,6 +83,7 @@ pub(crate) fn as_map(policy: &Policy) -> Map<String, Value> {
             map.insert("restrict_anonymous_reads".into(), policy.restrict_anonymous_reads.into());
             map.insert("route_tls".into(), policy.route_tls.into());
             map.insert("virtual_ips".into(), policy.virtual_ips.to_string().into());
+            map.extend(policy.text_keys().map(|(key, text)| (key.into(), text.into())));
             let follows = policy.virtual_ip_follows_primary;
             map.insert("virtual_ip_follows_primary".into(), follows.into());
             map
@@ -123,6 +124,15 @@ fn read_value(key: &str, present: &Value, value: &str) -> Result<Value, PolicyEr
             .parse::<u64>()
             .map(Value::from)
             .map_err(|_| bad(key, value, "expected a whole number")),
+        _ if Policy::default().text_keys().iter().any(|(name, _)| *name == key) => {
+            let checked = match key {
+                _ if value.is_empty() => Ok(()),
+                "backup_retention" => sempre_model::retention::parse(value).map(drop),
+                "schedule_time_zone" => sempre_decide::schedule::check_zone(value),
+                _ => sempre_decide::schedule::check(value),
+            };
+            checked.map(|()| value.into()).map_err(|why| bad(key, value, why))
+        }
         // The name of a zone is case-sensitive.
         _ if key == "preferred_zone" => Ok(Value::String(value.into())),
         _ => Ok(Value::String(value.to_ascii_lowercase())),
@@ -208,6 +218,12 @@ mod tests {
             preferred_member: "a".into(),
             failback_after_ms: 1,
             compare_interval_ms: 1,
+            backup_schedule: "a".into(),
+            drill_schedule: "a".into(),
+            verify_schedule: "a".into(),
+            compare_schedule: "a".into(),
+            schedule_time_zone: "a".into(),
+            backup_retention: "a".into(),
             backup_threads: 1,
             backup_old_wal: sempre_model::policy::OldWal::Keep,
             agent_restart_ms: 0,

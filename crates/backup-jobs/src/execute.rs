@@ -48,6 +48,15 @@ impl Task {
                 JobResult::Backup(with_progress(send, |p| files::back_up(&task, p)).await?)
             }
             Task::FilesDrill(task) => JobResult::Drill(files::scheduled_drill(&task).await?),
+            Task::Copy(task) => JobResult::Repository(
+                with_progress(send, |p| crate::copy::run(engine, &task, p)).await?,
+            ),
+            Task::Verify(location) => JobResult::Repository(
+                with_progress(send, |p| crate::verify::scheduled(engine, &location, p)).await?,
+            ),
+            Task::Browse(location, request) => {
+                crate::browse::answer(&location, request, send).await?
+            }
             Task::Image(task) => with_progress(send, |p| images::back_up(&task, p)).await?,
             Task::ImageDrill(task) => JobResult::Drill(images::scheduled_drill(&task).await?),
         })

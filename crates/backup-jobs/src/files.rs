@@ -148,13 +148,17 @@ pub(crate) async fn back_up(task: &FilesTask, progress: Arc<Progress>) -> Result
     if task.verifies_first {
         backups.files.damaged.extend(backups.files.check(progress.clone()).await?.known.objects);
     }
+    let session = sempre_image_backup::helper::FileSession::begin(&set.paths)?.map(Arc::new);
     let how = SnapshotSettings {
+        helper: session.clone().map(|it| it as _),
         full: request.full,
         max_bytes_per_s: task.max_bytes_per_s,
         threads: task.threads,
         baseline: backups.of_set(Some(&set.name)).baseline().await?,
     };
-    let snapshot = backups.files.back_up(set, how, progress).await?;
+    let snapshot = backups.files.back_up(set, how, progress).await;
+    let ended = session.map_or(Ok(()), |it| it.end());
+    let (snapshot, ()) = (snapshot?, ended?);
     let made = manifest(&snapshot);
     backups.snapshots.readable.push(snapshot);
     let (view, backups) = (backups.of_set(Some(&set.name)), &backups);

@@ -46,6 +46,12 @@ pub enum Task {
     Image(crate::images::ImageTask),
     /// Runs a restore drill of a disk image.
     ImageDrill(crate::images::SourceDrillTask),
+    /// Copies a repository.
+    Copy(crate::copy::CopyTask),
+    /// Verifies a repository or a copy.
+    Verify(RepositoryLocation),
+    /// Lists a directory of a snapshot, or reads a file.
+    Browse(RepositoryLocation, sempre_model::backup::browse::BrowseRequest),
 }
 
 /// The parameters of [`Task::Archive`].
@@ -208,6 +214,10 @@ pub enum JobResult {
     Drill(DrillReport),
     /// A trial restore found no fault. The text says why it has not replayed the log.
     Trial(Option<String>),
+    /// A copy or a verification has ended.
+    Repository(sempre_model::backup::copies::RepositoryReport),
+    /// The entries of a snapshot.
+    Entries(Vec<sempre_model::backup::browse::SnapshotEntry>),
 }
 
 /// The result of seeding a data directory.

@@ -5,7 +5,9 @@
 //! a restore drill. An engine supplies the rest by implementing [`BackupEngine`].
 
 mod audit;
+pub mod browse;
 mod clock;
+pub mod copy;
 mod drill;
 mod engine;
 mod error;
@@ -14,10 +16,12 @@ pub mod files;
 pub mod images;
 mod job;
 mod location;
+mod no_database;
 mod prune;
 mod safeguards;
 mod trial;
 pub mod undo;
+pub mod verify;
 pub mod worker;
 
 pub use clock::{show_time, unix_ms};
@@ -32,5 +36,8 @@ pub use job::{
     WorkerMessage, threads,
 };
 pub use location::{PeerEndpoint, RepositoryLocation, new_store};
-pub use prune::{MassDeletion, Pruned, backups_without_window, plan_prune, prune, retention};
+pub use no_database::NoDatabase;
+pub use prune::{
+    MassDeletion, Pruned, backups_without_window, plan_prune, prune, retention, retention_of_copy,
+};
 pub use sempre_file_backup::{Error as FilesError, Set as FileSet, Snapshot as FilesSnapshot};

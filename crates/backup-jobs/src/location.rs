@@ -2,7 +2,7 @@
 
 use sempre_backup::{
     Credentials, DirStore, Error, Remote, Repository, Result, RetryPolicy, S3, S3Config, Secret,
-    StaticKey, Store,
+    Sftp, StaticKey, Store,
 };
 use sempre_file_backup::Files;
 use sempre_model::{
@@ -74,7 +74,7 @@ impl RepositoryLocation {
     pub async fn open_inline(&self) -> Result<Repository> {
         match &self.store {
             StoreAt::Folder(path) => self.open_in(Arc::new(DirStore::new(path).here())).await,
-            StoreAt::S3(_) | StoreAt::Member(_) => self.open().await,
+            _ => self.open().await,
         }
     }
 
@@ -99,7 +99,7 @@ impl RepositoryLocation {
 
     /// A repository of the cluster, for a caller whose certificate is in the directory `tls`.
     pub fn in_cluster(state: &ClusterState, name: &str, tls: PathBuf) -> Option<Self> {
-        let known = state.backups.repositories.get(name)?;
+        let known = state.backups.repository_or_copy(name)?;
         let (store, key) = (known.store.clone(), known.key.clone());
         let next_key = state.backups.next_keys.get(name).cloned();
         let endpoint = PeerEndpoint::of(&store, state, tls);
@@ -128,6 +128,8 @@ fn store(at: &StoreAt, endpoint: Option<&PeerEndpoint>) -> Result<Arc<dyn Store>
         StoreAt::Folder(path) => Arc::new(DirStore::new(path)),
         StoreAt::S3(bucket) => Arc::new(s3(bucket)?),
         StoreAt::Member(_) => Arc::new(remote(at, endpoint)?),
+        StoreAt::Sftp(at) => Arc::new(Sftp::new((**at).clone(), RetryPolicy::default())),
+        StoreAt::Server(at) => Arc::new(Remote::on_server((**at).clone())),
     })
 }
 
@@ -142,6 +144,9 @@ fn remote(at: &StoreAt, endpoint: Option<&PeerEndpoint>) -> Result<Remote> {
 }
 
 fn s3(at: &Bucket) -> Result<S3> {
+    if let Some(service) = at.service {
+        return S3::of_service(service, at, RetryPolicy::default());
+    }
     let config = S3Config {
         endpoint: at.endpoint.clone(),
         region: at.region.clone().unwrap_or_else(|| REGION.to_owned()),
@@ -159,7 +164,8 @@ fn s3(at: &Bucket) -> Result<S3> {
         ca_pem: at.ca_pem.clone(),
         allow_http: at.allow_http,
     };
-    S3::new(&config, RetryPolicy::default())
+    let store = S3::new(&config, RetryPolicy::default())?;
+    Ok(if at.unconditional { store.without_conditions() } else { store })
 }
 
 /// The store for a new repository. A store in which two writers could both create the same object
@@ -169,7 +175,10 @@ pub async fn new_store(at: &StoreAt, endpoint: Option<&PeerEndpoint>) -> Result<
         remote(at, endpoint)?.look().await?;
     }
     if let StoreAt::S3(bucket) = at {
-        s3(bucket)?.probe().await?;
+        s3(&Bucket { unconditional: false, ..(**bucket).clone() })?.probe().await?;
+    }
+    if let StoreAt::Sftp(at) = at {
+        Sftp::new((**at).clone(), RetryPolicy::default()).probe().await?;
     }
     store(at, endpoint)
 }

@@ -6,10 +6,32 @@ use sempre_backup::{
     Backup, Repository, Retention, Verdict, mass_expiry_refusal, mass_trim_refusal,
     oldest_needed_wal,
 };
-use sempre_model::{Lsn, Policy, Timeline};
+use sempre_model::{Lsn, Policy, Timeline, retention::Rules};
 
-/// The retention rules of a policy.
-pub fn retention(policy: &Policy) -> Retention {
+/// The retention rules of a copy. Without rules of its own, it keeps everything.
+pub fn retention_of_copy(policy: &Policy, name: &str) -> Retention {
+    own_rules(policy, policy.own_retention(&[name]).unwrap_or_default())
+}
+
+fn own_rules(policy: &Policy, Rules { counts, window_ms }: Rules) -> Retention {
+    let [last, hourly, daily, weekly, monthly, yearly] = counts;
+    Retention {
+        last,
+        hourly,
+        daily,
+        weekly,
+        monthly,
+        yearly,
+        window_ms,
+        old_wal: policy.backup_old_wal,
+    }
+}
+
+/// The retention rules of the first of `names` that has its own, or else the general ones.
+pub fn retention(policy: &Policy, names: &[&str]) -> Retention {
+    if let Some(rules) = policy.own_retention(names) {
+        return own_rules(policy, rules);
+    }
     Retention {
         last: policy.backup_keep_last,
         hourly: policy.backup_keep_hourly,

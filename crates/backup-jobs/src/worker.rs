@@ -63,12 +63,8 @@ pub async fn run_to_completion(job: Job, on_progress: impl Fn(WorkerMessage)) ->
     outcome.unwrap_or_else(|| Err(Error::JobFailed("the worker process sent no report".into())))
 }
 
-async fn spawn_and_relay<K: Clone>(
-    key: &K,
-    job: &Job,
-    mut commits_wait: watch::Receiver<bool>,
-    reports: &mpsc::Sender<(K, Report)>,
-) -> std::io::Result<()> {
+/// Starts a worker, and sends it the job.
+pub(crate) async fn spawn(job: &Job) -> std::io::Result<tokio::process::Child> {
     let job = serde_json::to_string(job)? + "\n";
     let mut child = Command::new(PROGRAM)
         .arg("worker")
@@ -77,11 +73,21 @@ async fn spawn_and_relay<K: Clone>(
         .stderr(Stdio::inherit())
         .kill_on_drop(true)
         .spawn()?;
-    let mut input = child.stdin.take();
-    if let Some(input) = &mut input {
+    if let Some(input) = &mut child.stdin {
         input.write_all(job.as_bytes()).await?;
         input.flush().await?;
     }
+    Ok(child)
+}
+
+async fn spawn_and_relay<K: Clone>(
+    key: &K,
+    job: &Job,
+    mut commits_wait: watch::Receiver<bool>,
+    reports: &mpsc::Sender<(K, Report)>,
+) -> std::io::Result<()> {
+    let mut child = spawn(job).await?;
+    let mut input = child.stdin.take();
     if let Some(output) = child.stdout.take() {
         let mut lines = BufReader::new(output).lines();
         commits_wait.mark_changed();

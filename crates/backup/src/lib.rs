@@ -7,6 +7,7 @@ mod attempt;
 mod catalog;
 mod collect;
 mod configuration;
+pub mod copy;
 mod damage;
 mod error;
 mod file_set;
@@ -59,7 +60,7 @@ pub use source::{
 };
 pub use store::{
     Append, Credentials, DirStore, Listed, ObjectLock, Recent, Remote, RetryPolicy, S3, S3Config,
-    StaticKey, Store,
+    Sftp, StaticKey, Store,
 };
 pub use task::{at_most, concurrently, resume_panic, share};
 pub use usage::Usage;

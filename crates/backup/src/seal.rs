@@ -287,6 +287,23 @@ impl Opener {
     }
 }
 
+/// Authenticates all frames of an object, without decompressing them.
+pub fn authenticate(keys: &Keys, kind: Kind, name: &str, object: &[u8]) -> Result<()> {
+    let (opener, mut at) = (Opener::new(keys, kind, name, object)?, HEADER_BYTES);
+    while at == HEADER_BYTES || at < object.len() {
+        let frame = object[at..]
+            .split_first_chunk::<LENGTH_BYTES>()
+            .and_then(|(length, rest)| rest.get(..u32::from_le_bytes(*length) as usize));
+        let mut frame = frame.ok_or_else(|| opener.damaged("it is truncated"))?.to_vec();
+        opener
+            .key
+            .open_in_place(nonce(at as u64), Aad::from(&opener.context), &mut frame)
+            .map_err(|_| opener.damaged("its checksum is wrong"))?;
+        at += LENGTH_BYTES + frame.len();
+    }
+    Ok(())
+}
+
 /// Opens an object with one frame.
 pub fn open(keys: &Keys, kind: Kind, name: &str, object: &[u8]) -> Result<Vec<u8>> {
     let opener = Opener::new(keys, kind, name, object)?;

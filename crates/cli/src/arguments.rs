@@ -4,7 +4,8 @@
 #[cfg(test)]
 mod advice;
 mod backup;
-mod files;
+pub mod copies;
+pub mod files;
 mod images;
 mod plan;
 #[cfg(test)]
@@ -89,9 +90,9 @@ pub enum Task {
         /// Cluster name [default: `main`, `standby` with --standby-of, or the name in the backup]
         #[arg(long, value_name = "NAME")]
         cluster: Option<String>,
-        /// Database engine: `postgresql`, `mariadb`, `mysql` or `mongodb` (see docs/engines/README.md)
-        /// [default: `postgresql`, or the engine of the primary site]
-        #[arg(long, value_name = "ENGINE", value_parser = engine)]
+        /// Database engine: `postgresql`, `mariadb`, `mysql` or `mongodb` (see docs/engines/README.md),
+        /// or `none` to back up only files and images [default: `postgresql`, or the engine of the primary site]
+        #[arg(long, value_name = "ENGINE", value_parser = engine_or_none)]
         engine: Option<Engine>,
         /// Create the standby site of the cluster on which `sempre site token` printed this token,
         /// or of the unmanaged server `ENGINE://SUPERUSER@HOST:PORT`
@@ -342,7 +343,7 @@ pub enum Task {
     Doctor {
         /// Before `init` or `join`: the database engine to check for [default: that of the cluster,
         /// or the one that the config file implies]
-        #[arg(long, value_name = "ENGINE", value_parser = engine)]
+        #[arg(long, value_name = "ENGINE", value_parser = engine_or_none)]
         engine: Option<Engine>,
         /// Before `join`: also check the members that this join token names. The token stays valid
         #[arg(long, value_name = "TOKEN")]
@@ -501,6 +502,10 @@ pub enum PrimaryFact {
     AgentPid,
     /// The path of its config file
     Config,
+}
+
+fn engine_or_none(text: &str) -> Result<Engine, String> {
+    if text == "none" { Ok(Engine::None) } else { engine(text).map_err(|why| why + ", `none`") }
 }
 
 fn engine(text: &str) -> Result<Engine, String> {

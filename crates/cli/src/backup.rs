@@ -4,8 +4,9 @@ use crate::{
     arguments::{BackupTask, Location},
     backup_requests::{self, REQUEST_TIMEOUT, RequestState, ask},
     connect::GlobalOptions,
+    copies,
     fail::Fail,
-    files, images, location, show, terminal,
+    files, images, location, retention, show, terminal,
 };
 use sempre_api::{
     BackupRequest, Client, ClientError, Status,
@@ -27,6 +28,9 @@ struct Listings {
 
 /// Runs a subcommand.
 pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
+    if let BackupTask::Files { task } = task {
+        return files::run(global, task).await;
+    }
     let client = match &task {
         BackupTask::List { repository, location } => {
             return list(global, listings(global, repository.clone(), location).await?);
@@ -51,24 +55,41 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
         _ => global.client()?,
     };
     match task {
-        BackupTask::Init { name, folder, on, bucket, members } => {
+        BackupTask::Init { name, folder, on, copy_of, bucket, members } => {
             let store = bucket.read()?.unwrap_or(StoreAt::Folder(folder.unwrap_or_default()));
-            init(global, &client, name, served_by(on, store), members).await
+            match copy_of {
+                Some(from) => {
+                    copies::add(
+                        global,
+                        &client,
+                        (name, from),
+                        (served_by(on, store), None),
+                        members,
+                    )
+                    .await
+                }
+                None => init(global, &client, name, served_by(on, store), members).await,
+            }
         }
-        BackupTask::Attach { name, on, members, take_over, location } => {
+        BackupTask::Attach { name, on, members, take_over, copy_of, location } => {
             let RepositoryLocation { store, key, .. } = location.require(global)?;
             let store = served_by(on, store);
+            if let Some(from) = copy_of {
+                return copies::add(global, &client, (name, from), (store, Some(key)), members)
+                    .await;
+            }
             let message = format!("repository {name} in {store} is attached");
             let request = BackupRequest::Attach { name, store, key, members, take_over };
             ask(global, &client, &request, &message).await?;
             eprintln!("next: `sempre backup run`");
             Ok(())
         }
-        BackupTask::Credentials { repository, credentials } => {
+        BackupTask::Credentials { repository, server_token, credentials } => {
             let RepositoryLocation { name, mut store, .. } =
                 location::from_cluster(global, repository).await?;
-            if let StoreAt::S3(bucket) = &mut store {
-                credentials.apply(bucket)?;
+            match server_token {
+                Some(file) => store = crate::stores::read_server_token(&file)?,
+                None => credentials.apply_to(&mut store)?,
             }
             let message = format!("the credentials of {name} are replaced");
             ask(global, &client, &BackupRequest::Credentials { name, store }, &message).await
@@ -81,14 +102,20 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
         BackupTask::Run { files: Some(name), full, .. } => {
             files::make(global, &client, name, full).await
         }
-        BackupTask::Files { task } => files::run(global, &client, task).await,
+        BackupTask::Copy(how) => copies::run(global, &client, how).await,
+        BackupTask::Retention { name, rules } => {
+            retention::run(global, &client, name, &rules.join(" ")).await
+        }
         BackupTask::Run { images: Some(name), full, .. } => {
             images::back_up(global, &client, name, full).await
         }
         BackupTask::Images { task } => images::run(global, &client, task).await,
-        BackupTask::Run { repository, member, full, .. } => {
-            make(global, &client, BackupRequest::Run { repository, member, full }).await
-        }
+        BackupTask::Run { repository, member, full, .. } => match client.status().await {
+            Ok(status) if !status.engine.has_database() => {
+                make_all(global, &client, status, repository, full).await
+            }
+            _ => make(global, &client, BackupRequest::Run { repository, member, full }).await,
+        },
         BackupTask::Cancel { repository, files, images, drill } => {
             let message = format!("the {} was cancelled", if drill { "drill" } else { "backup" });
             let request = BackupRequest::Cancel { repository, files, images, drill };
@@ -116,6 +143,8 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
         | BackupTask::Show { .. }
         | BackupTask::Verify { .. }
         | BackupTask::Find(_)
+        | BackupTask::Files { .. }
+        | BackupTask::Machines { .. }
         | BackupTask::Prune { .. } => Ok(()),
         BackupTask::Accept { backup, repository } => {
             let message = format!("the alarms of {backup} are accepted");
@@ -163,7 +192,7 @@ async fn init(
     let message = format!("repository {name} was created in {store}");
     ask(global, client, &BackupRequest::Init { name, store, members }, &message).await?;
     eprintln!(
-        "next: `sempre backup run` takes the first base backup; `sempre backup key` prints the key, which you should store off-site"
+        "next: `sempre backup run` takes the first backup; `sempre backup key` prints the key, which you should store off-site"
     );
     Ok(())
 }
@@ -174,6 +203,36 @@ fn served_by(member: Option<sempre_model::MemberId>, store: StoreAt) -> StoreAt 
         (Some(member), StoreAt::Folder(folder)) => StoreAt::Member(OnMember { member, folder }),
         (_, store) => store,
     }
+}
+
+/// Backs up every file set and image. A failure does not stop the others.
+async fn make_all(
+    global: &GlobalOptions,
+    client: &Client,
+    status: Status,
+    only: Option<String>,
+    full: bool,
+) -> Result<(), Fail> {
+    let mut results = Vec::new();
+    for repository in
+        status.repositories.into_iter().filter(|it| only.iter().all(|name| *name == it.name))
+    {
+        for set in repository.files {
+            results.push(files::make(global, client, set.name, full).await);
+        }
+        for image in repository.images {
+            results.push(images::back_up(global, client, image.name, full).await);
+        }
+    }
+    if results.is_empty() {
+        return Err(Fail::coded(
+            codes::REFUSED,
+            "nothing was backed up",
+            "there is no file set and no image",
+        )
+        .next("Run `sempre backup files add NAME --path PATH`."));
+    }
+    results.into_iter().collect()
 }
 
 async fn make(global: &GlobalOptions, client: &Client, request: BackupRequest) -> Result<(), Fail> {

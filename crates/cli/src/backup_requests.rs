@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The request timeout. Listing a repository with many objects takes a while.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval at which the progress of a backup is polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Sends a request, and prints `message` or the whole answer as JSON.
 pub async fn ask(
@@ -77,5 +77,23 @@ pub fn print_findings(made: &BackupResult) {
     if let Some(alarm) = &made.earlier_alarm {
         let (id, words) = (&alarm.backup, alarm.words.join("; "));
         eprintln!("note: retention removes nothing until `sempre backup accept {id}`: {words}");
+    }
+}
+
+/// The named member, or else the only one.
+pub async fn member_or_only(
+    client: &Client,
+    named: Option<sempre_model::MemberId>,
+) -> Result<sempre_model::MemberId, Fail> {
+    if let Some(named) = named {
+        return Ok(named);
+    }
+    match &client.status().await?.members[..] {
+        [only] => Ok(only.name.clone()),
+        _ => Err(Fail::usage(
+            "nothing was added",
+            "the cluster has several members",
+            "Name one with --member.",
+        )),
     }
 }

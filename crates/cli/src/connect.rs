@@ -43,7 +43,12 @@ pub struct GlobalOptions {
 impl GlobalOptions {
     /// Reads the config file.
     pub fn read_config(&self) -> Result<Config, Fail> {
-        Config::read(&self.config).map_err(|error| match error {
+        self.read_config_for(None)
+    }
+
+    /// The same for a member that is about to be created with `engine`.
+    pub fn read_config_for(&self, engine: Option<sempre_model::Engine>) -> Result<Config, Fail> {
+        Config::read_for(&self.config, engine).map_err(|error| match error {
             ConfigError::Read { path, source } => Fail::coded(
                 codes::CONFIG_FILE,
                 format!("cannot read the config file {}", path.display()),
@@ -116,6 +121,13 @@ pub fn client_of(config: &Config) -> Result<Client, ClientError> {
     let token_file = dir.root().join(TOKEN_FILE);
     // An empty variable is an invalid token. It must not select the cluster's token.
     let named = std::env::var(TOKEN_VARIABLE).ok().map(|value| value.trim().to_owned());
+    if named.as_deref() == Some("") {
+        return Err(ClientError::Refused(
+            codes::UNAUTHORISED
+                .error("no request was sent", format!("{TOKEN_VARIABLE} is empty"))
+                .next("Set it to a token, or unset it."),
+        ));
+    }
     let token = named.clone().map_or_else(|| token(&token_file), Ok);
     let trust = match trust(config, &dir, token.is_ok()) {
         // This user cannot read the CA, and loopback needs none. Without any trusted CA, a request
@@ -193,7 +205,10 @@ fn trust(
         })
     };
     let others = config.rest.ca_file.as_deref().map(|file| read("`ca_file`", file)).transpose()?;
-    let ours = match read("the cluster's CA certificate", &dir.tls().join(CA_FILE)) {
+    let ours = match read(
+        "the cluster's CA certificate",
+        &variable("SEMPRE_CA_FILE").map_or(dir.tls().join(CA_FILE), Into::into),
+    ) {
         Err(error) if others.is_none() => return if has_token { Err(error) } else { Ok(None) },
         ours => ours.ok(),
     };

@@ -1,4 +1,4 @@
-//! Starts the device helper for the `[[device]]` tables of the config file.
+//! Starts the device helper for the `[[device]]` and `[[files]]` tables of the config file.
 
 use crate::{fail::Fail, privileges};
 use nix::unistd::Uid;
@@ -12,7 +12,7 @@ const ROOT_JOURNALS: &str = "/run/sempre-devices";
 /// Starts the helper if there is a table, and tells future workers its socket. Call it before the
 /// process gives up root, while it has one thread.
 pub fn start(config: &Config, file: &Path) -> Result<Option<HelperProcess>, Fail> {
-    if config.device.is_empty() {
+    if config.device.is_empty() && config.files.is_empty() {
         return Ok(None);
     }
     let (user, journals) = if Uid::effective().is_root() {
@@ -30,8 +30,13 @@ pub fn start(config: &Config, file: &Path) -> Result<Option<HelperProcess>, Fail
     needed.extend(env::var_os("JOURNAL_STREAM").map(|_| "/var/log/journal".into()));
     needed.extend(config.data_dir().map(Path::to_owned));
     needed.extend(config.repository.iter().map(|served| served.folder.clone()));
-    let settings =
-        HelperSettings { devices: config.device.clone(), user: user.as_raw(), needed, journals };
+    let settings = HelperSettings {
+        devices: config.device.clone(),
+        files: config.files.clone(),
+        user: user.as_raw(),
+        needed,
+        journals,
+    };
     let helper = HelperProcess::spawn(&settings)
         .map_err(|error| Fail::new("cannot start the device helper", error.to_string(), ""))?;
     // SAFETY: the process has one thread.
@@ -51,7 +56,7 @@ fn expect_only_root_writes(file: &Path) -> Result<(), Fail> {
     match file.ancestors().chain(resolved.ancestors()).find(is_open) {
         None => Ok(()),
         Some(path) => Err(Fail::usage(
-            format!("`[[device]]` cannot be used in {}", file.display()),
+            format!("`[[files]]` and `[[device]]` cannot be used in {}", file.display()),
             format!(
                 "the table grants root's privileges, and another user can change {}",
                 path.display()

@@ -37,7 +37,7 @@ pub fn engine(repository: &Repository) -> Result<&'static dyn BackupEngine, Fail
 impl Location {
     /// Whether the options name a repository.
     pub fn is_given(&self) -> bool {
-        self.folder.is_some() || self.place.is_some() || self.bucket.s3.is_some()
+        self.folder.is_some() || self.place.is_some() || self.bucket.is_given()
     }
 
     /// The repository, if the options name one.
@@ -48,10 +48,8 @@ impl Location {
                 serde_json::from_str(&read_option_file("--repository-file", file, next)?)
                     .map_err(|error| unusable_file("--repository-file", file, &error, next))?;
             // The file may be older than the bucket's credentials.
-            if let (StoreAt::S3(bucket), true) =
-                (&mut place.store, self.bucket.credentials.is_given())
-            {
-                self.bucket.credentials.apply(bucket)?;
+            if self.bucket.credentials.is_given() {
+                self.bucket.credentials.apply_to(&mut place.store)?;
             }
             return Ok(Some(with_local_certificate(
                 global,
@@ -88,9 +86,9 @@ impl BucketOptions {
     /// The bucket, if the options name one.
     pub fn read(&self) -> Result<Option<StoreAt>, Fail> {
         let Some(place) = &self.s3 else {
-            return match self.credentials.is_given() {
+            return match self.credentials.is_given() && !self.is_given() {
                 true => Err(usage("S3 credentials need a bucket", "Add --s3 BUCKET[/PREFIX].")),
-                false => Ok(None),
+                false => self.read_other(),
             };
         };
         let read_ca =
@@ -113,7 +111,17 @@ impl BucketOptions {
 
 impl CredentialOptions {
     fn is_given(&self) -> bool {
-        self.s3_credentials.is_some() || self.s3_profile.is_some() || self.s3_environment
+        [
+            &self.s3_credentials,
+            &self.azure_credentials,
+            &self.gcs_credentials,
+            &self.sftp_key,
+            &self.sftp_host_key,
+        ]
+        .iter()
+        .any(|it| it.is_some())
+            || self.s3_profile.is_some()
+            || self.s3_environment
     }
 
     /// Replaces the credentials of a bucket.

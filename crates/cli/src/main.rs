@@ -16,6 +16,7 @@ mod change;
 mod compare;
 mod config;
 mod connect;
+mod copies;
 mod daemon;
 mod damage;
 mod demo;
@@ -32,6 +33,7 @@ mod import;
 mod in_place;
 mod location;
 mod logs;
+mod machines;
 mod maintenance;
 mod manual;
 mod member;
@@ -40,6 +42,7 @@ mod plan;
 mod privileges;
 mod recover;
 mod restore;
+mod retention;
 mod rolling;
 mod rotate;
 mod route;
@@ -47,6 +50,7 @@ mod route_options;
 mod setup;
 mod show;
 mod site;
+mod stores;
 mod terminal;
 mod undo;
 mod upgrade;
@@ -147,6 +151,9 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
             maintenance::prune(&global, repository, dry_run, yes)
         }
         Task::Backup { task: arguments::BackupTask::Find(how) } => undo::find(&global, *how),
+        Task::Backup { task: arguments::BackupTask::Machines { task } } => {
+            machines::run(&global, task)
+        }
         Task::Drill { task } => drill::run(&global, task),
         Task::Plan { task } => plan::run(&global, task),
         Task::Restore(how) => restore::run(&global, &how),

@@ -70,18 +70,16 @@ pub fn verify(
         let repository = open(&place).await?;
         let progress = Arc::new(Progress::default());
         let work = async {
-            let options = VerifyOptions::default();
-            let holder = match backup {
-                Some(wanted) => repository.holder_of(wanted).await?,
-                None => repository.clone(),
-            };
-            let mut verified = holder.verify(backup, options, progress.clone()).await?;
-            if backup.is_none() {
-                repository.verify_images(&mut verified, options, &progress).await?;
-                repository.verify_wal(&mut verified, progress.clone()).await?;
-                repository.verify_configuration(&mut verified, &progress).await?;
+            match backup {
+                Some(wanted) => {
+                    repository
+                        .holder_of(wanted)
+                        .await?
+                        .verify(backup, VerifyOptions::default(), progress.clone())
+                        .await
+                }
+                None => sempre_backup_jobs::verify::objects(&repository, &progress).await,
             }
-            Ok::<_, sempre_backup::Error>(verified)
         };
         let verified = restore::with_progress_bar(place.name.clone(), &progress, work)
             .await
@@ -218,8 +216,11 @@ async fn record_damage(
     if let Err(error) = recorded.await {
         eprintln!("could not store the result, so take the next backups with --full: {error}");
     }
-    let mut all = client.status().await.into_iter().flat_map(|status| status.repositories);
-    if first.is_some() || all.any(|one| one.name == name && one.damage.is_some()) {
+    let was_damaged = |it: sempre_api::Status| {
+        it.repositories.iter().any(|one| one.name == name && one.damage.is_some())
+            || it.copies.iter().any(|one| one.name == name && one.damage.is_some())
+    };
+    if first.is_some() || client.status().await.is_ok_and(was_damaged) {
         let damage =
             first.map(|first| format!("{first} (affected backups: {})", known.backups.len()));
         let verified = BackupRequest::Verified { repository: name.to_owned(), damage };
@@ -250,14 +251,25 @@ pub fn prune(
     let (place, policy, client) = prepare(global, repository)?;
     connect::block_on_threads(async {
         let repository = open(&place).await?.with_threads(sempre_backup_jobs::threads(&policy));
-        let (engine, rules) = (location::engine(&repository)?, retention(&policy));
+        let status = client.status().await?;
+        let is_copy = status.copies.iter().any(|it| it.name == place.name);
+        let rules_of = |scope: &str| match is_copy {
+            true => sempre_backup_jobs::retention_of_copy(&policy, &place.name),
+            false => retention(&policy, &[scope, &place.name]),
+        };
+        let (engine, rules) = (location::engine(&repository)?, rules_of(""));
         let mut plan = plan_prune(engine, &repository, &rules, None).await.map_err(failed)?;
         let old = sempre_backup_jobs::backups_without_window(&repository, &rules, &plan);
         let files = FileBackups::beside(repository.clone(), &place).await.map_err(failed)?;
         for set in files.sets() {
-            plan.extend(files.plan_prune(set, &rules).await.map_err(failed)?);
+            plan.extend(
+                files
+                    .plan_prune(set, &rules_of(&sempre_model::backup::files_scope(set)))
+                    .await
+                    .map_err(failed)?,
+            );
         }
-        plan.extend(images::plan_prune(&repository, &rules).await.map_err(failed)?);
+        plan.extend(images::plan_prune(&repository, &rules_of).await.map_err(failed)?);
         if dry_run && global.json {
             show::print_json(&plan);
             return Ok(());
@@ -276,13 +288,17 @@ pub fn prune(
         eprint!("{text}");
         let going = plan.iter().filter(|verdict| !verdict.is_kept()).count();
         terminal::confirm(yes, &format!("Remove {going} backups and all unreferenced objects?"))?;
+        // A collection must not run beside the job that writes to a copy.
+        if is_copy {
+            return crate::copies::prune(global, &client, place.name.clone()).await;
+        }
         let mut pruned = do_prune(engine, &repository, &rules, None, MassDeletion::Confirmed)
             .await
             .map_err(failed)?;
         report_count(&client, place.name.clone(), pruned.remaining).await;
-        let of_images = images::prune(&client, &place.name, &repository, &rules, &mut pruned);
+        let of_images = images::prune(&client, &place.name, &repository, &rules_of, &mut pruned);
         let of_images = of_images.await.map_err(failed)?;
-        let snapshots = files::prune(&client, &place.name, &files, &rules, &mut pruned);
+        let snapshots = files::prune(&client, &place.name, &files, &rules_of, &mut pruned);
         let snapshots = snapshots.await.map_err(failed)?;
         if global.json {
             show::print_json(&json!({

@@ -87,7 +87,7 @@ pub fn init(
     set: &[String],
     options: Option<InitOptions>,
 ) -> Result<(), Fail> {
-    let config = global.read_config()?;
+    let config = global.read_config_for(Some(engine))?;
     let (driver, (policy, parameters)) = (engines::driver(engine), settings(engine, set)?);
     if options.is_some()
         && MemberDir::new(&config).data().join(engine.capabilities().data_file).exists()
@@ -95,6 +95,9 @@ pub fn init(
         let why =
             "the locale, the encoding and the case of names of an existing database are fixed";
         return Err(Fail::usage("no cluster was created", why, "Remove these options."));
+    }
+    if !engine.has_database() {
+        crate::setup::create_own_user(&config)?;
     }
     privileges::become_member(&config)?;
     let adoption = connect::block_on(async {
@@ -125,6 +128,13 @@ pub fn init(
         inherited.write(&config).map_err(|error| failed(error.into()))?;
         Ok(adoption)
     })?;
+    if !engine.has_database() {
+        eprintln!(
+            "{} is ready; next: `sempre run` here (or `systemctl start sempre`), then `sempre backup init NAME --dir PATH`",
+            config.name
+        );
+        return Ok(());
+    }
     eprintln!("created cluster `{cluster}` with {} as its first member", config.name);
     if !adoption.is_empty() {
         eprintln!(

@@ -39,6 +39,9 @@ pub fn become_member(config: &Config) -> Result<(), Fail> {
     let user = find(&config.user)?;
     make(&config.dir, &user)?;
     refuse_foreign(&config.dir, &user)?;
+    for served in config.repository.iter().filter(|it| it.machines && it.folder.exists()) {
+        make(&served.folder, &user)?;
+    }
     if let Some(data) = config.data_dir() {
         make(data, &user)?;
     }

@@ -315,7 +315,7 @@ pub fn moment(how: &TargetArgs) -> Result<RecoveryTarget, Fail> {
     Ok(RecoveryTarget { backup, timeline, stop_at_gap: how.stop_at_gap, ..goal(how)?.into() })
 }
 
-fn goal(how: &TargetArgs) -> Result<TargetPoint, Fail> {
+pub fn goal(how: &TargetArgs) -> Result<TargetPoint, Fail> {
     Ok(if let Some(time) = &how.to_time {
         TargetPoint::Time(act::moment(time, "--to-time")?)
     } else if let Some(lsn) = how.to_lsn {

@@ -75,6 +75,7 @@ function connect() {
 
 // A browser opens only six connections to a host, so a hidden tab gives up its stream.
 function follow() {
+  if (root.dataset.page === "files") return;
   if (document.hidden) {
     [silence, retry].forEach(clearTimeout);
     source?.close();
@@ -129,6 +130,8 @@ async function post(element, fields) {
     if (response.status === 401 && path === "/ui/action") return await open({ dialog: "login" });
     if (!response.ok) return fail(describe(answer.error));
     if (answer.csrf_key) localStorage.setItem(CSRF_KEY, answer.csrf_key);
+    // The page of a snapshot has no stream, and changes only with the login.
+    if (root.dataset.page === "files") return location.reload();
     // The stream has the cookie with which it was opened.
     follow();
     if (answer.csrf_key && wanted.dialog !== "login") return await open(wanted);

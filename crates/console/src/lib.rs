@@ -8,6 +8,7 @@
 //! token's role.
 
 mod actions;
+mod files;
 mod listings;
 mod live;
 mod pages;
@@ -37,6 +38,7 @@ struct Console {
     sessions: sessions::Sessions,
     listings: Arc<listings::Listings>,
     streams: Arc<Semaphore>,
+    readers: Arc<Semaphore>,
 }
 
 /// The console's routes, for [`sempre_api::http::serve_with_pages`].
@@ -45,6 +47,7 @@ pub fn router(gateway: Gateway) -> Router {
         gateway,
         sessions: Default::default(),
         listings: Default::default(),
+        readers: Arc::new(Semaphore::new(files::READERS_MAX)),
         streams: Arc::new(Semaphore::new(STREAMS_MAX)),
     };
     Router::new()
@@ -54,6 +57,7 @@ pub fn router(gateway: Gateway) -> Router {
         .route("/ui/assets/{name}", get(pages::asset))
         .route("/ui/dialog/{name}", get(pages::dialog))
         .route("/ui/live/{page}", get(live::stream))
+        .route("/ui/files/{repository}/{set}/{snapshot}/{verb}", get(files::serve))
         .route("/ui/login", post(actions::log_in))
         .route("/ui/logout", post(actions::log_out))
         .route("/ui/action", post(actions::act))

@@ -21,7 +21,7 @@ use serde::Deserialize;
 use std::sync::Arc;
 
 impl Console {
-    fn view(&self, connection: &Connection, headers: &HeaderMap) -> View {
+    pub(crate) fn view(&self, connection: &Connection, headers: &HeaderMap) -> View {
         let snapshot = self.gateway.backend().snapshot();
         let permit = self.permit(connection, headers);
         let (caller, may_read) = (permit.caller().cloned(), permit.may_read());
@@ -42,9 +42,14 @@ impl Console {
         }
         let backend = self.gateway.backend();
         let content = match page {
+            _ if !view.status.engine.has_database()
+                && (page == Page::Overview || !page.is_offered(&view)) =>
+            {
+                view::copies::machine(&view)
+            }
             Page::Overview => view::overview::render(&view),
             Page::History => view::history::render(&view),
-            Page::Backups => {
+            Page::Backups | Page::Files => {
                 let listings = self.listings.get(&self.gateway, &view).await;
                 view::backups::render(&view, &listings)
             }

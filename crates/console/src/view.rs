@@ -5,7 +5,9 @@
 
 pub mod audit;
 pub mod backups;
+pub mod copies;
 pub mod dialogs;
+pub mod files;
 pub mod graphs;
 pub mod history;
 mod images;
@@ -113,6 +115,8 @@ pub enum Page {
     Undo,
     Settings,
     Audit,
+    /// A directory of a snapshot. It has no tab, and does not change.
+    Files,
 }
 
 impl Page {
@@ -132,6 +136,12 @@ impl Page {
         Self::ALL.into_iter().find(|page| page.name() == name)
     }
 
+    /// Whether the page has a tab.
+    pub fn is_offered(self, view: &View) -> bool {
+        view.status.engine.has_database()
+            || matches!(self, Page::Overview | Page::Backups | Page::Plans | Page::Audit)
+    }
+
     /// The name in URLs.
     pub fn name(self) -> &'static str {
         match self {
@@ -144,6 +154,7 @@ impl Page {
             Page::Undo => "undo",
             Page::Settings => "settings",
             Page::Audit => "audit",
+            Page::Files => "files",
         }
     }
 
@@ -211,7 +222,7 @@ pub fn frame(view: &View, page: Page, content: Markup) -> Markup {
                 strong { (view.status.cluster) }
             }
             nav aria-label="Pages" {
-                @for tab in Page::ALL {
+                @for tab in Page::ALL.into_iter().filter(|it| it.is_offered(view)) {
                     a href=(tab.path()) aria-current=[(tab == page).then_some("page")] {
                         (tab.title())
                         @if tab == Page::Overview && !view.status.oddities.is_empty() {

@@ -29,7 +29,7 @@ pub fn eligible<'a>(view: &'a LeaderView) -> impl Iterator<Item = MemberId> + 'a
     let primary = view.record.primary.as_ref();
     let elsewhere = move |at: &StoreAt| match at {
         StoreAt::Member(at) => Some(&at.member) != primary,
-        StoreAt::Folder(_) | StoreAt::S3(_) => true,
+        StoreAt::Folder(_) | StoreAt::S3(_) | StoreAt::Sftp(_) | StoreAt::Server(_) => true,
     };
     let places = backups.repositories.iter().filter(|_| view.record.policy.archive_in_sync_set);
     let names = places.filter(move |(_, place)| elsewhere(&place.store)).map(|(name, _)| name);
@@ -70,17 +70,17 @@ pub(crate) const RETRY_MAX_MS: u64 = 15 * 60_000;
 
 /// The repositories in which a scheduled base backup is due.
 pub fn due(record: &ClusterState, now_unix_ms: u64) -> Vec<String> {
-    let interval = record.policy.backup_interval_ms;
-    if interval == 0 || record.paused || record.phase != Phase::Serving {
+    let Some(schedule) = crate::schedule::Schedule::of_backups(&record.policy, None) else {
+        return Vec::new();
+    };
+    if record.paused || record.phase != Phase::Serving {
         return Vec::new();
     }
     let backups = &record.backups;
     let is_due = |name: &&String| {
-        let newest = backups.newest_unix_ms.get(*name).copied().unwrap_or(0);
-        // A failed backup is retried after a delay.
-        let failed = backups.ended.get(*name).filter(|ended| ended.outcome.is_err());
-        let failed = failed.map_or(0, |ended| ended.at_unix_ms);
-        let at = (newest + interval).max(failed + interval.min(RETRY_MAX_MS));
+        let (newest, added) =
+            (backups.newest_unix_ms.get(*name).copied(), backups.repositories[*name].made_unix_ms);
+        let at = crate::files::due_at(schedule, newest, added, backups.ended.get(*name));
         !backups.orders.contains_key(*name) && now_unix_ms >= at
     };
     backups.repositories.keys().filter(is_due).cloned().collect()

@@ -61,12 +61,16 @@ impl Suspects {
 
 /// Whether the schedule asks for a comparison of all data.
 pub fn is_due(state: &ClusterState, now_unix_ms: u64) -> bool {
-    let (interval, past) = (state.policy.compare_interval_ms, &state.comparisons);
+    let Some(schedule) = crate::schedule::Schedule::of_comparisons(&state.policy) else {
+        return false;
+    };
     // A time far in the future means that the wall clock was set back.
-    interval > 0
-        && !state.paused
-        && now_unix_ms.abs_diff(past.completed_unix_ms) >= interval
-        && now_unix_ms.abs_diff(past.attempted_unix_ms) >= interval.min(RETRY_MS)
+    let has_passed = |last: u64, next: u64| now_unix_ms.abs_diff(last) >= next - last;
+    let (completed, attempted) =
+        (state.comparisons.completed_unix_ms, state.comparisons.attempted_unix_ms);
+    !state.paused
+        && has_passed(completed, schedule.after(completed))
+        && has_passed(attempted, schedule.retry_at(attempted, RETRY_MS))
 }
 
 /// Removes the members whose data differs from the candidates for the sync set, unless durability

@@ -22,7 +22,7 @@ pub fn needs_backup(record: &ClusterState, repository: &str) -> bool {
 /// The repositories in which a scheduled drill is due.
 pub fn due(record: &ClusterState, now_unix_ms: u64) -> Vec<String> {
     let interval = record.policy.drill_interval_ms;
-    if interval == 0 || record.paused || record.phase != Phase::Serving {
+    if record.paused || record.phase != Phase::Serving {
         return Vec::new();
     }
     let backups = &record.backups;
@@ -35,9 +35,10 @@ pub fn due(record: &ClusterState, now_unix_ms: u64) -> Vec<String> {
         if running.is_some_and(|o| now_unix_ms < o.at_unix_ms + interval.max(LOST_MS)) {
             return false;
         }
-        let failed = backups.proved.get(*name).is_some_and(Result::is_err);
-        let wait = if failed { interval.min(RETRY_MAX_MS) } else { interval };
-        backups.drilled_unix_ms.get(*name).is_none_or(|last| now_unix_ms >= last + wait)
+        let (last, added) =
+            (backups.drilled_unix_ms.get(*name).copied(), backups.repositories[*name].made_unix_ms);
+        crate::files::drill_due_at(record, last, added, backups.proved.get(*name))
+            .is_some_and(|at| now_unix_ms >= at)
     };
     backups.repositories.keys().filter(is_due).cloned().collect()
 }

@@ -1,6 +1,6 @@
-//! Schedules file backups, at the interval of base backups.
+//! Schedules file backups, at the times of base backups.
 
-use crate::archive::RETRY_MAX_MS;
+use crate::{archive::RETRY_MAX_MS, schedule::Schedule};
 use sempre_model::{
     ClusterState, FeatureLevel,
     backup::{BackupEnded, DrillReport, KeptFiles},
@@ -10,12 +10,14 @@ use std::collections::BTreeSet;
 /// The file sets whose backup is due. A repository runs one backup at a time, so only the set that
 /// has waited longest is returned for each.
 pub fn due(record: &ClusterState, now_unix_ms: u64) -> Vec<String> {
-    let interval = record.policy.backup_interval_ms;
-    if interval == 0 || record.paused {
+    let Some(schedule) = Schedule::of_backups(&record.policy, None).filter(|_| !record.paused)
+    else {
         return Vec::new();
-    }
+    };
     let backups = &record.backups;
-    let due_at = |kept: &KeptFiles| due_at(interval, kept.newest_unix_ms, kept.ended.as_ref());
+    let due_at = |kept: &KeptFiles| {
+        due_at(schedule, kept.newest_unix_ms, kept.added_unix_ms, kept.ended.as_ref())
+    };
     let waiting = backups.files.iter().filter(|(_, kept)| {
         record.members.contains_key(&kept.set.member)
             && !backups.files_are_written(&kept.set.repository)
@@ -31,7 +33,7 @@ pub fn due(record: &ClusterState, now_unix_ms: u64) -> Vec<String> {
 /// The file sets whose drill is due. Their members run one drill at a time.
 pub fn drills_due(state: &ClusterState, now_unix_ms: u64) -> Vec<String> {
     let is_due = |set: &KeptFiles| {
-        let at = drill_due_at(state, set.drilled_unix_ms, set.proved.as_ref());
+        let at = drill_due_at(state, set.drilled_unix_ms, set.added_unix_ms, set.proved.as_ref());
         set.drill.is_none()
             && set.newest_unix_ms.is_some()
             && state.members.contains_key(&set.set.member)
@@ -46,19 +48,26 @@ pub fn drills_due(state: &ClusterState, now_unix_ms: u64) -> Vec<String> {
 pub(crate) fn drill_due_at(
     state: &ClusterState,
     last_unix_ms: Option<u64>,
+    added_unix_ms: u64,
     outcome: Option<&Result<DrillReport, String>>,
 ) -> Option<u64> {
-    let (interval, has_failed) =
-        (state.policy.drill_interval_ms, outcome.is_some_and(Result::is_err));
-    let wait = if has_failed { interval.min(crate::drill::RETRY_MAX_MS) } else { interval };
-    (interval > 0).then(|| last_unix_ms.map_or(0, |last| last + wait))
+    let schedule = Schedule::of_drills(&state.policy)?;
+    Some(match (last_unix_ms, outcome) {
+        (Some(last), Some(Err(_))) => schedule.retry_at(last, crate::drill::RETRY_MAX_MS),
+        _ => schedule.due_at(last_unix_ms, added_unix_ms),
+    })
 }
 
 /// The time at which the next backup is due. A failed backup is retried after a delay.
-pub(crate) fn due_at(interval: u64, newest: Option<u64>, ended: Option<&BackupEnded>) -> u64 {
+pub(crate) fn due_at(
+    schedule: Schedule,
+    newest: Option<u64>,
+    added: u64,
+    ended: Option<&BackupEnded>,
+) -> u64 {
     let failed = ended.filter(|ended| ended.outcome.is_err());
-    let again = failed.map_or(0, |ended| ended.at_unix_ms + interval.min(RETRY_MAX_MS));
-    newest.map_or(0, |newest| newest + interval).max(again)
+    let again = failed.map_or(0, |ended| schedule.retry_at(ended.at_unix_ms, RETRY_MAX_MS));
+    schedule.due_at(newest, added).max(again)
 }
 
 #[cfg(test)]

@@ -12,11 +12,16 @@ use std::collections::BTreeSet;
 pub fn due(record: &ClusterState, now_unix_ms: u64) -> Vec<(String, ImageChange)> {
     let policy = &record.policy;
     let backup_at = |state: &ImageState| {
-        let interval = state.image.interval_ms.unwrap_or(policy.backup_interval_ms);
-        (interval > 0).then(|| due_at(interval, state.newest_unix_ms, state.ended.as_ref()))
+        let schedule = crate::schedule::Schedule::of_backups(policy, state.image.interval_ms)?;
+        Some(due_at(schedule, state.newest_unix_ms, state.added_unix_ms, state.ended.as_ref()))
     };
     let drill_at = |state: &ImageState| {
-        state.newest_unix_ms.and(drill_due_at(record, state.drilled_unix_ms, state.proved.as_ref()))
+        state.newest_unix_ms.and(drill_due_at(
+            record,
+            state.drilled_unix_ms,
+            state.added_unix_ms,
+            state.proved.as_ref(),
+        ))
     };
     let backups = next(record, now_unix_ms, |state| state.order.is_some(), backup_at);
     let drills = next(record, now_unix_ms, |state| state.drill.is_some(), drill_at);

@@ -26,6 +26,7 @@
 
 pub mod archive;
 pub mod compare;
+pub mod copies;
 pub mod detect;
 mod domains;
 pub mod drill;
@@ -48,6 +49,7 @@ pub mod repair;
 pub mod replica_set;
 pub mod restart;
 pub mod rollback;
+pub mod schedule;
 pub mod site;
 pub mod sync;
 pub mod unreplicated;

@@ -8,7 +8,7 @@ use std::path::Path;
 /// Reads a CA file. An invalid one would turn off the server's TLS, and with it replication.
 pub fn read_ca(file: &Path) -> Result<String> {
     let read = || {
-        let pem = sempre_fs_util::read_input(file)?;
+        let pem = sempre_fs_util::read_input(file)?.replace("\r\n", "\n").replace('\r', "\n");
         sempre_net::https_client(None, Some(&pem))?;
         anyhow::Ok(pem)
     };

@@ -19,6 +19,7 @@ mod host;
 mod instance;
 mod job;
 pub mod member_settings;
+pub mod no_database;
 pub mod peer_call;
 mod route_options;
 mod snapshot;

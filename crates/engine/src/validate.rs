@@ -108,6 +108,9 @@ pub fn unsupported_route(driver: &dyn Driver, route: &Route) -> Option<String> {
 
 /// Refuses an action that the engine does not support.
 pub fn check_action(driver: &dyn Driver, action: &Action) -> Result<(), ActionError> {
+    if crate::no_database::needs_database(action) {
+        crate::no_database::expect_database(driver.engine())?;
+    }
     let engine = driver.engine().capabilities();
     match action {
         Action::SetHba(_) if !engine.hba => Err(refused(format!(

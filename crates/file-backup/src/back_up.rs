@@ -47,6 +47,8 @@ pub struct SnapshotSettings {
     pub threads: usize,
     /// The earlier snapshots with which this one is compared.
     pub baseline: Baseline,
+    /// The reader of the paths that the config file lists.
+    pub helper: Option<Arc<dyn crate::access::Helper>>,
 }
 
 impl Files {
@@ -88,13 +90,17 @@ impl Files {
         progress: &Progress,
     ) -> Result<Snapshot> {
         let (mut file, began) = (SnapshotFile::default(), Instant::now());
-        let selection = Selection::new(set)?;
+        let selection = Selection::new(set, how.helper.clone())?;
         let earlier = Snapshots::read(objects, &self.forgotten)?;
         let previous = earlier.of(&set.name).next_back();
         let index = Index::load(objects, &self.damaged)?;
         let (sink, has_ended) = (Sink::new(&index, how.full), AtomicBool::new(false));
         let walked = thread::scope(|scope| {
-            scope.spawn(|| progress.expect(selection.bytes(&has_ended)));
+            match how.helper {
+                // A second walk would double the requests.
+                Some(_) => progress.expect(previous.map_or(0, |it| it.bytes)),
+                None => drop(scope.spawn(|| progress.expect(selection.bytes(&has_ended)))),
+            }
             let walked = sink.with_threads(how.threads, |queue| {
                 let mut walk = Walk::new(&selection, &sink, queue, how.max_bytes_per_s, progress)?;
                 if let Some(previous) = previous {

@@ -31,7 +31,7 @@ pub enum Error {
     },
     /// Some source files could not be read.
     #[error(
-        "{count} files or directories could not be read, and no snapshot was published: {}{}. If access was denied, grant it to the system user that runs sempre, or exclude them",
+        "{count} files or directories could not be read, and no snapshot was published: {}{}. If access was denied, grant it to the system user that runs sempre, list the path as `[[files]]` in the config file, or exclude them",
         .first.join("; "),
         if *.count > .first.len() { "; ..." } else { "" }
     )]

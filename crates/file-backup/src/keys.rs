@@ -154,6 +154,28 @@ impl<'a> Keys<'a> {
         Ok(master)
     }
 
+    /// Gives a copy the master key of its source.
+    pub(crate) fn adopt(self, master: &MasterKey) -> Result<()> {
+        match self.open() {
+            Ok(opened) if opened.master.encrypt != master.encrypt => {
+                return Err(Error::Refused(format!(
+                    "the file backups in {} have another master key, because the original's were deleted and begun again. Create a new copy; the old one still restores",
+                    self.files.location()
+                )));
+            }
+            Ok(_) => return self.prepare().map(drop),
+            Err(_) => self.add_copies(master, &self.files.key, self.files.key_copies)?,
+        }
+        if self.config.is_none() {
+            self.add_config(master)?;
+        }
+        if self.damaged.is_empty() {
+            Ok(())
+        } else {
+            Self::read(self.files, self.runtime)?.prepare().map(drop)
+        }
+    }
+
     /// Replaces the key files. An interrupted call can be repeated.
     pub(crate) fn change(self, new: &Secret) -> Result<()> {
         let present = self.open_with(new).map(|opened| opened.copies.len());

@@ -6,8 +6,10 @@
 //! a blob and continue after damage (ADR 21). All objects go through [`sempre_backup::Store`].
 
 mod back_up;
+mod browse;
 mod check;
 mod collect;
+mod copy;
 mod error;
 mod findings;
 mod format;
@@ -25,7 +27,7 @@ pub use error::{Error, Result};
 pub use repository::Files;
 pub use restore::{RestoreSettings, Restored};
 pub use snapshot::{Snapshot, Snapshots};
-pub use source::check_excludes;
+pub use source::{access, check_excludes};
 
 /// Prefix of all object keys. This directory lies next to the database backups, and is the
 /// repository root for `restic`.

@@ -72,6 +72,11 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// The key of its object.
+    pub(crate) fn key(&self) -> String {
+        crate::format::directory(FileType::Snapshot) + &self.id
+    }
+
     pub(crate) fn new(id: Id, Stored { file, sempre }: Stored) -> Self {
         let (summary, marks_sparse_files) = (file.summary.unwrap_or_default(), sempre.is_some());
         let estimated = Stats {
@@ -123,8 +128,9 @@ impl Snapshots {
     pub(crate) fn read(objects: &Objects, omitted: &BTreeSet<String>) -> Result<Self> {
         let (mut all, mut failed) = (Self::default(), Vec::new());
         let ids = objects.list(FileType::Snapshot)?.into_keys();
-        for id in ids.filter(|id| !omitted.contains(id.to_hex().as_str())) {
-            match objects.read_json(FileType::Snapshot, &id)? {
+        let ids = Vec::from_iter(ids.filter(|id| !omitted.contains(id.to_hex().as_str())));
+        for (id, stored) in objects.read_all(FileType::Snapshot, &ids)? {
+            match stored {
                 Some(stored) => all.readable.push(Snapshot::new(id, stored)),
                 None => failed.push(id),
             }
@@ -143,6 +149,23 @@ impl Snapshots {
     /// The snapshots of a set, oldest first.
     pub fn of<'a>(&'a self, set: &str) -> impl DoubleEndedIterator<Item = &'a Snapshot> {
         self.readable.iter().filter(move |snapshot| snapshot.set.as_deref() == Some(set))
+    }
+
+    /// The last snapshot of a set that began no later than a time.
+    pub fn as_of(&self, set: &str, unix_ms: u64) -> Result<&Snapshot> {
+        let found = self.of(set).rfind(|snapshot| snapshot.at_unix_ms <= unix_ms);
+        let found = found.ok_or_else(|| Error::Refused(format!("file set {set} has no snapshot at or before that time; `sempre backup list` shows them")))?;
+        match self
+            .unreadable
+            .iter()
+            .zip(&self.unreadable_unix_ms)
+            .find(|(_, at)| **at >= found.at_unix_ms)
+        {
+            Some((id, _)) => Err(Error::Refused(format!(
+                "snapshot {id} is damaged, and may be the one of that time. Choose one with --snapshot"
+            ))),
+            None => Ok(found),
+        }
     }
 
     /// The snapshot of a set whose ID begins with `wanted`, or else the latest.

@@ -5,6 +5,7 @@
 //! written for an administrator.
 
 mod devices;
+mod files;
 mod hooks;
 mod keys;
 mod parameters;
@@ -15,6 +16,7 @@ mod route;
 mod tests;
 
 pub use devices::Device;
+pub use files::FileSource;
 pub use hooks::Hooks;
 pub use route::{Route, RouteStyle};
 
@@ -108,6 +110,10 @@ pub struct Config {
     /// the table for each source. If that is root, only root may be able to change the config file.
     #[serde(default)]
     pub device: Vec<Device>,
+    /// A path whose [files only root can read](../guides/machine-backup.md#files-that-only-root-can-read), or whose backup
+    /// needs commands. Repeat the table for each path.
+    #[serde(default)]
+    pub files: Vec<FileSource>,
 }
 
 /// The `[drill]` table. Only the local config file, not the cluster state, can name commands that
@@ -229,6 +235,9 @@ pub enum ConfigError {
 const RESERVED_DIRS: [&str; 9] =
     ["tls", "record", "run", "log", "salvage", "postgres", "mariadb", "mysql", "mongodb"];
 
+/// The system user of a member on a machine without a database package.
+pub const OWN_USER: &str = "sempre";
+
 impl Config {
     /// The configured directory of an engine's binaries.
     pub fn bin_dir(&self, engine: sempre_model::Engine) -> Option<&Path> {
@@ -237,6 +246,7 @@ impl Config {
             Engine::Postgresql => self.postgres.bin_dir.as_deref(),
             Engine::Mariadb | Engine::Mysql => self.mariadb.bin_dir.as_deref(),
             Engine::Mongodb => self.mongodb.bin_dir.as_deref(),
+            Engine::None => None,
         }
     }
 
@@ -254,18 +264,39 @@ impl Config {
 
     /// Reads and validates a config file.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
+        Self::read_for(path, None)
+    }
+
+    /// The same for a member that is about to be created with `engine`.
+    pub fn read_for(
+        path: &Path,
+        engine: Option<sempre_model::Engine>,
+    ) -> Result<Self, ConfigError> {
         let text = sempre_fs_util::read_input(path)
             .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        Self::parse(&text).map_err(|what| ConfigError::Invalid { path: path.to_owned(), what })
+        Self::parse_for(&text, engine)
+            .map_err(|what| ConfigError::Invalid { path: path.to_owned(), what })
     }
 
     /// Parses and validates the text of a config file. The error is a message for the user.
     pub fn parse(text: &str) -> Result<Self, String> {
+        Self::parse_for(text, None)
+    }
+
+    /// The same for a member that is about to be created with `engine`.
+    pub fn parse_for(text: &str, engine: Option<sempre_model::Engine>) -> Result<Self, String> {
         if text.trim().is_empty() {
             return Err("the file is empty; it must set `name`, `dir` and `addresses`".into());
         }
         crate::check_nesting(text)?;
-        let config: Config = toml::from_str(text).map_err(|e| explain(&e, text))?;
+        let mut config: Config = toml::from_str(text).map_err(|e| explain(&e, text))?;
+        let stored = crate::MemberDir::new(&config).identity().ok().flatten().map(|it| it.engine);
+        if stored.or(engine).is_some_and(|engine| !engine.has_database()) {
+            (config.kind, config.route.enabled) = (MemberKind::Witness, false);
+            if text.parse::<toml::Table>().is_ok_and(|keys| !keys.contains_key("user")) {
+                config.user = OWN_USER.into();
+            }
+        }
         if config.addresses.is_empty() || config.addresses.len() > ADDRESSES_MAX {
             return Err(format!(
                 "`addresses` must list 1 to {ADDRESSES_MAX} addresses of this member, one for each network"
@@ -313,6 +344,7 @@ impl Config {
         }
         config.hooks.check()?;
         devices::check(&config.device)?;
+        files::check(&config.files)?;
         config.check_witness()?;
         config.check_delay()?;
         config.check_repositories()?;

@@ -22,6 +22,8 @@ pub enum Engine {
     Mysql,
     /// MongoDB, as a replica set.
     Mongodb,
+    /// No database: the only member backs up files and disk images.
+    None,
 }
 
 /// The facts about an engine on which decisions and validation depend.
@@ -233,8 +235,19 @@ const MONGODB: Capabilities = Capabilities {
     url_scheme: "mongodb",
 };
 
+const NONE: Capabilities = Capabilities {
+    name: "a machine without a database",
+    key: "none",
+    parameter_prefixes: &[],
+    process_names: &[],
+    log_name: "log",
+    replica_set: false,
+    url_scheme: "",
+    ..MONGODB
+};
+
 impl Engine {
-    /// All engines.
+    /// All database engines.
     pub const ALL: [Engine; 4] =
         [Engine::Postgresql, Engine::Mariadb, Engine::Mysql, Engine::Mongodb];
 
@@ -245,7 +258,13 @@ impl Engine {
             Engine::Mariadb => &MARIADB,
             Engine::Mysql => &MYSQL,
             Engine::Mongodb => &MONGODB,
+            Engine::None => &NONE,
         }
+    }
+
+    /// Whether the members run a database.
+    pub fn has_database(self) -> bool {
+        self != Engine::None
     }
 
     /// Whether a parameter of this engine may be named `PREFIX.NAME`.

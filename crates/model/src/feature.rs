@@ -8,7 +8,7 @@
 //! |---|---|
 //! | 1 | the first release |
 //! | 2 | maintenance mode, lease holds, the policy keys `agent_restart_ms`, `route_tls` and `archive_flush_interval_ms`, S3 credential providers, sealed WAL parts, virtual IPs, webhooks, delayed standbys, physical slots, rotations, major upgrades, disk images, standby sites, zone preferences and failback |
-//! | 3 | the checks of each copy's identity, history and contents, the policy keys `backup_threads` and `backup_old_wal`, backups of large files in parts, concurrent uploads of the log, alarms and drills of file sets, the results of verifications, the trial before an in-place restore, the log of long operations, named tokens, the policy key `restrict_anonymous_reads`, notifications by e-mail, and routers that present the database's certificate |
+//! | 3 | the checks of each copy's identity, history and contents, the policy keys `backup_threads` and `backup_old_wal`, backups of large files in parts, concurrent uploads of the log, alarms and drills of file sets, the results of verifications, the trial before an in-place restore, the log of long operations, named tokens, the policy key `restrict_anonymous_reads`, notifications by e-mail, routers that present the database's certificate, schedules by time of day, retention by repository and set, copies of repositories, and further stores |
 
 use crate::{
     ClusterState, Policy,
@@ -65,6 +65,8 @@ impl FeatureLevel {
     pub const TEAMS: Self = Self(3);
     /// The level at which every member reports the certificate of its database.
     pub const DATABASE_CERTIFICATES: Self = Self(3);
+    /// The level that adds copies of repositories, and the stores other than directories and S3.
+    pub const REPOSITORY_COPIES: Self = Self(3);
     /// The highest level that this binary supports.
     pub const SUPPORTED: Self = Self(3);
 
@@ -100,6 +102,7 @@ impl Policy {
     pub fn feature_level(&self) -> FeatureLevel {
         if self.compare_interval_ms != 0
             || self.backup_threads != 0
+            || self.text_keys().iter().any(|(_, text)| !text.is_empty())
             || self.restrict_anonymous_reads
             || !self.backup_old_wal.is_auto()
         {
@@ -144,6 +147,10 @@ Change::Failback(_) => FeatureLevel::FAILBACK,
 Change::RenewIncarnation { .. } => FeatureLevel::VERIFIED_COPIES,
             Change::PlaceVirtualIp(_) => FeatureLevel::VIRTUAL_IPS,
             Change::Backup(change) => match &**change {
+                BackupChange::Copy { .. } => FeatureLevel::REPOSITORY_COPIES,
+                BackupChange::PutRepository { repository, .. } if repository.store.needs_level_3() => {
+                    FeatureLevel::REPOSITORY_COPIES
+                }
                 BackupChange::PutRepository {
                     repository: Repository { store: StoreAt::S3(bucket), .. },
                     ..

@@ -46,6 +46,7 @@ mod refusal;
 pub mod replica_set;
 pub mod repository_maintenance;
 pub mod restart;
+pub mod retention;
 pub mod rollback;
 pub mod rotation;
 pub mod sessions;

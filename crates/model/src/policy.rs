@@ -196,6 +196,24 @@ pub struct Policy {
     /// The interval between comparisons of the members' data, ms. 0: no schedule.
     #[serde(skip_serializing_if = "crate::member::is_zero")]
     pub compare_interval_ms: u64,
+    /// The times of backups in cron syntax.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub backup_schedule: String,
+    /// The times of restore drills.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub drill_schedule: String,
+    /// The times at which each repository and each copy is verified.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub verify_schedule: String,
+    /// The times of comparisons of the members' data.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub compare_schedule: String,
+    /// The time zone of all schedules.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub schedule_time_zone: String,
+    /// The retention of single repositories, file sets and images.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub backup_retention: String,
     /// The addresses on which one member's routing ports answer, at most one per network.
     #[serde(skip_serializing_if = "VirtualIps::is_empty")]
     pub virtual_ips: VirtualIps,
@@ -267,6 +285,12 @@ impl Default for Policy {
             backup_rto_ms: 0,
             drill_interval_ms: 0,
             compare_interval_ms: 0,
+            backup_schedule: String::new(),
+            drill_schedule: String::new(),
+            verify_schedule: String::new(),
+            compare_schedule: String::new(),
+            schedule_time_zone: String::new(),
+            backup_retention: String::new(),
             virtual_ips: VirtualIps::default(),
             virtual_ip_follows_primary: false,
             restrict_anonymous_reads: false,
@@ -374,6 +398,18 @@ impl Policy {
             None => self.check_physical_slots(),
             Some((_, why)) => Err(PolicyError::Contradiction(why)),
         }
+    }
+
+    /// The keys whose text is case-sensitive and is parsed when it is used, with their values.
+    pub fn text_keys(&self) -> [(&'static str, &str); 6] {
+        [
+            ("backup_schedule", &self.backup_schedule),
+            ("drill_schedule", &self.drill_schedule),
+            ("verify_schedule", &self.verify_schedule),
+            ("compare_schedule", &self.compare_schedule),
+            ("schedule_time_zone", &self.schedule_time_zone),
+            ("backup_retention", &self.backup_retention),
+        ]
     }
 
     pub(crate) fn is_default_flush_interval(ms: &u64) -> bool {

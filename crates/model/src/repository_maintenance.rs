@@ -148,7 +148,9 @@ impl Backups {
         name: &str,
         damage: Option<&str>,
     ) -> Result<String, Rejected> {
-        self.known_repository(name)?;
+        if !self.copies.contains_key(name) {
+            self.known_repository(name)?;
+        }
         let Some(damage) = damage else {
             self.damage.remove(name);
             return Ok(format!("repository {name} was verified"));

@@ -53,6 +53,7 @@ pub struct Link {
     hosts: Vec<String>,
     port: u16,
     tls: PathBuf,
+    ca_fingerprint: Option<String>,
     connect_timeout: Duration,
     silence: Duration,
     open: tokio::sync::Mutex<Option<LinkConnection>>,
@@ -130,7 +131,13 @@ impl Link {
     pub fn new(member: MemberId, hosts: Vec<String>, port: u16, tls: PathBuf) -> Self {
         let (connect_timeout, silence) = (Duration::from_secs(3), Duration::from_secs(20));
         let open = tokio::sync::Mutex::default();
-        Self { member, hosts, port, tls, connect_timeout, silence, open }
+        Self { member, hosts, port, tls, ca_fingerprint: None, connect_timeout, silence, open }
+    }
+
+    /// Connects without a certificate to a member of the cluster whose CA has this fingerprint.
+    #[must_use]
+    pub fn outside_cluster(self, ca_fingerprint: String) -> Self {
+        Self { ca_fingerprint: Some(ca_fingerprint), ..self }
     }
 
     /// Sets the TCP connect timeout per address, and how long the peer may be silent while a
@@ -153,13 +160,23 @@ impl Link {
     }
 
     async fn connect(&self) -> Result<LinkConnection, String> {
-        // Load the certificate for each connection, because it may have been renewed.
-        let identity = Identity::load(&self.tls).map_err(|e| {
-            format!("cannot load the member certificate from {}: {e}", self.tls.display())
-        })?;
-        let name = server_name(&self.member, identity.cluster_id()).map_err(|e| e.to_string())?;
-        let tls = tls::client_config(Arc::new(identity)).map_err(|e| e.to_string())?;
-        let tls = Arc::new(tls);
+        let (name, tls) = match &self.ca_fingerprint {
+            Some(fingerprint) => {
+                (server_name(&self.member, "other"), tls::join_config(fingerprint))
+            }
+            None => {
+                // Load the certificate for each connection, because it may have been renewed.
+                let identity = Identity::load(&self.tls).map_err(|e| {
+                    format!("cannot load the member certificate from {}: {e}", self.tls.display())
+                })?;
+                (
+                    server_name(&self.member, identity.cluster_id()),
+                    tls::client_config(Arc::new(identity)),
+                )
+            }
+        };
+        let (name, tls) =
+            (name.map_err(|e| e.to_string())?, Arc::new(tls.map_err(|e| e.to_string())?));
         let mut tried = Vec::new();
         for host in &self.hosts {
             let (host, port, name) = (host.clone(), self.port, name.clone());

@@ -83,9 +83,11 @@ pub type StreamedBody = UnsyncBoxBody<Bytes, io::Error>;
 #[async_trait]
 pub trait Streamed: Send + Sync + 'static {
     /// Serves one request.
+    ///
+    /// A caller without a certificate has no name. Any status but 403 counts as its authentication.
     async fn serve(
         &self,
-        from: &MemberId,
+        from: Option<&MemberId>,
         request: http::Request<Incoming>,
     ) -> http::Response<StreamedBody>;
 }

@@ -17,6 +17,7 @@ use socket2::SockRef;
 use std::{
     io,
     net::{IpAddr, SocketAddr},
+    os::fd::OwnedFd,
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -140,6 +141,7 @@ impl Router {
                 shared.clone(),
                 handler.clone(),
                 acceptor.clone(),
+                None,
             ));
         }
         let (counters, sessions) = (shared.counters.clone(), shared.sessions.clone());
@@ -159,7 +161,7 @@ impl Router {
     }
 
     /// Also listens on a virtual IP, which need not be on this host yet. Aborting the returned task
-    /// closes the listener.
+    /// closes the listener and its connections.
     pub fn listen_on_virtual(&mut self, ip: IpAddr) -> Result<AbortHandle, RouteError> {
         let port = self.addresses.first().ok_or(RouteError::NoAddress)?.port();
         let address = SocketAddr::new(ip, port);
@@ -169,7 +171,15 @@ impl Router {
             bind_tcp(address, true).map_err(|source| RouteError::Listen { address, source })?;
         while self.tasks.try_join_next().is_some() {}
         let (listener, handler) = (Listener::Tcp(listener), self.handler.clone());
-        Ok(self.tasks.spawn(accept(listener, runtimes.clone(), shared, handler, acceptor)))
+        let lifetime = Some(watch::Sender::new(()));
+        Ok(self.tasks.spawn(accept(
+            listener,
+            runtimes.clone(),
+            shared,
+            handler,
+            acceptor,
+            lifetime,
+        )))
     }
 
     /// The bound addresses, with the actual port where 0 was requested.
@@ -266,12 +276,14 @@ async fn apply_tables(
     }
 }
 
+/// Accepts clients. If there is a `lifetime`, their connections end when this task drops it.
 async fn accept(
     listener: Listener,
     runtimes: Runtimes,
     shared: Arc<Port>,
     handler: Arc<dyn Handler>,
     acceptor: Arc<Acceptor>,
+    lifetime: Option<watch::Sender<()>>,
 ) {
     loop {
         let client = match listener.accept().await {
@@ -308,6 +320,30 @@ async fn accept(
             }
             drop((open, permit));
         };
-        runtimes.run(client, session);
+        match lifetime.as_ref().and_then(|it| Some((it.subscribe(), client.try_clone().ok()?))) {
+            Some((ended, socket)) => {
+                runtimes.run(client, |it| disconnect_at(ended, socket, session(it)))
+            }
+            None => runtimes.run(client, session),
+        }
+    }
+}
+
+/// Runs a session, and shuts its socket down when `ended` closes. The session then ends as if its
+/// client had left.
+async fn disconnect_at(
+    mut ended: watch::Receiver<()>,
+    socket: OwnedFd,
+    session: impl Future<Output = ()>,
+) {
+    let disconnect = async {
+        let _ = ended.changed().await;
+        // The client may have left already.
+        let _ = SockRef::from(&socket).shutdown(std::net::Shutdown::Both);
+        std::future::pending().await
+    };
+    tokio::select! {
+        () = session => {}
+        () = disconnect => {}
     }
 }

@@ -17,6 +17,8 @@ pub mod route;
 #[cfg(feature = "backup")]
 pub mod s3;
 pub mod settings_page;
+#[cfg(feature = "backup")]
+pub mod store_contract;
 pub mod template;
 pub mod tls;
 pub mod user;

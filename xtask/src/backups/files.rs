@@ -30,8 +30,12 @@ const TOOLS: [&str; 2] = ["sempre", "restic"];
 pub fn main(arguments: &Arguments, binary: &Path) -> Result<bool> {
     let server = Server::start(binary, &arguments.folder, false, &arguments.settings)?;
     let bench = Bench { server: &server, source: server.root().join("uploads") };
-    eprintln!("creating {} MB of files", arguments.size_mb);
-    bench.make(arguments.size_mb)?;
+    eprintln!("creating the files");
+    match arguments.small {
+        Some(count) => bench.make_small(count)?,
+        None => bench.make(arguments.size_mb)?,
+    }
+    let restores = arguments.small.is_none();
     let path = bench.source.to_string_lossy().into_owned();
     let add = ["backup", "files", "add", "uploads", "--member", "m1", "--path", &path];
     tool::done(&mut server.sempre(&add))?;
@@ -41,7 +45,7 @@ pub fn main(arguments: &Arguments, binary: &Path) -> Result<bool> {
         // The order alternates, because the first tool finds the disk idle.
         let order = if run % 2 == 0 { [0, 1] } else { [1, 0] };
         bench.begin()?;
-        for (phase, name) in PHASES.iter().enumerate() {
+        for (phase, name) in PHASES.iter().enumerate().filter(|(phase, _)| restores || *phase < 2) {
             if phase == 2 {
                 bench.change(run)?;
             }
@@ -61,7 +65,7 @@ pub fn main(arguments: &Arguments, binary: &Path) -> Result<bool> {
                 costs.entry((phase, tool)).or_default().push(cost);
             }
         }
-        for (tool, name) in TOOLS.iter().enumerate() {
+        for (tool, name) in TOOLS.iter().enumerate().filter(|_| restores) {
             let target = server.root().join("restored").join(name);
             let (source, below) = (&bench.source, target.join(path.trim_start_matches('/')));
             tool::done(Command::new("diff").arg("-r").arg(source).arg(&below))?;
@@ -115,6 +119,17 @@ impl Bench<'_> {
         }
         eprintln!("{number} files");
         Ok(())
+    }
+
+    fn make_small(&self, count: u64) -> Result<()> {
+        (0..count).try_for_each(|number| {
+            let dir = self.source.join((number / 1_000).to_string());
+            fs::create_dir_all(&dir)?;
+            Ok(fs::write(
+                dir.join(number.to_string()),
+                contents(2 * number, 500 + number % 1_000, true),
+            )?)
+        })
     }
 
     fn change(&self, run: usize) -> Result<()> {

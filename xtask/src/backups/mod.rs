@@ -9,6 +9,7 @@
 //! overstates the real peak.
 
 mod commits;
+mod copies;
 pub mod figures;
 mod files;
 pub mod images;
@@ -57,6 +58,12 @@ pub struct Arguments {
     /// Compare file backups of this size with restic, instead of database backups
     #[arg(long)]
     files: bool,
+    /// With --files: only back up this many files of about 1 kB, and ignore --size-mb
+    #[arg(long, value_name = "COUNT", requires = "files")]
+    small: Option<u64>,
+    /// Compare copies of a repository with rclone, which `scripts/peers.sh` installs
+    #[arg(long, conflicts_with_all = ["files", "commits"])]
+    copies: bool,
     /// A server parameter as NAME=VALUE, such as `summarize_wal=off`; may be repeated
     #[arg(long = "set")]
     settings: Vec<String>,
@@ -70,16 +77,26 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
         files::ready()?;
     }
     ensure!(
-        arguments.files || arguments.alone || arguments.commits || peer::installed(),
+        arguments.files
+            || arguments.alone
+            || arguments.commits
+            || arguments.copies
+            || peer::installed(),
         "pgBackRest is not installed: `scripts/peers.sh` installs it (package pgbackrest), and `--alone` runs without it"
     );
-    enough_space(&arguments.folder, arguments.size_mb)?;
+    enough_space(
+        &arguments.folder,
+        arguments.small.map_or(arguments.size_mb, |count| count / 400),
+    )?;
     // All child processes inherit the affinity, including the server.
     tool::output("taskset", &["-cp", PROCESSORS, &std::process::id().to_string()])?;
     let binary = match &arguments.binary {
         Some(binary) => binary.clone(),
         None => crate::project::build_sempre()?,
     };
+    if arguments.copies {
+        return copies::main(arguments, &binary);
+    }
     if arguments.commits {
         return commits::main(&binary, &arguments.folder, arguments.runs);
     }

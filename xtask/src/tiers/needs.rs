@@ -95,6 +95,12 @@ const OF_TESTS: &[Need] = &[
     need("Patroni", r#"test -x "$SEMPRE_PEERS/bin/patroni""#, "scripts/peers.sh"),
     need("SeaweedFS", r#""$SEMPRE_WEED" version"#, "scripts/seaweedfs.sh"),
     need("Prometheus", r#"test -x "$SEMPRE_PROMETHEUS_BIN/promtool""#, "scripts/prometheus.sh"),
+    need("Azurite", "test -e /var/tmp/sempre-stores/ready", "scripts/stores.sh"),
+    need(
+        "OpenSSH",
+        "ssh -V && test -e /var/tmp/sempre-stores/ready",
+        "scripts/setup.sh --full && scripts/stores.sh",
+    ),
     need("QEMU", "test -f /var/tmp/sempre-qemu/vmlinuz", "scripts/qemu.sh"),
     need(
         "a container",

@@ -2,7 +2,7 @@
 
 use sempre_api::{ActionError, codes};
 use sempre_backup::{Repository, serve::Server};
-use sempre_backup_jobs::{PeerEndpoint, RepositoryLocation};
+use sempre_backup_jobs::{Job, PeerEndpoint, RepositoryLocation, Task, browse};
 use sempre_model::{
     ClusterState, MemberId,
     backup::{OnMember, StoreAt},
@@ -41,6 +41,26 @@ impl RepositoryAccess {
         let endpoint = PeerEndpoint::of(&at, record, self.tls.clone());
         (at, endpoint)
     }
+
+    /// Lists a directory of a file snapshot, or reads a file.
+    pub async fn browse(
+        &self,
+        state: &ClusterState,
+        request: sempre_model::backup::browse::BrowseRequest,
+    ) -> Result<sempre_api::backup::Browsed, ActionError> {
+        let location = self.location(state, &request.repository).ok_or_else(|| {
+            codes::UNKNOWN_REPOSITORY.error("nothing was read", "the repository does not exist")
+        })?;
+        let started =
+            browse::start(&Job { engine: state.engine(), task: Task::Browse(location, request) })
+                .await;
+        let (entries, content) = started.map_err(|why| {
+            codes::REFUSED
+                .error("nothing was read", why.to_string())
+                .next("Choose another path or snapshot.")
+        })?;
+        Ok((entries, Box::new(content)))
+    }
 }
 
 /// Opens a repository for an API request.
@@ -73,6 +93,7 @@ mod tests {
             window_days: Some(30),
             quota_bytes: None,
             confirm_clock: None,
+            machines: false,
         };
         let server = Arc::new(Server::new("w1", vec![rule], &dir.path().join("notes")));
         let me = MemberId::new("w1").unwrap();

@@ -3,7 +3,7 @@
 
 use super::{BackupSupervisor, jobs::JobKey};
 use sempre_backup_jobs::{FileSet, FilesTask, Task, drill_dir, images::SourceDrillTask, retention};
-use sempre_model::ClusterState;
+use sempre_model::{ClusterState, backup::files_scope};
 
 impl BackupSupervisor {
     /// The backups and drills of file sets that this member should run now.
@@ -23,7 +23,10 @@ impl BackupSupervisor {
                     needs_single_key: false,
                     threads: 0,
                     max_bytes_per_s: Some(state.policy.backup_max_bytes_per_s).filter(|r| *r > 0),
-                    retention: retention(&state.policy),
+                    retention: retention(
+                        &state.policy,
+                        &[&files_scope(name), &kept.set.repository],
+                    ),
                 };
                 tasks.push((JobKey::Files(name.clone(), request.version), Task::Files(task)));
             }

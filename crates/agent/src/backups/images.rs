@@ -9,7 +9,7 @@ use sempre_backup_jobs::{
 };
 use sempre_model::{
     ClusterState,
-    backup::{BackupChange, ImageChange, StoreAt},
+    backup::{BackupChange, ImageChange, StoreAt, image_scope},
 };
 
 impl BackupSupervisor {
@@ -31,11 +31,14 @@ impl BackupSupervisor {
                         record.backups.repositories.values().filter_map(|r| match &r.store {
                             StoreAt::Folder(folder) => Some(folder.clone()),
                             // The device helper knows the directories that this member serves.
-                            StoreAt::Member(_) | StoreAt::S3(_) => None,
+                            _ => None,
                         }),
                     ),
                     max_bytes_per_s: Some(record.policy.backup_max_bytes_per_s).filter(|r| *r > 0),
-                    retention: retention(&record.policy),
+                    retention: retention(
+                        &record.policy,
+                        &[&image_scope(name), &state.image.repository],
+                    ),
                     threads: None,
                     verifies_first: false,
                 };

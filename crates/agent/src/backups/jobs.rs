@@ -38,6 +38,8 @@ pub(super) enum JobKey {
     Image(String, u64),
     /// A drill of an image: its name, and the version of the request.
     ImageDrill(String, u64),
+    /// A copy or a verification: the repository, and the version of the request.
+    Repository(String, u64),
 }
 
 impl JobKey {
@@ -64,7 +66,7 @@ impl BackupSupervisor {
                 desired.insert(key, (text, task));
             }
         };
-        for name in record.backups.repositories.keys() {
+        for name in record.backups.repositories.keys().filter(|_| record.engine().has_database()) {
             if let Some(task) = self.archive(snapshot, name) {
                 add(JobKey::Archive(name.clone()), task);
             }
@@ -89,7 +91,12 @@ impl BackupSupervisor {
                 add(JobKey::Drill(name.clone(), request.version), Task::Drill(task));
             }
         }
-        for (key, task) in self.file_tasks(record).into_iter().chain(self.image_tasks(record)) {
+        for (key, task) in self
+            .file_tasks(record)
+            .into_iter()
+            .chain(self.image_tasks(record))
+            .chain(self.repository_tasks(record))
+        {
             add(key, task);
         }
         if let Some(restore) = &record.backups.in_place
@@ -165,7 +172,7 @@ impl BackupSupervisor {
             verifies_first: false,
             max_bytes_per_s: Some(record.policy.backup_max_bytes_per_s).filter(|rate| *rate > 0),
             refuse_wrong_pages: record.policy.backup_refuse_wrong_pages,
-            retention: retention(&record.policy),
+            retention: retention(&record.policy, &[name]),
             mass_deletion_confirmed: request.may_forget_many,
             previous_count: request.there,
             settings: ClusterSettings::default(),

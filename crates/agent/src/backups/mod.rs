@@ -3,6 +3,7 @@
 
 mod access;
 mod configuration;
+mod copies;
 mod drills;
 mod ends;
 mod fence;

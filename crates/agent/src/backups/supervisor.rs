@@ -23,8 +23,9 @@ use sempre_member::clock;
 use sempre_model::{
     Command, FeatureLevel,
     backup::{
-        BackupChange, BackupResult, DrillReport, FilesChange, InPlaceChange, files_scope,
-        image_scope,
+        BackupChange, BackupResult, DrillReport, FilesChange, InPlaceChange,
+        copies::{CopyChange, RepositoryReport, job_scope},
+        files_scope, image_scope,
     },
     command::Change,
     rollback::OTHER_HISTORY,
@@ -207,6 +208,7 @@ impl BackupSupervisor {
                 | JobKey::ImageDrill(..) => false,
                 JobKey::Image(of, _) => image_scope(of) == *name,
                 JobKey::Backup(of, _) => of == name,
+                JobKey::Repository(of, _) => job_scope(of) == *name,
                 JobKey::Files(of, _) => files_scope(of) == *name,
             })
         });
@@ -284,6 +286,19 @@ impl BackupSupervisor {
             let request = BackupChange::Image { name, change };
             self.propose(request, "could not request a scheduled job of an image").await;
         }
+        let live = Vec::from_iter(live_members(&snapshot, "").into_keys());
+        for (name, _) in snapshot.record.backups.repositories_and_copies() {
+            let Some(change) = sempre_decide::copies::due(&snapshot.record, name, &live, now)
+            else {
+                continue;
+            };
+            self.last_scheduled = Instant::now();
+            self.propose(
+                BackupChange::Copy { name: name.clone(), change },
+                "could not request a scheduled copy or verification",
+            )
+            .await;
+        }
         self.schedule_drills().await;
     }
 
@@ -344,6 +359,12 @@ impl BackupSupervisor {
             }
             (JobKey::Backup(name, _), Report::Message(WorkerMessage::Progress(progress))) => {
                 self.view.backing_up.insert(name, progress);
+            }
+            (JobKey::Repository(name, _), Report::Message(WorkerMessage::Progress(progress))) => {
+                self.view.backing_up.insert(job_scope(&name), progress);
+            }
+            (key, Report::Message(WorkerMessage::Done(JobResult::Repository(report)))) => {
+                self.finish_repository(key, report).await
             }
             (JobKey::Files(name, _), Report::Message(WorkerMessage::Progress(progress))) => {
                 self.view.backing_up.insert(files_scope(&name), progress);
@@ -420,6 +441,13 @@ impl BackupSupervisor {
                     JobKey::Drill(..) | JobKey::FilesDrill(..) => {
                         self.finish_drill(key, Err(why)).await
                     }
+                    JobKey::Repository(..) => {
+                        self.finish_repository(
+                            key,
+                            RepositoryReport { error: Some(why), ..Default::default() },
+                        )
+                        .await
+                    }
                     JobKey::Trial(version) => self.finish_trial(*version, Err(why)).await,
                     JobKey::Files(..) => self.finish_files(key, Err(why)).await,
                     JobKey::Image(..) | JobKey::ImageDrill(..) => {
@@ -439,6 +467,18 @@ impl BackupSupervisor {
         self.view.backing_up.remove(&repository);
         let change = BackupChange::End { repository, version, outcome };
         self.propose(change, "could not record the outcome of a base backup").await;
+        self.running.remove(&key);
+        self.retry_at.insert(key, Instant::now() + RETRY_AFTER);
+    }
+
+    /// Records the outcome of a copy or a verification.
+    async fn finish_repository(&mut self, key: JobKey, report: RepositoryReport) {
+        let JobKey::Repository(name, version) = key.clone() else { return };
+        self.propose(
+            BackupChange::Copy { name, change: CopyChange::End(version, report) },
+            "could not record the outcome of a copy or verification",
+        )
+        .await;
         self.running.remove(&key);
         self.retry_at.insert(key, Instant::now() + RETRY_AFTER);
     }

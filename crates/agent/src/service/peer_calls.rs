@@ -150,7 +150,9 @@ impl Handler for PeerHandler {
             (super::usage::USAGE, _) => write(&self.service()?.own_reading().await),
             (UNREPLICATED, _) => write(&self.service()?.own_unreplicated().await),
             (CHECK_ADDRESS, _) => write(&self.service()?.check_address(read(&body)?).await),
-            (backups::CHECK_PATHS, _) => write(&backups::check_paths(read(&body)?).await),
+            (backups::CHECK_PATHS, _) => {
+                write(&backups::check_paths(&self.service()?.host, read(&body)?).await)
+            }
             (GRANT, Caller::Member(from)) => {
                 write(&self.service()?.virtual_ips.leases.grant(&from, &read(&body)?))
             }

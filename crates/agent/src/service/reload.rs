@@ -166,6 +166,7 @@ fn needs_restart(started: &Config, read: &Config) -> Vec<&'static str> {
         drill,
         repository,
         device,
+        files,
     } = read;
     let Route {
         enabled,
@@ -205,6 +206,7 @@ fn needs_restart(started: &Config, read: &Config) -> Vec<&'static str> {
         ("[rest]", *rest != started.rest),
         ("[drill]", *drill != started.drill),
         ("[[repository]]", *repository != started.repository),
+        ("[[files]]", *files != started.files),
         ("[[device]]", *device != started.device),
         ("[route] enabled", *enabled != was.enabled),
         ("[route] unix_socket_dir", *unix_socket_dir != was.unix_socket_dir),

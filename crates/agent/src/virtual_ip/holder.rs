@@ -79,6 +79,9 @@ impl Holder {
                 let old = self.claim.take();
                 // The removal waits for a helper that may be frozen.
                 self.report(fitness.clone());
+                if epoch.is_none() && old.is_some() {
+                    self.disconnect_clients().await;
+                }
                 self.give_up(old).await;
                 let token = rand::random();
                 let new = |epoch| Claim { epoch, token, until: 0, is_added: false, conflict: None };
@@ -97,7 +100,15 @@ impl Holder {
             }
         }
         let last = self.claim.take();
+        self.disconnect_clients().await;
         self.give_up(last).await;
+    }
+
+    /// Closes the ports and their connections while the host can still send from the address. A
+    /// client that waits for a response sends nothing, so the next holder would not reset it.
+    async fn disconnect_clients(&mut self) {
+        self.listeners.drain(..).for_each(|listener| listener.abort());
+        sleep(TICK).await;
     }
 
     /// Checks the member, and opens its routing ports on the address ahead of any move.

@@ -95,6 +95,12 @@ fn deliver(transport: &SmtpTransport, message: &Message) -> anyhow::Result<Optio
         Err(error) if error.status().is_none() && began.elapsed() >= TIMEOUT => anyhow::bail!(
             "it did not answer in time; a port that begins with TLS, such as 465, needs smtps://"
         ),
+        Err(error) if error.to_string().contains("UnknownIssuer") => {
+            anyhow::bail!("{error}; add its CA to the system's certificates on every member")
+        }
+        Err(error) if error.to_string().contains("InvalidContentType") => {
+            anyhow::bail!("{error}; a port with STARTTLS, such as 587, needs smtp://")
+        }
         Err(error) => return Err(error.into()),
     };
     let mut rejected = Vec::new();

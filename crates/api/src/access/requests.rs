@@ -5,7 +5,7 @@
 use super::{secrets, settings};
 use crate::{
     Action, BackupRequest,
-    backup::{FilesRequest, ImagesRequest},
+    backup::{FilesRequest, ImagesRequest, copies::CopyRequest},
     compare::CompareRequest,
     operations::OperationRequest,
     plan::PlanReport,
@@ -186,10 +186,13 @@ impl Guarded for Action {
 }
 
 impl Guarded for BackupRequest {
-    fn role(&self, _: &ClusterState) -> Role {
+    fn role(&self, state: &ClusterState) -> Role {
         match self {
             Self::List { .. } => Role::Viewer,
             Self::Run { .. } | Self::Cancel { .. } | Self::Unforget { .. } => Role::Operator,
+            Self::Copy(request) => admin_if(
+                !matches!(request, CopyRequest::Run { to, every_ms: None, .. } if state.backups.copies.contains_key(to)),
+            ),
             Self::Hold { release, .. } => admin_if(*release),
             Self::Files(request) => admin_if(!matches!(request, FilesRequest::Run { .. })),
             Self::Images(request) => admin_if(!matches!(request, ImagesRequest::Run { .. })),
@@ -215,6 +218,26 @@ impl Guarded for BackupRequest {
 
     fn is_routine(&self) -> bool {
         matches!(self, Self::List { .. })
+    }
+}
+
+impl Guarded for sempre_model::backup::browse::BrowseRequest {
+    fn role(&self, _: &ClusterState) -> Role {
+        Role::Admin
+    }
+
+    fn describe(&self, _: &ClusterState) -> String {
+        let verb = if self.with_content { "download" } else { "ls" };
+        format!(
+            "backup files {verb} {} {} snapshot={}",
+            self.set,
+            self.path.display(),
+            self.snapshot
+        )
+    }
+
+    fn is_routine(&self) -> bool {
+        !self.with_content
     }
 }
 

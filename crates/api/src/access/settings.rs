@@ -4,11 +4,12 @@
 use crate::{apply_policy_changes, policy_edit::policy_pairs};
 use sempre_model::{Policy, policy::Durability};
 
-const POLICY_KEYS: [&str; 14] = [
+const POLICY_KEYS: [&str; 15] = [
     "agent_restart_ms",
     "backup_max_bytes_per_s",
     "backup_threads",
     "compare_interval_ms",
+    "compare_schedule",
     "detect_ms",
     "drain_timeout_ms",
     "failback_after_ms",

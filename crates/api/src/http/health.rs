@@ -61,6 +61,9 @@ pub(crate) fn code_for(snapshot: &Snapshot, path: &str, query: &Query) -> u16 {
             (primary || (is(Durability::Sync) && standby()), true)
         }
         "/read-only-quorum" => (primary || (is(Durability::Quorum) && standby()), true),
+        "/health" | "/readiness" if !snapshot.record.engine().has_database() => {
+            (is_alive(snapshot), false)
+        }
         "/health" => (runs(snapshot), true),
         "/liveness" => (is_alive(snapshot), false),
         "/readiness" => (is_ready(snapshot, query), false),

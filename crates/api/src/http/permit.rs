@@ -185,6 +185,15 @@ impl Permit {
         self.execute(request, |request| self.backend.backups(request)).await
     }
 
+    /// Lists a directory of a file snapshot, or reads a file.
+    pub async fn browse(
+        &self,
+        request: sempre_model::backup::browse::BrowseRequest,
+    ) -> Result<crate::backup::Browsed, ActionError> {
+        self.require_privacy("backup files")?;
+        self.execute(request, |request| self.backend.browse(request)).await
+    }
+
     /// The snapshot with the parameters and rules that the caller may see.
     pub(crate) fn visible_configuration(&self) -> Snapshot {
         let mut snapshot = self.backend.snapshot();

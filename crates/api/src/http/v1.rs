@@ -122,9 +122,12 @@ async fn change_config(shared: &Permit, body: Body) -> Handled {
                 .contains(&key.as_str())
         });
     }
-    let change: ConfigChange = serde_json::from_value(body).map_err(|why| {
+    let mut change: ConfigChange = serde_json::from_value(body).map_err(|why| {
         codes::BAD_REQUEST.error("the configuration was not changed", why.to_string())
     })?;
+    change
+        .hba
+        .take_if(|rules| rules.is_empty() && !shared.backend.snapshot().record.capabilities().hba);
     let actions = change.actions()?;
     if actions.is_empty() {
         return Err(codes::BAD_REQUEST

@@ -13,6 +13,8 @@ pub enum Unit {
     PartsPerMillion,
     /// `true` or `false` (also `on`, `off`, `yes`, `no`).
     Flag,
+    /// Text in the syntax that the description gives.
+    Text,
     /// One name, or nothing.
     Name,
     /// Names, separated by commas.
@@ -176,6 +178,18 @@ keys! {
         "The interval between scheduled restore drills from each repository. A member other than the primary runs the drill if possible, and its duration is recorded. 0 disables the schedule."
     compare_interval_ms DURABILITY Milliseconds,
         "The interval between scheduled [comparisons of the members' data](../guides/compare.md). 0 disables the schedule. Needs feature level 3."
+    backup_schedule BACKUPS Text,
+        "The [times](../guides/schedules.md) of backups in cron syntax, such as `0 2 * * *`. It replaces `backup_interval_ms`. Needs feature level 3."
+    drill_schedule BACKUPS Text,
+        "The times of restore drills. It replaces `drill_interval_ms`. Needs feature level 3."
+    verify_schedule BACKUPS Text,
+        "The times at which each repository and each copy is verified. Needs feature level 3."
+    compare_schedule DURABILITY Text,
+        "The times of comparisons of the members' data. It replaces `compare_interval_ms`. Needs feature level 3."
+    schedule_time_zone BACKUPS Text,
+        "The time zone of all schedules, such as `Europe/Berlin`. Without it, they use UTC. Needs feature level 3."
+    backup_retention RETENTION Text,
+        "The retention of single repositories, file sets and images, such as `offsite daily=30; files:etc last=5`. Needs feature level 3."
     virtual_ips ROUTING Addresses,
         "The [virtual IPs](../guides/virtual-ip.md) on which one member's routing ports answer, such as `10.0.0.100/24,fd00::100/64`. At most one per network, and 8 in all. Needs feature level 2."
     virtual_ip_follows_primary ROUTING Flag,
@@ -231,6 +245,7 @@ single member are in its [config file](config-file.md).
             Unit::Count => ("integer".into(), value.into()),
             Unit::PartsPerMillion => ("parts per million".into(), value.into()),
             Unit::Name => ("name".into(), value.into()),
+            Unit::Text => ("text".into(), value.into()),
             Unit::Names => ("list".into(), value.into()),
             Unit::Flag => ("boolean".into(), value.into()),
             Unit::Addresses => ("addresses".into(), value.into()),

@@ -23,7 +23,11 @@ pub fn render_backups(listings: &[Listing], now_unix_ms: u64, colours: bool, wid
             "{}  {}  {} backups, {}\n",
             paint.bold(&listing.repository),
             paint.dim(&listing.place),
-            listing.backups.len(),
+            if listing.engine.has_database() {
+                listing.backups.len()
+            } else {
+                listing.files.len() + listing.images.len()
+            },
             listing.size_text()
         );
         if listing.backups.is_empty() {
@@ -31,6 +35,7 @@ pub fn render_backups(listings: &[Listing], now_unix_ms: u64, colours: bool, wid
                 true => {
                     "  nothing can be restored yet: `sempre backup run` makes the first backup\n"
                 }
+                false if !listing.engine.has_database() => "",
                 false => "  the database has no backup yet: `sempre backup run` makes the first\n",
             };
         } else {

@@ -31,8 +31,17 @@ pub fn render_status(status: &Status, colours: bool, width: u16) -> String {
     let width = width.max(WIDTH_MIN);
     let paint = Paint { colours };
     let mut lines = headline(status, paint, width);
-    lines.extend(topology::table(status, colours, width));
-    lines.extend(survival::lines(status, paint, width));
+    if status.engine.has_database() {
+        lines.extend(topology::table(status, colours, width));
+        lines.extend(survival::lines(status, paint, width));
+    }
+    let protected = status
+        .protected
+        .iter()
+        .map(|it| clean(&format!("{} has {}", it.name, it.summary(status.at_unix_ms))));
+    let copying = status.copies.iter().filter_map(|it| {
+        Some(format!("{} is running", it.jobs.running.as_ref()?.work.describe(&it.name)))
+    });
     let operations = status.operations.iter().map(|operation| {
         let why = operation.why.as_deref().unwrap_or_default();
         format!("operation {}, {}: {why}", operation.id, operation.title())
@@ -42,7 +51,7 @@ pub fn render_status(status: &Status, colours: bool, width: u16) -> String {
         .iter()
         .map(|it| clean(&format!("{}; {}", it.summary(), it.blocker.what_to_do)));
     let site = status.site.iter().filter_map(|site| site.lost_by_role_change());
-    for text in site.chain(operations).chain(sessions) {
+    for text in site.chain(protected).chain(copying).chain(operations).chain(sessions) {
         lines.extend(wrap(&text, usize::from(width) - 2).iter().map(|line| format!("  {line}")));
     }
     lines.extend(warnings(status, paint, width));
@@ -53,6 +62,11 @@ pub fn render_status(status: &Status, colours: bool, width: u16) -> String {
 
 fn headline(status: &Status, paint: Paint, width: u16) -> Vec<String> {
     let (mark, tone, state) = match (status.writable, status.paused) {
+        _ if !status.engine.has_database() => (
+            "●",
+            if status.oddities.is_empty() { Tone::Good } else { Tone::Warn },
+            "backups of files and images",
+        ),
         _ if status.phase == ClusterPhase::Following && status.has_writable_source() => {
             ("●", Tone::Good, "standby site, read-only")
         }
@@ -81,6 +95,9 @@ fn headline(status: &Status, paint: Paint, width: u16) -> Vec<String> {
             show_time_short(status.at_unix_ms)
         ))
     );
+    if !status.engine.has_database() {
+        return vec![first];
+    }
     let mut facts = vec![format!("generation {}", status.generation)];
     if status.phase != ClusterPhase::Serving {
         facts.push(status.phase.to_string());

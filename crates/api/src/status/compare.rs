@@ -31,7 +31,9 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
             advice,
         ));
     }
-    if state.policy.compare_interval_ms > 0 && stored.attempted_unix_ms > stored.completed_unix_ms {
+    if sempre_decide::schedule::Schedule::of_comparisons(&state.policy).is_some()
+        && stored.attempted_unix_ms > stored.completed_unix_ms
+    {
         found.push(warning(
             "the last comparison of the members was incomplete",
             "a member or a table could not be read, or the primary changed",

@@ -1,19 +1,17 @@
 //! Status and warnings of file backups.
 
-use super::{Warning, repositories::alarms, warnings::warning};
+use super::{Warning, copies::overdue, repositories::alarms, warnings::warning};
 use crate::{
     Snapshot,
     backup::FilesStatus,
     units::{show_ms, show_time_short},
 };
+use sempre_decide::schedule::Schedule as Times;
 use sempre_model::{
     FeatureLevel, MemberId,
     backup::{BackupEnded, DrillReport, files_scope},
     repository_maintenance::BackupAlarm,
 };
-
-/// A backup is overdue after this many backup intervals.
-const OVERDUE_INTERVALS: u64 = 2;
 
 /// The status of the file sets in one repository.
 pub(super) fn files(snapshot: &Snapshot, repository: &str) -> Vec<FilesStatus> {
@@ -55,7 +53,7 @@ pub(super) fn warnings(snapshot: &Snapshot, files: &[FilesStatus], found: &mut V
                 .drilled_unix_ms
                 .or(state.newest_unix_ms.map(|_| state.added_unix_ms))
                 .filter(|_| has_drills),
-            interval_ms: snapshot.record.policy.backup_interval_ms,
+            interval_ms: None,
         };
         schedule.warn(snapshot, found);
     }
@@ -74,7 +72,8 @@ pub(super) struct Schedule<'a> {
     pub ended: Option<&'a BackupEnded>,
     /// The time of the newest backup, or else the time at which it was added.
     pub since_unix_ms: u64,
-    pub interval_ms: u64,
+    /// Its own interval, if it has one.
+    pub interval_ms: Option<u64>,
     pub alarms: &'a [BackupAlarm],
     pub drill: Option<&'a Result<DrillReport, String>>,
     /// The time of the last drill, or else the time at which it was added. It is absent while no
@@ -93,12 +92,12 @@ impl Schedule<'_> {
             let what = format!("the last drill of {kind} {name} failed");
             found.push(warning(what, why.clone(), format!("fix the cause, then run {drill}")));
         }
-        let interval_ms = snapshot.record.policy.drill_interval_ms;
-        let age = self.drill_since_unix_ms.map_or(0, |at| snapshot.now_unix_ms.saturating_sub(at));
-        if interval_ms > 0 && age > OVERDUE_INTERVALS * interval_ms {
+        let since = self.drill_since_unix_ms.unwrap_or(snapshot.now_unix_ms);
+        let age = snapshot.now_unix_ms.saturating_sub(since);
+        if let Some(when) = overdue(snapshot, Times::of_drills(&snapshot.record.policy), since) {
             found.push(warning(
                 format!("no restore drill of {kind} {name} has run for {}", show_ms(age)),
-                format!("the policy requires one every {}", show_ms(interval_ms)),
+                format!("the policy requires one {when}"),
                 format!("check the log of {member}, or run {drill}"),
             ));
         }
@@ -126,10 +125,14 @@ impl Schedule<'_> {
             ));
         }
         let age = snapshot.now_unix_ms.saturating_sub(self.since_unix_ms);
-        if interval_ms > 0 && age > OVERDUE_INTERVALS * interval_ms {
+        if let Some(when) = overdue(
+            snapshot,
+            Times::of_backups(&snapshot.record.policy, interval_ms),
+            self.since_unix_ms,
+        ) {
             found.push(warning(
                 format!("the newest backup of {label} {name} is {} old", show_ms(age)),
-                format!("{member} should make one every {}", show_ms(interval_ms)),
+                format!("{member} should make one {when}"),
                 format!("run {run}, which makes a backup or reports the error"),
             ));
         }

@@ -29,7 +29,6 @@ pub(super) fn images(snapshot: &Snapshot, repository: &str) -> Vec<ImageStatus> 
 
 /// Adds warnings about the backups, alarms and drills of images.
 pub(super) fn warnings(snapshot: &Snapshot, images: &[ImageStatus], found: &mut Vec<Warning>) {
-    let policy = &snapshot.record.policy;
     for status in images {
         let name = &status.name;
         let Some(state) = snapshot.record.backups.images.get(name) else { continue };
@@ -41,7 +40,7 @@ pub(super) fn warnings(snapshot: &Snapshot, images: &[ImageStatus], found: &mut 
             member: &state.image.member,
             ended: state.ended.as_ref(),
             since_unix_ms: state.newest_unix_ms.unwrap_or(state.added_unix_ms),
-            interval_ms: state.image.interval_ms.unwrap_or(policy.backup_interval_ms),
+            interval_ms: state.image.interval_ms,
             alarms: &status.alarms,
             drill: state.proved.as_ref(),
             drill_since_unix_ms: state

@@ -4,6 +4,7 @@
 //! milliseconds and sizes in bytes. Positions use PostgreSQL's LSN notation for every engine.
 
 mod compare;
+mod copies;
 mod files;
 mod group;
 mod health;
@@ -108,6 +109,12 @@ pub struct Status {
     /// The backup repositories, sorted by name.
     #[serde(default)]
     pub repositories: Vec<RepositoryStatus>,
+    /// The copies of repositories, sorted by name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub copies: Vec<crate::backup::copies::CopyStatus>,
+    /// Each thing that is backed up, with the repositories that have it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub protected: Vec<crate::backup::copies::Protected>,
     /// The number of changes of primary in the retained history.
     pub changes_of_primary: u64,
     /// The time without a serving primary during the last change of primary.
@@ -254,6 +261,8 @@ pub fn status(snapshot: &Snapshot) -> Status {
         },
         members: record.members.values().map(|m| member::member_status(snapshot, m)).collect(),
         repositories: repositories::repositories(snapshot),
+        copies: copies::copies(snapshot),
+        protected: Vec::new(),
         changes_of_primary: record.history.len() as u64,
         last_stall_ms: record.history.last().map(|entry| entry.stall_ms),
         agent: snapshot.agent.clone(),
@@ -262,7 +271,9 @@ pub fn status(snapshot: &Snapshot) -> Status {
         unreplicated: snapshot.with_view(sempre_decide::unreplicated::of_primary),
         site: record.pair().map(|_| crate::site::site_status(snapshot)),
     };
-    status.survives = survival::survival(snapshot, &status.members);
+    status.protected = copies::protected(snapshot, &status);
+    status.survives =
+        survival::survival(snapshot, &status.members).filter(|_| status.engine.has_database());
     status.oddities = warnings::warnings(snapshot, &status);
     status
 }

@@ -1,17 +1,16 @@
 //! Status and warnings of backup repositories.
 
-use super::{Warning, files, images, warnings::warning};
+use super::{Warning, copies::overdue, files, images, warnings::warning};
 use crate::{
     Snapshot,
     backup::{RepositoryStatus, gap_text},
     units::{show_ms, show_time_short},
 };
+use sempre_decide::schedule::Schedule;
 use sempre_model::repository_maintenance::{AlarmOf, BackupAlarm};
 
 /// How long a new repository may be without an archiver before a warning is raised.
 const ARCHIVER_MISSED_MS: u64 = 5_000;
-/// A base backup or drill is overdue after this many intervals.
-const OVERDUE_INTERVALS: u64 = 2;
 
 /// The status of every repository, including its archiver's report.
 pub(super) fn repositories(snapshot: &Snapshot) -> Vec<RepositoryStatus> {
@@ -61,14 +60,21 @@ pub(super) fn warnings(
     let (policy, log) = (&record.policy, record.engine().capabilities().log_name);
     for repository in repositories {
         let name = &repository.name;
+        let copy = record.backups.copies.iter().find(|(_, it)| it.from == *name);
+        let repair = copy
+            .map(|(copy, _)| format!("run `sempre backup copy --from {copy} --to {name}`; or "))
+            .unwrap_or_default();
         if let Some(damage) = &repository.damage {
             found.push(warning(
                 format!("repository {name} is damaged"),
                 format!("a verification or a restore found that {damage}"),
-                format!("take new backups, forget the damaged ones, run `sempre backup prune`, and repeat `sempre backup verify --repository {name}`"),
+                format!("{repair}take new backups, forget the damaged ones, run `sempre backup prune`, and repeat `sempre backup verify --repository {name}`"),
             ));
         }
-        if record.is_standby_site() {
+        if record.is_standby_site() || !record.engine().has_database() {
+            if !record.is_standby_site() {
+                alarms_and_key(repository, found);
+            }
             // The primary site archives the log and takes the database's backups.
             files::warnings(snapshot, &repository.files, found);
             images::warnings(snapshot, &repository.images, found);
@@ -116,10 +122,10 @@ pub(super) fn warnings(
         }
         let newest = repository.newest_unix_ms.unwrap_or(made);
         let age = now.saturating_sub(newest);
-        if policy.backup_interval_ms > 0 && age > OVERDUE_INTERVALS * policy.backup_interval_ms {
+        if let Some(when) = overdue(snapshot, Schedule::of_backups(policy, None), newest) {
             found.push(warning(
                 format!("the newest backup in {name} is {} old", show_ms(age)),
-                format!("the policy requires one every {}", show_ms(policy.backup_interval_ms)),
+                format!("the policy requires one {when}"),
                 format!("run `sempre backup run --repository {name}`, which makes a backup or reports the error"),
             ));
         }
@@ -130,11 +136,11 @@ pub(super) fn warnings(
         // No drill is due before the first backup exists.
         let since = tried.or(repository.newest_unix_ms.map(|_| made)).unwrap_or(now);
         let age = now.saturating_sub(since);
-        if policy.drill_interval_ms > 0 && age > OVERDUE_INTERVALS * policy.drill_interval_ms {
+        if let Some(when) = overdue(snapshot, Schedule::of_drills(policy), since) {
             let never = if tried.is_some() { "" } else { ", since the repository was added" };
             found.push(warning(
                 format!("no restore drill from {name} has run for {}{never}", show_ms(age)),
-                format!("the policy requires one every {}", show_ms(policy.drill_interval_ms)),
+                format!("the policy requires one {when}"),
                 format!(
                     "check the members' logs, or run `sempre drill restore --repository {name}`"
                 ),

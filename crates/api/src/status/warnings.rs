@@ -44,22 +44,12 @@ pub(super) fn warning(
 /// Collects all warnings. Those that block writes come first.
 pub(super) fn warnings(snapshot: &Snapshot, status: &Status) -> Vec<Warning> {
     let mut found = Vec::new();
-    cluster(snapshot, status, &mut found);
-    match snapshot.record.is_replica_set() {
-        true => replica_set::warnings(snapshot, status, &mut found),
-        false => sync_set(snapshot, status, &mut found),
+    if status.engine.has_database() {
+        of_databases(snapshot, status, &mut found);
+    } else {
+        of_machine(snapshot, status, &mut found);
     }
-    super::site::warnings(snapshot, status, &mut found);
-    super::zones::warnings(snapshot, &mut found);
-    health::cluster(snapshot, &mut found);
-    super::compare::warnings(snapshot, &mut found);
-    super::virtual_ips::warnings(snapshot, &mut found);
-    for member in &status.members {
-        scheduled_restart(snapshot, member, &mut found);
-        members(snapshot, status, member, &mut found);
-    }
-    group::warnings(snapshot, &mut found);
-    super::unreplicated::warnings(snapshot, status, &mut found);
+
     health::webhooks(snapshot, &mut found);
     super::software::warnings(snapshot, &mut found);
     snapshot.with_view(|view| super::slots::warnings(view, &mut found));
@@ -67,8 +57,45 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status) -> Vec<Warning> {
     tokens(snapshot, &mut found);
     found.extend(crate::rotation::warning(snapshot));
     repositories::warnings(snapshot, &status.repositories, &mut found);
+    super::copies::warnings(snapshot, status, &mut found);
     snapshot.with_view(|view| super::rollback::warnings(view, &mut found));
     found
+}
+
+fn of_databases(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
+    cluster(snapshot, status, found);
+    match snapshot.record.is_replica_set() {
+        true => replica_set::warnings(snapshot, status, found),
+        false => sync_set(snapshot, status, found),
+    }
+    super::site::warnings(snapshot, status, found);
+    super::zones::warnings(snapshot, found);
+    health::cluster(snapshot, found);
+    super::compare::warnings(snapshot, found);
+    super::virtual_ips::warnings(snapshot, found);
+    for member in &status.members {
+        scheduled_restart(snapshot, member, found);
+        members(snapshot, status, member, found);
+    }
+    group::warnings(snapshot, found);
+    super::unreplicated::warnings(snapshot, status, found);
+}
+
+fn of_machine(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
+    if snapshot.record.paused {
+        found.push(warning(
+            "scheduled backups and copies are paused",
+            "an operator paused them",
+            "run `sempre resume`",
+        ));
+    }
+    if !status.repositories.is_empty() && status.protected.is_empty() {
+        found.push(warning(
+            "nothing is backed up",
+            "the machine has no file set and no image",
+            "run `sempre backup files add NAME --path PATH`",
+        ));
+    }
 }
 
 fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {

@@ -72,11 +72,15 @@ fn failed(ask: &Ask, doing: &'static str, error: &io::Error) -> Error {
 
 #[async_trait]
 impl Streamed for Connection {
-    async fn serve(&self, from: &MemberId, request: Request<Incoming>) -> Response<StreamedBody> {
-        match self.answer(request).await {
+    async fn serve(
+        &self,
+        from: Option<&MemberId>,
+        request: Request<Incoming>,
+    ) -> Response<StreamedBody> {
+        match self.answer(from.is_some(), request).await {
             Ok(body) => Response::new(body),
             Err(error) => {
-                tracing::debug!(%from, %error, "a repository request failed");
+                tracing::debug!(?from, %error, "a repository request failed");
                 let text = match &error {
                     // The client adds the rest of the message.
                     Error::TooEarly { why, .. } | Error::Store { why, .. } => why.clone(),
@@ -95,13 +99,16 @@ impl Connection {
         Self { server, growing: Mutex::default() }
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Result<StreamedBody> {
+    async fn answer(&self, is_member: bool, request: Request<Incoming>) -> Result<StreamedBody> {
         let bad = |why: &str| Error::Refused(format!("invalid request: {why}"));
         let ask = request.headers().get(ASK).ok_or_else(|| bad("it has no parameters"))?;
         let ask: Ask = serde_json::from_slice(ask.as_bytes()).map_err(|e| bad(&e.to_string()))?;
         let path = request.uri().path().trim_start_matches('/');
         let verb = path.strip_prefix(STREAMED).unwrap_or_default().to_owned();
-        let served = self.server.folder(&ask.folder)?.clone();
+        let served = match is_member {
+            true => self.server.folder(&ask.folder)?.clone(),
+            false => self.server.of_machine(&ask).await?,
+        };
         let _place = served.places.acquire().await.map_err(|_| bad("it ends"))?;
         // The clock is checked at every request, to cover periods without deletions.
         if served.rule.window_days.is_some()

@@ -17,6 +17,7 @@ mod clock;
 mod connection;
 mod files;
 mod keeps;
+pub mod machines;
 mod window;
 
 pub(crate) use keeps::Keeps;
@@ -59,6 +60,10 @@ pub struct Rule {
     /// correct.
     #[serde(default)]
     pub confirm_clock: Option<String>,
+    /// The directory has a repository for each of several [other machines](../guides/machine-backup.md#a-repository-server).
+    /// The other keys apply to each of them.
+    #[serde(default)]
+    pub machines: bool,
 }
 
 impl Rule {
@@ -100,10 +105,28 @@ struct Served {
     places: Semaphore,
 }
 
+impl Served {
+    fn new(rule: Rule, notes: &Path, now: &Now) -> Arc<Self> {
+        let noted = blake3::hash(rule.folder.as_os_str().as_encoded_bytes()).to_hex();
+        let file = notes.join(format!("{}.json", &noted[..16]));
+        Arc::new(Self {
+            files: Files::new(rule.folder.clone(), rule.quota_bytes),
+            clock: Clock::new(file, rule.confirm_clock.clone(), now.clone()),
+            keeps: keeps::KeepsCache::default(),
+            places: Semaphore::new(REQUESTS_MAX),
+            rule,
+        })
+    }
+}
+
 /// The repository server.
 pub struct Server {
     member: String,
     folders: BTreeMap<PathBuf, Arc<Served>>,
+    /// The directories of the machines that have connected.
+    machines: std::sync::Mutex<BTreeMap<PathBuf, Arc<Served>>>,
+    notes: PathBuf,
+    now: Now,
 }
 
 impl Server {
@@ -115,19 +138,17 @@ impl Server {
 
     /// The same with another clock.
     pub fn by(member: &str, rules: Vec<Rule>, notes: &Path, now: Now) -> Self {
-        let folders = rules.into_iter().map(|rule| {
-            let noted = blake3::hash(rule.folder.as_os_str().as_encoded_bytes()).to_hex();
-            let file = notes.join(format!("{}.json", &noted[..16]));
-            let served = Served {
-                files: Files::new(rule.folder.clone(), rule.quota_bytes),
-                clock: Clock::new(file, rule.confirm_clock.clone(), now.clone()),
-                keeps: keeps::KeepsCache::default(),
-                places: Semaphore::new(REQUESTS_MAX),
-                rule,
-            };
-            (served.rule.folder.clone(), Arc::new(served))
-        });
-        Self { member: member.to_owned(), folders: folders.collect() }
+        let folders = rules
+            .into_iter()
+            .map(|rule| (rule.folder.clone(), Served::new(rule, notes, &now)))
+            .collect();
+        Self {
+            member: member.to_owned(),
+            folders,
+            machines: Default::default(),
+            notes: notes.into(),
+            now,
+        }
     }
 
     /// The handler for one connection.
@@ -147,7 +168,7 @@ impl Server {
     }
 
     fn folder(&self, folder: &Path) -> Result<&Arc<Served>> {
-        self.folders.get(folder).ok_or_else(|| {
+        self.folders.get(folder).filter(|it| !it.rule.machines).ok_or_else(|| {
             let (member, folder) = (&self.member, folder.display());
             Error::Refused(format!(
                 "{member} does not serve {folder}: add the lines `[[repository]]` and `dir = \"{folder}\"` to its config file, and restart its agent"

@@ -1,10 +1,11 @@
-//! The [`Store`] trait: a narrow interface to a directory, an S3-compatible store or another
-//! member. The code above it is the same for all three, and tests can make each call fail.
+//! The [`Store`] trait: a narrow interface to a directory, an object store, an SFTP server or another
+//! member. The code above it is the same for all, and tests can make each call fail.
 
 pub(crate) mod dir;
 mod remote;
 mod retry;
 mod s3;
+mod sftp;
 pub(crate) mod tail;
 pub(crate) mod wire;
 
@@ -13,6 +14,7 @@ pub use remote::Remote;
 pub use retry::RetryPolicy;
 pub use s3::{Credentials, ObjectLock, S3, S3Config, StaticKey};
 pub(crate) use s3::{Depth, PAGE_KEYS, Page};
+pub use sftp::Sftp;
 
 use crate::{Progress, Result};
 use async_trait::async_trait;

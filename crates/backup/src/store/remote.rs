@@ -13,7 +13,10 @@ use crate::{Error, Result};
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::StatusCode;
-use sempre_model::MemberId;
+use sempre_model::{
+    MemberId,
+    backup::{BackupKey, ServerLocation},
+};
 use sempre_net::{Link, LinkConnection, LinkError};
 use std::{
     fmt,
@@ -46,6 +49,7 @@ pub struct Remote {
 
 struct Inner {
     link: Link,
+    secret: Option<BackupKey>,
     folder: PathBuf,
     name: String,
     retries: Retries,
@@ -83,11 +87,35 @@ impl Remote {
         let link = Link::new(member, hosts, port, tls);
         let link = link.with_timeouts(retry.connect, retry.timeout);
         let retries = Retries::new(retry, WAIT_MAX);
-        Self { inner: Arc::new(Inner { link, folder, name, retries }) }
+        Self { inner: Arc::new(Inner { link, secret: None, folder, name, retries }) }
+    }
+
+    /// This machine's store on a repository server outside the cluster.
+    pub fn on_server(at: ServerLocation) -> Self {
+        let (name, retries) = (
+            format!("{}:{}", at.on.member, at.on.folder.display()),
+            Retries::new(RETRY_POLICY, WAIT_MAX),
+        );
+        let link = Link::new(at.on.member, at.hosts, at.port, PathBuf::new())
+            .outside_cluster(at.ca_fingerprint);
+        Self {
+            inner: Arc::new(Inner {
+                link,
+                secret: Some(at.secret),
+                folder: at.on.folder,
+                name,
+                retries,
+            }),
+        }
     }
 
     fn ask(&self, key: &str) -> Ask {
-        Ask { folder: self.inner.folder.clone(), key: key.to_owned(), ..Ask::default() }
+        Ask {
+            folder: self.inner.folder.clone(),
+            secret: self.inner.secret.clone(),
+            key: key.to_owned(),
+            ..Ask::default()
+        }
     }
 
     fn failed(&self, doing: &'static str, key: &str, error: LinkError) -> Error {

@@ -28,6 +28,9 @@ pub(crate) struct Ask {
     /// The objects that a listing needs. A member of an older release lists all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) recent: Option<super::Recent>,
+    /// The secret of a machine that is no member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) secret: Option<sempre_model::backup::BackupKey>,
     /// The length of the body.
     #[serde(default)]
     pub(crate) bytes: u64,

@@ -43,7 +43,8 @@ impl Repository {
     async fn read_whole(&self, segment: SegmentName) -> Result<(String, Vec<u8>)> {
         let mut name = names::whole(segment);
         let object = match self.store.get(&name).await {
-            Err(missing @ Error::Missing { .. }) if self.store.as_s3().is_some() => {
+            // A copy of a bucket has such names in any store.
+            Err(missing @ Error::Missing { .. }) => {
                 name = names::ahead(segment);
                 match self.store.get(&name).await {
                     Err(Error::Missing { .. }) => return Err(missing),

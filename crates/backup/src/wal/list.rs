@@ -43,6 +43,9 @@ pub struct WalList {
     pub trimmed: Lsn,
     /// The segment size, if the keys of partial objects determine it.
     pub segment_bytes: Option<u64>,
+    /// In a copy, the segment and the time up to which each timeline was copied. The times of its
+    /// objects are later, and would overstate what it can restore.
+    pub copied: BTreeMap<Timeline, (u64, u64)>,
 }
 
 /// The keys of a listing.
@@ -75,11 +78,18 @@ impl Repository {
 
     pub(super) async fn list_stored_wal(&self, from: u64) -> Result<WalList> {
         let Keys { mut partial, complete, listed_from } = self.wal_keys(from).await?;
-        let mut list = WalList { listed_from, ..WalList::default() };
+        let mut list = self.add_histories(WalList { listed_from, ..WalList::default() }).await?;
+        let limit = |timeline| list.copied.get(&timeline).copied().unwrap_or((u64::MAX, u64::MAX));
         let mut in_order = BTreeMap::new();
         for listed in complete {
             let Some((timeline, number, _)) = names::parse_key(&listed.key, WAL) else { continue };
-            list.whole.entry(timeline).or_default().insert(number, listed.written_unix_ms);
+            if number >= limit(timeline).0 {
+                continue;
+            }
+            list.whole
+                .entry(timeline)
+                .or_default()
+                .insert(number, listed.written_unix_ms.min(limit(timeline).1));
             list.stored_bytes += listed.bytes;
             if !names::is_ahead(&listed.key) {
                 in_order.insert(timeline, number);
@@ -104,10 +114,10 @@ impl Repository {
             list.segment_bytes =
                 start.and_then(|at| segment_bytes(segment.number, at)).or(list.segment_bytes);
             let appended = list.appended_unix_ms.entry(segment.timeline).or_default();
-            *appended = listed.written_unix_ms.max(*appended);
+            *appended = listed.written_unix_ms.max(*appended).min(limit(segment.timeline).1);
         }
         list.omit_unconfirmed(&in_order);
-        self.add_histories(list).await
+        Ok(list)
     }
 
     /// Partial objects are listed first, so that a segment which is completed meanwhile appears in
@@ -137,6 +147,10 @@ impl Repository {
     async fn add_histories(&self, mut list: WalList) -> Result<WalList> {
         for listed in self.store.list(HISTORIES).await? {
             list.histories.extend(names::parse_key(&listed.key, HISTORIES).map(|(t, ..)| t));
+            if let Some((timeline, end)) = names::copied_of(&listed.key) {
+                let known = list.copied.entry(timeline).or_default();
+                *known = end.max(*known);
+            }
             list.detached.extend(names::detached_of(&listed.key));
             list.resumed = list.resumed.max(names::resumed_of(&listed.key));
             list.trimmed = list.trimmed.max(names::trimmed_of(&listed.key).unwrap_or_default());

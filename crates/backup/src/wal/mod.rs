@@ -7,6 +7,7 @@
 //! completed, because its primary was lost, stays: its WAL was acknowledged.
 
 mod cleaner;
+mod copy;
 mod fence;
 mod fetch;
 mod inventory;
@@ -21,6 +22,6 @@ mod writer;
 pub use fetch::{Fetched, PartialSegment};
 pub(crate) use inventory::Inventory;
 pub use list::WalList;
-pub(crate) use names::{HISTORIES, WAL, ahead, whole};
+pub(crate) use names::{HISTORIES, OPEN_WAL, WAL, ahead, whole};
 pub use names::{SegmentName, segment_name};
 pub use writer::WalWriter;

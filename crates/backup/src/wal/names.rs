@@ -118,6 +118,21 @@ pub(crate) fn trimmed_of(key: &str) -> Option<Lsn> {
     u64::from_str_radix(key.strip_prefix(HISTORIES)?.strip_suffix(TRIMMED)?, 16).ok().map(Lsn)
 }
 
+/// The key of the marker that a copy has a timeline's complete segments before `next`, and the log
+/// that its source had at `unix_ms`.
+pub(crate) fn copied(timeline: Timeline, (next, unix_ms): (u64, u64)) -> String {
+    format!("{HISTORIES}copied.{}.{next}.{unix_ms}", timeline.0)
+}
+
+/// Parses the key of such a marker.
+pub(crate) fn copied_of(key: &str) -> Option<(Timeline, (u64, u64))> {
+    let mut words = key.strip_prefix(HISTORIES)?.strip_prefix("copied.")?.split('.');
+    Some((
+        Timeline(words.next()?.parse().ok()?),
+        (words.next()?.parse().ok()?, words.next()?.parse().ok()?),
+    ))
+}
+
 /// Parses the timeline, segment number and start position after `prefix` in a key.
 pub(crate) fn parse_key(key: &str, prefix: &str) -> Option<(Timeline, u64, Option<Lsn>)> {
     let mut words = key.strip_prefix(prefix)?.trim_end_matches(AHEAD).split('/');

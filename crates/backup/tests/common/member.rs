@@ -79,6 +79,7 @@ impl Serving {
             window_days: None,
             quota_bytes: None,
             confirm_clock: None,
+            machines: false,
         };
         change(&mut rule);
         let members = ["w1", "m1", "m2"].map(id).into_iter().collect();

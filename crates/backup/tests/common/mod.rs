@@ -2,7 +2,7 @@
 #![allow(dead_code)] // each test uses a part
 
 pub mod member;
-pub mod promises;
+pub use sempre_test_support::store_contract as promises;
 pub mod proxy;
 
 pub use sempre_test_support::{s3, wrapped};

@@ -15,12 +15,15 @@ pub enum BackupTask {
         /// Directory of the repository. It must be empty or absent, and writable by the members'
         /// system user. Use another host or disk than the databases, such as a network file system
         #[arg(long = "dir", visible_alias = "folder", value_name = "DIR")]
-        #[arg(required_unless_present = "s3", conflicts_with = "s3")]
+        #[arg(required_unless_present = "remote", conflicts_with = "remote")]
         folder: Option<PathBuf>,
         /// The member that has the directory and serves it to the others. Its config file must
         /// allow this
         #[arg(long, value_name = "MEMBER", requires = "folder")]
         on: Option<MemberId>,
+        /// Create a copy of this repository instead, which `backup copy` fills
+        #[arg(long, value_name = "REPOSITORY")]
+        copy_of: Option<String>,
         #[command(flatten)]
         bucket: BucketOptions,
         /// A member that can access the repository; may be repeated [default: every member]
@@ -40,16 +43,41 @@ pub enum BackupTask {
         /// If the repository belongs to another cluster, fence that cluster out of it
         #[arg(long)]
         take_over: bool,
+        /// Attach it as a copy of this repository
+        #[arg(long, value_name = "REPOSITORY", conflicts_with = "take_over")]
+        copy_of: Option<String>,
+
         #[command(flatten)]
         location: Location,
     },
-    /// Replace the credentials of an S3 repository, after testing the new ones
+    /// Replace the credentials of a repository, after testing the new ones
     Credentials {
         /// Repository name, if there are several
         #[arg(long, value_name = "NAME")]
         repository: Option<String>,
+        /// File with a new token of the repository server
+        #[arg(long, value_name = "FILE")]
+        server_token: Option<PathBuf>,
         #[command(flatten)]
         credentials: CredentialOptions,
+    },
+    /// Send a copy what it lacks of its repository, or repair a repository from its copy
+    ///
+    /// `backup init --copy-of` creates a copy. A member runs the job, which continues if the command
+    /// is interrupted.
+    Copy(super::copies::CopyArgs),
+    /// Show or set the retention of one repository, copy, file set or image
+    Retention {
+        /// A repository or a copy, `files:SET` or `images:IMAGE`
+        name: Option<String>,
+        /// Rules such as `last=3 daily=7 monthly=12 window=14d`; or `all`, or `default`
+        rules: Vec<String>,
+    },
+    /// On a repository server, manage the machines that may store their backups
+    Machines {
+        /// The subcommand.
+        #[command(subcommand)]
+        task: super::copies::MachinesTask,
     },
     /// Stop using a repository; its contents are not deleted
     Detach {
@@ -59,7 +87,7 @@ pub enum BackupTask {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Take a base backup, from a standby if there is one
+    /// Take a base backup, from a standby if there is one; without a database, back up all file sets and images
     Run {
         /// Destination repository, if there are several
         #[arg(long, value_name = "NAME")]
@@ -107,7 +135,7 @@ pub enum BackupTask {
     /// List the backups and show the time ranges that can be restored
     List {
         /// List only this repository
-        #[arg(long, value_name = "NAME", conflicts_with_all = ["folder", "place", "s3"])]
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["folder", "place", "remote"])]
         repository: Option<String>,
         #[command(flatten)]
         location: Location,
@@ -117,7 +145,7 @@ pub enum BackupTask {
         /// Backup name, a prefix of it, or `latest`
         backup: String,
         /// Repository name, if there are several
-        #[arg(long, value_name = "NAME", conflicts_with_all = ["folder", "place", "s3"])]
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["folder", "place", "remote"])]
         repository: Option<String>,
         #[command(flatten)]
         location: Location,
@@ -173,7 +201,7 @@ pub enum BackupTask {
         /// Verify only this backup
         backup: Option<String>,
         /// Repository name, if there are several
-        #[arg(long, value_name = "NAME", conflicts_with_all = ["folder", "place", "s3"])]
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["folder", "place", "remote"])]
         repository: Option<String>,
         #[command(flatten)]
         location: Location,

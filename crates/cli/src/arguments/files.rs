@@ -11,12 +11,12 @@ pub enum FilesTask {
     Add {
         /// Name of the file set
         name: String,
-        /// A directory or file on the member that its system user can read; may be repeated
+        /// A directory or file on the member that its system user can read, or that `[[files]]` lists; may be repeated
         #[arg(long = "path", value_name = "PATH", required = true)]
         paths: Vec<PathBuf>,
-        /// The member that has the files
+        /// The member that has the files [default: the only one]
         #[arg(long, value_name = "MEMBER")]
-        member: MemberId,
+        member: Option<MemberId>,
         /// Exclude paths that match this pattern, in `.gitignore` syntax (`*.tmp`, `/cache/`); may
         /// be repeated
         #[arg(long = "exclude", value_name = "GLOB")]
@@ -32,4 +32,31 @@ pub enum FilesTask {
     },
     /// List the file sets and the results of their backups
     List,
+    /// List a directory of a snapshot
+    Ls {
+        #[command(flatten)]
+        entry: Box<EntryArgs>,
+        /// The snapshot: its ID, or a prefix of it [default: the latest]
+        #[arg(long, value_name = "ID", help_heading = None::<&str>)]
+        snapshot: Option<String>,
+        /// Use the last snapshot that began at or before this time
+        #[arg(long, value_name = "TIME", conflicts_with = "snapshot", help_heading = None::<&str>)]
+        to_time: Option<String>,
+    },
+    /// List the snapshots in which a file changed
+    Versions(Box<EntryArgs>),
+}
+
+/// A path in the snapshots of a file set.
+#[derive(Debug, clap::Args)]
+pub struct EntryArgs {
+    /// Name of the file set
+    pub set: String,
+    /// Original absolute path [default: the set's only path, or else `/`]
+    pub path: Option<PathBuf>,
+    /// Repository or copy to read [default: that of the file set]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["folder", "place", "remote"])]
+    pub repository: Option<String>,
+    #[command(flatten)]
+    pub location: super::Location,
 }

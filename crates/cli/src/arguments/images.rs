@@ -17,9 +17,9 @@ pub enum ImagesTask {
         /// `nbd+unix:///EXPORT?socket=PATH`
         #[arg(long, value_name = "PATH")]
         path: String,
-        /// The member that reads the image
+        /// The member that reads the image [default: the only one]
         #[arg(long, value_name = "MEMBER")]
-        member: MemberId,
+        member: Option<MemberId>,
         /// Dirty bitmap of the NBD export; blocks that it shows as unchanged are not read
         #[arg(long, value_name = "NAME")]
         bitmap: Option<String>,

@@ -13,7 +13,7 @@ pub struct RestoreArgs {
     /// Restore the cluster itself. One standby is restored while the other members keep serving; it
     /// then becomes the primary, and the others follow it. Commits after the recovery target are
     /// discarded
-    #[arg(long, conflicts_with_all = ["target", "files", "delta", "instant", "folder", "place", "s3", "tablespaces", "original_tablespaces", "bin_dir"])]
+    #[arg(long, conflicts_with_all = ["target", "files", "delta", "instant", "folder", "place", "remote", "tablespaces", "original_tablespaces", "bin_dir"])]
     #[arg(group = "confirmed")]
     pub in_place: bool,
     /// The member to restore [default: a standby that can access the repository]
@@ -27,11 +27,14 @@ pub struct RestoreArgs {
     pub yes: bool,
     /// Restore this file set instead of a database. Each file is restored at its original path
     /// below the target. When run as root, ownership is restored too
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["goal", "backup", "timeline", "delta", "instant", "tablespaces"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["backup", "timeline", "delta", "instant", "tablespaces"])]
     pub files: Option<String>,
     /// Snapshot of the file set: a name, or a prefix of it [default: the latest]
-    #[arg(long, value_name = "ID", requires = "files")]
+    #[arg(long, value_name = "ID", requires = "files", conflicts_with = "goal")]
     pub snapshot: Option<String>,
+    /// Restore only this file or directory of the file set; may be repeated
+    #[arg(long = "path", value_name = "PATH", requires = "files")]
+    pub paths: Vec<PathBuf>,
     #[command(flatten)]
     pub image: super::ImageArgs,
     #[command(flatten)]
@@ -57,7 +60,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "ADDRESSES", default_value = "localhost", requires = "instant")]
     pub listen_addresses: String,
     /// Repository of the cluster to restore from
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["folder", "place", "s3"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["folder", "place", "remote"])]
     pub repository: Option<String>,
     /// Directory for the tablespace with this OID [default: inside the target]
     #[arg(long = "tablespace", value_name = "OID=DIR")]

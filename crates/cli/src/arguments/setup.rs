@@ -72,8 +72,8 @@ pub struct SetupArgs {
     /// Join as a member that votes and has no data
     #[arg(long, requires = "join", conflicts_with_all = ["data_dir", "config_file"])]
     pub witness: bool,
-    /// Database engine [default: that of the cluster, or the only one that is installed]
-    #[arg(long, value_name = "ENGINE", value_parser = super::engine)]
+    /// Database engine, or `none` [default: that of the cluster, or the only one that is installed]
+    #[arg(long, value_name = "ENGINE", value_parser = super::engine_or_none)]
     pub engine: Option<Engine>,
     /// System user of the database [default: that of its package]
     #[arg(long, value_name = "NAME")]
@@ -126,6 +126,15 @@ pub struct SetupArgs {
     /// Create the backup repository `main` in this directory, which this member serves to the others
     #[arg(long, value_name = "DIR", group = "repository")]
     pub backup_dir: Option<PathBuf>,
+    /// Create it on the repository server whose token is in this file
+    #[arg(long, value_name = "FILE", group = "repository")]
+    pub server_token: Option<PathBuf>,
+    /// Back up this path, as root, in the file set `system`; may be repeated [default with --engine none: /etc]
+    #[arg(long, value_name = "PATH", value_delimiter = ',', conflicts_with = "join")]
+    pub files: Vec<PathBuf>,
+    /// Serve the repositories of other machines from this directory
+    #[arg(long, value_name = "DIR")]
+    pub serve: Option<PathBuf>,
     /// Every member mounts --backup-dir at the same path
     #[arg(long, requires = "backup_dir")]
     pub backup_shared: bool,
@@ -157,5 +166,12 @@ impl std::str::FromStr for Network {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         text.parse::<std::net::IpAddr>().map_or_else(|_| text.parse(), |it| Ok(it.into())).map(Self)
+    }
+}
+
+impl SetupArgs {
+    /// Whether the options name a repository.
+    pub fn has_repository(&self) -> bool {
+        self.backup_dir.is_some() || self.backup_s3.is_some() || self.server_token.is_some()
     }
 }

@@ -21,7 +21,7 @@ pub struct FindArgs {
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
     pub min_rows: u64,
     /// Repository name, if there are several
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["folder", "place", "s3"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["folder", "place", "remote"])]
     pub repository: Option<String>,
     /// Directory of the database binaries [default: detected automatically]
     #[arg(long, value_name = "DIR")]

@@ -168,6 +168,17 @@ pub fn judge(config: &Config, status: &Status, is_member: bool, report: &mut Rep
         let what = sempre_api::render::clean(&sessions.summary());
         report.add(Level::Warning, "sessions", what, &sessions.blocker.what_to_do);
     }
+    if !status.engine.has_database() {
+        for it in &status.protected {
+            let what = format!("{} has {}", it.name, it.summary(status.at_unix_ms));
+            if it.copies.is_empty() {
+                report.problem("backups", what, "run `sempre backup run`")
+            } else {
+                report.ok("backups", what)
+            }
+        }
+        return;
+    }
     report.otherwise_ok("sessions", "no session is known that a switchover would end");
     backups(status, report);
 }

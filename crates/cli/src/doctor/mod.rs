@@ -83,7 +83,7 @@ pub fn run(
     engine: Option<Engine>,
     token: Option<&str>,
 ) -> Result<(), Fail> {
-    let config = global.read_config()?;
+    let config = global.read_config_for(engine)?;
     let token = token.map(member::join_token).transpose()?;
     let identity = MemberDir::new(&config).identity();
     let identity = identity.map_err(|error| Fail::agent("nothing was checked", &error.into()))?;
@@ -125,7 +125,9 @@ pub fn run(
         let engine = known.or(view.status.as_ref().map(|status| status.engine)).or(engine);
         let engine = engine.unwrap_or_else(|| config.implied_engine());
         let major = view.status.as_ref().and_then(|status| status.major_version);
-        host::database(&config, engine, major, &mut report);
+        if engine.has_database() {
+            host::database(&config, engine, major, &mut report);
+        }
         host::ports(&config, engine, view.agent_pid.is_some(), &mut report);
         host::disk(&config, &mut report);
         host::limits(view.agent_pid, &mut report);

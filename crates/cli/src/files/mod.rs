@@ -1,5 +1,6 @@
 //! `sempre backup files`, and the file backup parts of other commands.
 
+mod browse;
 mod listed;
 mod restore;
 
@@ -29,12 +30,18 @@ fn named(status: Status, name: &str) -> Option<FilesStatus> {
 }
 
 /// Runs a subcommand.
-pub async fn run(global: &GlobalOptions, client: &Client, task: FilesTask) -> Result<(), Fail> {
+pub async fn run(global: &GlobalOptions, task: FilesTask) -> Result<(), Fail> {
     match task {
+        FilesTask::Ls { entry, snapshot, to_time } => {
+            browse::list(global, &entry, snapshot.as_deref(), to_time.as_deref()).await
+        }
+        FilesTask::Versions(entry) => browse::versions(global, &entry).await,
         FilesTask::Add { name, member, paths, excludes, repository } => {
+            let client = &global.client()?;
+            let member = backup_requests::member_or_only(client, member).await?;
             let message = format!("file set {name} on {member} was added");
             let next = format!(
-                "next: `sempre backup run --files {name}` takes the first backup; the policy `backup_interval_ms` schedules later ones"
+                "next: `sempre backup run --files {name}` takes the first backup; the policy `backup_schedule` schedules later ones"
             );
             let request = FilesRequest::Add { name, repository, member, paths, excludes };
             ask(global, client, &BackupRequest::Files(request), &message).await?;
@@ -44,10 +51,10 @@ pub async fn run(global: &GlobalOptions, client: &Client, task: FilesTask) -> Re
         FilesTask::Remove { name } => {
             let message = format!("file set {name} was removed; its snapshots are kept");
             let request = BackupRequest::Files(FilesRequest::Remove { name });
-            ask(global, client, &request, &message).await
+            ask(global, &global.client()?, &request, &message).await
         }
         FilesTask::List => {
-            let status = client.status().await?;
+            let status = global.client()?.status().await?;
             let all: Vec<FilesStatus> =
                 status.repositories.into_iter().flat_map(|repository| repository.files).collect();
             match global.json {
@@ -131,12 +138,13 @@ pub async fn prune(
     client: &Client,
     place: &str,
     backups: &FileBackups,
-    rules: &Retention,
+    rules: &dyn Fn(&str) -> Retention,
     total: &mut Pruned,
 ) -> sempre_backup_jobs::Result<Vec<String>> {
     let (status, mut removed) = (client.status().await.ok(), Vec::new());
     for set in backups.sets() {
-        let pruned = backups.expire(set, rules, MassDeletion::Confirmed).await?;
+        let pruned =
+            backups.expire(set, &rules(&files_scope(set)), MassDeletion::Confirmed).await?;
         let known = status.clone().and_then(|status| named(status, set));
         if known.is_some_and(|known| known.set.repository == place) {
             maintenance::report_count(client, files_scope(set), pruned.remaining).await;
@@ -150,6 +158,10 @@ pub async fn prune(
 pub fn restic_repository(store: &StoreAt) -> Option<String> {
     match store {
         StoreAt::Folder(folder) => Some(folder.join("files").display().to_string()),
+        StoreAt::Sftp(at) => {
+            Some(format!("sftp://{}@{}:{}/{}/files", at.user, at.host, at.port, at.path))
+        }
+        StoreAt::S3(at) if at.service.is_some() => None,
         StoreAt::S3(at) => {
             let region = at.region.as_deref().unwrap_or("us-east-1");
             let amazon = format!("https://s3.{region}.amazonaws.com");
@@ -159,6 +171,6 @@ pub fn restic_repository(store: &StoreAt) -> Option<String> {
             Some(format!("s3:{endpoint}/{}{prefix}/files", at.bucket))
         }
         // restic can open the directory only on that member.
-        StoreAt::Member(_) => None,
+        StoreAt::Member(_) | StoreAt::Server(_) => None,
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     fail::Fail,
     images::cancel_on_signal,
     location,
-    restore::{failed, place, with_progress_bar},
+    restore::{failed, with_progress_bar},
     show,
 };
 use nix::unistd::Uid;
@@ -25,13 +25,26 @@ use sempre_backup_jobs::{
     FilesError,
     files::{FileBackups, RestoreSettings, make_drill_directory},
 };
+use sempre_model::backup::TargetPoint;
 use serde_json::{Value, json};
 use std::{fs, os::unix::fs::DirBuilderExt, path::Path, sync::Arc};
 
 /// `sempre restore --files NAME`.
 pub fn restore(global: &GlobalOptions, how: &RestoreArgs, name: &str) -> Result<(), Fail> {
-    let place = place(global, how)?;
+    let time = match crate::restore::goal(&how.target_point)? {
+        TargetPoint::Time(at) => Some(at),
+        TargetPoint::Latest => None,
+        other => {
+            return Err(Fail::usage(
+                "nothing was restored",
+                format!("{} cannot be used with --files", other.option().0),
+                "Use --to-time or --snapshot.",
+            ));
+        }
+    };
     connect::block_on_threads(async {
+        let place =
+            super::browse::place(global, &how.location, how.repository.clone(), name).await?;
         let (files, snapshots) = match FileBackups::open(&place).await {
             Ok(backups) => (backups.files, backups.snapshots),
             // The directory `files/` alone is enough.
@@ -41,7 +54,12 @@ pub fn restore(global: &GlobalOptions, how: &RestoreArgs, name: &str) -> Result<
                 (files, snapshots.ok_or_else(|| failed(error))?)
             }
         };
-        let snapshot = snapshots.select(name, how.snapshot.as_deref()).map_err(failed)?;
+        let snapshot = time
+            .map_or_else(
+                || snapshots.select(name, how.snapshot.as_deref()),
+                |at| snapshots.as_of(name, at),
+            )
+            .map_err(failed)?;
         snapshot
             .alarms
             .iter()
@@ -50,7 +68,8 @@ pub fn restore(global: &GlobalOptions, how: &RestoreArgs, name: &str) -> Result<
         let (target, progress) = (how.target(), Arc::new(Progress::default()));
         cancel_on_signal(&progress);
         let settings = RestoreSettings { threads: how.threads(), contents_only: false };
-        let work = files.restore(snapshot, target, settings, progress.clone());
+        let work =
+            files.restore_paths(snapshot, how.paths.clone(), target, settings, progress.clone());
         let what = format!("{name} → {}", target.display());
         let restored = with_progress_bar(what, &progress, work).await;
         if let Some(damage) = restored.as_ref().err().and_then(FilesError::damage) {

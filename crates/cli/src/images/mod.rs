@@ -29,6 +29,7 @@ use serde_json::{Value, json};
 pub async fn run(global: &GlobalOptions, client: &Client, task: ImagesTask) -> Result<(), Fail> {
     match task {
         ImagesTask::Add { name, path, member, bitmap, interval: interval_ms, repository } => {
+            let member = backup_requests::member_or_only(client, member).await?;
             let message = format!("image {name} on {member} was added");
             let next = format!("next: `sempre backup run --images {name}` takes the first backup");
             let request =
@@ -118,11 +119,13 @@ pub async fn back_up(
 /// For `sempre backup prune`: the verdict on each backup of each image.
 pub async fn plan_prune(
     repository: &Repository,
-    rules: &Retention,
+    rules: &dyn Fn(&str) -> Retention,
 ) -> sempre_backup_jobs::Result<Vec<Verdict>> {
     let mut plan = Vec::new();
     for name in repository.image_names().await? {
-        plan.extend(images::plan_prune(&repository.image(&name)?, rules).await?);
+        plan.extend(
+            images::plan_prune(&repository.image(&name)?, &rules(&image_scope(&name))).await?,
+        );
     }
     Ok(plan)
 }
@@ -133,15 +136,19 @@ pub async fn prune(
     client: &Client,
     place: &str,
     repository: &Repository,
-    rules: &Retention,
+    rules: &dyn Fn(&str) -> Retention,
     total: &mut Pruned,
 ) -> sempre_backup_jobs::Result<Vec<String>> {
     let known = client.status().await.ok().into_iter().flat_map(all);
     let known = Vec::from_iter(known.filter(|s| s.image.repository == place).map(|s| s.name));
     let mut removed = Vec::new();
     for name in repository.image_names().await? {
-        let pruned =
-            images::prune(&repository.image(&name)?, rules, MassDeletion::Confirmed).await?;
+        let pruned = images::prune(
+            &repository.image(&name)?,
+            &rules(&image_scope(&name)),
+            MassDeletion::Confirmed,
+        )
+        .await?;
         if known.contains(&name) {
             maintenance::report_count(client, image_scope(&name), pruned.remaining).await;
         }

@@ -44,8 +44,21 @@ pub async fn run(
         ));
     }
     allow(global, &client, how, plan, !how.allow_is_proposed).await?;
-    if (how.backup_dir.is_some() || how.backup_s3.is_some()) && status.repositories.is_empty() {
+    if how.has_repository() && status.repositories.is_empty() {
         create_repository(global, &client, how, plan).await?;
+    }
+    if !how.files.is_empty() && status.repositories.iter().all(|it| it.files.is_empty()) {
+        let words = ["backup", "files", "add", "system", "--member", plan.config.name.as_str()]
+            .map(String::from);
+        let paths = how.files.iter().flat_map(|path| option("path", Some(path.display())));
+        commands::sempre(&global.config, &Vec::from_iter(words.into_iter().chain(paths)))?;
+    }
+    if !plan.engine.has_database() {
+        match global.json {
+            true => show::print_json(&serde_json::json!({"member": plan.config.name})),
+            false => show::print("The machine is set up. `sempre status` shows its backups.\n"),
+        }
+        return Ok(());
     }
     let mut tokens = Vec::new();
     for _ in (status.members.len()..how.members.into()).filter(|_| how.join.is_none()) {
@@ -118,7 +131,7 @@ async fn until_serving(global: &GlobalOptions, plan: &Plan) -> Result<(Client, S
     check_certificate_files(&client, plan).await?;
     let serves = |status: &Status| {
         let own = status.members.iter().find(|member| member.name == *me);
-        status.has_writable_source()
+        (status.has_writable_source() || !status.engine.has_database() && status.raft.quorum)
             && own.is_some_and(|own| {
                 own.role == MemberRole::Witness
                     || matches!(
@@ -191,7 +204,7 @@ async fn allow(
             Some(earlier) if earlier.split_whitespace().any(|word| word == "reject") => {
                 let why = format!("this rule rejects {network}: {earlier}");
                 let next = format!(
-                    "Put the rule `{rule}` before it with `sempre config edit`, and repeat the command."
+                    "Put the rule `{rule}` before it with `sempre config hba add RULE --position 1`, and repeat the command."
                 );
                 return Err(Fail::new("the setup is not finished", why, next));
             }
@@ -222,6 +235,7 @@ async fn create_repository(
         option(if is_served { "on" } else { "member" }, holder),
         option("s3", how.backup_s3.as_ref()),
         option("s3-endpoint", how.s3_endpoint.as_ref()),
+        option("server-token", how.server_token.as_ref().map(|file| file.display())),
         option("s3-region", how.s3_region.as_ref()),
         option("s3-credentials", how.s3_credentials.as_ref().map(|file| file.display())),
     ];

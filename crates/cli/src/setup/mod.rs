@@ -15,8 +15,9 @@ use crate::{
 };
 use commands::{option, system};
 use nix::unistd::Uid;
-use plan::{Plan, WITNESS_USER, unusable};
+use plan::{Plan, unusable};
 use sempre_api::{Client, application::Account, apply_policy_changes};
+use sempre_member::{Config, config::OWN_USER};
 use sempre_model::{Engine, Policy};
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
@@ -53,7 +54,11 @@ pub fn run(global: &GlobalOptions, mut how: SetupArgs) -> Result<(), Fail> {
         ));
     }
     let uses_unit = is_packaged && !how.no_start && Path::new("/run/systemd/system").exists();
-    for path in [&mut how.dir, &mut how.data_dir, &mut how.config_file].into_iter().flatten() {
+    for path in [&mut how.dir, &mut how.data_dir, &mut how.config_file, &mut how.serve]
+        .into_iter()
+        .flatten()
+        .chain(&mut how.files)
+    {
         *path = std::path::absolute(&path).unwrap_or(path.clone());
     }
     let plan = Plan::new(global, &mut how)?;
@@ -96,6 +101,29 @@ fn schedule(how: &SetupArgs) -> Vec<(String, String)> {
 fn check_options(how: &SetupArgs, plan: &Plan) -> Result<Option<Account>, Fail> {
     let engine = plan.engine.capabilities();
     member::settings(plan.engine, &how.set)?;
+    how.server_token.as_deref().map(crate::stores::read_server_token).transpose()?;
+    if how.app_user.is_some() || !how.allow.is_empty() {
+        sempre_engine::no_database::expect_database(plan.engine)?;
+    }
+    if let Some(path) = how.files.iter().find(|it| {
+        !it.exists()
+            || it.parent().is_none()
+            || how.backup_dir.iter().any(|dir| dir.starts_with(it))
+    }) {
+        return Err(unusable(
+            format!(
+                "{} does not exist, is the root directory, or contains the repository",
+                path.display()
+            ),
+            "Correct --files.",
+        ));
+    }
+    if !how.files.is_empty() && !how.has_repository() {
+        return Err(unusable(
+            "--files needs a repository",
+            "Add --backup-dir, --backup-s3 or --server-token.",
+        ));
+    }
     apply_policy_changes(&Policy::default(), &schedule(how))
         .map_err(|it| member::policy_error(&it))?;
     if let Some(token) = how.join.as_deref().filter(|_| plan.is_member) {
@@ -170,7 +198,7 @@ fn check_machine(how: &SetupArgs, plan: &Plan, uses_unit: bool) -> Result<(), Fa
                     && (level == "warning" || uses_unit && plan.displaced().is_some())
             }
             "limits" => uses_unit,
-            "user" => plan.config.user == WITNESS_USER,
+            "user" => plan.config.user == OWN_USER,
             _ => false,
         };
         match level {
@@ -202,9 +230,10 @@ fn steps(global: &GlobalOptions, how: &SetupArgs, plan: &Plan, starts: bool) -> 
             plan.text.lines().filter(|it| !it.is_empty()).map(|it| format!("\n        {it}"));
         all.push(format!("write {}:{}", global.config.display(), lines.collect::<String>()));
     }
-    all.extend(needs_user(plan).then(|| format!("create the system user {WITNESS_USER}")));
+    all.extend(needs_user(&plan.config).then(|| format!("create the system user {OWN_USER}")));
     if !plan.is_member {
         all.push(match &how.cluster {
+            _ if !plan.engine.has_database() => "create a member without a database".into(),
             Some(name) => format!("create the {} cluster {name}", plan.engine.name()),
             None => "join the cluster".into(),
         });
@@ -236,8 +265,12 @@ fn steps(global: &GlobalOptions, how: &SetupArgs, plan: &Plan, starts: bool) -> 
     all.extend(
         how.allow.iter().map(|network| format!("let {network} connect with a password{condition}")),
     );
-    let place =
-        how.backup_dir.as_ref().map(|it| it.display().to_string()).or(how.backup_s3.clone());
+    let place = how
+        .backup_dir
+        .as_ref()
+        .map(|it| it.display().to_string())
+        .or(how.backup_s3.clone())
+        .or(how.server_token.as_ref().map(|_| "the repository server".into()));
     let [every, keep] =
         [&how.backup_every, &how.backup_keep].map(|it| it.as_deref().unwrap_or("-"));
     all.extend(place.map(|it| {
@@ -247,22 +280,26 @@ fn steps(global: &GlobalOptions, how: &SetupArgs, plan: &Plan, starts: bool) -> 
     all.extend(account.map(|(user, it)| {
         format!("create the user {user} and its database {it}, unless they exist")
     }));
-    all.push("print the connection string".into());
+    all.extend(how.files.iter().map(|it| format!("back up {}", it.display())));
+    all.extend(plan.engine.has_database().then(|| "print the connection string".into()));
     all
 }
 
-fn needs_user(plan: &Plan) -> bool {
-    plan.config.user == WITNESS_USER && privileges::find(WITNESS_USER).is_err()
+fn needs_user(config: &Config) -> bool {
+    Uid::effective().is_root() && config.user == OWN_USER && privileges::find(OWN_USER).is_err()
+}
+
+/// Creates the system user of a member that has no database package.
+pub fn create_own_user(config: &Config) -> Result<(), Fail> {
+    if needs_user(config) {
+        system("useradd", &["--system", "--user-group", "--shell", "/usr/sbin/nologin", OWN_USER])?;
+    }
+    Ok(())
 }
 
 fn create_member(global: &GlobalOptions, how: &SetupArgs, plan: &Plan) -> Result<(), Fail> {
-    if needs_user(plan) {
-        system(
-            "useradd",
-            &["--system", "--user-group", "--shell", "/usr/sbin/nologin", WITNESS_USER],
-        )?;
-    }
-    if let Some(dir) = how.backup_dir.as_deref().filter(|_| Uid::effective().is_root()) {
+    create_own_user(&plan.config)?;
+    for dir in how.backup_dir.iter().chain(&how.serve).filter(|_| Uid::effective().is_root()) {
         privileges::make(
             &std::path::absolute(dir).unwrap_or(dir.into()),
             &privileges::find(&plan.config.user)?,

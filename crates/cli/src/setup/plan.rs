@@ -14,14 +14,11 @@ use crate::{
 use nix::unistd::{Uid, User};
 use sempre_api::{Client, codes};
 use sempre_engine::applications::ExistingServer;
-use sempre_member::{Config, MemberDir};
+use sempre_member::{Config, MemberDir, config::OWN_USER};
 use sempre_model::{Engine, MemberKind};
 use sempre_net::JoinToken;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
-
-/// The system user of a witness on a machine without the database.
-pub const WITNESS_USER: &str = "sempre";
 
 /// An existing server.
 pub struct Found {
@@ -67,7 +64,8 @@ impl Plan {
     /// Completes `how` with the answers. An existing config file is used as it is.
     pub fn new(global: &GlobalOptions, how: &mut SetupArgs) -> Result<Self, Fail> {
         let token = how.join.as_deref().map(member::join_token).transpose()?;
-        let existing = global.config.exists().then(|| global.read_config()).transpose()?;
+        let existing =
+            global.config.exists().then(|| global.read_config_for(how.engine)).transpose()?;
         if let Some(config) = &existing {
             take_over(how, config, &global.config)?;
         }
@@ -83,7 +81,7 @@ impl Plan {
         }
         let known = known.or(how.engine).or(existing.as_ref().map(Config::implied_engine));
         let engine = known.map_or_else(|| installed_engine(how, &file), Ok)?;
-        let has_server = !how.witness || engine.capabilities().replica_set;
+        let has_server = engine.has_database() && !how.witness || engine.capabilities().replica_set;
         file.insert("user".into(), system_user(how, engine, has_server).into());
         let mut servers = Vec::new();
         if has_server {
@@ -98,18 +96,39 @@ impl Plan {
             }
         }
         if token.is_none() {
-            if identity.is_none() {
+            if identity.is_none() && !engine.has_database() {
+                how.cluster.get_or_insert(base.name.to_string());
+            } else if identity.is_none() {
                 fill(&mut how.cluster, how.yes, "Cluster name", "main")?;
             }
             // The answers of an unfinished run are not stored, so a repeated run asks again.
             offer(how, how.yes, engine)?;
+            if how.files.is_empty() && how.has_repository() && !engine.has_database() {
+                let listed =
+                    Vec::from_iter(base.files.iter().map(|it| it.path.to_string_lossy())).join(",");
+                how.files = ask(
+                    how.yes,
+                    "Directories to back up",
+                    if existing.is_some() { &listed } else { "/etc" },
+                )?;
+            }
         }
-        if let Some(dir) = how.backup_dir.as_deref().filter(|_| !how.backup_shared) {
-            file.insert(
-                "repository".into(),
-                vec![Table::from_iter([("folder".into(), path(dir))])].into(),
-            );
-        }
+        let table = |key: &str, dir: &Path| Table::from_iter([(key.into(), path(dir))]);
+        let own =
+            how.backup_dir.iter().filter(|_| !how.backup_shared).map(|dir| table("folder", dir));
+        let served = how.serve.iter().map(|dir| {
+            table("folder", dir).into_iter().chain([("machines".into(), true.into())]).collect()
+        });
+        let lists = [
+            ("repository", Vec::from_iter(own.chain(served))),
+            ("files", how.files.iter().map(|it| table("path", it)).collect()),
+        ];
+        file.extend(
+            lists
+                .into_iter()
+                .filter(|(_, all)| !all.is_empty())
+                .map(|(key, all)| (key.into(), all.into())),
+        );
         let (text, config) = match existing {
             Some(config) => {
                 (sempre_fs_util::read_input(&global.config).unwrap_or_default(), config)
@@ -158,6 +177,16 @@ fn take_over(how: &mut SetupArgs, config: &Config, file: &Path) -> Result<(), Fa
         ("--data-dir", how.data_dir.is_some() && how.data_dir.as_deref() != config.data_dir()),
         ("--system-user", how.system_user.iter().any(|it| *it != config.user)),
         ("--witness", how.witness && config.kind != MemberKind::Witness),
+        (
+            "--files",
+            how.files.iter().any(|path| config.files.iter().all(|it| !path.starts_with(&it.path))),
+        ),
+        (
+            "--serve",
+            how.serve
+                .iter()
+                .any(|dir| !config.repository.iter().any(|it| it.machines && it.folder == *dir)),
+        ),
         ("--port", !how.ports.iter().all(has_port)),
     ];
     if let Some((flag, _)) = conflicts.iter().find(|(_, differs)| *differs) {
@@ -228,14 +257,14 @@ fn installed_engine(how: &SetupArgs, file: &Table) -> Result<Engine, Fail> {
         installed.retain(|engine| chosen == [engine.capabilities().key]);
     }
     let why = format!("no usable database was found{}", errors.concat());
-    installed.pop().ok_or_else(|| unusable(why, "Install its server package, or use --bin-dir."))
+    installed.pop().ok_or_else(|| unusable(why, "Install its server package, or use --bin-dir. To back up only files, use --engine none."))
 }
 
 fn system_user(how: &SetupArgs, engine: Engine, has_server: bool) -> String {
     let packaged = engines::driver(engine).tools().system_user();
     let own = User::from_uid(Uid::effective()).ok().flatten().filter(|it| !it.uid.is_root());
     let exists = User::from_name(packaged).is_ok_and(|user| user.is_some());
-    let default = if exists || has_server { packaged } else { WITNESS_USER };
+    let default = if exists || has_server { packaged } else { OWN_USER };
     how.system_user.clone().or(own.map(|user| user.name)).unwrap_or(default.into())
 }
 

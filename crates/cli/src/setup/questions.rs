@@ -56,7 +56,12 @@ pub fn fill<T: FromStr<Err: Display>>(
 
 /// Offers the application's account, its networks, and backups.
 pub fn offer(how: &mut SetupArgs, yes: bool, engine: Engine) -> Result<(), Fail> {
-    fill(&mut how.app_user, yes, "Database user to create for the application", "")?;
+    fill(
+        &mut how.app_user,
+        yes || !engine.has_database(),
+        "Database user to create for the application",
+        "",
+    )?;
     if let Some(user) = &how.app_user {
         fill(&mut how.app_database, yes, "Its database", user)?;
         if how.allow.is_empty() && engine.capabilities().checks_client_address {
@@ -67,10 +72,10 @@ pub fn offer(how: &mut SetupArgs, yes: bool, engine: Engine) -> Result<(), Fail>
             how.allow_is_proposed = how.allow.iter().map(ToString::to_string).eq(own);
         }
     }
-    if how.backup_s3.is_none() {
+    if !how.has_repository() {
         fill(&mut how.backup_dir, yes, "Directory for backups, on another disk than the data", "")?;
     }
-    if how.backup_dir.is_some() || how.backup_s3.is_some() {
+    if how.has_repository() {
         fill(&mut how.backup_every, yes, "Interval between backups", "1d")?;
         fill(&mut how.backup_keep, yes, "How far back to keep them", "14d")?;
     }

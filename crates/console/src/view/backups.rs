@@ -23,6 +23,7 @@ pub fn render(view: &View, listings: &ByRepository) -> Markup {
     html! {
         div.heading { h1 { "Backups" } }
         div.optional { (failures(view)) }
+        div.optional { (super::copies::render(view)) }
         @for status in repositories {
             (repository(view, status, listings.get(&Some(status.name.clone())).map(|l| &**l)))
         }
@@ -58,12 +59,13 @@ fn failures(view: &View) -> Markup {
 }
 
 fn repository(view: &View, status: &RepositoryStatus, listed: Option<&Listed>) -> Markup {
+    let has_database = view.status.engine.has_database();
     let listing = listed.and_then(|listed| listed.result.as_ref().ok()?.as_ref());
     html! {
         section.card.repository {
             header {
                 div { h2 { (status.name) } p.note { (status.place) } }
-                @if !view.is_standby_site() && view.offers_actions() {
+                @if has_database && !view.is_standby_site() && view.offers_actions() {
                     button data-dialog="backup" data-of=(status.name) { "Back up now…" }
                 }
             }
@@ -71,22 +73,21 @@ fn repository(view: &View, status: &RepositoryStatus, listed: Option<&Listed>) -
             @if let Some(damage) = &status.damage {
                 (problem(Tone::Bad, "The repository is damaged", damage, ""))
             }
-            (facts(view, status, listing))
+            @if has_database { (facts(view, status, listing)) }
             @if let Some(Err(error)) = listed.map(|listed| &listed.result) {
                 (failure(error))
-            } @else if let Some(listing) = listing {
+            } @else if let Some(listing) = listing.filter(|_| has_database) {
                 h3 { "Recovery window" }
                 (windows(view, status, listing))
                 @if !listing.backups.is_empty() { h3 { "Base backups" } (backups(listing)) }
-            } @else {
+            } @else if listing.is_none() {
                 p.empty { "Reading the repository…" }
             }
-            h3 { "Last restore drill" }
-            (drill(view, status))
+            @if has_database { h3 { "Last restore drill" } (drill(view, status)) }
             @for set in &status.files { (super::sources::Source::of_files(set).render(view)) }
             @if let Some(listing) = listing.filter(|listing| !listing.files.is_empty()) {
                 h3 { "File snapshots" }
-                (files(listing))
+                (files(view, listing))
             }
             @for image in &status.images { (super::images::state(view, image)) }
             @if let Some(listing) = listing.filter(|listing| !listing.images.is_empty()) {
@@ -252,13 +253,16 @@ fn backups(listing: &Listing) -> Markup {
     }
 }
 
-fn files(listing: &Listing) -> Markup {
+fn files(view: &View, listing: &Listing) -> Markup {
     let row = |snapshot: &ListedSnapshot| {
         [
             html! { code { (snapshot.id.get(..8).unwrap_or(&snapshot.id)) } },
             show_time_short(snapshot.at_unix_ms).render(),
             html! {
                 (snapshot.files.as_deref().unwrap_or("(external)"))
+                @if let Some(set) = snapshot.files.as_ref().filter(|_| view.has(sempre_model::access::Role::Admin)) {
+                    " · " a href=(super::files::url(&listing.repository, set, &snapshot.id)) { "Browse" }
+                }
                 @if snapshot.held { span.tag { "Held" } }
                 @if !snapshot.accepted { @for alarm in &snapshot.alarms { p.warn { (alarm) } } }
             },

@@ -114,8 +114,10 @@ impl<'a> Index<'a> {
             Pack { entry, health, listing, files: Vec::new() }
         };
         let (mut packs, mut unreadable) = (BTreeMap::<Id, Pack>::new(), BTreeSet::new());
-        for id in &files {
-            let Some(file) = objects.read_json::<IndexFile>(FileType::Index, id)? else {
+        for (ref id, file) in
+            objects.read_all::<IndexFile>(FileType::Index, &Vec::from_iter(files.clone()))?
+        {
+            let Some(file) = file else {
                 unreadable.insert(*id);
                 continue;
             };

@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 
 /// The first byte of a compressed JSON document.
 const COMPRESSED: u8 = 2;
+const READS_AT_ONCE: usize = 8;
 
 /// The directory for a file type.
 pub(crate) fn directory(kind: FileType) -> String {
@@ -92,6 +93,19 @@ impl Objects {
             (&COMPRESSED, rest) => serde_json::from_slice(&zstd::decode_all(rest).ok()?).ok(),
             _ => serde_json::from_slice(&plain).ok(),
         }))
+    }
+
+    /// The same for many objects, with several requests in flight.
+    pub(crate) fn read_all<T: DeserializeOwned + Send>(
+        &self,
+        kind: FileType,
+        ids: &[Id],
+    ) -> Result<BTreeMap<Id, Option<T>>> {
+        let mut found = Vec::from_iter(ids.iter().take(READS_AT_ONCE).map(|_| Vec::new()));
+        sempre_backup::share(&mut found, ids.iter().map(Ok), |found, id| {
+            self.read_json(kind, id).map(|it| found.push((*id, it)))
+        })?;
+        Ok(found.into_iter().flatten().collect())
     }
 
     /// Stores an object under its hash.

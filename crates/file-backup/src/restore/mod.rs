@@ -57,13 +57,32 @@ impl Files {
         how: RestoreSettings,
         progress: Arc<Progress>,
     ) -> Result<Restored> {
+        self.restore_paths(snapshot, Vec::new(), target, how, progress).await
+    }
+
+    /// The same for these paths, with the directories above them. Without a path, it restores all.
+    pub async fn restore_paths(
+        &self,
+        snapshot: &Snapshot,
+        paths: Vec<PathBuf>,
+        target: &Path,
+        how: RestoreSettings,
+        progress: Arc<Progress>,
+    ) -> Result<Restored> {
         self.store.begin_transfer(&progress);
         let target = std::path::absolute(target).map_err(Error::io("resolve", target))?;
         let snapshot = snapshot.clone();
         self.run("restore the files", move |files, objects| {
-            let (target, index) = (Target::take(&target)?, Index::load(objects, &files.damaged)?);
+            let index = Index::load(objects, &files.damaged)?;
+            for path in paths.iter().filter(|path| **path != Path::new("/")) {
+                crate::browse::expect(&index, &snapshot, path)?;
+            }
+            let (paths, target) = (
+                paths.iter().map(|path| path.iter().skip(1).collect()).collect(),
+                Target::take(&target)?,
+            );
             let (items, inodes, failures) = Default::default();
-            Task { index, snapshot, target, how, items, inodes, failures }.run(&progress)
+            Task { index, snapshot, paths, target, how, items, inodes, failures }.run(&progress)
         })
         .await
     }
@@ -86,6 +105,8 @@ enum State {
 struct Task<'a> {
     index: Index<'a>,
     snapshot: Snapshot,
+    /// The selected paths, without their root.
+    paths: Vec<PathBuf>,
     target: Target,
     how: RestoreSettings,
     /// Each directory precedes its entries.
@@ -137,6 +158,11 @@ impl Task<'_> {
             }
             entry.sparse |= !self.snapshot.marks_sparse_files;
             let (path, subtree) = (directory.join(name), entry.subtree());
+            if !self.paths.is_empty()
+                && !self.paths.iter().any(|it| it.starts_with(&path) || path.starts_with(it))
+            {
+                continue;
+            }
             let subtree = subtree.filter(|_| entry.node.is_dir());
             match self.create(&path, &entry) {
                 Ok(None) => continue,

@@ -1,6 +1,6 @@
 //! Conversion of file metadata to the restic format.
 
-use crate::findings::Findings;
+use super::access::{Inspected, Stat};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rustic_core::{
     jiff::Timestamp,
@@ -10,9 +10,8 @@ use rustix::{fs as sys, io::Errno};
 use serde_json::{Value, json};
 use std::{
     ffi::{CStr, OsStr},
-    fs::{File, Metadata as Found},
+    fs::File,
     io,
-    os::unix::fs::{FileTypeExt, MetadataExt},
     path::Path,
 };
 
@@ -32,8 +31,8 @@ const LENGTH_INITIAL: usize = 512;
 /// The kernel's limit on that size.
 const LENGTH_MAX: usize = 64 << 10;
 
-fn mode_to_go(found: &Found) -> u32 {
-    let kind = found.file_type();
+fn mode_to_go(found: &Stat) -> u32 {
+    let kind = found.kind();
     let kind = match () {
         () if kind.is_dir() => GO_DIR,
         () if kind.is_symlink() => GO_SYMLINK,
@@ -43,8 +42,8 @@ fn mode_to_go(found: &Found) -> u32 {
         () if kind.is_socket() => GO_SOCKET,
         () => 0,
     };
-    let bits = GO_BITS.iter().filter(|(_, ours)| found.mode() & ours != 0);
-    bits.fold(kind | found.mode() & PERMISSIONS, |mode, (go, _)| mode | go)
+    let bits = GO_BITS.iter().filter(|(_, ours)| found.mode & ours != 0);
+    bits.fold(kind | found.mode & PERMISSIONS, |mode, (go, _)| mode | go)
 }
 
 /// The permissions with the setuid, setgid and sticky bits, as `chmod` takes them.
@@ -53,52 +52,40 @@ pub(crate) fn mode_from_go(mode: u32) -> u32 {
     bits.fold(mode & PERMISSIONS, |mode, (_, ours)| mode | ours)
 }
 
-pub(crate) fn time(seconds: i64, nanoseconds: i64) -> Option<Timestamp> {
+pub(crate) fn time((seconds, nanoseconds): (i64, i64)) -> Option<Timestamp> {
     Timestamp::new(seconds, i32::try_from(nanoseconds).unwrap_or(0)).ok()
 }
 
-/// Builds the node for an entry. `file` is set if it is open. The attributes that the node lacks
-/// are added to `omitted`.
-pub(crate) fn node(
-    name: &OsStr,
-    path: &Path,
-    found: &Found,
-    file: Option<&File>,
-    omitted: &mut Findings,
-) -> io::Result<Node> {
-    let kind = found.file_type();
-    let link = kind.is_symlink().then(|| path.read_link()).transpose()?;
-    let mut omit = |what: String| omitted.add(format!("{} ({what})", path.display()));
-    if has_any(path, sys::StatxAttributes::IMMUTABLE | sys::StatxAttributes::APPEND) == Some(true) {
-        omit("its immutable or append-only flag".into());
-    }
-    let attributes = attributes_of(path, file, omit)?;
-    let is_linked = found.nlink() > 1 && !kind.is_dir();
-    let mtime = time(found.mtime(), found.mtime_nsec());
+/// Builds the node for an entry.
+pub(crate) fn node(name: &OsStr, inspected: Inspected) -> io::Result<Node> {
+    let Inspected { stat: ref found, link, attributes, .. } = inspected;
+    let kind = found.kind();
+    let is_linked = found.nlink > 1 && !kind.is_dir();
+    let mtime = time(found.mtime);
     let metadata = Metadata {
         mode: Some(mode_to_go(found)),
         mtime,
         // The backup itself changes the real access time.
         atime: mtime,
-        ctime: time(found.ctime(), found.ctime_nsec()),
-        uid: Some(found.uid()),
-        gid: Some(found.gid()),
+        ctime: time(found.ctime),
+        uid: Some(found.uid),
+        gid: Some(found.gid),
         user: None,
         group: None,
-        inode: found.ino(),
+        inode: found.ino,
         // Needed only to identify hard links. For other files it would change whenever disks are
         // detected in another order.
-        device_id: if is_linked { found.dev() } else { 0 },
-        size: if kind.is_file() { found.len() } else { 0 },
-        links: if kind.is_dir() { 0 } else { found.nlink() },
+        device_id: if is_linked { found.dev } else { 0 },
+        size: if kind.is_file() { found.len } else { 0 },
+        links: if kind.is_dir() { 0 } else { found.nlink },
         // The library does not export the attribute type.
         extended_attributes: serde_json::from_value(in_format(attributes))?,
     };
     let kind = match &link {
-        Some(target) => NodeType::from_link(target),
+        Some(target) => NodeType::from_link(Path::new(target)),
         None if kind.is_dir() => NodeType::Dir,
-        None if kind.is_block_device() => NodeType::Dev { device: found.rdev() },
-        None if kind.is_char_device() => NodeType::Chardev { device: found.rdev() },
+        None if kind.is_block_device() => NodeType::Dev { device: found.rdev },
+        None if kind.is_char_device() => NodeType::Chardev { device: found.rdev },
         None if kind.is_fifo() => NodeType::Fifo,
         None if kind.is_socket() => NodeType::Socket,
         None => NodeType::File,
@@ -116,10 +103,10 @@ fn in_format(attributes: Vec<Attribute>) -> Value {
     attributes.into_iter().map(attribute).collect()
 }
 
-type Attribute = (String, Vec<u8>);
+pub(super) type Attribute = (String, Vec<u8>);
 
 /// Whether an entry has one of `flags`, if the kernel and the file system can tell.
-fn has_any(path: &Path, flags: sys::StatxAttributes) -> Option<bool> {
+pub(super) fn has_any(path: &Path, flags: sys::StatxAttributes) -> Option<bool> {
     let found =
         sys::statx(sys::CWD, path, sys::AtFlags::SYMLINK_NOFOLLOW, sys::StatxFlags::empty())
             .ok()?;
@@ -132,7 +119,7 @@ pub(crate) fn is_mount_point(path: &Path) -> Option<bool> {
 }
 
 /// Extended attributes, including access control lists.
-fn attributes_of(
+pub(super) fn attributes_of(
     path: &Path,
     file: Option<&File>,
     mut omit: impl FnMut(String),

@@ -1,6 +1,7 @@
 //! Reads the files of a set. One thread walks the directories and cuts files into chunks, and the
 //! others hash, compress, encrypt and store them.
 
+pub mod access;
 mod metadata;
 mod read;
 mod selection;

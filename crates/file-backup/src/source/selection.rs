@@ -3,6 +3,7 @@
 //! Each path of the set and its ancestors are *required*: no pattern excludes them, symbolic links
 //! among them are followed, and their absence fails the backup.
 
+use super::access::{self, Helper};
 use crate::{Error, Result, Set};
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use std::{
@@ -11,7 +12,10 @@ use std::{
     fs::{self, Metadata},
     io,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 /// Fails on an invalid exclusion pattern.
@@ -32,6 +36,7 @@ fn matcher(root: &Path, patterns: &[String]) -> Result<Gitignore> {
 /// The paths and patterns of a set.
 pub(crate) struct Selection {
     roots: Vec<Root>,
+    helper: Option<Arc<dyn Helper>>,
 }
 
 struct Root {
@@ -66,7 +71,7 @@ impl Selected {
 }
 
 impl Selection {
-    pub(crate) fn new(set: &Set) -> Result<Self> {
+    pub(crate) fn new(set: &Set, helper: Option<Arc<dyn Helper>>) -> Result<Self> {
         let mut paths = Vec::from_iter(set.paths.iter().map(|path| path.components().collect()));
         // A link inside another path is stored as a link, so nothing can be stored below its name.
         let is_behind_link = |path: &PathBuf, paths: &[PathBuf]| {
@@ -79,7 +84,20 @@ impl Selection {
         let roots = set.paths.iter().zip(paths).map(|(given, path)| {
             Ok(Root { given: given.clone(), excludes: matcher(&path, &set.excludes)?, path })
         });
-        Ok(Self { roots: roots.collect::<Result<_>>()? })
+        Ok(Self { roots: roots.collect::<Result<_>>()?, helper })
+    }
+
+    /// The helper, if it serves this path.
+    fn helper_at(&self, path: &Path) -> Option<&dyn Helper> {
+        self.helper.as_deref().filter(|it| it.roots().iter().any(|root| path.starts_with(root)))
+    }
+
+    /// The helper, if it serves this entry or the way to its paths leads through it.
+    pub(super) fn helper_of(&self, entry: &Selected) -> Option<&dyn Helper> {
+        let is_above = |it: &&dyn Helper| {
+            entry.is_required && it.roots().iter().any(|root| root.starts_with(&entry.path))
+        };
+        self.helper_at(&entry.path).or(self.helper.as_deref().filter(is_above))
     }
 
     /// Names the paths that the snapshot has under another name.
@@ -99,12 +117,14 @@ impl Selection {
     pub(super) fn children(&self, parent: &Selected) -> io::Result<BTreeMap<OsString, Selected>> {
         let mut children = BTreeMap::new();
         if let Some(root) = parent.root {
-            for entry in fs::read_dir(&parent.path)? {
-                let entry = entry?;
-                let (path, is_dir) = (entry.path(), entry.file_type().is_ok_and(|t| t.is_dir()));
+            let names = self
+                .helper_at(&parent.path)
+                .map_or_else(|| access::list(&parent.path), |it| it.list(&parent.path));
+            for (name, is_dir) in names? {
+                let path = parent.path.join(&name);
                 if !self.roots[root].excludes.matched(&path, is_dir).is_ignore() {
                     let child = Selected { path, is_required: false, root: parent.root };
-                    children.insert(entry.file_name(), child);
+                    children.insert(name, child);
                 }
             }
         }

@@ -4,6 +4,7 @@
 //! concurrently is therefore stored as the old or the new version, never as a mixture.
 
 use super::{
+    access::{self, Stat},
     metadata,
     read::Reader,
     selection::{Selected, Selection},
@@ -18,13 +19,12 @@ use rustic_core::{Id, repofile::BlobType};
 use sempre_backup::Progress;
 use std::{
     collections::{BTreeSet, HashMap},
-    fs::{self, File, Metadata},
+    fs::{self, File},
     io::{self, ErrorKind},
     os::{
         fd::AsRawFd,
         unix::fs::{MetadataExt, OpenOptionsExt},
     },
-    path::Path,
 };
 
 /// A file that changed this shortly before a backup may change again without a new time, ms.
@@ -198,49 +198,67 @@ impl<'a> Walk<'a> {
         parent_device: u64,
         before: Option<&Entry>,
     ) -> std::result::Result<Visited, Failure> {
-        let path = selected.resolved()?;
-        let mut found = fs::symlink_metadata(&path)?;
-        let unchanged = before.filter(|before| self.is_unchanged(&found, before));
-        let mut file = None;
-        if found.is_file() && unchanged.is_none() {
-            found = file.insert(open(&path)?).metadata()?;
-            if !found.is_file() {
-                return Err(
-                    io::Error::other("the file was replaced by another kind of entry").into()
-                );
-            }
+        let helper = self.selection.helper_of(selected);
+        let path = if helper.is_some() { selected.path.clone() } else { selected.resolved()? };
+        let mut unchanged = None;
+        let mut is_needed = |found: &Stat| {
+            unchanged = before.filter(|before| self.is_unchanged(found, before));
+            unchanged.is_none()
+        };
+        let (inspected, file) = match helper {
+            Some(helper) => helper.inspect(&path).map(|(it, file)| {
+                let file = file.filter(|_| is_needed(&it.stat));
+                (it, file)
+            })?,
+            None => access::inspect(&path, is_needed)?,
+        };
+        let (found, is_mount_point) = (inspected.stat, inspected.is_mount_point);
+        if selected.is_required && found.kind().is_symlink() {
+            return Err(io::Error::other(
+                "no link is followed below a path of `[[files]]`; name its target",
+            )
+            .into());
         }
-        let name = selected.path.file_name().unwrap_or_default();
-        let mut node =
-            metadata::node(name, &path, &found, file.as_ref(), &mut self.found.attributes)?;
+        inspected
+            .omitted
+            .iter()
+            .for_each(|what| self.found.attributes.add(format!("{} ({what})", path.display())));
+        let mut node = metadata::node(selected.path.file_name().unwrap_or_default(), inspected)?;
         let mut chunks = None;
         if let Some(file) = &file {
             start_writeback(file);
-            let content = self.reader.read(file, found.len())??;
-            let stamp =
-                |m: &Metadata| (m.mtime(), m.mtime_nsec(), m.ctime(), m.ctime_nsec(), m.len());
-            if content.bytes != found.len() || stamp(&file.metadata()?) != stamp(&found) {
+            let content = self.reader.read(file, found.len)??;
+            let stamp = |it: &Stat| (it.mtime, it.ctime, it.len);
+            if content.bytes != found.len || stamp(&file.metadata()?.into()) != stamp(&found) {
                 tracing::warn!("{:?} changed while it was read", selected.path);
                 self.found.changed.add(selected.path.display());
             }
             (node.meta.size, chunks) = (content.bytes, Some(content.chunks));
         } else if let Some(unchanged) = unchanged {
             node.content.clone_from(&unchanged.node.content);
-            self.progress.advance(found.len());
+            self.progress.advance(found.len);
+        } else if found.kind().is_file() {
+            return Err(io::Error::other("its descriptor was lost").into());
         }
-        if found.is_dir() {
+        if found.kind().is_dir() {
             let (before, entries) = (before.and_then(Entry::subtree), self.found.entries);
             // The descriptor keeps the inode number from changing, and from being reused.
             let flags = nix::libc::O_PATH | nix::libc::O_DIRECTORY;
-            let held = File::options().read(true).custom_flags(flags).open(&path)?;
-            node.subtree = Some(self.directory(selected, found.dev(), before)?.into());
-            self.check_unmoved(selected, &held.metadata()?)?;
+            let held = helper
+                .is_none()
+                .then(|| File::options().read(true).custom_flags(flags).open(&path))
+                .transpose()?;
+            node.subtree = Some(self.directory(selected, found.dev, before)?.into());
+            self.check_unmoved(
+                selected,
+                held.as_ref().map_or(Ok(found), |it| it.metadata().map(Stat::from))?,
+            )?;
             let name = selected.path.to_string_lossy().into_owned();
             if self.found.entries == entries {
                 if self.selection.is_root(selected) && self.has_files(before)? {
                     self.emptied.insert(name);
                 }
-            } else if metadata::is_mount_point(&path).unwrap_or(found.dev() != parent_device) {
+            } else if is_mount_point.unwrap_or(found.dev != parent_device) {
                 self.found.volumes.insert(name);
             } else if path != selected.path {
                 // The walk does not visit the directories above the target of a link.
@@ -251,21 +269,24 @@ impl<'a> Walk<'a> {
         } else {
             self.found.entries += 1;
             self.found.bytes += node.meta.size;
-            self.found.hole_bytes += node.meta.size.saturating_sub(found.blocks() * 512);
+            self.found.hole_bytes += node.meta.size.saturating_sub(found.blocks * 512);
             let had_content = before.is_some_and(|before| before.node.meta.size > 0);
             if node.meta.size == 0 && had_content && self.selection.is_root(selected) {
                 self.emptied.insert(selected.path.to_string_lossy().into_owned());
             }
         }
-        let sparse = found.is_file() && found.blocks() * 512 < found.len();
+        let sparse = found.kind().is_file() && found.blocks * 512 < found.len;
         Ok((Entry { node, sparse }, chunks))
     }
 
     /// Entries are read by their paths, so some are missing, or are those of another directory, if the
     /// path no longer leads to the directory that was listed.
-    fn check_unmoved(&mut self, selected: &Selected, listed: &Metadata) -> io::Result<()> {
-        let identity = |found: &Metadata| (found.dev(), found.ino());
-        if fs::metadata(&selected.path).is_ok_and(|now| identity(&now) == identity(listed)) {
+    fn check_unmoved(&mut self, selected: &Selected, listed: Stat) -> io::Result<()> {
+        let now = match self.selection.helper_of(selected) {
+            Some(helper) => helper.inspect(&selected.path).map(|(it, _)| it.stat),
+            None => fs::metadata(&selected.path).map(Stat::from),
+        };
+        if now.is_ok_and(|now| (now.dev, now.ino) == (listed.dev, listed.ino)) {
             return Ok(());
         }
         if selected.is_required {
@@ -278,13 +299,13 @@ impl<'a> Walk<'a> {
     }
 
     /// Whether a file has the content that it had, and the repository still has that content.
-    fn is_unchanged(&self, found: &Metadata, before: &Entry) -> bool {
+    fn is_unchanged(&self, found: &Stat, before: &Entry) -> bool {
         let was = &before.node.meta;
-        found.is_file()
+        found.kind().is_file()
             && before.node.is_file()
-            && (was.inode, was.size) == (found.ino(), found.len())
-            && was.mtime == metadata::time(found.mtime(), found.mtime_nsec())
-            && was.ctime == metadata::time(found.ctime(), found.ctime_nsec())
+            && (was.inode, was.size) == (found.ino, found.len)
+            && was.mtime == metadata::time(found.mtime)
+            && was.ctime == metadata::time(found.ctime)
             && was.ctime.is_some_and(|time| time.as_millisecond() < self.trusted_before_ms)
             && before.chunks().all(|id| self.sink.reuse((BlobType::Data, id)))
     }
@@ -307,12 +328,6 @@ fn is_closed_lost_and_found(directory: &Selected, error: &io::Error) -> bool {
     error.kind() == ErrorKind::PermissionDenied
         && !directory.is_required
         && directory.path.ends_with(crate::target::LOST_AND_FOUND)
-}
-
-/// If the file was replaced in the meantime, this neither follows a link nor blocks on a FIFO.
-fn open(path: &Path) -> io::Result<File> {
-    let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK | nix::libc::O_NOCTTY;
-    File::options().read(true).custom_flags(flags).open(path)
 }
 
 /// A write through a mapping changes the file's times only if its page was clean. Writeback cleans the

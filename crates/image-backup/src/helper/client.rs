@@ -29,7 +29,7 @@ pub(crate) struct Session {
     outcome: OnceLock<Answer<()>>,
 }
 
-fn lost(error: io::Error) -> String {
+pub(super) fn lost(error: io::Error) -> String {
     format!("the device helper is not available ({error}); if this persists, restart the agent")
 }
 
@@ -42,7 +42,8 @@ impl Session {
     ) -> Result<(Option<Self>, Preparation, Option<File>)> {
         let unlisted = (None, Preparation::default(), None);
         let Ok(name) = std::env::var(SOCKET_VARIABLE) else { return Ok(unlisted) };
-        let request = Request { path: path.to_owned(), needed: needed.to_vec() };
+        let request =
+            Request { path: path.to_owned(), needed: needed.to_vec(), is_for_files: false };
         let socket = connect(&name, &request).map_err(lost).map_err(Error::Refused)?;
         Ok(match receive(&socket).map_err(Error::Refused)? {
             (None, _) => unlisted,
@@ -76,7 +77,7 @@ impl Drop for Session {
     }
 }
 
-fn connect(name: &str, request: &Request) -> io::Result<OwnedFd> {
+pub(super) fn connect(name: &str, request: &Request) -> io::Result<OwnedFd> {
     let socket = listener::socket()?;
     net::connect(&socket, &SocketAddrUnix::new_abstract_name(name.as_bytes())?)?;
     // Any user can bind the name after the helper has died.
@@ -89,7 +90,16 @@ fn connect(name: &str, request: &Request) -> io::Result<OwnedFd> {
 }
 
 fn receive<T: DeserializeOwned>(socket: &OwnedFd) -> Answer<(T, Option<File>)> {
-    let mut text = vec![0; MESSAGE_BYTES_MAX];
+    let (text, file) = receive_packet(socket).map_err(lost)?;
+    let answer: Answer<T> = serde_json::from_slice(&text)
+        .map_err(|_| lost(io::Error::other("its session has died")))?;
+    Ok((answer?, file))
+}
+
+pub(super) fn receive_packet(
+    socket: &impl std::os::fd::AsFd,
+) -> io::Result<(Vec<u8>, Option<File>)> {
+    let mut text = [0; MESSAGE_BYTES_MAX];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let received = retry_on_intr(|| {
@@ -100,12 +110,10 @@ fn receive<T: DeserializeOwned>(socket: &OwnedFd) -> Answer<(T, Option<File>)> {
             RecvFlags::CMSG_CLOEXEC,
         )
     });
-    let length = received.map_err(|error| lost(error.into()))?.bytes;
+    let length = received?.bytes;
     let file = control.drain().find_map(|message| match message {
         RecvAncillaryMessage::ScmRights(mut files) => files.next().map(File::from),
         _ => None,
     });
-    let answer: Answer<T> = serde_json::from_slice(&text[..length])
-        .map_err(|_| lost(io::Error::other("its session has died")))?;
-    Ok((answer?, file))
+    Ok((text[..length].to_vec(), file))
 }

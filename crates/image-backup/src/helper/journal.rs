@@ -45,6 +45,9 @@ struct Entries {
     frozen: Vec<u64>,
     /// The command that removes the snapshot, and its time limit in milliseconds.
     remove: Option<(String, u64)>,
+    /// That command is the `after` of a `[[files]]` table.
+    #[serde(default)]
+    is_after: bool,
 }
 
 /// The locked journal of one device. Dropping it undoes nothing.
@@ -170,11 +173,21 @@ impl Journal {
         self.save()
     }
 
+    /// Records the command `after`, before anything that it must undo.
+    pub fn expect_after(&mut self, after: &str, timeout_ms: u64) -> Result<()> {
+        self.entries.is_after = true;
+        self.expect_snapshot(after, timeout_ms)
+    }
+
     /// Thaws the file systems, and removes the snapshot.
     pub fn undo(&mut self) -> Result<()> {
         let thawed = self.thaw();
         if let Some((command, timeout_ms)) = &self.entries.remove {
-            run("snapshot_remove", command, Duration::from_millis(*timeout_ms))?;
+            run(
+                if self.entries.is_after { "after" } else { "snapshot_remove" },
+                command,
+                Duration::from_millis(*timeout_ms),
+            )?;
             self.entries.remove = None;
         }
         thawed.and(self.save())

@@ -1,5 +1,5 @@
 //! The device helper: opens the devices of the config file for backups, freezes their file systems,
-//! and runs their snapshot commands.
+//! and runs their snapshot commands. It also reads the paths of the `[[files]]` tables.
 //!
 //! The agent starts the helper before it gives up root. A worker connects to the helper's socket,
 //! and the helper starts a session process for the connection. The session prepares the device,
@@ -9,11 +9,15 @@
 //! are killed, the next helper does.
 
 mod client;
+mod confined;
+mod file_protocol;
+mod file_session;
 mod journal;
 mod listener;
 mod session;
 
 pub(crate) use client::Session;
+pub use file_protocol::FileSession;
 pub use listener::{HelperProcess, SOCKET_VARIABLE};
 
 use sempre_member::config::Device;
@@ -34,6 +38,8 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 pub struct HelperSettings {
     /// The `[[device]]` tables.
     pub devices: Vec<Device>,
+    /// The `[[files]]` tables.
+    pub files: Vec<sempre_member::config::FileSource>,
     /// The ID of the only user who may connect.
     pub user: u32,
     /// The files and directories that the member needs. Their file systems are never frozen.
@@ -42,11 +48,14 @@ pub struct HelperSettings {
     pub journals: PathBuf,
 }
 
-/// The worker's only message.
-#[derive(Debug, Serialize, Deserialize)]
+/// The worker's first message.
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct Request {
     path: String,
     needed: Vec<PathBuf>,
+    /// The session is for a file set, and continues with its own protocol.
+    #[serde(default)]
+    is_for_files: bool,
 }
 
 /// What a session has done. Its first message is this, or `None` for a path that is not listed.

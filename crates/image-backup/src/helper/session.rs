@@ -29,6 +29,10 @@ pub(super) fn serve(settings: &HelperSettings) -> io::Result<()> {
     listener::block_signals()?;
     nix::sys::prctl::set_name(c"device-session")?;
     let request: Request = serde_json::from_slice(&receive(Some(REQUEST_TIMEOUT))?)?;
+    if request.is_for_files {
+        set_socket_timeout(io::stdin(), Timeout::Recv, None)?;
+        return super::file_session::serve(settings);
+    }
     // Paths are equal also if they differ in repeated or trailing slashes.
     let is_requested = |device: &&Device| Path::new(&device.path) == Path::new(&request.path);
     let Some(device) = settings.devices.iter().find(is_requested) else {
@@ -66,13 +70,17 @@ fn receive(timeout: Option<Duration>) -> io::Result<Vec<u8>> {
 
 fn send(message: Result<impl Serialize>, file: Option<File>) -> io::Result<()> {
     let text = serde_json::to_vec(&message.map_err(|error| error.to_string()))?;
+    send_packet(&io::stdin(), &text, file)
+}
+
+pub(super) fn send_packet(socket: &impl AsFd, text: &[u8], file: Option<File>) -> io::Result<()> {
     let files: Vec<_> = file.iter().map(File::as_fd).collect();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !files.is_empty() {
         control.push(SendAncillaryMessage::ScmRights(&files));
     }
-    net::sendmsg(io::stdin(), &[IoSlice::new(&text)], &mut control, SendFlags::NOSIGNAL)?;
+    net::sendmsg(socket, &[IoSlice::new(text)], &mut control, SendFlags::NOSIGNAL)?;
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
 /// The maximum of both timeouts (one day).
-const TIMEOUT_MAX_MS: u64 = 86_400_000;
+pub(super) const TIMEOUT_MAX_MS: u64 = 86_400_000;
 
 /// A `[[device]]` table. Only the local config file, not the cluster state, can give access to a
 /// device or name commands that run as root.
@@ -35,7 +35,7 @@ pub struct Device {
     pub snapshot_timeout_ms: u64,
 }
 
-fn default_timeout_ms() -> u64 {
+pub(super) fn default_timeout_ms() -> u64 {
     600_000
 }
 

@@ -13,6 +13,7 @@ const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/co
 const SOURCES: &[&str] = &[
     include_str!("../config.rs"),
     include_str!("devices.rs"),
+    include_str!("files.rs"),
     include_str!("hooks.rs"),
     include_str!("route.rs"),
     include_str!("../../../model/src/member.rs"),
@@ -24,6 +25,7 @@ const SOURCES: &[&str] = &[
 /// A config that contains every type of table and sets only the required keys.
 const MINIMAL: &str = "name = 'a'\ndir = '/a'\naddresses = ['a']\nrepository = [{ folder = '/b' }]
     device = [{ path = '/c' }]
+files = [{ path = '/d' }]
     route.pool = { databases.a = {}, users.a = {} }";
 
 /// A field of a struct, or a variant of an enum.

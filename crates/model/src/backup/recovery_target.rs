@@ -55,6 +55,9 @@ impl TargetPoint {
 
     /// Refuses a kind of target that the engine's log does not have.
     pub fn check_engine(&self, engine: Engine) -> Result<(), String> {
+        if !engine.has_database() {
+            return Err("the repository has no database; name a file set with --files, or an image with --images".into());
+        }
         let capabilities = engine.capabilities();
         let needed = match self {
             Self::Latest | Self::Backup | Self::Time(_) => return Ok(()),

@@ -11,10 +11,73 @@ pub enum StoreAt {
     /// A directory that has the same path on every member that can access it.
     #[schema(value_type = String)]
     Folder(PathBuf),
-    /// A bucket of an S3-compatible store.
+    /// A bucket of an S3-compatible store, or of the service that it names.
     S3(Box<Bucket>),
     /// A directory on one member, which serves it to the others.
     Member(OnMember),
+    /// A directory on an SFTP server.
+    Sftp(Box<SftpLocation>),
+    /// This machine's directory on a repository server outside the cluster.
+    Server(Box<ServerLocation>),
+}
+
+impl StoreAt {
+    pub(crate) fn needs_level_3(&self) -> bool {
+        match self {
+            Self::Folder(_) | Self::Member(_) => false,
+            Self::S3(bucket) => bucket.service.is_some(),
+            Self::Sftp(_) | Self::Server(_) => true,
+        }
+    }
+
+    /// Whether the store is known to lack conditional writes.
+    pub fn is_unconditional(&self) -> bool {
+        matches!(self, Self::S3(bucket) if bucket.unconditional)
+    }
+}
+
+/// A directory on an SFTP server, with its credentials.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SftpLocation {
+    /// The user.
+    pub user: String,
+    /// The host name or address.
+    pub host: String,
+    /// The port.
+    pub port: u16,
+    /// The absolute path of the directory.
+    pub path: String,
+    /// The server's public keys, each as its type and its Base64 text.
+    pub host_keys: Vec<String>,
+    /// The user's private key. Never shown.
+    pub private_key: BackupKey,
+}
+
+/// The directory of one machine on a repository server, with its credentials.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ServerLocation {
+    /// The server and the directory.
+    pub on: OnMember,
+    /// The server's addresses.
+    pub hosts: Vec<String>,
+    /// Its peer port.
+    pub port: u16,
+    /// The fingerprint of its CA.
+    pub ca_fingerprint: String,
+    /// The machine's secret. Never shown.
+    pub secret: BackupKey,
+}
+
+/// An object store with a protocol other than S3.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum BucketService {
+    /// Azure Blob Storage. The key ID is the account, and the secret is its key.
+    Azure,
+    /// Google Cloud Storage. The secret is the JSON key of a service account.
+    Gcs,
 }
 
 /// A directory that a member serves.
@@ -62,6 +125,12 @@ pub struct Bucket {
     /// Allow an endpoint without TLS. The stored objects are encrypted in any case.
     #[serde(default)]
     pub allow_http: bool,
+    /// The service, unless it is S3-compatible.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<BucketService>,
+    /// The store has no conditional writes, so it can hold only a copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unconditional: bool,
 }
 
 /// A source of S3 credentials on a member's machine.
@@ -79,8 +148,11 @@ impl fmt::Display for StoreAt {
         match self {
             StoreAt::Folder(path) => write!(f, "{}", path.display()),
             StoreAt::Member(at) => write!(f, "{}:{}", at.member, at.folder.display()),
+            StoreAt::Sftp(at) => write!(f, "sftp://{}@{}:{}{}", at.user, at.host, at.port, at.path),
+            StoreAt::Server(at) => write!(f, "{}:{}", at.on.member, at.on.folder.display()),
             StoreAt::S3(at) => {
-                let endpoint = at.endpoint.as_deref().unwrap_or("s3:/");
+                let scheme = if at.service == Some(BucketService::Gcs) { "gs:/" } else { "s3:/" };
+                let endpoint = at.endpoint.as_deref().unwrap_or(scheme);
                 write!(f, "{endpoint}/{}", at.bucket)?;
                 if at.prefix.is_empty() { Ok(()) } else { write!(f, "/{}", at.prefix) }
             }

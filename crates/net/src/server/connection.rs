@@ -115,19 +115,10 @@ pub async fn serve(
             None => std::future::pending().await,
         }
     };
-    let (life, _permit) = match &peer {
-        // An authenticated connection releases its permit.
-        Peer::Member { .. } => {
-            drop(permit);
-            (None, None)
-        }
-        Peer::Unauthenticated => (Some(UNAUTHENTICATED_LIFETIME), Some(permit)),
-    };
-    let calls = shared.clone();
-    let streamed = match &peer {
-        Peer::Member { .. } => shared.handler.streamed(),
-        Peer::Unauthenticated => None,
-    };
+    // An authenticated connection releases its permit.
+    let permit =
+        Arc::new(Mutex::new(Some(permit).filter(|_| matches!(peer, Peer::Unauthenticated))));
+    let (calls, streamed, held) = (shared.clone(), shared.handler.streamed(), permit.clone());
     // The first request shows what the connection is for, and closes this second descriptor.
     let socket = streamed.as_ref().and_then(|_| SockRef::from(stream.get_ref().0).try_clone().ok());
     let socket = Mutex::new(socket);
@@ -138,8 +129,19 @@ pub async fn serve(
             let _ = socket.set_tcp_user_timeout(Some(STREAMED_USER_TIMEOUT));
         }
         let (shared, peer, streamed) = (calls.clone(), peer.clone(), streamed.clone());
+        let permit = held.clone();
         async move {
             Ok::<_, Infallible>(match streamed.filter(|_| is_streamed) {
+                Some(streamed) if matches!(peer, Peer::Unauthenticated) => {
+                    let response = streamed.serve(None, request).await;
+                    match response.status() {
+                        http::StatusCode::FORBIDDEN => {
+                            shared.refuse(address, "a repository request was refused")
+                        }
+                        _ => drop(super::lock(&permit).take()),
+                    }
+                    response
+                }
                 Some(streamed) => stream_to(&*streamed, &shared, peer, address, request).await,
                 None => respond(shared, peer, address, request).await,
             })
@@ -155,9 +157,9 @@ pub async fn serve(
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection);
     let expired = async {
-        match life {
-            Some(life) => sleep(life).await,
-            None => std::future::pending().await,
+        sleep(UNAUTHENTICATED_LIFETIME).await;
+        if super::lock(&permit).is_none() {
+            std::future::pending().await
         }
     };
     tokio::select! {
@@ -198,7 +200,7 @@ async fn stream_to(
     request: Request<Incoming>,
 ) -> Response<StreamedBody> {
     match admit(shared, &peer, address, STREAMED) {
-        Ok((Caller::Member(name), _)) => streamed.serve(&name, request).await,
+        Ok((Caller::Member(name), _)) => streamed.serve(Some(&name), request).await,
         Ok((Caller::Unauthenticated(_), _)) => {
             refusal(RpcError::Refused("this request needs a member's certificate".into()))
         }

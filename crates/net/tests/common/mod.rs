@@ -77,7 +77,7 @@ struct Echo;
 impl Streamed for Echo {
     async fn serve(
         &self,
-        _: &MemberId,
+        _: Option<&MemberId>,
         request: http::Request<Incoming>,
     ) -> http::Response<StreamedBody> {
         let body = request.into_body().collect().await.unwrap().to_bytes();

@@ -1,6 +1,7 @@
 //! Handles the backup requests of the REST API.
 
 mod cancel;
+mod copies;
 mod files;
 mod holder;
 mod images;
@@ -39,8 +40,8 @@ pub struct BackupRequestHandler {
     pub snapshot: watch::Receiver<Arc<AgentSnapshot>>,
     /// This member's access to repositories.
     pub access: RepositoryAccess,
-    /// The connections to the other members.
-    pub peers: Arc<sempre_net::Peers>,
+    /// This member.
+    pub host: Arc<sempre_engine::Host>,
 }
 
 type Answer = Result<Value, ActionError>;
@@ -50,7 +51,22 @@ impl BackupRequestHandler {
     pub async fn answer(&self, request: BackupRequest) -> Answer {
         let snapshot = self.snapshot.borrow().clone();
         let record = &snapshot.record;
+        if let BackupRequest::Run { .. } | BackupRequest::RestoreInPlace { .. } = request {
+            sempre_engine::no_database::expect_database(record.engine())?;
+        }
+        if let BackupRequest::Run { repository: Some(name), .. }
+        | BackupRequest::RestoreInPlace { repository: Some(name), .. }
+        | BackupRequest::RotateKey { repository: Some(name) } = &request
+            && let Some(copy) = record.backups.copies.get(name)
+        {
+            let error = codes::REFUSED
+                .error("nothing was done", format!("{name} is a copy of {}", copy.from));
+            return Err(error.next(
+                "Name the original. `sempre backup copy --help` shows how a copy repairs it.",
+            ));
+        }
         match request {
+            BackupRequest::Copy(request) => self.answer_copy(&snapshot, request).await,
             BackupRequest::Init { name, store, members } => {
                 self.init(record, name, store, members).await
             }
@@ -261,7 +277,9 @@ fn has_alarm(record: &ClusterState, repository: &str, backup: &str) -> bool {
 fn resolve_name<'a>(record: &'a ClusterState, name: Option<&str>) -> Result<&'a str, ActionError> {
     let known = &record.backups.repositories;
     let found = match name {
-        Some(name) => known.get_key_value(name).map(|(name, _)| name),
+        Some(name) => {
+            record.backups.repositories_and_copies().map(|(name, _)| name).find(|it| *it == name)
+        }
         None if known.len() == 1 => known.keys().next(),
         None => None,
     };

@@ -25,10 +25,10 @@ impl BackupRequestHandler {
         is_image: bool,
     ) -> Checked {
         if *member == self.access.me {
-            return check_paths((paths, is_image)).await;
+            return check_paths(&self.host, (paths, is_image)).await;
         }
         let body = json!([paths, is_image]).to_string().into();
-        let answer = self.peers.call(member, CHECK_PATHS, body, CALL_TIMEOUT).await.ok();
+        let answer = self.host.peers.call(member, CHECK_PATHS, body, CALL_TIMEOUT).await.ok();
         answer.and_then(|answer| serde_json::from_slice(&answer).ok()).unwrap_or_else(|| {
             let why = "it does not answer, or runs an earlier release";
             Ok(vec![format!("the paths were not checked on {member}: {why}")])
@@ -37,12 +37,25 @@ impl BackupRequestHandler {
 }
 
 /// Checks paths on this member.
-pub(crate) async fn check_paths((paths, is_image): (Vec<PathBuf>, bool)) -> Checked {
-    let all = move || paths.iter().filter_map(|path| one(path, is_image).transpose()).collect();
+pub(crate) async fn check_paths(
+    host: &sempre_engine::Host,
+    (mut paths, is_image): (Vec<PathBuf>, bool),
+) -> Checked {
+    let listed = &host.config.files;
+    // Releases without `[[files]]` accepted a path that the member cannot read yet.
+    let is_strict = !listed.is_empty() || !host.record().engine().has_database();
+    let is_served = |path: &PathBuf| {
+        listed.iter().any(|it| path.starts_with(&it.path))
+            && !path.try_exists().is_ok_and(|exists| !exists)
+    };
+    paths.retain(|path| is_image || !is_served(path));
+    let all = move || {
+        paths.iter().filter_map(|path| one(path, is_image, is_strict).transpose()).collect()
+    };
     tokio::task::spawn_blocking(all).await.map_err(|error| error.to_string())?
 }
 
-fn one(path: &Path, is_image: bool) -> Result<Option<String>, String> {
+fn one(path: &Path, is_image: bool, is_strict: bool) -> Result<Option<String>, String> {
     let (shown, found) = (path.display(), fs::metadata(path));
     let is_pattern = path.to_string_lossy().contains(['*', '?']);
     let opened = match found {
@@ -69,6 +82,9 @@ fn one(path: &Path, is_image: bool) -> Result<Option<String>, String> {
         Ok(_) => Ok(None),
         // The same helper may open a file that the member cannot read.
         Err(error) if is_image && error.kind() == ErrorKind::PermissionDenied => Ok(None),
+        Err(error) if is_strict && error.kind() == ErrorKind::PermissionDenied => Err(format!(
+            "the member's user cannot read {shown}, and no `[[files]]` table of its config file lists it; add one, and restart the agent"
+        )),
         Err(error) => {
             Ok(Some(format!("backups will fail until the member can read {shown}: {error}")))
         }

@@ -27,7 +27,7 @@ impl BackupRequestHandler {
         let (key, now) = (Secret::random(), clock::now_unix_ms());
         let location = RepositoryLocation::new(name, at, BackupKey(key.to_text()));
         let (cluster, system_identifier, change) =
-            self.check_new(record, &what, &location, members).await?;
+            self.check_new(record, &what, &location, members, None).await?;
         let identity = Identity::new(&cluster.id, &cluster.name, system_identifier, now)
             .with_engine(record.engine());
         let made = async {
@@ -52,7 +52,7 @@ impl BackupRequestHandler {
     ) -> Answer {
         let what = format!("repository {} was not attached", location.name);
         let (cluster, system_identifier, change) =
-            self.check_new(record, &what, &location, members).await?;
+            self.check_new(record, &what, &location, members, None).await?;
         let failed =
             |error: sempre_backup::Error| codes::REPOSITORY.error(&what, error.to_string());
         let repository = self.open_for_writing(record, &what, location.clone()).await?;
@@ -74,7 +74,7 @@ impl BackupRequestHandler {
                     unused - 1
                 )),
             };
-            if let Some(why) = conflict {
+            if let Some(why) = conflict.filter(|_| record.engine().has_database()) {
                 let next = "Create a new repository, or restore this one with `sempre init --from-backup --repository-file FILE`.";
                 return Err(codes::REFUSED.error(what, why).next(next));
             }
@@ -88,11 +88,12 @@ impl BackupRequestHandler {
             }
             repository.take_over(&cluster.id, generation).await.map_err(failed)?;
         }
+        repository.end_copying().await.map_err(failed)?;
         let version = self.propose(change).await?;
         Ok(json!({"repository": location.name, "version": version}))
     }
 
-    /// Replaces the credentials of an S3 repository, once they have opened it and written to it.
+    /// Replaces the credentials of a repository, once they have opened it and written to it.
     pub(super) async fn replace_credentials(
         &self,
         record: &ClusterState,
@@ -101,16 +102,18 @@ impl BackupRequestHandler {
     ) -> Answer {
         let what = format!("the credentials of {name} were not replaced");
         let location = self.location(record, name)?;
-        if !location.is_s3() || location.store.to_string() != store.to_string() {
+        if matches!(store, StoreAt::Folder(_) | StoreAt::Member(_))
+            || location.store.to_string() != store.to_string()
+        {
             return Err(codes::BAD_REQUEST
                 .error(
                     what,
                     format!(
-                        "it is in {}, and only an S3 bucket's credentials can be replaced",
+                        "it is in {}, and only the credentials of that store can be replaced",
                         location.store
                     ),
                 )
-                .next("Name an S3 repository, and keep its bucket and prefix unchanged."));
+                .next("Name a repository that has credentials, and keep its location unchanged."));
         }
         self.open_for_writing(
             record,
@@ -122,15 +125,16 @@ impl BackupRequestHandler {
         let snapshot = self.snapshot.borrow().clone();
         let backups = &snapshot.record.backups;
         let known =
-            backups.repositories.get(name).filter(|_| !backups.next_keys.contains_key(name));
+            backups.repository_or_copy(name).filter(|_| !backups.next_keys.contains_key(name));
         let known = known.ok_or_else(|| {
             codes::REFUSED
                 .error(what, "its backup key is being replaced")
                 .next("Finish the key rotation, then try again.")
         })?;
         let repository = model::Repository { store, ..known.clone() };
-        let version =
-            self.propose(BackupChange::PutRepository { name: name.to_owned(), repository }).await?;
+        let version = self
+            .propose(put(name.into(), repository, backups.copies.get(name).map(|it| &*it.from)))
+            .await?;
         Ok(json!({"repository": name, "version": version}))
     }
 
@@ -144,27 +148,39 @@ impl BackupRequestHandler {
         let location = RepositoryLocation { store, endpoint, ..location };
         let repository = open(&location).await?;
         let probed = new_store(&location.store, location.endpoint.as_ref()).await;
-        probed.map_err(|error| codes::REPOSITORY.error(what, error.to_string()))?;
-        Ok(repository)
+        match probed {
+            // A copy needs no conditional writes.
+            Err(sempre_backup::Error::Refused(_))
+                if record.backups.copies.contains_key(&location.name) =>
+            {
+                Ok(repository)
+            }
+            probed => probed
+                .map(|_| repository)
+                .map_err(|error| codes::REPOSITORY.error(what, error.to_string())),
+        }
     }
 
     /// Checks that the cluster can add a repository, before anything is written to the store. Returns
     /// the cluster, its system identifier, and the change that adds it.
-    async fn check_new<'a>(
+    pub(super) async fn check_new<'a>(
         &self,
         record: &'a ClusterState,
         what: &str,
         location: &RepositoryLocation,
         members: Vec<MemberId>,
+        copy_of: Option<&str>,
     ) -> Result<(&'a Cluster, u64, BackupChange), ActionError> {
         let (name, at) = (location.name.clone(), &location.store);
-        let identified = record.cluster.as_ref().and_then(|c| Some((c, c.system_identifier?)));
+        let identified = record.cluster.as_ref().and_then(|c| {
+            Some((c, c.system_identifier.or((!c.engine.has_database()).then_some(0))?))
+        });
         let Some((cluster, system_identifier)) = identified else {
             return Err(codes::NOT_INITIALISED
                 .error(what, "the cluster has no database yet")
                 .next("Wait until `sempre status` shows a primary, then try again."));
         };
-        if record.backups.repositories.contains_key(&name) {
+        if record.backups.repository_or_copy(&name).is_some() {
             return Err(codes::REFUSED
                 .error(what, "a repository with this name already exists")
                 .next("Choose another name. `sempre backup list` shows the repositories."));
@@ -185,12 +201,12 @@ impl BackupRequestHandler {
         if let Some(unknown) = named.into_iter().find(|m| record.member(m).is_none()) {
             return Err(codes::UNKNOWN_MEMBER.error(what, format!("there is no member {unknown}")));
         }
-        if let Some((other, _)) = record
-            .backups
-            .repositories
-            .iter()
-            .find(|(_, known)| known.store.to_string() == at.to_string())
-        {
+        if let Some((other, _)) = record.backups.repositories_and_copies().find(|(name, known)| {
+            let [new, old] = [at, &known.store].map(|it| std::path::PathBuf::from(it.to_string()));
+            new == old
+                || (copy_of.is_some() || record.backups.copies.contains_key(*name))
+                    && new.starts_with(old)
+        }) {
             return Err(codes::REFUSED
                 .error(what, format!("{at} is not empty: it is repository {other}"))
                 .next("Use that repository, or choose another location."));
@@ -202,12 +218,23 @@ impl BackupRequestHandler {
             key: location.key.clone(),
             made_unix_ms: clock::now_unix_ms(),
         };
-        let change = BackupChange::PutRepository { name, repository };
+        let change = put(name, repository, copy_of);
         let trial = Change::Backup(Box::new(change.clone()));
         let checked = record.check_feature_level(&trial).and_then(|()| {
             record.clone().apply(&sempre_model::Command { at_unix_ms: 0, change: trial }).map(drop)
         });
         checked.map_err(|rejected| codes::REFUSED.error(what, rejected.to_string()))?;
         Ok((cluster, system_identifier, change))
+    }
+}
+
+/// The change that adds or updates a repository, or the copy of one.
+fn put(name: String, repository: model::Repository, copy_of: Option<&str>) -> BackupChange {
+    match copy_of {
+        Some(from) => BackupChange::Copy {
+            name,
+            change: model::copies::CopyChange::Put(from.into(), repository),
+        },
+        None => BackupChange::PutRepository { name, repository },
     }
 }

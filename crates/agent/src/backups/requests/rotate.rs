@@ -19,7 +19,7 @@ impl BackupRequestHandler {
         // An unreachable repository keeps its key.
         let mut opened = open(&known).await?;
         let snapshot = self.snapshot.borrow().clone();
-        let at_other_site = |step| shared_key::call(&self.peers, &snapshot, &known.key, step);
+        let at_other_site = |step| shared_key::call(&self.host.peers, &snapshot, &known.key, step);
         let answer = at_other_site(KeyStep::Ask).await.map_err(unfinished)?;
         let is_shared = answer == Some(true);
         if is_shared && record.is_standby_site() && known.next_key.is_none() {

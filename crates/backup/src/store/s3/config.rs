@@ -41,8 +41,6 @@ impl S3Config {
 
     /// The client of the bucket, and one for the requests that `object_store` does not offer.
     pub(super) fn clients(&self, retry: RetryPolicy) -> Result<(AmazonS3, SignedClient)> {
-        // rustls must be told which of the compiled-in providers to use.
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let refused = |why: &dyn fmt::Display| {
             Error::Refused(format!("{} cannot be used: {why}", self.name()))
         };
@@ -50,17 +48,8 @@ impl S3Config {
         if is_http && !self.allow_http {
             return Err(refused(&"its endpoint is not encrypted (allow_http = true allows it)"));
         }
-        let mut options = ClientOptions::new()
-            .with_connect_timeout(retry.connect)
-            // This timeout would apply to all sizes, so each request gets its own instead.
-            .with_timeout_disabled()
-            .with_allow_http(self.allow_http);
-        if let Some(pem) = &self.ca_pem {
-            let certificates = Certificate::from_pem_bundle(pem.as_bytes());
-            for certificate in certificates.map_err(|e| refused(&e))? {
-                options = options.with_root_certificate(certificate);
-            }
-        }
+        let options = client_options(retry, self.allow_http, self.ca_pem.as_deref())
+            .map_err(|e| refused(&e))?;
         let http = ReqwestConnector::default().connect(&options).map_err(|e| refused(&e))?;
         let builder = self.credentials.configure(AmazonS3Builder::new());
         let mut builder = builder
@@ -79,6 +68,24 @@ impl S3Config {
         let aws = format!("https://s3.{}.amazonaws.com", self.region);
         let endpoint = self.endpoint.as_deref().unwrap_or(&aws).trim_end_matches('/');
         let (url, region) = (format!("{endpoint}/{}", self.bucket), self.region.clone());
-        Ok((builder.build().map_err(|e| refused(&e))?, SignedClient { http, url, region }))
+        let client = builder.build().map_err(|e| refused(&e))?;
+        let credentials = client.credentials().clone();
+        Ok((client, SignedClient { http, url, region, credentials }))
     }
+}
+
+pub(super) fn client_options(
+    retry: RetryPolicy,
+    allow_http: bool,
+    ca_pem: Option<&str>,
+) -> object_store::Result<ClientOptions> {
+    // rustls must be told which of the compiled-in providers to use.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let options = ClientOptions::new()
+        .with_connect_timeout(retry.connect)
+        // This timeout would apply to all sizes, so each request gets its own instead.
+        .with_timeout_disabled()
+        .with_allow_http(allow_http);
+    let certificates = Certificate::from_pem_bundle(ca_pem.unwrap_or_default().as_bytes())?;
+    Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate))
 }

@@ -20,6 +20,7 @@ pub(super) struct SignedClient {
     /// The URL of the bucket.
     pub url: String,
     pub region: String,
+    pub credentials: object_store::aws::AwsCredentialProvider,
 }
 
 /// The default retention of a bucket with Object Lock.
@@ -127,11 +128,13 @@ impl S3 {
             false => format!("%{byte:02X}"),
         };
         let path: String = path.bytes().map(encode).collect();
-        let SignedClient { http, url, region } = &*self.signed;
+        let Some(SignedClient { http, url, region, credentials }) = self.signed.as_deref() else {
+            return Ok((StatusCode::NOT_IMPLEMENTED, Bytes::new()));
+        };
         let slash = if path.is_empty() { "" } else { "/" };
         let request = http::Request::get(format!("{url}{slash}{path}?{query}"));
         let mut request = request.body(HttpRequestBody::empty()).map_err(|e| failed(e.into()))?;
-        let credential = self.client.credentials().get_credential().await?;
+        let credential = credentials.get_credential().await?;
         AwsAuthorizer::new(&credential, "s3", region).try_authorize(&mut request, None)?;
         let response = http.execute(request).await.map_err(|e| failed(e.into()))?;
         let status = response.status();

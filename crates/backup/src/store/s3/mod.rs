@@ -1,4 +1,4 @@
-//! A store in a bucket of an S3-compatible service.
+//! A store in a bucket of an S3-compatible service, of Azure or of Google Cloud.
 //!
 //! - A new object is put with `If-None-Match: *`. The service must support that (Amazon S3, MinIO,
 //!   Ceph and R2 do), because every decision that is made by creating an object relies on it.
@@ -20,6 +20,7 @@ mod credentials;
 mod lock;
 mod page;
 mod parts;
+mod services;
 
 pub use config::S3Config;
 pub use credentials::{Credentials, StaticKey};
@@ -33,7 +34,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::{
     GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions,
-    aws::AmazonS3, path::Path,
+    list::PaginatedListStore, path::Path,
 };
 use std::{
     collections::BTreeSet,
@@ -43,17 +44,25 @@ use std::{
     time::{Duration, Instant},
 };
 
+/// The answer of a store that knows a condition, and does not support it.
+const NOT_IMPLEMENTED: &str = "501 Not Implemented";
 /// The longest pause between two attempts.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The lowest transfer rate that timeouts allow for, in bytes per second. A WAL segment may have 1
 /// GiB.
 const SLOWEST: u64 = 256 << 10;
 
+trait Client: ObjectStore + PaginatedListStore {}
+
+impl<T: ObjectStore + PaginatedListStore> Client for T {}
+
 /// A store in a bucket. Clones share all state.
 #[derive(Clone)]
 pub struct S3 {
-    client: Arc<AmazonS3>,
-    signed: Arc<lock::SignedClient>,
+    client: Arc<dyn Client>,
+    /// Only S3 has Object Lock.
+    signed: Option<Arc<lock::SignedClient>>,
+    is_conditional: bool,
     name: Arc<str>,
     /// Empty, or it ends in `/`.
     prefix: Arc<str>,
@@ -71,7 +80,9 @@ type Tried<T> = std::result::Result<T, object_store::Error>;
 /// Whether a retry would be useless.
 fn is_final(error: &object_store::Error) -> bool {
     use object_store::Error::{Generic, JoinError};
-    is_denied(error) || !matches!(error, Generic { .. } | JoinError { .. })
+    error.to_string().contains(NOT_IMPLEMENTED)
+        || is_denied(error)
+        || !matches!(error, Generic { .. } | JoinError { .. })
 }
 
 /// Whether the key lacks a permission. `DeleteObjects` reports that for each object in a response
@@ -99,18 +110,41 @@ impl S3 {
     /// The store with this configuration. No request is sent yet.
     pub fn new(config: &S3Config, retry: RetryPolicy) -> Result<Self> {
         let (client, signed) = config.clients(retry)?;
-        let (client, signed) = (Arc::new(client), Arc::new(signed));
-        let prefix = config.prefix.trim_matches('/');
+        Ok(Self {
+            signed: Some(Arc::new(signed)),
+            ..Self::with_client(Arc::new(client), &config.name(), &config.prefix, retry)
+        })
+    }
+
+    /// The same store for a single writer, which looks for an object before it creates it.
+    pub fn without_conditions(self) -> Self {
+        Self { is_conditional: false, ..self }
+    }
+
+    fn with_client(client: Arc<dyn Client>, name: &str, prefix: &str, retry: RetryPolicy) -> Self {
+        let prefix = prefix.trim_matches('/');
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
         let retries = Arc::new(Retries::new(retry, WAIT_MAX));
-        Ok(Self { client, signed, name: config.name().into(), prefix: prefix.into(), retries })
+        Self {
+            client,
+            signed: None,
+            is_conditional: true,
+            name: name.into(),
+            prefix: prefix.into(),
+            retries,
+        }
     }
 
     /// Refuses a service that ignores `If-None-Match`, because it would let two writers succeed
     /// where one must fail. Credentials that may not delete leave one small object behind.
     pub async fn probe(&self) -> Result<()> {
         let key = format!("{PROBE}{:032x}", rand::random::<u128>());
-        self.put_new(&key, Bytes::from_static(b"one")).await?;
+        match self.put_new(&key, Bytes::from_static(b"one")).await {
+            Err(Error::Store { why, .. }) if why.contains(NOT_IMPLEMENTED) => {
+                return Err(self.lacks_conditions());
+            }
+            put => put?,
+        }
         let second = self.put_new(&key, Bytes::from_static(b"two")).await;
         match self.delete(&key).await {
             Err(Error::TooEarly { .. }) => {}
@@ -119,11 +153,15 @@ impl S3 {
         match second {
             Err(Error::Exists { .. }) => Ok(()),
             Err(error) => Err(error),
-            Ok(()) => Err(Error::Refused(format!(
-                "{} cannot be used: it does not support conditional writes (If-None-Match), so one writer could overwrite another's objects",
-                self.name
-            ))),
+            Ok(()) => Err(self.lacks_conditions()),
         }
+    }
+
+    fn lacks_conditions(&self) -> Error {
+        Error::Refused(format!(
+            "{} cannot be used: it does not support conditional writes (If-None-Match), so one writer could overwrite another's objects. It can hold a copy (--copy-of). For Google Cloud Storage, use --gcs",
+            self.name
+        ))
     }
 
     fn path(&self, key: &str) -> Tried<Path> {
@@ -181,8 +219,21 @@ impl S3 {
 
     async fn create(&self, key: &str, bytes: Bytes) -> Tried<()> {
         let (path, length) = (self.path(key)?, bytes.len());
-        let options = PutOptions { mode: PutMode::Create, ..PutOptions::default() };
-        self.in_time(length, self.client.put_opts(&path, bytes.into(), options)).await.map(drop)
+        let exists = |source| object_store::Error::AlreadyExists { path: key.into(), source };
+        if !self.is_conditional {
+            match self.in_time(0, self.client.head(&path)).await {
+                Err(object_store::Error::NotFound { .. }) => {}
+                found => return Err(found.map(|_| exists("it was found".into()))?),
+            }
+        }
+        let mode = if self.is_conditional { PutMode::Create } else { PutMode::Overwrite };
+        match self
+            .in_time(length, self.client.put_opts(&path, bytes.into(), PutOptions::from(mode)))
+            .await
+        {
+            Err(object_store::Error::Precondition { source, .. }) => Err(exists(source)),
+            put => put.map(drop),
+        }
     }
 
     async fn read(&self, key: &str, range: Option<Range<u64>>) -> Tried<Bytes> {

@@ -2,7 +2,7 @@
 
 use super::{S3, Tried};
 use crate::{Listed, Result};
-use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::list::PaginatedListOptions;
 
 /// The most keys that S3 returns for one request.
 pub(crate) const PAGE_KEYS: usize = 1000;

@@ -8,7 +8,7 @@ use crate::{
 use std::process::Command;
 
 /// The machines `db1` to `db3` at 10.0.0.1 to 10.0.0.3. They reach only each other.
-struct Machines(Vec<Container>);
+pub struct Machines(pub Vec<Container>);
 
 fn namespace(number: usize) -> String {
     format!("sempre-{}-{number}", std::process::id())
@@ -19,7 +19,7 @@ fn shell(script: &str) {
 }
 
 impl Machines {
-    fn boot() -> Self {
+    pub fn boot() -> Self {
         let (mut all, hub) = (Self(Vec::new()), namespace(0));
         shell(&format!("ip netns add {hub}; ip -n {hub} link add hub up type bridge"));
         for n in 1..=3 {

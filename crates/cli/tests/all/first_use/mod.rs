@@ -4,7 +4,7 @@ mod adoption;
 mod certificates;
 mod console;
 mod engines;
-mod machines;
+pub mod machines;
 mod mail;
 mod smoke;
 mod team;

@@ -211,6 +211,18 @@ fn virtual_ip_keeps_sessions_in_a_switchover_and_refuses_bad_input() {
         lab.cluster.switchover(&next, Some("h1")).await?;
         lab.served_by(|host| host == "h1").await?;
 
+        // A client that waits for a response learns that the address has gone.
+        let mut session = lab.session(ADDRESS).await?;
+        let waiting = lab.cluster.base().app.run(async move {
+            let response = session.value("select pg_sleep(600)");
+            Ok(tokio::time::timeout(DEADLINE, response).await?.is_err())
+        });
+        let (has_failed, removed) =
+            tokio::join!(biased; waiting, async { lab.set("virtual_ips=none") });
+        ensure!(removed.and(has_failed)?);
+        lab.set(BOTH)?;
+        lab.served_by(|host| host == "h1").await?;
+
         // Ambient capabilities, as systemd gives them, and none at all.
         let ambient = ["--inh-caps=+net_admin,+net_raw", "--ambient-caps=+net_admin,+net_raw"];
         lab.restart_unprivileged("h3", &[]).await?;

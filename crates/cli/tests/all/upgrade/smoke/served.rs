@@ -86,8 +86,13 @@ impl Handler for Witness {
 /// Deletes a pack of the oldest backup through a new server, after the immutability period.
 async fn delete_pack(root: &Path, number: u32, code: Option<&str>) -> Result<(), String> {
     let (folder, confirm_clock) = (root.join("repository"), code.map(str::to_owned));
-    let rule =
-        Rule { folder: folder.clone(), window_days: Some(1), quota_bytes: None, confirm_clock };
+    let rule = Rule {
+        machines: false,
+        folder: folder.clone(),
+        window_days: Some(1),
+        quota_bytes: None,
+        confirm_clock,
+    };
     let wall_ms = UNIX_EPOCH.elapsed().unwrap().as_secs() * 1000 + 2 * DAY_MS;
     let now = Arc::new(move || Reading { wall_ms, up_ms: 0, boot: "boot".into() });
     let witness = Witness(Arc::new(Server::by("w1", vec![rule], &root.join("served"), now)));

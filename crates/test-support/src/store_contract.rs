@@ -1,4 +1,4 @@
-//! The contract of a store, which is the same for a directory, S3 and another member.
+//! The contract of a store, which is the same for every kind.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -24,7 +24,7 @@ pub async fn check_store_contract(store: Arc<dyn Store>) -> Result<()> {
     let listed = store.list("a/b/").await?;
     let keys: Vec<_> = listed.iter().map(|l| (l.key.as_str(), l.bytes)).collect();
     assert_eq!(keys, [("a/b/1", 3), ("a/b/2", 3)], "and not a/bb");
-    let now = super::real_now();
+    let now = std::time::UNIX_EPOCH.elapsed()?.as_millis() as u64;
     assert!(listed.iter().all(|l| now.abs_diff(l.written_unix_ms) < 60_000), "{listed:?}");
     assert_eq!(store.list("").await?.len(), 3);
     assert!(store.list("nothing/").await?.is_empty() && store.leftovers().await?.is_empty());
@@ -36,7 +36,10 @@ pub async fn check_store_contract(store: Arc<dyn Store>) -> Result<()> {
     for piece in ["one", "", "two"] {
         growing.append(bytes(piece)).await?;
     }
-    assert_eq!(super::without_room(store.get_appended("a/wal/x").await?), bytes("onetwo"));
+    assert_eq!(
+        str::from_utf8(&store.get_appended("a/wal/x").await?)?.trim_end_matches('\0'),
+        "onetwo"
+    );
     let listed = store.list("a/wal/").await?;
     assert_eq!((listed.len(), listed[0].key.as_str()), (1, "a/wal/x"));
     assert!(listed[0].bytes >= 6, "perhaps with room behind");

@@ -1,0 +1,171 @@
+//! Status and warnings of the copies of repositories, of verifications, and of schedules.
+
+use super::{Status, Warning, warnings::warning};
+use crate::{
+    Snapshot,
+    backup::copies::{CopyStatus, Protected, StoredCopy},
+    units::show_ms,
+};
+use sempre_decide::schedule::{Schedule, check_zone};
+use sempre_model::backup::{
+    BackupEnded,
+    copies::{DATABASE, job_scope},
+    files_scope, image_scope,
+};
+
+/// A run of a continuous copy may take this long before it is overdue, ms.
+const RUN_MS: u64 = 3_600_000;
+
+pub(super) fn copies(snapshot: &Snapshot) -> Vec<CopyStatus> {
+    let backups = &snapshot.record.backups;
+    Vec::from_iter(backups.copies.iter().map(|(name, copy)| {
+        CopyStatus {
+            name: name.clone(),
+            place: copy.repository.store.to_string(),
+            from: copy.from.clone(),
+            every_ms: copy.every_ms,
+            complete_unix_ms: copy.complete_unix_ms,
+            damage: backups.damage.get(name).cloned(),
+            jobs: backups.jobs.get(name).cloned().unwrap_or_default(),
+            progress: snapshot
+                .seen
+                .values()
+                .find_map(|it| it.observation.backing_up.get(&job_scope(name)))
+                .copied(),
+        }
+    }))
+}
+
+pub(super) fn protected(snapshot: &Snapshot, status: &Status) -> Vec<Protected> {
+    let mut all = std::collections::BTreeMap::<String, Vec<StoredCopy>>::new();
+    for it in &status.repositories {
+        let mut add = |name: String, newest: Option<u64>, ended: &Option<BackupEnded>| {
+            let is_doubtful =
+                it.damage.is_some() || ended.iter().any(|ended| ended.outcome.is_err());
+            all.entry(name).or_default().extend(newest.map(|newest_unix_ms| StoredCopy {
+                repository: it.name.clone(),
+                place: it.place.clone(),
+                newest_unix_ms,
+                is_doubtful,
+            }));
+        };
+        if status.engine.has_database() && !snapshot.record.is_standby_site() {
+            let archived = it
+                .rpo_ms
+                .filter(|_| it.archive.is_some_and(|log| log.gap.is_none()))
+                .map(|ms| status.at_unix_ms.saturating_sub(ms));
+            add(DATABASE.into(), it.newest_unix_ms.and(it.newest_unix_ms.max(archived)), &it.ended);
+        }
+        it.files.iter().for_each(|set| add(files_scope(&set.name), set.newest_unix_ms, &set.ended));
+        it.images
+            .iter()
+            .for_each(|image| add(image_scope(&image.name), image.newest_unix_ms, &image.ended));
+    }
+    for (it, copy) in status.copies.iter().zip(snapshot.record.backups.copies.values()) {
+        let is_doubtful =
+            it.damage.is_some() || it.jobs.transfer.iter().any(|last| last.report.error.is_some());
+        for (name, &newest_unix_ms) in &copy.contents.newest_unix_ms {
+            all.entry(name.clone()).or_default().push(StoredCopy {
+                repository: it.name.clone(),
+                place: it.place.clone(),
+                newest_unix_ms,
+                is_doubtful,
+            });
+        }
+    }
+    all.into_iter().map(|(name, copies)| Protected { name, copies }).collect()
+}
+
+/// The schedule in words, if the run after `last_unix_ms` is overdue.
+pub(super) fn overdue(
+    snapshot: &Snapshot,
+    schedule: Option<Schedule>,
+    last_unix_ms: u64,
+) -> Option<String> {
+    Some(match schedule.filter(|it| snapshot.now_unix_ms > it.overdue_at(last_unix_ms))? {
+        Schedule::Every(ms) => format!("every {}", show_ms(ms)),
+        Schedule::At(expression, _) => format!("at `{expression}`"),
+    })
+}
+
+pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
+    let (backups, policy) = (&snapshot.record.backups, &snapshot.record.policy);
+    for (name, copy) in &backups.copies {
+        let (from, last) =
+            (&copy.from, copy.complete_unix_ms.unwrap_or(copy.repository.made_unix_ms));
+        let run = format!("run `sempre backup copy --from {from} --to {name}`");
+        let (what, age) =
+            (format!("the copy {name} is out of date"), snapshot.now_unix_ms.saturating_sub(last));
+        if !backups.repositories.contains_key(from) {
+            found.push(warning(
+                what,
+                format!("repository {from} was detached"),
+                format!("attach it again, or run `sempre backup detach {name}`"),
+            ));
+        } else if age > 2 * copy.every_ms + RUN_MS
+            && (copy.every_ms > 0 || copy.complete_unix_ms.is_none())
+        {
+            found.push(warning(
+                what,
+                format!("no run has completed for {}", show_ms(age)),
+                format!("check its bandwidth, or {run}"),
+            ));
+        }
+        let damage = backups.damage.get(name);
+        found.extend(damage.map(|why| {
+            warning(
+                format!("the copy {name} is damaged"),
+                why,
+                format!("{run}, which replaces the damaged objects"),
+            )
+        }));
+        let drill = backups.proved.get(name).and_then(|it| it.as_ref().err());
+        found.extend(drill.map(|why| {
+            warning(
+                format!("the last drill could not restore from {name}"),
+                why,
+                format!("fix the cause, then run `sempre drill restore --repository {name}`"),
+            )
+        }));
+    }
+    for (name, repository) in backups.repositories_and_copies() {
+        let jobs = backups.jobs.get(name).cloned().unwrap_or_default();
+        let schedule = Schedule::of_verifications(policy);
+        for ended in jobs.transfer.iter().chain(schedule.and(jobs.verification.as_ref())) {
+            let advice = "fix the cause; a scheduled job is repeated by itself";
+            found.extend(ended.report.error.iter().map(|why| {
+                warning(format!("{} failed", ended.job.work.describe(name)), why, advice)
+            }));
+        }
+        let last = jobs.verification.map_or(repository.made_unix_ms, |it| it.at_unix_ms);
+        found.extend(overdue(snapshot, schedule, last).filter(|_| jobs.running.is_none()).map(
+            |when| {
+                warning(
+                    format!("the verification of {name} is overdue"),
+                    format!("the policy requires one {when}"),
+                    "start a member that can access it",
+                )
+            },
+        ));
+    }
+    if let Err(why) = check_zone(&policy.schedule_time_zone) {
+        found.push(warning(
+            format!("{} follows the schedules in UTC", snapshot.me),
+            why,
+            "install the time zones, and restart the agent",
+        ));
+    }
+    for name in
+        sempre_model::retention::parse(&policy.backup_retention).unwrap_or_default().into_keys()
+    {
+        if backups.repository_or_copy(name).is_none()
+            && !status.protected.iter().any(|it| it.name == name && name != DATABASE)
+        {
+            found.push(warning(
+                format!("`backup_retention` names `{name}`, which is not backed up"),
+                "it is no repository, `files:SET` or `images:IMAGE` of the cluster",
+                "correct the policy key",
+            ));
+        }
+    }
+}

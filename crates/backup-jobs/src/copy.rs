@@ -1,0 +1,298 @@
+//! The job that copies a repository, applies the copy's retention, and lists what it can restore.
+
+use crate::{
+    BackupEngine, MassDeletion, Pruned, RepositoryLocation, Result, backups_without_window,
+    files::FileBackups, images, newest, plan_prune, prune, retention, retention_of_copy, verify,
+};
+use sempre_backup::{
+    Backup, Progress, Retention, Secret, Verdict,
+    copy::{CopyOptions, Transfer},
+};
+use sempre_model::{
+    Policy,
+    backup::{
+        copies::{CopyContents, DATABASE, RepositoryJob, RepositoryReport, RepositoryWork},
+        files_scope, image_scope,
+    },
+};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// The parameters of [`Task::Copy`](crate::Task::Copy).
+#[derive(Serialize, Deserialize)]
+pub struct CopyTask {
+    /// The repository that is read.
+    pub from: RepositoryLocation,
+    /// The repository that is written.
+    pub to: RepositoryLocation,
+    /// The request.
+    pub job: RepositoryJob,
+    /// The policy, for its retention.
+    pub policy: Box<Policy>,
+    /// The result of the previous run.
+    pub previous: CopyContents,
+}
+
+struct Run<'a> {
+    engine: &'a dyn BackupEngine,
+    task: &'a CopyTask,
+    transfer: Arc<Transfer>,
+}
+
+fn keeps(plan: &[Verdict], id: &str) -> bool {
+    plan.iter().any(|it| it.id == id && it.is_kept())
+}
+
+pub(crate) async fn run(
+    engine: &dyn BackupEngine,
+    task: &CopyTask,
+    progress: Arc<Progress>,
+) -> Result<RepositoryReport> {
+    let is_repair = task.job.work == RepositoryWork::Repair;
+    let reads_target = is_repair || task.job.work == RepositoryWork::Recopy;
+    let (source, store, key) =
+        (task.from.open().await?, task.to.store()?, Secret::from_text(&task.to.key.0)?);
+    if is_repair {
+        source.restore_identity(store.clone(), &key).await?;
+    }
+    let target = source.open_copy(store, &key).await?;
+    let options =
+        CopyOptions { max_bytes_per_s: task.job.max_bytes_per_s, reads_target, is_repair };
+    let run = Run {
+        engine,
+        task,
+        transfer: Arc::new(Transfer::begin(source, target, options, progress.clone()).await?),
+    };
+    let (contents, mut report) = (run.update().await?, RepositoryReport::default());
+    if reads_target {
+        // The packs that were replaced are intact now, and a collection replaces damaged index files.
+        let mut files = FileBackups::open(&task.to).await?;
+        files.files.damaged = files.files.check(Arc::default()).await?.known.objects;
+        files.collect(false, &mut Pruned::default()).await?;
+        report = verify::scheduled(engine, &task.to, progress).await?;
+    }
+    let sent = run.transfer.sent();
+    let error = sent.problems.first().map(|first| match sent.problems.len() {
+        1 => first.clone(),
+        count => format!("{first} (and {} more problems)", count - 1),
+    });
+    Ok(RepositoryReport { objects: sent.objects, bytes: sent.bytes, error, contents, ..report })
+}
+
+impl Run<'_> {
+    /// The target's retention. Nothing is sent that it would remove.
+    fn rules(&self, scope: &str) -> Retention {
+        match self.transfer.options.is_repair {
+            true => retention(&self.task.policy, &[scope, &self.task.to.name]),
+            false => retention_of_copy(&self.task.policy, &self.task.to.name),
+        }
+    }
+
+    /// Returns the contents of a copy.
+    async fn update(&self) -> Result<Option<CopyContents>> {
+        let (transfer, work, mut contents) =
+            (&self.transfer, &self.task.job.work, self.task.previous.clone());
+        let rules = serde_json::to_string(&self.rules(""))?;
+        let with_rules = |[backups, log]: [String; 2]| [backups + &rules, log];
+        let digests = with_rules(transfer.digests.clone());
+        let has_new_backups = *work != RepositoryWork::Copy || digests[0] != contents.digests[0];
+        if !has_new_backups && digests[1] == contents.digests[1] {
+            return Ok(Some(contents));
+        }
+        if *work == RepositoryWork::Prune {
+            self.prune(MassDeletion::Confirmed).await?;
+        } else {
+            if has_new_backups {
+                transfer.target.fill_reserve().await?;
+                transfer.shared_objects().await?;
+            }
+            // The failure of one kind does not hold up the others.
+            let sent = match has_new_backups {
+                true => Vec::from(<[_; 3]>::from(tokio::join!(
+                    self.database(true),
+                    self.images(),
+                    self.files()
+                ))),
+                false => vec![self.database(false).await],
+            };
+            sent.into_iter().filter_map(Result::err).for_each(|error| transfer.problem(error));
+            if transfer.options.is_repair {
+                return Ok(None);
+            }
+            if has_new_backups && transfer.sent().problems.is_empty() {
+                transfer.target.renew_protection().await?;
+                self.prune(MassDeletion::Refused).await?;
+            }
+        }
+        let sources = async {
+            if has_new_backups {
+                self.newest_of_sources().await
+            } else {
+                Ok(contents.newest_unix_ms.clone())
+            }
+        };
+        let (sources, database, digests) =
+            tokio::join!(sources, self.newest_of_database(), transfer.final_digests());
+        contents.newest_unix_ms = sources?;
+        contents.newest_unix_ms.remove(DATABASE);
+        contents.newest_unix_ms.extend(database?.map(|at| (DATABASE.into(), at)));
+        let is_complete = transfer.sent().problems.is_empty() && *work != RepositoryWork::Prune;
+        contents.digests = if is_complete { with_rules(digests?) } else { Default::default() };
+        Ok(Some(contents))
+    }
+
+    async fn database(&self, has_new_backups: bool) -> Result<()> {
+        let (transfer, rules) = (&*self.transfer, self.rules(""));
+        let (source, target) = (&transfer.source, &transfer.target);
+        let all = source.backups().await?;
+        // The log also extends the backups that only the target still has.
+        let any = match all.last() {
+            Some(last) => Some(last.clone()),
+            None => target.backups().await?.pop(),
+        };
+        let Some(Backup { wal_segment_bytes: size, .. }) = any else {
+            return transfer.backups(source, target, all).await.map_err(Into::into);
+        };
+        let (mut kept, mut first, mut old) = (all.clone(), 0, Vec::new());
+        if !keeps_all(&rules) {
+            let plan = plan_prune(self.engine, source, &rules, None).await?;
+            kept.retain(|it| keeps(&plan, &it.id));
+            old = backups_without_window(target, &rules, &plan);
+        }
+        if kept.len() < all.len() || !old.is_empty() {
+            let stored = target.backups().await?;
+            let plan = plan_prune(self.engine, target, &rules, None).await?;
+            old.extend(backups_without_window(target, &rules, &plan));
+            // Until retention has run, the target's own window must stay without a gap.
+            first = kept
+                .iter()
+                .chain(&stored)
+                .filter(|it| !old.contains(&it.id))
+                .map(|it| it.start.0 / size)
+                .min()
+                .unwrap_or(0);
+        }
+        transfer
+            .log(size, |number| {
+                number >= first
+                    || kept
+                        .iter()
+                        .any(|it| (it.start.0 / size..=it.stop.0 / size).contains(&number))
+            })
+            .await?;
+        if !has_new_backups {
+            return Ok(());
+        }
+        let coverage = self.engine.coverage(target, &kept).await?;
+        for lacking in
+            kept.extract_if(.., |it| coverage.end_after(it) < it.stop).collect::<Vec<_>>()
+        {
+            if source.backups().await?.contains(&lacking) {
+                transfer.problem(format!("the log that backup {} needs is missing", lacking.id));
+            }
+        }
+        Ok(transfer.backups(source, target, kept).await?)
+    }
+
+    async fn images(&self) -> Result<()> {
+        for name in self.transfer.source.image_names().await? {
+            let (source, target) =
+                (self.transfer.source.image(&name)?, self.transfer.target.image(&name)?);
+            let (mut all, rules) = (source.backups().await?, self.rules(&image_scope(&name)));
+            if !keeps_all(&rules) {
+                let plan = images::plan_prune(&source, &rules).await?;
+                all.retain(|it| keeps(&plan, &it.id));
+            }
+            self.transfer.backups(&source, &target, all).await?;
+        }
+        Ok(())
+    }
+
+    async fn files(&self) -> Result<()> {
+        let transfer = &self.transfer;
+        let (source, mut target) = (
+            FileBackups::beside(transfer.source.clone(), &self.task.from).await?,
+            self.task.to.files()?,
+        );
+        target.forgotten = transfer.target.file_set(Vec::new(), Vec::new()).forgotten().await?;
+        let mut wanted = source.snapshots.readable.clone();
+        for set in source.sets() {
+            let rules = self.rules(&files_scope(set));
+            if !keeps_all(&rules) {
+                let plan = source.plan_prune(set, &rules).await?;
+                wanted.retain(|it| it.set.as_deref() != Some(set) || keeps(&plan, &it.id));
+            }
+        }
+        for id in source
+            .snapshots
+            .unreadable
+            .iter()
+            .filter(|id| !transfer.has(&format!("files/snapshots/{id}")))
+        {
+            transfer.problem(format!("snapshot {id} is damaged"));
+        }
+        source.files.copy_to(target, wanted, transfer.clone()).await?;
+        Ok(transfer.flags(&source.of_set(None)).await?)
+    }
+
+    async fn prune(&self, how: MassDeletion) -> Result<()> {
+        let (target, rules) = (&self.transfer.target, self.rules(""));
+        if keeps_all(&rules) && how == MassDeletion::Refused {
+            return Ok(());
+        }
+        let mut all = vec![prune(self.engine, target, &rules, None, how).await?];
+        for name in target.image_names().await? {
+            all.push(images::prune(&target.image(&name)?, &rules, how).await?);
+        }
+        let files = FileBackups::beside(target.clone(), &self.task.to).await?;
+        for set in files.sets() {
+            all.push(files.expire(set, &rules, how).await?);
+        }
+        files.collect(how == MassDeletion::Confirmed, &mut Pruned::default()).await?;
+        for refusal in all.into_iter().filter_map(|it| it.refusal) {
+            self.transfer.problem(format!("everything was copied, but {refusal}; confirm that with `sempre backup prune --repository {}`", self.task.to.name));
+        }
+        Ok(())
+    }
+
+    async fn newest_of_sources(&self) -> Result<BTreeMap<String, u64>> {
+        let target = &self.transfer.target;
+        let snapshots =
+            FileBackups::beside(target.clone(), &self.task.to).await?.snapshots.readable;
+        let mut all = BTreeMap::new();
+        all.extend(
+            snapshots
+                .into_iter()
+                .filter_map(|it| Some((files_scope(&it.set?), it.at_unix_ms + it.took_ms))),
+        );
+        for name in target.image_names().await? {
+            all.extend(
+                target
+                    .image(&name)?
+                    .backups()
+                    .await?
+                    .pop()
+                    .map(|it| (image_scope(&name), it.ended_unix_ms)),
+            );
+        }
+        Ok(all)
+    }
+
+    async fn newest_of_database(&self) -> Result<Option<u64>> {
+        let (target, backups) = (&self.transfer.target, self.transfer.target.backups().await?);
+        if backups.is_empty() {
+            return Ok(None);
+        }
+        let windows = self
+            .engine
+            .coverage(target, newest(&backups))
+            .await?
+            .windows(target, newest(&backups), None)
+            .await?;
+        Ok(windows.iter().map(|it| it.to_unix_ms.max(it.from_unix_ms)).max())
+    }
+}
+
+fn keeps_all(rules: &Retention) -> bool {
+    *rules == Retention { old_wal: rules.old_wal, ..Retention::default() }
+}

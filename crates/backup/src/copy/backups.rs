@@ -1,0 +1,143 @@
+//! Copies the backups of the database or of an image, and the flags that protect backups.
+
+use super::Transfer;
+use crate::{
+    Backup, Error, PackRef, Repository, Result, concurrently, names, seal::Kind, serve::Keeps,
+};
+use std::collections::BTreeSet;
+
+fn file_lists(backup: &Backup) -> Vec<String> {
+    (0..backup.sorted_segments + backup.late_segments)
+        .map(|number| names::segment(&backup.id, number))
+        .collect()
+}
+
+/// The packs that a backup uses, by the file lists of whichever repository has them intact.
+async fn packs_of(
+    repositories: [&Repository; 2],
+    backup: &Backup,
+) -> Result<Result<BTreeSet<PackRef>>> {
+    let read = async |list: String| match repositories[0].packs_of(&list).await {
+        Err(error) if error.is_damage() => repositories[1].packs_of(&list).await.map_err(|_| error),
+        packs => packs,
+    };
+    match concurrently(file_lists(backup).into_iter().map(|list| read(list))).await {
+        Err(error) if !error.is_damage() => Err(error),
+        packs => Ok(packs.map(|all| all.into_iter().flatten().collect())),
+    }
+}
+
+impl Transfer {
+    /// Copies backups between two views of one namespace. Those that the target has are completed.
+    pub async fn backups(
+        &self,
+        source: &Repository,
+        target: &Repository,
+        mut all: Vec<Backup>,
+    ) -> Result<()> {
+        let forgotten = target.forgotten().await?;
+        all.retain(|backup| !forgotten.contains(&backup.id));
+        let (old, new) =
+            all.into_iter().partition(|it| self.has(&source.store_key(&names::backup(&it.id))));
+        self.publish(source, target, new).await?;
+        let parts = [names::PACKS, names::SEGMENTS, names::WRITERS]
+            .map(|it| self.keys(&source.store_key(it)))
+            .concat();
+        if !parts.iter().all(|key| self.has(key)) {
+            self.publish(source, target, old).await?;
+        }
+        for (id, error) in source.catalog().await?.unreadable {
+            if self.target_keys(&source.store_key(&names::backup(&id))).is_empty() {
+                self.problem(error);
+            }
+        }
+        self.flags(source).await
+    }
+
+    async fn publish(
+        &self,
+        source: &Repository,
+        target: &Repository,
+        all: Vec<Backup>,
+    ) -> Result<()> {
+        let stored =
+            |keys: Vec<String>| Vec::from_iter(keys.iter().map(|key| source.store_key(key)));
+        let packs = concurrently(all.iter().map(|it| packs_of([source, target], it))).await?;
+        let mut failed = self
+            .send(
+                stored(packs.iter().flatten().flatten().map(PackRef::name).collect()),
+                &source.check(Kind::Pack),
+            )
+            .await?;
+        failed.extend(
+            self.send(
+                stored(all.iter().flat_map(file_lists).collect()),
+                &source.check(Kind::Segment),
+            )
+            .await?,
+        );
+        let mut complete = Vec::new();
+        for (backup, packs) in all.iter().zip(&packs) {
+            let needed = stored(
+                packs.iter().flatten().map(PackRef::name).chain(file_lists(backup)).collect(),
+            );
+            match packs.as_ref().err().or(needed.iter().find_map(|key| failed.get(key))) {
+                // Retention may have removed it meanwhile.
+                Some(_)
+                    if matches!(source.backup(&backup.id).await, Err(Error::NoBackup { .. })) => {}
+                Some(why) => self.problem(format!("backup {} is incomplete: {why}", backup.id)),
+                None => {
+                    keep_packs(target, backup, packs.iter().flatten()).await?;
+                    complete.push(backup.id.as_str());
+                }
+            }
+        }
+        // A collection would revoke a writer that has no manifest.
+        for name in [names::backup, names::published] {
+            self.send_remaining(
+                stored(complete.iter().copied().map(name).collect()),
+                &source.check(Kind::Backup),
+            )
+            .await?;
+        }
+        let heartbeats = complete
+            .iter()
+            .flat_map(|id| self.keys(&source.store_key(&format!("{}{id}/0", names::WRITERS))));
+        self.send_remaining(heartbeats.collect(), &source.check(Kind::Writer)).await
+    }
+
+    /// Copies holds and accepted alarms. The flags that forget or release a backup stay behind.
+    pub async fn flags(&self, source: &Repository) -> Result<()> {
+        let prefix = source.store_key(names::MARKS);
+        let mut keys = self.keys(&prefix);
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let held = source.held().await?;
+        keys.retain(|key| {
+            key[prefix.len()..].split_once('/').is_some_and(|(id, flag)| {
+                flag == names::ACCEPTED || flag.starts_with(names::HELD) && held.contains(id)
+            })
+        });
+        self.send_remaining(keys, &source.check(Kind::Mark)).await
+    }
+}
+
+/// Tells a repository server which older packs a backup uses.
+async fn keep_packs(
+    target: &Repository,
+    backup: &Backup,
+    packs: impl Iterator<Item = &PackRef>,
+) -> Result<()> {
+    let mut keeps = Keeps::default();
+    packs
+        .filter(|pack| *pack.backup != backup.id)
+        .for_each(|pack| keeps.add(&pack.backup, pack.number));
+    if keeps.is_empty() || !target.store.wants_renewals() {
+        return Ok(());
+    }
+    match target.store.put_new(&names::keeps(&backup.id), keeps.to_text().into()).await {
+        Err(Error::Exists { .. }) => Ok(()),
+        put => put,
+    }
+}

@@ -1,0 +1,134 @@
+//! Copies of files and images under damage, kills and bad input.
+
+use super::{ADD_COPY, COPY, Machine};
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+fn copied() -> Machine {
+    let machine = Machine::protected("");
+    machine.sh(&format!("sempre backup run; {ADD_COPY}; {COPY}"));
+    machine
+}
+
+#[test]
+fn damage_stays_in_its_repository_and_the_other_one_repairs_it() {
+    let machine = copied();
+    machine.sh(r#"packs() { find $1/files/data $1/images/disk/packs -type f; }
+        for pack in $(packs a); do flip $pack; done
+        sempre backup copy --from main --to off
+        same --repository off
+        sempre backup copy --from off --to main
+        same --repository main
+
+        find a -type f -exec shred -xn1 {} +
+        refused incomplete backup copy --from main --to off
+        sempre status | grep failed
+        sempre backup copy --from off --to main
+        same --repository main
+
+        rm -r a/*
+        refused incomplete backup copy --from main --to off
+        sempre backup copy --from off --to main
+        fill 1M; sempre backup run
+        sempre backup key --rotate --repository main
+        fill 1M; sempre backup run
+        sempre backup copy --from main --to off
+        same --repository-file off.key
+
+        for pack in $(packs b); do flip $pack; done
+        sempre config set verify_schedule='*/2 * * * * *'"#);
+    machine.until("the damage is found", |it| it["copies"][0]["damage"].is_string());
+    machine.sh("sempre config set verify_schedule=
+        sempre backup copy --from main --to off
+        same --repository off
+
+        cp -a src/data disk.img ..; touch mark; fill 1M; sempre backup run
+        for pack in $(find a/files/data a/images/disk/packs -type f -newer mark); do flip $pack; done
+        refused incomplete backup copy --from main --to off
+        mv ../data src; mv ../disk.img .
+        same --repository off
+        sempre backup verify --repository off");
+}
+
+#[test]
+fn retention_differs_by_set_and_by_repository() {
+    let machine = copied();
+    let counts = |dir: &str| machine.sh(&format!("ls {dir}/files/snapshots | wc -l"));
+    machine.sh("refused 'not backed up' backup retention files:other last=1
+        refused daily=N backup retention main dayly=1
+        sempre backup retention main last=1
+        sempre backup retention files:set last=2
+        for n in 1 2 3; do fill 100K; sempre backup run; sempre backup copy --from main --to off; done
+        sempre backup prune --yes --repository main");
+    assert_eq!([counts("a"), counts("b")], ["2", "4"]);
+    machine.sh("sempre backup retention off last=3; sempre backup prune --yes --repository off; same --repository off");
+    assert_eq!(counts("b"), "3");
+}
+
+#[test]
+#[ignore = "needs root: mounts a small file system"]
+fn wrong_or_full_target_is_refused_and_the_rate_is_limited() {
+    let (machine, other) = (Machine::protected(""), copied());
+    machine.sh(&format!("other={}
+        listing() {{ find $other/a $other/b a -type f | sort; }}; before=$(listing)
+        refused itself backup copy --from main --to main
+        refused main backup init off --copy-of main --dir $PWD/a
+        refused 'not empty' backup init off --copy-of main --dir $other/a
+        refused 'not copies of one' backup attach off --copy-of main --repository-file $other/off.key
+        [ \"$before\" = \"$(listing)\" ]
+
+        mount -t tmpfs -o size=16M,mode=777 none b; trap 'umount -l b' EXIT
+        sempre backup run; {ADD_COPY}; {COPY}
+        fill 10M; sempre backup run
+        refused space backup copy --from main --to off
+        sempre backup verify --repository off
+        mount -o remount,size=100M b
+        {COPY}; same --repository off", other.dir.display()));
+    other.sh("fill 1M; sempre backup run");
+    let began = Instant::now();
+    let bytes =
+        other.json("backup copy --from main --to off --max-rate 1MB")["bytes"].as_u64().unwrap();
+    assert!(bytes > 2 << 20 && began.elapsed().as_secs() >= bytes >> 20, "{bytes}");
+}
+
+/// Starts a slow copy, and kills its worker at a random time. Returns whether that interrupted it.
+pub fn kill_a_copy(machine: &Machine, meanwhile: &str) -> bool {
+    let before = machine.workers();
+    let mut copy = machine.command(&format!("{COPY} --max-rate 4MB 2>/dev/null")).spawn().unwrap();
+    let worker = machine.cluster.until("the copy runs", |_| {
+        let new = machine.workers().into_iter().find(|it| !before.contains(it));
+        new.map(Some).or(copy.try_wait().unwrap().map(|_| None))
+    });
+    thread::scope(|scope| {
+        scope.spawn(|| machine.sh(meanwhile));
+        thread::sleep(Duration::from_millis(rand::random_range(0..1500)));
+        let is_killed = worker.is_some_and(|pid| {
+            machine.command(&format!("kill -9 {pid}")).status().unwrap().success()
+        });
+        machine.sh(&format!("{COPY} --stop"));
+        copy.wait().unwrap();
+        is_killed
+    })
+}
+
+#[test]
+fn killed_copy_restores_all_that_it_lists() {
+    let machine = copied();
+    let back_up = "fill 1M; md5sum src/data disk.img >>sums; sempre backup run; sempre backup prune --yes --repository main";
+    machine.sh(&format!("md5sum src/data disk.img >sums; sempre backup retention main last=2; sempre backup retention off last=4; {back_up}"));
+    let mut kills = 0;
+    while kills < 20 {
+        kills += usize::from(kill_a_copy(&machine, back_up));
+        machine.sh("sempre backup verify --repository-file off.key
+            restore() { rm -rf back; sempre restore --repository-file off.key --target back $@; }
+            for id in $(ls b/files/snapshots); do
+                restore --files set --snapshot $id
+                grep $(md5sum <back$PWD/src/data | cut -c-32) sums
+            done
+            restore --images disk
+            grep $(md5sum <back | cut -c-32) sums");
+    }
+    machine.sh(&format!("sempre backup retention off all; {COPY}; same --repository-file off.key"));
+}

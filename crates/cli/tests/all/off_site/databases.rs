@@ -1,0 +1,102 @@
+//! Copies of base backups and logs.
+
+use super::{ADD_COPY, COPY, Machine, copies::kill_a_copy};
+use crate::{
+    backup::backups::archived,
+    common::{
+        cluster::{Cluster, data, query, witness},
+        writer::Writer,
+    },
+    mariadb::rig::{self as mariadb, EngineSetup},
+    mongodb::{backups as mongodb, rig::uri},
+};
+
+#[test]
+fn killed_copy_of_postgresql_restores_across_a_switchover_and_is_taken_over() {
+    let mut machine = Machine::of(Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]));
+    machine.sh(&format!("sempre backup init main --dir $PWD/a; sempre backup run; sempre backup retention main last=2
+        sempre backup init off --copy-of main --dir $PWD/b --member m1
+        sempre --json backup key --repository off >off.key; {COPY}"));
+    let routed = machine.cluster.member("m1").read_write();
+    let (writer, mut kills) = (Writer::start(&routed, 0), 0);
+    let noise = "create temp view v as select gen_random_uuid() from generate_series(1, 50000);
+        drop table if exists noise; create table noise as table v; select pg_switch_wal()";
+    for round in 0..10 {
+        if round == 5 {
+            machine.cluster.switchover(&["--to", "m2"]);
+            archived(&machine.cluster);
+        }
+        (0..3).for_each(|_| drop(query(&routed, noise).unwrap()));
+        kills += usize::from(kill_a_copy(
+            &machine,
+            "sempre backup run; sempre backup prune --yes --repository main",
+        ));
+        machine.sh("sempre backup verify --repository off
+            rm -rf back; sempre restore --repository-file off.key --target $PWD/back");
+    }
+    assert!(kills > 0);
+    let rows = writer.stop();
+    archived(&machine.cluster);
+    machine.sh(&format!(
+        "{COPY}
+        flip $(find a/wal -type f | sort | tail -1); rm -r a/packs/*
+        sempre backup copy --from off --to main
+        sempre drill restore --repository main"
+    ));
+    machine.cluster.kill_members(&["m1", "m2", "w1"]);
+    machine.sh("rm -r a ../m1; sempre init --from-backup --repository-file off.key --take-over");
+    machine.run();
+    machine.cluster.primary_is("m1");
+    machine.cluster.has_rows(&rows);
+    query(&routed, noise).unwrap();
+    machine.sh("sempre backup run; sempre backup verify");
+}
+
+/// Writes after the base backup, copies the log in two runs, and forms a cluster from the copy alone.
+fn recover(cluster: Cluster, write: impl Fn(&Cluster, usize)) -> Machine {
+    let mut machine = Machine::of(cluster);
+    machine.sh(&format!("sempre backup init main --dir $PWD/a; sempre backup run; {ADD_COPY}"));
+    for number in 1..=2 {
+        write(&machine.cluster, number);
+        machine.sh(COPY);
+    }
+    machine.cluster.kill_members(&["m1"]);
+    machine.sh("rm -r a ../m1; sempre init --from-backup --repository-file off.key");
+    machine.run();
+    machine.cluster.primary_is("m1");
+    machine
+}
+
+fn binary_log_is_copied(setup: &EngineSetup) {
+    let machine = recover(mariadb::cluster(setup, &["m1"]), |cluster, number| {
+        let flushed = || cluster.status()?["repositories"][0]["archive"]["flushed"].as_u64();
+        let before = flushed();
+        mariadb::administer(cluster, "m1", &format!("CREATE DATABASE late{number}"));
+        cluster.until("the statement is archived", |_| (flushed() > before).then_some(()));
+    });
+    assert_eq!(
+        mariadb::administer(&machine.cluster, "m1", "SHOW DATABASES LIKE 'late%'").trim(),
+        "late1\nlate2"
+    );
+}
+
+#[test]
+fn copy_alone_restores_mariadb() {
+    binary_log_is_copied(&mariadb::MARIADB);
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn copy_alone_restores_mysql() {
+    binary_log_is_copied(&mariadb::mysql());
+}
+
+#[test]
+#[ignore = "needs MongoDB"]
+fn copy_alone_restores_mongodb() {
+    let machine = recover(mongodb::alone(mongodb::defaults(), ""), |cluster, _| {
+        mongodb::run(&uri(cluster, "m1", 0), &["app.late.insert_one({})"]);
+        mongodb::until_archived(cluster, &uri(cluster, "m1", 0));
+    });
+    assert_eq!(crate::mongodb::rig::on(&machine.cluster, "m1", "app.late.count_documents({})"), 2);
+}

@@ -1,0 +1,95 @@
+//! Root's files, the commands of a file set, a repository server, and the console.
+
+use super::{ADD_COPY, COPY, Machine};
+use sempre_backup_jobs::RepositoryLocation;
+use sempre_model::backup::StoreAt;
+
+#[test]
+#[ignore = "needs root"]
+fn helper_reads_only_below_the_listed_paths() {
+    let machine = Machine::protected("[[files]]\npath = '@/src'");
+    machine.sh("mkdir -m 700 src2 src/private; echo secret | tee src2/key src/private/key
+        ln -s ../src2 src/link; chmod 0 src/private/key; chmod 700 src
+        sempre backup run; same
+        test $(stat -c %a%U back$PWD/src/private/key) = 0root
+        for path in src2 src/link src/link/key src/../src2; do
+            sempre backup files add outside --path $PWD/$path || continue
+            refused '' backup run --files outside
+            sempre backup files remove outside
+        done
+        test $(ls a/files/snapshots | wc -l) = 1");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn commands_surround_a_snapshot_and_also_follow_a_failure_or_a_kill() {
+    let mut machine = Machine::protected(
+        "[[files]]
+        path = '@/src'
+        before = 'echo before >@/log; test ! -e @/fail'
+        snapshot_create = 'echo create >>@/log; cp -a @/src @/snap; echo later >@/src/later'
+        snapshot_path = '@/snap'
+        snapshot_remove = 'rm -rf @/snap; echo remove >>@/log'
+        after = 'echo after >>@/log'",
+    );
+    let log = |machine: &Machine| machine.sh("xargs <log");
+    machine.sh("sempre backup run; rm src/later; same");
+    assert_eq!(log(&machine), "before create after remove");
+    machine.sh("touch fail; refused before backup run --files set; rm fail");
+    assert_eq!(log(&machine), "before after");
+    machine.sh("fill 20M; sempre config set backup_max_bytes_per_s=1MB backup_interval_ms=1s");
+    machine
+        .cluster
+        .until("the snapshot is read", |_| (log(&machine) == "before create after").then_some(()));
+    machine.cluster.kill_agent("m1");
+    machine
+        .cluster
+        .until("the snapshot is removed", |_| log(&machine).ends_with("remove").then_some(()));
+}
+
+#[test]
+fn machines_on_a_server_cannot_reach_each_other() {
+    let server = Machine::start("[[repository]]\ndir = '@/a'\nmachines = true");
+    let [one, two] = ["one", "two"].map(|name| {
+        let machine = Machine::start("");
+        server.sh(&format!("sempre backup machines add {name} >{}/token", machine.dir.display()));
+        machine.protect("--server-token token");
+        machine.sh("sempre backup run; sempre --json backup key >main.key");
+        machine
+    });
+    let location: RepositoryLocation = serde_json::from_value(one.json("backup key")).unwrap();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        for (dir, key) in [
+            ("a/one", "repository"),
+            ("a/two", "repository"),
+            ("a", "two/repository"),
+            ("a/one/../two", "repository"),
+            ("a/one", "../two/repository"),
+        ] {
+            let mut location = location.clone();
+            let StoreAt::Server(at) = &mut location.store else { panic!("another store") };
+            at.on.folder = server.dir.join(dir);
+            let (store, is_own) =
+                (location.store().unwrap(), !format!("{dir}{key}").contains("two"));
+            assert_eq!(store.get(key).await.is_ok(), is_own, "{dir} {key}");
+            assert!(is_own || store.delete(key).await.is_err(), "{dir} {key}");
+        }
+    });
+    two.sh("rm $CONFIG; same --repository-file main.key");
+    server.sh(&format!(
+        "sempre backup machines remove one; sempre backup machines add one >{}/token",
+        one.dir.display()
+    ));
+    one.sh("refused 'token is not valid' backup run; sempre backup credentials --server-token token; fill 1K; sempre backup run; same");
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn only_an_admin_downloads_a_file_and_its_name_stays_text() {
+    let machine = Machine::protected("");
+    machine.sh(&format!(r#"cp src/data $'src/<b>"a\r\nX: %41é'; sempre backup run; {ADD_COPY}; {COPY}
+        export NODE_PATH=${{SEMPRE_DRIVERS:-/var/tmp/sempre-drivers}}/node_modules
+        node {}/tests/all/off_site/console.cjs {} $(sempre access add op --role operator) $(sempre access add ad --role admin)
+        cmp downloaded src/data
+        sempre audit | grep '<b>'"#, env!("CARGO_MANIFEST_DIR"), machine.cluster.member("m1").rest()));
+}

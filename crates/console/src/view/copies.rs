@@ -1,0 +1,67 @@
+//! The repositories that have each protected thing, and the overview of a machine without a database.
+
+use super::{
+    View, files,
+    parts::{ago, class, events, icon, problem, table},
+};
+use maud::{Markup, Render, html};
+use sempre_api::{backup::copies::Protected, render::Tone};
+use sempre_model::{access::Role, backup::file_set_of};
+
+const RECENT_EVENTS: usize = 8;
+
+pub fn render(view: &View) -> Markup {
+    let row = |it: &Protected| {
+        let places = html! {
+            @for copy in &it.copies {
+                p.warn[copy.is_doubtful] {
+                    strong { (copy.repository) } " (" (copy.place) "), " (ago(view, copy.newest_unix_ms))
+                    @if let Some(set) = file_set_of(&it.name).filter(|_| view.has(Role::Admin)) {
+                        " · " a href=(files::url(&copy.repository, set, "latest")) { "Browse" }
+                    }
+                }
+            }
+        };
+        [it.name.render(), it.copies.len().render(), places]
+    };
+    html! {
+        @if !view.status.protected.is_empty() {
+            section #copies .card {
+                h2 { "Copies" }
+                (table(["Protected", "Copies", "Newest state"], view.status.protected.iter().map(row)))
+                @for copy in &view.status.copies {
+                    @if let Some(why) = copy.jobs.transfer.as_ref().and_then(|it| it.report.error.as_ref()) {
+                        (problem(Tone::Bad, &format!("The last job of {} failed", copy.name), why, ""))
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub fn machine(view: &View) -> Markup {
+    let status = &view.status;
+    let (tone, headline) =
+        match (status.oddities.is_empty(), status.protected.iter().all(|it| !it.copies.is_empty()))
+        {
+            (false, _) => (Tone::Warn, "The backups need attention"),
+            (_, false) => (Tone::Warn, "Not everything has a backup yet"),
+            _ if status.protected.is_empty() => {
+                (Tone::Good, "This machine has no backups of its own")
+            }
+            _ => (Tone::Good, "Each file set and image has a backup"),
+        };
+    html! {
+        section class={ "hero " (class(tone)) } { (icon(tone)) div.summary { h1 { (headline) } } }
+        div.optional {
+            @if !status.oddities.is_empty() {
+                section #warnings .card {
+                    h2 { "Warnings" }
+                    @for it in &status.oddities { (problem(Tone::Warn, &it.what, &it.why, &it.what_to_do)) }
+                }
+            }
+        }
+        div.optional { (render(view)) }
+        section.card { h2 { "Recent events" } (events(&view.snapshot.record.events, RECENT_EVENTS)) }
+    }
+}
