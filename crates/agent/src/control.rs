@@ -512,6 +512,7 @@ impl ControlLoop {
         self.inspect_due |= matches!(self.state.data, DataDir::Unusable(_))
             && self.state.guard.postmaster.is_none()
             && now >= self.state.retry_at;
+        self.inspect_due &= self.state.record.engine().has_database();
         if self.inspect_due && self.job.is_none() {
             self.inspect_due = false;
             self.start(Job::Inspect);

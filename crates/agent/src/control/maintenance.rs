@@ -27,6 +27,7 @@ impl ControlLoop {
         let generation = state.record.generation;
         if state.record.phase == Phase::Forming {
             let first = state.member_identity.first
+                && state.record.engine().has_database()
                 && state.record.cluster.is_some()
                 && state.record.replica_set.name.is_empty();
             return (first && now >= state.retry_at).then_some(Job::Bootstrap);

@@ -98,5 +98,5 @@ fn copy_alone_restores_mongodb() {
         mongodb::run(&uri(cluster, "m1", 0), &["app.late.insert_one({})"]);
         mongodb::until_archived(cluster, &uri(cluster, "m1", 0));
     });
-    assert_eq!(crate::mongodb::rig::on(&machine.cluster, "m1", "app.late.count_documents({})"), 2);
+    crate::mongodb::rig::until_on(&machine.cluster, "m1", "app.late.count_documents({})", 2.into());
 }

@@ -39,6 +39,8 @@ fn machine_is_backed_up_on_schedule_and_restored_from_its_copy_alone() {
     );
 
     machine.cluster.stop("m1");
+    let log = machine.cluster.member("m1").log();
+    assert!(!log.contains("panicked") && !log.contains("a step failed"), "{log}");
     machine.sh("rm -r a ../m1 $CONFIG
         same --repository-file off.key
         sempre backup files ls set --repository-file off.key | grep src/other
