@@ -51,8 +51,8 @@ Architecture: $architecture
 Maintainer: ${SEMPRE_PACKAGE_MAINTAINER:-sempre maintainers <root@localhost>}
 Installed-Size: $(du -sk --apparent-size "$usr" | cut -f 1)
 Depends: libc6 (>= $glibc), libgcc-s1, init-system-helpers
-Recommends: dbus, openssh-client, tzdata
-Suggests: postgresql | mariadb-server | mysql-server, fuse3
+Recommends: dbus, tzdata
+Suggests: postgresql | mariadb-server | mysql-server, fuse3, openssh-client
 Section: database
 Priority: optional
 Description: high availability for PostgreSQL, MariaDB, MySQL and MongoDB

@@ -283,6 +283,7 @@ impl ControlLoop {
             }
             Event::Unreplicated(objects) => self.state.unreplicated = objects,
             Event::HookFailures(warnings) => self.state.hook_warnings = warnings,
+            Event::Served(warnings) => self.state.served_warnings = warnings,
             Event::Sessions(found) => self.state.sessions = *found,
             Event::OtherMachines(warnings) => self.state.identity_warnings = warnings,
             Event::Disk(disk) => {

@@ -397,6 +397,9 @@ fn start_tasks(
     tasks.spawn(service.clone().end_abandoned_backups());
     tasks.spawn(crate::monitor::site_removal::run(snapshot.clone(), events.clone()));
     tasks.spawn(service.virtual_ips.clone().run(events.clone()));
+    if host.config.repository.iter().any(|it| it.machines) {
+        tasks.spawn(crate::monitor::served::run(host.config.repository.clone(), events.clone()));
+    }
     let own_certificate = instance.has_own_certificate();
     let configured = Member { own_certificate, ..host.config.member(host.node) };
     tasks.spawn(announce::run(configured, consensus.clone(), host.peers.clone()));

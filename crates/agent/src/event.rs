@@ -29,6 +29,8 @@ pub enum Event {
     Unreplicated(Vec<sempre_model::unreplicated::Unreplicated>),
     /// The hooks whose last run failed.
     HookFailures(Vec<Warning>),
+    /// The problems of the directories that other machines use.
+    Served(Vec<Warning>),
     /// The machines that recently used a member's identity.
     OtherMachines(Vec<Warning>),
     /// The sessions that cannot migrate, or the database's certificate, have changed.

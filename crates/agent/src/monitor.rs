@@ -6,6 +6,7 @@ pub mod database_log;
 pub mod disk;
 mod overload;
 mod salvage;
+pub mod served;
 pub mod site_removal;
 pub mod source;
 pub mod unmanaged;

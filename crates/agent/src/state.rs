@@ -128,6 +128,7 @@ pub struct State {
     pub config_warnings: Vec<Warning>,
     /// Warnings about failed hooks.
     pub hook_warnings: Vec<Warning>,
+    pub served_warnings: Vec<Warning>,
     /// Warnings about machines that used a member's identity.
     pub identity_warnings: Vec<Warning>,
     pub sessions: SessionFindings,
@@ -218,6 +219,7 @@ impl State {
             crash_log: None,
             config_warnings: Vec::new(),
             hook_warnings: Vec::new(),
+            served_warnings: Vec::new(),
             identity_warnings: Vec::new(),
             sessions: Default::default(),
             stopping: None,

@@ -5,7 +5,7 @@ use crate::{
     files::FileBackups, images, newest, plan_prune, prune, retention, retention_of_copy, verify,
 };
 use sempre_backup::{
-    Backup, Progress, Retention, Secret, Verdict,
+    Backup, Error, Progress, Repository, Retention, Secret, Verdict,
     copy::{CopyOptions, Transfer},
 };
 use sempre_model::{
@@ -31,6 +31,8 @@ pub struct CopyTask {
     pub policy: Box<Policy>,
     /// The result of the previous run.
     pub previous: CopyContents,
+    /// The file sets and images that the cluster has backed up to the original.
+    pub expected: Vec<String>,
 }
 
 struct Run<'a> {
@@ -55,7 +57,24 @@ pub(crate) async fn run(
     if is_repair {
         source.restore_identity(store.clone(), &key).await?;
     }
-    let target = source.open_copy(store, &key).await?;
+    let target = match source.open_copy(store.clone(), &key).await {
+        Err(Error::NoRepository { repository }) => {
+            let advice = "mount its disk, or detach the copy and create it again";
+            let error = Some(format!("{repository} no longer has the copy; {advice}"));
+            return Ok(RepositoryReport {
+                error,
+                contents: Some(CopyContents::default()),
+                ..RepositoryReport::default()
+            });
+        }
+        Err(error)
+            if !matches!(error, Error::Store { .. } | Error::Refused(_) | Error::Format { .. }) =>
+        {
+            source.restore_identity(store.clone(), &key).await?;
+            source.open_copy(store, &key).await?
+        }
+        target => target?,
+    };
     let options =
         CopyOptions { max_bytes_per_s: task.job.max_bytes_per_s, reads_target, is_repair };
     let run = Run {
@@ -119,6 +138,9 @@ impl Run<'_> {
             if transfer.options.is_repair {
                 return Ok(None);
             }
+            if has_new_backups {
+                self.report_lost_sources().await?;
+            }
             if has_new_backups && transfer.sent().problems.is_empty() {
                 transfer.target.renew_protection().await?;
                 self.prune(MassDeletion::Refused).await?;
@@ -126,7 +148,7 @@ impl Run<'_> {
         }
         let sources = async {
             if has_new_backups {
-                self.newest_of_sources().await
+                Self::newest_of_sources(&transfer.target, &self.task.to).await
             } else {
                 Ok(contents.newest_unix_ms.clone())
             }
@@ -154,7 +176,7 @@ impl Run<'_> {
             return transfer.backups(source, target, all).await.map_err(Into::into);
         };
         let (mut kept, mut first, mut old) = (all.clone(), 0, Vec::new());
-        if !keeps_all(&rules) {
+        if !rules.keeps_all() {
             let plan = plan_prune(self.engine, source, &rules, None).await?;
             kept.retain(|it| keeps(&plan, &it.id));
             old = backups_without_window(target, &rules, &plan);
@@ -199,7 +221,7 @@ impl Run<'_> {
             let (source, target) =
                 (self.transfer.source.image(&name)?, self.transfer.target.image(&name)?);
             let (mut all, rules) = (source.backups().await?, self.rules(&image_scope(&name)));
-            if !keeps_all(&rules) {
+            if !rules.keeps_all() {
                 let plan = images::plan_prune(&source, &rules).await?;
                 all.retain(|it| keeps(&plan, &it.id));
             }
@@ -218,7 +240,7 @@ impl Run<'_> {
         let mut wanted = source.snapshots.readable.clone();
         for set in source.sets() {
             let rules = self.rules(&files_scope(set));
-            if !keeps_all(&rules) {
+            if !rules.keeps_all() {
                 let plan = source.plan_prune(set, &rules).await?;
                 wanted.retain(|it| it.set.as_deref() != Some(set) || keeps(&plan, &it.id));
             }
@@ -237,7 +259,7 @@ impl Run<'_> {
 
     async fn prune(&self, how: MassDeletion) -> Result<()> {
         let (target, rules) = (&self.transfer.target, self.rules(""));
-        if keeps_all(&rules) && how == MassDeletion::Refused {
+        if rules.keeps_all() && how == MassDeletion::Refused {
             return Ok(());
         }
         let mut all = vec![prune(self.engine, target, &rules, None, how).await?];
@@ -255,10 +277,22 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn newest_of_sources(&self) -> Result<BTreeMap<String, u64>> {
-        let target = &self.transfer.target;
-        let snapshots =
-            FileBackups::beside(target.clone(), &self.task.to).await?.snapshots.readable;
+    async fn report_lost_sources(&self) -> Result<()> {
+        let CopyTask { from, to, expected, .. } = self.task;
+        let found = Self::newest_of_sources(&self.transfer.source, from).await?;
+        for lost in expected.iter().filter(|it| !found.contains_key(*it)) {
+            let (from, to) = (&from.name, &to.name);
+            let advice = format!("run `sempre backup copy --from {to} --to {from}`");
+            self.transfer.problem(format!("{from} has lost its backups of {lost}; {advice}"));
+        }
+        Ok(())
+    }
+
+    async fn newest_of_sources(
+        target: &Repository,
+        location: &RepositoryLocation,
+    ) -> Result<BTreeMap<String, u64>> {
+        let snapshots = FileBackups::beside(target.clone(), location).await?.snapshots.readable;
         let mut all = BTreeMap::new();
         all.extend(
             snapshots
@@ -283,16 +317,11 @@ impl Run<'_> {
         if backups.is_empty() {
             return Ok(None);
         }
-        let windows = self
-            .engine
-            .coverage(target, newest(&backups))
-            .await?
-            .windows(target, newest(&backups), None)
-            .await?;
+        let coverage = self.engine.coverage(target, newest(&backups)).await?;
+        if !coverage.gaps(newest(&backups)).is_empty() {
+            self.transfer.problem("the log after the newest base backup has a gap; take a new one");
+        }
+        let windows = coverage.windows(target, newest(&backups), None).await?;
         Ok(windows.iter().map(|it| it.to_unix_ms.max(it.from_unix_ms)).max())
     }
-}
-
-fn keeps_all(rules: &Retention) -> bool {
-    *rules == Retention { old_wal: rules.old_wal, ..Retention::default() }
 }

@@ -158,7 +158,7 @@ pub(crate) async fn back_up(task: &FilesTask, progress: Arc<Progress>) -> Result
     };
     let snapshot = backups.files.back_up(set, how, progress).await;
     let ended = session.map_or(Ok(()), |it| it.end());
-    let (snapshot, ()) = (snapshot?, ended?);
+    let snapshot = snapshot?;
     let made = manifest(&snapshot);
     backups.snapshots.readable.push(snapshot);
     let (view, backups) = (backups.of_set(Some(&set.name)), &backups);
@@ -166,7 +166,11 @@ pub(crate) async fn back_up(task: &FilesTask, progress: Arc<Progress>) -> Result
         let mut pruned = backups.expire(&set.name, &task.retention, mass_deletion).await?;
         backups.collect(false, &mut pruned).await.map(|()| pruned)
     };
-    Ok(conclude(&view, made, request.there, request.may_forget_many, prune).await)
+    let result = conclude(&view, made, request.there, request.may_forget_many, prune).await;
+    ended.map_err(|why| {
+        Error::Refused(format!("snapshot {} is stored, but {why}", &result.id[..8]))
+    })?;
+    Ok(result)
 }
 
 /// The cluster compares the paths of a set with the repository's, but does not resolve links.

@@ -24,6 +24,7 @@ fn own_rules(policy: &Policy, Rules { counts, window_ms }: Rules) -> Retention {
         yearly,
         window_ms,
         old_wal: policy.backup_old_wal,
+        time_zone: policy.schedule_time_zone.clone(),
     }
 }
 
@@ -41,6 +42,7 @@ pub fn retention(policy: &Policy, names: &[&str]) -> Retention {
         yearly: policy.backup_keep_yearly,
         window_ms: policy.backup_window_ms,
         old_wal: policy.backup_old_wal,
+        time_zone: policy.schedule_time_zone.clone(),
     }
 }
 

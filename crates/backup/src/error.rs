@@ -67,7 +67,7 @@ pub enum Error {
     BadKey,
     /// There is no repository.
     #[error(
-        "there is no repository in {repository}: create one with `sempre backup init NAME --dir PATH`"
+        "there is no repository in {repository}: check that its disk is mounted, or create one with `sempre backup init NAME --dir PATH`"
     )]
     NoRepository {
         /// The store.

@@ -1,19 +1,20 @@
 //! Retention: decides which backups are kept, and why. The rules are pure. Every backup is
 //! self-contained, so forgetting one never affects another.
 //!
-//! Periods are in UTC. Only periods that have a backup count, so nothing expires merely because
+//! Only periods that have a backup count, so nothing expires merely because
 //! time passes without backups. A backup's time is its end, the first point in time that it can
 //! restore. Backups are ordered by timeline and WAL position, because clocks may jump. Backups of
 //! an abandoned history count as older than all others.
 
 use crate::{Backup, Error, Repository, Result, alarm};
+use jiff::{Timestamp, tz::TimeZone};
 use sempre_model::{Lsn, policy::OldWal};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use time::OffsetDateTime;
 
 /// Retention rules. Each rule adds to the backups that are kept. Without any rule, all are kept.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Retention {
     /// The number of newest backups.
@@ -32,6 +33,8 @@ pub struct Retention {
     pub window_ms: u64,
     /// What becomes of the log between the backups before the recovery window.
     pub old_wal: OldWal,
+    /// The time zone in which days begin. The default is UTC.
+    pub time_zone: String,
 }
 
 /// Why a backup is kept.
@@ -116,12 +119,19 @@ type PeriodOf = fn(OffsetDateTime) -> Period;
 /// Later times are clamped to the end of the year 9999.
 const LAST_SECOND: i64 = 253_402_300_799;
 
-fn at(unix_ms: u64) -> OffsetDateTime {
-    let seconds = i64::try_from(unix_ms / 1000).unwrap_or(LAST_SECOND).min(LAST_SECOND);
+fn at(unix_ms: u64, zone: &TimeZone) -> OffsetDateTime {
+    let seconds = i64::try_from(unix_ms / 1000).unwrap_or(LAST_SECOND);
+    let offset = Timestamp::from_second(seconds).map_or(0, |at| zone.to_offset(at).seconds());
+    let seconds = (seconds + i64::from(offset)).min(LAST_SECOND);
     OffsetDateTime::from_unix_timestamp(seconds).expect("years up to 9999 are known")
 }
 
 impl Retention {
+    /// Whether there is no rule.
+    pub fn keeps_all(&self) -> bool {
+        self.last == 0 && self.window_ms == 0 && self.periods().iter().all(|it| it.1 == 0)
+    }
+
     fn periods(&self) -> [(Reason, u32, PeriodOf); 5] {
         let hour =
             |at: OffsetDateTime| (at.year(), u32::from(at.ordinal()) * 24 + at.hour() as u32);
@@ -184,16 +194,22 @@ impl Retention {
         if let Some((_, newest)) = sorted.last() {
             keep(newest, Reason::Newest);
         }
-        if *self == (Self { old_wal: self.old_wal, ..Self::default() }) {
+        if self.keeps_all() {
             sorted.iter().for_each(|(_, id)| keep(id, Reason::NoRule));
         }
         for (_, id) in sorted.iter().rev().take(self.last as usize) {
             keep(id, Reason::Last);
         }
         for (reason, count, period) in self.periods() {
+            // A local hour can occur twice.
+            let is_local = reason != Reason::Hourly && !self.time_zone.is_empty();
+            let zone = is_local
+                .then(|| TimeZone::get(&self.time_zone).ok())
+                .flatten()
+                .unwrap_or(TimeZone::UTC);
             // Later ones replace earlier ones of the same period.
             let newest: BTreeMap<Period, &str> =
-                sorted.iter().map(|(ended, id)| (period(at(*ended)), *id)).collect();
+                sorted.iter().map(|(ended, id)| (period(at(*ended, &zone)), *id)).collect();
             newest.values().rev().take(count as usize).for_each(|id| keep(id, reason));
         }
         if self.window_ms > 0 {

@@ -91,7 +91,9 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
                 Some(file) => store = crate::stores::read_server_token(&file)?,
                 None => credentials.apply_to(&mut store)?,
             }
-            let message = format!("the credentials of {name} are replaced");
+            let message = format!(
+                "the credentials of {name} are replaced; a saved repository file has the old ones"
+            );
             ask(global, &client, &BackupRequest::Credentials { name, store }, &message).await
         }
         BackupTask::Detach { name, yes } => {
@@ -232,7 +234,10 @@ async fn make_all(
         )
         .next("Run `sempre backup files add NAME --path PATH`."));
     }
-    results.into_iter().collect()
+    let mut failures = Vec::from_iter(results.into_iter().filter_map(Result::err));
+    let last = failures.pop();
+    failures.iter().for_each(|it| it.print(global.json));
+    last.map_or(Ok(()), Err)
 }
 
 async fn make(global: &GlobalOptions, client: &Client, request: BackupRequest) -> Result<(), Fail> {

@@ -64,6 +64,8 @@ impl Location {
             (Some(_), None) => Err(usage("--key-file is missing", next)),
             (Some(store), Some(file)) => {
                 let key = read_option_file("--key-file", file, next)?;
+                // A repository file also has the key of a repository that has moved.
+                let key = serde_json::from_str(&key).map_or(key, |it: RepositoryLocation| it.key.0);
                 Secret::from_text(&key)
                     .map_err(|error| unusable_file("--key-file", file, &error, next))?;
                 Ok(Some(RepositoryLocation::new(

@@ -177,7 +177,7 @@ pub fn verify(
         }
         let what = format!("{} objects of {} are damaged", verified.damages.len(), place.name);
         Err(Fail::coded(codes::REPOSITORY, what, lines.join("\n")).next(
-            "Backups that are not listed are intact. Points in time after a damaged log segment can be restored only from a later backup. Run `sempre backup run --full` (with --images NAME or --files NAME for those), forget the affected backups, run `sempre backup prune`, and repeat this command.",
+            "Backups that are not listed are intact. Points in time after a damaged log segment can be restored only from a later backup. Run `sempre backup run --full` (with --images NAME or --files NAME for those), forget the affected backups, run `sempre backup prune`, and repeat this command. Between a repository and its copy, `sempre backup copy --from INTACT --to DAMAGED` replaces the objects instead.",
         ))
     })
 }

@@ -75,7 +75,7 @@ fn host_keys(text: &str) -> Option<Vec<String>> {
 
 fn azure(text: &str, bucket: &mut Bucket) -> Option<()> {
     let value = |name: &str| {
-        text.split([';', '\n'])
+        text.split([';', '\n', '"'])
             .filter_map(|it| it.trim().split_once('='))
             .find(|(key, _)| key.eq_ignore_ascii_case(name))
             .map(|(_, value)| value)

@@ -173,7 +173,8 @@ impl Bar {
                 bar.set_position(done_bytes);
             }
             None => {
-                let tenth = done_bytes.saturating_mul(10).checked_div(total_bytes).unwrap_or(0);
+                let tenth =
+                    done_bytes.saturating_mul(10).checked_div(total_bytes).unwrap_or(0).min(10);
                 if tenth > self.printed_tenths.get() {
                     self.printed_tenths.set(tenth);
                     eprintln!("{} {} %", self.what, tenth * 10);

@@ -80,7 +80,8 @@ pub fn due(record: &ClusterState, now_unix_ms: u64) -> Vec<String> {
     let is_due = |name: &&String| {
         let (newest, added) =
             (backups.newest_unix_ms.get(*name).copied(), backups.repositories[*name].made_unix_ms);
-        let at = crate::files::due_at(schedule, newest, added, backups.ended.get(*name));
+        let at =
+            crate::files::due_at(schedule, newest, added, backups.ended.get(*name), now_unix_ms);
         !backups.orders.contains_key(*name) && now_unix_ms >= at
     };
     backups.repositories.keys().filter(is_due).cloned().collect()

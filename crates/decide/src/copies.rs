@@ -1,6 +1,6 @@
 //! Schedules the copies and verifications of repositories, and chooses their members.
 
-use crate::schedule::Schedule;
+use crate::schedule::{Schedule, plausible};
 use sempre_model::{
     ClusterState, MemberId,
     backup::copies::{CopyChange, RepositoryJob, RepositoryWork},
@@ -40,18 +40,19 @@ pub fn due(
         return order(state, name, job.work, job.max_bytes_per_s, live)
             .filter(|_| !live.contains(&job.member));
     }
-    let added = backups.repository_or_copy(name)?.made_unix_ms;
+    let past = |at| plausible(at, now_unix_ms);
+    let added = past(backups.repository_or_copy(name)?.made_unix_ms);
     let verification =
         Schedule::of_verifications(&state.policy).map(|schedule| match &jobs.verification {
             Some(last) if last.report.error.is_some() => {
-                schedule.retry_at(last.at_unix_ms, crate::drill::RETRY_MAX_MS)
+                schedule.retry_at(past(last.at_unix_ms), crate::drill::RETRY_MAX_MS)
             }
-            last => schedule.due_at(last.as_ref().map(|it| it.at_unix_ms), added),
+            last => schedule.due_at(last.as_ref().map(|it| past(it.at_unix_ms)), added),
         });
     let copy = backups.copies.get(name).filter(|it| it.every_ms > 0).map(|copy| {
         let at = jobs.transfer.map_or(0, |last| match last.report.error {
-            Some(_) => last.at_unix_ms + copy.every_ms.min(crate::archive::RETRY_MAX_MS),
-            None => last.at_unix_ms.saturating_add(copy.every_ms),
+            Some(_) => past(last.at_unix_ms) + copy.every_ms.min(crate::archive::RETRY_MAX_MS),
+            None => past(last.at_unix_ms).saturating_add(copy.every_ms),
         });
         (at, RepositoryWork::Copy, copy.max_bytes_per_s)
     });

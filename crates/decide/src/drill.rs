@@ -37,7 +37,7 @@ pub fn due(record: &ClusterState, now_unix_ms: u64) -> Vec<String> {
         }
         let (last, added) =
             (backups.drilled_unix_ms.get(*name).copied(), backups.repositories[*name].made_unix_ms);
-        crate::files::drill_due_at(record, last, added, backups.proved.get(*name))
+        crate::files::drill_due_at(record, last, added, backups.proved.get(*name), now_unix_ms)
             .is_some_and(|at| now_unix_ms >= at)
     };
     backups.repositories.keys().filter(is_due).cloned().collect()

@@ -1,6 +1,9 @@
 //! Schedules file backups, at the times of base backups.
 
-use crate::{archive::RETRY_MAX_MS, schedule::Schedule};
+use crate::{
+    archive::RETRY_MAX_MS,
+    schedule::{Schedule, plausible},
+};
 use sempre_model::{
     ClusterState, FeatureLevel,
     backup::{BackupEnded, DrillReport, KeptFiles},
@@ -16,7 +19,7 @@ pub fn due(record: &ClusterState, now_unix_ms: u64) -> Vec<String> {
     };
     let backups = &record.backups;
     let due_at = |kept: &KeptFiles| {
-        due_at(schedule, kept.newest_unix_ms, kept.added_unix_ms, kept.ended.as_ref())
+        due_at(schedule, kept.newest_unix_ms, kept.added_unix_ms, kept.ended.as_ref(), now_unix_ms)
     };
     let waiting = backups.files.iter().filter(|(_, kept)| {
         record.members.contains_key(&kept.set.member)
@@ -33,7 +36,13 @@ pub fn due(record: &ClusterState, now_unix_ms: u64) -> Vec<String> {
 /// The file sets whose drill is due. Their members run one drill at a time.
 pub fn drills_due(state: &ClusterState, now_unix_ms: u64) -> Vec<String> {
     let is_due = |set: &KeptFiles| {
-        let at = drill_due_at(state, set.drilled_unix_ms, set.added_unix_ms, set.proved.as_ref());
+        let at = drill_due_at(
+            state,
+            set.drilled_unix_ms,
+            set.added_unix_ms,
+            set.proved.as_ref(),
+            now_unix_ms,
+        );
         set.drill.is_none()
             && set.newest_unix_ms.is_some()
             && state.members.contains_key(&set.set.member)
@@ -50,11 +59,13 @@ pub(crate) fn drill_due_at(
     last_unix_ms: Option<u64>,
     added_unix_ms: u64,
     outcome: Option<&Result<DrillReport, String>>,
+    now_unix_ms: u64,
 ) -> Option<u64> {
     let schedule = Schedule::of_drills(&state.policy)?;
+    let last_unix_ms = last_unix_ms.map(|at| plausible(at, now_unix_ms));
     Some(match (last_unix_ms, outcome) {
         (Some(last), Some(Err(_))) => schedule.retry_at(last, crate::drill::RETRY_MAX_MS),
-        _ => schedule.due_at(last_unix_ms, added_unix_ms),
+        _ => schedule.due_at(last_unix_ms, plausible(added_unix_ms, now_unix_ms)),
     })
 }
 
@@ -64,10 +75,12 @@ pub(crate) fn due_at(
     newest: Option<u64>,
     added: u64,
     ended: Option<&BackupEnded>,
+    now_unix_ms: u64,
 ) -> u64 {
+    let past = |at| plausible(at, now_unix_ms);
     let failed = ended.filter(|ended| ended.outcome.is_err());
-    let again = failed.map_or(0, |ended| schedule.retry_at(ended.at_unix_ms, RETRY_MAX_MS));
-    schedule.due_at(newest, added).max(again)
+    let again = failed.map_or(0, |ended| schedule.retry_at(past(ended.at_unix_ms), RETRY_MAX_MS));
+    schedule.due_at(newest.map(past), past(added)).max(again)
 }
 
 #[cfg(test)]
@@ -94,6 +107,15 @@ mod tests {
             record.backups.files.insert(set.into(), kept);
         }
         record
+    }
+
+    #[test]
+    fn backup_with_a_time_far_in_the_future_does_not_stop_the_schedule() {
+        let (now, day) = (1_800_000_000_000, 86_400_000);
+        for schedule in [Schedule::Every(day), Schedule::At("0 2 * * *", "")] {
+            assert!(due_at(schedule, Some(now + 30 * day), 0, None, now) <= now);
+            assert!(due_at(schedule, Some(now + 60_000), 0, None, now) > now);
+        }
     }
 
     #[test]

@@ -13,7 +13,13 @@ pub fn due(record: &ClusterState, now_unix_ms: u64) -> Vec<(String, ImageChange)
     let policy = &record.policy;
     let backup_at = |state: &ImageState| {
         let schedule = crate::schedule::Schedule::of_backups(policy, state.image.interval_ms)?;
-        Some(due_at(schedule, state.newest_unix_ms, state.added_unix_ms, state.ended.as_ref()))
+        Some(due_at(
+            schedule,
+            state.newest_unix_ms,
+            state.added_unix_ms,
+            state.ended.as_ref(),
+            now_unix_ms,
+        ))
     };
     let drill_at = |state: &ImageState| {
         state.newest_unix_ms.and(drill_due_at(
@@ -21,6 +27,7 @@ pub fn due(record: &ClusterState, now_unix_ms: u64) -> Vec<(String, ImageChange)
             state.drilled_unix_ms,
             state.added_unix_ms,
             state.proved.as_ref(),
+            now_unix_ms,
         ))
     };
     let backups = next(record, now_unix_ms, |state| state.order.is_some(), backup_at);

@@ -25,6 +25,12 @@ pub enum Schedule<'a> {
     At(&'a str, &'a str),
 }
 
+/// A stored time, or 0 if it is so far ahead that the clock must have been set back. The next run would
+/// otherwise wait for that time.
+pub fn plausible(unix_ms: u64, now_unix_ms: u64) -> u64 {
+    if unix_ms.saturating_sub(now_unix_ms) > GRACE_MS { 0 } else { unix_ms }
+}
+
 /// Checks that a cron expression is valid and fires.
 pub fn check(expression: &str) -> Result<(), String> {
     let form = "write MINUTE HOUR DAY MONTH WEEKDAY, such as `0 2 * * MON-FRI`";

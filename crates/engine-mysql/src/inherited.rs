@@ -62,7 +62,7 @@ pub fn of_server(flavour: Flavour, options: &Options, data_dir: &Path) -> Inheri
         }
         (None, Some(Ok(pem))) => {
             warn(
-                "client certificates stay valid on this member's database port; other members need `client_ca_file`, and routed ports `[route] style = \"pass\"`",
+                "client certificates stay valid on this member's database port; other members need `client_ca_file`, and routed ports do not accept them",
             );
             inherited.client_ca = Some(pem);
         }

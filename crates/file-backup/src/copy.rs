@@ -50,18 +50,21 @@ impl Files {
             }
             let objects =
                 Objects { store, runtime, cipher: source.cipher, written: Default::default() };
-            let to = Index::load(&objects, &target.damaged)?;
-            let has_lost = to
-                .packs
-                .iter()
-                .any(|it| it.listing == Listing::Live && it.health != Health::Intact);
-            wanted.retain(|it| {
-                !target.forgotten.contains(&it.id) && (has_lost || !transfer.has(&it.key()))
-            });
-            if wanted.is_empty() {
+            let mut run = Run {
+                from: Index::load(source, &files.damaged)?,
+                to: Index::load(&objects, &target.damaged)?,
+            };
+            wanted.retain(|it| !target.forgotten.contains(&it.id));
+            let (old, new): (Vec<_>, Vec<_>) =
+                wanted.into_iter().partition(|it| transfer.has(&it.key()));
+            if !new.is_empty() {
+                run.copy(&new, &transfer)?;
+            }
+            if old.is_empty() {
                 return Ok(());
             }
-            Run { from: Index::load(source, &files.damaged)?, to }.copy(&wanted, &transfer)
+            run.to = Index::load(&objects, &target.damaged)?;
+            if run.lacks_packs() { run.copy(&old, &transfer) } else { Ok(()) }
         })
         .await
     }
@@ -73,6 +76,21 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
+    fn lacks_packs(&self) -> bool {
+        let intact: HashSet<_> = self
+            .to
+            .packs
+            .iter()
+            .filter(|it| it.listing == Listing::Live && it.health == Health::Intact)
+            .map(|it| it.entry.id)
+            .collect();
+        self.from
+            .packs
+            .iter()
+            .chain(&self.to.packs)
+            .any(|it| it.listing == Listing::Live && !intact.contains(&it.entry.id))
+    }
+
     fn copy(&self, wanted: &[Snapshot], transfer: &Transfer) -> Result<()> {
         let (trees, runtime) =
             (self.walk(wanted.iter().map(|it| it.tree).collect())?, &self.to.objects.runtime);

@@ -4,8 +4,37 @@ use super::{BackupSupervisor, jobs::JobKey};
 use sempre_backup_jobs::{Task, copy::CopyTask};
 use sempre_model::{
     ClusterState,
-    backup::copies::{RepositoryJobs, RepositoryWork},
+    backup::{
+        copies::{RepositoryJobs, RepositoryWork},
+        files_scope, image_scope,
+    },
 };
+
+/// The file sets and images that have a backup in a repository.
+fn backed_up(state: &ClusterState, repository: &str) -> Vec<String> {
+    let sets = state
+        .backups
+        .files
+        .iter()
+        .map(|(name, it)| (files_scope(name), &it.set.repository, it.newest_unix_ms));
+    let images = state
+        .backups
+        .images
+        .iter()
+        .map(|(name, it)| (image_scope(name), &it.image.repository, it.newest_unix_ms));
+    sets.chain(images)
+        .filter(|(_, at, newest)| *at == repository && newest.is_some())
+        .map(|(name, ..)| name)
+        .collect()
+}
+
+/// Whether a repair is writing to a repository.
+pub(super) fn is_in_repair(state: &ClusterState, repository: &str) -> bool {
+    let copies = state.backups.copies.iter().filter(|(_, it)| it.from == repository);
+    copies
+        .filter_map(|(name, _)| state.backups.jobs.get(name)?.running.as_ref())
+        .any(|job| job.work == RepositoryWork::Repair)
+}
 
 impl BackupSupervisor {
     /// The tasks that this member should run now.
@@ -30,6 +59,7 @@ impl BackupSupervisor {
                     job,
                     policy: state.policy.clone().into(),
                     previous: copy.contents.clone(),
+                    expected: backed_up(state, &copy.from),
                 }),
             ))
         };

@@ -1,6 +1,6 @@
 //! Derives this member's backup jobs from the cluster state.
 
-use super::{BackupSupervisor, fence, members::live_members};
+use super::{BackupSupervisor, copies::is_in_repair, fence, members::live_members};
 use sempre_backup_jobs::{
     ArchiveTask, BaseBackupTask, ClusterSettings, DrillTask, Task, drill_dir, retention, threads,
 };
@@ -62,7 +62,9 @@ impl BackupSupervisor {
         let record = &snapshot.record;
         let mut desired = BTreeMap::new();
         let mut add = |key: JobKey, task: Task| {
-            if let Ok(text) = serde_json::to_string(&task) {
+            // A repair may replace the archiver's partial segment, so the archiver starts again.
+            let is_in_repair = matches!(&key, JobKey::Archive(name) if is_in_repair(record, name));
+            if let Ok(text) = serde_json::to_string(&(&task, is_in_repair)) {
                 desired.insert(key, (text, task));
             }
         };

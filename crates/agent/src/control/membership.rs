@@ -65,7 +65,17 @@ fn next(state: &State, now: Millis) -> Option<Next> {
     if let Some(node) = standing.learners.difference(&wanted).next() {
         return Some(Next::Forget(*node));
     }
-    let add = wanted.difference(&standing.voters).next();
+    // A member that joined and never started must not hold up later ones.
+    let is_heard = |node| {
+        state
+            .record
+            .members
+            .iter()
+            .any(|(name, it)| it.node == node && state.heard.contains_key(name))
+    };
+    let add = wanted
+        .difference(&standing.voters)
+        .min_by_key(|node| standing.learners.contains(node) && !is_heard(**node));
     let drop = standing.voters.difference(&wanted).find(|n| **n != state.node());
     if add.is_none() && drop.is_none() {
         return None;

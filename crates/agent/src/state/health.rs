@@ -35,6 +35,7 @@ impl State {
         let own =
             self.config_warnings.iter().chain(&self.hook_warnings).chain(&self.identity_warnings);
         own.chain(&self.sessions.warnings)
+            .chain(&self.served_warnings)
             .chain(&self.findings.warnings)
             .cloned()
             .chain(failing)

@@ -9,7 +9,7 @@ use crate::{
 use sempre_decide::schedule::{Schedule, check_zone};
 use sempre_model::backup::{
     BackupEnded,
-    copies::{DATABASE, job_scope},
+    copies::{DATABASE, RepositoryWork, job_scope},
     files_scope, image_scope,
 };
 
@@ -63,7 +63,10 @@ pub(super) fn protected(snapshot: &Snapshot, status: &Status) -> Vec<Protected> 
     }
     for (it, copy) in status.copies.iter().zip(snapshot.record.backups.copies.values()) {
         let is_doubtful =
-            it.damage.is_some() || it.jobs.transfer.iter().any(|last| last.report.error.is_some());
+            it.damage.is_some()
+                || it.jobs.transfer.iter().any(|last| {
+                    last.report.error.is_some() && last.job.work != RepositoryWork::Repair
+                });
         for (name, &newest_unix_ms) in &copy.contents.newest_unix_ms {
             all.entry(name.clone()).or_default().push(StoredCopy {
                 repository: it.name.clone(),
@@ -147,6 +150,19 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
                 )
             },
         ));
+    }
+    for it in &status.protected {
+        let is_ahead = |copy: &&StoredCopy| {
+            copy.newest_unix_ms > snapshot.now_unix_ms + RUN_MS
+                && backups.repositories.contains_key(&copy.repository)
+        };
+        found.extend(it.copies.iter().find(is_ahead).map(|_| {
+            warning(
+                format!("the last backup of {} has a time in the future", it.name),
+                "a clock is or was wrong, which delays the schedule by up to a day",
+                "correct the clocks, and take a backup",
+            )
+        }));
     }
     if let Err(why) = check_zone(&policy.schedule_time_zone) {
         found.push(warning(

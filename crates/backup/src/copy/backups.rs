@@ -4,7 +4,7 @@ use super::Transfer;
 use crate::{
     Backup, Error, PackRef, Repository, Result, concurrently, names, seal::Kind, serve::Keeps,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 fn file_lists(backup: &Backup) -> Vec<String> {
     (0..backup.sorted_segments + backup.late_segments)
@@ -54,6 +54,48 @@ impl Transfer {
         self.flags(source).await
     }
 
+    /// Finds packs that were cut between two frames, which their authentication does not show. A backup is
+    /// verified only if no manifest confirms the size of one of its new packs.
+    async fn truncated(
+        &self,
+        source: &Repository,
+        all: &[Backup],
+        packs: &[Result<BTreeSet<PackRef>>],
+    ) -> Result<BTreeMap<String, Error>> {
+        let size = |root, id: &str| {
+            self.listed(&source.store_key(&format!("{root}{id}/")))
+                .iter()
+                .map(|it| it.bytes)
+                .sum::<u64>()
+        };
+        let is_whole = |it: &&Backup| {
+            size(names::PACKS, &it.id) + size(names::SEGMENTS, &it.id) == it.stats.stored_bytes
+        };
+        let whole = BTreeSet::from_iter(all.iter().filter(is_whole).map(|it| it.id.as_str()));
+        let (mut checked, mut found) = (BTreeSet::new(), BTreeMap::new());
+        for (backup, packs) in all.iter().zip(packs) {
+            let doubtful = packs
+                .iter()
+                .flatten()
+                .filter(|it| !whole.contains(&*it.backup))
+                .map(|it| source.store_key(&it.name()));
+            let new = BTreeSet::from_iter(doubtful.filter(|key| self.target_keys(key).is_empty()));
+            if new.is_subset(&checked) {
+                continue;
+            }
+            let damages = match source
+                .verify(Some(&backup.id), Default::default(), self.progress.clone())
+                .await
+            {
+                Err(Error::NoBackup { .. }) => continue,
+                verified => verified?.damages.into_iter().filter(|it| new.contains(&it.key)),
+            };
+            found.extend(damages.map(|it| (it.key, Error::Refused(it.why))));
+            checked.extend(new);
+        }
+        Ok(found)
+    }
+
     async fn publish(
         &self,
         source: &Repository,
@@ -63,12 +105,10 @@ impl Transfer {
         let stored =
             |keys: Vec<String>| Vec::from_iter(keys.iter().map(|key| source.store_key(key)));
         let packs = concurrently(all.iter().map(|it| packs_of([source, target], it))).await?;
-        let mut failed = self
-            .send(
-                stored(packs.iter().flatten().flatten().map(PackRef::name).collect()),
-                &source.check(Kind::Pack),
-            )
-            .await?;
+        let mut failed = self.truncated(source, &all, &packs).await?;
+        let mut keys = stored(packs.iter().flatten().flatten().map(PackRef::name).collect());
+        keys.retain(|key| !failed.contains_key(key));
+        failed.extend(self.send(keys, &source.check(Kind::Pack)).await?);
         failed.extend(
             self.send(
                 stored(all.iter().flat_map(file_lists).collect()),

@@ -8,7 +8,15 @@ use crate::{
 };
 use std::sync::Arc;
 
+/// An empty object that marks a store that was filled as a copy.
+const COPY: &str = "copy";
+
 impl Repository {
+    /// Whether this repository was created as a copy.
+    pub(crate) async fn is_copy(&self) -> bool {
+        self.store.get(COPY).await.is_ok()
+    }
+
     /// Makes an empty store a copy of this repository, which `key` opens.
     pub async fn create_copy(&self, store: Arc<dyn Store>, key: &Secret) -> Result<()> {
         if let Some(found) =
@@ -20,7 +28,9 @@ impl Repository {
                 found.key
             )));
         }
-        self.restore_identity(store, key).await
+        self.restore_identity(store.clone(), key).await?;
+        store.put_new(COPY, Default::default()).await?;
+        store.barrier().await
     }
 
     /// Opens a copy of this repository, and gives it the data keys that rotations have added.

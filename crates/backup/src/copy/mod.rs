@@ -132,6 +132,16 @@ impl Transfer {
                 });
             }
         }
+        let is_renamed = |it: &&Listed| {
+            names::owner(names::split_namespace(&it.key).1, names::BACKUPS)
+                .is_some_and(|id| id.contains('.'))
+        };
+        if let Some(Listed { key, .. }) =
+            present.iter().find(is_renamed).filter(|_| options.is_repair)
+        {
+            let advice = "move everything out of the repository, and repeat the repair";
+            return Err(Error::Refused(format!("another program has written {key}; {advice}")));
+        }
         original.expect_owner().await?;
         let digests = digests([&listed, &present]);
         let sent = Sent {

@@ -57,7 +57,7 @@ fn each_rule_keeps_the_expected_backups() {
     let now = MONDAY_MS + 10 * DAY_MS + 5 * HOUR_MS; // Thursday the 11th, 05:00
     let every_6_hours: Vec<u64> = (0..60).map(|n| n * 6).collect();
     let last = Retention { last: 2, ..Default::default() };
-    assert_eq!(ages(last, &every_6_hours, now), [(6, vec![Last]), (0, vec![Newest, Last])]);
+    assert_eq!(ages(last.clone(), &every_6_hours, now), [(6, vec![Last]), (0, vec![Newest, Last])]);
     let daily = Retention { daily: 3, ..Default::default() };
     assert_eq!(
         ages(daily, &every_6_hours, now),
@@ -72,7 +72,7 @@ fn each_rule_keeps_the_expected_backups() {
     );
     let window = Retention { window_ms: 12 * HOUR_MS, ..Default::default() };
     assert_eq!(
-        ages(window, &[0, 11, 12, 13, 20], now),
+        ages(window.clone(), &[0, 11, 12, 13, 20], now),
         [(12, vec![BeforeWindow]), (11, vec![Window]), (0, vec![Newest, Window])]
     );
     // After the clock jumped back, a backup from the future is in the window.
@@ -119,9 +119,12 @@ fn recovery_window_follows_the_rule_for_the_most_recent_backups() {
     };
     let monthly = Retention { monthly: 2, yearly: 5, ..Retention::default() };
     assert_eq!(first_in_window(Retention::default()), "0");
-    assert_eq!(first_in_window(monthly), "40");
-    assert_eq!(first_in_window(Retention { daily: 3, ..monthly }), "400");
-    assert_eq!(first_in_window(Retention { daily: 3, window_ms: HOUR_MS, ..monthly }), "401");
+    assert_eq!(first_in_window(monthly.clone()), "40");
+    assert_eq!(first_in_window(Retention { daily: 3, ..monthly.clone() }), "400");
+    assert_eq!(
+        first_in_window(Retention { daily: 3, window_ms: HOUR_MS, ..monthly.clone() }),
+        "401"
+    );
 }
 
 fn backups() -> impl Strategy<Value = Vec<Backup>> {
@@ -151,7 +154,7 @@ fn wider(a: &Retention, b: &Retention) -> Retention {
         monthly: a.monthly + b.monthly,
         yearly: a.yearly + b.yearly,
         window_ms: a.window_ms + b.window_ms,
-        ..*a
+        ..a.clone()
     }
 }
 
@@ -234,12 +237,22 @@ fn clock_jump_does_not_reorder_backups() {
         kept(&verdicts).into_iter().collect::<Vec<_>>().join(" ")
     };
     let last = Retention { last: 2, ..Default::default() };
-    assert_eq!(kept(last, 6), "4 5");
-    assert_eq!(kept(last, 4), "2 3", "the one of the future is not the newest for ever");
+    assert_eq!(kept(last.clone(), 6), "4 5");
+    assert_eq!(kept(last.clone(), 4), "2 3", "the one of the future is not the newest for ever");
     let daily = Retention { daily: 3, ..Default::default() };
     assert_eq!(kept(daily, 6), "2 3 5", "of each day that was said the newest");
     let window = Retention { window_ms: 3 * HOUR_MS, ..Default::default() };
     // Those in the window, and the newest one before it, which errs on the side of keeping more.
-    assert_eq!(kept(window, 6), "2 3 4 5");
+    assert_eq!(kept(window.clone(), 6), "2 3 4 5");
     assert_eq!(kept(window, 4), "1 2 3");
+}
+
+#[test]
+fn days_begin_in_the_time_zone_of_the_schedule() {
+    // 01:30 in Berlin on 28 and 29 March 2027 is the same day in UTC.
+    let ends = vec![(1_806_193_800_000, "a"), (1_806_276_600_000, "b")];
+    for (zone, is_kept) in [("", false), ("Europe/Berlin", true)] {
+        let rules = Retention { daily: 7, time_zone: zone.into(), ..Retention::default() };
+        assert_eq!(rules.judge_sorted(ends.clone(), &BTreeSet::new(), 0)[0].is_kept(), is_kept);
+    }
 }

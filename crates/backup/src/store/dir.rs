@@ -158,7 +158,14 @@ pub(crate) fn list(
             if relative.starts_with(UNFINISHED) != unfinished {
                 continue;
             }
-            let metadata = match entry.metadata() {
+            let name = entry.file_name();
+            if !unfinished && (name == "lost+found" || name.as_encoded_bytes().starts_with(b".")) {
+                continue;
+            }
+            // Reads follow links too.
+            let follow =
+                |it: fs::Metadata| if it.is_symlink() { entry.path().metadata() } else { Ok(it) };
+            let metadata = match entry.metadata().and_then(follow) {
                 // Deleted meanwhile.
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 metadata => metadata?,

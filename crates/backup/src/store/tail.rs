@@ -52,6 +52,9 @@ impl Tail {
         }
         self.file.write_all_at(bytes, self.bytes)?;
         self.file.sync_data()?;
+        if std::os::unix::fs::MetadataExt::nlink(&self.file.metadata()?) == 0 {
+            return Err(io::Error::other("the file was deleted"));
+        }
         self.bytes = end;
         self.allocated = self.allocated.max(end);
         Ok(())

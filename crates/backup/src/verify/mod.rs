@@ -108,8 +108,10 @@ impl Repository {
             Some(wanted) => {
                 let backup = self.backup(wanted).await?;
                 let copy = names::published(&backup.id);
-                run.small(Kind::Writer, &names::writer(&backup.id, 0)).await?;
-                run.small(Kind::Backup, &copy).await?;
+                if !self.is_copy().await {
+                    run.small(Kind::Writer, &names::writer(&backup.id, 0)).await?;
+                    run.small(Kind::Backup, &copy).await?;
+                }
                 vec![backup]
             }
             None => run.small_objects().await?,
@@ -220,7 +222,8 @@ impl Run {
         }
         for backup in &catalog.backups {
             for key in [names::writer(&backup.id, 0), names::published(&backup.id)] {
-                if !writers.iter().any(|l| l.key == key) {
+                // A copy gets these after the manifest, and may be interrupted before.
+                if !writers.iter().any(|l| l.key == key) && !repository.is_copy().await {
                     let lost = Error::Missing {
                         key: key.clone(),
                         repository: repository.store.name().to_owned(),

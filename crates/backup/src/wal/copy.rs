@@ -41,6 +41,16 @@ impl Transfer {
         // The transfer's own listing may lack the newest segments of `list`.
         let stored = self.source.wal_keys(0).await?.complete;
         let histories = self.source.check(Kind::History);
+        for key in self
+            .target_keys(HISTORIES)
+            .iter()
+            .filter(|key| self.options.reads_target && names::copied_of(key).is_some())
+        {
+            if histories(key, &self.target.store.get(key).await?).is_err() {
+                self.target.store.delete(key).await?;
+                self.target.put(Kind::History, key, &"").await?;
+            }
+        }
         let open = list.open.iter().map(|it| &it.timeline);
         for &timeline in BTreeSet::from_iter(list.whole.keys().chain(&list.histories).chain(open)) {
             let markers = [
@@ -107,7 +117,7 @@ impl Transfer {
 
     /// Stores the end of an incomplete segment that the target lacks.
     async fn partial(&self, segment: SegmentName, segment_bytes: u64) -> Result<()> {
-        if self.options.reads_target && !self.options.is_repair {
+        if self.options.reads_target {
             for name in self.target.partials_of(segment).await? {
                 if self.target.read_partial(&name).await.is_err_and(|it| it.is_damage()) {
                     self.target.store.delete_appended(&name).await?;

@@ -8,6 +8,7 @@ use super::{
     log,
 };
 use crate::{Error, Result};
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use sempre_file_backup::access;
 use sempre_member::config::FileSource;
 use std::{
@@ -22,13 +23,26 @@ const REQUEST_MAX: usize = 1 << 20;
 pub(super) fn serve(settings: &HelperSettings) -> io::Result<()> {
     let (socket, mut journals, mut confined) = (io::stdin(), Vec::new(), Confined::default());
     let (paths, _) = receive::<Vec<PathBuf>>(&socket, REQUEST_MAX)?;
-    let tables = Vec::from_iter(settings.files.iter().filter(|it| {
-        paths.iter().any(|path| path.starts_with(&it.path) || it.path.starts_with(path))
-    }));
-    let mut outcome = tables.iter().try_for_each(|table| {
+    let (mut tables, others): (Vec<_>, Vec<_>) =
+        settings.files.iter().partition(|it| paths.iter().any(|path| overlap(path, &it.path)));
+    // The commands of an inner table precede the snapshot of an outer one.
+    tables.sort_by_key(|it| std::cmp::Reverse(it.path.iter().count()));
+    let mut add = |table: &&FileSource| {
         let real = prepare(&settings.journals, table, &mut journals)?;
+        let is_in_snapshot = tables.iter().any(|outer| {
+            outer.snapshot_path.is_some()
+                && table.path.starts_with(&outer.path)
+                && !table.path.ancestors().take_while(|it| *it != outer.path).any(is_volume)
+        });
+        let is_gone =
+            real.try_exists().is_ok_and(|it| !it) && !paths.iter().any(|it| it.starts_with(real));
+        if table.snapshot_path.is_none() && (is_in_snapshot || is_gone) {
+            return Ok(());
+        }
         confined.add(&table.path, real).map_err(Error::io("open", real))
-    });
+    };
+    let mut outcome =
+        expect_no_alias(&paths, &others).and_then(|()| tables.iter().try_for_each(&mut add));
     if outcome.is_ok() {
         // An error means that the worker has died.
         let _ = answer(&tables, &mut confined);
@@ -41,6 +55,54 @@ pub(super) fn serve(settings: &HelperSettings) -> io::Result<()> {
     Ok(())
 }
 
+fn overlap(a: &Path, b: &Path) -> bool {
+    a.starts_with(b) || b.starts_with(a)
+}
+
+/// Refuses paths that reach one of these tables through a link, because its commands would not run.
+fn expect_no_alias(paths: &[PathBuf], tables: &[&FileSource]) -> Result<()> {
+    let paths = Vec::from_iter(paths.iter().flat_map(|it| it.canonicalize()));
+    for table in
+        tables.iter().filter(|it| [&it.before, &it.after, &it.snapshot_create] != [&None; 3])
+    {
+        if table.path.canonicalize().is_ok_and(|real| paths.iter().any(|path| overlap(path, &real)))
+        {
+            let why = "under another name, without its commands; use the same path in both";
+            return Err(Error::Refused(format!(
+                "the set reads `[[files]]` {} {why}",
+                table.path.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a directory is a mount point or a subvolume.
+fn is_volume(path: &Path) -> bool {
+    let stat = |path: &Path| statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty()).ok();
+    stat(path).zip(stat(&path.join(".."))).is_some_and(|(it, parent)| {
+        it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
+            || (it.stx_dev_major, it.stx_dev_minor) != (parent.stx_dev_major, parent.stx_dev_minor)
+    })
+}
+
+/// Lists the working directory, which stands for `path`. A snapshot must not omit a volume there.
+fn list(tables: &[&FileSource], path: &Path) -> io::Result<access::Names> {
+    let names = access::list(".".as_ref())?;
+    let is_in_snapshot = tables.iter().any(|it| {
+        path.starts_with(&it.path) && it.snapshot_path.as_ref().is_some_and(|own| own != path)
+    });
+    if is_in_snapshot && tables.iter().all(|it| it.path != path) && is_volume(path) {
+        let live = access::list(path)?;
+        if !live.is_empty() && !live.iter().any(|it| names.contains(it)) {
+            return Err(io::Error::other(
+                "the snapshot lacks this file system; exclude it, or add a `[[files]]` table for it",
+            ));
+        }
+    }
+    Ok(names)
+}
+
 fn answer(tables: &[&FileSource], confined: &mut Confined) -> io::Result<()> {
     let socket = &io::stdin();
     send(socket, Ok((Vec::from_iter(tables.iter().map(|it| &it.path)), None)))?;
@@ -50,7 +112,7 @@ fn answer(tables: &[&FileSource], confined: &mut Confined) -> io::Result<()> {
                 socket,
                 confined
                     .enter(path.as_ref())
-                    .and_then(|()| Ok((access::list(".".as_ref())?, None))),
+                    .and_then(|()| Ok((list(tables, path.as_ref())?, None))),
             )?,
             FileRequest::Inspect(path) => send(
                 socket,

@@ -45,8 +45,8 @@ pub(crate) async fn check_paths(
     // Releases without `[[files]]` accepted a path that the member cannot read yet.
     let is_strict = !listed.is_empty() || !host.record().engine().has_database();
     let is_served = |path: &PathBuf| {
-        listed.iter().any(|it| path.starts_with(&it.path))
-            && !path.try_exists().is_ok_and(|exists| !exists)
+        let is_missing = path.try_exists().is_ok_and(|exists| !exists);
+        listed.iter().any(|it| path.starts_with(&it.path) && (it.before.is_some() || !is_missing))
     };
     paths.retain(|path| is_image || !is_served(path));
     let all = move || {

@@ -113,7 +113,9 @@ impl BackupRequestHandler {
                         location.store
                     ),
                 )
-                .next("Name a repository that has credentials, and keep its location unchanged."));
+                .next(
+                    "If the repository has moved, detach it, and attach it at its new location.",
+                ));
         }
         self.open_for_writing(
             record,

@@ -54,7 +54,8 @@ impl Connection {
             let mut file = tempfile::NamedTempFile::new()?;
             file.write_all(text.as_bytes()).map(|()| file)
         };
-        let key = file(format!("{}\n", at.private_key.0.trim().replace('\r', "")))?;
+        let key =
+            file(at.private_key.0.trim().lines().flat_map(|line| [line.trim(), "\n"]).collect())?;
         let known = file(at.host_keys.iter().map(|key| format!("sempre {key}\n")).collect())?;
         let mut ssh = Command::new("ssh");
         ssh.args(OPTIONS.map(|option| format!("-o{option}")))
@@ -99,7 +100,7 @@ impl Connection {
             .replace(['\r', '\n'], " ");
         Err(if printed.contains("Host key verification failed") {
             io::Error::other(
-                "the server's host key has changed, so nothing was sent. If that is expected, name the new one with --sftp-host-key of `sempre backup credentials`",
+                "the server's host key is not the expected one, so nothing was sent. If it has changed on purpose, name the new one with --sftp-host-key of `sempre backup credentials`",
             )
         } else if printed.contains("Permission denied") {
             io::Error::other(format!(
@@ -114,7 +115,12 @@ impl Connection {
     }
 
     pub async fn open_file(&self, path: &str, flags: OpenFlags) -> Tried<String> {
-        Ok(self.sftp.open(path, flags, FileAttributes::empty()).await?.handle)
+        let permissions = flags.contains(OpenFlags::CREATE).then_some(0o600);
+        Ok(self
+            .sftp
+            .open(path, flags, FileAttributes { permissions, ..FileAttributes::empty() })
+            .await?
+            .handle)
     }
 
     /// Closes a handle, and returns the first error.

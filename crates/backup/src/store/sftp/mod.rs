@@ -162,8 +162,15 @@ impl Sftp {
 
     async fn entries(&self, directory: String) -> Result<Vec<(bool, Listed)>> {
         let path = &self.path(&directory);
-        let found =
-            self.run("list", &directory, |on| async move { on.entries(path).await }).await?;
+        let found = self
+            .run("list", &directory, |on| async move {
+                let mut all = on.entries(path).await?;
+                for link in all.iter_mut().filter(|it| it.attrs.file_type().is_symlink()) {
+                    link.attrs = on.sftp.stat(format!("{path}{}", link.filename)).await?.attrs;
+                }
+                Ok(all)
+            })
+            .await?;
         let found = found
             .into_iter()
             .filter(|it| !it.filename.starts_with('.') && it.filename != "lost+found");
@@ -269,6 +276,7 @@ impl Store for Sftp {
             handle,
             store: self.name.clone(),
             key: key.into(),
+            path: path.clone(),
             length: Some(0),
         }))
     }
@@ -296,6 +304,7 @@ struct Growing {
     handle: String,
     store: String,
     key: String,
+    path: String,
     /// `None` after an error.
     length: Option<u64>,
 }
@@ -308,7 +317,9 @@ impl Append for Growing {
             .length
             .take()
             .ok_or_else(|| failed(SftpError::IO("an earlier write failed".into())))?;
-        self.on.write(&self.handle, at, &bytes).await.map_err(failed)?;
+        // A write to a deleted file succeeds.
+        let exists = self.on.sftp.stat(&self.path);
+        tokio::try_join!(self.on.write(&self.handle, at, &bytes), exists).map_err(failed)?;
         self.length = Some(at + bytes.len() as u64);
         Ok(())
     }

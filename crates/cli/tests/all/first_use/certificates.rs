@@ -55,7 +55,7 @@ fn mysql_keeps_client_certificates_and_its_socket() {
     cluster.primary_is("m1");
     let dir = server.data_dir();
     let more = format!("{}\nclient_ca_file = {:?}", make.config, dir.join("ca.pem"));
-    cluster.place(Spec { more, ..data("m2").route("style = \"pass\"") });
+    cluster.place(Spec { more, ..data("m2") });
     cluster.join("m2");
     cluster.place(witness("w"));
     cluster.join("w");
@@ -64,12 +64,11 @@ fn mysql_keeps_client_certificates_and_its_socket() {
     cluster.ok(&words("rotate ca --yes"));
     assert_eq!(cluster.until_healthy()["primary"], "m1");
     assert_eq!(server.run("SELECT @@read_only").unwrap(), "0\n");
-    for (name, offset) in [("m1", 0), ("m2", 0), ("m2", 1)] {
+    for name in ["m1", "m2"] {
         let member = cluster.member(name);
         let login = format!(
             "--no-defaults -ux -pp -h{} -P{} --ssl-cert=client-cert.pem --ssl-key=client-key.pem -e do(1)",
-            member.address,
-            member.port + offset
+            member.address, member.port
         );
         let (code, _, error) =
             told(Command::new("mariadb").args(words(&login)).current_dir(&dir).output().unwrap());

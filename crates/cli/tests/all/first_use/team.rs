@@ -48,6 +48,7 @@ fn router_follows_its_token_file() {
         member.rest(),
         port + 1
     )));
+    router.args(["--proxy-protocol-from", "127.0.0.1/32"]);
     router.arg("--ca").arg(member.dir.join("tls/ca.pem")).arg("--token-file").arg(&file);
     fs::write(&file, "a\nb\n").unwrap();
     assert!(told(router.output().unwrap()).2.contains("does not contain a token"));
@@ -55,10 +56,10 @@ fn router_follows_its_token_file() {
     let _router = StandaloneRouter(router.spawn().unwrap());
     let until_logged = |text| {
         until(text, || {
-            let _ = crate::common::cluster::query(
-                &crate::common::cluster::dsn("127.0.0.1", port),
-                "select 1",
-            );
+            // The router reads the rules only for a client on another machine.
+            let mut client = std::net::TcpStream::connect(("127.0.0.1", port)).ok()?;
+            let login = b"PROXY TCP4 192.0.2.1 127.0.0.1 5 6\r\n\0\0\0\x10\0\x03\0\0user\0a\0\0";
+            std::io::Write::write_all(&mut client, login).ok()?;
             ok("--json audit").find(text)
         })
     };
@@ -66,4 +67,16 @@ fn router_follows_its_token_file() {
     fs::write(&file, ok("access add edge --role viewer --ttl 1s")).unwrap();
     until_logged("its token has expired");
     assert!(ok("--json status").contains("the token of edge has expired"));
+}
+
+#[test]
+fn member_that_never_starts_does_not_hold_up_the_next() {
+    let mut cluster = super::single_member();
+    ["absent", "w"]
+        .map(crate::common::cluster::witness)
+        .into_iter()
+        .for_each(|it| cluster.place(it));
+    cluster.ok_at("absent", &["join", cluster.ok(&["token"]).trim()]);
+    cluster.join("w");
+    cluster.until("w votes", |it| it.status().filter(|it| it["raft"]["voters"] == 2));
 }

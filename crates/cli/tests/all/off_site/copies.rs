@@ -132,3 +132,26 @@ fn killed_copy_restores_all_that_it_lists() {
     }
     machine.sh(&format!("sempre backup retention off all; {COPY}; same --repository-file off.key"));
 }
+
+#[test]
+fn losses_and_foreign_files_do_not_pass_as_complete() {
+    copied().sh(
+        r#"copy='backup copy --from main --to off'; repair='backup copy --from off --to main'
+        mkdir -m 0 {a,b}/lost+found; touch {a,b}/images/disk/backups/.DS_Store
+        mv a/images moved; ln -s ../moved a/images; sempre $copy
+        fill 1M; sempre backup run; sempre $copy
+        rm -r b/files/{data,index}; flip b/identity; sempre $copy
+        same --repository off
+
+        rm -r a/files; refused 'lost its backups of files:set' $copy; sempre $repair
+        mv b away; refused 'no longer has' $copy; sempre status | grep '1 copy'; mv away b
+
+        fill 1M; sempre backup run
+        pack=$(ls -t a/images/disk/packs/*/* | head -1)
+        truncate -s 44 $pack
+        refused incomplete $copy
+        sempre backup verify --repository off
+        touch a/images/disk/backups/x.locked; refused 'move everything' $repair
+        rmdir {a,b}/lost+found"#,
+    );
+}

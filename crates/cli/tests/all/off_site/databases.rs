@@ -98,5 +98,27 @@ fn copy_alone_restores_mongodb() {
         mongodb::run(&uri(cluster, "m1", 0), &["app.late.insert_one({})"]);
         mongodb::until_archived(cluster, &uri(cluster, "m1", 0));
     });
-    crate::mongodb::rig::until_on(&machine.cluster, "m1", "app.late.count_documents({})", 2.into());
+    crate::mongodb::rig::until_on(&machine.cluster, "m1", "app.late.count_documents({})", 2);
+}
+
+#[test]
+fn archiving_continues_after_a_repair_and_a_gap_fails_the_copy() {
+    let machine = super::stores::with_database();
+    let commit = |sql: &str| {
+        query(&machine.cluster.member("m1").direct(), sql).unwrap();
+        archived(&machine.cluster);
+    };
+    machine.sh(&format!("sempre backup init main --dir $PWD/a; sempre backup run; {ADD_COPY}"));
+    for (n, loss) in ["rm -r a/*", "find a -type f -exec shred -xn1 {} +"].iter().enumerate() {
+        commit(&format!("create table early{n} ()"));
+        machine.sh(&format!("{COPY}; {loss}; sempre backup copy --from off --to main"));
+        commit(&format!("create table late{n} ()"));
+        machine.sh(&format!(
+            "{COPY}; sempre drill restore --repository off --check 'psql -c \"table late{n}\"'"
+        ));
+    }
+    machine.sh("sempre pause");
+    (0..5).for_each(|n| commit(&format!("select pg_switch_wal(); create table t{n} ()")));
+    machine
+        .sh("rm $(ls a/wal/*/* | tail -3 | head -1); refused gap backup copy --from main --to off");
 }

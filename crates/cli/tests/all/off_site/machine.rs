@@ -80,7 +80,10 @@ fn machines_on_a_server_cannot_reach_each_other() {
         "sempre backup machines remove one; sempre backup machines add one >{}/token",
         one.dir.display()
     ));
-    one.sh("refused 'token is not valid' backup run; sempre backup credentials --server-token token; fill 1K; sempre backup run; same");
+    one.sh("refused 'token is not valid' backup run; sempre backup credentials --server-token token; fill 1K; sempre backup run; same
+        same --server-token token --key-file main.key");
+    server.sh("mv a unmounted; mkdir a");
+    server.until("the server warns", |it| it["oddities"].to_string().contains("mount its disk"));
 }
 
 #[test]
@@ -92,4 +95,29 @@ fn only_an_admin_downloads_a_file_and_its_name_stays_text() {
         node {}/tests/all/off_site/console.cjs {} $(sempre access add op --role operator) $(sempre access add ad --role admin)
         cmp downloaded src/data
         sempre audit | grep '<b>'"#, env!("CARGO_MANIFEST_DIR"), machine.cluster.member("m1").rest()));
+}
+
+#[test]
+#[ignore = "needs root: mounts file systems"]
+fn snapshot_is_not_bypassed_and_omits_no_volume() {
+    let machine = Machine::protected(
+        "[[files]]
+        path = '@/src'
+        snapshot_create = 'cp -ax @/src @/snap'
+        snapshot_path = '@/snap'
+        snapshot_remove = 'rm -rf @/snap'
+        after = 'echo late >@/src/inner/dump'
+        [[files]]
+        path = '@/src/inner'
+        before = 'echo fresh >@/src/inner/dump'
+        [[files]]
+        path = '@/src/listed'",
+    );
+    machine.sh("mkdir src/{inner,listed,other}; trap 'umount src/{listed,other}' EXIT
+        mount -t tmpfs none src/listed; date >src/listed/file
+        sempre backup run; echo fresh >src/inner/dump; same
+        mount -t tmpfs none src/other; date >src/other/file
+        refused 'lacks this file system' backup run
+        ln -s src link; sempre backup files add alias --path $PWD/link
+        refused 'another name' backup run --files alias");
 }

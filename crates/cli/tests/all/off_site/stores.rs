@@ -31,7 +31,7 @@ impl Drop for Server {
     }
 }
 
-fn with_database() -> Machine {
+pub fn with_database() -> Machine {
     let mut cluster = Cluster::configure(vec![data("m1")]);
     cluster.form(&[]);
     Machine::of(cluster)

@@ -1,0 +1,40 @@
+//! Watches the directories in which other machines store their backups.
+
+use crate::event::Event;
+use sempre_backup::serve::{Rule, machines};
+use sempre_model::observation::Warning;
+use std::time::Duration;
+use tokio::sync::mpsc::Sender;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// A disk is nearly full with less than this share free.
+const FREE_PERCENT: u64 = 2;
+
+fn check(rule: &Rule) -> Option<Warning> {
+    let is_full = |it: rustix::fs::StatVfs| it.f_bavail < it.f_blocks / 100 * FREE_PERCENT;
+    let (why, advice) = match machines::list(&rule.folder) {
+        Err(error) => (error.to_string(), "mount its disk"),
+        Ok(all) if all.is_empty() => {
+            ("it has no token".into(), "mount its disk, or run `sempre backup machines add NAME`")
+        }
+        Ok(_) if rustix::fs::statvfs(&rule.folder).is_ok_and(is_full) => {
+            ("its disk is nearly full".into(), "add space, or shorten the machines' retention")
+        }
+        Ok(_) => return None,
+    };
+    Some(Warning::new(
+        format!("{} is not ready for other machines", rule.folder.display()),
+        why,
+        advice,
+    ))
+}
+
+pub async fn run(mut rules: Vec<Rule>, events: Sender<Event>) {
+    rules.retain(|it| it.machines);
+    loop {
+        let rules = rules.clone();
+        let found = tokio::task::spawn_blocking(move || rules.iter().filter_map(check).collect());
+        let _ = events.send(Event::Served(found.await.unwrap_or_default())).await;
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
