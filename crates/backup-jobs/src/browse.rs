@@ -49,7 +49,7 @@ pub(crate) async fn answer(
                 .collect(),
         ));
     }
-    let (begin, begun) = mpsc::channel();
+    let (begin, begun) = mpsc::sync_channel(1);
     let open = move |entry| {
         send(WorkerMessage::Done(JobResult::Entries(vec![entry])));
         let _ = begin.send(());

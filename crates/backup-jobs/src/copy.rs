@@ -123,7 +123,6 @@ impl Run<'_> {
         } else {
             if has_new_backups {
                 transfer.target.fill_reserve().await?;
-                transfer.shared_objects().await?;
             }
             // The failure of one kind does not hold up the others.
             let sent = match has_new_backups {
@@ -173,6 +172,7 @@ impl Run<'_> {
             None => target.backups().await?.pop(),
         };
         let Some(Backup { wal_segment_bytes: size, .. }) = any else {
+            transfer.shared_objects().await?;
             return transfer.backups(source, target, all).await.map_err(Into::into);
         };
         let (mut kept, mut first, mut old) = (all.clone(), 0, Vec::new());
@@ -194,17 +194,15 @@ impl Run<'_> {
                 .min()
                 .unwrap_or(0);
         }
-        transfer
-            .log(size, |number| {
-                number >= first
-                    || kept
-                        .iter()
-                        .any(|it| (it.start.0 / size..=it.stop.0 / size).contains(&number))
-            })
-            .await?;
+        let log = transfer.log(size, |number| {
+            number >= first
+                || kept.iter().any(|it| (it.start.0 / size..=it.stop.0 / size).contains(&number))
+        });
         if !has_new_backups {
-            return Ok(());
+            return Ok(log.await?);
         }
+        // The configuration is in the target before any backup is published.
+        tokio::try_join!(log, transfer.stage(kept.clone()), transfer.shared_objects())?;
         let coverage = self.engine.coverage(target, &kept).await?;
         for lacking in
             kept.extract_if(.., |it| coverage.end_after(it) < it.stop).collect::<Vec<_>>()

@@ -411,11 +411,11 @@ pub enum DrillTask {
         target: Option<PathBuf>,
         /// Restore this disk image instead of the database, to the file NAME.img in --target, which
         /// defaults to /var/tmp. Each --check gets the file's path in SEMPRE_IMAGE
-        #[arg(long, value_name = "NAME", conflicts_with_all = ["repository", "bin_dir"])]
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["bin_dir"])]
         images: Option<String>,
         /// Restore this file set instead of the database, to the directory NAME.files in --target,
         /// which defaults to /var/tmp. Each --check gets the directory's path in SEMPRE_FILES
-        #[arg(long, value_name = "NAME", conflicts_with_all = ["repository", "bin_dir", "images"])]
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["bin_dir", "images"])]
         files: Option<String>,
         /// Repository to restore from
         #[arg(long, value_name = "NAME")]

@@ -2,7 +2,7 @@
 
 use crate::{
     arguments::copies::CopyArgs,
-    backup_requests::{POLL_INTERVAL, REQUEST_TIMEOUT, ask},
+    backup_requests::{REQUEST_TIMEOUT, ask},
     connect::GlobalOptions,
     fail::Fail,
     show,
@@ -15,6 +15,7 @@ use sempre_model::{
 };
 use serde_json::Value;
 
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
 /// The default pause of a continuous copy.
 const EVERY_MS: u64 = 300_000;
 

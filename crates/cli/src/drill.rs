@@ -37,10 +37,10 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
     let threads = threads.map_or_else(restore::threads, usize::from);
     let parent = target.as_deref().unwrap_or(Path::new("/var/tmp")).to_owned();
     if let Some(name) = images {
-        return crate::images::drill(global, &name, &parent, threads, &check, keep);
+        return crate::images::drill(global, &name, repository, &parent, threads, &check, keep);
     }
     if let Some(name) = files {
-        return crate::files::drill(global, &name, &parent, threads, &check, keep);
+        return crate::files::drill(global, &name, repository, &parent, threads, &check, keep);
     }
     let config = global.read_config()?;
     let place = connect::block_on(location::from_cluster(global, repository))?;

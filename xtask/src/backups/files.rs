@@ -45,7 +45,8 @@ pub fn main(arguments: &Arguments, binary: &Path) -> Result<bool> {
         // The order alternates, because the first tool finds the disk idle.
         let order = if run % 2 == 0 { [0, 1] } else { [1, 0] };
         bench.begin()?;
-        for (phase, name) in PHASES.iter().enumerate().filter(|(phase, _)| restores || *phase < 2) {
+        for (phase, name) in PHASES.iter().enumerate().filter(|(phase, _)| restores || *phase == 0)
+        {
             if phase == 2 {
                 bench.change(run)?;
             }

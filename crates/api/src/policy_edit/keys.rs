@@ -159,7 +159,7 @@ keys! {
     backup_keep_hourly RETENTION Count,
         "Keep the newest backup of each hour, for this many hours that have a backup."
     backup_keep_daily RETENTION Count,
-        "Keep the newest backup of each day (UTC), for this many days that have a backup."
+        "Keep the newest backup of each day in `schedule_time_zone`, for this many days that have a backup."
     backup_keep_weekly RETENTION Count,
         "Keep the newest backup of each week, for this many weeks that have a backup."
     backup_keep_monthly RETENTION Count,

@@ -82,6 +82,8 @@ fn of_databases(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) 
 }
 
 fn of_machine(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
+    let reported = snapshot.seen.values().flat_map(|it| &it.observation.warnings);
+    found.extend(reported.map(|it| warning(&it.what, &it.why, &it.what_to_do)));
     if snapshot.record.paused {
         found.push(warning(
             "scheduled backups and copies are paused",

@@ -17,11 +17,15 @@ async fn packs_of(
     repositories: [&Repository; 2],
     backup: &Backup,
 ) -> Result<Result<BTreeSet<PackRef>>> {
-    let read = async |list: String| match repositories[0].packs_of(&list).await {
-        Err(error) if error.is_damage() => repositories[1].packs_of(&list).await.map_err(|_| error),
-        packs => packs,
+    let read = |list: String| async move {
+        match repositories[0].packs_of(&list).await {
+            Err(error) if error.is_damage() => {
+                repositories[1].packs_of(&list).await.map_err(|_| error)
+            }
+            packs => packs,
+        }
     };
-    match concurrently(file_lists(backup).into_iter().map(|list| read(list))).await {
+    match concurrently(file_lists(backup).into_iter().map(read)).await {
         Err(error) if !error.is_damage() => Err(error),
         packs => Ok(packs.map(|all| all.into_iter().flatten().collect())),
     }
@@ -96,16 +100,26 @@ impl Transfer {
         Ok(found)
     }
 
-    async fn publish(
+    /// Sends the data of new backups ahead, without publishing them.
+    pub async fn stage(&self, mut all: Vec<Backup>) -> Result<()> {
+        let forgotten = self.target.forgotten().await?;
+        all.retain(|it| {
+            !forgotten.contains(&it.id) && self.target_keys(&names::backup(&it.id)).is_empty()
+        });
+        self.send_data(&self.source, &self.target, &all).await.map(drop)
+    }
+
+    /// Sends packs and file lists. Returns the packs of each backup, and the objects that were not sent.
+    async fn send_data(
         &self,
         source: &Repository,
         target: &Repository,
-        all: Vec<Backup>,
-    ) -> Result<()> {
+        all: &[Backup],
+    ) -> Result<(Vec<Result<BTreeSet<PackRef>>>, BTreeMap<String, Error>)> {
         let stored =
             |keys: Vec<String>| Vec::from_iter(keys.iter().map(|key| source.store_key(key)));
         let packs = concurrently(all.iter().map(|it| packs_of([source, target], it))).await?;
-        let mut failed = self.truncated(source, &all, &packs).await?;
+        let mut failed = self.truncated(source, all, &packs).await?;
         let mut keys = stored(packs.iter().flatten().flatten().map(PackRef::name).collect());
         keys.retain(|key| !failed.contains_key(key));
         failed.extend(self.send(keys, &source.check(Kind::Pack)).await?);
@@ -116,6 +130,18 @@ impl Transfer {
             )
             .await?,
         );
+        Ok((packs, failed))
+    }
+
+    async fn publish(
+        &self,
+        source: &Repository,
+        target: &Repository,
+        all: Vec<Backup>,
+    ) -> Result<()> {
+        let stored =
+            |keys: Vec<String>| Vec::from_iter(keys.iter().map(|key| source.store_key(key)));
+        let (packs, failed) = self.send_data(source, target, &all).await?;
         let mut complete = Vec::new();
         for (backup, packs) in all.iter().zip(&packs) {
             let needed = stored(

@@ -25,7 +25,7 @@ pub enum BackupTask {
         #[arg(long, value_name = "REPOSITORY")]
         copy_of: Option<String>,
         #[command(flatten)]
-        bucket: BucketOptions,
+        bucket: Box<BucketOptions>,
         /// A member that can access the repository; may be repeated [default: every member]
         #[arg(long = "member", value_name = "MEMBER")]
         members: Vec<MemberId>,
@@ -48,7 +48,7 @@ pub enum BackupTask {
         copy_of: Option<String>,
 
         #[command(flatten)]
-        location: Location,
+        location: Box<Location>,
     },
     /// Replace the credentials of a repository, after testing the new ones
     Credentials {
@@ -138,7 +138,7 @@ pub enum BackupTask {
         #[arg(long, value_name = "NAME", conflicts_with_all = ["folder", "place", "remote"])]
         repository: Option<String>,
         #[command(flatten)]
-        location: Location,
+        location: Box<Location>,
     },
     /// Show the details of a backup
     Show {
@@ -148,7 +148,7 @@ pub enum BackupTask {
         #[arg(long, value_name = "NAME", conflicts_with_all = ["folder", "place", "remote"])]
         repository: Option<String>,
         #[command(flatten)]
-        location: Location,
+        location: Box<Location>,
     },
     /// List destructive transactions in the archived log: DROP, TRUNCATE, and large DELETE or UPDATE
     Find(Box<super::FindArgs>),
@@ -204,7 +204,7 @@ pub enum BackupTask {
         #[arg(long, value_name = "NAME", conflicts_with_all = ["folder", "place", "remote"])]
         repository: Option<String>,
         #[command(flatten)]
-        location: Location,
+        location: Box<Location>,
     },
     /// Delete expired backups and the archived log that is no longer needed
     ///

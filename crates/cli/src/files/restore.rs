@@ -118,6 +118,7 @@ fn incomplete(error: FilesError) -> Fail {
 pub fn drill(
     global: &GlobalOptions,
     name: &str,
+    repository: Option<String>,
     parent: &Path,
     threads: usize,
     checks: &[String],
@@ -132,7 +133,8 @@ pub fn drill(
             not_run(format!("no file set `{name}` has a backup"))
                 .next("`sempre backup files list` shows the file sets.")
         })?;
-        let place = location::from_cluster(global, Some(known.set.repository)).await?;
+        let own = known.set.repository;
+        let place = location::from_cluster(global, repository.or(Some(own.clone()))).await?;
         let backups = FileBackups::open(&place).await.map_err(|e| not_run(e.to_string()))?;
         let outcome = match backups.snapshots.select(name, None) {
             Err(error) => Err(error.to_string()),
@@ -159,8 +161,11 @@ pub fn drill(
             }
         };
         let request = FilesRequest::Prove { name: name.to_owned(), outcome: outcome.clone() };
-        let recorded =
-            client.backups::<Value>(&BackupRequest::Files(request), REQUEST_TIMEOUT).await;
+        // The drill of a copy proves nothing about the original.
+        let recorded = match place.name == own {
+            true => client.backups(&BackupRequest::Files(request), REQUEST_TIMEOUT).await,
+            false => Ok(Value::Null),
+        };
         crate::images::print_drill(global, &place.name, ("files", "file set"), name, outcome)?;
         recorded.map(drop).map_err(Fail::from)
     })

@@ -138,6 +138,7 @@ pub fn cancel_on_signal(progress: &Arc<Progress>) {
 pub fn drill(
     global: &GlobalOptions,
     name: &str,
+    repository: Option<String>,
     directory: &Path,
     threads: usize,
     checks: &[String],
@@ -152,7 +153,8 @@ pub fn drill(
             not_run(format!("image `{name}` does not exist"))
                 .next("`sempre backup images list` shows the images.")
         })?;
-        let place = location::from_cluster(global, Some(known.image.repository)).await?;
+        let own = known.image.repository;
+        let place = location::from_cluster(global, repository.or(Some(own.clone()))).await?;
         let repository = place.open().await.map_err(|error| not_run(error.to_string()))?;
         let outcome = match select(&repository, name, None, None).await {
             Err(error) if known.newest_unix_ms.is_none() => return Err(not_run(error.to_string())),
@@ -173,8 +175,11 @@ pub fn drill(
             }
         };
         let request = ImagesRequest::Prove { name: name.to_owned(), outcome: outcome.clone() };
-        let recorded =
-            client.backups::<Value>(&BackupRequest::Images(request), REQUEST_TIMEOUT).await;
+        // The drill of a copy proves nothing about the original.
+        let recorded = match place.name == own {
+            true => client.backups(&BackupRequest::Images(request), REQUEST_TIMEOUT).await,
+            false => Ok(Value::Null),
+        };
         print_drill(global, &place.name, ("image", "image"), name, outcome)?;
         recorded.map(drop).map_err(Fail::from)
     })
