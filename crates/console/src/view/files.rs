@@ -59,7 +59,7 @@ pub fn render(
                 Ok(all) => {
                     (table(["Name", "Modified", "Mode", "#Size"], all.iter().take(ROWS_MAX).map(row)))
                     @if all.len() > ROWS_MAX {
-                        p.note { "These are the first entries. " code { "sempre backup files ls" } " lists all." }
+                        p.note { "These are the first entries. " code { "sempre backup files ls SET" } " lists all." }
                     }
                 }
                 Err(error) => (failure(error)),
