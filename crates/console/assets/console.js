@@ -131,7 +131,7 @@ async function post(element, fields) {
     if (!response.ok) return fail(describe(answer.error));
     if (answer.csrf_key) localStorage.setItem(CSRF_KEY, answer.csrf_key);
     // The page of a snapshot has no stream, and changes only with the login.
-    if (root.dataset.page === "files") return location.reload();
+    if (root.dataset.page === "files") return document.location.reload();
     // The stream has the cookie with which it was opened.
     follow();
     if (answer.csrf_key && wanted.dialog !== "login") return await open(wanted);

@@ -584,7 +584,9 @@ async fn openapi_document_matches_the_routes() {
     let mut present = fields(&status);
     assert!(present.insert("site".into()));
     // An empty list is omitted.
-    assert!(present.insert("unreplicated".into()) && present.insert("operations".into()));
+    for list in ["unreplicated", "operations", "copies", "protected"] {
+        assert!(present.insert(list.into()));
+    }
     assert_eq!(fields(&schemas["Status"]["properties"]), present);
     assert_eq!(fields(&schemas["Member"]["properties"]), fields(&status["members"][0]));
     rig.server.shutdown().await;
