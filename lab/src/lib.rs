@@ -13,6 +13,7 @@
 //!   tables
 //! - [`sites`]: a cluster with a standby site, and its faults
 //! - [`scale`]: operations on a large database; [`soak`]: hundreds of operations on one cluster
+//! - [`tie_breaker`]: two members and an [`object_store`]
 //! - [`survival`]: causes each failure that the status claims to survive
 //! - [`dataset`]: bulk data and its checksums; [`usage`]: memory, descriptors and disk space
 //!
@@ -34,6 +35,7 @@ pub mod links;
 pub mod load;
 pub mod loopback;
 pub mod mongodb;
+pub mod object_store;
 pub mod patroni;
 pub mod plain;
 pub mod probe;
@@ -49,6 +51,7 @@ pub mod sites;
 pub mod soak;
 pub mod station;
 pub mod survival;
+pub mod tie_breaker;
 pub mod topology;
 pub mod usage;
 pub mod virtual_ip;

@@ -66,9 +66,25 @@ impl Links {
             }
             state.insert((host.to_owned(), net), link);
         }
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.switch, "nft", "-f", "-"]);
-        shell::run_with_input(&mut command, &render(&state)).map(drop)
+        self.load(&render(&state))
+    }
+
+    /// Drops all packets between the hosts of each pair, until the next change of a link.
+    pub fn separate(&self, pairs: &[(&str, &str)]) -> Result<()> {
+        let mut rules = String::new();
+        for (from, to) in pairs.iter().flat_map(|(a, b)| [(a, b), (b, a)]) {
+            writeln!(
+                rules,
+                "add rule bridge lab forward iifname \"{from}-*\" oifname \"{to}-*\" drop"
+            )?;
+        }
+        self.load(&rules)
+    }
+
+    fn load(&self, rules: &str) -> Result<()> {
+        let mut nft = Command::new("ip");
+        nft.args(["netns", "exec", &self.switch, "nft", "-f", "-"]);
+        shell::run_with_input(&mut nft, rules).map(drop)
     }
 
     /// Restores all links.

@@ -284,6 +284,11 @@ pub trait Rig {
         });
         last.collect()
     }
+    /// Why a cluster whose members are healthy would not survive a fault yet.
+    async fn unready(&self) -> Option<String> {
+        None
+    }
+
     /// Checks that all members hold the same data, if this product can.
     async fn compare(&self) -> Result<()> {
         Ok(())
@@ -373,7 +378,7 @@ async fn missing(rig: &dyn Rig) -> Option<String> {
             _ => {}
         }
     }
-    None
+    rig.unready().await
 }
 
 /// Waits until the cluster is healthy, and returns the primary.

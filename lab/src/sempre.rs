@@ -5,6 +5,7 @@ mod backups;
 mod compare;
 mod members;
 mod sites;
+mod tie_breaker;
 
 use crate::{
     client::Target,
@@ -14,6 +15,7 @@ use crate::{
         self,
         client::{Client, Request},
     },
+    object_store::ObjectStore,
     probe::TABLE,
     process::{self, Process},
     rig::{self, Base, DATABASE_PORT, REST_PORT, ROLE, Rig},
@@ -84,12 +86,15 @@ pub struct Options {
     pub zones: bool,
     /// Make the last member a witness.
     pub witness: bool,
+    /// The SeaweedFS binary, if two members are to have a bucket as their tie-breaker.
+    pub tie_breaker: Option<PathBuf>,
 }
 
 /// A running cluster. Dropping it removes all its processes and files.
 #[derive(Debug)]
 pub struct Cluster {
     // Processes must exit before their files are removed.
+    store: Option<ObjectStore>,
     base: Base,
     disks: BTreeMap<String, Disk>,
     binary: PathBuf,
@@ -129,7 +134,7 @@ impl Cluster {
         let binary = base.root.join("sempre");
         fs::copy(&options.binary, &binary)
             .with_context(|| format!("no sempre at {}", options.binary.display()))?;
-        Ok(Self { base, disks: BTreeMap::new(), binary, agents: BTreeMap::new() })
+        Ok(Self { base, store: None, disks: BTreeMap::new(), binary, agents: BTreeMap::new() })
     }
 
     async fn form(&mut self, options: &Options) -> Result<()> {
@@ -141,6 +146,9 @@ impl Cluster {
         // The clones share the machine.
         let pairs = u32::try_from(hosts.len() / 2)?.max(1);
         let primary = rig::wait_whole(self, START_DEADLINE * pairs).await?;
+        if let Some(weed) = &options.tie_breaker {
+            self.set_tie_breaker(weed).await?;
+        }
         self.admit_application(&primary, &options.settings).await
     }
 
@@ -457,6 +465,10 @@ impl Rig for Cluster {
             }
         }
         last
+    }
+
+    async fn unready(&self) -> Option<String> {
+        self.unready_tie_breaker().await
     }
 
     async fn compare(&self) -> Result<()> {

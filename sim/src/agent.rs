@@ -128,6 +128,7 @@ pub struct Agent {
     pub(crate) said: Option<Said>,
     /// The reports of the other site.
     pub inbox: crate::sites::Inbox,
+    pub(crate) claims: crate::tie_breaker::Claims,
 }
 
 impl Agent {
@@ -503,6 +504,7 @@ impl World {
         let command = Command { at_unix_ms: self.unix_ms(), change };
         let mut out = Out::new();
         self.members[m].raft.propose(Payload::Command(command), &mut out);
+        self.ambush(m);
         self.pump(m, out);
     }
 

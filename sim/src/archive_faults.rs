@@ -38,7 +38,8 @@ impl World {
                 let fits = self.members[primary].data.log.starts_with(&data.log);
                 m != primary && fits && data.present && !data.was_primary && !data.resting
             });
-        if !kept || !whole || !successor {
+        // With two members, a restore in place replaces the only other copy.
+        if !kept || !whole || !successor || self.scenario.tie_breaker && self.scenario.restores {
             return;
         }
         self.stats.count("fault: primary's disk lost");

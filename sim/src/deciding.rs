@@ -13,6 +13,7 @@ use sempre_decide::{
     LastHeartbeat, leader,
     member::{self, Step},
     repair::Turn,
+    tie_breaker::pairing,
 };
 use sempre_model::{
     Generation, Lsn, Observation, Phase,
@@ -37,6 +38,7 @@ impl World {
         let news = agent.said.as_ref() != Some(&said);
         agent.said = Some(said);
         self.keep_hold(m);
+        self.break_tie(m);
         self.next_step(m);
         self.lead(m);
         self.report_to_other_site(m);
@@ -157,6 +159,10 @@ impl World {
         if self.scenario.bug == Some(Bug::PromoteWithoutFencing) {
             proposal = self.hasty_promotion(m).or(proposal);
         }
+        if self.scenario.bug == Some(Bug::ThirdVoterWhilePaired) && self.newest().members.len() > 2
+        {
+            proposal.take_if(|it| it.rule == "keep-pairing");
+        }
         if self.makes_groups() {
             proposal = self.hasty_group(m).or(proposal);
         }
@@ -223,10 +229,16 @@ impl World {
             }
         }
         let mut next = voters.clone();
+        let is_hasty = self.scenario.bug == Some(Bug::ThirdVoterWhilePaired);
+        let names = self.voters(m);
+        let view = self.view(m, &names);
         let gone = voters.difference(&wanted).find(|n| **n != machine.node);
         if let Some(gone) = gone {
             next.remove(gone);
-        } else if let Some(new) = wanted.difference(&voters).find(|n| machine.raft.caught_up(**n)) {
+        } else if let Some(new) = wanted.difference(&voters).find(|n| {
+            machine.raft.caught_up(**n)
+                && (is_hasty || pairing::may_add_voter(&view, voters.len(), **n))
+        }) {
             next.insert(*new);
         } else {
             return;

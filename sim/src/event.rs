@@ -1,6 +1,6 @@
 //! The events and messages of the simulation.
 
-use crate::{database::Rec, raft::RaftMsg};
+use crate::{database::Rec, raft::RaftMsg, tie_breaker::TieEvent};
 use sempre_model::{Generation, NodeId, Observation, command::Change};
 use std::{cmp::Ordering, rc::Rc};
 
@@ -247,6 +247,8 @@ pub enum What {
         /** Which. */
         client: usize,
     },
+    /// An event of the tie-breaker, for this incarnation of the agent.
+    Tie(u64, TieEvent),
     /// A fault begins.
     Fault,
     /// A fault ends.
@@ -277,6 +279,12 @@ pub enum Mend {
     Silence,
     /// The agent of a planned stop exits (the second half of a fault).
     AgentExits,
+    /// The agent crashes in a step of a claim.
+    CrashAgent,
+    /// The member is cut off during a proposal.
+    CutOff,
+    /// An operator sets the length of the lease, ms.
+    SetLease(u64),
     /// Maintenance mode ends.
     EndMaintenance,
     /// Packet loss, delay and duplication end.
@@ -334,6 +342,7 @@ impl Event {
             What::Beat { .. }
             | What::RaftTick { .. }
             | What::Apply { .. }
+            | What::Tie(_, TieEvent::Answer(..) | TieEvent::Write(_))
             | What::Written { .. }
             | What::Step { .. }
             | What::FenceArchive { .. }

@@ -30,6 +30,10 @@ impl World {
             self.request_operation(m);
             return;
         }
+        if self.scenario.tie_breaker && self.rng.chance(450) {
+            self.tie_fault(m);
+            return;
+        }
         if self.has_sites() {
             self.site_fault(m);
             return;

@@ -13,6 +13,7 @@
 //! | [`group`] | Galera and Group Replication | servers detect changes late, and stopping agents record nothing |
 //! | [`replica_set`] | MongoDB, in a simulation of its own | the oplog can be truncated up to the commit point at any time |
 //! | [`sites`] | a pair of sites | operators give up a site that is only cut off, and faults follow the steps of a change |
+//! | [`tie_breaker`] | the store of the claims | requests and answers are lost, repeated, and late by seconds |
 //! | [`archive`] | a repository and its archiver | the archiver outlives its agent and runs as long as it can |
 //! | [`outsiders`] | clones, replaced members and outside replicas | they reach every member and never stop |
 //! | [`net`] | two networks | each direction of each path is cut, delayed or duplicated independently |
@@ -64,8 +65,11 @@ pub mod sites;
 pub mod stats;
 pub mod steps;
 mod threads;
+pub mod tie_breaker;
 pub mod trace;
 pub mod world;
 
-pub use run::{Outcome, run, run_many, run_operations, run_scenario, run_sites, run_these};
+pub use run::{
+    Outcome, run, run_many, run_operations, run_scenario, run_sites, run_these, run_tie_breaker,
+};
 pub use scenario::{Bug, Scenario};

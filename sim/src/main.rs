@@ -4,7 +4,7 @@ use clap::Parser;
 use sempre_decide::{group, leader, member};
 use sempre_sim::{
     Bug, Outcome, Scenario, record, replica_set, run_operations, run_scenario, run_sites,
-    run_these, sites, stats::Stats,
+    run_these, run_tie_breaker, sites, stats::Stats, tie_breaker,
 };
 use std::{process::ExitCode, time::Instant};
 
@@ -47,9 +47,16 @@ struct Args {
     /// Request any long operation at any moment, in clusters, groups and pairs of sites.
     #[arg(long, conflicts_with_all = ["raft", "groups", "replica_sets", "sites", "bug"])]
     operations: bool,
+    /// Simulate only two voters with a tie-breaker.
+    #[arg(long, conflicts_with_all = ["raft", "groups", "replica_sets", "sites", "operations"])]
+    tie_breaker: bool,
 }
 
 impl Args {
+    fn has_tie_breaker(&self) -> bool {
+        self.tie_breaker || self.bug.is_some_and(|bug| Bug::OF_TIE_BREAKER.contains(&bug))
+    }
+
     fn has_sites(&self) -> bool {
         self.sites || self.bug.is_some_and(Bug::is_of_sites)
     }
@@ -58,6 +65,7 @@ impl Args {
         match self.has_sites() {
             true => Scenario::with_sites(seed, self.bug),
             false if self.operations => Scenario::with_operations(seed),
+            false if self.has_tie_breaker() => Scenario::with_tie_breaker(seed, self.bug),
             false => Scenario::new(seed, self.bug),
         }
     }
@@ -134,6 +142,11 @@ fn many(args: &Args) -> ExitCode {
         false if args.operations => {
             run_operations(args.from..args.from + args.seeds, threads, |o| done(o.into()));
         }
+        false if args.has_tie_breaker() => {
+            run_tie_breaker(args.from..args.from + args.seeds, threads, args.bug, |o| {
+                done(o.into())
+            });
+        }
         false if args.has_sites() => {
             run_sites(args.from..args.from + args.seeds, threads, args.bug, |o| done(o.into()));
         }
@@ -151,6 +164,7 @@ fn many(args: &Args) -> ExitCode {
             wanted.filter(|it| !stats.counts.contains_key(it)).map(str::to_owned).collect()
         }
         false if args.has_sites() => sites::unreached(&stats),
+        false if args.has_tie_breaker() => tie_breaker::unreached(&stats),
         false => unreached(&stats, args.groups),
     };
     if args.seeds >= 500 && !unreached.is_empty() && failed.is_empty() {
@@ -189,6 +203,7 @@ fn show_failure(args: &Args, seen: &Seen, lines: bool) {
         false if args.replica_sets => " --replica-sets",
         false if args.has_sites() => " --sites",
         false if args.operations => " --operations",
+        false if args.has_tie_breaker() => " --tie-breaker",
         false => "",
     };
     println!("replay: cd sim && cargo run --release --{kind} --seed {seed} --trace");

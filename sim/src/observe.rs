@@ -242,7 +242,7 @@ impl World {
             )
         });
         let noticed = self.now.saturating_sub(machine.disk.since) >= PROBE_US;
-        Observation {
+        let own = Observation {
             incarnation: agent.life,
             seq: agent.seq,
             record_version: agent.record.version,
@@ -271,6 +271,7 @@ impl World {
             conversion: machine.data.conversion.clone(),
             site: agent.inbox.contact(now),
             ..Observation::empty(self.names[m].clone(), machine.node)
-        }
+        };
+        self.with_tie_report(m, own)
     }
 }

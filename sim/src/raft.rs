@@ -197,6 +197,17 @@ impl Raft {
         true
     }
 
+    /// Becomes the only voter, in a term in which the other voter cannot be elected.
+    pub fn continue_alone(&mut self, command: Command, now: Micros, out: &mut Out) {
+        self.term += 1;
+        self.voted = Some(self.id);
+        self.votes = BTreeSet::from([self.id]);
+        for payload in [Payload::Voters(self.votes.clone()), Payload::Command(command)] {
+            self.log.push(Entry { term: self.term, payload: Rc::new(payload) });
+        }
+        self.count_votes(now, out);
+    }
+
     /// Handles a timeout.
     pub fn tick(&mut self, now: Micros, rng: &mut Rng, out: &mut Out) {
         if now < self.deadline {

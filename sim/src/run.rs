@@ -90,6 +90,21 @@ pub fn run_sites(
     run_all(seeds, threads, |seed| run_scenario(Scenario::with_sites(seed, bug), false), done);
 }
 
+/// Like [`run_these`], with two voters and a tie-breaker.
+pub fn run_tie_breaker(
+    seeds: impl Iterator<Item = u64> + Send,
+    threads: usize,
+    bug: Option<Bug>,
+    done: impl FnMut(Outcome) -> bool,
+) {
+    run_all(
+        seeds,
+        threads,
+        |seed| run_scenario(Scenario::with_tie_breaker(seed, bug), false),
+        done,
+    );
+}
+
 /// Like [`run_these`], with requests for all long operations.
 pub fn run_operations(
     seeds: impl Iterator<Item = u64> + Send,

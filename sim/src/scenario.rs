@@ -83,9 +83,34 @@ pub enum Bug {
     KeepOldSiteServing,
     /// A site ignores a later epoch.
     NeverYield,
+    /// The winner of the tie-breaker discards the entries that it does not know to be committed.
+    WinnerDropsLogTail,
+    /// The winner does not wait for the end of its own grant.
+    WinnerForgetsGrant,
+    /// Two voters are paired while a lease lasts that only one of them granted.
+    PairDuringLease,
+    /// A member claims only the pairing that it has applied.
+    ClaimOnlyApplied,
+    /// A member claims only the last pairing in its log.
+    ClaimOnlyNewest,
+    /// A third voter is added while the other two are paired.
+    ThirdVoterWhilePaired,
+    /// The store loses claims.
+    ClaimVanishes,
 }
 
 impl Bug {
+    /// The bugs that need a tie-breaker.
+    pub const OF_TIE_BREAKER: [Bug; 7] = [
+        Bug::ThirdVoterWhilePaired,
+        Bug::WinnerDropsLogTail,
+        Bug::WinnerForgetsGrant,
+        Bug::PairDuringLease,
+        Bug::ClaimOnlyApplied,
+        Bug::ClaimOnlyNewest,
+        Bug::ClaimVanishes,
+    ];
+
     /// Whether the bug needs a pair of sites.
     pub fn is_of_sites(self) -> bool {
         matches!(
@@ -151,6 +176,8 @@ pub struct Scenario {
     pub group: Option<Make>,
     /// The second site, if there is one.
     pub sites: Option<crate::sites::Shape>,
+    /// The first two members have a tie-breaker.
+    pub tie_breaker: bool,
     /// The injected bug.
     pub bug: Option<Bug>,
 }
@@ -158,6 +185,14 @@ pub struct Scenario {
 impl Scenario {
     /// Derives the parameters from a seed.
     pub fn new(seed: u64, bug: Option<Bug>) -> Self {
+        let usual = Self::with_standbys(seed, bug);
+        match bug.map_or(Self::has_group(seed), Bug::is_of_groups) {
+            true => usual.with_group(),
+            false => usual,
+        }
+    }
+
+    pub(crate) fn with_standbys(seed: u64, bug: Option<Bug>) -> Self {
         let mut rng = Rng::new(seed.wrapping_mul(31) ^ 0xA11CE);
         let kind = if rng.chance(120) && bug.is_none() { Kind::Calm } else { Kind::Storm };
         let members = [3, 3, 3, 4, 5, 5, 6, 7][rng.index(8)];
@@ -216,7 +251,8 @@ impl Scenario {
         let rollbacks = bug.map_or(seed % 20 == ROLLBACK_SEEDS[1], needs_rollback)
             && kind == Kind::Storm
             && !archive;
-        let usual = Self {
+        Self {
+            tie_breaker: false,
             rollbacks,
             operations: false,
             compares: rollbacks || bug.is_none() && ROLLBACK_SEEDS.contains(&(seed % 20)),
@@ -243,10 +279,6 @@ impl Scenario {
             group: None,
             sites: None,
             bug,
-        };
-        match bug.map_or(Self::has_group(seed), Bug::is_of_groups) {
-            true => usual.with_group(),
-            false => usual,
         }
     }
 

@@ -61,6 +61,7 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
         disks: false,
         zones: false,
         witness: false,
+        tie_breaker: None,
     };
     scope::run(async { measure(&Cluster::start(&options).await?, arguments).await })?;
     Ok(true)

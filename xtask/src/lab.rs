@@ -43,6 +43,9 @@ pub struct Arguments {
     /// Number of members
     #[arg(long, default_value_t = 3)]
     pub members: usize,
+    /// Use two members, and a bucket as their tie-breaker
+    #[arg(long, conflicts_with_all = ["members", "make", "topology"])]
+    pub tie_breaker: bool,
     /// Number of concurrent writers
     #[arg(long, default_value_t = 4)]
     pub writers: usize,
@@ -178,6 +181,7 @@ pub fn sempre_options(
         disks: false,
         zones: false,
         witness: false,
+        tie_breaker: None,
     })
 }
 
@@ -279,6 +283,11 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
     }
     let faults = parse(&arguments.faults, arguments.engine)?;
     let start = match arguments.make {
+        Make::Sempre if arguments.tie_breaker => Start::Sempre(crate::tie_breaker::options(
+            arguments.engine,
+            arguments.binary.clone(),
+            &arguments.settings,
+        )?),
         Make::Sempre => sempre(
             arguments.engine,
             arguments.topology,
@@ -397,6 +406,9 @@ fn replay(arguments: &Arguments, fault: Fault) -> String {
     }
     if let Some(binary) = &arguments.binary {
         command += &format!(" --binary {}", binary.display());
+    }
+    if arguments.tie_breaker {
+        command += " --tie-breaker";
     }
     if arguments.members != 3 {
         command += &format!(" --members {}", arguments.members);

@@ -17,6 +17,7 @@ mod sim;
 mod sites;
 mod soak;
 mod survival;
+mod tie_breaker;
 mod tiers;
 mod virtual_ip;
 
@@ -44,6 +45,8 @@ enum Task {
     Soak(soak::Arguments),
     /// Cause each failure that the status claims to survive (needs root)
     Survival(survival::Arguments),
+    /// Cut the links between two members and their tie-breaker (needs root)
+    TieBreaker(tie_breaker::Arguments),
     /// Compare a site switchover with that of Patroni's standby clusters (needs root)
     BenchSites(sites::bench::Arguments),
     /// Compare the write stalls of two sempre binaries under the lab's faults (needs root)
@@ -78,6 +81,7 @@ fn main() -> ExitCode {
         Task::Lab(arguments) => lab::main(&arguments),
         Task::Sites(arguments) => sites::main(&arguments),
         Task::Scale(arguments) => scale::main(&arguments),
+        Task::TieBreaker(arguments) => tie_breaker::main(&arguments),
         Task::Soak(arguments) => soak::main(&arguments),
         Task::Survival(arguments) => survival::main(&arguments),
         Task::BenchSites(arguments) => sites::bench::main(&arguments),

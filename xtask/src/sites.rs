@@ -58,6 +58,7 @@ impl Sempre {
             disks: false,
             zones: false,
             witness: false,
+            tie_breaker: None,
         })
     }
 }

@@ -40,6 +40,9 @@ pub struct Arguments {
     /// Run a pair of sites with a shared repository
     #[arg(long)]
     sites: bool,
+    /// Use two members, and a bucket as their tie-breaker
+    #[arg(long, conflicts_with = "sites")]
+    tie_breaker: bool,
     /// Upgrade PostgreSQL to the binaries in this directory in one of the first rounds
     #[arg(long, value_name = "DIR")]
     upgrade_to: Option<String>,
@@ -56,12 +59,13 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
     let mut clusters = CLUSTERS.to_vec();
     clusters.retain(|(engine, topology, _)| {
         arguments.engine.is_none_or(|wanted| wanted == *engine)
-            && !(arguments.sites && (*engine == Engine::Mongodb || *topology == Topology::Group))
+            && !((arguments.sites || arguments.tie_breaker)
+                && (*engine == Engine::Mongodb || *topology == Topology::Group))
             && arguments.topology.is_none_or(|wanted| wanted == *topology)
     });
     ensure!(
         !clusters.is_empty(),
-        "only MariaDB and MySQL have groups, and only standbys have pairs of sites"
+        "only MariaDB and MySQL have groups, and only standbys have pairs of sites or a tie-breaker"
     );
     scope::run(async {
         let mut all_passed = true;
@@ -72,6 +76,7 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
                 "--engine {} --topology {name} --seed {seed} --rounds {rounds}",
                 engine.name()
             );
+            options.extend(arguments.tie_breaker.then_some(" --tie-breaker"));
             options.extend(arguments.sites.then_some(" --sites"));
             options.extend(arguments.upgrade_to.iter().map(|dir| format!(" --upgrade-to {dir}")));
             println!("==== {options}");
@@ -95,7 +100,10 @@ async fn run(
     rounds: u32,
 ) -> Result<()> {
     let (binary, settings) = (arguments.binary.clone(), &arguments.settings);
-    let options = lab::sempre_options(engine, topology, binary, settings, 3)?;
+    let options = match arguments.tie_breaker {
+        true => crate::tie_breaker::options(engine, binary, settings)?,
+        false => lab::sempre_options(engine, topology, binary, settings, 3)?,
+    };
     let acceptance = lab::acceptance(engine, topology, settings);
     let upgrade_to = arguments.upgrade_to.as_deref().filter(|_| engine == Engine::Postgresql);
     let plan = soak::Plan { seed, rounds, upgrade_to };

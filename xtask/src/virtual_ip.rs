@@ -37,6 +37,7 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
         disks: false,
         zones: false,
         witness: false,
+        tie_breaker: None,
     };
     scope::run(async {
         let runs = arguments.runs;

@@ -213,7 +213,8 @@ impl ControlLoop {
                     }
                 }
                 Ok(()) = standing.changed() => {
-                    self.state.standing = standing.borrow_and_update().clone();
+                    let status = standing.borrow_and_update().clone();
+                    self.handle_raft_status(status);
                 }
                 Ok(()) = guard.changed() => {
                     let status = guard.borrow_and_update().clone();
@@ -343,6 +344,10 @@ impl ControlLoop {
                 // A failover may be waiting for the fence of a repository.
                 self.state_changed |= view.fenced != self.state.backups.fenced;
                 self.state.backups = *view;
+            }
+            Event::TieBreaker(report) => {
+                self.state.tie_breaker.report = *report;
+                self.state_changed = true;
             }
             Event::Busy(busy) => self.state.busy = busy,
             Event::VirtualIps(reports) => {

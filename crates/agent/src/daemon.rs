@@ -25,6 +25,7 @@ use crate::{
     },
     service::{ConfigFile, PeerHandler, Reloader, Service},
     state::State,
+    tie_breaker::TieBreaker,
     webhooks::Notifier,
 };
 use anyhow::{Context, Result, bail};
@@ -88,15 +89,18 @@ pub async fn run(
     let repositories =
         RepositoryAccess { me: config.name.clone(), tls: dir.tls(), server: Arc::new(served) };
 
-    send_claims(&identity, member_identity.node, Arc::default);
+    send_claims(&identity, member_identity.node, Default::default);
     let transport = Arc::new(PeerTransport { peers: peers.clone(), nodes: RwLock::default() });
     let consensus =
         store::open_store(&config, &dir, &mut member_identity, &peers, &transport).await?;
     let record = consensus.record().borrow().clone();
     transport.set_nodes(&record);
     peers.set_members(record.members_of_all_sites());
-    let latest = consensus.record();
-    send_claims(&identity, member_identity.node, move || latest.borrow().clone());
+    let (latest, raft, node) = (consensus.record(), consensus.standing(), member_identity.node);
+    send_claims(&identity, node, move || {
+        let is_only_voter = raft.borrow().voters.iter().eq([&node]);
+        (latest.borrow().clone(), is_only_voter)
+    });
     let admission = Arc::new(Admission::new(config.name.clone(), peers.clone(), consensus.clone()));
     let handler = Arc::new(PeerHandler {
         admission: admission.clone(),
@@ -174,6 +178,7 @@ pub async fn run(
         )),
         virtual_ips,
         audit: crate::service::AuditStore::open(host.clone()),
+        tie_breaker: TieBreaker::new(consensus.clone(), snapshot.clone()),
         usage: Default::default(),
         undo: Default::default(),
         database_certificate: Default::default(),
@@ -391,6 +396,7 @@ fn start_tasks(
     tasks.spawn(service.audit.clone().store());
     tasks.spawn(service.audit.clone().exchange());
     tasks.spawn(service.clone().sample_usage());
+    tasks.spawn(service.tie_breaker.clone().run(events.clone()));
     tasks.spawn(service.clone().follow_rotations());
     tasks.spawn(service.clone().report_starts());
     tasks.spawn(service.clone().expire_rolling_restarts());

@@ -35,6 +35,8 @@ pub enum Event {
     OtherMachines(Vec<Warning>),
     /// The sessions that cannot migrate, or the database's certificate, have changed.
     Sessions(Box<crate::state::SessionFindings>),
+    /// The state of this member's requests to the tie-breaker.
+    TieBreaker(Box<sempre_model::tie_breaker::TieReport>),
     /// A planned stop begins.
     Stopping(Stopping),
     /// An attempt to begin or end the hold of the lease ended.

@@ -27,14 +27,17 @@ pub const INQUIRE: &str = "identity/inquire";
 /// Identifies this process. It is never stored, so a copy of the machine has another.
 pub static RUN: LazyLock<u64> = LazyLock::new(rand::random);
 
-/// Adds this agent's claim to all of its peer calls. `record` returns its cluster state.
+/// Adds this agent's claim to all of its peer calls. `current` returns its cluster state, and
+/// whether it is the only voter.
 pub fn send_claims(
     identity: &Identity,
     node: NodeId,
-    record: impl Fn() -> Arc<ClusterState> + Send + Sync + 'static,
+    current: impl Fn() -> (Arc<ClusterState>, bool) + Send + Sync + 'static,
 ) {
     let name = identity.member().clone();
     identity.set_claim(Box::new(move || {
-        serde_json::to_vec(&Claim::new(&record(), &name, node, *RUN)).unwrap_or_default()
+        let (state, is_only_voter) = current();
+        serde_json::to_vec(&Claim { is_only_voter, ..Claim::new(&state, &name, node, *RUN) })
+            .unwrap_or_default()
     }));
 }

@@ -21,6 +21,7 @@
 //! | `monitor` | tasks that watch the database and its disk |
 //! | [`routing`] | the routing table, and the lookups that routers need |
 //! | [`backups`] | backup workers and backup requests |
+//! | `tie_breaker` | the claims by which one of two voters continues alone |
 //! | `virtual_ip` | the placement, leases and holding of virtual IPs |
 //! | `compare` | the comparison of the members' data |
 //! | [`drill`] | restore drills of the database, which run outside the daemon |
@@ -46,5 +47,6 @@ mod secrets;
 mod service;
 pub mod setup;
 mod state;
+mod tie_breaker;
 mod virtual_ip;
 mod webhooks;

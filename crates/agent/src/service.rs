@@ -15,6 +15,7 @@ mod sessions;
 mod site;
 mod site_archive;
 mod site_fence;
+mod tie_breaker;
 mod undo;
 mod unreplicated;
 mod upgrade;
@@ -89,6 +90,7 @@ pub struct Service {
     pub plan_reports: PlanReportStore,
     pub upgrade_checks: Arc<UpgradeChecks>,
     pub virtual_ips: Arc<crate::virtual_ip::VirtualIps>,
+    pub tie_breaker: Arc<crate::tie_breaker::TieBreaker>,
     pub audit: Arc<AuditStore>,
     pub usage: watch::Sender<Vec<sempre_api::usage::Sample>>,
     pub undo: undo::UndoJobs,
@@ -227,7 +229,14 @@ impl Service {
         let votes = snapshot.record.member(&name).is_some_and(|m| voters.contains(&m.node));
         if !force && votes && voters.len() == 2 {
             let why = "the cluster has two voters, and the remaining one would have no majority";
-            let next = "Join another member or a witness first. To keep a single member, stop both, and run `sempre recover` on the primary.";
+            let next = match snapshot.record.tie_breaker.place {
+                Some(_) => {
+                    "Stop that member first. The other then becomes the only voter, and can remove it."
+                }
+                None => {
+                    "Join another member or a witness first. To keep a single member, stop both, and run `sempre recover` on the primary."
+                }
+            };
             return Err(codes::BREAKS_MAJORITY.error(what, why).next(next));
         }
         let change = Change::RemoveMember { name: name.clone(), force };
@@ -360,6 +369,7 @@ impl Backend for Service {
 
     async fn act(&self, action: Action) -> Result<Done, ActionError> {
         validate::check_action(self.driver, &action)?;
+        self.claim_for(&action).await;
         match action {
             Action::Switchover { to, at_unix_ms } => {
                 self.switchover(Switchover::new(to, at_unix_ms)).await
@@ -390,6 +400,7 @@ impl Backend for Service {
             Action::Maintenance { on: true, .. } => self.begin_maintenance().await,
             Action::Maintenance { on: false, force } => self.end_maintenance(force).await,
             Action::Webhook(request) => self.webhook(request).await,
+            Action::TieBreaker(request) => self.change_tie_breaker(request).await,
             Action::Reload => self.reload().await,
             Action::Reinit { member, from_backup } => {
                 let what = format!("{member} was not reinitialised");

@@ -12,6 +12,7 @@ mod replay_delay;
 mod replica_set;
 mod reports;
 pub mod site;
+mod tie_breaker;
 mod views;
 
 pub use reports::{BackupView, Report, WarmUpStatus};
@@ -152,6 +153,7 @@ pub struct State {
     pub virtual_ips: sempre_model::virtual_ip::AddressReports,
     /// The messages of the other site.
     pub site: site::SiteMessages,
+    pub tie_breaker: tie_breaker::TieState,
     phase_key: PhaseKey,
 }
 
@@ -233,6 +235,7 @@ impl State {
             observed_at: 0,
             virtual_ips: BTreeMap::new(),
             site: Default::default(),
+            tie_breaker: Default::default(),
             phase_key: key(&record),
             record,
         }
@@ -538,6 +541,7 @@ impl State {
             busy: self.busy.clone(),
             notes: self.all_notes(),
             warnings: self.warnings(now),
+            tie_breaker: None,
             sessions: self.sessions.report.clone(),
             virtual_ips: self.virtual_ips.clone(),
             site: self.record.pair().and_then(|_| self.site.contact(now)).map(Box::new),

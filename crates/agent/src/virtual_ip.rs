@@ -34,7 +34,8 @@ const TICK: Duration = Duration::from_millis(50);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens the routing ports on an address. Returns the tasks that accept clients.
-pub type OpenPorts = Box<dyn Fn(IpAddr) -> Result<Vec<AbortHandle>, String> + Send + Sync>;
+pub type OpenPorts =
+    Box<dyn Fn(IpAddr) -> Result<Vec<sempre_route::VirtualListener>, String> + Send + Sync>;
 
 /// The state that the tasks of all addresses share.
 pub struct VirtualIps {

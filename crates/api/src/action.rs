@@ -103,6 +103,8 @@ pub enum Action {
     Operation(crate::operations::OperationRequest),
     /// Adds or removes a named token.
     Access(crate::access::AccessRequest),
+    /// Sets, tests or removes the tie-breaker.
+    TieBreaker(crate::tie_breaker::TieBreakerRequest),
     /// Creates an application's account, or performs a step of a failover drill.
     Application(crate::application::ApplicationRequest),
     /// Starts or cancels a search for mistakes, or the restore of a table.
@@ -334,6 +336,7 @@ impl Action {
             }
             Action::Rotate(body) => ("POST", "/v1/rotate", json!(body)),
             Action::Operation(request) => ("POST", "/v1/operations", json!(request)),
+            Action::TieBreaker(request) => ("POST", "/v1/tie-breaker", json!(request)),
             Action::Access(request) => ("POST", "/v1/access", json!(request)),
             Action::Application(request) => ("POST", "/v1/applications", json!(request)),
             Action::Undo(request) => ("POST", "/v1/undo", json!(request)),
@@ -411,6 +414,7 @@ impl Action {
             }
             "webhooks" => Action::Webhook(read(name, body)?),
             "operations" => Action::Operation(read(name, body)?),
+            "tie-breaker" => Action::TieBreaker(read(name, body)?),
             "access" => Action::Access(read(name, body)?),
             "applications" => Action::Application(read(name, body)?),
             "undo" => Action::Undo(read(name, body)?),

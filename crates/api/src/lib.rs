@@ -35,6 +35,7 @@ pub mod rotation;
 pub mod site;
 pub mod snapshot;
 pub mod status;
+pub mod tie_breaker;
 pub mod undo;
 pub mod units;
 pub mod upgrade;

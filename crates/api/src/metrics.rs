@@ -307,6 +307,15 @@ fn cluster(snapshot: &Snapshot, status: &Status, page: &mut Page) {
         flag(status.raft.quorum),
     );
     page.gauge("sempre_raft_voters", "Number of Raft voters.", status.raft.voters);
+    if let Some(tie_breaker) = &status.tie_breaker {
+        use crate::tie_breaker::TieBreakerState::{Ready, Unused};
+        let help = "Whether either of two voters can claim the tie-breaker. It is also 1 while the tie-breaker is not in use.";
+        page.gauge(
+            "sempre_tie_breaker_ready",
+            help,
+            u8::from(matches!(tie_breaker.state, Ready | Unused)),
+        );
+    }
 
     page.head(
         "sempre_failovers_total",

@@ -49,6 +49,7 @@ pub use manifest::{
     Backup, Block, Entry, EntryContent, PART_BYTES, PackRef, Part, Segment, Stamp, Stats,
 };
 pub use mass_deletion::{mass_deletion_alarm, mass_expiry_refusal, mass_trim_refusal};
+pub use names::TIE_BREAKER;
 pub use progress::{Progress, Snapshot};
 pub use protection::Protection;
 pub use repository::{Identity, Repository};

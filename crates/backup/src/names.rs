@@ -16,6 +16,8 @@ pub(crate) const SEGMENTS: &str = "segments/";
 pub(crate) const PACKS: &str = "packs/";
 /// Fences. Archivers of a generation below a fence acknowledge nothing.
 pub(crate) const FENCES: &str = "fences/";
+/// The prefix of the tie-breaker's objects, which are never copied or pruned.
+pub const TIE_BREAKER: &str = "tie/";
 /// Flags that are set on backups after publication.
 pub(crate) const MARKS: &str = "marks/";
 pub(crate) const FORGOTTEN: &str = "forgotten";

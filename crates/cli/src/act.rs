@@ -53,6 +53,7 @@ pub async fn run(global: &GlobalOptions, task: Task) -> Result<(), Fail> {
             change::ask_and_wait(global, &client, &before, action, &format!("failover to {to}"))
                 .await
         }
+        Task::TieBreaker { task } => simple(global, &client, task.into()).await,
         Task::Pause => simple(global, &client, Action::Pause).await,
         Task::Resume => simple(global, &client, Action::Resume).await,
         Task::Maintenance { mode, force } => {

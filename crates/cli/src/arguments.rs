@@ -14,6 +14,7 @@ mod repository;
 mod restore;
 mod route;
 pub mod setup;
+mod tie_breaker;
 mod undo;
 mod webhook;
 
@@ -25,6 +26,7 @@ pub use repository::{BucketOptions, CredentialOptions, Location};
 pub use restore::{FromBackup, RestoreArgs, TargetArgs};
 pub use route::{RouteArgs, RoutePool, RouteSplit, RouteStyle, RouteTask};
 pub use setup::{NewDatabase, SetupArgs};
+pub use tie_breaker::TieBreakerTask;
 pub use undo::{ExtractArgs, FindArgs};
 pub use webhook::WebhookTask;
 
@@ -186,6 +188,11 @@ pub enum Task {
         /// With `off`: do not wait for the primary's agent, because its host is down
         #[arg(long)]
         force: bool,
+    },
+    /// Let a repository decide which of two members continues after a failure
+    TieBreaker {
+        #[command(subcommand)]
+        task: TieBreakerTask,
     },
     /// Restart the database of a member, or of all members in turn
     Restart {
@@ -481,6 +488,9 @@ pub struct DemoArgs {
     /// Number of members of each site
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7))]
     pub members: u8,
+    /// With --members 2: make a directory the tie-breaker
+    #[arg(long, conflicts_with = "sites")]
+    pub tie_breaker: bool,
     /// Number of sites: 1, or 2 for a primary site `east` and a standby site `west`
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=2))]
     pub sites: u8,

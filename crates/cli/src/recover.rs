@@ -17,10 +17,10 @@ pub fn run(global: &GlobalOptions, yes: bool) -> Result<(), Fail> {
     privileges::become_member(&config)?;
     refuse_running(global, &config)?;
     let failed = |error: anyhow::Error| Fail::agent("the cluster was not re-formed", &error);
-    let seen = preview(&config).map_err(failed)?;
+    let seen = connect::block_on(async { preview(&config).await.map_err(failed) })?;
     eprint!("{}", describe(&config.name, &seen));
     terminal::confirm(yes, &format!("Re-form the cluster from {} alone?", config.name))?;
-    let generation = connect::block_on(async { recover(&config).await.map_err(failed) })?;
+    let generation = connect::block_on(async { recover(&config, &seen).await.map_err(failed) })?;
     if global.json {
         show::print_json(&json!({
             "generation": generation, "member": config.name, "dropped": seen.dropped,

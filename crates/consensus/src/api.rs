@@ -4,7 +4,7 @@ use crate::error::{
     FormError, MembershipError, ProposeError, ServeError, StoreError, TransportError,
 };
 use async_trait::async_trait;
-use sempre_model::{ClusterState, Command, Generation, NodeId};
+use sempre_model::{ClusterState, Command, Generation, NodeId, tie_breaker::LogTail};
 use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
@@ -138,6 +138,15 @@ pub trait Consensus: Send + Sync {
 
     /// Removes a learner. Leader only.
     async fn remove_learner(&self, node: NodeId) -> Result<(), MembershipError>;
+
+    /// The end of this node's log, if it can be read.
+    async fn log_tail(&self) -> Option<LogTail>;
+
+    /// Makes this node the only voter without a majority, and commits its whole log and `command`.
+    /// The other nodes become learners. Returns false if the log no longer ends with `tail`.
+    ///
+    /// This is safe only for the winner of all the claims that `tail` requires.
+    async fn continue_alone(&self, tail: &LogTail, command: Command) -> bool;
 
     /// Handles a call from another member's [`Transport`].
     async fn serve(&self, kind: CallKind, body: &[u8]) -> Result<Vec<u8>, ServeError>;

@@ -31,6 +31,7 @@
 //! [`Command`]: sempre_model::Command
 //! [`ClusterState`]: sempre_model::ClusterState
 
+mod alone;
 mod api;
 mod blocking;
 mod check;

@@ -66,6 +66,11 @@ impl Machine {
         self.applied.subscribe()
     }
 
+    /// A copy of the applied state.
+    pub fn to_snapshot(&self) -> StoredSnapshot {
+        StoredSnapshot::from(&*self.state())
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -142,7 +147,7 @@ fn bad_snapshot(verb: ErrorVerb) -> impl Fn(String) -> RaftStorageError {
 
 impl RaftSnapshotBuilder<Types> for Machine {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, RaftStorageError> {
-        let snapshot = StoredSnapshot::from(&*self.state());
+        let snapshot = self.to_snapshot();
         let encoded = to_raft(&snapshot).map_err(bad_snapshot(ErrorVerb::Write))?;
         off_thread(&self.store, ErrorSubject::Snapshot(None), ErrorVerb::Write, move |store| {
             store.write_snapshot(&snapshot)

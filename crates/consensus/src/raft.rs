@@ -1,6 +1,7 @@
 //! [`RaftConsensus`], the implementation of [`Consensus`] with embedded Raft.
 
 use crate::{
+    alone::Takeover,
     api::{CallKind, Consensus, RaftStatus, Transport},
     blocking::off_thread,
     check,
@@ -14,7 +15,9 @@ use crate::{
 };
 use async_trait::async_trait;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, InitializeError, RaftError};
-use sempre_model::{ClusterState, Command, Generation, NodeId, Rejected, command::Refusal};
+use sempre_model::{
+    ClusterState, Command, Generation, NodeId, Rejected, command::Refusal, tie_breaker::LogTail,
+};
 use std::{
     collections::BTreeSet,
     sync::{Arc, atomic::Ordering},
@@ -231,6 +234,14 @@ impl Consensus for RaftConsensus {
 
     async fn remove_learner(&self, node: NodeId) -> Result<(), MembershipError> {
         self.forget_learner(node).await
+    }
+
+    async fn log_tail(&self) -> Option<LogTail> {
+        self.running.log_tail().await
+    }
+
+    async fn continue_alone(&self, tail: &LogTail, command: Command) -> bool {
+        self.running.take_over(Takeover { last: tail.last, command }).await
     }
 
     async fn serve(&self, kind: CallKind, body: &[u8]) -> Result<Vec<u8>, ServeError> {

@@ -5,6 +5,7 @@
 //! the same term.
 
 use crate::{
+    alone::{self, Takeover},
     api::{RaftStatus, Transport},
     blocking::off_thread,
     config::ConsensusConfig,
@@ -17,7 +18,7 @@ use crate::{
     types::{Raft, Types},
 };
 use openraft::{AsyncRuntime, LogId, RaftTypeConfig};
-use sempre_model::NodeId;
+use sempre_model::{NodeId, tie_breaker::LogTail};
 use std::{
     sync::{
         Arc,
@@ -26,13 +27,16 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::watch,
+    sync::{mpsc, oneshot, watch},
     time::{Instant, timeout_at},
 };
 
 /// The number of elections started in place of a candidate that cannot win: one to learn its term,
 /// one to win, and one for a lost call.
 const CAMPAIGN_ATTEMPTS: u32 = 3;
+
+/// A takeover for the supervisor, and the channel on which it says whether it was written.
+type TakeoverRequest = (Takeover, oneshot::Sender<bool>);
 
 /// The current Raft instance, and the parts from which the next one is created.
 pub(crate) struct Running {
@@ -51,6 +55,7 @@ pub(crate) struct Running {
     /// The vote by which an earlier process led. The store may have gone back to a snapshot since,
     /// and a leader of the same term would write other entries under the IDs that it has forgotten.
     resigned: Option<crate::format::StoredVote>,
+    takeovers: mpsc::Sender<TakeoverRequest>,
 }
 
 /// The published Raft instance.
@@ -109,7 +114,9 @@ impl Running {
         let vote = off_thread(move || stored.vote()).await.map_err(|error| error.to_string())?;
         let resigned =
             vote.map_err(|error| error.to_string())?.filter(|vote| vote.node == config.node);
+        let (takeovers, requests) = mpsc::channel(1);
         let running = Arc::new(Self {
+            takeovers,
             resigned,
             config,
             transport,
@@ -127,7 +134,7 @@ impl Running {
         running.now.send_replace(Now { made: 1, raft: Some(raft), resumed });
         let supervisor = running.clone();
         let task = <Types as RaftTypeConfig>::AsyncRuntime::spawn(async move {
-            supervisor.supervise(config).await;
+            supervisor.supervise(config, requests).await;
         });
         Ok((running, task))
     }
@@ -236,7 +243,11 @@ impl Running {
     }
 
     /// Publishes the status and applies changes of the timeouts, until Raft stops.
-    async fn supervise(&self, made_with: ConsensusConfig) {
+    async fn supervise(
+        &self,
+        made_with: ConsensusConfig,
+        mut takeovers: mpsc::Receiver<TakeoverRequest>,
+    ) {
         let mut record = self.machine.record();
         let mut in_force = made_with;
         let mut metrics = self.current().await.raft.metrics();
@@ -258,9 +269,17 @@ impl Running {
                         changed
                     });
                 }
+                Some((takeover, reply)) = takeovers.recv() => {
+                    match self.replace(&in_force, Some(takeover)).await {
+                        Ok(is_written) => drop(reply.send(is_written)),
+                        Err(why) => return self.show_fault(&why),
+                    }
+                    metrics = self.current().await.raft.metrics();
+                    metrics.mark_changed();
+                }
                 () = self.reverted.notified() => {
                     tracing::warn!("the Raft log of a member went backwards; restarting Raft");
-                    if let Err(why) = self.replace(&in_force).await {
+                    if let Err(why) = self.replace(&in_force, None).await {
                         self.show_fault(&why);
                         return;
                     }
@@ -278,7 +297,7 @@ impl Running {
                         election_max_ms = desired.election_max_ms,
                         "the election timeouts changed; restarting Raft"
                     );
-                    let replaced = self.replace(&desired).await;
+                    let replaced = self.replace(&desired, None).await;
                     in_force = desired;
                     if let Err(why) = replaced {
                         tracing::error!(why, "Raft did not start with the new election timeouts");
@@ -292,17 +311,43 @@ impl Running {
         }
     }
 
-    /// Replaces the Raft instance.
-    async fn replace(&self, config: &ConsensusConfig) -> Result<(), String> {
+    /// The entries after the applied one.
+    pub async fn log_tail(&self) -> Option<LogTail> {
+        let (store, applied) = (self.store.clone(), self.machine.to_snapshot());
+        let read = off_thread(move || alone::tail(&store, applied)).await;
+        read.ok()?.ok()?.map(|(tail, _)| tail)
+    }
+
+    /// Returns whether the takeover was written. A failure appears in the status.
+    pub async fn take_over(&self, takeover: Takeover) -> bool {
+        let (reply, is_written) = oneshot::channel();
+        self.takeovers.send((takeover, reply)).await.is_ok() && is_written.await == Ok(true)
+    }
+
+    /// Replaces the Raft instance. Returns whether a takeover was written in between.
+    async fn replace(
+        &self,
+        config: &ConsensusConfig,
+        takeover: Option<Takeover>,
+    ) -> Result<bool, String> {
         let Current { raft: old, made, .. } = self.current().await;
         self.now.send_replace(Now { made: made + 1, raft: None, resumed: None });
-        let stopped = old.shutdown().await.map_err(|error| error.to_string());
-        let recreated = match stopped {
-            Ok(()) => self.make(config).await,
-            Err(why) => Err(why),
-        };
+        let recreated = async {
+            old.shutdown().await.map_err(|error| error.to_string())?;
+            let mut is_written = false;
+            if let Some(takeover) = takeover {
+                let (store, applied, node) =
+                    (self.store.clone(), self.machine.to_snapshot(), config.node);
+                let written = off_thread(move || takeover.write(&store, applied, node)).await;
+                is_written = written
+                    .map_err(|error| error.to_string())?
+                    .map_err(|error| error.to_string())?;
+            }
+            Ok((self.make(config).await?, is_written))
+        }
+        .await;
         let ((raft, resumed), outcome) = match recreated {
-            Ok(made) => (made, Ok(())),
+            Ok((made, is_written)) => (made, Ok(is_written)),
             // Callers get the old instance, which reports that it has stopped.
             Err(why) => ((old, None), Err(why)),
         };

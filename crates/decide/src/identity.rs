@@ -27,6 +27,12 @@ pub fn by_state(record: &ClusterState, name: &MemberId, claim: &Claim) -> Option
     if record.was_removed(name, claim.node) {
         return Some(Verdict::Removed);
     }
+    if claim.is_only_voter && claim.pairing < record.tie_breaker.number {
+        // Its Raft log would replace this member's.
+        return Some(Verdict::Wait(format!(
+            "{name} went back to a time when it was the only voter"
+        )));
+    }
     // This member has yet to learn the caller's addresses, perhaps from the caller itself.
     let has_moved = claim.version > record.version && claim.addresses != known.peer_addresses();
     (claim.node > known.node || has_moved).then_some(Verdict::Current)

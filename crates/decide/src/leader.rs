@@ -73,7 +73,8 @@ pub const RULES: [(&str, Rule); 11] = [
 ];
 
 /// Rules of every topology. They apply when no rule of the topology's table fires.
-const COMMON_RULES: [(&str, Rule); 5] = [
+const COMMON_RULES: [(&str, Rule); 6] = [
+    ("keep-pairing", crate::tie_breaker::pairing::keep_pairing),
     ("fail-restart", crate::operations::fail_restart_of_spare),
     ("end-expired-hold", hold::end_expired),
     ("raise-feature-level", upgrade::raise_level),

@@ -16,6 +16,7 @@
 //! * [`site`]: the rules for a standby cluster at a second site;
 //! * [`identity`]: whether an agent is the member that it claims to be;
 //! * [`hold`]: lease holds while agents are stopped;
+//! * [`tie_breaker`]: which of two voters continues alone;
 //! * [`upgrade`]: raising the feature level;
 //! * [`virtual_ip`]: the placement and the lease of virtual IPs;
 //! * [`repair`]: the queue for automatic clones and rewinds;
@@ -52,6 +53,7 @@ pub mod rollback;
 pub mod schedule;
 pub mod site;
 pub mod sync;
+pub mod tie_breaker;
 pub mod unreplicated;
 pub mod upgrade;
 pub mod view;

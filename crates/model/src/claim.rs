@@ -14,13 +14,26 @@ pub struct Claim {
     pub version: u64,
     /// [`Member::peer_addresses`] of the member in that state.
     pub addresses: String,
+    /// The number of the tie-breaker's pairing in that state.
+    #[serde(default, skip_serializing_if = "crate::member::is_zero")]
+    pub pairing: u64,
+    /// The member is the only voter that it knows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_only_voter: bool,
 }
 
 impl Claim {
     /// The claim of an agent whose cluster state is `record`.
     pub fn new(record: &ClusterState, name: &MemberId, node: NodeId, run: u64) -> Self {
         let addresses = record.member(name).map(Member::peer_addresses).unwrap_or_default();
-        Self { node, run, version: record.version, addresses }
+        Self {
+            node,
+            run,
+            version: record.version,
+            addresses,
+            pairing: record.tie_breaker.number,
+            is_only_voter: false,
+        }
     }
 }
 

@@ -377,6 +377,9 @@ pub struct ClusterState {
     /// The named tokens of the REST API.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub access: BTreeMap<String, crate::access::AccessToken>,
+    /// The tie-breaker of two voters.
+    #[serde(default, skip_serializing_if = "crate::tie_breaker::TieBreaker::is_default")]
+    pub tie_breaker: crate::tie_breaker::TieBreaker,
 }
 
 impl ClusterState {

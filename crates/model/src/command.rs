@@ -271,4 +271,6 @@ pub enum Change {
     Site(Box<crate::site::SiteChange>),
     /// Registers, ends or cancels a long operation.
     Operation(crate::operation::OperationChange),
+    /// Changes the tie-breaker.
+    TieBreaker(crate::tie_breaker::TieChange),
 }

@@ -52,6 +52,7 @@ pub mod rotation;
 pub mod sessions;
 pub mod site;
 pub mod software;
+pub mod tie_breaker;
 pub mod unreplicated;
 pub mod virtual_ip;
 pub mod webhook;

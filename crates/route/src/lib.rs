@@ -64,7 +64,7 @@ pub use rest_api::{
     ACCESS_PATH, AccessAnswer, COMMITTED_PATH, CommittedAnswer, TABLE_PATH, TableAnswer,
     TableQuery, VERIFY_PATH, VerifyAnswer, VerifyQuery, WAIT_MAX_MS, WAITING_PATH, WaitingAnswer,
 };
-pub use router::{CONNECTIONS_MAX, Mode, RouteError, Router};
+pub use router::{CONNECTIONS_MAX, Mode, RouteError, Router, VirtualListener};
 pub use splitting::{Split, SplitSettings};
 pub use standalone::ClusterWatcher;
 pub use stats::RouteStats;

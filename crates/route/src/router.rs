@@ -160,9 +160,8 @@ impl Router {
         })
     }
 
-    /// Also listens on a virtual IP, which need not be on this host yet. Aborting the returned task
-    /// closes the listener and its connections.
-    pub fn listen_on_virtual(&mut self, ip: IpAddr) -> Result<AbortHandle, RouteError> {
+    /// Also listens on a virtual IP, which need not be on this host yet.
+    pub fn listen_on_virtual(&mut self, ip: IpAddr) -> Result<VirtualListener, RouteError> {
         let port = self.addresses.first().ok_or(RouteError::NoAddress)?.port();
         let address = SocketAddr::new(ip, port);
         let (runtimes, shared, acceptor) = self.accepting.clone();
@@ -171,15 +170,16 @@ impl Router {
             bind_tcp(address, true).map_err(|source| RouteError::Listen { address, source })?;
         while self.tasks.try_join_next().is_some() {}
         let (listener, handler) = (Listener::Tcp(listener), self.handler.clone());
-        let lifetime = Some(watch::Sender::new(()));
-        Ok(self.tasks.spawn(accept(
+        let (lifetime, ended) = watch::channel(());
+        let task = self.tasks.spawn(accept(
             listener,
             runtimes.clone(),
             shared,
             handler,
             acceptor,
-            lifetime,
-        )))
+            Some(ended),
+        ));
+        Ok(VirtualListener { task, lifetime })
     }
 
     /// The bound addresses, with the actual port where 0 was requested.
@@ -251,6 +251,27 @@ impl Drop for Router {
     }
 }
 
+/// A listener on a virtual IP. Dropping it closes the listener and its connections.
+pub struct VirtualListener {
+    task: AbortHandle,
+    lifetime: watch::Sender<()>,
+}
+
+impl VirtualListener {
+    /// Returns when all connections have been shut down.
+    pub async fn close(self) {
+        self.task.abort();
+        self.lifetime.send_replace(());
+        self.lifetime.closed().await;
+    }
+}
+
+impl Drop for VirtualListener {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
 /// The state that the listeners of a router share.
 struct Acceptor {
     balancers: Vec<Network>,
@@ -276,14 +297,14 @@ async fn apply_tables(
     }
 }
 
-/// Accepts clients. If there is a `lifetime`, their connections end when this task drops it.
+/// Accepts clients. If there is a `lifetime`, their connections end when its sender is used or dropped.
 async fn accept(
     listener: Listener,
     runtimes: Runtimes,
     shared: Arc<Port>,
     handler: Arc<dyn Handler>,
     acceptor: Arc<Acceptor>,
-    lifetime: Option<watch::Sender<()>>,
+    lifetime: Option<watch::Receiver<()>>,
 ) {
     loop {
         let client = match listener.accept().await {
@@ -320,7 +341,7 @@ async fn accept(
             }
             drop((open, permit));
         };
-        match lifetime.as_ref().and_then(|it| Some((it.subscribe(), client.try_clone().ok()?))) {
+        match lifetime.as_ref().and_then(|it| Some((it.clone(), client.try_clone().ok()?))) {
             Some((ended, socket)) => {
                 runtimes.run(client, |it| disconnect_at(ended, socket, session(it)))
             }
@@ -329,7 +350,7 @@ async fn accept(
     }
 }
 
-/// Runs a session, and shuts its socket down when `ended` closes. The session then ends as if its
+/// Runs a session, and shuts its socket down when `ended` fires. The session then ends as if its
 /// client had left.
 async fn disconnect_at(
     mut ended: watch::Receiver<()>,
@@ -340,6 +361,7 @@ async fn disconnect_at(
         let _ = ended.changed().await;
         // The client may have left already.
         let _ = SockRef::from(&socket).shutdown(std::net::Shutdown::Both);
+        drop(ended);
         std::future::pending().await
     };
     tokio::select! {

@@ -60,6 +60,8 @@ pub struct Behaviour {
     pub latency: Duration,
     /// `DeleteObjects` answers with status 200, and refuses each key.
     pub denies_deletes: bool,
+    /// A put overwrites an object regardless of its conditions.
+    pub ignores_conditions: bool,
     /// The bucket has a default retention of 30 days, and packs are retained until this date.
     pub packs_retained_until: Option<&'static str>,
 }
@@ -81,8 +83,7 @@ struct State {
     requests: AtomicUsize,
     behaviour: Mutex<Behaviour>,
     log: Mutex<Vec<Logged>>,
-    /// If set, a put in this directory overwrites an object regardless of its conditions.
-    replaces: Option<PathBuf>,
+    root: PathBuf,
     /// s3s-fs checks for an object and then writes it, so two concurrent conditional puts could
     /// both succeed. This lock makes them atomic, as in real stores.
     puts: AsyncMutex<()>,
@@ -103,20 +104,22 @@ impl Drop for Server {
 
 impl Server {
     pub async fn start(root: &Path) -> Result<Self> {
-        Self::start_with(root, None, false).await
+        Self::start_with(root, false).await
     }
 
     /// Starts a server that ignores `If-None-Match`.
     pub async fn start_careless(root: &Path) -> Result<Self> {
-        Self::start_with(root, Some(root.to_owned()), false).await
+        let server = Self::start(root).await?;
+        server.behave(Behaviour { ignores_conditions: true, ..Behaviour::default() });
+        Ok(server)
     }
 
     /// Starts a server with its own TLS certificate.
     pub async fn start_tls(root: &Path) -> Result<Self> {
-        Self::start_with(root, None, true).await
+        Self::start_with(root, true).await
     }
 
-    async fn start_with(root: &Path, replaces: Option<PathBuf>, tls: bool) -> Result<Self> {
+    async fn start_with(root: &Path, tls: bool) -> Result<Self> {
         fs::create_dir_all(root.join("bucket"))?;
         let files = FileSystem::new(root).map_err(|e| anyhow::anyhow!("{e:?}"))?;
         let mut builder = S3ServiceBuilder::new(files);
@@ -126,7 +129,7 @@ impl Server {
         let scheme = if tls { "https" } else { "http" };
         let endpoint = format!("{scheme}://{}", listener.local_addr()?);
         let (acceptor, ca_pem) = if tls { Some(certificate()?) } else { None }.unzip();
-        let state = Arc::new(State { replaces, ..State::default() });
+        let state = Arc::new(State { root: root.to_owned(), ..State::default() });
         let accepting = tokio::spawn(accept(listener, acceptor, service, state.clone()));
         Ok(Self { state, endpoint, ca_pem, accepting })
     }
@@ -270,11 +273,12 @@ async fn answer(
         _ => {}
     }
     let is_new = request.headers().contains_key("if-none-match");
-    if let Some(root) = state.replaces.as_ref().filter(|_| is_new) {
-        let _ = fs::remove_file(root.join(request.uri().path().trim_start_matches('/')));
-    }
+
     let done = {
         let _one = if is_new { Some(state.puts.lock().await) } else { None };
+        if is_new && behaviour.ignores_conditions {
+            let _ = fs::remove_file(state.root.join(request.uri().path().trim_start_matches('/')));
+        }
         hyper::service::Service::call(service, request).await
     };
     match fault {

@@ -28,8 +28,10 @@ impl Cluster {
 
     /// Creates the repository, and takes the first base backup.
     pub async fn back_up_to_new_repository(&self) -> Result<()> {
-        let dir = self.base.folder(REPOSITORY, self.base.engine.user())?;
-        self.operate(&["backup", "init", "main", "--dir", &dir.to_string_lossy()]).await?;
+        if self.store.is_none() {
+            let dir = self.base.folder(REPOSITORY, self.base.engine.user())?;
+            self.operate(&["backup", "init", "main", "--dir", &dir.to_string_lossy()]).await?;
+        }
         self.operate(&["backup", "run"]).await.map(drop)
     }
 
@@ -50,14 +52,14 @@ impl Cluster {
     pub async fn restore_after_total_loss(&mut self, deadline: Duration) -> Result<Duration> {
         let expected = self.archived_checksums(deadline).await?;
         let key = self.base.root.join("repository.key");
-        fs::write(&key, self.operate(&["backup", "key"]).await?)?;
+        fs::write(&key, self.operate(&["--json", "backup", "key"]).await?)?;
         let hosts = self.base.topology.hosts().to_vec();
         self.base.topology.power_off_together(&hosts)?;
         hosts.iter().try_for_each(|host| self.erase(host))?;
 
-        let (began, dir) = (Instant::now(), self.repository());
-        let (dir, key) = (dir.to_string_lossy(), key.to_string_lossy());
-        self.operate(&["init", "--from-backup", "--dir", &dir, "--key-file", &key]).await?;
+        let began = Instant::now();
+        self.operate(&["init", "--from-backup", "--repository-file", &key.to_string_lossy()])
+            .await?;
         self.start_agent(FIRST).await?;
         self.wait_writable(deadline).await?;
         let took = began.elapsed();

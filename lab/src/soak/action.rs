@@ -95,7 +95,12 @@ pub struct Round {
 impl Round {
     /// Chooses a round from the seed, its number and the current primary.
     pub fn choose(key: (u64, u32), engine: Engine, hosts: &[String], primary: &str) -> Self {
+        let standbys = || hosts.iter().filter(|host| *host != primary).cloned();
+        let has_expendable = standbys().any(|host| host != FIRST);
         let is_possible = |action: &Action| match action {
+            Action::RemoveAndJoin | Action::Maintenance | Action::Fault(Fault::StandbyLost) => {
+                has_expendable
+            }
             Action::Fault(Fault::HostLost | Fault::AgentKilled | Fault::AgentGone)
                 if primary == FIRST =>
             {
@@ -106,12 +111,14 @@ impl Round {
         };
         let actions = WEIGHTS.iter().flat_map(|(action, weight)| (0..*weight).map(|_| *action));
         let action = Some(pick(actions.collect(), hash((key, "action")))).filter(is_possible);
-        let standbys = || hosts.iter().filter(|host| *host != primary).cloned();
         Self {
             action: action.unwrap_or(Action::Switchover),
             primary: primary.to_owned(),
             standby: pick(standbys().collect(), hash((key, "standby"))),
-            expendable: pick(standbys().filter(|host| host != FIRST).collect(), hash(key)),
+            expendable: pick(
+                standbys().filter(|host| host != FIRST || !has_expendable).collect(),
+                hash(key),
+            ),
             random: hash((key, "more")),
         }
     }
@@ -135,6 +142,10 @@ impl Round {
             Action::Reinit => format!("reinit --wait --yes {standby}"),
             Action::ReinitFromBackup => format!("reinit --wait --yes {standby} --from-backup"),
             Action::RemoveAndJoin => {
+                // One of two voters can be removed only after it has stopped.
+                if cluster.base().topology.hosts().len() == 2 {
+                    cluster.base().topology.power_off(expendable)?;
+                }
                 cluster.operate(&["remove", "--yes", expendable]).await?;
                 cluster.erase(expendable)?;
                 return cluster.join(expendable).await;

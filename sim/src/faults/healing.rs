@@ -41,7 +41,10 @@ impl World {
             Mend::Strand { old, generation, tries } => self.strand_on(old, generation, tries),
             Mend::Unheard { tries } => self.unheard_again(tries),
             Mend::Dark if self.storm => self.power_cut_all(),
-            Mend::Dark => {}
+            Mend::CrashAgent if self.storm => self.agent_crash(m, 2_000),
+            Mend::CutOff if self.storm => self.cut_off(m),
+            Mend::Dark | Mend::CrashAgent | Mend::CutOff => {}
+            Mend::SetLease(ttl_ms) => self.set_lease(ttl_ms),
             Mend::Rejoin => self.announce(m),
             Mend::Weather => {
                 (self.net.loss, self.net.twice, self.net.slow) = (0, 0, 0);
@@ -101,6 +104,7 @@ impl World {
     /// Checks that the primary serves, all standbys stream, and a new write was acknowledged.
     pub fn recovered(&self) -> Result<(), String> {
         self.operations_ended()?;
+        self.paired_again()?;
         if self.has_sites() {
             return self.sites_recovered();
         }

@@ -44,7 +44,8 @@ impl World {
                 && x.raft.voters().1.len() == self.members.len()
                 && (!x.has_database || x.data.present || self.scenario.spare == Some(i))
         });
-        if !safe || !settled || self.makes_groups() && !self.group_is_whole() {
+        if !safe || !settled || !self.can_spare(m) || self.makes_groups() && !self.group_is_whole()
+        {
             return None;
         }
         self.power_cut(m, 1_000);

@@ -13,3 +13,4 @@ mod record;
 mod replay;
 mod replica_set;
 mod sites;
+mod tie_breaker;

@@ -10,6 +10,7 @@ use super::{
     tool, watch,
 };
 use anyhow::Result;
+use sempre_lab::object_store::{self, KEY};
 use std::{
     fs,
     io::{self, Read, Write},
@@ -24,8 +25,6 @@ use std::{
 const LATENCY: Duration = Duration::from_millis(20);
 /// The port of SeaweedFS's S3 interface. Its others follow.
 const PORT: u16 = 14_600;
-const KEY: [(&str, &str); 2] =
-    [("AWS_ACCESS_KEY_ID", "bench"), ("AWS_SECRET_ACCESS_KEY", "made-up")];
 
 static REQUESTS: AtomicU32 = AtomicU32::new(0);
 
@@ -41,19 +40,14 @@ impl Weed {
     fn start(dir: &Path) -> Result<Self> {
         fs::create_dir(dir)?;
         let mut weed = Command::new(crate::lab::install("seaweedfs.sh", &[])?);
-        weed.args(
-            "server -s3 -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false".split(' '),
-        );
-        weed.args("-s3.port.iceberg=0 -master.volumeSizeLimitMB=1024 -volume.max=100".split(' '));
+        object_store::configure(&mut weed, "127.0.0.1", dir);
         weed.args(
             ["s3", "master", "volume", "filer"]
                 .iter()
                 .zip(PORT..)
                 .map(|(name, port)| format!("-{name}.port={port}")),
         );
-        Ok(Self(
-            weed.envs(KEY).current_dir(dir).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?,
-        ))
+        Ok(Self(weed.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?))
     }
 }
 
@@ -113,13 +107,7 @@ pub fn main(arguments: &Arguments, binary: &Path) -> Result<bool> {
     eprint!("{}", tool::done(&mut rclone("size sempre"))?);
     // The first objects make SeaweedFS create its volumes.
     tool::done(&mut rclone("copy sempre/backups :s3:bucket/warm"))?;
-    fs::write(
-        server.root().join("key"),
-        format!(
-            "[default]\n{}",
-            KEY.map(|(name, value)| format!("{}={value}\n", name.to_lowercase())).concat()
-        ),
-    )?;
+    fs::write(server.root().join("key"), object_store::credentials())?;
 
     let mut rows = std::collections::BTreeMap::<_, Vec<_>>::new();
     for run in 0..arguments.runs {

@@ -43,8 +43,24 @@ const SHORT_RUNS: [(&str, &str); 3] = [
     ("survival", "--shape three --shape witness"),
 ];
 
+/// The runs of two members with a bucket.
+const TIE_BREAKER: [(&str, &str, &[&Need]); 4] = [
+    ("links", "tie-breaker", &[]),
+    (
+        "postgresql",
+        "lab --tie-breaker --fault host-lost --fault one-way-in --fault agent-restarted",
+        &[],
+    ),
+    ("mariadb", "lab --tie-breaker --engine mariadb --fault host-lost --fault standby-lost", &[]),
+    (
+        "mysql",
+        "lab --tie-breaker --engine mysql --fault host-lost --fault standby-lost",
+        &[&needs::MYSQL],
+    ),
+];
 /// For each simulation, its option and the number of seeds in a batch.
-const SIMULATIONS: [(&str, &str, u64); 4] = [
+const SIMULATIONS: [(&str, &str, u64); 5] = [
+    ("tie_breaker", "--tie-breaker", 500),
     ("clusters", "", 250),
     ("raft", "--raft", 32),
     ("sites", "--sites", 250),
@@ -175,7 +191,14 @@ fn short_runs() -> impl Iterator<Item = Unit> {
             work: Work::Lab(format!("{task} --engine {} {options}", engine.name())),
         })
     });
-    [sites].into_iter().chain(of_engines)
+    let of_tie_breaker = TIE_BREAKER.map(|(name, line, needs)| Unit {
+        name: format!("tie_breaker::lab::{name}"),
+        is_quick: false,
+        needs: [needs, &[&needs::SUDO, &needs::SEAWEEDFS]].concat(),
+        stage: "tie_breaker::lab".into(),
+        work: Work::Lab(line.into()),
+    });
+    [sites].into_iter().chain(of_engines).chain(of_tie_breaker)
 }
 
 fn words(text: &str) -> Vec<String> {

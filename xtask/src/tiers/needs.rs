@@ -60,6 +60,7 @@ pub const SHELLCHECK: Need = need("shellcheck", "shellcheck --version", "scripts
 pub const CARGO_DENY: Need = need("cargo-deny", "cargo deny --version", "scripts/setup.sh --test");
 pub const COMPILER: Need =
     need("a C++ compiler", "${CXX:-c++} --version", "scripts/setup.sh --full");
+pub const SEAWEEDFS: Need = need("SeaweedFS", r#""$SEMPRE_WEED" version"#, "scripts/seaweedfs.sh");
 pub const SUDO: Need = need(
     "root or sudo",
     "test $(id -u) = 0 || sudo --non-interactive true",
@@ -93,7 +94,7 @@ const OF_TESTS: &[Need] = &[
     need("strace", "strace --version", "scripts/setup.sh --full"),
     need("Chromium", "test -x /usr/bin/chromium", "scripts/setup.sh --full"),
     need("Patroni", r#"test -x "$SEMPRE_PEERS/bin/patroni""#, "scripts/peers.sh"),
-    need("SeaweedFS", r#""$SEMPRE_WEED" version"#, "scripts/seaweedfs.sh"),
+    SEAWEEDFS,
     need("Prometheus", r#"test -x "$SEMPRE_PROMETHEUS_BIN/promtool""#, "scripts/prometheus.sh"),
     need("Azurite", "test -e /var/tmp/sempre-stores/ready", "scripts/stores.sh"),
     need(

@@ -3,7 +3,7 @@
 
 use crate::state::State;
 use sempre_consensus::Consensus;
-use sempre_decide::Millis;
+use sempre_decide::{Millis, tie_breaker::pairing};
 use sempre_model::NodeId;
 use std::{
     collections::BTreeSet,
@@ -30,6 +30,7 @@ pub struct MembershipReconciler {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
     Add { node: NodeId, known: bool },
+    Learn(NodeId),
     Drop(NodeId),
     Forget(NodeId),
     Complete,
@@ -73,10 +74,15 @@ fn next(state: &State, now: Millis) -> Option<Next> {
             .iter()
             .any(|(name, it)| it.node == node && state.heard.contains_key(name))
     };
+    let voters = state.voters();
+    let view = state.view(now, &voters);
+    let may_vote = |node| pairing::may_add_voter(&view, standing.voters.len(), node);
     let add = wanted
         .difference(&standing.voters)
+        .filter(|node| !standing.learners.contains(node) || may_vote(**node))
         .min_by_key(|node| standing.learners.contains(node) && !is_heard(**node));
     let drop = standing.voters.difference(&wanted).find(|n| **n != state.node());
+
     if add.is_none() && drop.is_none() {
         return None;
     }
@@ -93,7 +99,10 @@ fn next(state: &State, now: Millis) -> Option<Next> {
     }
     // Removals go first, because a dead voter makes a majority harder to reach.
     drop.map(|node| Next::Drop(*node)).or_else(|| {
-        add.map(|node| Next::Add { node: *node, known: standing.learners.contains(node) })
+        add.map(|node| match may_vote(*node) {
+            true => Next::Add { node: *node, known: standing.learners.contains(node) },
+            false => Next::Learn(*node),
+        })
     })
 }
 
@@ -108,6 +117,10 @@ async fn change(
                 consensus.add_learner(node).await?;
             }
             consensus.wait_caught_up(node, CATCH_UP).await?;
+            if consensus.standing().borrow().voters != voters {
+                // The tie-breaker has changed the voters meanwhile.
+                return Ok(());
+            }
             voters.insert(node);
             consensus.set_voters(voters).await
         }
@@ -115,6 +128,7 @@ async fn change(
             voters.remove(&node);
             consensus.set_voters(voters).await
         }
+        Next::Learn(node) => consensus.add_learner(node).await,
         Next::Forget(node) => consensus.remove_learner(node).await,
         Next::Complete => consensus.set_voters(voters).await,
     }

@@ -43,7 +43,8 @@ impl ControlLoop {
         if let Some((_, Some(until))) = renewal {
             self.extend_lease(until);
         }
-        let observation = self.state.observe(now, self.consensus.promised());
+        let mut observation = self.state.observe(now, self.consensus.promised());
+        observation.tie_breaker = self.state.tie_report(&observation, now);
         self.state.heard.insert(
             self.state.me.clone(),
             sempre_decide::LastHeartbeat { at: now, observation: observation.clone() },

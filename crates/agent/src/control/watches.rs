@@ -67,6 +67,12 @@ impl ControlLoop {
         }
     }
 
+    pub(super) fn handle_raft_status(&mut self, status: sempre_consensus::RaftStatus) {
+        // The winner of a tie-breaker must renew its lease without delay.
+        self.state_changed |= status.voters != self.state.standing.voters;
+        self.state.standing = status;
+    }
+
     pub(super) fn handle_guard_status(&mut self, status: GuardStatus) {
         let had = self.state.guard.postmaster.take();
         // A killed guard reports no exit status, and its database dies with it.

@@ -6,7 +6,7 @@ use sempre_engine::{AgentSnapshot, Host};
 use sempre_route::Router;
 use sempre_virtual_ip::HelperProcess;
 use std::sync::{Arc, Mutex};
-use tokio::{sync::watch, task::AbortHandle};
+use tokio::sync::watch;
 
 pub fn assemble(
     host: &Host,
@@ -17,15 +17,11 @@ pub fn assemble(
 ) -> Arc<VirtualIps> {
     let routers = routers.clone();
     let open_ports: OpenPorts = Box::new(move |address| {
-        let mut listeners = Vec::new();
-        for router in routers.lock().unwrap_or_else(|e| e.into_inner()).iter_mut() {
-            let listener = router.listen_on_virtual(address).map_err(|error| {
-                listeners.iter().for_each(AbortHandle::abort);
-                error.to_string()
-            })?;
-            listeners.push(listener);
-        }
-        Ok(listeners)
+        let mut routers = routers.lock().unwrap_or_else(|e| e.into_inner());
+        routers
+            .iter_mut()
+            .map(|router| router.listen_on_virtual(address).map_err(|error| error.to_string()))
+            .collect()
     });
     Arc::new(VirtualIps {
         leases: Leases::new(host.config.name.clone(), consensus, host.peers.clone()),

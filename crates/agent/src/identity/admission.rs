@@ -86,6 +86,11 @@ impl Admission {
                 false => Ok(()),
             };
         };
+        if claim.pairing > record.tie_breaker.number
+            && record.member(name).is_some_and(|it| it.node <= claim.node)
+        {
+            self.unknown.note_pairing(name, claim.pairing);
+        }
         let verdict = match self.settled(&record, name, &claim) {
             Ok(verdict) => verdict,
             Err(known) => match self.accepted(known) {

@@ -20,6 +20,8 @@ pub struct UnknownCallers {
     has_called: watch::Sender<bool>,
     /// The last caller whose node ID the cluster state had not issued.
     later: watch::Sender<Option<(MemberId, NodeId)>>,
+    /// The last caller that knew a later pairing of the tie-breaker, and its number.
+    pairing: watch::Sender<Option<(MemberId, u64)>>,
 }
 
 impl UnknownCallers {
@@ -30,6 +32,10 @@ impl UnknownCallers {
 
     pub(super) fn note_later(&self, name: &MemberId, node: NodeId) {
         self.later.send_replace(Some((name.clone(), node)));
+    }
+
+    pub(super) fn note_pairing(&self, name: &MemberId, number: u64) {
+        self.pairing.send_replace(Some((name.clone(), number)));
     }
 
     /// Gives forgotten members the time to call.
@@ -43,6 +49,12 @@ impl UnknownCallers {
     /// A caller that this member's majority has forgotten. A member that merely lags finds it in the
     /// newest state, or gets no such state.
     pub(super) async fn forgotten(&self, consensus: &dyn Consensus) -> Option<MemberId> {
+        if let Some((name, number)) = self.pairing.send_replace(None)
+            && consensus.standing().borrow().voters.iter().eq([&consensus.node()])
+            && consensus.read_barrier().await.is_ok_and(|newest| newest.tie_breaker.number < number)
+        {
+            return Some(name);
+        }
         let (name, node) = self.later.send_replace(None)?;
         let newest = consensus.read_barrier().await.ok()?;
         joined_later(&newest, &name, node).then_some(name)

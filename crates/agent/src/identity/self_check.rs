@@ -8,6 +8,7 @@ use sempre_engine::peer_call::write;
 use sempre_model::{
     ClusterState, Member, MemberId,
     claim::{Claim, Inquiry, Verdict},
+    tie_breaker::Pairing,
 };
 use sempre_net::{Identity, Peers, RpcError};
 use std::{sync::Arc, time::Duration};
@@ -50,7 +51,8 @@ impl SelfCheck {
             return Ok(());
         }
         let record = self.record();
-        if record.members.len() == 1 && !record.history.is_empty() {
+        let has_won = record.tie_breaker.pairing == Pairing::Won(self.configured.node);
+        if (record.members.len() == 1 || has_won) && !record.history.is_empty() {
             self.admission.unknown.listen().await;
         }
         let mut round = 0_u64;

@@ -148,6 +148,9 @@ impl Handler for PeerHandler {
                 write(&self.service()?.application_here(read(&body)?).await)
             }
             (super::usage::USAGE, _) => write(&self.service()?.own_reading().await),
+            (super::tie_breaker::TEST_TIE_BREAKER, _) => {
+                write(&self.service()?.test_tie_breaker(read(&body)?).await)
+            }
             (UNREPLICATED, _) => write(&self.service()?.own_unreplicated().await),
             (CHECK_ADDRESS, _) => write(&self.service()?.check_address(read(&body)?).await),
             (backups::CHECK_PATHS, _) => {

@@ -1,14 +1,16 @@
 //! `sempre recover`: re-forms the cluster from this member alone after a permanent loss of quorum.
 
 use super::NoPeers;
+use crate::tie_breaker::claims::Claims;
 use anyhow::{Context, Result, bail, ensure};
-use sempre_consensus::{Consensus, ConsensusConfig, RaftConsensus};
+use sempre_consensus::{Consensus, ConsensusConfig, RaftConsensus, StoreSummary};
 use sempre_member::{Config, MemberDir, MemberIdentity, clock};
 use sempre_model::{
-    ClusterState, Command, Generation, MemberId, MemberKind,
+    ClusterState, Command, Generation, MemberId, MemberKind, NodeId,
     cluster_state::{Cause, Phase},
     command::Change,
     replica_set::SetChange,
+    tie_breaker::{Pairing, TieChange},
 };
 use std::{sync::Arc, time::Duration};
 
@@ -21,19 +23,24 @@ pub struct RecoveryPreview {
     pub dropped: Vec<MemberId>,
     /// Descriptions of what may be lost.
     pub warnings: Vec<String>,
+    /// The warnings say that the other member may have won the tie-breaker.
+    pub may_have_lost: bool,
 }
 
 /// Previews a recovery without writing anything. The daemon must not be running.
-pub fn preview(config: &Config) -> Result<RecoveryPreview> {
+pub async fn preview(config: &Config) -> Result<RecoveryPreview> {
     let dir = MemberDir::new(config);
     let member_identity = member_identity(&dir)?;
     let summary = sempre_consensus::inspect(&dir.record())?;
+    let of_tie_breaker = tie_breaker_warning(&summary, member_identity.node).await;
     let record = summary.record;
     let dropped = record.members.keys().filter(|m| **m != member_identity.name).cloned().collect();
     let mut warnings = vec![
         "changes of the cluster state that this member has not received are lost".to_owned(),
         "the removed members must never run with their old state again: remove their directories, then join them again".to_owned(),
     ];
+    let may_have_lost = of_tie_breaker.is_some();
+    warnings.extend(of_tie_breaker);
     if record.last_serving() != Some(&member_identity.name) {
         let last = record.last_serving().map_or("no member".to_owned(), |m| m.to_string());
         warnings.push(format!(
@@ -55,15 +62,67 @@ pub fn preview(config: &Config) -> Result<RecoveryPreview> {
             "the removed servers can still elect a second primary among themselves, even without agents: stop them first".into(),
         );
     }
-    Ok(RecoveryPreview { record, dropped, warnings })
+    Ok(RecoveryPreview { record, dropped, warnings, may_have_lost })
+}
+
+/// The claims of which the other voter needs at least one.
+fn open_claims(summary: &StoreSummary) -> Vec<String> {
+    let mut names = Vec::from_iter(
+        [&summary.record, &summary.record_with_log]
+            .iter()
+            .filter_map(|it| it.tie_breaker.claim_name()),
+    );
+    names.dedup();
+    names
+}
+
+/// Warns if the other voter may serve without this member.
+async fn tie_breaker_warning(summary: &StoreSummary, node: NodeId) -> Option<String> {
+    let state = &summary.record_with_log;
+    state.tie_breaker.place.as_ref()?;
+    let has_lost = async {
+        let claims = Claims::of(state)?;
+        let mut has_lost =
+            matches!(summary.record.tie_breaker.pairing, Pairing::Won(winner) if winner != node);
+        for name in open_claims(summary) {
+            has_lost |= claims.creator(&name).await?.is_some_and(|winner| winner != node);
+        }
+        claims.expect_anchor().await?;
+        anyhow::Ok(has_lost || claims.has_later_pairing(state.tie_breaker.number).await?)
+    };
+    let finding = match has_lost.await {
+        Ok(false) => return None,
+        Ok(true) => "the other member has won the tie-breaker".into(),
+        Err(error) => {
+            format!("the tie-breaker cannot be read ({error}), so the other member may have won it")
+        }
+    };
+    Some(format!(
+        "{finding}: its later commits are lost, and it is a second primary unless it is off and stays off"
+    ))
+}
+
+/// Keeps the other voter from winning later. Fails if it has won since the preview.
+async fn claim_tie_breaker(summary: &StoreSummary, node: NodeId) -> Result<()> {
+    let state = &summary.record_with_log;
+    for name in open_claims(summary) {
+        let has_won =
+            Claims::of(state)?.claim(&name, node, state.tie_breaker.number, false).await?;
+        ensure!(has_won, "the other member has just won the tie-breaker");
+    }
+    Ok(())
 }
 
 /// Re-forms the cluster. The daemon must not be running. Afterwards, start it and join the other
 /// members again.
-pub async fn recover(config: &Config) -> Result<Generation> {
+pub async fn recover(config: &Config, preview: &RecoveryPreview) -> Result<Generation> {
     let dir = MemberDir::new(config);
     let mut member_identity = member_identity(&dir)?;
-    let before = sempre_consensus::inspect(&dir.record())?.record;
+    let summary = sempre_consensus::inspect(&dir.record())?;
+    if !preview.may_have_lost {
+        claim_tie_breaker(&summary, member_identity.node).await?;
+    }
+    let before = summary.record;
     let node = before.next_node();
     sempre_consensus::reform(&dir.record(), node)?;
     member_identity.node = node;
@@ -84,6 +143,10 @@ pub async fn recover(config: &Config) -> Result<Generation> {
         propose(Change::RemoveMember { name: name.clone(), force: true }).await?;
     }
     let record = consensus.record().borrow().clone();
+    if record.tie_breaker.place.is_some() {
+        let (expect, pairing) = (record.tie_breaker.number, Pairing::Won(node));
+        propose(Change::TieBreaker(TieChange::Pair { expect, pairing })).await?;
+    }
     if record.maintenance.is_some() {
         propose(Change::SetMaintenance(false)).await?;
     }

@@ -51,10 +51,15 @@ pub struct BackupView {
 }
 
 impl BackupView {
+    /// The words by which a note names the repository of a failing archiver.
+    pub fn failure_text(repository: &str) -> String {
+        format!("is not being archived in repository {repository}:")
+    }
+
     /// A warning for each failing archiver.
     pub fn notes(&self, log: &str) -> impl Iterator<Item = String> {
         let note = move |(name, why): (&String, &String)| {
-            format!("{log} is not being archived in repository {name}: {why}")
+            format!("{log} {} {why}", Self::failure_text(name))
         };
         self.errors.iter().map(note)
     }

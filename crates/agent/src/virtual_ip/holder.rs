@@ -13,7 +13,7 @@ use std::{
 };
 use tokio::{
     net::lookup_host,
-    task::{AbortHandle, spawn_blocking},
+    task::spawn_blocking,
     time::{sleep, timeout},
 };
 
@@ -40,7 +40,7 @@ pub struct Holder {
     address: IpAddr,
     /// The member's own addresses, each with the index of its network path.
     paths: Vec<(usize, IpAddr)>,
-    listeners: Vec<AbortHandle>,
+    listeners: Vec<sempre_route::VirtualListener>,
     claim: Option<Claim>,
     /// The last failure to add the address, and its time.
     failure: Option<(String, Millis)>,
@@ -48,7 +48,6 @@ pub struct Holder {
 
 impl Drop for Holder {
     fn drop(&mut self) {
-        self.listeners.iter().for_each(AbortHandle::abort);
         self.shared.reports.send_modify(|reports| drop(reports.remove(&self.address)));
     }
 }
@@ -107,8 +106,9 @@ impl Holder {
     /// Closes the ports and their connections while the host can still send from the address. A
     /// client that waits for a response sends nothing, so the next holder would not reset it.
     async fn disconnect_clients(&mut self) {
-        self.listeners.drain(..).for_each(|listener| listener.abort());
-        sleep(TICK).await;
+        for listener in std::mem::take(&mut self.listeners) {
+            listener.close().await;
+        }
     }
 
     /// Checks the member, and opens its routing ports on the address ahead of any move.

@@ -88,6 +88,9 @@ impl Guarded for Action {
                 admin_if(running.any(|it| it.id == *id && of_admins.contains(&it.kind)))
             }
             Self::Failover { allow_data_loss, .. } => admin_if(*allow_data_loss),
+            Self::TieBreaker(request) => {
+                admin_if(*request != crate::tie_breaker::TieBreakerRequest::Check {})
+            }
             Self::Maintenance { force, .. } => admin_if(*force),
             Self::SetPolicy(_) | Self::SetParameters(_) | Self::SetHba(_) => {
                 admin_if(self.restricted_setting(state).is_some())

@@ -209,6 +209,9 @@ routes! {
     post "/v1/resume" => Token(Operator), v1::act, action().body::<EmptyBody>();
     /// Enables or disables maintenance mode.
     post "/v1/maintenance" => Token(Operator), v1::act, action().body::<MaintenanceBody>();
+    /// Runs the operation on the tie-breaker that `do` selects.
+    post "/v1/tie-breaker" => Token(Operator), v1::act,
+        action().body::<crate::tie_breaker::TieBreakerRequest>();
     /// Restarts a member's database, immediately or at a scheduled time.
     post "/v1/restart" => Token(Operator), v1::act, action().body::<RestartBody>();
     /// Cancels the scheduled restart of a member.

@@ -15,6 +15,7 @@ pub use lists::{
     render_tokens,
 };
 pub use paint::{Tone, clean};
+pub use survival::survival_facts;
 pub use topology::{details as member_details, tone as member_tone};
 
 use crate::{

@@ -6,11 +6,17 @@ use crate::{
     units::show_ms,
 };
 
-pub(super) fn lines(status: &Status, paint: Paint, width: u16) -> Vec<String> {
+/// Says which failures the cluster survives, and describes the tie-breaker and the failback.
+pub fn survival_facts(status: &Status) -> Vec<String> {
     let mut facts = status.survives.as_ref().map(survival).unwrap_or_default();
+    facts.extend(status.tie_breaker.as_ref().map(|it| it.text(status.at_unix_ms)));
     facts.extend(status.failback.as_ref().map(failback));
+    facts
+}
+
+pub(super) fn lines(status: &Status, paint: Paint, width: u16) -> Vec<String> {
     let mut lines = Vec::new();
-    for fact in facts {
+    for fact in survival_facts(status) {
         for (index, line) in wrap(&clean(&fact), usize::from(width) - 4).iter().enumerate() {
             lines.push(format!("{}{}", if index == 0 { "  " } else { "    " }, paint.dim(line)));
         }

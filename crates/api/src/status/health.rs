@@ -27,11 +27,14 @@ pub(super) fn cluster(snapshot: &Snapshot, found: &mut Vec<Warning>) {
             "start the agent; if the primary's host is down, run `sempre maintenance off --force`",
         ));
     }
-    if record.members.len() == 2 {
+    if record.members.len() == 2 && (record.tie_breaker.place.is_none() || record.is_standby_site())
+    {
         found.push(warning(
             "two voters tolerate no failure",
             "a majority needs both members, so the loss of either stops writes",
-            "join a third member; a witness needs no database",
+            match record.topology() == sempre_model::Topology::Standbys && !record.is_standby_site() {
+true => "join a third member (a witness needs no database), or run `sempre tie-breaker set REPOSITORY`",
+false => "join a third member; a witness needs no database", }
         ));
     }
     for (name, seen) in &snapshot.seen {

@@ -18,6 +18,7 @@ mod slots;
 mod software;
 mod states;
 mod survival;
+mod tie_breaker;
 mod unreplicated;
 mod virtual_ips;
 mod warnings;
@@ -96,6 +97,9 @@ pub struct Status {
     /// The single failures that the cluster survives now. It is null without a serving primary.
     #[serde(default)]
     pub survives: Option<Survival>,
+    /// The tie-breaker, if the cluster has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tie_breaker: Option<crate::tie_breaker::TieBreakerStatus>,
     /// The in-place restore in progress.
     #[serde(default)]
     pub in_place: Option<InPlace>,
@@ -250,6 +254,7 @@ pub fn status(snapshot: &Snapshot) -> Status {
         switchover: record.switchover.clone(),
         failback: zones::failback(snapshot),
         survives: None,
+        tie_breaker: tie_breaker::status(snapshot),
         in_place: record.backups.in_place.clone(),
         operations: record.operations.running().map(|it| explained(snapshot, it)).collect(),
         raft: RaftStatus {

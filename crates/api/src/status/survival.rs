@@ -152,6 +152,13 @@ impl Loss<'_> {
         let voters = &self.snapshot.raft.voters;
         let members = || self.snapshot.record.members.values();
         let left = || members().filter(|m| voters.contains(&m.node) && self.remains(&m.name));
+        if self.snapshot.record.tie_breaker.place.is_some() {
+            match (voters.len(), &left().collect::<Vec<_>>()[..]) {
+                (1, []) => return Some("it is the only voter".into()),
+                (2, [survivor]) => return super::tie_breaker::obstacle(self.snapshot, survivor),
+                _ => {}
+            }
+        }
         let linked = |a: &Member| left().filter(|b| self.hears(a, b) && self.hears(b, a)).count();
         let connected = left().map(linked).max().unwrap_or(0);
         minority(left().count(), voters.len(), "voters")

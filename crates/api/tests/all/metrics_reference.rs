@@ -22,7 +22,7 @@ Every member serves these metrics at `/metrics` on its REST port, in the Prometh
 Each sample also has the labels `scope` (the cluster name) and `name` (the member that serves it).
 A standalone router serves only the routing and pool metrics, without those two labels.
 
-Metrics of groups, sites, repositories, file sets, images and pools appear only when those exist.
+Metrics of groups, sites, repositories, file sets, images, pools and a tie-breaker appear only when those exist.
 For MariaDB and MySQL, a log position or lag in bytes is a transaction count multiplied by 4096.
 See also [Monitoring](../guides/monitoring.md).
 ";
@@ -47,6 +47,8 @@ fn page_with_every_metric() -> String {
     change_database(&mut snapshot, "m1", |d| d.group = Some(GroupView::default()));
     change_record(&mut snapshot, |record| {
         let ended = BackupEnded { member: id("m2"), at_unix_ms: NOW, outcome: Err("full".into()) };
+        record.tie_breaker.place =
+            Some(sempre_model::tie_breaker::Place { repository: "main".into(), directory: 1 });
         let (paths, excludes) = Default::default();
         let set = FileSet { repository: "main".into(), member: id("m2"), paths, excludes };
         let files = KeptFiles {

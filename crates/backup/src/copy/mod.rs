@@ -72,7 +72,9 @@ pub struct Transfer {
 fn digests(listings: [&[Listed]; 2]) -> [String; 2] {
     let mut hashers = [blake3::Hasher::new(), blake3::Hasher::new()];
     for (side, listing) in listings.into_iter().enumerate() {
-        for Listed { key, bytes, written_unix_ms } in listing {
+        for Listed { key, bytes, written_unix_ms } in
+            listing.iter().filter(|it| !it.key.starts_with(names::TIE_BREAKER))
+        {
             let is_log =
                 [wal::WAL, wal::OPEN_WAL, wal::HISTORIES].iter().any(|it| key.starts_with(it));
             hashers[usize::from(is_log)]

@@ -54,6 +54,9 @@ pub(super) fn must_stay(facts: &Facts<'_>, window: Duration) -> Option<String> {
     {
         return Some("every backup needs it".to_owned());
     }
+    if key.starts_with(names::TIE_BREAKER) {
+        return Some("it keeps a second member from becoming primary".to_owned());
+    }
     // A fence belongs to no backup, and the newest fence blocks every writer that the older ones
     // do.
     if names::fence_of(key).is_some() {

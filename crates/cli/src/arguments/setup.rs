@@ -150,6 +150,9 @@ pub struct SetupArgs {
     /// File with `aws_access_key_id` and `aws_secret_access_key`
     #[arg(long, value_name = "FILE", requires = "backup_s3")]
     pub s3_credentials: Option<PathBuf>,
+    /// On the second of two members: make this repository the tie-breaker
+    #[arg(long, value_name = "REPOSITORY")]
+    pub tie_breaker: Option<String>,
     /// Interval between base backups [default: 1d]
     #[arg(long, value_name = "DURATION", requires = "repository")]
     pub backup_every: Option<String>,

@@ -41,7 +41,12 @@ pub struct Suggestion {
 }
 
 /// The commands that apply to this demo, in the order in which they are printed.
-pub fn suggested(plan: &Plan, programs: &Programs, login: &Login) -> Vec<Suggestion> {
+pub fn suggested(
+    plan: &Plan,
+    programs: &Programs,
+    login: &Login,
+    has_tie_breaker: bool,
+) -> Vec<Suggestion> {
     let (sempre, client) = (shell_word(&programs.sempre), shell_word(&programs.client));
     let connect = |address| format!("{client} {}", login.client_arguments(address));
     let primary =
@@ -76,6 +81,15 @@ pub fn suggested(plan: &Plan, programs: &Programs, login: &Login) -> Vec<Suggest
         "Crash the primary's agent; clients are not affected",
         format!("kill -9 {}", primary("agent-pid")),
     );
+    if has_tie_breaker {
+        add(
+            "Silence the primary for 10 s; the other member wins the tie-breaker",
+            format!(
+                "(agent={}; kill -STOP $agent; sleep 10; kill -CONT $agent)",
+                primary("agent-pid")
+            ),
+        );
+    }
     add("List the changes of primary", format!("{sempre} --config {config} history"));
     if has_two_sites {
         add("Show the sites", format!("{sempre} --config {first} site status"));

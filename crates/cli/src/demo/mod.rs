@@ -13,6 +13,7 @@ mod plan;
 mod primary;
 mod standby_site;
 mod story;
+mod tie_breaker;
 
 use crate::{
     arguments::DemoArgs,
@@ -49,6 +50,7 @@ pub fn run(global: &GlobalOptions, how: &DemoArgs) -> Result<(), Fail> {
         return connect::block_on(primary::print(global, dir, fact));
     }
     standby_site::check(how)?;
+    tie_breaker::check(how)?;
     // The members' user may have no access to the directories of these programs.
     let programs = Programs::find(how.engine);
     let directory = Directory::prepare(how.dir.as_deref())?;
@@ -150,6 +152,10 @@ async fn run_cluster(
         let ready = |status: &Status| is_ready(status, standbys);
         wait((plan, first), agents, "the standbys did not start streaming", ready).await?;
     }
+    if how.tie_breaker {
+        progress.step("setting the tie-breaker");
+        tie_breaker::set(plan).await?;
+    }
     if let Some(site) = sites.get(1) {
         standby_site::start(how, (plan, *site), agents, &progress).await?;
     }
@@ -165,7 +171,7 @@ async fn run_cluster(
     }
     let status = client(first)?.status().await?;
     drop(progress);
-    let commands = commands::suggested(plan, programs, &login);
+    let commands = commands::suggested(plan, programs, &login, how.tie_breaker);
     if global.json {
         show::print_json(&story::ready(plan, agents, &login, &commands).await);
     } else {

@@ -5,7 +5,7 @@ use super::{
     plan::Plan,
 };
 use crate::{
-    arguments::SetupArgs,
+    arguments::{SetupArgs, TieBreakerTask},
     change,
     config::hba,
     connect::{self, GlobalOptions},
@@ -60,6 +60,7 @@ pub async fn run(
         }
         return Ok(());
     }
+    offer_tie_breaker(&client, how).await?;
     let mut tokens = Vec::new();
     for _ in (status.members.len()..how.members.into()).filter(|_| how.join.is_none()) {
         let done = client.act(&Action::IssueToken { ttl_seconds: TOKEN_TTL_SECONDS }).await?;
@@ -103,10 +104,46 @@ pub async fn run(
         format!("\n{} is a member of the cluster {}.\n", plan.config.name, status.cluster);
     if !tokens.is_empty() {
         text += "Within an hour, run one of these commands on each other machine:\n\n";
-        text.extend(tokens.iter().map(|token| format!("    sempre setup --join {token}\n")));
+        let is_shared = how.has_repository() && (how.backup_dir.is_none() || how.backup_shared);
+        let has_standbys = how.topology.iter().all(|it| it == "standbys")
+            && !plan.engine.capabilities().replica_set;
+        let option =
+            if how.members == 2 && is_shared && has_standbys { " --tie-breaker main" } else { "" };
+        text.extend(
+            tokens.iter().map(|token| format!("    sempre setup --join {token}{option}\n")),
+        );
         text += "\nThe last of them prints the connection string with all addresses.\n";
     }
     show::print(&format!("{text}Applications connect with:\n\n    {url}\n"));
+    Ok(())
+}
+
+/// Sets the tie-breaker that the flag names, or asks for one if the status recommends it.
+async fn offer_tie_breaker(client: &Client, how: &SetupArgs) -> Result<(), Fail> {
+    let (status, mut chosen) = (client.status().await?, how.tie_breaker.clone());
+    let is_useful = status.tie_breaker.is_none()
+        && status.oddities.iter().any(|it| it.what_to_do.contains("tie-breaker set"));
+    if is_useful && !status.repositories.is_empty() {
+        let names =
+            Vec::from_iter(status.repositories.iter().map(|it| it.name.as_str())).join(", ");
+        super::questions::fill(
+            &mut chosen,
+            how.yes,
+            &format!("If no third member follows: repository that breaks the tie ({names})"),
+            "",
+        )?;
+    }
+    match chosen {
+        Some(repository)
+            if status.tie_breaker.as_ref().is_none_or(|it| it.repository != repository) =>
+        {
+            eprintln!("{}", client.act(&TieBreakerTask::Set { repository }.into()).await?.message);
+        }
+        None if is_useful => eprintln!(
+            "two members fail over only with a third, or after `sempre tie-breaker set REPOSITORY`"
+        ),
+        _ => {}
+    }
     Ok(())
 }
 

@@ -118,6 +118,12 @@ fn check_options(how: &SetupArgs, plan: &Plan) -> Result<Option<Account>, Fail> 
             "Correct --files.",
         ));
     }
+    if how.tie_breaker.is_some() && how.join.is_none() && !plan.is_member {
+        return Err(unusable(
+            "a tie-breaker is tested from both members",
+            "Use --members 2 and --backup-s3 here, and --tie-breaker on the second machine.",
+        ));
+    }
     if !how.files.is_empty() && !how.has_repository() {
         return Err(unusable(
             "--files needs a repository",
@@ -280,6 +286,9 @@ fn steps(global: &GlobalOptions, how: &SetupArgs, plan: &Plan, starts: bool) -> 
     all.extend(account.map(|(user, it)| {
         format!("create the user {user} and its database {it}, unless they exist")
     }));
+    all.extend(
+        how.tie_breaker.iter().map(|it| format!("make the repository {it} the tie-breaker")),
+    );
     all.extend(how.files.iter().map(|it| format!("back up {}", it.display())));
     all.extend(plan.engine.has_database().then(|| "print the connection string".into()));
     all

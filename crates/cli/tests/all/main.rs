@@ -20,4 +20,5 @@ mod plans;
 mod routing;
 mod scenario;
 mod sites;
+mod tie_breaker;
 mod upgrade;

@@ -59,6 +59,13 @@ pub fn render(view: &View) -> Markup {
         }
         (facts(view))
         section #members .card { h2 { "Members" } (members(view)) }
+        @let survival = sempre_api::render::survival_facts(status);
+        @if !survival.is_empty() {
+            section #survival .card {
+                h2 { "Fault tolerance" }
+                @for fact in &survival { p { (capitalized(fact)) } }
+            }
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 //! during a failover.
 
 use super::{DataDir, Local, Step, answers, outdated, record};
-use crate::promote;
+use crate::{promote, sync::fences_needed};
 use sempre_model::{
     Member,
     cluster_state::{Fenced, Phase},
@@ -37,6 +37,15 @@ pub(super) fn take_archived(local: &Local) -> Option<Step> {
     })
 }
 
+/// Whether no acknowledged commit can be on an unfenced standby alone, or its loss is accepted.
+fn is_complete(local: &Local) -> bool {
+    let (view, sync) = (&local.view, &record(local).sync);
+    let fenced = promote::fenced(view).into_iter().chain(promote::fenced_archives(view));
+    let count = fenced.filter(|it| sync.members.contains(&it.member)).count();
+    fences_needed(sync).is_some_and(|needed| count >= needed)
+        || matches!(record(local).phase, Phase::Fencing { allow_data_loss: true, .. })
+}
+
 /// When only a repository has the data, the first member without data restores from it.
 pub(super) fn recover_from_backup(local: &Local) -> Option<Step> {
     let (repository, archived) = furthest_archive(local)?;
@@ -61,7 +70,11 @@ pub(super) fn recover_from_backup(local: &Local) -> Option<Step> {
     if members.iter().any(|m| has_data(m) && fenced(m)) {
         return None;
     }
-    let first = members.iter().find(|m| !has_data(m) && place.is_reached_by(&m.name))?;
+    // Once the last primary has data again, it is trusted to have every commit.
+    let may_restore =
+        |m: &Member| record(local).last_serving() != Some(&m.name) || is_complete(local);
+    let first =
+        members.iter().find(|m| !has_data(m) && may_restore(m) && place.is_reached_by(&m.name))?;
     (first.name == *local.view.me).then_some(Step::Recover {
         repository,
         timeline: archived.timeline,

@@ -45,7 +45,11 @@ impl Grants {
     /// Records the current Raft voters.
     pub fn set_voters(&mut self, voters: &BTreeSet<NodeId>, now: Millis) {
         if self.voters != *voters {
-            (self.voters, self.voters_since) = (voters.clone(), now);
+            // Each of two voters has granted every lease, so it knows when they end.
+            let knows_all =
+                self.voters.len() == 2 && voters.len() == 1 && voters.is_subset(&self.voters);
+            self.voters_since = if knows_all { self.voters_since } else { now };
+            self.voters = voters.clone();
         }
     }
 

@@ -20,4 +20,5 @@ mod replica_set_table;
 mod rollback_table;
 mod site_table;
 mod switchover_table;
+mod tie_breaker_table;
 mod zones_table;

@@ -58,6 +58,11 @@ impl ClusterState {
                 event(format!("repository {name} configured at {}", repository.store))
             }
             BackupChange::RemoveRepository { name } => {
+                if self.tie_breaker.repository() == Some(name) {
+                    return Err(refused(format!(
+                        "{name} is the tie-breaker: run `sempre tie-breaker remove` first"
+                    )));
+                }
                 if waited_for {
                     return Err(refused(format!(
                         "commits wait for {name}: run `sempre config set archive_in_sync_set=false` first, or bring enough standbys back"

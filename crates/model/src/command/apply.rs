@@ -477,6 +477,9 @@ impl ClusterState {
             Change::Operation(change) => {
                 self.change_operations(at, change)?.map_or(Ok(None), |next| self.change(at, &next))
             }
+            Change::TieBreaker(change) => {
+                Ok(self.change_tie_breaker(at, change)?.map(|text| ("tie-breaker".into(), text)))
+            }
             Change::Site(change) => {
                 Ok(self.change_sites(at, change)?.map(|text| ("site".into(), text)))
             }

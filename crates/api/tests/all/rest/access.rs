@@ -29,6 +29,7 @@ viewer post /v1/backups /v1/webhooks
 operator patch,put /config /v1/config
 operator post,delete /switchover /failover /restart /reload /v1/operations /v1/compare /v1/site
 operator post,delete /v1/switchover /v1/failover /v1/pause /v1/resume /v1/maintenance /v1/restart /v1/reload
+operator post /v1/tie-breaker
 admin post /reinitialize /v1/plans /v1/upgrade /v1/reinit /v1/remove /v1/token /v1/rotate /v1/applications
 admin get,post /v1/access /v1/undo";
 
@@ -45,6 +46,8 @@ admin POST /v1/webhooks {"do":"add","name":"a","url":"http://127.0.0.1/"}
 operator POST /v1/failover {"to":"m2"}
 admin POST /v1/failover {"to":"m2","allow_data_loss":true}
 admin POST /failover {"candidate":"m3","allow_data_loss":true}
+operator POST /v1/tie-breaker {"do":"check"}
+admin POST /v1/tie-breaker {"do":"remove"}
 admin POST /v1/maintenance {"on":false,"force":true}
 operator PATCH /v1/config {"policy":{"strict":true},"parameters":{"work_mem":"8MB"}}
 admin PATCH /v1/config {"policy":{"strict":false}}

@@ -19,7 +19,15 @@ const WITHIN: Duration = Duration::from_secs(5);
 /// The cluster's CA, read from the cluster state of a stopped member.
 fn authority(member: &Member) -> Authority {
     let config = sempre_member::Config::read(&member.config).unwrap();
-    let record = sempre_agent::setup::recover::preview(&config).unwrap().record;
+    let record = std::thread::spawn(move || {
+        tokio::runtime::Runtime::new()
+            .unwrap()
+            .block_on(sempre_agent::setup::recover::preview(&config))
+    })
+    .join()
+    .unwrap()
+    .unwrap()
+    .record;
     let cluster = record.cluster.unwrap();
     Authority::from_pem(&cluster.ca_certificate, &cluster.ca_key).unwrap()
 }

@@ -1,4 +1,4 @@
-//! A repository on a local S3 server, for the tests of MariaDB and MongoDB.
+//! A repository on a local S3 server.
 
 use crate::common::cluster::Cluster;
 use sempre_test_support::s3::Server;
@@ -6,7 +6,7 @@ use std::{fs, time::Instant};
 use tokio::runtime::Runtime;
 
 pub struct Bucket {
-    server: Server,
+    pub server: Server,
     _runtime: Runtime,
 }
 

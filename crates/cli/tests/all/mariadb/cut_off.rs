@@ -72,6 +72,7 @@ async fn cut_off(engine: Engine) -> Result<()> {
         disks: false,
         zones: false,
         witness: false,
+        tie_breaker: None,
     };
     let cluster = Cluster::start(&options).await?;
     let base = cluster.base();

@@ -17,6 +17,9 @@ fn helper_reads_only_below_the_listed_paths() {
             refused '' backup run --files outside
             sempre backup files remove outside
         done
+        mkdir src/swap; touch src/swap/key; sempre backup files add swapped --path $PWD/src/swap
+        rm -r src/swap; ln -s ../src2 src/swap
+        refused 'no link is followed' backup run --files swapped
         test $(ls a/files/snapshots | wc -l) = 1");
 }
 

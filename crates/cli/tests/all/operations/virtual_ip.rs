@@ -22,7 +22,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 /// The bits of `CAP_NET_ADMIN` and `CAP_NET_RAW`.
 const NETWORK_CAPABILITIES: u64 = 0x3000;
 
-/// Three members with IPv4 and IPv6 on network a.
+/// Members with IPv4 and IPv6 on network a.
 struct Lab {
     v4: Sampler,
     v6: Sampler,
@@ -31,22 +31,27 @@ struct Lab {
 
 impl Lab {
     async fn start() -> Result<Self> {
+        Self::with_members(3).await
+    }
+
+    async fn with_members(members: usize) -> Result<Self> {
         let (engine, binary) = (Engine::Postgresql, env!("CARGO_BIN_EXE_sempre").into());
         let options = Options {
             engine,
             group: false,
             binary,
-            members: 3,
+            members,
             settings: vec![],
             disks: false,
             zones: false,
             witness: false,
+            tie_breaker: None,
         };
         let cluster = Cluster::start(&options).await?;
         let topology = &cluster.base().topology;
         let (v4, v6) = (Sampler::start(topology, ADDRESS)?, Sampler::start(topology, V6.parse()?)?);
         let lab = Self { v4, v6, cluster };
-        for (index, host) in ["h1", "h2", "h3", APP].into_iter().enumerate() {
+        for (index, host) in ["h1", "h2", "h3"].into_iter().take(members).chain([APP]).enumerate() {
             lab.ip(host, &format!("addr add fd77::{}/64 dev net-a nodad", index + 1))?;
         }
         wait_until("the cluster has feature level 3", DEADLINE, async || {
@@ -364,4 +369,35 @@ mod smoke {
         })
         .unwrap();
     }
+}
+
+#[test]
+#[ignore = "needs root: makes network namespaces"]
+fn virtual_ip_keeps_sessions_and_moves_with_a_tie_breaker() {
+    scope::run(async {
+        let mut lab = Lab::with_members(2).await?;
+        lab.cluster.back_up_to_new_repository().await?;
+        lab.cluster.operate(&["tie-breaker", "set", "main"]).await?;
+        lab.set(BOTH)?;
+        lab.settled(2).await?;
+        let holder = lab.v6.holder(|_| true).await?;
+        let other = if holder == "h1" { "h2" } else { "h1" };
+        let mut session = lab.session(V6.parse()?).await?;
+        lab.cluster.base().topology.power_off(other)?;
+        let serves = async || {
+            lab.status(&holder)["raft"]["voters"] == 1 && lab.status(&holder)["writable"] == true
+        };
+        wait_until("the holder serves alone", DEADLINE, serves).await?;
+        lab.served_by(|host| host == holder).await?;
+        let writes = async move { session.value("select pg_is_in_recovery()").await };
+        ensure!(lab.cluster.base().app.run(writes).await?.as_deref() == Some("f"));
+
+        lab.cluster.base().topology.restore(other)?;
+        lab.cluster.start_host(other).await?;
+        let is_paired = async || lab.status(other)["survives"]["any_member"] == true;
+        wait_until("the members are paired", DEADLINE, is_paired).await?;
+        lab.cluster.base().topology.power_off(&holder)?;
+        lab.served_by(|host| host == other).await
+    })
+    .unwrap();
 }

@@ -7,7 +7,7 @@ mod mariadb;
 mod mongodb;
 pub mod released;
 mod repository;
-mod rolling;
+pub mod rolling;
 mod sites;
 mod smoke;
 mod state_files;

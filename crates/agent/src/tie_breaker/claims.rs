@@ -1,0 +1,171 @@
+//! The tie-breaker's objects in a repository. docs/reference/repository-format.md lists them.
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use sempre_backup::{Error, Store, TIE_BREAKER};
+use sempre_backup_jobs::RepositoryLocation;
+use sempre_model::{ClusterState, NodeId, backup::StoreAt, tie_breaker::Place};
+use std::{sync::Arc, time::Duration};
+use tokio::{sync::Semaphore, time::timeout};
+
+/// The time limit of a request, with its retries.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The object that is older than every claim. If it is missing, a claim may be missing too.
+const ANCHOR: &str = "anchor";
+
+/// Limits the threads that wait for a hung mount.
+static DIRECTORY_REQUESTS: Semaphore = Semaphore::const_new(4);
+
+/// One directory of claims.
+#[derive(Clone)]
+pub struct Claims {
+    place: Place,
+    at: StoreAt,
+    store: Arc<dyn Store>,
+}
+
+impl Claims {
+    /// The claims of the cluster's tie-breaker.
+    pub fn of(state: &ClusterState) -> Result<Self> {
+        Self::open(
+            state,
+            state.tie_breaker.place.clone().context("the cluster has no tie-breaker")?,
+        )
+    }
+
+    pub fn open(state: &ClusterState, place: Place) -> Result<Self> {
+        let known = state
+            .backups
+            .repositories
+            .get(&place.repository)
+            .context("the repository does not exist")?;
+        let store = RepositoryLocation::new(
+            place.repository.clone(),
+            known.store.clone(),
+            known.key.clone(),
+        )
+        .store()?;
+        Ok(Self { place, at: known.store.clone(), store })
+    }
+
+    /// Whether the cluster still has this directory and these credentials.
+    pub fn belong_to(&self, state: &ClusterState) -> bool {
+        state.tie_breaker.place.as_ref() == Some(&self.place)
+            && state
+                .backups
+                .repositories
+                .get(&self.place.repository)
+                .is_some_and(|it| it.store == self.at)
+    }
+
+    fn is_directory(&self) -> bool {
+        matches!(self.at, StoreAt::Folder(_))
+    }
+
+    async fn request<T: Send + 'static, F>(
+        &self,
+        name: &str,
+        send: impl FnOnce(Arc<dyn Store>, String) -> F,
+    ) -> Result<sempre_backup::Result<T>>
+    where
+        F: Future<Output = sempre_backup::Result<T>> + Send + 'static,
+    {
+        let request =
+            send(self.store.clone(), format!("{TIE_BREAKER}{:016x}/{name}", self.place.directory));
+        let limited = async {
+            if !self.is_directory() {
+                return Ok(request.await);
+            }
+            let permit = DIRECTORY_REQUESTS.acquire().await?;
+            Ok(tokio::spawn(async move { (request.await, permit) }).await?.0)
+        };
+        timeout(TIMEOUT, limited).await.map_err(|_| {
+            anyhow!("{} gave no valid answer within {} s", self.at, TIMEOUT.as_secs())
+        })?
+    }
+
+    /// Creates an object that names `node`. Returns false if the object exists.
+    pub async fn create(&self, name: &str, node: NodeId) -> Result<bool> {
+        let created = self.request(name, |store, key| async move {
+            let created = store.put_new(&key, node.to_string().into()).await;
+            store.barrier().await.and(created)
+        });
+        match created.await? {
+            Err(Error::Exists { .. }) => Ok(false),
+            created => Ok(created.map(|()| true)?),
+        }
+    }
+
+    /// The node that has created an object.
+    pub async fn creator(&self, name: &str) -> Result<Option<NodeId>> {
+        match self.request(name, |store, key| async move { store.get(&key).await }).await? {
+            Err(Error::Missing { .. }) => Ok(None),
+            read => String::from_utf8_lossy(&read?)
+                .parse()
+                .map(Some)
+                .with_context(|| format!("the tie-breaker's object {name} is damaged")),
+        }
+    }
+
+    /// Removes an object of a proof. An immutable store keeps it, which does no harm.
+    pub async fn discard(&self, name: &str) {
+        let _ = self.request(name, |store, key| async move { store.delete(&key).await }).await;
+    }
+
+    pub async fn create_anchor(&self, node: NodeId) -> Result<()> {
+        self.create(ANCHOR, node).await.map(drop)
+    }
+
+    pub async fn discard_anchor(&self) {
+        self.discard(ANCHOR).await;
+    }
+
+    pub async fn has_anchor(&self) -> Result<bool> {
+        Ok(self.creator(ANCHOR).await?.is_some())
+    }
+
+    pub async fn expect_anchor(&self) -> Result<()> {
+        ensure!(
+            self.has_anchor().await?,
+            "the tie-breaker's objects are missing in {}: it is not mounted, or they were deleted, for example by a lifecycle rule",
+            self.at
+        );
+        Ok(())
+    }
+
+    /// Whether a member has known a later pairing than `number`.
+    pub async fn has_later_pairing(&self, number: u64) -> Result<bool> {
+        let listed =
+            self.request("", |store, prefix| async move { store.list(&prefix).await }).await??;
+        let number_of = |key: &str| key.rsplit('/').next()?.split('-').next()?.parse::<u64>().ok();
+        Ok(listed.iter().any(|object| number_of(&object.key) > Some(number)))
+    }
+
+    /// Makes every later claim of a member with an old state fail.
+    pub async fn close(&self, node: NodeId) -> Result<()> {
+        self.expect_anchor().await?;
+        self.create(&format!("{}-closed", u64::MAX), node).await.map(drop)
+    }
+
+    /// Returns whether `node` has won. `newest` is the last pairing in its log. Unless it has heard
+    /// the other member recently, that log may have gone back to a snapshot.
+    pub async fn claim(
+        &self,
+        name: &str,
+        node: NodeId,
+        newest: u64,
+        is_recent: bool,
+    ) -> Result<bool> {
+        if self.is_directory() {
+            // A claim in an empty mount point would be hidden by the mount.
+            self.expect_anchor().await?;
+        }
+        if !is_recent && self.has_later_pairing(newest).await? {
+            return Ok(false);
+        }
+        let winner =
+            if self.create(name, node).await? { Some(node) } else { self.creator(name).await? };
+        let Some(winner) = winner else { bail!("the claim {name} has vanished from {}", self.at) };
+        self.expect_anchor().await?;
+        Ok(winner == node)
+    }
+}

@@ -1,0 +1,88 @@
+//! The state of the tie-breaker, and its warnings.
+
+use super::{Status, Warning, warnings::warning};
+use crate::{
+    snapshot::Snapshot,
+    tie_breaker::{TieBreakerState as State, TieBreakerStatus},
+};
+use sempre_decide::tie_breaker::{missed_voter, pairing, unfit};
+use sempre_model::{
+    Member, MemberId,
+    tie_breaker::{Pairing, TieReport},
+};
+
+/// The reports of the reachable members.
+fn reports(snapshot: &Snapshot) -> impl Iterator<Item = (&MemberId, &TieReport)> {
+    let reachable = snapshot.record.members.keys().filter(|name| !snapshot.is_silent(name));
+    reachable.filter_map(|name| Some((name, snapshot.observation(name)?.tie_breaker.as_deref()?)))
+}
+
+pub(super) fn status(snapshot: &Snapshot) -> Option<TieBreakerStatus> {
+    let known = &snapshot.record.tie_breaker;
+    let repository = known.repository()?.to_owned();
+    let state = match snapshot.raft.voters.len() {
+        0 | 1 => State::Alone,
+        3.. => State::Unused,
+        _ if snapshot.record.is_standby_site() => State::Unused,
+        _ if snapshot.with_view(missed_voter).is_some() => State::Waiting,
+        _ if reports(snapshot).any(|(_, it)| it.error.is_some()) => State::Failing,
+        _ if reports(snapshot).all(|(_, it)| it.tested_unix_ms.is_some())
+            && snapshot.with_view(pairing::is_ready) =>
+        {
+            State::Ready
+        }
+        _ => State::Pairing,
+    };
+    let winner = match known.pairing {
+        Pairing::Won(node) => snapshot.record.member_of_node(node).map(|it| it.name.clone()),
+        _ => None,
+    };
+    let tested_unix_ms = reports(snapshot).filter_map(|(_, it)| it.tested_unix_ms).max();
+    Some(TieBreakerStatus { repository, state, winner, tested_unix_ms })
+}
+
+/// Why `member` could not continue as the only one of two voters.
+pub(super) fn obstacle(snapshot: &Snapshot, member: &Member) -> Option<String> {
+    let (state, name) = (&*snapshot.record, &member.name);
+    let can_claim = reports(snapshot)
+        .any(|(of, it)| of == name && it.error.is_none() && it.tested_unix_ms.is_some());
+    snapshot.with_view(|view| match state.tie_breaker.pairing == Pairing::Won(member.node) {
+        false if !can_claim => Some(format!("{name} cannot use the tie-breaker")),
+        false if !pairing::is_ready(view) => Some("the two voters are not paired".into()),
+        _ => unfit(view, state, name),
+    })
+}
+
+pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
+    let Some(TieBreakerStatus { repository, state, winner, .. }) = &status.tie_breaker else {
+        return;
+    };
+    let me = &snapshot.me;
+    let obstacle =
+        reports(snapshot).find(|(name, _)| *name == me).and_then(|(_, it)| it.obstacle.as_ref());
+    match (state, winner, obstacle) {
+        (State::Alone, Some(winner), _) if status.members.len() > 1 => found.push(warning(
+            format!("{winner} is the only voter: if it fails, no member takes over"),
+            "it has won the tie-breaker, and the other member lacks its newest commits",
+            "restore the other member, which rejoins by itself, or remove it and join a new one",
+        )),
+        (State::Waiting, _, Some(why)) => found.push(warning(
+            format!("{me} does not continue without the other member"),
+            why,
+            "restore the other member or the network; docs/guides/tie-breaker.md has the command for each cause",
+        )),
+        (State::Pairing, ..) if !snapshot.record.may_open_pairing() => found.push(warning("the tie-breaker is not in use, and two voters tolerate no failure", "a third member has joined, but does not vote yet", "start that member, or remove it")),
+_ => {}
+    }
+    let effect = match state {
+        State::Alone | State::Unused => "",
+        _ => ": without the other member, it accepts no writes",
+    };
+    found.extend(reports(snapshot).filter_map(|(name, report)| {
+        Some(warning(
+            format!("{name} cannot use the tie-breaker {repository}{effect}"),
+            report.error.as_ref()?,
+            format!("repair the access, or replace an expired key with `sempre backup credentials`; if objects were deleted, remove the cause and run `sempre tie-breaker set {repository}`"),
+        ))
+    }));
+}

@@ -1,0 +1,127 @@
+//! Failures in which a member must not win.
+
+use super::{SET, paired, stays_standby, until_paired, until_warned};
+use crate::{
+    common::cluster::{Cluster, query},
+    upgrade::rolling::start_writer,
+};
+use sempre_test_support::s3::Fault;
+use std::{fs, path::Path, process::Command, thread::sleep, time::Duration};
+
+/// Commits a row that only `a` has.
+fn commit_alone(cluster: &Cluster, row: i64) {
+    until_warned(cluster, "a is the only voter");
+    cluster.primary_is("a");
+    query(&cluster.member("a").direct(), &format!("insert into w values ({row})")).unwrap();
+}
+
+fn copy(from: &Path, to: &Path) {
+    let _ = fs::remove_dir_all(to);
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+}
+
+#[test]
+fn loser_does_not_replace_a_dead_winner_even_if_the_claims_vanish() {
+    let (mut cluster, _bucket) = paired();
+    cluster.kill_members(&["b"]);
+    commit_alone(&cluster, 1);
+    cluster.ok(&["backup", "run"]);
+    cluster.ok(&["backup", "prune", "--yes"]);
+    cluster.kill_members(&["a"]);
+    cluster.run("b");
+    stays_standby(&cluster, "b", "the other member has continued");
+    cluster.kill_members(&["b"]);
+    assert!(cluster.at("b", &["recover"]).2.contains("the other member has won the tie-breaker"));
+
+    fs::remove_dir_all(cluster.folder.path().join("s3/bucket/here/tie")).unwrap();
+    cluster.run("b");
+    stays_standby(&cluster, "b", "its claim failed");
+    cluster.run("a");
+    cluster.primary_is("a");
+    until_warned(&cluster, "lifecycle rule");
+    cluster.ok(&SET);
+    until_paired(&cluster);
+    cluster.has_rows(&[1]);
+}
+
+#[test]
+fn expired_key_shows_and_stops_writes_only_with_a_lost_member() {
+    let (mut cluster, bucket) = paired();
+    let writer = start_writer(&cluster);
+    cluster.ok(&["tie-breaker", "check"]);
+    bucket.server.take_log();
+    sleep(Duration::from_secs(8));
+    assert!(!bucket.server.take_log().iter().any(|it| it.uri.contains("tie")));
+
+    bucket.server.always(Some(Fault::Code(403)));
+    let status = until_warned(&cluster, "b cannot use the tie-breaker");
+    assert_eq!(status["survives"]["any_member"], false);
+    assert_ne!(cluster.at("a", &["tie-breaker", "check"]).0, 0);
+    writer.goes_on();
+    cluster.kill_members(&["a"]);
+    stays_standby(&cluster, "b", "its claim failed");
+    // The claim is stored, but its answer is lost.
+    bucket.server.faults([Fault::DoneBusy; 8]);
+    bucket.server.always(None);
+    cluster.primary_is("b");
+    writer.goes_on();
+    cluster.has_rows(&writer.stop());
+}
+
+#[test]
+fn standby_outside_the_sync_set_wins_only_if_an_operator_accepts_the_loss() {
+    let (mut cluster, _bucket) = paired();
+    cluster.stop("b");
+    cluster.member_mut("b").spec.tags = "no_sync = true".into();
+    cluster.rewrite_config("b");
+    cluster.run("b");
+    cluster.until("b votes outside the sync set", |cluster| {
+        cluster.status_at("b").filter(|it| {
+            it["answered_by"] == "b"
+                && it["tie_breaker"]["state"] == "ready"
+                && it["sync"]["record"]["k"] == 0
+        })
+    });
+    cluster.kill_members(&["a"]);
+    stays_standby(&cluster, "b", "b may lack acknowledged commits");
+    cluster.ok(&["failover", "--to", "b", "--allow-data-loss", "--yes"]);
+    cluster.primary_is("b");
+}
+
+#[test]
+fn member_from_a_snapshot_neither_claims_an_old_pairing_nor_stays_the_only_voter() {
+    let (mut cluster, _bucket) = paired();
+    let [a, b, old_a, old_b] =
+        ["a", "b", "old-a", "old-b"].map(|it| cluster.folder.path().join(it));
+    cluster.kill_members(&["a", "b"]);
+    copy(&b, &old_b);
+    cluster.run("b");
+    cluster.run("a");
+    until_paired(&cluster);
+    cluster.kill_members(&["b"]);
+    commit_alone(&cluster, 1);
+    cluster.kill_members(&["a"]);
+    copy(&a, &old_a);
+    copy(&old_b, &b);
+    cluster.run("b");
+    stays_standby(&cluster, "b", "the other member has continued");
+
+    cluster.run("a");
+    until_paired(&cluster);
+    query(&cluster.member("a").direct(), "insert into w values (2)").unwrap();
+    cluster.kill_members(&["a"]);
+    cluster.primary_is("b");
+    copy(&old_a, &a);
+    cluster.run("a");
+    cluster.until("a stops", |cluster| {
+        cluster.member("a").log().contains("a went back to a time before b").then_some(())
+    });
+    assert_eq!(cluster.postmaster("a"), None);
+    assert_eq!(
+        query(&cluster.member("b").direct(), "insert into w values (3); select sum(id) from w")
+            .unwrap()
+            .lines()
+            .last(),
+        Some("6")
+    );
+}

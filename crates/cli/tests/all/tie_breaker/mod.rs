@@ -1,0 +1,54 @@
+//! Two members with a bucket as their tie-breaker.
+
+mod failures;
+mod operations;
+mod refusals;
+mod smoke;
+
+use crate::common::{
+    bucket::Bucket,
+    cluster::{Cluster, data, query},
+};
+use serde_json::Value;
+
+const SET: [&str; 3] = ["tie-breaker", "set", "main"];
+
+/// The primary `a` and the standby `b`, with the repository `main` but without a tie-breaker.
+fn two_members() -> (Cluster, Bucket) {
+    let cluster = Cluster::start(vec![data("a"), data("b")], &["startup_grace_ms=4s"]);
+    let bucket = Bucket::init(&cluster);
+    (cluster, bucket)
+}
+
+fn paired() -> (Cluster, Bucket) {
+    let (cluster, bucket) = two_members();
+    cluster.ok(&SET);
+    until_paired(&cluster);
+    (cluster, bucket)
+}
+
+fn until_paired(cluster: &Cluster) {
+    for member in ["a", "b"] {
+        cluster.until("either member may fail", |cluster| {
+            cluster.status_at(member).filter(|it| {
+                it["tie_breaker"]["state"] == "ready" && it["survives"]["any_member"] == true
+            })
+        });
+    }
+}
+
+fn until_warned(cluster: &Cluster, text: &str) -> Value {
+    cluster.until(text, |cluster| {
+        cluster.status().filter(|it| it["oddities"].to_string().contains(text))
+    })
+}
+
+/// Waits until the only running member says why it does not continue.
+fn stays_standby(cluster: &Cluster, member: &str, why: &str) {
+    let status = until_warned(cluster, why);
+    assert_eq!(
+        (&status["raft"]["voters"], &status["tie_breaker"]["state"]),
+        (&2.into(), &"waiting".into())
+    );
+    assert!(query(&cluster.member(member).direct(), "insert into w values (-1)").is_err());
+}

@@ -1,0 +1,88 @@
+//! The other commands on a cluster with a tie-breaker.
+
+use super::{paired, stays_standby, until_paired};
+use crate::{
+    common::{cluster::witness, demo::Demo},
+    upgrade::rolling::start_writer,
+};
+use std::{fs, process::Command};
+
+#[test]
+fn third_member_joins_and_leaves_without_a_restart_of_the_primary() {
+    let (mut cluster, _bucket) = paired();
+    let (writer, database) = (start_writer(&cluster), cluster.postmaster("a"));
+    cluster.place(witness("c"));
+    cluster.join("c");
+    assert_eq!(cluster.until_healthy()["tie_breaker"]["state"], "unused");
+    assert!(cluster.refused(&super::SET, "SEMPRE").contains("is for two voters"));
+    cluster.ok(&["remove", "--yes", "c"]);
+    until_paired(&cluster);
+    assert_eq!(cluster.postmaster("a"), database);
+    cluster.kill_members(&["a", "c"]);
+    cluster.primary_is("b");
+    writer.goes_on();
+    cluster.has_rows(&writer.stop());
+}
+
+#[test]
+fn maintenance_a_pause_and_a_rolling_restart_keep_their_meaning() {
+    let (mut cluster, _bucket) = paired();
+    let writer = start_writer(&cluster);
+    cluster.ok(&["maintenance", "on"]);
+    cluster.stop_agent("a");
+    stays_standby(&cluster, "b", "paused or in maintenance mode");
+    writer.goes_on();
+    cluster.kill_members(&["a"]);
+    cluster.ok(&["maintenance", "off", "--force"]);
+    cluster.primary_is("b");
+    cluster.run("a");
+    until_paired(&cluster);
+
+    cluster.ok(&["pause"]);
+    cluster.kill_members(&["b"]);
+    stays_standby(&cluster, "a", "paused or in maintenance mode");
+    cluster.ok(&["resume"]);
+    cluster.primary_is("a");
+    cluster.run("b");
+    until_paired(&cluster);
+
+    cluster.ok(&["restart", "--rolling"]);
+    until_paired(&cluster);
+    writer.goes_on();
+    cluster.has_rows(&writer.stop());
+}
+
+#[test]
+fn recover_claims_the_tie_breaker_and_keeps_it() {
+    let (mut cluster, _bucket) = paired();
+    cluster.kill_members(&["a", "b"]);
+    cluster.ok_at("b", &["recover", "--yes"]);
+    cluster.run("a");
+    stays_standby(&cluster, "a", "the other member has continued");
+    cluster.kill_members(&["a"]);
+    fs::remove_dir_all(&cluster.member("a").dir).unwrap();
+    cluster.run("b");
+    cluster.primary_is("b");
+    cluster.join("a");
+    until_paired(&cluster);
+}
+
+#[test]
+fn demo_shows_a_takeover() {
+    let demo = Demo::start("demo", &["--members", "2", "--tie-breaker"]);
+    demo.console_shows("", "Tie-breaker main: ready");
+    let suggested = demo.ready["commands"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|it| it["title"].to_string().contains("tie-breaker"));
+    assert!(
+        Command::new("sh")
+            .args(["-c", suggested.unwrap()["command"].as_str().unwrap()])
+            .status()
+            .unwrap()
+            .success()
+    );
+    demo.console_shows("", "Accepting writes on m2");
+    demo.console_shows("", "Survives the loss of any member");
+}

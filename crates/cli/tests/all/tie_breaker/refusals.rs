@@ -1,0 +1,65 @@
+//! Stores and clusters that cannot have a tie-breaker.
+
+use super::{SET, two_members};
+use crate::{
+    common::{
+        bucket::Bucket,
+        cluster::{Cluster, data},
+        run,
+    },
+    upgrade::released::{POLICY, V0_2_0, upgrade, wait_for_level},
+};
+use sempre_test_support::s3::Behaviour;
+
+#[test]
+fn unsuitable_repository_is_refused_and_nothing_changes() {
+    let (cluster, bucket) = two_members();
+    let dir = cluster.folder.path().join("own");
+    std::fs::create_dir(&dir).unwrap();
+    std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
+    cluster.ok(&["backup", "init", "own", "--dir", dir.to_str().unwrap(), "--member", "a"]);
+    bucket.server.behave(Behaviour { ignores_conditions: true, ..Behaviour::default() });
+    for (name, why) in [
+        ("none", "there is no repository"),
+        ("own", "b cannot access"),
+        ("main", "exactly one winner"),
+    ] {
+        let error = cluster.refused(&["tie-breaker", "set", name], "the tie-breaker was not set");
+        assert!(error.contains(why), "{error}");
+        assert!(cluster.status().unwrap()["tie_breaker"].is_null());
+    }
+    bucket.server.behave(Behaviour::default());
+    cluster.ok(&SET);
+    cluster.refused(&["backup", "detach", "main", "--yes"], "main is the tie-breaker");
+    cluster.ok(&["tie-breaker", "remove"]);
+    super::until_warned(&cluster, "two voters tolerate no failure");
+}
+
+#[test]
+fn demo_refuses_three_members_and_engines_with_their_own_votes() {
+    for (options, why) in [
+        ("--members 3", "two members"),
+        ("--members 2 --engine mongodb", "own votes"),
+        ("--members 2 --engine mariadb --topology group", "own votes"),
+    ] {
+        let (code, _, error) =
+            run(&Vec::from_iter(["demo", "--tie-breaker"].into_iter().chain(options.split(' '))));
+        assert!(code == 2 && error.contains(why), "{error}");
+    }
+}
+
+#[test]
+#[ignore = "needs release 0.2.0"]
+fn older_member_is_named_until_it_is_upgraded() {
+    let mut cluster = Cluster::start(V0_2_0.members([data("a"), data("b")]), &POLICY);
+    upgrade(&mut cluster, "a");
+    let _bucket = Bucket::init(&cluster);
+    cluster.refused(&SET, "Upgrade and start sempre on: b");
+    upgrade(&mut cluster, "b");
+    wait_for_level(&cluster, 3);
+    cluster.ok(&SET);
+    for member in ["a", "b"] {
+        upgrade(&mut cluster, member);
+        super::until_paired(&cluster);
+    }
+}
