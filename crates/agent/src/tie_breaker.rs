@@ -86,11 +86,15 @@ impl TieBreaker {
     }
 
     /// Lets an operator's command override the waits of a member that misses the other voter.
-    pub async fn claim_for(&self, request: Request) {
+    /// Returns whether it has gained a majority.
+    pub async fn claim_for(&self, request: Request) -> bool {
         let has_majority = |view: &LeaderView| missed_voter(view).is_none();
+        if self.snapshot().with_view(has_majority) {
+            return false;
+        }
         let _pending = self.request.subscribe();
         self.request.send_replace(request);
-        wait_until(&self.snapshot, REQUEST_TIMEOUT, has_majority).await;
+        wait_until(&self.snapshot, REQUEST_TIMEOUT, has_majority).await
     }
 
     fn snapshot(&self) -> Arc<AgentSnapshot> {

@@ -90,6 +90,15 @@ impl Admission {
             && record.member(name).is_some_and(|it| it.node <= claim.node)
         {
             self.unknown.note_pairing(name, claim.pairing);
+            if method.starts_with(RAFT)
+                && self.consensus.standing().borrow().voters.iter().eq([&self.consensus.node()])
+            {
+                // The caller would replace entries that this member has committed alone.
+                return Err(RpcError::Busy(format!(
+                    "{} went back to a time when it was the only voter",
+                    self.me
+                )));
+            }
         }
         let verdict = match self.settled(&record, name, &claim) {
             Ok(verdict) => verdict,

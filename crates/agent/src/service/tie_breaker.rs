@@ -12,7 +12,7 @@ use sempre_decide::{
     tie_breaker::{Request, pairing},
 };
 use sempre_model::{
-    FeatureLevel, MemberId,
+    FeatureLevel, MemberId, Phase,
     command::Change,
     tie_breaker::{Place, TieChange},
 };
@@ -160,6 +160,13 @@ impl Service {
             Action::Failover { .. } | Action::Resume => Request::Continue,
             _ => return,
         };
-        self.tie_breaker.claim_for(request).await;
+        if self.tie_breaker.claim_for(request).await && !state.paused && state.hold.is_none() {
+            // An automatic failover begins now, and would make the command's generation stale.
+            let limit = Duration::from_millis(state.policy.lease_ttl_ms);
+            self.wait_until(limit, |view| {
+                view.record.phase != Phase::Serving || view.record.primary.as_ref() == Some(view.me)
+            })
+            .await;
+        }
     }
 }

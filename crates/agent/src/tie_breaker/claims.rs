@@ -5,10 +5,15 @@ use sempre_backup::{Error, Store, TIE_BREAKER};
 use sempre_backup_jobs::RepositoryLocation;
 use sempre_model::{ClusterState, NodeId, backup::StoreAt, tie_breaker::Place};
 use std::{sync::Arc, time::Duration};
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::{
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
 
 /// The time limit of a request, with its retries.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The first request of a claim is repeated after this time, because an idle connection may be dead.
+const HEDGE_AFTER: Duration = Duration::from_millis(300);
 /// The object that is older than every claim. If it is missing, a claim may be missing too.
 const ANCHOR: &str = "anchor";
 
@@ -155,9 +160,15 @@ impl Claims {
         newest: u64,
         is_recent: bool,
     ) -> Result<bool> {
-        if self.is_directory() {
-            // A claim in an empty mount point would be hidden by the mount.
-            self.expect_anchor().await?;
+        // A member that can send but not receive would win without learning it, and would lock out the
+        // other. A claim in an empty mount point would be hidden by the mount.
+        let on_other_connection = async {
+            sleep(HEDGE_AFTER).await;
+            self.expect_anchor().await
+        };
+        tokio::select! {
+            read = self.expect_anchor() => read?,
+            read = on_other_connection => read?,
         }
         if !is_recent && self.has_later_pairing(newest).await? {
             return Ok(false);

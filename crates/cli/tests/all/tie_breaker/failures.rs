@@ -23,9 +23,9 @@ fn copy(from: &Path, to: &Path) {
 #[test]
 fn loser_does_not_replace_a_dead_winner_even_if_the_claims_vanish() {
     let (mut cluster, _bucket) = paired();
+    cluster.ok(&["backup", "run"]);
     cluster.kill_members(&["b"]);
     commit_alone(&cluster, 1);
-    cluster.ok(&["backup", "run"]);
     cluster.ok(&["backup", "prune", "--yes"]);
     cluster.kill_members(&["a"]);
     cluster.run("b");
@@ -49,9 +49,10 @@ fn expired_key_shows_and_stops_writes_only_with_a_lost_member() {
     let (mut cluster, bucket) = paired();
     let writer = start_writer(&cluster);
     cluster.ok(&["tie-breaker", "check"]);
-    bucket.server.take_log();
-    sleep(Duration::from_secs(8));
-    assert!(!bucket.server.take_log().iter().any(|it| it.uri.contains("tie")));
+    cluster.until("the requests of the pairing have ended, and no others follow", |_| {
+        sleep(Duration::from_secs(6));
+        bucket.server.take_log().iter().all(|it| !it.uri.contains("tie")).then_some(())
+    });
 
     bucket.server.always(Some(Fault::Code(403)));
     let status = until_warned(&cluster, "b cannot use the tie-breaker");
