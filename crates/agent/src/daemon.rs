@@ -178,7 +178,7 @@ pub async fn run(
         )),
         virtual_ips,
         audit: crate::service::AuditStore::open(host.clone()),
-        tie_breaker: TieBreaker::new(consensus.clone(), snapshot.clone()),
+        tie_breaker: TieBreaker::new(host.peers.clone(), consensus.clone(), snapshot.clone()),
         usage: Default::default(),
         undo: Default::default(),
         database_certificate: Default::default(),

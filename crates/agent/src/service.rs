@@ -184,6 +184,7 @@ impl Service {
                         run `sempre recover`.";
             return Err(codes::ENGINE_CANNOT.error(what, why).next(next));
         }
+        checks::check_failover_target(&snapshot, &to)?;
         if !allow_data_loss {
             let next = "Bring back the unreachable members, choose the most advanced standby, or \
                         accept the loss with `--allow-data-loss`.";
@@ -455,6 +456,9 @@ impl Backend for Service {
 
     async fn backups(&self, request: BackupRequest) -> Result<serde_json::Value, ActionError> {
         let engine = validate::backup_engine(self.driver)?;
+        if let BackupRequest::Credentials { store, .. } = &request {
+            self.tie_breaker.claim_with(store).await;
+        }
         let (consensus, snapshot) = (self.consensus.clone(), self.snapshot.clone());
         let (access, host) = (self.repositories.clone(), self.host.clone());
         BackupRequestHandler { engine, consensus, snapshot, access, host }.answer(request).await

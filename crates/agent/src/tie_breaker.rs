@@ -17,9 +17,11 @@ use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
 use sempre_model::{
     ClusterState, Command,
+    backup::StoreAt,
     command::Change,
-    tie_breaker::{LogTail, TieChange, TieReport},
+    tie_breaker::{LogTail, Place, TieChange, TieReport},
 };
+use sempre_net::Peers;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
@@ -30,6 +32,8 @@ use tokio::{
     time::sleep,
 };
 
+/// The peer call that asks whether a member sees an object of the tie-breaker.
+pub const SEES_OBJECT: &str = "tie-breaker/sees";
 /// The interval between checks of the other voter.
 const TICK: Duration = Duration::from_millis(25);
 /// The interval after a failed claim, and while a failure lasts.
@@ -43,7 +47,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 pub struct TieBreaker {
     consensus: Arc<dyn Consensus>,
     snapshot: watch::Receiver<Arc<AgentSnapshot>>,
+    peers: Arc<Peers>,
     report: watch::Sender<TieReport>,
+    /// The place of which the members were last found to have different copies.
+    divided: watch::Sender<Option<Place>>,
+    /// Credentials that cannot be committed before a claim. They count like `request`.
+    credentials: watch::Sender<Option<StoreAt>>,
     /// The operator's command. It counts while its sender holds a receiver.
     request: watch::Sender<Request>,
     /// The client is kept, because a claim has no time to load certificates and credentials.
@@ -52,10 +61,14 @@ pub struct TieBreaker {
 
 impl TieBreaker {
     pub fn new(
+        peers: Arc<Peers>,
         consensus: Arc<dyn Consensus>,
         snapshot: watch::Receiver<Arc<AgentSnapshot>>,
     ) -> Arc<Self> {
         Arc::new(Self {
+            peers,
+            divided: Default::default(),
+            credentials: Default::default(),
             consensus,
             snapshot,
             report: Default::default(),
@@ -95,6 +108,18 @@ impl TieBreaker {
         let _pending = self.request.subscribe();
         self.request.send_replace(request);
         wait_until(&self.snapshot, REQUEST_TIMEOUT, has_majority).await
+    }
+
+    /// Claims with new credentials, if they are for the tie-breaker and a majority is missing.
+    pub async fn claim_with(&self, store: &StoreAt) {
+        let state = self.snapshot().record.clone();
+        let known =
+            state.tie_breaker.repository().and_then(|name| state.backups.repositories.get(name));
+        if known.is_some_and(|it| it.store.to_string() == store.to_string()) {
+            let _pending = self.credentials.subscribe();
+            self.credentials.send_replace(Some(store.clone()));
+            self.claim_for(Request::None).await;
+        }
     }
 
     fn snapshot(&self) -> Arc<AgentSnapshot> {
@@ -162,8 +187,15 @@ impl TieBreaker {
     /// Returns whether this member has won, if that is known.
     async fn claim(&self, tail: &LogTail, name: &str, is_recent: bool) -> Option<bool> {
         self.report.send_modify(|report| report.token += 1);
-        let (began, state) = (clock::now_ms(), &tail.state);
+        let (began, state) = (clock::now_ms(), &mut tail.state.clone());
+        let offered = self.credentials.borrow().clone().filter(|_| !self.credentials.is_closed());
+        let known =
+            state.tie_breaker.repository().and_then(|it| state.backups.repositories.get_mut(it));
+        if let Some((known, store)) = known.zip(offered) {
+            known.store = store;
+        }
         let claimed = async {
+            self.expect_undivided(state)?;
             self.claims(state)?
                 .claim(name, self.consensus.node(), state.tie_breaker.number, is_recent)
                 .await

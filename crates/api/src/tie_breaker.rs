@@ -13,7 +13,7 @@ pub enum TieBreakerRequest {
         /// The repository.
         repository: String,
     },
-    /// Tests the tie-breaker from every member.
+    /// Tests the tie-breaker from every reachable member.
     Check {},
     /// Removes the tie-breaker.
     Remove {},
@@ -28,7 +28,7 @@ pub struct TieBreakerStatus {
     pub state: TieBreakerState,
     /// The member that has won, until the two are paired again.
     pub winner: Option<MemberId>,
-    /// The time of the last successful test by a reachable member.
+    /// The oldest of the reachable members' last successful tests.
     pub tested_unix_ms: Option<u64>,
 }
 
@@ -36,7 +36,7 @@ pub struct TieBreakerStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TieBreakerState {
-    /// Either member can claim it.
+    /// The members are paired, and both can use the repository.
     Ready,
     /// Both members vote, and are about to be paired.
     Pairing,

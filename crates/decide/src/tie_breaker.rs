@@ -14,6 +14,11 @@ use sempre_model::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The reason of a member whose claim came second.
+pub const HAS_LOST: &str = "the other member has continued, and may have newer commits";
+/// The end of the reason of a member outside the sync set.
+pub const LACKS_COMMITS: &str = "may lack acknowledged commits";
+
 /// An operator's command that needs a majority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Request {
@@ -172,7 +177,7 @@ fn needs_commits(claimant: &Claimant) -> Option<Step> {
         fences_needed(&state.sync).is_some_and(|needed| left.count() >= needed)
     };
     (!has_all && claimant.request != Request::AcceptLoss)
-        .then(|| Step::Wait(format!("{me} may lack acknowledged commits")))
+        .then(|| Step::Wait(format!("{me} {LACKS_COMMITS}")))
 }
 
 fn is_within_lag(view: &LeaderView, state: &ClusterState) -> Option<bool> {
@@ -216,9 +221,7 @@ fn claim_in_order(claimant: &Claimant) -> Option<Step> {
     let claims = required_claims(claimant.tail, claimant.node).ok()?;
     claims.into_iter().find_map(|name| match claimant.outcomes.get(&name) {
         None => Some(Step::Claim(name)),
-        Some(false) => {
-            Some(Step::Wait("the other member has continued, and may have newer commits".into()))
-        }
+        Some(false) => Some(Step::Wait(HAS_LOST.into())),
         Some(true) => None,
     })
 }

@@ -60,6 +60,8 @@ pub struct Behaviour {
     pub latency: Duration,
     /// `DeleteObjects` answers with status 200, and refuses each key.
     pub denies_deletes: bool,
+    /// A request without this session token is refused.
+    pub required_token: Option<&'static str>,
     /// A put overwrites an object regardless of its conditions.
     pub ignores_conditions: bool,
     /// The bucket has a default retention of 30 days, and packs are retained until this date.
@@ -242,6 +244,9 @@ async fn answer(
     state.log.lock().unwrap().push(logged.clone());
     let behaviour = state.behaviour.lock().unwrap().clone();
     tokio::time::sleep(behaviour.latency).await;
+    if behaviour.required_token.is_some_and(|it| logged.session_token.as_deref() != Some(it)) {
+        return failed(403);
+    }
     let xml = |text: String| Ok(Response::new(Body::from(text)));
     match (query.as_str(), behaviour.packs_retained_until) {
         ("object-lock", Some(_)) => {

@@ -41,8 +41,13 @@ impl Cluster {
                 .await;
             let status: Value =
                 serde_json::from_str(&answer.unwrap_or_default().1).unwrap_or_default();
-            if status["tie_breaker"]["state"] != "ready" {
-                return Some(format!("the tie-breaker of {host} is {}", status["tie_breaker"]));
+            if status["tie_breaker"]["state"] != "ready"
+                || status["sync"]["record"]["k"] != status["sync"]["wished_k"]
+            {
+                return Some(format!(
+                    "{host} reports {} and {}",
+                    status["tie_breaker"], status["sync"]
+                ));
             }
         }
         None

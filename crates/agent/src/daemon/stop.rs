@@ -1,12 +1,13 @@
 //! Prepares a planned stop: a hold of the lease if only the agent stops, or a switchover.
 
-use crate::event::Event;
+use crate::{event::Event, proposal::wait_until};
 use sempre_consensus::Consensus;
-use sempre_decide::{hold, leader};
+use sempre_decide::{hold, leader, tie_breaker::pairing};
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
 use sempre_model::{
     Command, Phase, cluster_state::Switchover, command::Change, observation::Stopping,
+    tie_breaker::Pairing,
 };
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -51,9 +52,45 @@ impl Preparation {
         let _ = self.events.send(Event::Stopping(announced)).await;
         // Members that stop at the same time learn of each other's stop.
         self.two_heartbeats().await;
+        self.await_second_voter().await;
         if stop != Stop::Agent || !self.lease_survives().await {
             self.switch_over().await;
         }
+        if stop != Stop::Agent {
+            self.leave_vote().await;
+        }
+    }
+
+    /// With a tie-breaker, a member that has just returned can take over only once it votes.
+    async fn await_second_voter(&self) {
+        wait_until(&self.snapshot, HOLD_TIMEOUT, |view| {
+            view.record.tie_breaker.place.is_none()
+                || !view.voters.contains(view.me)
+                || view.record.members.keys().all(|it| view.voters.contains(it) || !view.fresh(it))
+        })
+        .await;
+    }
+
+    /// With a tie-breaker, waits until the primary knows that it may continue without this member.
+    async fn leave_vote(&self) {
+        let state = self.snapshot.borrow().record.clone();
+        if state.tie_breaker.place.is_none() || state.members.len() != 2 {
+            return;
+        }
+        let limit = HOLD_TIMEOUT + Duration::from_millis(state.policy.lease_ttl_ms);
+        wait_until(&self.snapshot, limit.min(REPLAY_TIMEOUT), |view| {
+            let known = &view.record.tie_breaker;
+            let primary = view
+                .record
+                .primary
+                .as_ref()
+                .and_then(|name| view.observation(name)?.tie_breaker.as_ref());
+            pairing::heir(view).is_none_or(|heir| {
+                known.pairing == Pairing::Won(heir)
+                    && primary.is_some_and(|it| it.number == known.number)
+            })
+        })
+        .await;
     }
 
     async fn two_heartbeats(&self) {
@@ -88,6 +125,7 @@ impl Preparation {
         if !snapshot.is_primary() || snapshot.record.paused {
             return;
         }
+
         let request = Switchover::now(None);
         let refusal = |snapshot: &AgentSnapshot| {
             let barrier = snapshot.record.promotion_barrier().map(str::to_owned);

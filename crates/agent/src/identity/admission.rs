@@ -86,20 +86,7 @@ impl Admission {
                 false => Ok(()),
             };
         };
-        if claim.pairing > record.tie_breaker.number
-            && record.member(name).is_some_and(|it| it.node <= claim.node)
-        {
-            self.unknown.note_pairing(name, claim.pairing);
-            if method.starts_with(RAFT)
-                && self.consensus.standing().borrow().voters.iter().eq([&self.consensus.node()])
-            {
-                // The caller would replace entries that this member has committed alone.
-                return Err(RpcError::Busy(format!(
-                    "{} went back to a time when it was the only voter",
-                    self.me
-                )));
-            }
-        }
+        self.check_only_voter(&record, name, &claim, method)?;
         let verdict = match self.settled(&record, name, &claim) {
             Ok(verdict) => verdict,
             Err(known) => match self.accepted(known) {
@@ -120,6 +107,36 @@ impl Admission {
             Verdict::Removed | Verdict::Unknown => {
                 Err(RpcError::Refused(format!("this machine is no longer the member {name}")))
             }
+        }
+    }
+
+    /// Notices that another member has continued the cluster although this one is the only voter.
+    fn check_only_voter(
+        &self,
+        state: &ClusterState,
+        name: &MemberId,
+        claim: &Claim,
+        method: &str,
+    ) -> Result<(), RpcError> {
+        let (own, node) = (state.tie_breaker.number, self.consensus.node());
+        let is_rival = own > 0
+            && (claim.pairing > own || claim.pairing == own && claim.is_only_voter)
+            && state.member(name).is_some_and(|it| it.node <= claim.node && it.node != node)
+            && self.consensus.standing().borrow().voters.iter().eq([&node]);
+        if !is_rival {
+            return Ok(());
+        }
+        // If a faulty store has let both win, the member that joined later stops.
+        self.unknown.note_pairing(
+            name,
+            claim.pairing + u64::from(claim.pairing == own && claim.node < node),
+        );
+        // The caller would replace entries that this member has committed alone.
+        match method.starts_with(RAFT) {
+            true => {
+                Err(RpcError::Busy(format!("{} is the only voter of another history", self.me)))
+            }
+            false => Ok(()),
         }
     }
 

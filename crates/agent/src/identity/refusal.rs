@@ -22,6 +22,8 @@ pub enum Refusal {
     Duplicate(String),
     /// The member directory is from before this member joined.
     WentBack(MemberId),
+    /// This member is the only voter that it knows, but that member has continued the cluster.
+    Superseded(MemberId),
 }
 
 /// `init`, `join` and `recover` change the cluster or the node, which makes the note void.
@@ -66,6 +68,10 @@ impl Refusal {
                 format!("this machine is a copy of the member {name}"),
                 format!("{name} is the machine at {at}; {kept}"),
             ),
+            Self::Superseded(other) => codes::DATA_WENT_BACK.error(
+                format!("{name} is the only voter that it knows, but {other} has continued the cluster"),
+                format!("{name} went back to a snapshot, or a faulty store let both win the tie-breaker; {kept}"),
+            ).next(format!("If clients wrote to both members, save this data. Then run `sempre remove {name}` on {other}, and join this machine again with empty directories.")),
             Self::WentBack(other) => codes::DATA_WENT_BACK.error(
                 format!("{name} went back to a time before {other} joined"),
                 format!("it could become a second primary; {kept}"),

@@ -92,7 +92,12 @@ impl SelfCheck {
             return Err(Refusal::Removed);
         }
         if let Some(member) = self.admission.unknown.forgotten(&*self.admission.consensus).await {
-            return Err(Refusal::WentBack(member));
+            let is_known = record.member(&member).is_some();
+            return Err(if is_known {
+                Refusal::Superseded(member)
+            } else {
+                Refusal::WentBack(member)
+            });
         }
         let moves = self.moves(&record);
         let inquiry = Inquiry {

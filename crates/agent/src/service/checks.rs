@@ -70,6 +70,23 @@ pub fn check_switchover(
     Ok(primary)
 }
 
+/// Refuses to replace a serving primary by a member that is unreachable.
+pub fn check_failover_target(snapshot: &AgentSnapshot, to: &MemberId) -> Result<(), ActionError> {
+    let is_futile = snapshot.with_view(|view| {
+        let primary = view.record.primary.as_ref().and_then(|name| view.database(name));
+        primary.is_some_and(|it| it.admitted) && !view.fresh(to)
+    });
+    match is_futile {
+        true => Err(codes::WOULD_LOSE_DATA
+            .error(
+                "no failover was started",
+                format!("{to} is unreachable, and the primary is serving"),
+            )
+            .next(format!("Start {to} first."))),
+        false => Ok(()),
+    }
+}
+
 /// Whether the database of `member` may be restarted now.
 pub fn check_restart(snapshot: &AgentSnapshot, member: &MemberId) -> Result<(), ActionError> {
     let what = format!("{member} was not restarted");

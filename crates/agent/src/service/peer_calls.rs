@@ -151,6 +151,9 @@ impl Handler for PeerHandler {
             (super::tie_breaker::TEST_TIE_BREAKER, _) => {
                 write(&self.service()?.test_tie_breaker(read(&body)?).await)
             }
+            (crate::tie_breaker::SEES_OBJECT, _) => {
+                write(&self.service()?.tie_breaker.sees(read(&body)?).await)
+            }
             (UNREPLICATED, _) => write(&self.service()?.own_unreplicated().await),
             (CHECK_ADDRESS, _) => write(&self.service()?.check_address(read(&body)?).await),
             (backups::CHECK_PATHS, _) => {

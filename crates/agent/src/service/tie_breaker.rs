@@ -46,15 +46,19 @@ impl Service {
                 .error("nothing was tested", "the cluster has no tie-breaker")
                 .next("Run `sempre tie-breaker set REPOSITORY`.")),
             (TieBreakerRequest::Check {}, Some(name)) => {
+                let reachable: Vec<_> = self.snapshot.borrow().with_view(|view| {
+                    view.record.members.keys().filter(|it| view.fresh(it)).cloned().collect()
+                });
+                let names = Vec::from_iter(reachable.iter().map(MemberId::as_str)).join(" and ");
                 let tests: Vec<_> =
-                    self.record().members.keys().map(|it| self.test_at(it.clone(), None)).collect();
+                    reachable.into_iter().map(|it| self.test_at(it, None)).collect();
                 let failures: Vec<_> = futures_util::future::join_all(tests)
                     .await
                     .iter()
                     .filter_map(|it| Some(it.as_ref().err()?.to_string()))
                     .collect();
                 match failures.is_empty() {
-                    true => Ok(Done::said(format!("every member can use the tie-breaker {name}"))),
+                    true => Ok(Done::said(format!("{names} can use the tie-breaker {name}"))),
                     false => Err(codes::REPOSITORY
                         .error(
                             format!("the test of the tie-breaker {name} failed"),

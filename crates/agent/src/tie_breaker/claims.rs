@@ -16,6 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const HEDGE_AFTER: Duration = Duration::from_millis(300);
 /// The object that is older than every claim. If it is missing, a claim may be missing too.
 const ANCHOR: &str = "anchor";
+/// The object that the store must refuse to replace.
+const PROBE: &str = "probe";
 
 /// Limits the threads that wait for a hung mount.
 static DIRECTORY_REQUESTS: Semaphore = Semaphore::const_new(4);
@@ -131,8 +133,9 @@ impl Claims {
     pub async fn expect_anchor(&self) -> Result<()> {
         ensure!(
             self.has_anchor().await?,
-            "the tie-breaker's objects are missing in {}: it is not mounted, or they were deleted, for example by a lifecycle rule",
-            self.at
+            "the tie-breaker's objects are missing in {}: mount it; if they were deleted, for example by a lifecycle rule, run `sempre tie-breaker set {}`",
+            self.at,
+            self.place.repository
         );
         Ok(())
     }
@@ -151,6 +154,28 @@ impl Claims {
         self.create(&format!("{}-closed", u64::MAX), node).await.map(drop)
     }
 
+    /// Fails if the store replaces an object that exists.
+    pub async fn expect_conditions(&self) -> Result<()> {
+        // The first write succeeds in a new directory.
+        let is_replaced =
+            self.create(PROBE, rand::random()).await? && self.create(PROBE, rand::random()).await?;
+        ensure!(
+            !is_replaced,
+            "{} ignores the conditions of writes, so both members could win",
+            self.at
+        );
+        Ok(())
+    }
+
+    /// The request before a claim. Without one, a member that can send but not receive would win, and
+    /// never learn it. A claim in an empty mount point would be hidden by the mount.
+    async fn precheck(&self) -> Result<()> {
+        match self.is_directory() {
+            true => self.expect_anchor().await,
+            false => self.expect_conditions().await,
+        }
+    }
+
     /// Returns whether `node` has won. `newest` is the last pairing in its log. Unless it has heard
     /// the other member recently, that log may have gone back to a snapshot.
     pub async fn claim(
@@ -160,15 +185,13 @@ impl Claims {
         newest: u64,
         is_recent: bool,
     ) -> Result<bool> {
-        // A member that can send but not receive would win without learning it, and would lock out the
-        // other. A claim in an empty mount point would be hidden by the mount.
         let on_other_connection = async {
             sleep(HEDGE_AFTER).await;
-            self.expect_anchor().await
+            self.precheck().await
         };
         tokio::select! {
-            read = self.expect_anchor() => read?,
-            read = on_other_connection => read?,
+            checked = self.precheck() => checked?,
+            checked = on_other_connection => checked?,
         }
         if !is_recent && self.has_later_pairing(newest).await? {
             return Ok(false);

@@ -1,11 +1,15 @@
 //! Tests the tie-breaker, so that an expired key shows before a failure does.
 
-use super::TieBreaker;
+use super::{SEES_OBJECT, TieBreaker};
 use crate::state::BackupView;
 use anyhow::{Result, ensure};
 use sempre_decide::LeaderView;
 use sempre_member::clock;
-use sempre_model::{ClusterState, tie_breaker::Pairing};
+use sempre_model::{
+    ClusterState,
+    backup::StoreAt,
+    tie_breaker::{Pairing, Place},
+};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -15,8 +19,11 @@ const ROUTINE_MS: u64 = 3_600_000;
 const WRITE_EVERY: u64 = 12;
 /// The interval while this member's requests fail, ms.
 const FAILING_MS: u64 = 5_000;
+/// The interval for a directory, whose requests are free and whose mount can change, ms.
+const DIRECTORY_MS: u64 = 60_000;
 /// The interval while only other requests to the repository fail, ms.
 const DOUBT_MS: u64 = 30_000;
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const TICK: Duration = Duration::from_millis(250);
 
 /// Whether an archiver or another member has trouble with the repository.
@@ -54,7 +61,13 @@ impl TieBreaker {
             let (age_ms, fails) =
                 (clock::now_ms() - tested_at, self.report.borrow().error.is_some());
             let is_alone = matches!(state.tie_breaker.pairing, Pairing::Won(_));
-            let intervals = [(fails, FAILING_MS), (is_in_doubt, DOUBT_MS), (is_alone, ROUTINE_MS)];
+            let is_directory = repository.is_some_and(|it| matches!(it.store, StoreAt::Folder(_)));
+            let intervals = [
+                (is_directory, DIRECTORY_MS),
+                (fails, FAILING_MS),
+                (is_in_doubt, DOUBT_MS),
+                (is_alone, ROUTINE_MS),
+            ];
             if tested != subject || intervals.iter().any(|(applies, ms)| *applies && age_ms >= *ms)
             {
                 // The heartbeats report the result.
@@ -74,15 +87,14 @@ impl TieBreaker {
         let tested = async {
             let (claims, number) = (self.claims(&state)?, state.tie_breaker.number);
             claims.expect_anchor().await?;
-            // A directory would not even try to write an object that exists.
+            claims.expect_conditions().await?;
             let name = format!("test-{:016x}", rand::random::<u64>());
             claims.create(&name, node).await?;
-            let is_replaced = claims.create(&name, 0).await;
+            if let Some(is_seen) = self.is_seen_by_other(&state, &name).await {
+                self.divided.send_replace(state.tie_breaker.place.clone().filter(|_| !is_seen));
+            }
             claims.discard(&name).await;
-            ensure!(
-                !is_replaced?,
-                "the store ignores the condition of a write, so both members could win"
-            );
+            self.expect_undivided(&state)?;
             claims.create(&format!("{number}-seen"), node).await?;
             let is_outdated = claims.has_later_pairing(number).await?
                 && self.snapshot().standing.voters.iter().eq([&node])
@@ -96,6 +108,33 @@ impl TieBreaker {
         .await;
         self.note_result(tested.as_ref().copied());
         tested.map_err(|error| error.to_string())
+    }
+
+    /// Whether the other member sees an object. `None` if it cannot tell.
+    async fn is_seen_by_other(&self, state: &ClusterState, name: &str) -> Option<bool> {
+        let other = self.snapshot().with_view(|view| {
+            state.members.keys().find(|it| *it != view.me && view.fresh(it)).cloned()
+        })?;
+        let body = serde_json::to_vec(&(state.tie_breaker.place.as_ref()?, name)).ok()?;
+        let answer = self.peers.call(&other, SEES_OBJECT, body.into(), CALL_TIMEOUT).await.ok()?;
+        serde_json::from_slice(&answer).ok()?
+    }
+
+    /// Answers [`SEES_OBJECT`].
+    pub async fn sees(&self, (place, name): (Place, String)) -> Option<bool> {
+        let state = self.consensus.record().borrow().clone();
+        let is_valid = state.tie_breaker.place == Some(place) && !name.contains('/');
+        let claims = self.claims(&state).ok().filter(|_| is_valid)?;
+        claims.expect_anchor().await.ok()?;
+        Some(claims.creator(&name).await.ok()?.is_some())
+    }
+
+    pub(super) fn expect_undivided(&self, state: &ClusterState) -> Result<()> {
+        ensure!(
+            *self.divided.borrow() != state.tie_breaker.place,
+            "the other member does not see what this one writes, so they have different copies of the repository"
+        );
+        Ok(())
     }
 
     /// Makes exactly one request.

@@ -132,9 +132,10 @@ fn headline(status: &Status, paint: Paint, width: u16) -> Vec<String> {
     }));
     facts.push(match &status.raft.leader {
         Some(leader) => format!(
-            "Raft leader {leader}, term {}, {} voters{}",
+            "Raft leader {leader}, term {}, {} voter{}{}",
             status.raft.term,
             status.raft.voters,
+            if status.raft.voters == 1 { "" } else { "s" },
             if status.raft.quorum { "" } else { ", NO QUORUM" }
         ),
         None => "no Raft leader".into(),

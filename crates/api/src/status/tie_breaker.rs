@@ -5,7 +5,7 @@ use crate::{
     snapshot::Snapshot,
     tie_breaker::{TieBreakerState as State, TieBreakerStatus},
 };
-use sempre_decide::tie_breaker::{missed_voter, pairing, unfit};
+use sempre_decide::tie_breaker::{HAS_LOST, LACKS_COMMITS, missed_voter, pairing, unfit};
 use sempre_model::{
     Member, MemberId,
     tie_breaker::{Pairing, TieReport},
@@ -37,7 +37,7 @@ pub(super) fn status(snapshot: &Snapshot) -> Option<TieBreakerStatus> {
         Pairing::Won(node) => snapshot.record.member_of_node(node).map(|it| it.name.clone()),
         _ => None,
     };
-    let tested_unix_ms = reports(snapshot).filter_map(|(_, it)| it.tested_unix_ms).max();
+    let tested_unix_ms = reports(snapshot).filter_map(|(_, it)| it.tested_unix_ms).min();
     Some(TieBreakerStatus { repository, state, winner, tested_unix_ms })
 }
 
@@ -53,6 +53,23 @@ pub(super) fn obstacle(snapshot: &Snapshot, member: &Member) -> Option<String> {
     })
 }
 
+/// How an operator lets this member continue without the other.
+fn remedy(snapshot: &Snapshot, why: &str) -> String {
+    let (state, me) = (&snapshot.record, &snapshot.me);
+    match why {
+        HAS_LOST => "; `sempre recover` would discard those commits".into(),
+        _ if state.primary.as_ref() == Some(me) => String::new(),
+        _ if state.promotion_barrier().is_some() => {
+            "; if its machine is down, run `sempre maintenance off --force` here".into()
+        }
+        _ if why.ends_with(LACKS_COMMITS) => {
+            format!(", or run `sempre failover --to {me} --allow-data-loss` here")
+        }
+        _ if state.paused => ", or run `sempre resume` here".into(),
+        _ => String::new(),
+    }
+}
+
 pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
     let Some(TieBreakerStatus { repository, state, winner, .. }) = &status.tie_breaker else {
         return;
@@ -63,26 +80,27 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
     match (state, winner, obstacle) {
         (State::Alone, Some(winner), _) if status.members.len() > 1 => found.push(warning(
             format!("{winner} is the only voter: if it fails, no member takes over"),
-            "it has won the tie-breaker, and the other member lacks its newest commits",
+            "it has won the tie-breaker, and the other member is down, cannot write, or does not accept its calls",
             "restore the other member, which rejoins by itself, or remove it and join a new one",
         )),
         (State::Waiting, _, Some(why)) => found.push(warning(
             format!("{me} does not continue without the other member"),
             why,
-            "restore the other member or the network; docs/guides/tie-breaker.md has the command for each cause",
+            format!("restore the other member or the network{}", remedy(snapshot, why)),
         )),
         (State::Pairing, ..) if !snapshot.record.may_open_pairing() => found.push(warning("the tie-breaker is not in use, and two voters tolerate no failure", "a third member has joined, but does not vote yet", "start that member, or remove it")),
 _ => {}
     }
-    let effect = match state {
+    let effect = |name| match state {
         State::Alone | State::Unused => "",
+        _ if winner.as_ref() == Some(name) => "",
         _ => ": without the other member, it accepts no writes",
     };
     found.extend(reports(snapshot).filter_map(|(name, report)| {
         Some(warning(
-            format!("{name} cannot use the tie-breaker {repository}{effect}"),
+            format!("{name} cannot use the tie-breaker {repository}{}", effect(name)),
             report.error.as_ref()?,
-            format!("repair the access, or replace an expired key with `sempre backup credentials`; if objects were deleted, remove the cause and run `sempre tie-breaker set {repository}`"),
+            "correct the cause; `sempre backup credentials` replaces a key, also while the other member is down",
         ))
     }));
 }

@@ -63,8 +63,8 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status) -> Vec<Warning> {
 }
 
 fn of_databases(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
-    cluster(snapshot, status, found);
     super::tie_breaker::warnings(snapshot, status, found);
+    cluster(snapshot, status, found);
     match snapshot.record.is_replica_set() {
         true => replica_set::warnings(snapshot, status, found),
         false => sync_set(snapshot, status, found),

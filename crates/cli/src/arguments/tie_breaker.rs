@@ -10,7 +10,7 @@ pub enum TieBreakerTask {
         /// A repository in a bucket, or in a directory that both members mount from a third machine
         repository: String,
     },
-    /// Test the tie-breaker from every member now
+    /// Test the tie-breaker from every reachable member now
     Check,
     /// Remove the tie-breaker. The repository stays
     Remove,

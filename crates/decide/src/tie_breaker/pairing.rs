@@ -3,8 +3,9 @@
 use super::cannot_store_log;
 use crate::{LeaderView, Millis};
 use sempre_model::{
-    NodeId, Observation,
+    NodeId, Observation, Phase,
     command::Change,
+    observation::Stopping,
     tie_breaker::{Pairing, TieChange, TieReport},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,6 +57,28 @@ pub fn is_ready(view: &LeaderView) -> bool {
     reports(view).is_some_and(|reports| open(&reports) == view.record.tie_breaker.pairing)
 }
 
+/// The primary, if the other member is shutting down. It then continues without the repository.
+pub fn heir(view: &LeaderView) -> Option<NodeId> {
+    let primary = view.record.primary.as_ref().filter(|_| view.record.phase == Phase::Serving)?;
+    let stops =
+        |name| view.observation(name).is_some_and(|it| it.stopping == Some(Stopping::Member));
+    view.observation(primary)
+        .filter(|it| it.stopping.is_none() && view.voters.iter().any(stops))
+        .map(|it| it.node)
+}
+
+/// A pairing would make the primary depend on a repository that the standby cannot use.
+fn is_better_unpaired(
+    view: &LeaderView,
+    winner: NodeId,
+    reports: &BTreeMap<NodeId, &TieReport>,
+) -> bool {
+    view.record.member_of_node(winner).map(|it| &it.name) == view.record.primary.as_ref()
+        && reports.iter().any(|(node, it)| {
+            *node != winner && (it.error.is_some() || it.tested_unix_ms.is_none())
+        })
+}
+
 /// The Raft leader's rule.
 pub(crate) fn keep_pairing(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
     let known = Some(&view.record.tie_breaker).filter(|it| it.is_active())?;
@@ -67,12 +90,18 @@ pub(crate) fn keep_pairing(view: &LeaderView, _: &mut Vec<String>) -> Option<Cha
         .any(|it| !own.voters.contains(&it.node) && can_vote(view, it.node));
     let must_close = has_third || !view.record.may_open_pairing();
     let settled = || reports(view).filter(|all| all.values().all(|it| it.is_settled));
+    let heir = heir(view).filter(|node| own.voters.contains(node)).map(Pairing::Won);
     let pairing = match (&known.pairing, own.voters.len()) {
         (Pairing::Closed, 1) if view.voters.len() == 1 => Pairing::Won(own.node),
         (Pairing::Open(_), 2) if must_close => Pairing::Closed,
+        (Pairing::Open(_), 2) if heir.is_some() => heir?,
         (Pairing::Open(pair), 2) if pair.keys().eq(&own.voters) => open(&reports(view)?),
         // Two other voters must not become a majority during a lease that the winner granted alone.
         (_, 2) if must_close => settled().map(|_| Pairing::Closed)?,
+        (Pairing::Won(_), 2) if heir.is_some() => settled().and(heir)?,
+        (Pairing::Won(winner), 2) if is_better_unpaired(view, *winner, &reports(view)?) => {
+            return None;
+        }
         (_, 2) => open(&settled()?),
         _ => return None,
     };

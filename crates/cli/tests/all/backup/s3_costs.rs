@@ -25,6 +25,7 @@ fn wal_is_batched_unless_commits_wait_and_credentials_are_replaced() {
     let latency = Duration::from_millis(20);
     let behaviour = Behaviour {
         ignores_conditions: false,
+        required_token: None,
         latency,
         denies_deletes: true,
         packs_retained_until: None,

@@ -42,6 +42,8 @@ pub struct Spec {
     pub more: String,
     /// The binary that it runs, if not the one under test.
     pub binary: Option<PathBuf>,
+    /// Further options of `run`.
+    pub run_options: &'static [&'static str],
 }
 
 /// A data member without tags.
@@ -291,6 +293,7 @@ impl Cluster {
         let child = member
             .command()
             .args(["run", "--stop-with-input"])
+            .args(member.spec.run_options)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(log)

@@ -115,7 +115,7 @@ fn member_from_a_snapshot_neither_claims_an_old_pairing_nor_stays_the_only_voter
     copy(&old_a, &a);
     cluster.run("a");
     cluster.until("a stops", |cluster| {
-        cluster.member("a").log().contains("a went back to a time before b").then_some(())
+        cluster.member("a").log().contains("but b has continued the cluster").then_some(())
     });
     assert_eq!(cluster.postmaster("a"), None);
     assert_eq!(

@@ -4,24 +4,32 @@ mod failures;
 mod operations;
 mod refusals;
 mod smoke;
+mod stores;
 
 use crate::common::{
     bucket::Bucket,
-    cluster::{Cluster, data, query},
+    cluster::{Cluster, Spec, data, query},
 };
 use serde_json::Value;
 
 const SET: [&str; 3] = ["tie-breaker", "set", "main"];
 
 /// The primary `a` and the standby `b`, with the repository `main` but without a tie-breaker.
-fn two_members() -> (Cluster, Bucket) {
-    let cluster = Cluster::start(vec![data("a"), data("b")], &["startup_grace_ms=4s"]);
+fn two_members(run_options: &'static [&'static str]) -> (Cluster, Bucket) {
+    let cluster = Cluster::start(
+        ["a", "b"].map(|name| Spec { run_options, ..data(name) }).into(),
+        &["startup_grace_ms=4s"],
+    );
     let bucket = Bucket::init(&cluster);
     (cluster, bucket)
 }
 
 fn paired() -> (Cluster, Bucket) {
-    let (cluster, bucket) = two_members();
+    paired_with(&[])
+}
+
+fn paired_with(run_options: &'static [&'static str]) -> (Cluster, Bucket) {
+    let (cluster, bucket) = two_members(run_options);
     cluster.ok(&SET);
     until_paired(&cluster);
     (cluster, bucket)

@@ -86,3 +86,35 @@ fn demo_shows_a_takeover() {
     demo.console_shows("", "Accepting writes on m2");
     demo.console_shows("", "Survives the loss of any member");
 }
+
+#[test]
+fn clean_stops_in_quick_succession_need_no_repository() {
+    let (mut cluster, bucket) = super::paired_with(&["--stop-database"]);
+    let writer = start_writer(&cluster);
+    bucket.server.always(Some(sempre_test_support::s3::Fault::Busy));
+    let until_synchronous = |cluster: &crate::common::cluster::Cluster| {
+        cluster.until("commits wait for the standby", |cluster| {
+            cluster
+                .status()
+                .filter(|it| it["sync"]["record"]["k"] == 1 && it["raft"]["voters"] == 2)
+        })
+    };
+    for (stopped, other) in [("b", "a"), ("a", "b")] {
+        cluster.stop_agent(stopped);
+        super::until_warned(&cluster, &format!("{other} is the only voter"));
+        cluster.primary_is(other);
+        writer.goes_on();
+        cluster.refused(
+            &["failover", "--to", stopped, "--allow-data-loss", "--yes"],
+            "is unreachable",
+        );
+        cluster.run(stopped);
+        until_synchronous(&cluster);
+    }
+    // The winner does not come to depend on a repository that the standby cannot use.
+    super::until_warned(&cluster, "a cannot use the tie-breaker");
+    cluster.kill_members(&["a"]);
+    super::until_warned(&cluster, "b is the only voter");
+    writer.goes_on();
+    cluster.has_rows(&writer.stop());
+}

@@ -13,7 +13,7 @@ use sempre_test_support::s3::Behaviour;
 
 #[test]
 fn unsuitable_repository_is_refused_and_nothing_changes() {
-    let (cluster, bucket) = two_members();
+    let (cluster, bucket) = two_members(&[]);
     let dir = cluster.folder.path().join("own");
     std::fs::create_dir(&dir).unwrap();
     std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();

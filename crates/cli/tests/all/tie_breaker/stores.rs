@@ -1,0 +1,81 @@
+//! Stores that become unsuitable after `set`.
+
+use super::{SET, paired, stays_standby, until_paired, until_warned};
+use crate::common::cluster::{Cluster, data};
+use sempre_test_support::s3::Behaviour;
+use std::{fs, os::unix::fs::PermissionsExt, process::Command};
+
+#[test]
+fn no_member_wins_in_a_store_that_has_begun_to_ignore_conditions() {
+    let (mut cluster, bucket) = paired();
+    bucket.server.behave(Behaviour { ignores_conditions: true, ..Behaviour::default() });
+    cluster.kill_members(&["a"]);
+    stays_standby(&cluster, "b", "its claim failed");
+    until_warned(&cluster, "ignores the conditions");
+}
+
+#[test]
+fn revoked_key_is_replaced_without_the_other_member() {
+    let (mut cluster, bucket) = paired();
+    bucket.server.behave(Behaviour { required_token: Some("new"), ..Behaviour::default() });
+    cluster.kill_members(&["a"]);
+    stays_standby(&cluster, "b", "its claim failed");
+    let file = cluster.folder.path().join("s3-credentials");
+    fs::write(&file, fs::read_to_string(&file).unwrap() + "aws_session_token = new\n").unwrap();
+    cluster.ok(&["backup", "credentials", "--s3-credentials", file.to_str().unwrap()]);
+    cluster.primary_is("b");
+}
+
+fn sh(cluster: &Cluster, script: &str) {
+    assert!(
+        Command::new("sh")
+            .args(["-ec", script])
+            .current_dir(&cluster.folder)
+            .status()
+            .unwrap()
+            .success(),
+        "{script}"
+    );
+}
+
+#[test]
+#[ignore = "needs root"]
+fn copy_of_a_directory_on_one_member_is_noticed() {
+    let mut cluster = Cluster::start(vec![data("a"), data("b")], &[]);
+    let [dir, wrapper] = ["shared", "on-copy"].map(|name| cluster.folder.path().join(name));
+    sh(&cluster, "mkdir -m 777 shared");
+    cluster.ok(&["backup", "init", "main", "--dir", dir.to_str().unwrap()]);
+    cluster.ok(&SET);
+    until_paired(&cluster);
+    cluster.kill_members(&["a", "b"]);
+    sh(&cluster, "cp -a shared shared.copy");
+    let (dir, binary) = (dir.display(), env!("CARGO_BIN_EXE_sempre"));
+    fs::write(&wrapper, format!("#!/bin/sh\nexec unshare -m sh -ec 'mount --bind {dir}.copy {dir}; exec \"$0\" \"$@\"' {binary} \"$@\"\n")).unwrap();
+    fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();
+    cluster.member_mut("b").spec.binary = Some(wrapper);
+    cluster.run("a");
+    cluster.run("b");
+    until_warned(&cluster, "a cannot use the tie-breaker");
+    assert!(cluster.at("a", &["tie-breaker", "check"]).2.contains("different copies"));
+    cluster.refused(&SET, "the members have different stores");
+    cluster.kill_members(&["b"]);
+    assert_eq!(until_warned(&cluster, "its claim failed")["raft"]["voters"], 2);
+}
+
+#[test]
+fn second_winner_stops_when_it_meets_the_first() {
+    let (mut cluster, _bucket) = paired();
+    cluster.kill_members(&["a", "b"]);
+    sh(&cluster, "cp -a s3/bucket/here saved");
+    cluster.run("a");
+    until_warned(&cluster, "a is the only voter");
+    cluster.kill_members(&["a"]);
+    sh(&cluster, "rm -r s3/bucket/here; mv saved s3/bucket/here");
+    cluster.run("b");
+    cluster.primary_is("b");
+    cluster.run("a");
+    cluster.until("b stops", |cluster| {
+        cluster.member("b").log().contains("but a has continued the cluster").then_some(())
+    });
+    assert_eq!(cluster.postmaster("b"), None);
+}
