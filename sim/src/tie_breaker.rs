@@ -99,11 +99,20 @@ impl World {
             let is_settled = agent.claims.settling.is_settled(number, &own, now)
                 || self.scenario.bug == Some(Bug::PairDuringLease);
             let token = agent.life << 32 | agent.claims.token;
-            let error = (self.storm && self.now < self.bucket.unreachable_until[m]).then(String::new);
-// Every other planned stop is announced as that of the whole member.
-own.stopping = own.stopping.map(|it| if agent.life.is_multiple_of(2) { Stopping::Member } else { it });
-own.tie_breaker =
-                Some(Box::new(TieReport { number, token, is_settled, error, tested_unix_ms: Some(0), ..TieReport::default() }));
+            let error =
+                (self.storm && self.now < self.bucket.unreachable_until[m]).then(String::new);
+            // Every other planned stop is announced as that of the whole member.
+            own.stopping = own
+                .stopping
+                .map(|it| if agent.life.is_multiple_of(2) { Stopping::Member } else { it });
+            own.tie_breaker = Some(Box::new(TieReport {
+                number,
+                token,
+                is_settled,
+                error,
+                tested_unix_ms: Some(0),
+                ..TieReport::default()
+            }));
         }
         if self.scenario.bug == Some(Bug::WinnerForgetsGrant) && own.voters.len() == 1 {
             own.old_grant_ms = 0;

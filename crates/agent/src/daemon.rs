@@ -235,6 +235,7 @@ pub async fn run(
     let (broken, refusal) = tokio::select! {
         _ = stop.wait_for(Option::is_some) => (None, None),
         refusal = self_check.until_refused() => (None, Some(refusal)),
+        other = service.tie_breaker.until_superseded() => (None, Some(Refusal::Superseded(other))),
         why = store::wait_for_store_failure(consensus.standing(), &record_dir) => (Some(why), None),
     };
     tracing::info!("stopping");

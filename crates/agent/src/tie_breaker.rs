@@ -16,7 +16,7 @@ use sempre_decide::{
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
 use sempre_model::{
-    ClusterState, Command,
+    ClusterState, Command, MemberId,
     backup::StoreAt,
     command::Change,
     tie_breaker::{LogTail, Place, TieChange, TieReport},
@@ -49,8 +49,10 @@ pub struct TieBreaker {
     snapshot: watch::Receiver<Arc<AgentSnapshot>>,
     peers: Arc<Peers>,
     report: watch::Sender<TieReport>,
-    /// The place of which the members were last found to have different copies.
+    /// The place of which the members were found to have different copies.
     divided: watch::Sender<Option<Place>>,
+    /// This member is the only voter, and the repository shows a later pairing.
+    is_superseded: watch::Sender<bool>,
     /// Credentials that cannot be committed before a claim. They count like `request`.
     credentials: watch::Sender<Option<StoreAt>>,
     /// The operator's command. It counts while its sender holds a receiver.
@@ -68,6 +70,7 @@ impl TieBreaker {
         Arc::new(Self {
             peers,
             divided: Default::default(),
+            is_superseded: Default::default(),
             credentials: Default::default(),
             consensus,
             snapshot,
@@ -122,6 +125,21 @@ impl TieBreaker {
         }
     }
 
+    /// Returns the other member, once the repository shows that it has continued the cluster although
+    /// this one is the only voter.
+    pub async fn until_superseded(&self) -> MemberId {
+        // This struct owns the sender, so the channel cannot close.
+        let _ = self.is_superseded.subscribe().wait_for(|it| *it).await;
+        let snapshot = self.snapshot();
+        snapshot
+            .record
+            .members
+            .keys()
+            .find(|it| **it != snapshot.me)
+            .unwrap_or(&snapshot.me)
+            .clone()
+    }
+
     fn snapshot(&self) -> Arc<AgentSnapshot> {
         self.snapshot.borrow().clone()
     }
@@ -173,10 +191,8 @@ impl TieBreaker {
                         .await
                     {
                         tracing::warn!(why, "this member continues as the only voter");
-                        wait_until(&self.snapshot, REQUEST_TIMEOUT, |view| {
-                            missed_voter(view).is_none()
-                        })
-                        .await;
+                        wait_until(&self.snapshot, SLOW_TICK, |view| missed_voter(view).is_none())
+                            .await;
                     }
                     sleep(TICK).await;
                 }

@@ -270,6 +270,8 @@ impl Running {
                     });
                 }
                 Some((takeover, reply)) = takeovers.recv() => {
+                    // No change of the voters may begin from the status of the old instance.
+                    self.standing.send_modify(|status| status.leader = None);
                     match self.replace(&in_force, Some(takeover)).await {
                         Ok(is_written) => drop(reply.send(is_written)),
                         Err(why) => return self.show_fault(&why),

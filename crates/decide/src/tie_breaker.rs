@@ -14,6 +14,8 @@ use sempre_model::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A lease with less time is not being renewed, ms. The policy may be newer than the lease.
+const LEASE_LEFT_MS: u64 = 1_000;
 /// The reason of a member whose claim came second.
 pub const HAS_LOST: &str = "the other member has continued, and may have newer commits";
 /// The end of the reason of a member outside the sync set.
@@ -107,7 +109,9 @@ pub fn missed_voter(view: &LeaderView) -> Option<String> {
         return Some(format!("{other} cannot write to its disk"));
     }
     // A firewall can block the calls in one direction only.
-    let runs_out = own.lease.is_some_and(|lease| lease.remaining_ms < policy.lease_ttl_ms / 2);
+    let runs_out = own
+        .lease
+        .is_some_and(|lease| lease.remaining_ms < LEASE_LEFT_MS.min(policy.lease_ttl_ms / 2));
     (runs_out && seen.generation == own.generation)
         .then(|| format!("{other} does not renew the lease"))
 }
@@ -130,6 +134,7 @@ pub fn required_claims(tail: &LogTail, node: NodeId) -> Result<Vec<String>, Stri
                 claims.extend(tie_breaker.claim_name())
             }
             Pairing::Won(winner) if *winner == node => {}
+            Pairing::Won(_) => return Err(HAS_LOST.into()),
             _ => return Err("the two voters were not paired yet".into()),
         }
     }

@@ -106,19 +106,25 @@ fn next(state: &State, now: Millis) -> Option<Next> {
     })
 }
 
+/// Whether the tie-breaker has changed the voters since a change was chosen, or is changing them.
+fn is_outdated(consensus: &dyn Consensus, voters: &BTreeSet<NodeId>) -> bool {
+    let status = consensus.standing().borrow().clone();
+    status.leader.is_none() || status.voters != *voters
+}
+
 async fn change(
     consensus: &dyn Consensus,
     next: Next,
     mut voters: BTreeSet<NodeId>,
 ) -> Result<(), sempre_consensus::MembershipError> {
     match next {
+        _ if is_outdated(consensus, &voters) => Ok(()),
         Next::Add { node, known } => {
             if !known {
                 consensus.add_learner(node).await?;
             }
             consensus.wait_caught_up(node, CATCH_UP).await?;
-            if consensus.standing().borrow().voters != voters {
-                // The tie-breaker has changed the voters meanwhile.
+            if is_outdated(consensus, &voters) {
                 return Ok(());
             }
             voters.insert(node);

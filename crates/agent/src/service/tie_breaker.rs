@@ -158,9 +158,10 @@ impl Service {
         let request = match action {
             _ if state.tie_breaker.place.is_none() => return,
             Action::Maintenance { on: false, force: true } => Request::Continue,
-            _ if state.promotion_barrier().is_some() => return,
+
             Action::Failover { to, .. } if *to != self.host.config.name => return,
             Action::Failover { allow_data_loss: true, .. } => Request::AcceptLoss,
+            _ if state.promotion_barrier().is_some() => return,
             Action::Failover { .. } | Action::Resume => Request::Continue,
             _ => return,
         };

@@ -82,13 +82,14 @@ async fn tie_breaker_warning(summary: &StoreSummary, node: NodeId) -> Option<Str
     state.tie_breaker.place.as_ref()?;
     let has_lost = async {
         let claims = Claims::of(state)?;
-        let mut has_lost =
-            matches!(summary.record.tie_breaker.pairing, Pairing::Won(winner) if winner != node);
+        let mut has_lost = [&summary.record, state]
+            .iter()
+            .any(|it| matches!(it.tie_breaker.pairing, Pairing::Won(winner) if winner != node));
         for name in open_claims(summary) {
             has_lost |= claims.creator(&name).await?.is_some_and(|winner| winner != node);
         }
         claims.expect_anchor().await?;
-        anyhow::Ok(has_lost || claims.has_later_pairing(state.tie_breaker.number).await?)
+        anyhow::Ok(has_lost || claims.newest_pairing().await? > state.tie_breaker.number)
     };
     let finding = match has_lost.await {
         Ok(false) => return None,
@@ -98,7 +99,7 @@ async fn tie_breaker_warning(summary: &StoreSummary, node: NodeId) -> Option<Str
         }
     };
     Some(format!(
-        "{finding}: its later commits are lost, and it is a second primary unless it is off and stays off"
+        "{finding}: its later commits are lost, and it is a second primary unless it is off and stays off; the tie-breaker must then be set again"
     ))
 }
 
@@ -146,6 +147,13 @@ pub async fn recover(config: &Config, preview: &RecoveryPreview) -> Result<Gener
     if record.tie_breaker.place.is_some() {
         let (expect, pairing) = (record.tie_breaker.number, Pairing::Won(node));
         propose(Change::TieBreaker(TieChange::Pair { expect, pairing })).await?;
+    }
+    if preview.may_have_lost {
+        // The claims belong to the other member's history. That member stops at its next test.
+        if let Err(error) = async { Claims::of(&record)?.close(node).await }.await {
+            tracing::warn!(%error, "could not close the tie-breaker");
+        }
+        propose(Change::TieBreaker(TieChange::Set(None))).await?;
     }
     if record.maintenance.is_some() {
         propose(Change::SetMaintenance(false)).await?;

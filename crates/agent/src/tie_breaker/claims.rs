@@ -140,18 +140,19 @@ impl Claims {
         Ok(())
     }
 
-    /// Whether a member has known a later pairing than `number`.
-    pub async fn has_later_pairing(&self, number: u64) -> Result<bool> {
+    /// The number of the newest pairing that a member has applied. A claim may be of an uncommitted one.
+    pub async fn newest_pairing(&self) -> Result<u64> {
         let listed =
             self.request("", |store, prefix| async move { store.list(&prefix).await }).await??;
-        let number_of = |key: &str| key.rsplit('/').next()?.split('-').next()?.parse::<u64>().ok();
-        Ok(listed.iter().any(|object| number_of(&object.key) > Some(number)))
+        let number_of =
+            |key: &str| key.rsplit('/').next()?.strip_suffix("-seen")?.parse::<u64>().ok();
+        Ok(listed.iter().filter_map(|object| number_of(&object.key)).max().unwrap_or(0))
     }
 
     /// Makes every later claim of a member with an old state fail.
     pub async fn close(&self, node: NodeId) -> Result<()> {
         self.expect_anchor().await?;
-        self.create(&format!("{}-closed", u64::MAX), node).await.map(drop)
+        self.create(&format!("{}-seen", u64::MAX), node).await.map(drop)
     }
 
     /// Fails if the store replaces an object that exists.
@@ -193,7 +194,7 @@ impl Claims {
             checked = self.precheck() => checked?,
             checked = on_other_connection => checked?,
         }
-        if !is_recent && self.has_later_pairing(newest).await? {
+        if !is_recent && self.newest_pairing().await? > newest {
             return Ok(false);
         }
         let winner =

@@ -1,6 +1,6 @@
 //! Tests the tie-breaker, so that an expired key shows before a failure does.
 
-use super::{SEES_OBJECT, TieBreaker};
+use super::{Claims, SEES_OBJECT, TieBreaker};
 use crate::state::BackupView;
 use anyhow::{Result, ensure};
 use sempre_decide::LeaderView;
@@ -86,28 +86,42 @@ impl TieBreaker {
         let (state, node) = (self.consensus.record().borrow().clone(), self.consensus.node());
         let tested = async {
             let (claims, number) = (self.claims(&state)?, state.tie_breaker.number);
+            self.expect_undivided(&state)?;
             claims.expect_anchor().await?;
             claims.expect_conditions().await?;
             let name = format!("test-{:016x}", rand::random::<u64>());
             claims.create(&name, node).await?;
-            if let Some(is_seen) = self.is_seen_by_other(&state, &name).await {
-                self.divided.send_replace(state.tie_breaker.place.clone().filter(|_| !is_seen));
+            if self.is_seen_by_other(&state, &name).await == Some(false) {
+                self.divided.send_replace(state.tie_breaker.place.clone());
+                // This outlasts a restart of the agent.
+                claims.discard_anchor().await;
             }
             claims.discard(&name).await;
             self.expect_undivided(&state)?;
             claims.create(&format!("{number}-seen"), node).await?;
-            let is_outdated = claims.has_later_pairing(number).await?
-                && self.snapshot().standing.voters.iter().eq([&node])
-                && self.consensus.record().borrow().tie_breaker.number == number;
-            ensure!(
-                !is_outdated,
-                "another machine has continued this cluster, so this member's data may be outdated"
-            );
-            Ok(())
+            self.expect_newest(&claims).await
         }
         .await;
         self.note_result(tested.as_ref().copied());
         tested.map_err(|error| error.to_string())
+    }
+
+    /// Fails if this member has a majority, although the repository shows a pairing that is not in its log.
+    async fn expect_newest(&self, claims: &Claims) -> Result<()> {
+        let newest = claims.newest_pairing().await?;
+        let tail = self.consensus.log_tail().await;
+        let Some(tail) =
+            tail.filter(|it| claims.belong_to(&it.state) && it.state.tie_breaker.number < newest)
+        else {
+            return Ok(());
+        };
+        let is_only_voter = tail.voters.iter().flatten().eq([&self.consensus.node()]);
+        self.is_superseded.send_replace(is_only_voter);
+        ensure!(
+            !self.snapshot().hears_majority(),
+            "the repository knows a later state of the cluster; if this persists, run `sempre tie-breaker set REPOSITORY`"
+        );
+        Ok(())
     }
 
     /// Whether the other member sees an object. `None` if it cannot tell.
@@ -132,7 +146,7 @@ impl TieBreaker {
     pub(super) fn expect_undivided(&self, state: &ClusterState) -> Result<()> {
         ensure!(
             *self.divided.borrow() != state.tie_breaker.place,
-            "the other member does not see what this one writes, so they have different copies of the repository"
+            "the other member does not see what this one writes, so they have different copies of the repository; give them the same one, and run `sempre tie-breaker set REPOSITORY`"
         );
         Ok(())
     }

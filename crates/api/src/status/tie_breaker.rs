@@ -59,12 +59,13 @@ fn remedy(snapshot: &Snapshot, why: &str) -> String {
     match why {
         HAS_LOST => "; `sempre recover` would discard those commits".into(),
         _ if state.primary.as_ref() == Some(me) => String::new(),
-        _ if state.promotion_barrier().is_some() => {
-            "; if its machine is down, run `sempre maintenance off --force` here".into()
-        }
         _ if why.ends_with(LACKS_COMMITS) => {
             format!(", or run `sempre failover --to {me} --allow-data-loss` here")
         }
+        _ if state.promotion_barrier().is_some() => {
+            "; if its machine is down, run `sempre maintenance off --force` here".into()
+        }
+
         _ if state.paused => ", or run `sempre resume` here".into(),
         _ => String::new(),
     }

@@ -91,7 +91,7 @@ fn standby_outside_the_sync_set_wins_only_if_an_operator_accepts_the_loss() {
 
 #[test]
 fn member_from_a_snapshot_neither_claims_an_old_pairing_nor_stays_the_only_voter() {
-    let (mut cluster, _bucket) = paired();
+    let (mut cluster, bucket) = paired();
     let [a, b, old_a, old_b] =
         ["a", "b", "old-a", "old-b"].map(|it| cluster.folder.path().join(it));
     cluster.kill_members(&["a", "b"]);
@@ -112,12 +112,22 @@ fn member_from_a_snapshot_neither_claims_an_old_pairing_nor_stays_the_only_voter
     query(&cluster.member("a").direct(), "insert into w values (2)").unwrap();
     cluster.kill_members(&["a"]);
     cluster.primary_is("b");
-    copy(&old_a, &a);
-    cluster.run("a");
-    cluster.until("a stops", |cluster| {
-        cluster.member("a").log().contains("but b has continued the cluster").then_some(())
-    });
-    assert_eq!(cluster.postmaster("a"), None);
+    cluster.ok(&["tie-breaker", "check"]);
+    // First the other member tells it, then the repository.
+    for refusals in [1, 2] {
+        bucket.server.always((refusals == 1).then_some(Fault::Busy));
+        copy(&old_a, &a);
+        cluster.run("a");
+        cluster.until("a stops", |cluster| {
+            (cluster.member("a").log().matches("but b has continued the cluster").count()
+                == refusals)
+                .then_some(())
+        });
+        assert_eq!(cluster.postmaster("a"), None);
+        cluster.kill_members(&["a", "b"]);
+    }
+    cluster.run("b");
+    cluster.primary_is("b");
     assert_eq!(
         query(&cluster.member("b").direct(), "insert into w values (3); select sum(id) from w")
             .unwrap()

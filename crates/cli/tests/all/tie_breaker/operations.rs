@@ -11,6 +11,7 @@ use std::{fs, process::Command};
 fn third_member_joins_and_leaves_without_a_restart_of_the_primary() {
     let (mut cluster, _bucket) = paired();
     let (writer, database) = (start_writer(&cluster), cluster.postmaster("a"));
+    cluster.ok(&["config", "set", "lease_ttl_ms=6s"]);
     cluster.place(witness("c"));
     cluster.join("c");
     assert_eq!(cluster.until_healthy()["tie_breaker"]["state"], "unused");
@@ -18,6 +19,7 @@ fn third_member_joins_and_leaves_without_a_restart_of_the_primary() {
     cluster.ok(&["remove", "--yes", "c"]);
     until_paired(&cluster);
     assert_eq!(cluster.postmaster("a"), database);
+    assert!(!cluster.ok(&["events"]).contains("does not renew the lease"));
     cluster.kill_members(&["a", "c"]);
     cluster.primary_is("b");
     writer.goes_on();
@@ -117,4 +119,21 @@ fn clean_stops_in_quick_succession_need_no_repository() {
     super::until_warned(&cluster, "b is the only voter");
     writer.goes_on();
     cluster.has_rows(&writer.stop());
+}
+
+#[test]
+fn recover_on_the_loser_stops_the_winner() {
+    let (mut cluster, _bucket) = paired();
+    cluster.kill_members(&["b"]);
+    super::until_warned(&cluster, "a is the only voter");
+    cluster.kill_members(&["a"]);
+    cluster.ok_at("b", &["recover", "--yes"]);
+    cluster.run("a");
+    cluster.until("a stops", |cluster| {
+        cluster.member("a").log().contains("but b has continued the cluster").then_some(())
+    });
+    cluster.kill_members(&["a"]);
+    cluster.run("b");
+    assert!(cluster.primary_is("b")["tie_breaker"].is_null());
+    cluster.ok(&["backup", "detach", "main", "--yes"]);
 }

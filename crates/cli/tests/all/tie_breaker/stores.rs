@@ -55,11 +55,13 @@ fn copy_of_a_directory_on_one_member_is_noticed() {
     cluster.member_mut("b").spec.binary = Some(wrapper);
     cluster.run("a");
     cluster.run("b");
-    until_warned(&cluster, "a cannot use the tie-breaker");
-    assert!(cluster.at("a", &["tie-breaker", "check"]).2.contains("different copies"));
+    cluster.until("the test fails", |cluster| {
+        cluster.at("a", &["tie-breaker", "check"]).2.contains("different copies").then_some(())
+    });
+    until_warned(&cluster, "different copies");
     cluster.refused(&SET, "the members have different stores");
-    cluster.kill_members(&["b"]);
-    assert_eq!(until_warned(&cluster, "its claim failed")["raft"]["voters"], 2);
+    // At least one member can no longer claim, even after a restart.
+    sh(&cluster, "test $(ls shared*/tie/*/anchor | wc -l) -lt 2");
 }
 
 #[test]
