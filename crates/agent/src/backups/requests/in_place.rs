@@ -28,6 +28,8 @@ impl BackupRequestHandler {
                 .error(what, error.to_string())
                 .next("Choose a recovery target that `sempre backup list` shows as restorable.")
         })?;
+        // The heartbeats have aged while the repository was read.
+        let snapshot = &*self.snapshot.borrow().clone();
         let member = match member {
             Some(member) => member,
             None => restore_member(snapshot, &name).ok_or_else(|| {

@@ -137,3 +137,17 @@ fn recover_on_the_loser_stops_the_winner() {
     assert!(cluster.primary_is("b")["tie_breaker"].is_null());
     cluster.ok(&["backup", "detach", "main", "--yes"]);
 }
+
+#[test]
+fn restore_in_place_from_a_distant_bucket_keeps_the_tie_breaker() {
+    let (mut cluster, bucket) = paired();
+    let rows = start_writer(&cluster).stop();
+    cluster.ok(&["backup", "run"]);
+    let latency = std::time::Duration::from_millis(200);
+    bucket.server.behave(sempre_test_support::s3::Behaviour { latency, ..Default::default() });
+    cluster.ok(&["restore", "--in-place", "--to-latest", "--yes"]);
+    until_paired(&cluster);
+    cluster.kill_members(&["b"]);
+    cluster.primary_is("a");
+    cluster.has_rows(&rows);
+}
