@@ -38,8 +38,12 @@ impl World {
                 let fits = self.members[primary].data.log.starts_with(&data.log);
                 m != primary && fits && data.present && !data.was_primary && !data.resting
             });
-        // With two members, a restore in place replaces the only other copy.
-        if !kept || !whole || !successor || self.scenario.tie_breaker && self.scenario.restores {
+        // With two members, a restore in place or a reinit replaces the only other copy.
+        if !kept
+            || !whole
+            || !successor
+            || self.scenario.tie_breaker && (self.scenario.restores || !record.reinits.is_empty())
+        {
             return;
         }
         self.stats.count("fault: primary's disk lost");

@@ -1,5 +1,6 @@
 //! Executes jobs and steps on PostgreSQL.
 
+mod archive_wait;
 mod bootstrap;
 mod clone;
 mod configure;
@@ -144,6 +145,7 @@ impl PostgresJob {
             Step::Reload => self.rewrite().await,
             Step::Checkpoint => {
                 let session = self.server.spare_session().await?;
+                self.wait_for_archivers(&session).await?;
                 if self.applied.sync.k > 0 && self.record.data_members().count() > 2 {
                     // The first commits of the next primary will wait for one of the other
                     // standbys.

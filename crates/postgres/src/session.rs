@@ -237,6 +237,13 @@ impl Session {
         self.row("switch the WAL segment", sql, &[]).await.map(drop)
     }
 
+    /// The beginning of the segment that a primary writes.
+    pub async fn segment_start(&self) -> Result<Lsn> {
+        let doing = "report its WAL segment";
+        let sql = "SELECT (at - file_offset)::text FROM pg_current_wal_lsn() at, pg_walfile_name_offset(at)";
+        lsn(&self.row(doing, sql, &[]).await?, 0, doing)
+    }
+
     /// A primary's flush position, or the greater of a standby's flushed and replayed positions.
     pub async fn flush_lsn(&self) -> Result<Lsn> {
         let doing = "report its position";

@@ -58,6 +58,7 @@ impl World {
             }
             80..82 => self.schedule_restart(name),
             82..83 => Change::CancelRestart(name),
+            83..88 if self.scenario.tie_breaker && self.disk_lost => return,
             83..88 => {
                 self.stats.count("operator: reinit");
                 Change::RequestReinit(name)

@@ -151,3 +151,25 @@ fn restore_in_place_from_a_distant_bucket_keeps_the_tie_breaker() {
     cluster.primary_is("a");
     cluster.has_rows(&rows);
 }
+
+#[test]
+fn switchover_to_a_new_clone_waits_for_the_archiver() {
+    let (cluster, bucket) = paired();
+    cluster.ok(&["backup", "run"]);
+    let archived =
+        || cluster.status().and_then(|it| it["repositories"][0]["archive"]["flushed"].as_u64());
+    bucket.server.always(Some(sempre_test_support::s3::Fault::Code(403)));
+    cluster.write_local("a", 100);
+    cluster.ok(&["reinit", "--wait", "--yes", "b"]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            cluster.operation("switchover");
+            std::thread::sleep(std::time::Duration::from_secs(2));
+            bucket.server.always(None);
+        });
+        cluster.switchover(&[]);
+    });
+    let promoted_at = cluster.last_change()["lsn"].as_u64().unwrap();
+    cluster.until("the new timeline is archived", |_| archived().filter(|it| *it > promoted_at));
+    cluster.ok(&["backup", "verify"]);
+}
