@@ -40,6 +40,7 @@ const AGENT_LAYERS: &[&str] = &[
     "monitor",
     "routing",
     "backups",
+    "tie_breaker",
     "virtual_ip",
     "compare",
     "drill",
