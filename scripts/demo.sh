@@ -4,8 +4,8 @@
 #
 #   scripts/demo.sh BINARY [ARGUMENT...]
 #
-# SEMPRE_PG_BIN, SEMPRE_MARIADB_BIN, SEMPRE_MYSQL_BIN and SEMPRE_MONGODB_BIN name the directory of
-# a server that is installed elsewhere.
+# SEMPRE_PG_BIN, SEMPRE_MARIADB_BIN, SEMPRE_MYSQL_BIN, SEMPRE_NDB_BIN and SEMPRE_MONGODB_BIN name
+# the directory of a server that is installed elsewhere.
 set -euo pipefail
 
 [ $# -ge 1 ] || { echo "usage: $0 BINARY [ARGUMENT...]" >&2; exit 2; }
@@ -59,6 +59,10 @@ case $engine in
         if [ -z "${SEMPRE_MYSQL_BIN:-}" ]; then
             mysqld=$(installed_mysqld || "$scripts/mysql.sh")
             export SEMPRE_MYSQL_BIN=${mysqld%/*}
+        fi
+        if [[ " $* " == *" --topology"[\ =]"ndb "* && -z ${SEMPRE_NDB_BIN:-} ]] && ! PATH=$PATH:/usr/sbin have ndbmtd; then
+            SEMPRE_NDB_BIN=$("$scripts/ndb.sh")
+            export SEMPRE_NDB_BIN
         fi
         ;;
     mongodb)

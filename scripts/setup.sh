@@ -4,6 +4,7 @@
 #
 #   scripts/setup.sh            what `make demo` needs: PostgreSQL, and tools to build
 #   scripts/setup.sh --mariadb  and MariaDB with Galera
+#   scripts/setup.sh --ndb      and the tools with which scripts/ndb.sh builds MySQL NDB Cluster
 #   scripts/setup.sh --test     and what `make test` needs
 #   scripts/setup.sh --full     and the packages that `make test-full` and `cargo xtask conformance` need
 #
@@ -11,14 +12,16 @@
 set -euo pipefail
 
 for_mariadb=false
+for_ndb=false
 for_test=false
 for_full=false
 case "${1:-}" in
     "") ;;
     --mariadb) for_mariadb=true ;;
+    --ndb) for_ndb=true ;;
     --test) for_mariadb=true for_test=true ;;
     --full) for_mariadb=true for_test=true for_full=true ;;
-    *) echo "usage: $0 [--mariadb|--test|--full]" >&2; exit 2 ;;
+    *) echo "usage: $0 [--mariadb|--ndb|--test|--full]" >&2; exit 2 ;;
 esac
 
 export PATH="$PATH:/usr/sbin:/sbin:$HOME/.cargo/bin"
@@ -71,6 +74,15 @@ if [ "$for_mariadb" = true ]; then
     have mariadb-backup || missing+=(mariadb-backup)
     have socat || missing+=(socat)
     [ -e /usr/lib/galera/libgalera_smm.so ] || missing+=(galera-4)
+fi
+if [ "$for_ndb" = true ]; then
+    for tool in cmake bison m4 patchelf pkg-config g++; do
+        have "$tool" || missing+=("$tool")
+    done
+    have ninja || missing+=(ninja-build)
+    [ -e /usr/include/openssl/ssl.h ] || missing+=(libssl-dev)
+    [ -e /usr/include/ncurses.h ] || missing+=(libncurses-dev)
+    [ -d /usr/include/tirpc ] || missing+=(libtirpc-dev)
 fi
 if [ "$for_full" = true ]; then
     # Ubuntu has Chromium only as a snap.

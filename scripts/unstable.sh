@@ -40,29 +40,8 @@ if [ ! -x "$program" ]; then
     work=$(mktemp -d "$(realpath "$where").XXXXXX")
     trap 'rm -rf "$work"' EXIT
     trap 'exit 1' HUP INT TERM
-    mkdir -p "$work/state/lists/partial" "$work/cache/archives/partial" "$work/none"
-    : >"$work/status"
-    keys=/usr/share/keyrings/debian-archive-keyring.gpg
-    if [ ! -f "$keys" ]; then
-        # Ubuntu does not install Debian's keys.
-        (cd "$work" && apt-get download -qq -o APT::Sandbox::User= debian-archive-keyring >&2)
-        dpkg-deb -x "$work"/debian-archive-keyring_*.deb "$work/keys"
-        keys=$work/keys$keys
-    fi
-    echo "deb [signed-by=$keys] http://deb.debian.org/debian sid main" >"$work/sources.list"
-    # As if nothing were installed: so every library comes along.
-    cat >"$work/apt.conf" <<CONF
-Dir::State "$work/state";
-Dir::State::status "$work/status";
-Dir::Cache "$work/cache";
-Dir::Etc::sourcelist "$work/sources.list";
-Dir::Etc::sourceparts "$work/none";
-Dir::Etc::preferencesparts "$work/none";
-APT::Install-Recommends "false";
-APT::Sandbox::User "";
-CONF
-    export APT_CONFIG="$work/apt.conf"
-    apt-get update -qq -o APT::Update::Error-Mode=any >&2
+    APT_CONFIG=$("$(dirname "$0")/unstable-apt.sh" "$work")
+    export APT_CONFIG
     # shellcheck disable=SC2086 # a list
     apt-get install -y -qq --download-only $packages patchelf >&2
     mkdir -p "$work/root"

@@ -57,7 +57,7 @@ impl Target {
         let open = async {
             match self.engine {
                 Engine::Postgresql => self.to_postgresql(application, deadline).await,
-                Engine::Mariadb | Engine::Mysql => self.to_mariadb(application).await,
+                Engine::Mariadb | Engine::Mysql | Engine::Ndb => self.to_mariadb(application).await,
                 Engine::Mongodb => bail!("MongoDB has no SQL sessions"),
             }
         };

@@ -14,20 +14,29 @@ pub enum Engine {
     Mysql,
     /// MongoDB.
     Mongodb,
+    /// MySQL NDB Cluster.
+    Ndb,
 }
 
-const ALL: [Engine; 4] = [Engine::Postgresql, Engine::Mariadb, Engine::Mysql, Engine::Mongodb];
+const ALL: [Engine; 5] =
+    [Engine::Postgresql, Engine::Mariadb, Engine::Mysql, Engine::Mongodb, Engine::Ndb];
 /// Stands for the statements of MongoDB, to which no SQL session can be opened.
 const NO_SQL: &str = "";
 
 impl Engine {
     /// The value of `sempre init --engine`.
+    pub fn database_name(self) -> &'static str {
+        if self == Engine::Ndb { Engine::Mysql.name() } else { self.name() }
+    }
+
+    /// The name on the lab's command line.
     pub fn name(self) -> &'static str {
         match self {
             Engine::Postgresql => "postgresql",
             Engine::Mariadb => "mariadb",
             Engine::Mysql => "mysql",
             Engine::Mongodb => "mongodb",
+            Engine::Ndb => "ndb",
         }
     }
 
@@ -36,7 +45,7 @@ impl Engine {
         match self {
             Engine::Postgresql => "postgres",
             Engine::Mariadb => "mariadbd",
-            Engine::Mysql => "mysqld",
+            Engine::Mysql | Engine::Ndb => "mysqld",
             Engine::Mongodb => "mongod",
         }
     }
@@ -46,7 +55,7 @@ impl Engine {
         match self {
             // The MongoDB of `scripts/mongodb.sh` comes without a system user.
             Engine::Postgresql | Engine::Mongodb => "postgres",
-            Engine::Mariadb | Engine::Mysql => "mysql",
+            Engine::Mariadb | Engine::Mysql | Engine::Ndb => "mysql",
         }
     }
 
@@ -54,7 +63,7 @@ impl Engine {
     pub fn database(self) -> &'static str {
         match self {
             Engine::Postgresql => "postgres",
-            Engine::Mariadb | Engine::Mysql | Engine::Mongodb => "lab",
+            Engine::Mariadb | Engine::Mysql | Engine::Ndb | Engine::Mongodb => "lab",
         }
     }
 
@@ -63,7 +72,7 @@ impl Engine {
     pub fn password(self) -> &'static str {
         match self {
             Engine::Postgresql | Engine::Mariadb | Engine::Mongodb => "lab",
-            Engine::Mysql => "",
+            Engine::Mysql | Engine::Ndb => "",
         }
     }
 
@@ -72,7 +81,7 @@ impl Engine {
         match self {
             Engine::Postgresql => "set synchronous_commit = local",
             // Standbys do not acknowledge transactions that bypass the binary log.
-            Engine::Mariadb | Engine::Mysql => "set session sql_log_bin = 0",
+            Engine::Mariadb | Engine::Mysql | Engine::Ndb => "set session sql_log_bin = 0",
             Engine::Mongodb => NO_SQL,
         }
     }
@@ -81,7 +90,9 @@ impl Engine {
     pub(crate) fn key(self) -> &'static str {
         match self {
             Engine::Postgresql => "",
-            Engine::Mariadb | Engine::Mysql => ", id bigint auto_increment primary key",
+            Engine::Mariadb | Engine::Mysql | Engine::Ndb => {
+                ", id bigint auto_increment primary key"
+            }
             Engine::Mongodb => NO_SQL,
         }
     }
@@ -94,7 +105,7 @@ impl Engine {
                 "select case when not pg_is_in_recovery() \
                  then substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8) end"
             }
-            Engine::Mariadb | Engine::Mysql => {
+            Engine::Mariadb | Engine::Mysql | Engine::Ndb => {
                 "select case when not @@global.read_only then @@global.server_id end"
             }
             Engine::Mongodb => NO_SQL,
@@ -105,7 +116,7 @@ impl Engine {
     pub(crate) fn session_name(self) -> &'static str {
         match self {
             Engine::Postgresql => "select current_setting('application_name')",
-            Engine::Mariadb | Engine::Mysql => "select @application",
+            Engine::Mariadb | Engine::Mysql | Engine::Ndb => "select @application",
             Engine::Mongodb => NO_SQL,
         }
     }

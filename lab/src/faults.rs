@@ -6,6 +6,7 @@ use crate::{
     engine::Engine,
     flapping,
     links::{Flow, Link},
+    ndb::signal_data_node,
     process,
     rig::{self, Rig, wait_until},
     sempre,
@@ -46,6 +47,12 @@ pub enum Fault {
     OneWayOut,
     /// All processes of the primary's database are suspended.
     Hung,
+    /// The NDB data node on the primary's host is killed.
+    DataNodeKilled,
+    /// That data node is suspended.
+    DataNodeFrozen,
+    /// The host of NDB's arbitrator loses power.
+    WitnessLost,
     /// The primary's disk is full.
     DiskFull,
     /// All writes to the primary's disk block.
@@ -114,7 +121,7 @@ const fn facts(
 }
 
 /// All faults in execution order.
-const FACTS: [Facts; 28] = [
+const FACTS: [Facts; 31] = [
     facts(Fault::Switchover, "switchover", Some(300), 2_000, "planned switchover"),
     facts(Fault::DatabaseKilled, "db-killed", Some(1_000), 3_000, "primary's database killed"),
     facts(Fault::HostLost, "host-lost", Some(3_000), 3_000, "primary's host loses power"),
@@ -122,6 +129,21 @@ const FACTS: [Facts; 28] = [
     facts(Fault::OneWayIn, "one-way-in", Some(3_000), 4_000, "packets to the primary dropped"),
     facts(Fault::OneWayOut, "one-way-out", Some(3_000), 4_000, "packets from the primary dropped"),
     facts(Fault::Hung, "hung", Some(4_000), 5_000, "primary's database stopped (SIGSTOP)"),
+    facts(Fault::DataNodeKilled, "data-node-killed", Some(1_000), 3_000, "a data node killed"),
+    facts(
+        Fault::DataNodeFrozen,
+        "data-node-frozen",
+        Some(3_000),
+        4_000,
+        "a data node stopped (SIGSTOP)",
+    ),
+    facts(
+        Fault::WitnessLost,
+        "witness-lost",
+        Some(300),
+        4_000,
+        "the arbitrator's host loses power",
+    ),
     facts(Fault::NetworkALost, "network-a-lost", Some(500), 4_000, "network a fails"),
     facts(Fault::NetworkBLost, "network-b-lost", Some(500), 4_000, "network b fails"),
     facts(Fault::StandbyLost, "standby-lost", Some(1_500), 4_000, "a standby's host loses power"),
@@ -229,6 +251,15 @@ impl Fault {
     pub fn applies_to(self, engine: Engine) -> bool {
         match self {
             Fault::DiskFrozen => engine == Engine::Mongodb,
+            Fault::DataNodeKilled | Fault::DataNodeFrozen | Fault::WitnessLost => {
+                engine == Engine::Ndb
+            }
+            // The first two stop whole node groups, and NDB does not span distant zones.
+            Fault::NetworkALost | Fault::PowerCycle | Fault::ZonesDistant | Fault::ZoneLost
+                if engine == Engine::Ndb =>
+            {
+                false
+            }
             // MongoDB replicates only over each member's first address.
             Fault::NetworkALost => engine != Engine::Mongodb,
             // MongoDB replaces a silent primary at the first flap.
@@ -271,6 +302,11 @@ impl Fault {
         let with_mongodb = WITH_MONGODB_MS.iter().find(|(fault, _)| *fault == self);
         match (engine, self.in_group().filter(|_| group), with_mongodb) {
             (Engine::Mongodb, _, Some((_, ms))) => Some(*ms),
+            // Every commit waits for both data nodes of a group.
+            (Engine::Ndb, ..) if matches!(self, Fault::StandbyLost | Fault::StandbyCutOff) => {
+                Some(3_000)
+            }
+            (Engine::Ndb, ..) => self.facts().stall_ms,
             (Engine::Mysql, Some(other), _) => Some(other.group_replication_ms),
             (_, Some(other), _) => Some(other.galera_ms),
             _ => self.facts().stall_ms,
@@ -358,6 +394,9 @@ impl Fault {
             }
             Fault::Hung => rig::signal_database(rig.base(), primary, Signal::STOP),
             Fault::DiskFull => disk(rig, primary)?.fill(),
+            Fault::DataNodeKilled => signal_data_node(rig.base(), primary, Signal::KILL),
+            Fault::DataNodeFrozen => signal_data_node(rig.base(), primary, Signal::STOP),
+            Fault::WitnessLost => topology.power_off(&witness(rig)?),
             Fault::DiskFrozen => disk(rig, primary)?.freeze(),
             Fault::NetworkALost => set_network(rig, Net::A, Link::CUT),
             Fault::NetworkBLost => set_network(rig, Net::B, Link::CUT),
@@ -404,6 +443,7 @@ impl Fault {
     pub async fn heal(self, rig: &mut dyn Rig, primary: &str, standby: &str) -> Result<()> {
         match self {
             Fault::Switchover
+            | Fault::DataNodeKilled
             | Fault::DatabaseKilled
             | Fault::AgentKilled
             | Fault::GuardKilled
@@ -437,6 +477,12 @@ impl Fault {
             | Fault::NetworkBLost => rig.base().topology.links().restore(),
             Fault::Hung => rig::signal_database(rig.base(), primary, Signal::CONT),
             Fault::DiskFull => disk(rig, primary)?.empty(),
+            Fault::DataNodeFrozen => signal_data_node(rig.base(), primary, Signal::CONT),
+            Fault::WitnessLost => {
+                let host = witness(rig)?;
+                rig.base().topology.restore(&host)?;
+                rig.start_host(&host).await
+            }
             Fault::DiskFrozen => disk(rig, primary).map(Disk::thaw),
             // Its supervisor may have killed the guard meanwhile.
             Fault::GuardPaused => match rig.guard(primary) {
@@ -451,6 +497,10 @@ impl Fault {
 
 fn disk<'a>(rig: &'a dyn Rig, host: &str) -> Result<&'a Disk> {
     rig.disk(host).context("this cluster was started without dedicated disks")
+}
+
+fn witness(rig: &dyn Rig) -> Result<String> {
+    rig.base().witness.clone().context("this cluster has no witness")
 }
 
 fn set_network(rig: &dyn Rig, net: Net, link: Link) -> Result<()> {

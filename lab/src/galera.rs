@@ -6,32 +6,21 @@
 use crate::{
     client::Target,
     engine::Engine,
+    haproxy,
     probe::TABLE,
     rig::{self, Base, DATABASE_PORT, MemberView, ROLE, Rig, Views},
     shell,
-    topology::{APP, Net},
+    topology::Net,
 };
 use anyhow::{Result, ensure};
 use async_trait::async_trait;
-use std::{
-    fmt::Write as _,
-    fs,
-    io::{Read, Write as _},
-    net::Ipv4Addr,
-    os::unix::net::UnixStream,
-    path::{Path, PathBuf},
-    process::Command,
-    time::Duration,
-};
-use tokio::time::sleep;
+use std::{net::Ipv4Addr, path::Path, time::Duration};
 
 const PROVIDER: &str = "/usr/lib/galera/libgalera_smm.so";
-const PROXY_PORT: u16 = 5000;
+
 const START_DEADLINE: Duration = Duration::from_secs(120);
 /// The query for a member's name.
 const NAME: &str = "select @@wsrep_node_name";
-/// How long a member stays in HAProxy's maintenance state during a switchover.
-const MAINTENANCE: Duration = Duration::from_secs(1);
 
 /// A running rig. Dropping it removes all its processes and files.
 #[derive(Debug)]
@@ -74,7 +63,7 @@ impl Galera {
             })
             .await?;
         }
-        self.start_proxy()?;
+        haproxy::start(&mut self.base)?;
         rig::wait_reachable(&self.base, self.endpoint(), START_DEADLINE).await?;
         rig::wait_whole(self, START_DEADLINE).await.map(drop)
     }
@@ -126,43 +115,9 @@ impl Galera {
         shell::run(client().args(["-e", &statements])).map(drop)
     }
 
-    fn admin_socket(&self) -> PathBuf {
-        self.base.root.join("haproxy.sock")
-    }
-
-    fn start_proxy(&mut self) -> Result<()> {
-        let mut config = format!(
-            "global\n  stats socket {} mode 666 level admin\n\
-             defaults\n  mode tcp\n  timeout connect 4s\n  timeout client 30m\n  timeout server 30m\n\
-             \x20 timeout check 2s\n  option redispatch\nlisten database\n  bind 127.0.0.1:{PROXY_PORT}\n\
-             \x20 option mysql-check user proxy\n\
-             \x20 default-server inter 500ms fall 2 rise 1 on-marked-down shutdown-sessions\n",
-            self.admin_socket().display()
-        );
-        for (index, host) in self.base.topology.hosts().iter().enumerate() {
-            let address = self.base.topology.address(host, Net::A);
-            let backup = if index == 0 { "" } else { " backup" };
-            writeln!(config, "  server {host} {address}:{DATABASE_PORT} check{backup}")?;
-        }
-        let path = self.base.root.join("haproxy.cfg");
-        fs::write(&path, config)?;
-        let mut command: Command = self.base.topology.command(APP, None, "haproxy");
-        command.arg("-f").arg(&path);
-        self.base.spawn(APP, "haproxy.log", &mut command).map(drop)
-    }
-
     /// The first value of a result. A server outside the cluster returns none.
     async fn ask(&self, target: Target, statement: &'static str) -> Option<String> {
         self.base.ask(target, statement).await?.into_iter().next()?.into_iter().next()?
-    }
-
-    fn tell_proxy(&self, command: &str) -> Result<()> {
-        let mut stream = UnixStream::connect(self.admin_socket())?;
-        writeln!(stream, "{command}")?;
-        let mut printed = String::new();
-        stream.read_to_string(&mut printed)?;
-        ensure!(printed.trim().is_empty(), "HAProxy reported: {}", printed.trim());
-        Ok(())
     }
 }
 
@@ -181,7 +136,7 @@ impl Rig for Galera {
     }
 
     fn endpoint(&self) -> Target {
-        self.base.target((Ipv4Addr::LOCALHOST, PROXY_PORT).into())
+        self.base.target((Ipv4Addr::LOCALHOST, haproxy::PORT).into())
     }
 
     async fn start_host(&mut self, host: &str) -> Result<()> {
@@ -207,11 +162,7 @@ impl Rig for Galera {
         views
     }
 
-    /// Briefly takes the first member out of HAProxy's rotation, as for maintenance.
     async fn switchover(&self, from: &str, _to: Option<&str>) -> Result<()> {
-        self.tell_proxy(&format!("set server database/{from} state maint"))?;
-        self.tell_proxy(&format!("shutdown sessions server database/{from}"))?;
-        sleep(MAINTENANCE).await;
-        self.tell_proxy(&format!("set server database/{from} state ready"))
+        haproxy::switchover(&self.base, from).await
     }
 }

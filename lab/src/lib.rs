@@ -7,7 +7,7 @@
 //! - [`engine`], [`client`]: the database engines and their client drivers
 //! - [`load`]: the write workload; [`probe`]: the split-brain check
 //! - [`rig`]: a running cluster, implemented by [`sempre`], [`patroni`], [`galera`],
-//!   [`group_replication`] and [`mongodb`]
+//!   [`group_replication`], [`ndb`] and [`mongodb`]
 //! - [`plain`]: unmanaged PostgreSQL; [`cost`]: management overhead
 //! - [`faults`]: the catalogue of faults; [`runner`]: one fault under load; [`report`]: result
 //!   tables
@@ -30,11 +30,13 @@ pub mod faults;
 mod flapping;
 pub mod galera;
 pub mod group_replication;
+mod haproxy;
 pub mod http;
 pub mod links;
 pub mod load;
 pub mod loopback;
 pub mod mongodb;
+pub mod ndb;
 pub mod object_store;
 pub mod patroni;
 pub mod plain;

@@ -175,7 +175,7 @@ async fn attempt(rig: &mut dyn Rig, run: &mut Run, options: Options) -> Result<(
         ));
     } else if is_mongodb && run.is_ours() && report.errors > 0 {
         run.failures.push(format!("clients with retryable writes got {} errors", report.errors));
-    } else if run.is_ours() && !rig.base().group {
+    } else if run.is_ours() && (!rig.base().group || rig.base().engine == Engine::Ndb) {
         run.failures.extend(migration_failures(rig.base().engine, options.transactions, &report));
     }
     run.failures.extend(excessive_stall(run.aim_ms, report.stall_ms).filter(|_| run.is_ours()));
@@ -377,7 +377,9 @@ pub(crate) async fn converged(rig: &dyn Rig, table: &str) -> Result<()> {
     let end = Instant::now() + CONVERGED_DEADLINE;
     loop {
         let mut counts = Vec::new();
-        for (host, station) in &rig.base().stations {
+        for (host, station) in
+            rig.base().stations.iter().filter(|(host, _)| rig.base().witness.as_ref() != Some(host))
+        {
             let counted = station.run(count(rig.direct(host), table.to_owned())).await;
             counts.push((host, counted.map_err(|error| client::one_line(&error))));
         }

@@ -4,6 +4,7 @@
 mod backups;
 mod compare;
 mod members;
+mod ndb;
 mod sites;
 mod tie_breaker;
 
@@ -145,6 +146,8 @@ impl Cluster {
         }
         // The clones share the machine.
         let pairs = u32::try_from(hosts.len() / 2)?.max(1);
+        // The data nodes, the first SQL node and the other SQL nodes start in turn.
+        let pairs = if options.engine == Engine::Ndb { 3 * pairs } else { pairs };
         let primary = rig::wait_whole(self, START_DEADLINE * pairs).await?;
         if let Some(weed) = &options.tie_breaker {
             self.set_tie_breaker(weed).await?;
@@ -158,8 +161,15 @@ impl Cluster {
             self.prepare(&host, options.disks)?;
         }
         let first = FIRST;
-        let mut init = vec!["init", "--cluster", "lab", "--engine", options.engine.name()];
-        init.extend(options.group.then_some(["--topology", "group"]).into_iter().flatten());
+        let mut init = vec!["init", "--cluster", "lab", "--engine", options.engine.database_name()];
+        let is_ndb = options.engine == Engine::Ndb;
+        init.extend(
+            options
+                .group
+                .then_some(["--topology", if is_ndb { "ndb" } else { "group" }])
+                .into_iter()
+                .flatten(),
+        );
         // Database parameters can be set only in an existing cluster.
         let (database, policy): (Vec<_>, Vec<_>) = options
             .settings
@@ -176,6 +186,9 @@ impl Cluster {
         init.extend(policy.iter().flat_map(|s| ["--set", s.as_str()]));
         self.sempre(first, &init)?;
         self.start_agent(first).await?;
+        if is_ndb {
+            return self.wait_for_quorum().await;
+        }
         let this = &*self;
         rig::wait_until("the first member leads", START_DEADLINE, async || {
             rig::leader(this).await.as_deref() == Some(first)
@@ -253,19 +266,22 @@ impl Cluster {
         config += match engine {
             Engine::Postgresql => "[postgres]\n",
             Engine::Mariadb => "[mariadb]\n",
-            Engine::Mysql => "[mysql]\n",
+            Engine::Mysql | Engine::Ndb => "[mysql]\n",
             Engine::Mongodb => "[mongodb]\n",
         };
         let bin_dir = match engine {
             Engine::Postgresql | Engine::Mariadb => None,
-            Engine::Mysql if is_witness => None,
-            Engine::Mysql => Some(rig::mysql_bin()?),
+            Engine::Mysql | Engine::Ndb if is_witness => None,
+            Engine::Mysql | Engine::Ndb => Some(rig::mysql_bin()?),
             Engine::Mongodb => Some(mongodb::installed::bin()?),
         };
         if let Some(bin_dir) = bin_dir {
             config += &format!("bin_dir = \"{}\"\n", bin_dir.display());
         }
-        if disk {
+        if engine == Engine::Ndb {
+            config += &format!("ndb_bin_dir = {:?}\n", crate::ndb::bin()?);
+        }
+        if disk && !is_witness {
             let disk = Disk::new(&self.base.root.join(format!("{host}-disk")), DISK_BYTES)?;
             rig::own(disk.path(), user)?;
             let data = disk.path().join("data");
@@ -316,13 +332,13 @@ impl Cluster {
                 ));
                 psql
             }
-            Engine::Mariadb | Engine::Mysql => {
+            Engine::Mariadb | Engine::Mysql | Engine::Ndb => {
                 let (engine, mut mariadb) = (self.base.engine, on(None, "mariadb"));
-                let socket = run.join(format!("{}.sock", engine.name()));
+                let socket = run.join(format!("{}.sock", engine.database_name()));
                 mariadb.args(["--no-defaults", "--socket"]).arg(socket).arg("-e");
                 // The probe's writes bypass the binary log: see `Engine::commit_alone`.
                 let right = match engine {
-                    Engine::Mysql => "session_variables_admin",
+                    Engine::Mysql | Engine::Ndb => "session_variables_admin",
                     _ => "binlog admin",
                 };
                 mariadb.arg(format!(
@@ -348,7 +364,9 @@ impl Cluster {
     /// agent executes its own running binary, even if the file was replaced.
     fn guards(&self, host: &str) -> Vec<Process> {
         let mut found = self.base.topology.processes(host);
-        found.retain(|p| p.arguments.split(' ').any(|word| word == "guard"));
+        found.retain(|p| {
+            p.arguments.split(' ').any(|word| word == "guard") && !p.arguments.contains("run/ndb")
+        });
         found
     }
 
@@ -360,7 +378,7 @@ impl Cluster {
             .map(|address| format!("{address}:{REST_PORT}"))
             .collect();
         let mut command = topology.command(APP, None, &self.binary);
-        command.args(["route", "run", "--engine", self.base.engine.name()]);
+        command.args(["route", "run", "--engine", self.base.engine.database_name()]);
         command.args(["--members", &members.join(",")]);
         command.args(["--read-write", &format!("127.0.0.1:{ROUTE_PORT}")]);
         command.args(["--read-only", &format!("127.0.0.1:{}", ROUTE_PORT + 1)]);
@@ -385,7 +403,7 @@ impl Cluster {
 fn sync_standbys(options: &Options) -> usize {
     let changed =
         options.settings.iter().any(|s| s.starts_with("sync_") || s.starts_with("durability"));
-    if changed {
+    if changed || options.engine == Engine::Ndb {
         0
     } else {
         2.min(options.members.saturating_sub(1 + usize::from(options.witness)))
@@ -400,7 +418,7 @@ pub fn default_binary(target_dir: &Path) -> PathBuf {
 #[async_trait(?Send)]
 impl Rig for Cluster {
     fn make(&self) -> &'static str {
-        if self.base.group { GROUP_MAKE } else { MAKE }
+        if self.base.group && self.base.engine != Engine::Ndb { GROUP_MAKE } else { MAKE }
     }
 
     fn base(&self) -> &Base {
@@ -468,10 +486,16 @@ impl Rig for Cluster {
     }
 
     async fn unready(&self) -> Option<String> {
+        if self.base.engine == Engine::Ndb {
+            return self.unready_ndb().await;
+        }
         self.unready_tie_breaker().await
     }
 
     async fn compare(&self) -> Result<()> {
+        if self.base.engine == Engine::Ndb {
+            return Ok(());
+        }
         self.compare_members().await
     }
 

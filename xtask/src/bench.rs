@@ -29,7 +29,8 @@ const NOT_IN_GROUPS: [&str; 4] = ["durability", "strict", "fast_promotion", "on_
 pub struct Arguments {
     /// Engine: `postgresql` (compared with Patroni), `mariadb` (with Galera) or `mysql` (with Group
     /// Replication). The last two run both with standbys and as a group. `mongodb` is compared
-    /// with a plain replica set, with default and with tuned settings
+    /// with a plain replica set, with default and with tuned settings, and `ndb` with NDB Cluster
+    /// behind HAProxy
     #[arg(long, default_value = "postgresql")]
     engine: Engine,
     /// A fault by name; may be repeated
@@ -73,6 +74,9 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
     );
     let faults = match arguments.faults.as_slice() {
         [] if is_mongodb => mongodb::FAULTS.to_vec(),
+        [] if arguments.engine == Engine::Ndb => {
+            [&FAULTS[..], &[Fault::DataNodeKilled, Fault::DataNodeFrozen]].concat()
+        }
         [] => FAULTS.to_vec(),
         names => lab::parse(names, arguments.engine)?,
     };
@@ -121,7 +125,7 @@ fn makes(arguments: &Arguments) -> Result<Vec<(Start, Acceptance)>> {
     let mut makes = Vec::new();
     let wanted = |make| arguments.only.is_none_or(|only| only == make);
     let topologies = match engine {
-        Engine::Postgresql | Engine::Mongodb => &[Topology::Standbys][..],
+        Engine::Postgresql | Engine::Mongodb | Engine::Ndb => &[Topology::Standbys][..],
         Engine::Mariadb | Engine::Mysql => &[Topology::Standbys, Topology::Group],
     };
     for topology in topologies.iter().filter(|_| wanted(lab::Make::Sempre)) {
@@ -147,6 +151,7 @@ fn makes(arguments: &Arguments) -> Result<Vec<(Start, Acceptance)>> {
         Engine::Mysql if wanted(lab::Make::GroupReplication) => {
             makes.push((lab::group_replication()?, Acceptance::Anywhere));
         }
+        Engine::Ndb if wanted(lab::Make::Ndb) => makes.push((lab::ndb()?, Acceptance::Anywhere)),
         Engine::Mongodb => {
             let plain = [
                 (lab::Make::Mongodb, replica_set::Profile::Default),

@@ -68,7 +68,7 @@ pub struct Arguments {
     /// Use this sempre binary instead of building one
     #[arg(long)]
     pub binary: Option<PathBuf>,
-    /// Engine: `postgresql`, `mariadb`, `mysql` or `mongodb`
+    /// Engine: `postgresql`, `mariadb`, `mysql`, `mongodb` or `ndb`
     #[arg(long, default_value = "postgresql")]
     pub engine: Engine,
     /// Replication topology
@@ -99,6 +99,8 @@ pub enum Make {
     Galera,
     /// MySQL Group Replication with its defaults, and MySQL Router.
     GroupReplication,
+    /// MySQL NDB Cluster with its defaults, and HAProxy.
+    Ndb,
     /// A MongoDB replica set and its driver, both with their defaults.
     Mongodb,
     /// A MongoDB replica set and its driver, both with short timeouts.
@@ -121,6 +123,7 @@ pub enum Start {
     /// With this MySQL Router binary.
     GroupReplication(PathBuf),
     Mongodb(replica_set::Profile),
+    Ndb,
 }
 
 impl Start {
@@ -137,6 +140,7 @@ impl Start {
                 Box::new(Cluster::start(&options).await?)
             }
             Start::Patroni(options) => Box::new(Patroni::start(options).await?),
+            Start::Ndb => Box::new(sempre_lab::ndb::PlainNdb::start().await?),
             Start::Galera => Box::new(Galera::start().await?),
             Start::GroupReplication(router) => {
                 Box::new(GroupReplication::start(router.clone()).await?)
@@ -168,19 +172,22 @@ pub fn sempre_options(
     if engine == Engine::Mongodb {
         install_mongodb()?;
     }
+    if engine == Engine::Ndb {
+        install_ndb()?;
+    }
     let binary = match binary {
         Some(given) => given,
         None => project::build_sempre()?,
     };
     Ok(sempre::Options {
         engine,
-        group: topology == Topology::Group,
+        group: topology == Topology::Group || engine == Engine::Ndb,
         binary,
         members,
         settings: settings.to_vec(),
         disks: false,
         zones: false,
-        witness: false,
+        witness: engine == Engine::Ndb,
         tie_breaker: None,
     })
 }
@@ -218,6 +225,17 @@ pub fn install(script: &str, arguments: &[&str]) -> Result<PathBuf> {
         bail!("scripts/{script} could not install the required software");
     }
     Ok(PathBuf::from(String::from_utf8_lossy(&said.stdout).trim()))
+}
+
+fn install_ndb() -> Result<()> {
+    rig::mysql_bin().or_else(|_| install("mysql.sh", &[]))?;
+    sempre_lab::ndb::bin().or_else(|_| install("ndb.sh", &[])).map(drop)
+}
+
+/// The recipe for NDB Cluster without sempre, which is built if it is missing.
+pub fn ndb() -> Result<Start> {
+    install_peers()?;
+    install_ndb().map(|()| Start::Ndb)
 }
 
 /// The recipe for Galera, which is installed if it is missing.
@@ -262,7 +280,7 @@ pub fn acceptance(engine: Engine, topology: Topology, settings: &[String]) -> Ac
     if engine == Engine::Mongodb {
         return Acceptance::Anywhere;
     }
-    if topology == Topology::Group {
+    if topology == Topology::Group || engine == Engine::Ndb {
         return Acceptance::Group;
     }
     let fast = settings.iter().any(|s| s.replace(' ', "") == "fast_promotion=true");
@@ -296,6 +314,7 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
             arguments.members,
         )?,
         Make::Galera => galera()?,
+        Make::Ndb => ndb()?,
         Make::GroupReplication => group_replication()?,
         Make::Patroni => patroni(Profile::Tuned, true)?,
         Make::Mongodb => mongodb(replica_set::Profile::Default)?,
@@ -399,6 +418,7 @@ fn replay(arguments: &Arguments, fault: Fault) -> String {
     match arguments.make {
         Make::Sempre => {}
         Make::Patroni => command += " --make patroni",
+        Make::Ndb => command += " --make ndb",
         Make::Galera => command += " --make galera",
         Make::GroupReplication => command += " --make group-replication",
         Make::Mongodb => command += " --make mongodb",

@@ -367,6 +367,7 @@ impl ControlLoop {
         let now = clock::now_ms();
         self.acted = now;
         self.state.configuration_error = self.instance.configuration_error();
+        self.state.ndb = self.instance.ndb_report();
         self.liveness_log.update(&self.state, now);
         self.advance_repair_turn(now);
         self.warm_up(now);

@@ -258,6 +258,7 @@ pub async fn run(
     if how == Some(Stop::Member) {
         // The loop renews the lease meanwhile, so a long shutdown is not cut short.
         host.stop_database(SHUTDOWN_TIMEOUT).await;
+        service.instance.stop_nodes().await;
     }
     stop_loop.send_replace(true);
     tasks.shutdown().await;
@@ -268,6 +269,10 @@ pub async fn run(
     let how = *stop.borrow();
     let stops_database = refusal.is_some() || matches!(how, Some(Stop::Member | Stop::Cluster));
     if stops_database {
+        if driver.engine().capabilities().ndb {
+            host.stop_database(SHUTDOWN_TIMEOUT).await;
+            service.instance.stop_nodes().await;
+        }
         host.shut_down().await;
         if let Ok(state) = &last_state {
             watermark::store_final(&dir, state, &*service.instance).await;
@@ -427,6 +432,8 @@ fn start_tasks(
         ));
         tasks.spawn(database_log::rotate_periodically(instance.log_file().to_owned()));
         tasks.spawn(Watcher::new(host.clone(), instance.clone(), hang, events.clone()).run());
+    }
+    if host.runs_server(service.driver.engine()) || service.driver.engine().capabilities().ndb {
         let cluster = ClusterHandle { consensus: consensus.clone(), snapshot: snapshot.clone() };
         tasks.spawn(instance.clone().run_background(cluster));
     }

@@ -82,6 +82,14 @@ impl Drill<'_> {
     pub async fn run(&self, progress: Arc<Progress>) -> Result<(Recovered, DrillReport)> {
         let target = self.request.target;
         check_target(target, false)?;
+        if !self.driver.engine().capabilities().log_archive {
+            // The copy is older than the primary, so the engine compares it with its backup's counts.
+            let result =
+                run_drill(target, self.start(progress), async |_, _| {}, self.checks, self.keep)
+                    .await?;
+            let report = result.summary(self.driver.engine(), None);
+            return Ok((result.recovered, report));
+        }
         let file = fs::create_dir_all(target).and_then(|()| tempfile::tempfile_in(target));
         let file = file.map_err(Error::io("write to", target))?;
         let mut comparison = Comparison::begin(Primary::connect(self.run_dir).await, file).await;

@@ -80,6 +80,9 @@ pub struct JoinRequest {
     pub secret_hash: String,
     /// The new member. The answer assigns its Raft node ID.
     pub member: Member,
+    /// The memory of its machine, if it is a data member.
+    #[serde(default)]
+    pub memory_bytes: Option<u64>,
     /// Certificate signing request, PEM.
     pub request: String,
     /// The repository to seed the database from, instead of another member. Empty: the only one.
@@ -96,6 +99,9 @@ pub struct JoinRequest {
 /// The answer to a [`JoinRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub struct JoinAnswer {
+    /// The members for which an NDB Cluster still waits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_members: Option<String>,
     /// The new member's Raft node ID.
     pub node: NodeId,
     /// The cluster's ID.

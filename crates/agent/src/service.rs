@@ -6,6 +6,7 @@ mod audit;
 mod checks;
 mod configuration;
 mod maintenance;
+mod ndb;
 mod operations;
 mod peer_calls;
 mod plan_reports;
@@ -152,6 +153,11 @@ impl Service {
         if !member.can_lead() {
             return Err(codes::NOT_ELIGIBLE
                 .error(what, format!("{to} is not eligible to become the primary")));
+        }
+        if record.is_ndb() {
+            let (change, message) =
+                snapshot.with_view(|view| ndb::failover(view, &to, allow_data_loss))?;
+            return self.commit(change, message).await;
         }
         if let Some(accept) = checks::check_rollback(&snapshot, &to, allow_data_loss)? {
             return self
@@ -370,6 +376,7 @@ impl Backend for Service {
 
     async fn act(&self, action: Action) -> Result<Done, ActionError> {
         validate::check_action(self.driver, &action)?;
+        self.snapshot.borrow().with_view(|view| ndb::check(view, &action))?;
         self.claim_for(&action).await;
         match action {
             Action::Switchover { to, at_unix_ms } => {
@@ -485,6 +492,10 @@ impl Backend for Service {
     ) -> Result<sempre_api::compare::CompareReport, ActionError> {
         self.check_feature_level(sempre_model::FeatureLevel::VERIFIED_COPIES)?;
         expect_database(self.driver.engine())?;
+        if self.record().is_ndb() {
+            let why = "all SQL nodes read the same data nodes; `sempre status` warns of objects that only one of them has";
+            return Err(validate::refused(why.into()));
+        }
         self.comparer.clone().answer(request).await
     }
 

@@ -84,6 +84,16 @@ pub async fn init_with(
     changes: Vec<Change>,
 ) -> Result<Secrets> {
     check_new_cluster(config, (driver, topology), &policy)?;
+    let set = changes.iter().filter_map(|it| match it {
+        Change::SetParameters { parameters } => Some(parameters.clone()),
+        _ => None,
+    });
+    driver
+        .check_first_parameters(
+            config,
+            &set.flatten().filter_map(|(name, value)| Some((name, value?))).collect(),
+        )
+        .await?;
     let engine = driver.engine();
     let topology = if engine.capabilities().replica_set { Topology::ReplicaSet } else { topology };
     let cluster = new_cluster((cluster, id), engine, topology)?;
@@ -172,12 +182,12 @@ async fn create(
 
 /// Joins a cluster with a token. The daemon clones the database from another member, or seeds it
 /// from the repository `from_backup` (empty: the only one). Returns the objects whose contents the
-/// member does not get.
+/// member does not get, and the members for which the cluster still waits.
 pub async fn join(
     config: &Config,
     token: &JoinToken,
     from_backup: Option<String>,
-) -> Result<Vec<sempre_model::unreplicated::Unreplicated>> {
+) -> Result<(Vec<sempre_model::unreplicated::Unreplicated>, Option<String>)> {
     let dir = MemberDir::new(config);
     refuse_existing_member(&dir)?;
     crate::hooks::check(&config.hooks)?;
@@ -186,6 +196,8 @@ pub async fn join(
     let body = serde_json::to_vec(&JoinRequest {
         secret_hash: token.secret_hash(),
         member: config.member(0),
+        memory_bytes: sempre_fs_util::total_memory_bytes()
+            .filter(|_| config.kind == sempre_model::MemberKind::Data),
         request,
         from_backup,
         parameters: config.parameters.clone(),
@@ -204,7 +216,7 @@ pub async fn join(
         format: answer.feature_level,
         ..member_identity.with(answer.engine)
     })?;
-    Ok(answer.unreplicated)
+    Ok((answer.unreplicated, answer.missing_members))
 }
 
 /// Calls the members that a token names, until one answers. For the advice in errors, `issuer` is

@@ -7,6 +7,7 @@ mod group;
 mod health;
 pub mod heartbeat;
 pub mod history;
+mod ndb;
 mod networks;
 mod replay_delay;
 mod replica_set;
@@ -119,6 +120,7 @@ pub struct State {
     pub repair: Option<sempre_model::observation::RepairClaim>,
     /// Why the server did not start with the cluster's current configuration.
     pub configuration_error: Option<String>,
+    pub ndb: Option<sempre_model::ndb::NdbReport>,
     /// The names in `[parameters]` of the config file.
     pub member_parameters: Vec<String>,
     /// The configuration changed, and `pending_restart` was not read since.
@@ -216,6 +218,7 @@ impl State {
             unreplicated: Vec::new(),
             repair: None,
             configuration_error: None,
+            ndb: None,
             member_parameters: Vec::new(),
             configuring: false,
             crash_log: None,
@@ -409,6 +412,7 @@ impl State {
         }
         match self.record.topology() {
             Topology::Standbys => self.complete(&mut database, now),
+            Topology::Ndb => ndb::complete(self, &mut database),
             Topology::Group => group::complete(self, &mut database, now),
             Topology::ReplicaSet => replica_set::complete(self, &mut database, now),
         }
@@ -542,6 +546,7 @@ impl State {
             notes: self.all_notes(),
             warnings: self.warnings(now),
             tie_breaker: None,
+            ndb: self.ndb.clone().map(Box::new),
             sessions: self.sessions.report.clone(),
             virtual_ips: self.virtual_ips.clone(),
             site: self.record.pair().and_then(|_| self.site.contact(now)).map(Box::new),

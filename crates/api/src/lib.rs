@@ -24,6 +24,7 @@ pub mod codes;
 pub mod compare;
 pub mod http;
 pub mod metrics;
+pub mod ndb;
 pub mod operations;
 mod patroni_terms;
 pub mod plan;

@@ -12,6 +12,7 @@ mod copies;
 mod files;
 mod group;
 mod images;
+mod ndb;
 mod pools;
 mod replay;
 mod repositories;
@@ -50,6 +51,7 @@ pub fn render(snapshot: &Snapshot, pools: &[PoolView]) -> String {
         replay::write(snapshot, &mut page);
         compare::write(snapshot, &mut page);
         group::write(snapshot, &mut page);
+        ndb::write(&status, &mut page);
         site::write(&status, &mut page);
     } else {
         page.gauge(

@@ -255,8 +255,17 @@ pub async fn restart(client: &Client, member: MemberId) -> Result<Done, Fail> {
     let restarted = async {
         loop {
             let status = client.status().await.ok().filter(|s| s.record_version >= done.version);
+            let data_node = status
+                .iter()
+                .flat_map(|it| &it.ndb)
+                .flat_map(|it| it.missing())
+                .find(|it| it.member == member)
+                .cloned();
             let seen = status.and_then(|s| s.members.into_iter().find(|m| m.name == member));
             if let Some(seen) = seen.filter(|seen| !seen.restart_requested) {
+                if let Some(why) = data_node.as_ref().and_then(|it| it.failure.clone()) {
+                    return Err(not_started(&member, &[why]));
+                }
                 operations::check_not_cancelled(client, Kind::Restart, &member, done.version)
                     .await?;
                 // The reported state may predate the restart, so compare the process ids.
@@ -266,7 +275,7 @@ pub async fn restart(client: &Client, member: MemberId) -> Result<Done, Fail> {
                     | MemberState::Streaming
                     | MemberState::Delayed
                     | MemberState::Voting
-                        if is_new =>
+                        if is_new && data_node.is_none() =>
                     {
                         return Ok(());
                     }

@@ -100,8 +100,8 @@ pub enum Task {
         /// or of the unmanaged server `ENGINE://SUPERUSER@HOST:PORT`
         #[arg(long, value_name = "TOKEN|URI", conflicts_with_all = ["topology", "from_backup", "new_database"])]
         standby_of: Option<String>,
-        /// Replication topology: `standbys` (one primary with standbys) or `group` (Galera for
-        /// MariaDB, Group Replication for MySQL)
+        /// Replication topology: `standbys` (one primary with standbys), `group` (Galera for MariaDB,
+        /// Group Replication for MySQL) or `ndb` (MySQL NDB Cluster)
         #[arg(long, default_value = "standbys", value_name = "TOPOLOGY", value_parser = topology)]
         topology: Topology,
         /// Set a policy key, such as `durability=async` (see docs/reference/policy.md), or a
@@ -481,11 +481,11 @@ pub struct DemoArgs {
     /// Database engine: `postgresql`, `mariadb`, `mysql` or `mongodb`
     #[arg(long, default_value = "postgresql", value_name = "ENGINE", value_parser = engine)]
     pub engine: Engine,
-    /// Replication topology: `standbys` (one primary with standbys) or `group` (Galera for MariaDB,
-    /// Group Replication for MySQL)
+    /// Replication topology: `standbys` (one primary with standbys), `group` (Galera for MariaDB,
+    /// Group Replication for MySQL) or `ndb` (MySQL NDB Cluster)
     #[arg(long, default_value = "standbys", value_name = "TOPOLOGY", value_parser = topology)]
     pub topology: Topology,
-    /// Number of members of each site
+    /// Number of members of each site; with `--topology ndb`, 3 or 5, of which one is the witness
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7))]
     pub members: u8,
     /// With --members 2: make a directory the tie-breaker
@@ -530,7 +530,8 @@ fn topology(text: &str) -> Result<Topology, String> {
     match text {
         "standbys" => Ok(Topology::Standbys),
         "group" | "galera" => Ok(Topology::Group),
-        _ => Err("unknown topology; expected `standbys` or `group`".into()),
+        "ndb" => Ok(Topology::Ndb),
+        _ => Err("unknown topology; expected `standbys`, `group` or `ndb`".into()),
     }
 }
 

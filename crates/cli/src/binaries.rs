@@ -16,6 +16,11 @@ pub struct Binaries(Vec<PathBuf>);
 impl Binaries {
     /// The member's user can change the second, so root must not run what it finds there.
     pub fn of(config: Option<&Config>, engine: Engine) -> Self {
+        if engine.capabilities().ndb {
+            return Self(
+                config.iter().map(|config| MemberDir::new(config).ndb_programs()).collect(),
+            );
+        }
         let configured = config.and_then(|config| config.bin_dir(engine)).map(Path::to_owned);
         let link = config.map(|config| MemberDir::new(config).upgraded_binaries());
         let by_version =

@@ -119,6 +119,11 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
     }
     let (result, recorded, engine) = tried?;
     let log = engine.capabilities().log_name;
+    let scope = if engine.capabilities().log_archive {
+        format!("and all later {log} were")
+    } else {
+        "was".into()
+    };
     let (recovered, summary) = result.map_err(|error| {
         Fail::coded(codes::NOT_RESTORED, "the restore drill failed", error.to_string())
     })?;
@@ -137,7 +142,7 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
         }));
     } else {
         show::print(&format!(
-            "drill passed: backup {} and all later {log} were restored and accepted connections after {}{}; checked by {}\n",
+            "drill passed: backup {} {scope} restored and accepted connections after {}{}; checked by {}\n",
             summary.backup,
             show_ms(summary.rto_ms),
             match (summary.lost_bytes, summary.rpo_ms) {

@@ -14,6 +14,7 @@ pub fn driver(engine: Engine) -> &'static dyn Driver {
         Engine::Mariadb => &sempre_engine_mysql::MARIADB,
         Engine::Mysql => &sempre_engine_mysql::MYSQL,
         Engine::Mongodb => &sempre_engine_mongodb::MONGODB,
+        Engine::Ndb => &sempre_engine_ndb::NDB,
         Engine::None => &sempre_engine::no_database::NoDatabase,
     }
 }

@@ -50,7 +50,11 @@ pub fn init(
     let place = how.location.require(global)?;
     let (moment, tablespaces) =
         (restore::moment(&how.target_point)?, restore::tablespaces(&how.tablespaces)?);
-    let changes = set.iter().map(|text| member::pair(text)).collect::<Result<Vec<_>, _>>()?;
+    let changes = set
+        .iter()
+        .filter(|text| !is_parameter(text))
+        .map(|text| member::pair(text))
+        .collect::<Result<Vec<_>, _>>()?;
     check(&place, how, &changes)?;
     privileges::become_member(&config)?;
     let failed = |error| Fail::agent(NOT_MADE, &error);
@@ -62,6 +66,7 @@ pub fn init(
         let engine = repository.identity().engine;
         let driver = crate::engines::driver(engine);
         check_engine(&config, how, &moment, engine)?;
+        let parameters = changed_parameters(engine, set)?;
         let unused = unused_generation(&repository).await.map_err(not_made)?;
         let request = RestoreRequest {
             repository: &repository,
@@ -91,12 +96,13 @@ pub fn init(
         let name =
             cluster.or(saved.map(|saved| saved.name.clone()).filter(|name| !name.is_empty()));
         let name = name.unwrap_or_else(|| repository.identity().cluster.clone());
-        let new = RestoredCluster {
+        let mut new = RestoredCluster {
             system_identifier: repository.identity().system_identifier,
             generation: Generation(unused.unwrap_or(restored.timeline.0.into())),
             is_copy: !how.take_over,
             settings: saved.cloned().unwrap_or_default(),
         };
+        new.settings.parameters.extend(parameters);
         let mut first = driver.prepare_restored(&config, &new).await.map_err(failed)?;
         setup::preview_adoption(&config, driver).await.map_err(failed)?;
         let id = setup::new_cluster_id();
@@ -112,6 +118,11 @@ pub fn init(
         }
         let engine = (driver, new.settings.topology);
         setup::init_with(&config, (&name, id), engine, policy, first).await.map_err(failed)?;
+        if driver.engine().capabilities().ndb {
+            eprintln!(
+                "the backup is loaded when the other data members and a witness have joined; `sempre status` names them"
+            );
+        }
         Ok(name)
     })?;
     eprintln!(
@@ -127,6 +138,24 @@ pub fn init(
         }
     );
     Ok(())
+}
+
+fn is_parameter(setting: &str) -> bool {
+    setting.split('=').next().is_some_and(|key| key.contains('.'))
+}
+
+/// The database parameters among `set`. Only an NDB Cluster loads its backup after they apply.
+fn changed_parameters(engine: Engine, set: &[String]) -> Result<Vec<(String, String)>, Fail> {
+    let named = Vec::from_iter(set.iter().filter(|text| is_parameter(text)).cloned());
+    if !engine.capabilities().ndb {
+        return member::policy(engine, &named).map(|_| Vec::new());
+    }
+    Ok(match member::settings(engine, &named)?.1 {
+        Some(Change::SetParameters { parameters }) => {
+            parameters.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+        }
+        _ => Vec::new(),
+    })
 }
 
 /// Names what the old cluster had, and what needs a member, its files or a key first.

@@ -128,7 +128,7 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
                 None => member::init(
                     &global,
                     name("main"),
-                    (engine.unwrap_or_default(), topology),
+                    (engine.unwrap_or_default().in_topology(topology), topology),
                     &set,
                     database.options(),
                 ),
@@ -167,7 +167,10 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
         Task::Worker => worker::run(),
         Task::ValidateMongodb { socket } => worker::validate_mongodb(&socket),
         Task::RestoreWal { spool, file, target } => restore::serve(&spool, &file, &target),
-        Task::Demo(how) => demo::run(&global, &how),
+        Task::Demo(how) => demo::run(
+            &global,
+            &arguments::DemoArgs { engine: how.engine.in_topology(how.topology), ..how },
+        ),
         Task::Route { task: arguments::RouteTask::Run(how) } => route::run(&how),
         task => connect::block_on(async {
             match task {

@@ -46,8 +46,11 @@ pub fn policy(engine: Engine, set: &[String]) -> Result<Policy, Fail> {
         .map_err(|error| policy_error(&error))
 }
 
-/// The policy of a new cluster, and the change that sets the database parameters among `set`.
-pub fn settings(engine: Engine, set: &[String]) -> Result<(Policy, Option<Change>), Fail> {
+/// Database parameters by name. `None` resets one.
+type ParameterChanges = BTreeMap<String, Option<String>>;
+
+/// Separates the policy keys among `set` from the database parameters.
+fn split_settings(engine: Engine, set: &[String]) -> Result<(Vec<String>, ParameterChanges), Fail> {
     let (mut keys, mut parameters) = (Vec::new(), BTreeMap::new());
     for text in set {
         let (key, value) = pair(text)?;
@@ -57,6 +60,12 @@ pub fn settings(engine: Engine, set: &[String]) -> Result<(Policy, Option<Change
             None => keys.push(text.clone()),
         }
     }
+    Ok((keys, parameters))
+}
+
+/// The policy of a new cluster, and the change that sets the database parameters among `set`.
+pub fn settings(engine: Engine, set: &[String]) -> Result<(Policy, Option<Change>), Fail> {
+    let (keys, parameters) = split_settings(engine, set)?;
     let change = (!parameters.is_empty()).then(|| {
         configuration(
             engines::driver(engine),
@@ -175,20 +184,26 @@ pub fn join(global: &GlobalOptions, token: &str, from_backup: Option<String>) ->
         ));
     }
     privileges::become_member(&config)?;
-    let unreplicated = connect::block_on(async {
+    let (unreplicated, missing_members) = connect::block_on(async {
         let joined = async {
-            let unreplicated = setup::join(&config, &token, from_backup).await?;
+            let answer = setup::join(&config, &token, from_backup).await?;
             let engine =
                 MemberDir::new(&config).identity()?.map(|it| it.engine).unwrap_or_default();
             if let Some(inherited) = setup::inherited(&config, engines::driver(engine)).await {
                 inherited.write(&config)?;
             }
-            Ok(unreplicated)
+            Ok(answer)
         };
         joined.await.map_err(|error| Fail::agent(format!("{} could not join", config.name), &error))
     })?;
     if config.kind == MemberKind::Data {
         crate::terminal::warn_unreplicated(config.name.as_str(), &unreplicated);
+    }
+    if let Some(missing) = missing_members {
+        eprintln!(
+            "warning: an NDB Cluster needs a witness and two or four data members, so {} runs no node yet; join {missing}",
+            config.name
+        );
     }
     eprintln!("{} joined; next: `sempre run` here (or `systemctl start sempre`)", config.name);
     Ok(())

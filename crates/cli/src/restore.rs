@@ -111,7 +111,11 @@ pub fn run(global: &GlobalOptions, how: &RestoreArgs) -> Result<(), Fail> {
         }
         let restored = restore(&place, &request, &report).await?;
         print_result(global, &request, &restored);
-        if !global.json {
+        if !global.json && engine.capabilities().ndb {
+            eprintln!(
+                "next: load every `node-*` directory with `ndb_restore`, or let `sempre init --from-backup` create a cluster from the repository"
+            );
+        } else if !global.json {
             let inspect = engines::driver(engine).tools().start_command(&show::shell_word(&target));
             let init = match engine == Engine::default() {
                 true => String::new(),
@@ -385,15 +389,25 @@ pub fn print_result(global: &GlobalOptions, request: &RestoreRequest<'_>, restor
         }));
         return;
     }
-    show::print(&format!(
-        "restored backup {} and its {log} up to {end}, into {}\n{} in {} ({} fetched), {log} in {}; timeline {}\n",
-        restored.backup.id,
-        target.display(),
-        show_bytes(restored.files.bytes),
-        show_ms(files),
-        show_bytes(restored.files.fetched_bytes),
-        show_ms(replay),
-        restored.timeline,
-    ));
+    if engine.capabilities().log_archive {
+        show::print(&format!(
+            "restored backup {} and its {log} up to {end}, into {}\n{} in {} ({} fetched), {log} in {}; timeline {}\n",
+            restored.backup.id,
+            target.display(),
+            show_bytes(restored.files.bytes),
+            show_ms(files),
+            show_bytes(restored.files.fetched_bytes),
+            show_ms(replay),
+            restored.timeline,
+        ));
+    } else {
+        let (backup, size) = (&restored.backup, show_bytes(restored.files.bytes));
+        show::print(&format!(
+            "restored the files of backup {} ({size}), with the data of {}, into {}\n",
+            backup.id,
+            show_time(backup.ended_unix_ms),
+            target.display()
+        ));
+    }
     restored.notes.iter().for_each(|note| eprintln!("note: {note}"));
 }

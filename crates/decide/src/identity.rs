@@ -94,6 +94,7 @@ fn is_connected_to(record: &ClusterState, database: &Database, member: &Member) 
             let size = database.group.as_ref().map_or(0, |group| group.size as usize);
             !member.database_less() && size >= record.data_members().count()
         }
+        Topology::Ndb => false,
         Topology::ReplicaSet => {
             let mut set = database.replica_set.iter().flat_map(|set| &set.members);
             set.any(|m| member.has_database_host(&m.host) && m.is_heard(SET_SILENCE_MS))

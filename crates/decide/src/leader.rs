@@ -91,6 +91,7 @@ pub fn decide(view: &LeaderView) -> Decision {
     let mut decision = match view.record.topology() {
         Topology::Group => group::leader::decide(view),
         Topology::ReplicaSet => first_proposal(view, &replica_set::leader::RULES),
+        Topology::Ndb => first_proposal(view, &crate::ndb::leader::RULES),
         Topology::Standbys => first_proposal(view, &RULES),
     };
     if let Some(Err(why)) = decision.proposal.as_ref().map(|p| view.record.check_barrier(&p.change))
@@ -556,6 +557,10 @@ fn target_rejection(view: &LeaderView, primary: &Database, member: &Member) -> O
     }
     if let Some(why) = restart::switchover_refusal(view, name) {
         return Some(why);
+    }
+    if view.record.is_ndb() {
+        let is_ready = crate::ndb::can_write(view, name) && !view.record.reinits.contains_key(name);
+        return (!is_ready).then(|| format!("the SQL node of {name} cannot write an NDB table"));
     }
     if view.record.is_replica_set() {
         let is_stale = view.database(name).is_some_and(|database| database.replay.is_stale());

@@ -43,6 +43,7 @@ pub mod leader;
 pub mod lease;
 pub mod major_upgrade;
 pub mod member;
+pub mod ndb;
 pub mod operations;
 pub mod promote;
 pub mod removal;

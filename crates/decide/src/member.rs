@@ -197,6 +197,8 @@ pub enum Step {
     Group(group::member::Step),
     /// A step of the replica set topology.
     ReplicaSet(replica_set::member::Step),
+    /// A step of the NDB topology.
+    Ndb(crate::ndb::member::Step),
     /// A step of a major upgrade.
     Upgrade(major_upgrade::UpgradeStep),
 }
@@ -257,6 +259,7 @@ pub fn next(local: &Local) -> Option<Next> {
     match record.topology() {
         Topology::Group => return group::member::next(local),
         Topology::ReplicaSet => return replica_set::member::next(local),
+        Topology::Ndb => return crate::ndb::member::next(local),
         Topology::Standbys => {}
     }
     let me = record.member(local.view.me)?;
@@ -512,7 +515,7 @@ pub fn must_kill_hung_standby(local: &Local) -> bool {
         return replica_set::member::must_kill(local);
     }
     let wait_ms = HUNG_STANDBY_PERIODS * record.policy.hang_ms;
-    record.topology() == Topology::Standbys
+    matches!(record.topology(), Topology::Standbys | Topology::Ndb)
         && !record.paused
         && local.armed.is_none()
         && local.database.process == ProcessState::Hung

@@ -61,6 +61,12 @@ fn failed_configuration(view: &LeaderView, except: Option<&MemberId>) -> Option<
 
 /// Why the database of `member` must not be restarted now, and the remedy.
 pub fn restart_refusal(view: &LeaderView, member: &MemberId) -> Option<(String, String)> {
+    if view.record.is_ndb() {
+        let has_no_nodes = view.record.ndb_waiting().iter().any(|it| it.name == *member);
+        let why = has_no_nodes.then(|| format!("{member} runs no nodes yet"));
+        let why = why.or_else(|| crate::ndb::stop_refusal(view, member))?;
+        return Some((why, "`sempre status` shows which nodes must be started first.".into()));
+    }
     if let Some(why) = failed_configuration(view, Some(member)) {
         return Some((why, "Correct the configuration with `sempre config edit` first.".into()));
     }

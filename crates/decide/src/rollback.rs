@@ -130,7 +130,7 @@ pub fn own_shortfall(view: &LeaderView) -> Option<String> {
             };
             !view.record.data_members().any(|m| may_have_all(&m.name))
         }),
-        Topology::Group => None,
+        Topology::Group | Topology::Ndb => None,
     }
 }
 
@@ -300,6 +300,7 @@ pub fn shortfalls(view: &LeaderView) -> Vec<String> {
     let is_fencing = matches!(record.phase, Phase::Fencing { .. });
     match record.topology() {
         _ if is_deliberate(view) => Vec::new(),
+        Topology::Ndb => Vec::new(),
         Topology::Group => Vec::from_iter(group_shortfall(view)),
         Topology::Standbys if is_fencing => {
             let standbys = names().filter(|m| record.sync.members.contains(*m));

@@ -106,7 +106,9 @@ impl MysqlJob {
         match self.record.topology() {
             // A group numbers its transactions itself.
             Topology::Group => Ok(Timeline(1)),
-            Topology::Standbys | Topology::ReplicaSet => Ok(history.first_timeline()?),
+            Topology::Standbys | Topology::ReplicaSet | Topology::Ndb => {
+                Ok(history.first_timeline()?)
+            }
         }
     }
 

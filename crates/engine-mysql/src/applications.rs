@@ -106,7 +106,12 @@ struct Drill(Session);
 #[async_trait]
 impl DrillSession for Drill {
     async fn create_table(&mut self) -> Result<()> {
-        Ok(self.0.run(["CREATE TABLE written (id bigint PRIMARY KEY) ENGINE = InnoDB"]).await?)
+        let is_ndb = self.0.query("SELECT @@default_storage_engine").await?.value() == "ndbcluster";
+        let engine = if is_ndb { "NDB" } else { "InnoDB" };
+        Ok(self
+            .0
+            .run([format!("CREATE TABLE written (id bigint PRIMARY KEY) ENGINE = {engine}")])
+            .await?)
     }
 
     async fn insert(&mut self, id: i64) -> Result<()> {
@@ -132,9 +137,9 @@ fn host_of(network: &str) -> Option<String> {
     Some(format!("{}/{mask}", address.parse::<Ipv4Addr>().ok()? & mask))
 }
 
-pub async fn create_account(server: &MysqlServer, account: &Account) -> Result<bool> {
-    let (mut session, Account { user, database, password, networks }) =
-        (server.session().await?, account);
+/// Creates a user and its database, as far as they are missing. Returns whether the user is new.
+pub async fn create_account(mut session: Session, account: &Account) -> Result<bool> {
+    let Account { user, database, password, networks } = account;
     let host = |it: &String| host_of(it).with_context(|| format!("{it} is not an IPv4 network"));
     let mut hosts = networks.iter().map(host).collect::<Result<std::collections::BTreeSet<_>>>()?;
     hosts.extend(networks.is_empty().then(|| "%".into()));
@@ -165,9 +170,10 @@ pub async fn create_account(server: &MysqlServer, account: &Account) -> Result<b
     Ok(true)
 }
 
-pub async fn drop_drill_account(server: &MysqlServer) -> Result<()> {
+/// Drops the user and the database of a failover drill.
+pub async fn drop_drill_account(mut session: Session) -> Result<()> {
     let statements = ["DATABASE", "USER"].map(|kind| format!("DROP {kind} IF EXISTS {DRILL}"));
-    Ok(server.session().await?.run(statements).await?)
+    Ok(session.run(statements).await?)
 }
 
 pub async fn counters(server: &MysqlServer) -> Result<Counters> {

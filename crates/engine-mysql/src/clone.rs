@@ -182,7 +182,7 @@ impl MysqlJob {
     async fn finish_clone(&mut self, discard: bool) -> Result<Outcome> {
         self.server.traces.replaced().await;
         self.applied.checked_for = match self.record.topology() {
-            Topology::Standbys | Topology::ReplicaSet => self.record.generation,
+            Topology::Standbys | Topology::ReplicaSet | Topology::Ndb => self.record.generation,
             Topology::Group => self.record.group_of(),
         };
         self.applied.resting = false;

@@ -68,7 +68,7 @@ impl Instance for MysqlServer {
     async fn observer(self: Arc<Self>, _hang_ms: u64) -> Result<Box<dyn Observer>> {
         self.stop_if_locked_out().await?;
         Ok(match self.record().topology() {
-            Topology::Standbys | Topology::ReplicaSet => {
+            Topology::Standbys | Topology::ReplicaSet | Topology::Ndb => {
                 Box::new(StandbysObserver(self.watch().await?.acknowledging(self.credentials())))
             }
             Topology::Group => {
@@ -143,11 +143,11 @@ impl Instance for MysqlServer {
     }
 
     async fn create_account(&self, account: &sempre_api::application::Account) -> Result<bool> {
-        crate::applications::create_account(self, account).await
+        crate::applications::create_account(self.session().await?, account).await
     }
 
     async fn drop_drill_account(&self) -> Result<()> {
-        crate::applications::drop_drill_account(self).await
+        crate::applications::drop_drill_account(self.session().await?).await
     }
 
     async fn counters(&self) -> Result<sempre_engine::applications::Counters> {
@@ -211,7 +211,7 @@ impl Instance for MysqlServer {
     }
 
     fn frontend(self: Arc<Self>, options: RouteOptions) -> Arc<dyn Frontend> {
-        routing::member_frontend(self, options)
+        routing::member_frontend(self.host.clone(), self.instance.clone(), options)
     }
 
     /// The source keeps its binary logs by age, so `positions` has no use.

@@ -35,3 +35,8 @@ pub use driver::{MARIADB, MYSQL};
 
 use job::MysqlJob;
 use server::MysqlServer;
+
+// The driver for NDB Cluster shares these.
+pub use applications::{create_account, drop_drill_account};
+pub use routing::member_frontend;
+pub use server::{add_local_settings, describe};

@@ -2,9 +2,8 @@
 
 mod accounts;
 
-use crate::MysqlServer;
 use accounts::OwnAccounts;
-use sempre_engine::{Reader, RouteOptions};
+use sempre_engine::{Host, Reader, RouteOptions};
 use sempre_mysql::Flavour;
 use sempre_proxy_mysql::{Accounts, MySqlSettings, QueryAccounts};
 use sempre_route::Frontend;
@@ -12,13 +11,18 @@ use std::sync::Arc;
 
 /// A member reads accounts from its own server. A witness has none, so most sessions through a
 /// witness end with their server connection.
-pub fn member_frontend(server: Arc<MysqlServer>, mut options: RouteOptions) -> Arc<dyn Frontend> {
+pub fn member_frontend(
+    host: Arc<Host>,
+    server: sempre_mysql::Instance,
+    mut options: RouteOptions,
+) -> Arc<dyn Frontend> {
     if let Some(tls) = &mut options.tls {
         // Most MySQL clients send their passwords only over TLS.
-        tls.always |= server.instance.flavour() == Flavour::Mysql;
+        tls.always |= server.flavour() == Flavour::Mysql;
     }
-    let accounts =
-        server.has_database().then(|| -> Arc<dyn Accounts> { Arc::new(OwnAccounts::new(server)) });
+    let accounts = host
+        .has_database()
+        .then(|| -> Arc<dyn Accounts> { Arc::new(OwnAccounts::new(host, server)) });
     frontend(&options, accounts)
 }
 

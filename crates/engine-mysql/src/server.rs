@@ -16,7 +16,7 @@ use std::{ops::Deref, sync::Arc};
 
 /// The MariaDB or MySQL server of this member. It dereferences to its [`Host`].
 pub struct MysqlServer {
-    host: Arc<Host>,
+    pub host: Arc<Host>,
     pub instance: Instance,
     /// The commit markers of clients' transactions in the binary log.
     pub traces: CommitMarkers,
@@ -33,7 +33,7 @@ pub struct MysqlServer {
 }
 
 /// The server of a member that has neither addresses nor a node id yet.
-pub(crate) fn describe(config: &Config, installation: Installation) -> Instance {
+pub fn describe(config: &Config, installation: Installation) -> Instance {
     let (name, dir) = (installation.flavour.file_name(), MemberDir::new(config));
     Instance {
         installation,
@@ -51,6 +51,19 @@ pub(crate) fn describe(config: &Config, installation: Installation) -> Instance 
         node: 0,
         shared: Default::default(),
     }
+}
+
+/// Gives a server the CA of its clients and its public socket.
+pub fn add_local_settings(instance: &Instance, host: &Host) -> Result<()> {
+    let named =
+        host.config.mariadb.client_ca_file.as_deref().map(crate::inherited::read_ca).transpose()?;
+    if let Some(ca) = named.or_else(|| host.inherited.client_ca.clone()) {
+        instance.shared.client_ca.get_or_init(|| ca);
+    }
+    if let Some(socket) = host.inherited.sockets.first() {
+        instance.shared.public_socket.get_or_init(|| socket.clone());
+    }
+    Ok(())
 }
 
 impl Deref for MysqlServer {
@@ -86,14 +99,7 @@ impl MysqlServer {
             instance.prepare_dirs()?;
             instance.kill_orphans();
         }
-        let named =
-            config.mariadb.client_ca_file.as_deref().map(crate::inherited::read_ca).transpose()?;
-        if let Some(ca) = named.or_else(|| host.inherited.client_ca.clone()) {
-            instance.shared.client_ca.get_or_init(|| ca);
-        }
-        if let Some(socket) = host.inherited.sockets.first() {
-            instance.shared.public_socket.get_or_init(|| socket.clone());
-        }
+        add_local_settings(&instance, &host)?;
         let source = host.clone();
         instance.shared.passwords.get_or_init(|| Box::new(move || source.admin_passwords().ok()));
         let source = host.clone();

@@ -96,7 +96,7 @@ impl MysqlJob {
             Step::Rejoin { upstream } => self.rejoin(upstream).await,
             Step::Clone { from, discard } => self.clone_data(from, *discard).await,
             Step::Restart => self.restart_with_standbys().await,
-            Step::Group(_) | Step::ReplicaSet(_) => {
+            Step::Group(_) | Step::ReplicaSet(_) | Step::Ndb(_) => {
                 bail!("the step does not apply to a cluster with standbys")
             }
             Step::Fill { repository, from, discard } => {

@@ -171,7 +171,9 @@ impl PostgresJob {
                 }
                 self.restart().await
             }
-            Step::Group(_) | Step::ReplicaSet(_) => bail!("PostgreSQL supports only standbys"),
+            Step::Group(_) | Step::ReplicaSet(_) | Step::Ndb(_) => {
+                bail!("PostgreSQL supports only standbys")
+            }
             Step::Rest => self.start_read_only().await,
             Step::EndRest => {
                 self.applied.checked_for = Generation(0);

@@ -88,6 +88,24 @@ pub trait Driver: Send + Sync {
         Ok(())
     }
 
+    /// Checks that a data member with this much memory can run with these parameters.
+    fn check_memory(
+        &self,
+        _parameters: &crate::member_settings::Parameters,
+        _machine_bytes: u64,
+    ) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Checks the parameters of a new cluster with the binaries of its first member.
+    async fn check_first_parameters(
+        &self,
+        _config: &Config,
+        _parameters: &crate::member_settings::Parameters,
+    ) -> Result<()> {
+        Ok(())
+    }
+
     /// The major version of a running server, if it can differ from the one that the cluster state
     /// records. It does for an engine that is upgraded one member at a time.
     fn major_version(&self, _version_num: u32) -> Option<u32> {

@@ -222,6 +222,7 @@ impl Host {
     pub async fn shut_down(&self) {
         self.stop_database(Duration::from_secs(10)).await;
         let _ = self.guard.quit(true, GUARD_TIMEOUT).await;
+        let _ = GuardClient::kill_guard(&self.dir.node_guard()).await;
     }
 
     /// Replaces a guard of an older release. That is possible only while it runs no database.

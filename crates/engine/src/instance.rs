@@ -71,8 +71,17 @@ pub trait Instance: Send + Sync {
     async fn notify(&self, hint: Hint);
 
     /// Runs the engine's own periodic work until the agent stops. It is not called on a witness
-    /// without a server.
+    /// without a server or an NDB node.
     async fn run_background(self: Arc<Self>, _cluster: ClusterHandle) {}
+
+    /// The state of the member's NDB nodes, once it is known. Does not block.
+    fn ndb_report(&self) -> Option<sempre_model::ndb::NdbReport> {
+        None
+    }
+
+    /// Stops the processes that the instance runs beside the server. The server has stopped, and the
+    /// member is stopping.
+    async fn stop_nodes(&self) {}
 
     /// Returns the state of an unmanaged source, or `None` if it is not a primary. With
     /// `positions`, the source is also made to retain the log that these members lack.

@@ -4,6 +4,7 @@ use sempre_decide::{
     group::member as group,
     major_upgrade::UpgradeStep,
     member::{DataDir, Step},
+    ndb::member::Step as NdbStep,
     replica_set::member as set,
 };
 use sempre_member::Applied;
@@ -124,6 +125,13 @@ impl Job {
                 set::Step::FollowRestore => "discard the data from before a restore",
                 set::Step::RemoveStaged => "remove the files of a restore",
             },
+            Job::Step(Step::Ndb(step)) => match step {
+                NdbStep::Start => "start the SQL node",
+                NdbStep::Prepare => "prepare the SQL node",
+                NdbStep::Open(_) => "set write access",
+                NdbStep::HandOver => "demote",
+                NdbStep::Discard => "discard the data",
+            },
             Job::Bootstrap => "bootstrap",
             Job::ReadFence => "read fenced position",
             Job::SampleRecovered => "sample recovered position",
@@ -146,6 +154,8 @@ impl Job {
             Job::Step(Step::RestoreInPlace(_)) => Some("restoring to a point in time"),
             Job::Step(Step::Upgrade(_)) => Some("upgrading"),
             Job::Step(Step::Restart) => Some(crate::RESTARTING),
+            Job::Step(Step::Ndb(NdbStep::Prepare)) => Some("loading the SQL node"),
+            Job::Step(Step::Ndb(NdbStep::Discard)) => Some("discarding the data"),
             Job::Bootstrap => Some("initializing the database"),
             _ => None,
         }
@@ -164,6 +174,7 @@ impl Job {
                     | Step::Restart
                     // No step of a replica set depends on the cluster state's primary.
                     | Step::ReplicaSet(_)
+                    | Step::Ndb(NdbStep::Start | NdbStep::Prepare | NdbStep::Discard)
                     // The join is needed whichever member is the primary.
                     | Step::Group(group::Step::Join { .. })
                     // The server is already stopping. Left alone it may take minutes, and the
@@ -204,6 +215,7 @@ impl Job {
                     | Step::RestoreInPlace(_)
                     | Step::Promote { .. }
                     | Step::ReplicaSet(set::Step::Start)
+                    | Step::Ndb(NdbStep::Start)
                     | Step::Group(
                         group::Step::Stand | group::Step::Form { .. } | group::Step::Join { .. }
                     )

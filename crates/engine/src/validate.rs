@@ -31,6 +31,23 @@ const NOT_IN_REPLICA_SET: [(&[&str], &str); 5] = [
     (&["client_tls", "route_tls"], "the servers always offer TLS, and routing passes it through"),
 ];
 
+/// The same for an NDB Cluster.
+const NOT_IN_NDB: [(&[&str], &str); 4] = [
+    (
+        &["durability", "strict", "sync_count", "sync_spares", "sync_across_zones"],
+        "an NDB commit waits for the running data nodes of its node groups",
+    ),
+    (
+        &["fast_promotion", "on_crash", "agent_restart_ms"],
+        "every SQL node has all commits, so clients move to another one without a promotion",
+    ),
+    (&["compare_interval_ms", "compare_schedule"], "all SQL nodes read the same data nodes"),
+    (
+        &["backup_rpo_ms", "archive_flush_interval_ms", "recover_from_backup"],
+        "the log of an NDB Cluster is not archived",
+    ),
+];
+
 /// The first setting of a policy that the engine does not support.
 pub fn unsupported_policy(driver: &dyn Driver, policy: &Policy) -> Option<String> {
     unsupported_settings(driver, policy).next()
@@ -77,11 +94,19 @@ fn changes_backup_keys(policy: &Policy, default: &Policy) -> bool {
 /// Why the engine cannot run in this topology with this policy.
 pub fn unsupported_topology(engine: Engine, topology: Topology, policy: &Policy) -> Option<String> {
     let default = Policy::default();
-    if topology != Topology::Group && engine.capabilities().replica_set {
+    let ineffective = match topology {
+        Topology::Ndb if !engine.capabilities().ndb => {
+            return Some("`--topology ndb` needs `--engine mysql`".into());
+        }
+        Topology::Ndb => &NOT_IN_NDB[..],
+        _ => &NOT_IN_REPLICA_SET[..],
+    };
+    if topology == Topology::Ndb || topology != Topology::Group && engine.capabilities().replica_set
+    {
         let changed = policy_pairs(policy).into_iter().zip(policy_pairs(&default));
         let mut changed = changed.filter(|(set, default)| set != default).map(|(set, _)| set.0);
         changed.find_map(|key| {
-            let (_, why) = NOT_IN_REPLICA_SET.iter().find(|(keys, _)| keys.contains(&key))?;
+            let (_, why) = ineffective.iter().find(|(keys, _)| keys.contains(&key))?;
             Some(format!("`{key}`: {why}"))
         })
     } else if topology == Topology::Standbys {
@@ -117,9 +142,21 @@ pub fn check_action(driver: &dyn Driver, action: &Action) -> Result<(), ActionEr
             "{} has no host-based access rules; control access with database users",
             engine.name
         ))),
-        Action::Reinit { from_backup: Some(_), .. } => backup_engine(driver).map(drop),
+        Action::Reinit { from_backup: Some(_), .. } => check_seeding(driver),
+
         Action::Together(parts) => parts.iter().try_for_each(|part| check_action(driver, part)),
         _ => Ok(()),
+    }
+}
+
+/// Refuses to seed a member from a repository if the engine cannot do that.
+pub fn check_seeding(driver: &dyn Driver) -> Result<(), ActionError> {
+    match driver.engine().capabilities().ndb {
+        true => Err(refused(
+            "a data node copies its data from the other node of its group; remove --from-backup"
+                .into(),
+        )),
+        false => backup_engine(driver).map(drop),
     }
 }
 

@@ -23,7 +23,7 @@ mod write;
 pub use held::Held;
 pub use input::{INPUT_MAX_BYTES, read_input, read_input_no_follow};
 pub use log::{log_tail, rotate_log};
-pub use memory::available_memory_bytes;
+pub use memory::{available_memory_bytes, total_memory_bytes};
 pub use progress::{makes_progress, while_progressing};
 pub use space::{bytes_below, free_bytes, has_space_for_copy, space_missing_for_copy};
 pub use write::{TEMPORARY_EXTENSION, write_durably, write_unsynced};

@@ -60,4 +60,4 @@ pub use protocol::{
     Request, Role, ServerProcess, StartRequest, StopMode,
 };
 pub use run::{EXIT_LOCKED, main};
-pub use spawn::SpawnBinary;
+pub use spawn::{SpawnBinary, die_with_parent};

@@ -36,6 +36,14 @@ impl SpawnBinary {
     }
 }
 
+/// Has the kernel kill a temporary server when the thread that started it ends.
+pub fn die_with_parent(command: &mut Command) {
+    // SAFETY: between fork and exec only a system call is made.
+    unsafe {
+        command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL)?));
+    }
+}
+
 struct Identity {
     user: nix::unistd::Uid,
     group: nix::unistd::Gid,

@@ -60,7 +60,7 @@ pub struct Config {
     #[serde(default)]
     pub socket: Option<PathBuf>,
     /// The number of days after which the agent removes an entry of
-    /// [`salvage/`](../concepts/unreplicated-data.md). 0 keeps every entry.
+    /// [the salvage directory](../concepts/unreplicated-data.md). 0 keeps every entry.
     #[serde(default = "default_salvage_keep_days")]
     pub salvage_keep_days: u64,
     /// The member's TCP ports, which are the same on each of its addresses. They must differ from
@@ -121,8 +121,8 @@ pub struct Config {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Drill {
-    /// Shell commands that check the restored database after `pg_amcheck`. Each runs with `PGHOST`,
-    /// `PGPORT`, `PGUSER` and `PGDATABASE` set.
+    /// Shell commands that check the restored database after the engine's own check. Their
+    /// environment directs the engine's clients to it, as `PGHOST` and `PGPORT` do.
     pub checks: Vec<String>,
     /// For each [disk image](../guides/image-backup.md#drills) by name, a shell command that checks
     /// the restored image. `SEMPRE_IMAGE` is its path.
@@ -155,6 +155,9 @@ pub struct Mariadb {
     pub bin_dir: Option<PathBuf>,
     /// The data directory. If it is not set, it is `data` in the member directory.
     pub data_dir: Option<PathBuf>,
+    /// The directory of the programs of [NDB Cluster](../engines/ndb.md). `SEMPRE_NDB_BIN` overrides
+    /// it. This key is allowed on a witness.
+    pub ndb_bin_dir: Option<PathBuf>,
     /// The option file (`my.cnf`) of an adopted server.
     pub config_file: Option<PathBuf>,
     /// The CA (PEM) of client certificates, for accounts with `REQUIRE X509`. An adopted server keeps its own.
@@ -244,7 +247,7 @@ impl Config {
         use sempre_model::Engine;
         match engine {
             Engine::Postgresql => self.postgres.bin_dir.as_deref(),
-            Engine::Mariadb | Engine::Mysql => self.mariadb.bin_dir.as_deref(),
+            Engine::Mariadb | Engine::Mysql | Engine::Ndb => self.mariadb.bin_dir.as_deref(),
             Engine::Mongodb => self.mongodb.bin_dir.as_deref(),
             Engine::None => None,
         }
@@ -360,6 +363,7 @@ impl Config {
             ("data_dir", &self.postgres.data_dir),
             ("bin_dir", &self.mariadb.bin_dir),
             ("data_dir", &self.mariadb.data_dir),
+            ("ndb_bin_dir", &self.mariadb.ndb_bin_dir),
             ("client_ca_file", &self.mariadb.client_ca_file),
             ("config_file", &self.postgres.config_file),
             ("bin_dir", &self.mongodb.bin_dir),
@@ -472,7 +476,10 @@ impl Config {
         } = &self.tags;
         let set = [
             ("`[postgres]`", self.postgres != Postgres::default()),
-            ("`[mariadb]` or `[mysql]`", self.mariadb != Mariadb::default()),
+            (
+                "`[mariadb]` or `[mysql]`",
+                Mariadb { ndb_bin_dir: None, ..self.mariadb.clone() } != Mariadb::default(),
+            ),
             ("`[hooks]`", self.hooks != Hooks::default()),
             ("`priority`", *priority != 0),
             ("`no_sync`", *no_sync),

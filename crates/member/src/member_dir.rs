@@ -213,6 +213,16 @@ impl MemberDir {
     pub fn run(&self) -> PathBuf {
         self.root.join("run")
     }
+    /// The directory of the second guard, which runs an NDB data node or management node.
+    pub fn node_guard(&self) -> PathBuf {
+        self.run().join("ndb")
+    }
+
+    /// The links to the programs with which the agent runs NDB Cluster.
+    pub fn ndb_programs(&self) -> PathBuf {
+        self.root.join("mysql/bin")
+    }
+
     /// The directory of the database's logs.
     pub fn log(&self) -> PathBuf {
         self.root.join("log")

@@ -344,6 +344,9 @@ pub struct ClusterState {
     /// The replica set, in that topology.
     #[serde(default, skip_serializing_if = "ReplicaSet::is_default")]
     pub replica_set: ReplicaSet,
+    /// The nodes of an NDB Cluster.
+    #[serde(default, skip_serializing_if = "crate::ndb::NdbState::is_default")]
+    pub ndb: crate::ndb::NdbState,
     /// The results of comparisons of the members' data.
     #[serde(default, skip_serializing_if = "crate::compare::Comparisons::is_default")]
     pub comparisons: crate::compare::Comparisons,

@@ -271,6 +271,8 @@ pub enum Change {
     Site(Box<crate::site::SiteChange>),
     /// Registers, ends or cancels a long operation.
     Operation(crate::operation::OperationChange),
+    /// Changes the nodes of an NDB Cluster.
+    Ndb(crate::ndb::NdbChange),
     /// Changes the tie-breaker.
     TieBreaker(crate::tie_breaker::TieChange),
 }

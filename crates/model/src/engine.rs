@@ -22,6 +22,8 @@ pub enum Engine {
     Mysql,
     /// MongoDB, as a replica set.
     Mongodb,
+    /// MySQL NDB Cluster, which `--engine mysql --topology ndb` selects.
+    Ndb,
     /// No database: the only member backs up files and disk images.
     None,
 }
@@ -48,6 +50,11 @@ pub struct Capabilities {
     pub major_upgrade: bool,
     /// The name of the transaction log in messages.
     pub log_name: &'static str,
+    /// The log is archived, so a restore can reach any point in time.
+    pub log_archive: bool,
+    /// The members are the nodes of an NDB Cluster. The topology is then always
+    /// [`Topology::Ndb`](crate::Topology).
+    pub ndb: bool,
     /// A repository can replace a standby in the sync set.
     pub synchronous_archive: bool,
     /// The unit of log positions.
@@ -128,6 +135,8 @@ const POSTGRESQL: Capabilities = Capabilities {
     data_file: "PG_VERSION",
     major_upgrade: true,
     log_name: "WAL",
+    log_archive: true,
+    ndb: false,
     synchronous_archive: true,
     positions: Positions::Bytes,
     group: false,
@@ -162,6 +171,8 @@ const MYSQL: Capabilities = Capabilities {
     data_file: "ibdata1",
     major_upgrade: false,
     log_name: "binary log",
+    log_archive: true,
+    ndb: false,
     synchronous_archive: false,
     positions: Positions::Transactions,
     group: true,
@@ -201,6 +212,19 @@ const MARIADB: Capabilities = Capabilities {
     ..MYSQL
 };
 
+const NDB: Capabilities = Capabilities {
+    name: "MySQL NDB Cluster",
+    apply_threads_parameter: None,
+    data_file: "sql/ibdata1",
+    log_name: "log",
+    log_archive: false,
+    ndb: true,
+    group: false,
+    sync_membership_needs_reload: false,
+    spread_standbys_over_networks: false,
+    ..MYSQL
+};
+
 const MONGODB: Capabilities = Capabilities {
     name: "MongoDB",
     key: "mongodb",
@@ -211,6 +235,8 @@ const MONGODB: Capabilities = Capabilities {
     data_file: "WiredTiger",
     major_upgrade: false,
     log_name: "oplog",
+    log_archive: true,
+    ndb: false,
     synchronous_archive: false,
     positions: Positions::Timestamps,
     group: false,
@@ -241,13 +267,14 @@ const NONE: Capabilities = Capabilities {
     parameter_prefixes: &[],
     process_names: &[],
     log_name: "log",
+    log_archive: false,
     replica_set: false,
     url_scheme: "",
     ..MONGODB
 };
 
 impl Engine {
-    /// All database engines.
+    /// The database engines that `--engine` names.
     pub const ALL: [Engine; 4] =
         [Engine::Postgresql, Engine::Mariadb, Engine::Mysql, Engine::Mongodb];
 
@@ -258,8 +285,14 @@ impl Engine {
             Engine::Mariadb => &MARIADB,
             Engine::Mysql => &MYSQL,
             Engine::Mongodb => &MONGODB,
+            Engine::Ndb => &NDB,
             Engine::None => &NONE,
         }
+    }
+
+    /// The engine that runs this one's database in a topology.
+    pub fn in_topology(self, topology: crate::Topology) -> Self {
+        if (self, topology) == (Engine::Mysql, crate::Topology::Ndb) { Engine::Ndb } else { self }
     }
 
     /// Whether the members run a database.

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | 1 | the first release |
 //! | 2 | maintenance mode, lease holds, the policy keys `agent_restart_ms`, `route_tls` and `archive_flush_interval_ms`, S3 credential providers, sealed WAL parts, virtual IPs, webhooks, delayed standbys, physical slots, rotations, major upgrades, disk images, standby sites, zone preferences and failback |
-//! | 3 | the checks of each copy's identity, history and contents, the policy keys `backup_threads` and `backup_old_wal`, backups of large files in parts, concurrent uploads of the log, alarms and drills of file sets, the results of verifications, the trial before an in-place restore, the log of long operations, named tokens, the policy key `restrict_anonymous_reads`, notifications by e-mail, routers that present the database's certificate, schedules by time of day, retention by repository and set, copies of repositories, further stores, and the tie-breaker |
+//! | 3 | the checks of each copy's identity, history and contents, the policy keys `backup_threads` and `backup_old_wal`, backups of large files in parts, concurrent uploads of the log, alarms and drills of file sets, the results of verifications, the trial before an in-place restore, the log of long operations, named tokens, the policy key `restrict_anonymous_reads`, notifications by e-mail, routers that present the database's certificate, schedules by time of day, retention by repository and set, copies of repositories, further stores, the tie-breaker, and NDB Cluster |
 
 use crate::{
     ClusterState, Policy,
@@ -69,6 +69,8 @@ impl FeatureLevel {
     pub const REPOSITORY_COPIES: Self = Self(3);
     /// The level that adds the tie-breaker.
     pub const TIE_BREAKER: Self = Self(3);
+    /// The level with which an NDB Cluster begins.
+    pub const NDB: Self = Self(3);
     /// The highest level that this binary supports.
     pub const SUPPORTED: Self = Self(3);
 
@@ -137,8 +139,9 @@ impl Change {
                 FeatureLevel::LEASE_HOLD
             }
             Change::AcceptRollback { .. } | Change::SkipGenerations { .. } => FeatureLevel::VERIFIED_COPIES,
-Change::Failback(_) => FeatureLevel::FAILBACK,
+            Change::Failback(_) => FeatureLevel::FAILBACK,
             Change::Operation(_) => FeatureLevel::OPERATIONS,
+            Change::Ndb(_) => FeatureLevel::NDB,
             Change::TieBreaker(_) => FeatureLevel::TIE_BREAKER,
             Change::Rotation(_) => FeatureLevel::ROTATION,
             Change::Upgrade(_) => FeatureLevel::MAJOR_UPGRADE,
@@ -147,7 +150,7 @@ Change::Failback(_) => FeatureLevel::FAILBACK,
             Change::PutMember { member, .. } if member.tags.is_delayed() => {
                 FeatureLevel::MEMBER_SETTINGS
             }
-Change::RenewIncarnation { .. } => FeatureLevel::VERIFIED_COPIES,
+            Change::RenewIncarnation { .. } => FeatureLevel::VERIFIED_COPIES,
             Change::PlaceVirtualIp(_) => FeatureLevel::VIRTUAL_IPS,
             Change::Backup(change) => match &**change {
                 BackupChange::Copy { .. } => FeatureLevel::REPOSITORY_COPIES,

@@ -18,6 +18,9 @@ pub enum Topology {
     /// A replica set, whose databases elect the primary.
     #[serde(rename = "replica_set")]
     ReplicaSet,
+    /// An NDB Cluster, whose data nodes share the data. The primary is the member that clients
+    /// write to.
+    Ndb,
 }
 
 /// The state of a group, as one of its databases reports it.

@@ -73,7 +73,10 @@ impl ClusterState {
         self.begin_incarnation(member)?;
         self.last_node = self.last_node.max(member.node);
         self.retire_hosts(&member.name, Some(member));
-        self.members.insert(member.name.clone(), member.clone());
+        let is_new = self.members.insert(member.name.clone(), member.clone()).is_none();
+        if self.is_ndb() {
+            self.place_ndb_member(member, is_new)?;
+        }
         Ok(Some(("member".into(), text)))
     }
 }

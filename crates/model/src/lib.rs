@@ -37,6 +37,7 @@ pub mod incarnation;
 mod joining;
 pub mod major_upgrade;
 pub mod member;
+pub mod ndb;
 pub mod observation;
 pub mod operation;
 pub mod path_timeout;

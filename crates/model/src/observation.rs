@@ -412,6 +412,9 @@ pub struct Observation {
     /// The sessions that cannot migrate, and the database's certificates.
     #[serde(default, skip_serializing_if = "crate::sessions::SessionReport::is_empty")]
     pub sessions: crate::sessions::SessionReport,
+    /// The state of the member's NDB nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ndb: Option<Box<crate::ndb::NdbReport>>,
     /// The member's part in the tie-breaker, if the cluster has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tie_breaker: Option<Box<crate::tie_breaker::TieReport>>,
@@ -441,6 +444,7 @@ impl Observation {
             attests_below: Generation(0),
             voters: Default::default(),
             tie_breaker: None,
+            ndb: None,
             promised: Generation(0),
             old_grant_ms: 0,
             grant_ms: 0,

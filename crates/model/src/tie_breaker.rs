@@ -142,6 +142,10 @@ impl ClusterState {
     pub fn tie_breaker_refusal(&self, name: &str) -> Option<(String, &'static str)> {
         const ELSEWHERE: &str =
             "Use a bucket, or a directory that both members mount from a third machine.";
+        if self.is_ndb() {
+            let why = "the data nodes of an NDB Cluster ask their own arbitrator, which a repository cannot replace";
+            return Some((why.into(), "The witness runs the arbitrator."));
+        }
         if self.topology() != Topology::Standbys {
             let why =
                 "the database counts its own votes, so a repository cannot give it a majority";

@@ -235,6 +235,14 @@ impl ClusterState {
             let known = old.files.get(name).and_then(|kept| kept.ended.as_ref());
             let repository = &kept.set.repository;
             subjects.extend(new_failure(kept.ended.as_ref(), known, repository, Some(name), None));
+            let is_new = old
+                .files
+                .get(name)
+                .is_some_and(|known| known.drilled_unix_ms != kept.drilled_unix_ms);
+            if let (true, Some(Err(why))) = (is_new, &kept.proved) {
+                let (repository, why) = (repository.clone(), format!("file set {name}: {why}"));
+                subjects.push(Subject::DrillFailed { repository, image: None, why });
+            }
         }
         for (name, state) in &new.images {
             let (known, repository) = (old.images.get(name), &state.image.repository);

@@ -191,6 +191,16 @@ impl Instance {
         self.replace_config(&self.config(settings)?)
     }
 
+    /// Writes the option file of a server that does not replicate, such as an SQL node.
+    pub fn write_standalone_config(
+        &self,
+        defaults: &[(&str, &str)],
+        parameters: &BTreeMap<String, String>,
+    ) -> Result<()> {
+        let defaults = [&DEFAULTS, defaults].concat();
+        self.replace_config(&render(self.flavour(), &defaults, parameters, &self.path_options()))
+    }
+
     /// Replaces the option file for the next start. Also removes interrupted clones: if they are
     /// inside the data directory, MySQL mistakes their files for its own.
     pub(crate) fn replace_config(&self, text: &str) -> Result<()> {

@@ -54,7 +54,7 @@ impl Tables {
     pub fn new(instance: &Instance, password: &str, topology: Topology) -> Self {
         let (instance, password) = (instance.clone(), password.to_owned());
         let query = match topology {
-            Topology::Standbys | Topology::ReplicaSet => OTHER_ENGINES,
+            Topology::Standbys | Topology::ReplicaSet | Topology::Ndb => OTHER_ENGINES,
             Topology::Group => UNSUPPORTED_IN_GROUP,
         };
         Self { instance, password, query, state: Arc::default() }

@@ -23,6 +23,21 @@ pub fn common_name(der: &[u8]) -> Option<String> {
 }
 
 impl Authority {
+    /// A key and a certificate (PEM) with which the nodes of a database authenticate each other. Such
+    /// a node cannot reload its certificate, so it expires with the CA. It identifies no member.
+    pub fn node_certificate(&self, name: &str) -> Result<(String, String), CertError> {
+        let unmakeable = |error: rcgen::Error| CertError::Unmakeable {
+            what: "certificate",
+            why: error.to_string(),
+        };
+        let (key, mut params) =
+            (KeyPair::generate().map_err(unmakeable)?, self.params(crate::CA_LIFETIME)?);
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        let certificate = params.signed_by(&key, self.issuer()).map_err(unmakeable)?;
+        Ok((key.serialize_pem(), certificate.pem() + self.cert_pem()))
+    }
+
     /// Returns `config` with a client certificate for this common name. The certificate does not
     /// identify a member and is valid only for client authentication.
     pub fn delegate(

@@ -42,6 +42,10 @@ impl Session<'_> {
             // commit.
             return false;
         }
+        if self.proxy.shared.table.borrow().ndb {
+            // NDB has no savepoints.
+            return false;
+        }
         let name = rand::random();
         let text = [&[command::QUERY], trace::savepoint(name).as_bytes()].concat();
         let mut packet = Vec::with_capacity(packet::HEAD + text.len());

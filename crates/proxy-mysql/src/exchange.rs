@@ -4,6 +4,7 @@ use crate::{
     command::Command,
     errors::too_many_statements,
     internal_query::QueryError,
+    ndb::NodeFailure,
     session::{Delivered, Session, SessionEnd},
     state::Outcome,
 };
@@ -172,8 +173,19 @@ impl Session<'_> {
                     tracing::info!(%why, "the server could not determine the outcome of a commit");
                     return Err(ExchangeError::Lost);
                 }
+                let of_ndb = crate::ndb::classify(&failure);
+                if of_ndb.is_some() {
+                    // NDB ends the whole transaction.
+                    self.status &= !status::IN_TRANSACTION;
+                }
+                if self.in_doubt && of_ndb == Some(NodeFailure::Unanswered) {
+                    link.server.channel.take(size);
+                    self.wrote = false;
+                    return Err(ExchangeError::Failed(crate::errors::unknown()));
+                }
                 let read_only = matches!(failure.code, code::READ_ONLY | code::PREVENTED);
-                let out_of_group = may_leave && is_out_of_group(&failure);
+                let out_of_group =
+                    may_leave && (is_out_of_group(&failure) || of_ndb.is_some() && !self.in_doubt);
                 if out_of_group || read_only && link.ticket.cut.is_draining() {
                     link.server.channel.take(size);
                     return Err(ExchangeError::Refused { out_of_group });

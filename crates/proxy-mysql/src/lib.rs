@@ -22,6 +22,7 @@ mod handshake;
 mod internal_query;
 mod kills;
 mod login;
+mod ndb;
 mod preflight;
 mod rsa_password;
 mod secret;

@@ -109,6 +109,9 @@ pub struct Table {
     /// The databases form a group, which decides itself which members accept statements.
     #[serde(default)]
     pub group: bool,
+    /// The databases are the SQL nodes of an NDB Cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ndb: bool,
     /// Read-write sessions of earlier generations are terminated. The source sets this as soon as
     /// the generation in the cluster state increases, because an older primary can no longer
     /// acknowledge commits.

@@ -28,7 +28,7 @@ impl Size {
             Engine::Postgresql | Engine::Mariadb => {
                 Self { megabytes: 10_240, tables: 20_000, connections: 1_000 }
             }
-            Engine::Mysql | Engine::Mongodb => {
+            Engine::Mysql | Engine::Mongodb | Engine::Ndb => {
                 Self { megabytes: 2_048, tables: 2_000, connections: 200 }
             }
         }

@@ -17,7 +17,9 @@ impl Cluster {
     /// Removes the probe's rows where they bypass the binary log. One row remains, so that the quick
     /// comparison after a clone does not read the table.
     pub(super) fn reset_probe(&self, primary: &str) -> Result<()> {
-        if matches!(self.base.engine, Engine::Mariadb | Engine::Mysql) && !self.base.group {
+        if matches!(self.base.engine, Engine::Mariadb | Engine::Mysql | Engine::Ndb)
+            && !self.base.group
+        {
             self.administer(
                 primary,
                 &format!("truncate {TABLE}; insert into {TABLE} () values ()"),

@@ -168,6 +168,9 @@ fn faults() -> Result<Vec<Unit>> {
         }
     }
     units.extend(sites::faults::Fault::all().map(|fault| unit("sites", "sites", fault.name, &[])));
+    for fault in ["switchover", "db-killed", "host-lost", "cut-off", "data-node-frozen"] {
+        units.push(unit("ndb", "lab --engine ndb", fault, &[&needs::MYSQL, &needs::NDB]));
+    }
     units.extend(zones);
     Ok(units)
 }

@@ -24,7 +24,8 @@ pub struct Need {
 }
 
 /// The variables by which tests find programs, with the places where the scripts install them.
-const LOCATIONS: [(&str, &str); 13] = [
+const LOCATIONS: [(&str, &str); 14] = [
+    ("SEMPRE_NDB_BIN", "/var/tmp/sempre-ndb/bin"),
     ("SEMPRE_MYSQLD", "/var/tmp/sempre-mysql/usr/sbin/mysqld"),
     ("SEMPRE_MARIADB", "/var/tmp/sempre-mariadb-newest/usr/bin/mariadb"),
     ("SEMPRE_MONGODB_BIN", "/var/tmp/sempre-mongodb-8.0/bin"),
@@ -51,6 +52,8 @@ const MYSQL_VERSION: &str = r#""$SEMPRE_MYSQLD" --no-defaults --version"#;
 const MONGODB_VERSION: &str = r#""$SEMPRE_MONGODB_BIN/mongod" --version"#;
 
 pub const MYSQL: Need = need("MySQL", MYSQL_VERSION, "scripts/mysql.sh");
+pub const NDB: Need =
+    need("NDB Cluster", r#""$SEMPRE_NDB_BIN/ndbmtd" --no-defaults --version"#, "scripts/ndb.sh");
 pub const MONGODB: Need = need("MongoDB", MONGODB_VERSION, "scripts/mongodb.sh");
 pub const DRIVERS: Need =
     need("client drivers", r#"test -e "$SEMPRE_DRIVERS/browser-ready""#, "scripts/drivers.sh");
@@ -87,6 +90,7 @@ pub const MONGODB_8_3: Need = need("MongoDB 8.3", MONGODB_VERSION, "scripts/mong
 /// The requirements that a test can state by name.
 const OF_TESTS: &[Need] = &[
     MYSQL,
+    NDB,
     DRIVERS,
     IO_URING,
     need("root", "test $(id -u) = 0", "run the tests as root"),

@@ -68,7 +68,8 @@ impl BackupSupervisor {
                 desired.insert(key, (text, task));
             }
         };
-        for name in record.backups.repositories.keys().filter(|_| record.engine().has_database()) {
+        for name in record.backups.repositories.keys().filter(|_| record.capabilities().log_archive)
+        {
             if let Some(task) = self.archive(snapshot, name) {
                 add(JobKey::Archive(name.clone()), task);
             }

@@ -28,7 +28,11 @@ impl ControlLoop {
         if state.record.phase == Phase::Forming {
             let first = state.member_identity.first
                 && state.record.engine().has_database()
-                && state.record.cluster.is_some()
+                && state
+                    .record
+                    .cluster
+                    .as_ref()
+                    .is_some_and(|it| !state.record.is_ndb() || it.system_identifier.is_none())
                 && state.record.replica_set.name.is_empty();
             return (first && now >= state.retry_at).then_some(Job::Bootstrap);
         }

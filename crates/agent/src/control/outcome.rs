@@ -95,6 +95,7 @@ impl ControlLoop {
         if let Job::Step(
             member::Step::Clone { discard: true, .. }
             | member::Step::Fill { discard: true, .. }
+            | member::Step::Ndb(sempre_decide::ndb::member::Step::Discard)
             | member::Step::Group(group::member::Step::Join { discard: true, .. }),
         ) = &job
         {

@@ -27,6 +27,7 @@ impl ControlLoop {
             || password(&record) != password(&self.state.record)
             || record.replica_names() != self.state.record.replica_names()
             || record.policy != self.state.record.policy
+            || record.ndb.data_nodes != self.state.record.ndb.data_nodes
             || record.capabilities().sync_membership_needs_reload
                 && record.primary.as_ref().is_some_and(|primary| primary != me)
                 && waited_for(&record) != waited_for(&self.state.record);

@@ -71,7 +71,7 @@ impl Refusal {
             Self::Superseded(other) => codes::DATA_WENT_BACK.error(
                 format!("{name} is the only voter that it knows, but {other} has continued the cluster"),
                 format!("{name} went back to a snapshot, the other member was recovered, or a faulty store let both win the tie-breaker; {kept}"),
-            ).next(format!("If clients wrote to both members, save this data. Then run `sempre remove {name}` on {other}, and join this machine again with empty directories. If {other} is lost for good, run `sempre recover` here.")),
+            ).next(format!("If clients wrote to both members, save this data. Then run `sempre remove {name}` on {other}, and join this machine again with empty directories. If {other} is lost permanently, run `sempre recover` here.")),
             Self::WentBack(other) => codes::DATA_WENT_BACK.error(
                 format!("{name} went back to a time before {other} joined"),
                 format!("it could become a second primary; {kept}"),

@@ -36,6 +36,7 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
             .map(target)
             .collect(),
         group: record.topology() == Topology::Group,
+        ndb: record.is_ndb(),
         zones: zones.collect(),
         own_zone: record.zone(&state.me).map(str::to_owned),
         limits: Limits {
@@ -119,7 +120,10 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
             continue;
         }
         // A database returns errors before it joins its group, and while the group has no majority.
-        let is_out = |d: &Database| d.group.as_ref().is_some_and(|group| !group.ready);
+        let is_out = |d: &Database| {
+            d.group.as_ref().is_some_and(|group| !group.ready)
+                || record.is_ndb() && d.role == Role::Standby && d.streaming_from.is_none()
+        };
         match heard {
             Some(d) if d.process == ProcessState::Starting || is_out(d) => {}
             Some(d) if d.role == Role::Standby && record.is_restoring(&member.name) => {}

@@ -232,12 +232,16 @@ impl PeerHandler {
             )));
         }
         if join.from_backup.is_some()
-            && let Err(error) = validate::backup_engine(self.driver)
+            && let Err(error) = validate::check_seeding(self.driver)
         {
             return Err(RpcError::Refused(format!("{} ({})", error.why, error.code)));
         }
         sempre_engine::member_settings::check(self.driver, &join.member.tags, &join.parameters)
             .and_then(|_| self.driver.check_member(&join.member))
+            .and_then(|()| {
+                join.memory_bytes
+                    .map_or(Ok(()), |bytes| self.driver.check_memory(&record.parameters, bytes))
+            })
             .map_err(|why| {
                 RpcError::Refused(format!("{why} ({})", sempre_api::codes::CONFIG_FILE))
             })?;
@@ -255,12 +259,14 @@ impl PeerHandler {
             None => put,
         };
         let command = Command { at_unix_ms: clock::now_unix_ms(), change };
-        consensus.propose(command).await.map_err(refused)?;
+        let missing_members =
+            consensus.propose(command).await.map_err(refused)?.ndb_missing_members();
         let unreplicated = match self.service() {
             Ok(service) => service.unreplicated().await,
             Err(_) => Vec::new(),
         };
         write(&JoinAnswer {
+            missing_members,
             unreplicated,
             node,
             cluster_id,

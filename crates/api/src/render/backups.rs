@@ -41,7 +41,10 @@ pub fn render_backups(listings: &[Listing], now_unix_ms: u64, colours: bool, wid
         } else {
             text += &table(listing, width);
             text.push('\n');
-            text += &timeline(listing, now_unix_ms, paint, width);
+            text += &match listing.engine.capabilities().log_archive {
+                true => timeline(listing, now_unix_ms, paint, width),
+                false => "  each backup restores the data as they were at its end\n".into(),
+            };
             for gap in &listing.gaps {
                 let gap = gap_text(listing.engine, *gap);
                 text += &format!("  {}\n", paint.tone(&gap, Tone::Bad));

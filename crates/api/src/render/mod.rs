@@ -161,6 +161,7 @@ pub fn waits_for(status: &Status) -> String {
     use sempre_model::policy::Durability;
     let names: Vec<_> = status.sync.record.members.iter().map(|name| name.as_str()).collect();
     match (status.sync.durability, names.is_empty()) {
+        _ if status.ndb.is_some() => "commits are acknowledged from memory".into(),
         (Durability::Async, _) => "asynchronous replication".into(),
         (_, true) if status.sync.record.k == 0 => "no synchronous standby".into(),
         (Durability::Quorum, _) => {

@@ -8,7 +8,8 @@ use crate::{
 
 /// Says which failures the cluster survives, and describes the tie-breaker and the failback.
 pub fn survival_facts(status: &Status) -> Vec<String> {
-    let mut facts = status.survives.as_ref().map(survival).unwrap_or_default();
+    let mut facts = status.ndb.as_ref().map(|it| it.facts()).unwrap_or_default();
+    facts.extend(status.survives.iter().flat_map(survival));
     facts.extend(status.tie_breaker.as_ref().map(|it| it.text(status.at_unix_ms)));
     facts.extend(status.failback.as_ref().map(failback));
     facts

@@ -46,6 +46,10 @@ pub(super) fn table(status: &Status, colours: bool, width: u16) -> Vec<String> {
     for index in if width >= WIDE { 3..6 } else { 3..5 } {
         if let Some(column) = table.column_mut(index) {
             column.set_cell_alignment(CellAlignment::Right);
+            if status.ndb.is_some() {
+                // SQL nodes have no log positions.
+                column.set_constraint(ColumnConstraint::Hidden);
+            }
         }
     }
     // Member names are never wrapped.

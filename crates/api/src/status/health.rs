@@ -27,7 +27,9 @@ pub(super) fn cluster(snapshot: &Snapshot, found: &mut Vec<Warning>) {
             "start the agent; if the primary's host is down, run `sempre maintenance off --force`",
         ));
     }
-    if record.members.len() == 2 && (record.tie_breaker.place.is_none() || record.is_standby_site())
+    if record.members.len() == 2
+        && !record.is_ndb()
+        && (record.tie_breaker.place.is_none() || record.is_standby_site())
     {
         found.push(warning(
             "two voters tolerate no failure",

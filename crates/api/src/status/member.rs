@@ -221,7 +221,9 @@ pub(crate) fn member_status(snapshot: &Snapshot, member: &Member) -> MemberStatu
         arbiter: database.filter(|_| !is_data).map(|d| database_status(snapshot, name, d)),
         zone: member.zone.clone(),
         tags: member.tags.clone(),
-        busy: observation.and_then(|o| o.busy.clone()),
+        busy: observation
+            .and_then(|o| o.busy.clone())
+            .or_else(|| data_node_activity(snapshot, name)),
         disk: observation.and_then(|o| disk(&o.disk)),
         notes: observation.map(|o| o.notes.clone()).unwrap_or_default(),
         agent_version: observation
@@ -232,6 +234,15 @@ pub(crate) fn member_status(snapshot: &Snapshot, member: &Member) -> MemberStatu
         scheduled_restart: record.scheduled_restarts.get(name).cloned(),
         reinit_requested: record.reinits.contains_key(name),
     }
+}
+
+/// The recovery of a data node, which commands wait for like a job.
+fn data_node_activity(snapshot: &Snapshot, member: &MemberId) -> Option<String> {
+    use sempre_decide::ndb::{is_connected, is_started};
+    let id = snapshot.record.ndb.id_of(member)?;
+    snapshot
+        .with_view(|view| is_connected(view, id) && !is_started(view, id))
+        .then(|| "restarting the data node".into())
 }
 
 fn role(snapshot: &Snapshot, member: &Member, database: Option<&Database>) -> MemberRole {

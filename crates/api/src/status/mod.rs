@@ -10,6 +10,7 @@ mod group;
 mod health;
 mod images;
 pub(crate) mod member;
+mod ndb;
 mod replica_set;
 mod repositories;
 mod rollback;
@@ -100,6 +101,9 @@ pub struct Status {
     /// The tie-breaker, if the cluster has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tie_breaker: Option<crate::tie_breaker::TieBreakerStatus>,
+    /// The nodes of an NDB Cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ndb: Option<crate::ndb::NdbStatus>,
     /// The in-place restore in progress.
     #[serde(default)]
     pub in_place: Option<InPlace>,
@@ -247,13 +251,18 @@ pub fn status(snapshot: &Snapshot) -> Status {
             wanted: record.sync_wanted.clone(),
             database: primary_database.and_then(|database| database.sync.clone()),
             wished: desired_sync_size(snapshot),
-            wished_k: if policy.durability == Durability::Async { 0 } else { policy.sync_count },
+            wished_k: if policy.durability == Durability::Async || record.is_ndb() {
+                0
+            } else {
+                policy.sync_count
+            },
         },
         paused: record.paused,
         maintenance: record.maintenance.is_some(),
         switchover: record.switchover.clone(),
         failback: zones::failback(snapshot),
         survives: None,
+        ndb: snapshot.with_view(crate::ndb::NdbStatus::of),
         tie_breaker: tie_breaker::status(snapshot),
         in_place: record.backups.in_place.clone(),
         operations: record.operations.running().map(|it| explained(snapshot, it)).collect(),
@@ -294,6 +303,7 @@ pub(crate) fn is_writable(snapshot: &Snapshot) -> bool {
         && database.is_some_and(member::accepts_writes)
         && disk.is_some_and(|disk| *disk == DiskState::Healthy)
         && !lacks_acknowledgements(snapshot)
+        && (!record.is_ndb() || snapshot.with_view(sempre_decide::ndb::is_up))
         && !replica_set::waits_for_locked_member(snapshot)
 }
 
@@ -321,7 +331,8 @@ fn lacks_acknowledgements(snapshot: &Snapshot) -> bool {
 /// The size of the sync set that the policy requires, limited to the number of eligible standbys.
 fn desired_sync_size(snapshot: &Snapshot) -> usize {
     let record = &snapshot.record;
-    if record.policy.durability == Durability::Async || record.is_standby_site() {
+    if record.policy.durability == Durability::Async || record.is_standby_site() || record.is_ndb()
+    {
         return 0;
     }
     // A cascaded standby sends no acknowledgements to the primary.

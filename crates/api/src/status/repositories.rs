@@ -82,6 +82,7 @@ pub(super) fn warnings(
         }
         let made = record.backups.repositories.get(name).map_or(now, |known| known.made_unix_ms);
         match (&repository.archive, repository.rpo_ms) {
+            _ if !record.capabilities().log_archive => {}
             (None, _) if now.saturating_sub(made) > ARCHIVER_MISSED_MS => found.push(warning(
                 format!("{log} is not being archived to repository {name}"),
                 format!("no member with access to {} is running the archiver", repository.place),

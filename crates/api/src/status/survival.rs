@@ -61,6 +61,9 @@ pub(super) fn survival(snapshot: &Snapshot, members: &[MemberStatus]) -> Option<
     if snapshot.is_silent(primary) || snapshot.database(primary)?.process != ProcessState::Running {
         return None;
     }
+    if record.is_ndb() && !snapshot.with_view(sempre_decide::ndb::is_up) {
+        return None;
+    }
     let why_fatal = |lost: Names| Loss { snapshot, primary, lost }.why_fatal();
     let mut not_survived = Vec::new();
     let mut note = |kind, name: String, why: Option<String>| {
@@ -79,6 +82,8 @@ pub(super) fn survival(snapshot: &Snapshot, members: &[MemberStatus]) -> Option<
             members.iter().filter(|m| depends_on(m, network)).map(|m| &m.name).collect();
         let why = if members.iter().all(|m| m.paths.len() == 1) {
             Some("there is no other network".into())
+        } else if network == 0 && record.is_ndb() {
+            Some("the NDB nodes use only the first network".into())
         } else if network == 0 && record.is_replica_set() {
             Some("a replica set replicates only over the first network".into())
         } else if record.paused
@@ -133,6 +138,7 @@ impl Loss<'_> {
         match self.snapshot.record.topology() {
             Topology::Standbys => self.without_quorum().or_else(|| self.with_standbys()),
             Topology::Group => self.in_group(),
+            Topology::Ndb => self.in_ndb(),
             Topology::ReplicaSet => self.in_replica_set(),
         }
     }
@@ -234,6 +240,23 @@ impl Loss<'_> {
         }
         why.or_else(|| self.without_quorum()).or_else(|| self.while_paused()).or_else(|| {
             (!left().any(Member::can_lead)).then(|| "no member could become primary".into())
+        })
+    }
+
+    fn in_ndb(&self) -> Option<String> {
+        use sempre_decide::ndb::{can_write, why_fatal};
+        self.snapshot.with_view(|view| {
+            let why = why_fatal(view, |member| self.lost.contains(member))
+                .or_else(|| self.without_quorum());
+            if self.remains(self.primary) {
+                return why;
+            }
+            let mut left =
+                view.record.data_members().filter(|it| it.can_lead() && self.remains(&it.name));
+            let has_successor = left.any(|it| can_write(view, &it.name));
+            why.or_else(|| self.while_paused()).or_else(|| {
+                (!has_successor).then(|| "no other SQL node could take the clients".into())
+            })
         })
     }
 

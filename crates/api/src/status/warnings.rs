@@ -64,6 +64,9 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status) -> Vec<Warning> {
 
 fn of_databases(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
     super::tie_breaker::warnings(snapshot, status, found);
+    if let Some(ndb) = &status.ndb {
+        snapshot.with_view(|view| super::ndb::warnings(view, ndb, found));
+    }
     cluster(snapshot, status, found);
     match snapshot.record.is_replica_set() {
         true => replica_set::warnings(snapshot, status, found),
@@ -138,6 +141,7 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
         ));
     }
     match &record.phase {
+        Phase::Forming if record.ndb_missing_members().is_some() => {}
         Phase::Forming => found.push(warning(
             "the cluster has no primary yet",
             "the first member is initialising or adopting its data directory",
@@ -230,7 +234,9 @@ fn vacancy_advice(snapshot: &Snapshot, status: &Status) -> &'static str {
     let record = &snapshot.record;
     let is_silent = |member: &&Member| snapshot.is_silent(&member.name);
     let candidates = || record.data_members().filter(|member| member.can_lead());
-    if has_no_copy(snapshot) {
+    if record.is_ndb() {
+        "wait for an SQL node that can write; the warnings about the nodes show the cause"
+    } else if has_no_copy(snapshot) {
         WITHOUT_DATA
     } else if !status.raft.quorum || candidates().all(|member| is_silent(&member)) {
         "restore the unreachable members, because too few are left to choose a primary"
@@ -253,6 +259,7 @@ fn has_no_copy(snapshot: &Snapshot) -> bool {
     };
     !matches!(record.phase, Phase::Forming | Phase::Following)
         && record.backups.in_place.is_none()
+        && !record.is_ndb()
         && record.data_members().all(is_empty)
 }
 

@@ -9,6 +9,7 @@ mod client;
 mod commands;
 mod directory;
 mod hangup;
+mod ndb;
 mod plan;
 mod primary;
 mod standby_site;
@@ -51,6 +52,7 @@ pub fn run(global: &GlobalOptions, how: &DemoArgs) -> Result<(), Fail> {
     }
     standby_site::check(how)?;
     tie_breaker::check(how)?;
+    ndb::check(how)?;
     // The members' user may have no access to the directories of these programs.
     let programs = Programs::find(how.engine);
     let directory = Directory::prepare(how.dir.as_deref())?;
@@ -88,7 +90,10 @@ pub fn run(global: &GlobalOptions, how: &DemoArgs) -> Result<(), Fail> {
 /// Plans the members and writes their config files.
 fn plan(directory: &Directory, how: &DemoArgs) -> Result<Plan, Fail> {
     let plan = Plan::new(directory.path(), how.base_port, how.members * how.sites, &how.route)?;
-    let plan = plan.in_sites(how.sites);
+    let mut plan = plan.in_sites(how.sites);
+    if how.engine.capabilities().ndb {
+        plan.make_last_a_witness();
+    }
     plan.check_ports()?;
     check_server(how, &plan.members[0])?;
     plan.write()?;
@@ -119,7 +124,7 @@ async fn run_cluster(
 ) -> Result<(), Fail> {
     let progress = Progress::start("creating the first member (m1)");
     let sites = plan.sites();
-    let (first, others) =
+    let (first, mut others) =
         sites[0].members.split_first().ok_or_else(|| Fail::new("no members", "", ""))?;
     let secrets = sempre_agent::setup::init(
         &first.config,
@@ -131,6 +136,11 @@ async fn run_cluster(
     .await
     .map_err(|error| Fail::agent("cannot create the first member", &error))?;
     agents.start(first)?;
+    if how.engine.capabilities().ndb {
+        progress.step("starting the NDB nodes");
+        ndb::form(plan, agents).await?;
+        others = &[];
+    }
     wait((plan, first), agents, "the first member did not become writable", |status| {
         status.writable
     })

@@ -73,6 +73,14 @@ impl Plan {
         if count == 1 { self } else { Self { site_names: &["east", "west"], ..self } }
     }
 
+    /// Makes the last member a witness.
+    pub fn make_last_a_witness(&mut self) {
+        if let Some(last) = self.members.last_mut() {
+            last.config.kind = sempre_model::MemberKind::Witness;
+            last.text.insert_str(0, "kind = \"witness\"\n");
+        }
+    }
+
     /// The sites. The first one begins as the primary site.
     pub fn sites(&self) -> Vec<Site<'_>> {
         let members = self.members.chunks(self.members.len() / self.site_names.len());

@@ -24,7 +24,9 @@ const OPEN_FILES_MIN: u64 = 8192;
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn has_server(config: &Config, engine: Engine) -> bool {
-    config.kind == MemberKind::Data || engine.capabilities().replica_set
+    config.kind == MemberKind::Data
+        || engine.capabilities().replica_set
+        || engine.capabilities().ndb
 }
 
 /// The path itself if it exists, or else its nearest ancestor that does.

@@ -32,7 +32,10 @@ const REASONS: [(&str, &str); 12] = [
         "postgresql.authentication postgresql.pgpass",
         "sempre creates its own roles; these roles stay in the database",
     ),
-    ("postgresql.listen restapi.listen", "sempre listens only on `addresses`, with the same port"),
+    (
+        "postgresql.listen restapi.listen",
+        "sempre listens on `addresses` with the same port, and an adopted server keeps its own too",
+    ),
     (
         "postgresql.create_replica_methods postgresql.basebackup",
         "standbys are cloned from a member or from a sempre repository",

@@ -148,6 +148,14 @@ pub fn failure(expected: &Status, status: &Status) -> Option<String> {
         let why = member.notes.join("; ");
         return Some(format!("the database of {} does not start: {why}", member.name));
     }
+    if let Some((node, why)) = status
+        .ndb
+        .iter()
+        .flat_map(|it| it.missing())
+        .find_map(|it| Some((it, it.failure.as_ref()?)))
+    {
+        return Some(format!("the data node of {} does not start: {why}", node.member));
+    }
     if status.paused {
         return Some("the cluster was paused".into());
     }
@@ -164,6 +172,9 @@ pub fn obstacle(expected: &Status, status: &Status, max_lag_bytes: u64) -> Optio
     }
     if status.switchover.as_ref().is_some_and(|request| request.at_unix_ms.is_none()) {
         return Some("a switchover is in progress".into());
+    }
+    if let Some(why) = status.ndb.as_ref().and_then(|it| it.obstacle()) {
+        return Some(why);
     }
     // The arbiter of a replica set has a vote that the set needs while a database is down.
     let is_missed =

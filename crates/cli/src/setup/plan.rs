@@ -76,6 +76,12 @@ impl Plan {
         let base = existing.clone().map_or_else(|| parse(&file), Ok)?;
         let cluster = token.as_ref().and_then(|token| cluster_of(token, &base));
         let known = identity.as_ref().map(|it| it.engine).or(cluster.map(|(engine, _)| engine));
+        if known.is_some_and(|it| it.capabilities().ndb) {
+            return Err(unusable(
+                "the members of an NDB Cluster are set up by hand".to_owned(),
+                "Write the config file, and run `sempre join TOKEN`.",
+            ));
+        }
         if let Some(known) = known.filter(|known| how.engine.is_some_and(|it| it != *known)) {
             return Err(unusable(format!("the cluster runs {}", known.name()), "Remove --engine."));
         }

@@ -14,6 +14,7 @@ mod first_use;
 mod manual;
 mod mariadb;
 mod mongodb;
+mod ndb;
 mod off_site;
 mod operations;
 mod plans;

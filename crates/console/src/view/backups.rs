@@ -163,7 +163,9 @@ fn facts(view: &View, status: &RepositoryStatus, listing: Option<&Listing>) -> M
         dl.facts {
             (fact("Newest backup", newest.map_or("None".into(), |at| ago(view, at)),
                 newest.map(show_time_short).unwrap_or_default()))
-            (fact(&capitalized(&format!("{} archive", log_name(view))), archive, archiver))
+            @if view.status.engine.capabilities().log_archive {
+                (fact(&capitalized(&format!("{} archive", log_name(view))), archive, archiver))
+            }
             (fact("Repository size", stored, "Compressed and encrypted"))
             (fact("Restore drill", drill,
                 drilled.map(|at| capitalized(&ago(view, *at))).unwrap_or_default()))

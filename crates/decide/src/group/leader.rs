@@ -176,7 +176,12 @@ pub(super) fn ended(database: &Database) -> bool {
     matches!(database.process, Crashed | Stopped | Failing(_))
 }
 
-fn replace(view: &LeaderView, cause: Cause, target: Option<MemberId>, why: String) -> Change {
+pub(crate) fn replace(
+    view: &LeaderView,
+    cause: Cause,
+    target: Option<MemberId>,
+    why: String,
+) -> Change {
     Change::BeginFailover {
         expect: view.record.generation,
         cause,

@@ -40,6 +40,7 @@ pub fn watermarks<'a>(view: &'a LeaderView) -> impl Iterator<Item = (&'a MemberI
         let (mark, served) = (report.watermark.as_ref()?, view.record.history.last()?);
         let is_current = match view.record.topology() {
             Topology::Standbys => mark.generation == served.generation,
+            Topology::Ndb => false,
             Topology::Group => mark.timeline == served.timeline,
             Topology::ReplicaSet => mark.generation >= view.record.archive_intact_since(),
         };

@@ -1,8 +1,8 @@
 //! Account lookup for routing. Accounts are replicated, so a member reads them from its own server,
 //! whether that is the primary or a standby.
 
-use crate::MysqlServer;
-use sempre_mysql::Session;
+use sempre_engine::Host;
+use sempre_mysql::{Instance, Session};
 use sempre_proxy_mysql::{Account, Accounts};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::Mutex, time::timeout};
@@ -12,15 +12,16 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Looks users up in this member's database.
 pub struct OwnAccounts {
-    server: Arc<MysqlServer>,
+    host: Arc<Host>,
+    server: Instance,
     /// Kept open, so that a client's login does not need a second login.
     kept: Mutex<Option<Session>>,
 }
 
 impl OwnAccounts {
     /// Creates the lookup for the routers of a data member.
-    pub fn new(server: Arc<MysqlServer>) -> Self {
-        Self { server, kept: Mutex::default() }
+    pub fn new(host: Arc<Host>, server: Instance) -> Self {
+        Self { host, server, kept: Mutex::default() }
     }
 
     async fn ask(&self, statement: &str) -> anyhow::Result<Vec<Account>> {
@@ -35,7 +36,7 @@ impl OwnAccounts {
         let (session, rows) = match answer {
             Some(answer) => answer,
             None => {
-                let mut session = self.server.session().await?;
+                let mut session = self.server.session(&self.host.secrets()?.admin).await?;
                 let rows = session.query(statement).await?;
                 (session, rows)
             }

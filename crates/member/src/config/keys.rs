@@ -23,6 +23,7 @@ pub(super) const KEYS: &[&str] = &[
     "style",
     "require_tls",
     "client_ca_file",
+    "ndb_bin_dir",
     "database_ca_file",
     "admin_users",
     "ask_passwords",

@@ -59,6 +59,13 @@ impl TargetPoint {
             return Err("the repository has no database; name a file set with --files, or an image with --images".into());
         }
         let capabilities = engine.capabilities();
+        if !capabilities.log_archive && !matches!(self, Self::Latest | Self::Backup) {
+            return Err(format!(
+                "{} has no point-in-time recovery, because its log is not archived. Remove {}, and choose a backup with --backup ID",
+                capabilities.name,
+                self.option().0
+            ));
+        }
         let needed = match self {
             Self::Latest | Self::Backup | Self::Time(_) => return Ok(()),
             Self::Lsn(_) | Self::Name(_) | Self::Transaction(_) | Self::BeforeTransaction(_) => {

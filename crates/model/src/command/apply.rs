@@ -73,6 +73,9 @@ impl ClusterState {
                 }
                 policy.validate()?;
                 self.feature_level = policy.feature_level();
+                if cluster.topology == Topology::Ndb {
+                    self.feature_level = self.feature_level.max(crate::FeatureLevel::NDB);
+                }
                 self.last_node = member.node;
                 self.cluster = Some((**cluster).clone());
                 self.policy = (**policy).clone();
@@ -256,7 +259,9 @@ impl ClusterState {
                 };
                 // The member with the newest commits bootstraps a group, whatever its tags.
                 let may = match self.topology() {
-                    Topology::Standbys | Topology::ReplicaSet => self.known(to)?.can_lead(),
+                    Topology::Standbys | Topology::ReplicaSet | Topology::Ndb => {
+                        self.known(to)?.can_lead()
+                    }
                     Topology::Group => !self.known(to)?.database_less(),
                 };
                 if !may {
@@ -313,6 +318,7 @@ impl ClusterState {
                     evidence,
                 });
                 let start = match self.engine().transactions(lsn.0) {
+                    _ if self.is_ndb() => "through its SQL node".into(),
                     Some(_) => format!("from {}", self.engine().position_text(*lsn)),
                     None => format!("on timeline {timeline} from {lsn}"),
                 };
@@ -477,6 +483,7 @@ impl ClusterState {
             Change::Operation(change) => {
                 self.change_operations(at, change)?.map_or(Ok(None), |next| self.change(at, &next))
             }
+            Change::Ndb(change) => event("ndb", self.change_ndb(at, change)?),
             Change::TieBreaker(change) => {
                 Ok(self.change_tie_breaker(at, change)?.map(|text| ("tie-breaker".into(), text)))
             }

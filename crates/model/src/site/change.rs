@@ -196,6 +196,10 @@ impl ClusterState {
         }
         let reasons = [
             (
+                self.is_ndb(),
+                "an NDB Cluster cannot have a standby site; keep a repository at the other site instead",
+            ),
+            (
                 self.topology() != Topology::Standbys,
                 "only a cluster of one primary with standbys can have a standby site",
             ),

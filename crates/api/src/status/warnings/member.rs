@@ -74,6 +74,7 @@ pub(super) fn members(
                         Positions::Bytes => {
                             "WAL retained for an unreachable member is the usual cause"
                         }
+                        _ if status.ndb.is_some() => "checkpoints and backups need space",
                         Positions::Transactions => "check the size of the binary logs",
                         Positions::Timestamps => "check the size of the oplog",
                     };
@@ -179,6 +180,8 @@ fn database_warnings(
                 WITHOUT_DATA,
             ));
         }
+        // An SQL node waits for the data nodes, which have their own warnings.
+        ProcessState::Stopped if status.ndb.is_some() && !database.has_data && member.notes.is_empty() => {}
         // The warning of data that went backwards says why it is held back.
         ProcessState::Stopped if snapshot.with_view(|view| !shortfalls(view).is_empty()) => {}
         ProcessState::Crashed | ProcessState::Hung | ProcessState::Stopped if member.busy.is_none() => {
@@ -221,6 +224,7 @@ fn database_warnings(
         && database.process == ProcessState::Running
         && status.has_writable_source()
         && member.busy.is_none()
+        && status.ndb.is_none()
     {
         standby(snapshot, member, database, found);
     }

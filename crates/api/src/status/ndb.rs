@@ -1,0 +1,129 @@
+//! Warnings about the nodes of an NDB Cluster.
+
+use super::warnings::{Warning, warning};
+use crate::ndb::{DataNodeStatus, NdbStatus};
+use sempre_decide::{LeaderView, ndb};
+use sempre_model::{
+    Phase,
+    ndb::{Place, partner},
+    observation::ProcessState,
+};
+
+/// NDB refuses inserts at 95 %.
+const MEMORY_WARNING_PERCENT: u64 = 80;
+
+pub(super) fn warnings(view: &LeaderView, status: &NdbStatus, found: &mut Vec<Warning>) {
+    let state = view.record;
+    if let Some(missing) = state.ndb_missing_members() {
+        found.push(warning(
+            format!("the NDB Cluster waits for {missing}"),
+            "it needs a witness and two or four data members; with an odd number, the last one holds no data",
+            "run `sempre token` here, and `sempre join TOKEN` on each further member",
+        ));
+    }
+    let Some(manager) = &state.ndb.manager else { return };
+    let is_up = ndb::is_up(view);
+    if !is_up && state.phase != Phase::Forming {
+        found.push(outage(view));
+    }
+    if !status.arbitrator_is_ready && (is_up || ndb::manager(view).is_none()) {
+        let failure = ndb::report(view, &manager.member).and_then(|it| it.failure.clone());
+        found.push(warning(
+            format!("the arbitrator on {} is not known to be connected", manager.member),
+            failure.unwrap_or("without it, no node can start, and the loss of half of the data nodes stops the others".into()),
+            replacement(view, manager).unwrap_or("check the witness and its first address; do not stop a data member meanwhile".into()),
+        ));
+    }
+    let new = status
+        .data_nodes
+        .iter()
+        .filter(|it| it.node_group >= status.node_groups && it.failure.is_some());
+    found.extend(status.missing().chain(new).map(|node| missing_node(view, node)));
+    if state.ndb.adds_group() || state.ndb.redistributes || state.ndb_waiting().len() == 2 {
+        let why = match state.ndb.redistributes {
+            true => "the tables are being spread over both node groups",
+            false => "the first members restart in turn, and then the new data nodes start",
+        };
+        found.push(warning(
+            "a second node group is being added",
+            why,
+            "wait; it needs all members, and a cluster that is not paused",
+        ));
+    }
+    for DataNodeStatus { member, data_memory, .. } in &status.data_nodes {
+        let percent = data_memory.map_or(0, |it| 100 * it.used_bytes / it.total_bytes.max(1));
+        if percent >= MEMORY_WARNING_PERCENT {
+            found.push(warning(
+                format!("the data memory of {member} is nearly full"),
+                format!("{percent} % are used, and inserts fail at 95 %"),
+                "raise the parameter `ndbd.DataMemory` and run `sempre restart --rolling`, or add a node group",
+            ));
+        }
+        let is_running =
+            view.database(member).is_some_and(|it| it.process == ProcessState::Running);
+        if is_up && is_running && !ndb::can_write(view, member) {
+            found.push(warning(
+                format!("the SQL node of {member} cannot write an NDB table"),
+                ndb::report(view, member).and_then(|it| it.write_error.clone()).unwrap_or("it is starting".into()),
+                "check that it reaches the first address of each member; it gets no clients meanwhile",
+            ));
+        }
+    }
+}
+
+/// The advice for a node whose member was removed.
+fn replacement(view: &LeaderView, Place { member, host, .. }: &Place) -> Option<String> {
+    view.record
+        .member(member)
+        .is_none()
+        .then(|| format!("join a member with the address {host} and the ports that {member} had"))
+}
+
+fn outage(view: &LeaderView) -> Warning {
+    let state = &view.record.ndb;
+    let is_blocked = |id: &usize| {
+        ndb::node_report(view, *id).is_none_or(|it| !it.has_data || it.failure.is_some())
+    };
+    let awaited = Vec::from_iter(
+        state.grouped().filter(|id| !state.excluded.contains(id)).filter(is_blocked),
+    );
+    let what = "writes are unavailable: a node group has no data node that is known to serve";
+    if awaited.is_empty() {
+        return warning(
+            what,
+            "the data nodes recover from their last checkpoint, and later commits are lost",
+            "wait; they need the management node",
+        );
+    }
+    let advice = match awaited.iter().any(|id| is_blocked(&partner(*id))) {
+        true => {
+            "restore these members or mount their volumes; if their data are lost, rebuild the cluster from a backup"
+        }
+        false => {
+            "restore these members or mount their volumes; to continue without them, run `sempre failover --to MEMBER --allow-data-loss`"
+        }
+    };
+    warning(what, format!("the newest commits may be only on {}", state.names(awaited)), advice)
+}
+
+fn missing_node(view: &LeaderView, node: &DataNodeStatus) -> Warning {
+    let DataNodeStatus { member, state, node_group, .. } = node;
+    if let Some(why) = &node.failure {
+        let advice = format!(
+            "remove the cause; if its files are damaged and its partner serves, run `sempre reinit {member}`"
+        );
+        return warning(format!("the data node of {member} does not start"), why, advice);
+    }
+    let why = match ndb::node_report(view, node.id) {
+        _ if ndb::is_started(view, partner(node.id)) => {
+            format!("node group {node_group} has one copy")
+        }
+        Some(own) if own.pid.is_none() && !own.has_data => "its directory is empty".into(),
+        _ => format!("node group {node_group} has no running copy"),
+    };
+    let advice = replacement(view, &view.record.ndb.data_nodes[node.id - 1]);
+    let wait = format!(
+        "its agent starts it; if this persists, read log/ndb.log on {member}, and check its first network"
+    );
+    warning(format!("the data node of {member} is {state}"), why, advice.unwrap_or(wait))
+}

@@ -1,0 +1,148 @@
+//! Failures of nodes, of members, and of a whole node group.
+
+use super::rig::{self, data_node, fails, until_event, until_warned, writer};
+use crate::{
+    common::{cluster::signal, processes_below},
+    mariadb::rig::{administer, connect, has_rows, routed, trust},
+};
+use nix::{sys::signal::Signal, unistd::Pid};
+use std::{collections::BTreeSet, fs, time::Duration};
+
+#[test]
+#[ignore = "needs MySQL and NDB Cluster"]
+fn failed_nodes_restart_and_sessions_continue() {
+    let cluster = rig::start();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut session = runtime.block_on(connect(&routed(&cluster, "b"), &trust(&cluster))).unwrap();
+    runtime.block_on(session.run(["USE t", "SET time_zone = '+03:00'"])).unwrap();
+    let clients = [1, 2, 3, 4].map(|number| writer(&cluster, "b", number * 1_000_000));
+
+    let processes = processes_below(&cluster.member("a").dir);
+    let sql_node = processes.iter().find(|it| it.contains("--ndbcluster")).unwrap();
+    signal(Pid::from_raw(sql_node.split(' ').next().unwrap().parse().unwrap()), Signal::SIGKILL);
+    cluster.primary_is("b");
+    let state = runtime
+        .block_on(session.query("SELECT CONCAT_WS(' ', DATABASE(), @@time_zone, @@server_id)"));
+    assert_eq!(state.unwrap().value(), "t +03:00 2");
+    cluster.until_healthy();
+
+    for (member, fault) in [("a", Signal::SIGKILL), ("b", Signal::SIGSTOP)] {
+        let process = data_node(&cluster, member);
+        signal(process, fault);
+        until_warned(&cluster, "node group 0 has one copy");
+        clients[0].goes_on(20);
+        cluster.until_healthy();
+        assert_ne!(data_node(&cluster, member), process);
+    }
+
+    // A row exists if it was acknowledged, and may exist only if its outcome was reported as unknown.
+    for (number, written) in (1..).zip(clients.map(|it| it.stop())) {
+        has_rows(&cluster, "a", &written);
+        let stored = administer(
+            &cluster,
+            "a",
+            &format!("SELECT id FROM t.w WHERE id DIV 1000000 = {number}"),
+        );
+        let stored = BTreeSet::from_iter(stored.lines().map(|it| it.parse::<u64>().unwrap()));
+        let failed = (number * 1_000_000..).filter(|row| !written.rows.contains(row));
+        for (error, row) in written.errors.iter().zip(failed) {
+            assert!(
+                !stored.contains(&row) || error.contains("1180") || error == "no answer",
+                "{row}: {error}"
+            );
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs MySQL and NDB Cluster"]
+fn lost_node_group_recovers_to_its_checkpoint_and_a_shutdown_loses_nothing() {
+    let mut cluster = rig::start();
+    let client = writer(&cluster, "a", 1);
+    let (on_disk, nodes) = (client.count(), ["a", "b"].map(|it| data_node(&cluster, it)));
+    std::thread::sleep(Duration::from_secs(2));
+    nodes.into_iter().for_each(|node| signal(node, Signal::SIGKILL));
+    let mut written = client.stop();
+    cluster
+        .until("status shows the outage", |it| (it.status()?["writable"] == false).then_some(()));
+    assert!(cluster.until_healthy()["ndb"]["last_down_unix_ms"].is_u64());
+    until_event(&cluster, "all data nodes have stopped");
+    written.rows.truncate(on_disk);
+    has_rows(&cluster, "b", &written);
+
+    let client = writer(&cluster, "b", 1_000_000);
+    ["a", "b", "w"].iter().for_each(|member| cluster.stop(member));
+    let written = client.stop();
+    ["a", "b", "w"].iter().for_each(|member| cluster.run(member));
+    cluster.until_healthy();
+    has_rows(&cluster, "a", &written);
+}
+
+#[test]
+#[ignore = "needs MySQL and NDB Cluster"]
+fn outdated_copy_starts_only_when_an_operator_accepts_the_loss() {
+    let mut cluster = rig::start();
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (1); DO SLEEP(2)");
+    cluster.kill_members(&["b"]);
+    until_event(&cluster, "the data nodes continue without b");
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (2); DO SLEEP(2)");
+
+    // The copy that is known to be the newest restarts alone.
+    signal(data_node(&cluster, "a"), Signal::SIGKILL);
+    until_event(&cluster, "recovered from their disks");
+    cluster.primary_is("a");
+    assert_eq!(administer(&cluster, "a", "SELECT SUM(id) FROM t.w"), "3\n");
+
+    cluster.kill_members(&["a"]);
+    cluster.run("b");
+    until_warned(&cluster, "the newest commits may be only on a");
+    cluster.until("the witness is heard", |it| {
+        it.at("b", &["failover", "--to", "b", "--yes"])
+            .2
+            .contains("--allow-data-loss")
+            .then_some(())
+    });
+    fails(&cluster, "b", &["reinit", "b", "--yes"], "would have no copy");
+    cluster.ok(&["failover", "--to", "b", "--allow-data-loss", "--yes"]);
+    cluster.primary_is("b");
+    administer(&cluster, "b", "INSERT INTO t.w VALUES (4)");
+    cluster.run("a");
+    until_event(&cluster, "all data nodes may start");
+    cluster.until_healthy();
+    cluster.kill_members(&["b"]);
+    cluster.primary_is("a");
+    assert_eq!(administer(&cluster, "a", "SELECT SUM(id) FROM t.w"), "5\n");
+}
+
+#[test]
+#[ignore = "needs MySQL and NDB Cluster"]
+fn lost_member_is_replaced_and_empty_volumes_start_no_empty_cluster() {
+    let mut cluster = rig::start();
+    administer(&cluster, "a", "CREATE VIEW t.v AS SELECT id FROM t.w");
+    let client = writer(&cluster, "a", 1);
+    fails(&cluster, "a", &["remove", "b", "--yes"], "odd number of data members");
+    cluster.kill_members(&["b"]);
+    until_event(&cluster, "the data nodes continue without b");
+    cluster.ok(&["remove", "b", "--yes"]);
+    fs::remove_dir_all(&cluster.member("b").dir).unwrap();
+    cluster.join("b");
+    cluster.until_healthy();
+    let written = client.stop();
+    assert_eq!(administer(&cluster, "b", "SELECT MIN(id) FROM t.v; DO SLEEP(2)"), "1\n");
+
+    cluster.kill_members(&["a", "b"]);
+    let volumes =
+        ["a", "b"].map(|it| (it, cluster.data_dir(it), cluster.member(it).dir.join("unmounted")));
+    for (member, mounted, unmounted) in &volumes {
+        fs::rename(mounted, unmounted).unwrap();
+        cluster.run(member);
+    }
+    until_warned(&cluster, "its directory is empty");
+    std::thread::sleep(Duration::from_secs(5));
+    for (member, mounted, unmounted) in &volumes {
+        assert!(!mounted.join("ndb").exists(), "{member} has started a node");
+        fs::rename(unmounted, mounted).unwrap();
+    }
+    cluster.until_healthy();
+    has_rows(&cluster, "b", &written);
+}

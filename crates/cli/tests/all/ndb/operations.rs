@@ -1,0 +1,77 @@
+//! Planned changes while clients write.
+
+use super::rig::{self, data_node, until_event, until_warned, writer};
+use crate::{
+    common::http_get,
+    mariadb::rig::{administer, has_rows},
+};
+use std::io::{BufRead, BufReader, Write};
+
+#[test]
+#[ignore = "needs MySQL and NDB Cluster"]
+fn rolling_restart_applies_parameters_without_an_error() {
+    let mut cluster = rig::start();
+    let witness = cluster.member("w");
+    let mut port = std::net::TcpStream::connect((witness.address.as_str(), witness.port)).unwrap();
+    port.write_all(b"get status\n\n").unwrap();
+    assert_eq!(BufReader::new(port).lines().next().unwrap().unwrap(), "Authorization failed");
+
+    administer(
+        &cluster,
+        "a",
+        "CREATE TABLE t.own (i INT PRIMARY KEY) ENGINE = InnoDB; CREATE VIEW t.v AS SELECT 1",
+    );
+    until_warned(&cluster, "only the SQL node of a has these tables: t.own");
+    until_warned(&cluster, "missing or different on b: view t.v");
+    administer(&cluster, "a", "ALTER TABLE t.own ENGINE = NDB");
+    administer(&cluster, "b", "CREATE VIEW t.v AS SELECT 1");
+
+    let process = data_node(&cluster, "b");
+    cluster.kill_agent("b");
+    cluster.run("b");
+    cluster.until_healthy();
+    assert_eq!(data_node(&cluster, "b"), process);
+
+    let client = writer(&cluster, "a", 1);
+    cluster.ok(&["config", "set", "mysql.ndbd.DataMemory=320M", "mysql.back_log=77"]);
+    cluster.ok(&["restart", "--rolling"]);
+    cluster.until_healthy();
+    cluster.ok(&["drill", "failover", "--yes"]);
+    let written = client.stop();
+    assert_eq!(written.errors, [""; 0]);
+    let metrics = http_get(&cluster.member("a").rest(), "/metrics").unwrap();
+    for member in ["a", "b"] {
+        has_rows(&cluster, member, &written);
+        assert_eq!(administer(&cluster, member, "SELECT @@back_log"), "77\n");
+        let sample = format!(
+            "sempre_ndb_data_memory_bytes{{member=\"{member}\",node_group=\"0\"}} {}",
+            320 << 20
+        );
+        assert!(metrics.contains(&sample), "{metrics}");
+    }
+}
+
+#[test]
+#[ignore = "needs MySQL and NDB Cluster"]
+fn second_node_group_is_added_while_clients_write() {
+    let mut cluster = rig::start();
+    let client = writer(&cluster, "a", 1);
+    ["c", "d"].iter().for_each(|name| cluster.place(rig::member(name)));
+    cluster.join("c");
+    until_warned(&cluster, "waits for one more data member");
+    cluster.join("d");
+    cluster.primary_is("b");
+    until_event(&cluster, "node group 1 was created");
+    until_event(&cluster, "all tables are spread over both node groups");
+    assert_eq!(cluster.until_healthy()["ndb"]["node_groups"], 2);
+    let holders = "SELECT COUNT(DISTINCT node_id) FROM ndbinfo.memory_per_fragment WHERE fq_name = 't/def/w' AND fixed_elem_count > 0";
+    assert_eq!(administer(&cluster, "d", holders), "4\n");
+    let written = client.stop();
+    assert_eq!(written.errors, [""; 0]);
+
+    let client = writer(&cluster, "d", 1_000_000);
+    cluster.kill_members(&["a", "c"]);
+    client.goes_on(50);
+    has_rows(&cluster, "d", &written);
+    has_rows(&cluster, "b", &client.stop());
+}

@@ -1,0 +1,80 @@
+//! Test fixture: an NDB Cluster of the data members `a` and `b` and the witness `w`.
+
+use crate::{
+    common::cluster::{Cluster, Spec, data},
+    mariadb::rig::{PAUSE, USER, Writer, administer, mysql, routed, trust},
+};
+use nix::unistd::Pid;
+
+pub const INIT: [&str; 5] = ["init", "--engine", "mysql", "--topology", "ndb"];
+
+/// A member with the programs of NDB. A name that begins with `w` is that of a witness.
+pub fn member(name: &str) -> Spec {
+    let programs = sempre_lab::ndb::bin().unwrap();
+    let more = format!("{}\nndb_bin_dir = \"{}\"", mysql().config, programs.display());
+    Spec { more, witness: name.starts_with('w'), ..data(name) }
+}
+
+pub fn configure() -> Cluster {
+    Cluster::configure(["a", "b", "w"].map(member).into())
+}
+
+/// Starts the members of a cluster that was initialized on `a`.
+pub fn form(cluster: &mut Cluster) {
+    cluster.run("a");
+    cluster.join("b");
+    cluster.join("w");
+    cluster.primary_is("a");
+    cluster.until_healthy();
+}
+
+/// A healthy cluster with the account and the table of a [`Writer`].
+pub fn start() -> Cluster {
+    let mut cluster = configure();
+    cluster.ok_at("a", &INIT);
+    form(&mut cluster);
+    administer(
+        &cluster,
+        "a",
+        &format!(
+            "CREATE USER {USER}@'%' IDENTIFIED BY 'x'; GRANT ALL ON t.* TO {USER}@'%';
+         CREATE DATABASE t; CREATE TABLE t.w (id BIGINT PRIMARY KEY)"
+        ),
+    );
+    cluster.until("the account is shared", |cluster| {
+        administer(cluster, "b", "SELECT User FROM mysql.user").contains(USER).then_some(())
+    });
+    cluster
+}
+
+/// A client that has begun to write through a member's router.
+pub fn writer(cluster: &Cluster, through: &str, from: u64) -> Writer {
+    let writer = Writer::paced(vec![routed(cluster, through)], trust(cluster), from, PAUSE);
+    writer.goes_on(20);
+    writer
+}
+
+/// The process of a member's data node.
+pub fn data_node(cluster: &Cluster, member: &str) -> Pid {
+    let status = cluster.status().unwrap();
+    let nodes = status["ndb"]["data_nodes"].as_array().unwrap();
+    let node = nodes.iter().find(|it| it["member"] == member).unwrap();
+    Pid::from_raw(node["pid"].as_i64().unwrap().try_into().unwrap())
+}
+
+/// Waits for a warning with this text.
+pub fn until_warned(cluster: &Cluster, text: &str) {
+    cluster.until(text, |it| it.status()?["warnings"].to_string().contains(text).then_some(()));
+}
+
+/// Waits for an event with this text.
+pub fn until_event(cluster: &Cluster, text: &str) {
+    cluster
+        .until(text, |it| it.events().iter().any(|it| it.to_string().contains(text)).then_some(()));
+}
+
+/// Asserts that a command fails with a message that has this text.
+pub fn fails(cluster: &Cluster, member: &str, arguments: &[&str], text: &str) {
+    let (code, _, error) = cluster.at(member, arguments);
+    assert!(code != 0 && error.contains(text), "{arguments:?}: exit {code}, {error}");
+}

@@ -1,0 +1,133 @@
+//! The rule tables of the NDB topology ([`sempre_model::ndb`]).
+//!
+//! The data nodes agree on commits, and ask their arbitrator when they lose each other. Every SQL
+//! node sees all commits, so a change of primary only moves the clients, and needs no fence.
+//!
+//! | module | decides |
+//! |---|---|
+//! | `leader` | the primary, the excluded nodes, and the restarts that add a node group |
+//! | `member` | the steps of a member's SQL node, and its restart |
+//! | `node` | when a data node or the management node starts, or is killed |
+
+pub(crate) mod leader;
+pub mod member;
+pub mod node;
+
+use crate::LeaderView;
+use sempre_model::{
+    MemberId,
+    ndb::{DataMemory, DataNodeId, NdbChange, NdbReport, NodesView, group_of, partner},
+    observation::ProcessState,
+};
+use std::collections::BTreeSet;
+
+/// The current report of a member.
+pub fn report<'a>(view: &'a LeaderView, member: &MemberId) -> Option<&'a NdbReport> {
+    view.record.member(member)?;
+    view.observation(member)?.ndb.as_deref()
+}
+
+/// The current report of the member that runs a data node.
+pub fn node_report<'a>(view: &'a LeaderView, id: DataNodeId) -> Option<&'a NdbReport> {
+    report(view, view.record.ndb.member_of(id)?)
+}
+
+/// The report of the witness, if its management node answers.
+pub fn manager<'a>(view: &'a LeaderView) -> Option<&'a NdbReport> {
+    report(view, &view.record.ndb.manager.as_ref()?.member).filter(|it| it.view.is_some())
+}
+
+fn views<'a>(view: &'a LeaderView) -> impl Iterator<Item = &'a NodesView> {
+    view.record.members.keys().filter_map(|member| report(view, member)?.view.as_ref())
+}
+
+/// Whether a data node serves. Its own agent is the first to know that it has exited.
+pub fn is_started(view: &LeaderView, id: DataNodeId) -> bool {
+    node_report(view, id).is_none_or(|own| own.pid.is_some())
+        && views(view).any(|it| it.started.contains(&id))
+}
+
+/// Whether any node is in contact with a data node.
+pub fn is_connected(view: &LeaderView, id: DataNodeId) -> bool {
+    views(view).any(|it| it.connected.contains(&id))
+}
+
+/// Whether each node group has a node that serves.
+pub fn is_up(view: &LeaderView) -> bool {
+    let ndb = &view.record.ndb;
+    ndb.groups > 0 && ndb.grouped().all(|id| is_started(view, id) || is_started(view, partner(id)))
+}
+
+/// Whether the data nodes could ask their arbitrator now.
+pub fn has_arbitrator(view: &LeaderView) -> bool {
+    manager(view).is_some() && views(view).any(|it| it.has_arbitrator)
+}
+
+/// The data memory of a node that serves.
+pub fn memory(view: &LeaderView, id: DataNodeId) -> Option<DataMemory> {
+    views(view).flat_map(|it| &it.memory).find(|(node, _)| *node == id).map(|(_, memory)| *memory)
+}
+
+/// Whether clients could write through a member's SQL node.
+pub fn can_write(view: &LeaderView, member: &MemberId) -> bool {
+    report(view, member).is_some_and(|it| it.can_write)
+        && view.database(member).is_some_and(|it| it.process == ProcessState::Running)
+}
+
+/// Why all data nodes would stop without these members. It follows NDB's rules of arbitration.
+pub fn why_fatal(view: &LeaderView, is_lost: impl Fn(&MemberId) -> bool) -> Option<String> {
+    let ndb = &view.record.ndb;
+    let before = BTreeSet::from_iter(ndb.grouped().filter(|id| is_started(view, *id)));
+    let is_left = |id| before.contains(&id) && !ndb.member_of(id).is_some_and(&is_lost);
+    if let Some(id) = ndb.grouped().find(|id| !is_left(*id) && !is_left(partner(*id))) {
+        return Some(format!(
+            "node group {} would have no copy, and the newest commits would be lost",
+            group_of(id)
+        ));
+    }
+    let fails = |id| before.contains(&id) && !is_left(id);
+    let could_be_split = ndb.grouped().all(|id| fails(id) || fails(partner(id)));
+    let keeps_arbitrator =
+        has_arbitrator(view) && ndb.manager.iter().all(|it| !is_lost(&it.member));
+    (could_be_split && !keeps_arbitrator).then(|| {
+        "half of the data nodes would stop without the arbitrator, and the newest commits would be lost".into()
+    })
+}
+
+/// Why the nodes of a member must not be stopped on purpose now.
+pub fn stop_refusal(view: &LeaderView, member: &MemberId) -> Option<String> {
+    let id = view.record.ndb.id_of(member)?;
+    if manager(view).is_none() {
+        return Some(
+            "the management node is not available, and no node can start without it".into(),
+        );
+    }
+    why_fatal(view, |it| it == member).filter(|_| is_started(view, id))
+}
+
+/// The change by which an operator starts a stopped cluster with the data of `to`, and without the
+/// nodes that cannot start.
+pub fn continue_with(view: &LeaderView, to: &MemberId) -> Result<NdbChange, String> {
+    let ndb = &view.record.ndb;
+    if manager(view).is_none() {
+        return Err("the management node is not available, so a data node may still be serving; start the witness".into());
+    }
+    let is_usable = |id| {
+        node_report(view, id)
+            .is_some_and(|it| it.has_data && (it.failure.is_none() || ndb.id_of(to) == Some(id)))
+    };
+    if !ndb.id_of(to).is_some_and(is_usable) {
+        return Err(format!("{to} is unreachable or has no data"));
+    }
+    let nodes = BTreeSet::from_iter(ndb.grouped().filter(|id| !is_usable(*id)));
+    if let Some(id) = nodes.iter().find(|id| nodes.contains(&partner(**id))) {
+        return Err(format!(
+            "node group {} has no usable copy; restore one of its members, or rebuild the cluster from a backup",
+            group_of(*id)
+        ));
+    }
+    if nodes.is_empty() || ndb.grouped().any(|id| is_started(view, id)) {
+        return Err("the data nodes need no operator to start".into());
+    }
+    Ok(NdbChange::Exclude { expect_version: view.record.version, nodes, abandons: true })
+}

@@ -1,0 +1,190 @@
+//! The objects that belong to an SQL node: databases, accounts, views and stored programs.
+
+use crate::sql_node::{SYSTEM_SCHEMAS, identifier, qualified, rows};
+use anyhow::{Context, Result};
+use sempre_mysql::{Error, Session, quoted};
+use serde::{Deserialize, Serialize};
+
+/// The peer call that returns a member's [`Definitions`], or null if its SQL node is new.
+pub const DEFINITIONS: &str = "ndb/definitions";
+/// Selects the accounts and roles that are not those of one machine.
+const ACCOUNTS: &str = "SELECT User, Host FROM mysql.user u WHERE NOT (Host = 'localhost' \
+    AND (User IN ('root', 'sempre') OR User LIKE 'mysql.%' OR plugin = 'auth_socket'))";
+
+/// The statements that create one object. They can be repeated.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Definition {
+    pub name: String,
+    pub statements: Vec<String>,
+}
+
+/// The definitions of one SQL node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Definitions {
+    pub databases: Vec<Definition>,
+    pub accounts: Vec<Definition>,
+    /// Routines, views, triggers and events.
+    pub programs: Vec<Definition>,
+    /// The tables of other engines than NDB.
+    pub local_tables: Vec<String>,
+}
+
+/// The kind, schema, name and digest of each view and stored program, in an order of creation.
+pub async fn list_programs(session: &mut Session) -> Result<Vec<[String; 4]>> {
+    let mut all = Vec::new();
+    for (kind, prefix, table, content, order) in [
+        ("ROUTINE_TYPE", "ROUTINE", "ROUTINES", "ROUTINE_DEFINITION", "2, 3"),
+        ("'VIEW'", "TABLE", "VIEWS", "VIEW_DEFINITION", "2, 3"),
+        (
+            "'TRIGGER'",
+            "TRIGGER",
+            "TRIGGERS",
+            "ACTION_TIMING, EVENT_MANIPULATION, ACTION_STATEMENT",
+            "ACTION_ORDER",
+        ),
+        (
+            "'EVENT'",
+            "EVENT",
+            "EVENTS",
+            "STATUS, INTERVAL_VALUE, INTERVAL_FIELD, EVENT_DEFINITION",
+            "2, 3",
+        ),
+    ] {
+        let query = format!(
+            "SELECT {kind}, {prefix}_SCHEMA, {prefix}_NAME, CRC32(CONCAT_WS(_binary ' ', {content})) \
+             FROM information_schema.{table} WHERE {prefix}_SCHEMA NOT IN {SYSTEM_SCHEMAS} ORDER BY {order}"
+        );
+        all.extend(rows(session, &query).await?);
+    }
+    Ok(all)
+}
+
+/// The users' tables whose rows only this SQL node has.
+pub async fn local_tables(session: &mut Session) -> Result<Vec<String>> {
+    let query = format!(
+        "SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE' \
+         AND ENGINE <> 'ndbcluster' AND TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS} ORDER BY 1, 2"
+    );
+    Ok(rows::<2>(session, &query).await?.iter().map(|name| name.join(".")).collect())
+}
+
+async fn accounts(session: &mut Session, condition: &str) -> Result<Vec<String>> {
+    let found = rows(session, &format!("{ACCOUNTS} AND {condition} ORDER BY 1, 2")).await?;
+    Ok(found.iter().map(|[user, host]| format!("{}@{}", quoted(user), quoted(host))).collect())
+}
+
+/// Has NDB distribute the accounts that only this SQL node has.
+pub async fn share_accounts(session: &mut Session) -> Result<()> {
+    let is_local = "NOT EXISTS (SELECT 1 FROM mysql.global_grants g WHERE g.USER = u.User AND g.HOST = u.Host AND PRIV = 'NDB_STORED_USER')";
+    let names = accounts(session, is_local).await?.join(", ");
+    if !names.is_empty() {
+        session.run([format!("GRANT NDB_STORED_USER ON *.* TO {names}")]).await.context(names)?;
+    }
+    Ok(())
+}
+
+impl Definitions {
+    /// Reads the definitions. It changes the settings of the session.
+    pub async fn read(session: &mut Session) -> Result<Self> {
+        session.run(["SET print_identified_with_as_hex = 1, sql_quote_show_create = 1"]).await?;
+        let mut all = Self { local_tables: local_tables(session).await?, ..Self::default() };
+        let query = format!(
+            "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {SYSTEM_SCHEMAS}"
+        );
+        for [name] in rows(session, &query).await? {
+            let shown = session
+                .query(&format!("SHOW CREATE DATABASE IF NOT EXISTS {}", identifier(&name)))
+                .await?;
+            all.databases
+                .push(Definition { name, statements: vec![shown.get("Create Database").into()] });
+        }
+        for name in accounts(session, "TRUE").await? {
+            let create = session.query(&format!("SHOW CREATE USER {name}")).await?;
+            let mut statements =
+                vec![create.value().replacen("CREATE USER", "CREATE USER IF NOT EXISTS", 1)];
+            statements.extend(
+                rows::<1>(session, &format!("SHOW GRANTS FOR {name}")).await?.into_iter().flatten(),
+            );
+            all.accounts.push(Definition { name: format!("account {name}"), statements });
+        }
+        for [kind, schema, name, _] in list_programs(session).await? {
+            let object = format!("{kind} {}", qualified(&schema, &name));
+            let shown = session.query(&format!("SHOW CREATE {object}")).await?;
+            let column = if kind == "TRIGGER" {
+                "SQL Original Statement".into()
+            } else {
+                format!("Create {kind}")
+            };
+            let zone = Some(shown.get("time_zone")).filter(|it| !it.is_empty()).unwrap_or("+00:00");
+            let statements = vec![
+                format!("USE {}", identifier(&schema)),
+                format!("DROP {kind} IF EXISTS {}", identifier(&name)),
+                format!(
+                    "SET sql_mode = {}, collation_connection = {}, time_zone = {}",
+                    quoted(shown.get("sql_mode")),
+                    quoted(shown.get("collation_connection")),
+                    quoted(zone)
+                ),
+                shown.get(&column).into(),
+            ];
+            all.programs.push(Definition {
+                name: format!("{} {schema}.{name}", kind.to_lowercase()),
+                statements,
+            });
+        }
+        Ok(all)
+    }
+
+    /// Adds what only another SQL node has.
+    pub fn merge(&mut self, other: Self) {
+        for (own, more) in [
+            (&mut self.databases, other.databases),
+            (&mut self.accounts, other.accounts),
+            (&mut self.programs, other.programs),
+        ] {
+            let known = std::collections::BTreeSet::from_iter(own.iter().map(|it| it.name.clone()));
+            own.extend(more.into_iter().filter(|it| !known.contains(&it.name)));
+        }
+        self.local_tables.extend(other.local_tables);
+        self.local_tables.sort();
+        self.local_tables.dedup();
+    }
+}
+
+/// Creates objects, in as many passes as their dependencies need. Returns the errors of those that
+/// cannot be created, such as a view of a table that was dropped.
+pub async fn create(
+    session: &mut Session,
+    all: impl IntoIterator<Item = &Definition>,
+) -> Result<Vec<String>> {
+    let mut pending = Vec::from_iter(all);
+    loop {
+        let (count, mut errors) = (pending.len(), Vec::new());
+        for definition in std::mem::take(&mut pending) {
+            let mut failure = None;
+            for statement in &definition.statements {
+                match session.query(statement).await {
+                    Ok(_) => {}
+                    // The other grants of an account still apply.
+                    Err(error @ Error::Server { .. }) if statement.starts_with("GRANT") => {
+                        failure = Some(error)
+                    }
+                    Err(error @ Error::Server { .. }) => {
+                        failure = Some(error);
+                        break;
+                    }
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            session.set_up().await?;
+            if let Some(error) = failure {
+                errors
+                    .push(format!("{} could not be created completely: {error}", definition.name));
+                pending.push(definition);
+            }
+        }
+        if pending.is_empty() || pending.len() == count {
+            return Ok(errors);
+        }
+    }
+}

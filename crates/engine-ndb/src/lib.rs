@@ -1,0 +1,33 @@
+//! The driver for MySQL NDB Cluster.
+//!
+//! The agent's guard runs the SQL node, which is the member's database for the rest of sempre. A
+//! second guard runs the data node, or on the witness the management node.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `driver`, `instance`, `job` | the engine interface |
+//! | `member` | the directories of a member, and the state that its tasks share |
+//! | `programs`, `config`, `sql_node` | the binaries, their arguments and their configuration |
+//! | `management` | the client of the management node, and the nodes' certificates |
+//! | `supervisor` | runs the data node or the management node |
+//! | `probe` | tests whether the SQL node can write, and reads its view of the data nodes |
+//! | `audit`, `definitions` | the objects that NDB does not distribute |
+//! | `growth` | creates the second node group |
+//! | `backup` | backups, restores and drills |
+
+mod audit;
+mod backup;
+mod config;
+mod definitions;
+mod driver;
+mod growth;
+mod instance;
+mod job;
+mod management;
+mod member;
+mod probe;
+mod programs;
+mod sql_node;
+mod supervisor;
+
+pub use driver::NDB;
