@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds the programs of MySQL NDB Cluster from Debian's mysql-source package, for the tests and the
-# demo, and prints their directory. An existing build is reused. The build takes about 11 CPU
+# demo, and prints their directory. An existing build is reused. The build takes about 14 CPU
 # minutes and 3 GB of temporary space. It is not optimized, so do not use it in production.
 #
 #     SEMPRE_NDB_BIN=$(scripts/ndb.sh) SEMPRE_MYSQLD=$(scripts/mysql.sh) sempre demo --engine mysql --topology ndb

@@ -363,6 +363,7 @@ fn describe(place: &Listing, backup: &ListedBackup) -> String {
         ("timeline", backup.timeline.to_string()),
         match &backup.position {
             Some(position) => ("position", position.clone()),
+            None if place.engine.capabilities().ndb => ("log", "not archived".into()),
             None => (
                 "WAL",
                 format!("{} to {}, archived up to {}", backup.start, backup.stop, backup.reach),

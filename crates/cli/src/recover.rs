@@ -31,9 +31,13 @@ pub fn run(global: &GlobalOptions, yes: bool) -> Result<(), Fail> {
             config.name
         ));
     }
-    eprintln!(
-        "next: `sempre run` here (or `systemctl start sempre`); then delete the directory of each other member and join it again"
-    );
+    let others = match seen.record.is_ndb() {
+        true => {
+            "join a witness and the data members at their old addresses, as docs/engines/ndb.md describes"
+        }
+        false => "delete the directory of each other member and join it again",
+    };
+    eprintln!("next: `sempre run` here (or `systemctl start sempre`); then {others}");
     Ok(())
 }
 

@@ -105,6 +105,12 @@ pub fn stop_refusal(view: &LeaderView, member: &MemberId) -> Option<String> {
     why_fatal(view, |it| it == member).filter(|_| is_started(view, id))
 }
 
+/// Whether a data node can take part in a start of all nodes.
+pub fn can_recover(view: &LeaderView, id: DataNodeId) -> bool {
+    node_report(view, id).is_some_and(|it| it.has_data && it.failure.is_none())
+        && view.record.ndb.member_of(id).is_some_and(|it| !view.record.reinits.contains_key(it))
+}
+
 /// The change by which an operator starts a stopped cluster with the data of `to`, and without the
 /// nodes that cannot start.
 pub fn continue_with(view: &LeaderView, to: &MemberId) -> Result<NdbChange, String> {
@@ -112,14 +118,20 @@ pub fn continue_with(view: &LeaderView, to: &MemberId) -> Result<NdbChange, Stri
     if manager(view).is_none() {
         return Err("the management node is not available, so a data node may still be serving; start the witness".into());
     }
+    let has_data = |id| node_report(view, id).is_some_and(|it| it.has_data);
     let is_usable = |id| {
-        node_report(view, id)
-            .is_some_and(|it| it.has_data && (it.failure.is_none() || ndb.id_of(to) == Some(id)))
+        can_recover(view, id)
+            || has_data(id) && (ndb.id_of(to) == Some(id) || !has_data(partner(id)))
     };
     if !ndb.id_of(to).is_some_and(is_usable) {
         return Err(format!("{to} is unreachable or has no data"));
     }
-    let nodes = BTreeSet::from_iter(ndb.grouped().filter(|id| !is_usable(*id)));
+    let nodes = BTreeSet::from_iter(ndb.grouped().filter(|id| {
+        // A copy that was given up must not start beside the one that replaced it.
+        let has_diverged =
+            ndb.id_of(to) == Some(partner(*id)) && view.record.reinits.contains_key(to);
+        has_diverged || !is_usable(*id)
+    }));
     if let Some(id) = nodes.iter().find(|id| nodes.contains(&partner(**id))) {
         return Err(format!(
             "node group {} has no usable copy; restore one of its members, or rebuild the cluster from a backup",

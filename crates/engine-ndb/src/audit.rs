@@ -1,9 +1,10 @@
 //! Shares new accounts, and warns of the objects that only some SQL nodes have.
 
 use crate::{
-    definitions::{list_programs, local_tables, share_accounts},
-    member::NdbMember,
-    sql_node::ndb_tables,
+    config::sql_node_id,
+    definitions::{list_grants, list_programs, local_tables, share_accounts},
+    member::{NdbMember, SALVAGE_DIR},
+    sql_node::{ndb_tables, rows},
 };
 use anyhow::Result;
 use async_trait::async_trait;
@@ -20,9 +21,10 @@ use tokio::time::{Instant, timeout};
 /// The peer call that returns a member's [`Inventory`].
 pub const INVENTORY: &str = "ndb/inventory";
 const COMPARE_INTERVAL: Duration = Duration::from_secs(3);
+const COPY_TIMEOUT: Duration = Duration::from_secs(10);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The digest of each NDB table, view and stored program, by its name.
+/// The digest of each NDB table, account, view and stored program, by its name.
 type Inventory = BTreeMap<String, String>;
 
 pub async fn inventory(session: &mut Session) -> Result<Inventory> {
@@ -36,6 +38,7 @@ pub async fn inventory(session: &mut Session) -> Result<Inventory> {
             (format!("{} {schema}.{name}", kind.to_lowercase()), digest)
         })
         .chain(tables)
+        .chain(list_grants(session).await?)
         .collect())
 }
 
@@ -70,6 +73,7 @@ impl SqlAuditor {
 
     /// A difference counts when it is seen twice, because a statement reaches the nodes in turn.
     async fn compare(&mut self, session: &mut Session) -> Result<()> {
+        let _ = timeout(COPY_TIMEOUT, crate::triggers::copy(&self.member)).await;
         let (member, own) = (&self.member, inventory(session).await?);
         self.local_tables = local_tables(session).await?;
         self.lacking.retain(|other, _| member.record().member(other).is_some());
@@ -102,8 +106,16 @@ impl SqlAuditor {
         for (other, (_, names)) in self.lacking.iter().filter(|(_, (_, names))| !names.is_empty()) {
             found.push(Warning::new(
                 format!("objects of the SQL node of {me} are missing or different on {other}: {}", sample(names)),
-                "NDB does not distribute views, routines, triggers and events, so a session that moves does not find them",
-                "run the same CREATE or DROP statements on each SQL node, as root through its socket",
+                "NDB does not distribute views, routines, triggers and events, so a session that moves sees the difference",
+                "run the same CREATE, DROP or REVOKE statements on each SQL node, as root through its socket",
+            ));
+        }
+        let salvage = self.member.dir.data().join(SALVAGE_DIR);
+        if salvage.exists() {
+            found.push(Warning::new(
+                format!("{me} keeps its files from before a reinitialization"),
+                "they may have commits or tables that no other member has",
+                format!("remove {} when you no longer need them", salvage.display()),
             ));
         }
         for (name, why) in &*self.member.refused_parameters.borrow() {
@@ -133,7 +145,7 @@ impl Auditor for SqlAuditor {
                     "remove the cause; the agent keeps trying to share them",
                 ));
             }
-            audit.rewrite = follow_role(&member, &mut session).await?;
+            follow_role(&member, &mut session, &mut audit).await?;
             if Instant::now() >= self.compare_at {
                 self.compare(&mut session).await?;
             }
@@ -144,8 +156,8 @@ impl Auditor for SqlAuditor {
     }
 }
 
-/// Runs the event scheduler on the primary only. Returns whether `read_only` must be set again.
-async fn follow_role(member: &NdbMember, session: &mut Session) -> Result<bool> {
+/// Runs the event scheduler on the primary only, and checks `read_only`.
+async fn follow_role(member: &NdbMember, session: &mut Session, audit: &mut Audit) -> Result<()> {
     let (state, is_open) = (member.record(), member.dir.applied().admitted);
     let is_enabled = member
         .parameters(&state)
@@ -159,7 +171,24 @@ async fn follow_role(member: &NdbMember, session: &mut Session) -> Result<bool> 
     let found =
         session.query("SELECT @@event_scheduler AS scheduler, @@read_only AS closed").await?;
     if ![desired, "DISABLED"].contains(&found.get("scheduler")) {
-        session.run([format!("SET GLOBAL event_scheduler = {desired}")]).await?;
+        match unmanaged_sql_node(member, session).await?.filter(|_| desired == "ON") {
+None => session.run([format!("SET GLOBAL event_scheduler = {desired}")]).await?,
+Some(other) => audit.findings.warnings.push(Warning::new(
+format!("the event scheduler of {} stays off", member.config.name),
+format!("the SQL node of {other} runs without a reachable agent, so events could run twice"),
+format!("start the agent of {other}, or stop its SQL node"))),
+}
     }
-    Ok((found.get("closed") == "1") == is_open)
+    audit.rewrite = (found.get("closed") == "1") == is_open;
+    Ok(())
+}
+
+/// A member whose SQL node is connected to the data nodes, and whose agent is unreachable.
+async fn unmanaged_sql_node(member: &NdbMember, session: &mut Session) -> Result<Option<MemberId>> {
+    let connected = rows(session, "SELECT node_id FROM ndbinfo.processes").await?;
+    let (state, reachable) = (member.record(), member.reachable_members());
+    let found = state.ndb.nodes().find(|(id, place)| {
+        connected.contains(&[sql_node_id(*id).to_string()]) && !reachable.contains(&place.member)
+    });
+    Ok(found.map(|(_, place)| place.member.clone()))
 }

@@ -4,6 +4,7 @@ use crate::sql_node::{SYSTEM_SCHEMAS, identifier, qualified, rows};
 use anyhow::{Context, Result};
 use sempre_mysql::{Error, Session, quoted};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The peer call that returns a member's [`Definitions`], or null if its SQL node is new.
 pub const DEFINITIONS: &str = "ndb/definitions";
@@ -25,6 +26,8 @@ pub struct Definitions {
     pub accounts: Vec<Definition>,
     /// Routines, views, triggers and events.
     pub programs: Vec<Definition>,
+    /// The triggers and events that only another SQL node has. They may have been dropped on purpose.
+    pub inactive: Vec<Definition>,
     /// The tables of other engines than NDB.
     pub local_tables: Vec<String>,
 }
@@ -68,17 +71,69 @@ pub async fn local_tables(session: &mut Session) -> Result<Vec<String>> {
     Ok(rows::<2>(session, &query).await?.iter().map(|name| name.join(".")).collect())
 }
 
+fn account(user: &str, host: &str) -> String {
+    format!("{}@{}", quoted(user), quoted(host))
+}
+
 async fn accounts(session: &mut Session, condition: &str) -> Result<Vec<String>> {
     let found = rows(session, &format!("{ACCOUNTS} AND {condition} ORDER BY 1, 2")).await?;
-    Ok(found.iter().map(|[user, host]| format!("{}@{}", quoted(user), quoted(host))).collect())
+    Ok(found.iter().map(|[user, host]| account(user, host)).collect())
+}
+
+/// Each account with its privileges. An SQL node that was cut off does not learn of a REVOKE.
+pub async fn list_grants(session: &mut Session) -> Result<Vec<(String, String)>> {
+    let mut all = Vec::new();
+    for name in accounts(session, "TRUE").await? {
+        let mut grants = rows::<1>(session, &format!("SHOW GRANTS FOR {name}")).await?.concat();
+
+        let created = session.query(&format!("SHOW CREATE USER {name}")).await?;
+        grants.extend(created.value().split_once(" DEFAULT ROLE ").map(|(_, roles)| roles.into()));
+        grants.sort();
+        all.push((format!("account {name}"), grants.join(";")));
+    }
+    Ok(all)
 }
 
 /// Has NDB distribute the accounts that only this SQL node has.
 pub async fn share_accounts(session: &mut Session) -> Result<()> {
     let is_local = "NOT EXISTS (SELECT 1 FROM mysql.global_grants g WHERE g.USER = u.User AND g.HOST = u.Host AND PRIV = 'NDB_STORED_USER')";
-    let names = accounts(session, is_local).await?.join(", ");
-    if !names.is_empty() {
-        session.run([format!("GRANT NDB_STORED_USER ON *.* TO {names}")]).await.context(names)?;
+    let new = accounts(session, is_local).await?;
+    if new.is_empty() {
+        return Ok(());
+    }
+    let names = new.join(", ");
+    session.run([format!("GRANT NDB_STORED_USER ON *.* TO {names}")]).await.context(names)?;
+    repeat_role_grants(session, &new).await
+}
+
+/// The other SQL nodes have refused the statements that named these roles before they were shared.
+async fn repeat_role_grants(session: &mut Session, roles: &[String]) -> Result<()> {
+    let mut holders = BTreeSet::new();
+    for [role, role_host, user, host] in
+        rows(session, "SELECT FROM_USER, FROM_HOST, TO_USER, TO_HOST FROM mysql.role_edges").await?
+    {
+        holders.extend(roles.contains(&account(&role, &role_host)).then_some((user, host)));
+    }
+    for (user, host) in holders {
+        let (name, user, host) = (account(&user, &host), quoted(&user), quoted(&host));
+        let granted = format!(
+            "SELECT FROM_USER, FROM_HOST, WITH_ADMIN_OPTION FROM mysql.role_edges WHERE TO_USER = {user} AND TO_HOST = {host}"
+        );
+        for [role, host, is_admin] in rows(session, &granted).await? {
+            let option = if is_admin == "Y" { " WITH ADMIN OPTION" } else { "" };
+            session.run([format!("GRANT {} TO {name}{option}", account(&role, &host))]).await?;
+        }
+        let defaults = format!(
+            "SELECT DEFAULT_ROLE_USER, DEFAULT_ROLE_HOST FROM mysql.default_roles WHERE USER = {user} AND HOST = {host}"
+        );
+        let defaults = Vec::from_iter(
+            rows(session, &defaults).await?.iter().map(|[role, host]| account(role, host)),
+        );
+        if !defaults.is_empty() {
+            session
+                .run([format!("ALTER USER {name} DEFAULT ROLE {}", defaults.join(", "))])
+                .await?;
+        }
     }
     Ok(())
 }
@@ -136,13 +191,18 @@ impl Definitions {
     }
 
     /// Adds what only another SQL node has.
-    pub fn merge(&mut self, other: Self) {
+    pub fn merge(&mut self, mut other: Self) {
+        let inactive = Vec::from_iter(other.programs.extract_if(.., |it| {
+            ["trigger ", "event "].iter().any(|kind| it.name.starts_with(kind))
+                && self.programs.iter().all(|own| own.name != it.name)
+        }));
         for (own, more) in [
             (&mut self.databases, other.databases),
             (&mut self.accounts, other.accounts),
             (&mut self.programs, other.programs),
+            (&mut self.inactive, inactive),
         ] {
-            let known = std::collections::BTreeSet::from_iter(own.iter().map(|it| it.name.clone()));
+            let known = BTreeSet::from_iter(own.iter().map(|it| it.name.clone()));
             own.extend(more.into_iter().filter(|it| !known.contains(&it.name)));
         }
         self.local_tables.extend(other.local_tables);
@@ -186,5 +246,26 @@ pub async fn create(
         if pending.is_empty() || pending.len() == count {
             return Ok(errors);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trigger_that_the_primary_lacks_is_not_restored() {
+        let node = |names: &[&str]| Definitions {
+            programs: names
+                .iter()
+                .map(|it| Definition { name: (*it).into(), statements: Vec::new() })
+                .collect(),
+            ..Definitions::default()
+        };
+        let names = |all: Vec<Definition>| Vec::from_iter(all.into_iter().map(|it| it.name));
+        let mut primary = node(&["trigger a.kept"]);
+        primary.merge(node(&["trigger a.kept", "trigger a.old", "event a.old", "view a.v"]));
+        assert_eq!(names(primary.programs), ["trigger a.kept", "view a.v"]);
+        assert_eq!(names(primary.inactive), ["trigger a.old", "event a.old"]);
     }
 }

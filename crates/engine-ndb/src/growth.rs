@@ -2,7 +2,7 @@
 
 use crate::{
     member::NdbMember,
-    sql_node::{ndb_tables, qualified},
+    sql_node::{ndb_tables, qualified, rows},
 };
 use anyhow::{Context, Result};
 use sempre_decide::{LeaderView, ndb};
@@ -57,9 +57,29 @@ async fn create_group(member: &NdbMember) -> Result<()> {
 
 async fn redistribute(member: &NdbMember, done: &mut BTreeSet<String>) -> Result<()> {
     let mut session = member.session().await?;
+    crate::triggers::copy(member).await?;
+    let with_triggers = rows(
+        &mut session,
+        "SELECT EVENT_OBJECT_SCHEMA, EVENT_OBJECT_TABLE FROM information_schema.TRIGGERS",
+    )
+    .await?;
+    let mut changes = vec![Change::Ndb(NdbChange::Redistributed)];
+    let mut leave = |table: &str, why: &str| {
+        changes.push(Change::Note {
+            rule: "ndb".into(),
+            text: format!("as an exception, {table} stays in node group 0: {why}"),
+        })
+    };
     for [schema, name] in ndb_tables(&mut session).await? {
         let table = qualified(&schema, &name);
         if done.contains(&table) {
+            continue;
+        }
+        if with_triggers.contains(&[schema, name]) {
+            leave(
+                &table,
+                "the primary would lose its triggers; run `ALTER TABLE ... REORGANIZE PARTITION` there",
+            );
             continue;
         }
         // The second statement frees the memory of the rows that have moved.
@@ -71,12 +91,12 @@ async fn redistribute(member: &NdbMember, done: &mut BTreeSet<String>) -> Result
             .await
         {
             Err(Error::Server { code, message }) if NOT_REORGANIZED.contains(&code) => {
-                let text = format!("{table} stays in node group 0: {message}");
-                member.propose(Change::Note { rule: "ndb".into(), text }).await?;
+                leave(&table, &message);
+                continue;
             }
             result => result.with_context(|| table.clone())?,
         }
         done.insert(table);
     }
-    member.propose(Change::Ndb(NdbChange::Redistributed)).await
+    member.propose(Change::Together(changes)).await
 }

@@ -8,7 +8,7 @@ use crate::{
     growth,
     job::NdbJob,
     member::NdbMember,
-    probe, supervisor,
+    probe, supervisor, triggers,
 };
 use anyhow::{Result, bail, ensure};
 use async_trait::async_trait;
@@ -51,6 +51,9 @@ impl NdbMember {
                     serde_json::to_vec(&Definitions::read(&mut self.session().await?).await?)?
                 }
                 DEFINITIONS => b"null".to_vec(),
+                triggers::NAMES => {
+                    serde_json::to_vec(&triggers::names(&mut self.session().await?).await?)?
+                }
                 INVENTORY => {
                     ensure!(is_prepared, "the SQL node is new");
                     serde_json::to_vec(&audit::inventory(&mut self.session().await?).await?)?
@@ -61,7 +64,7 @@ impl NdbMember {
             }
             .into())
         };
-        if [DEFINITIONS, INVENTORY, backup::PART].contains(&method) {
+        if [DEFINITIONS, INVENTORY, triggers::NAMES, backup::PART].contains(&method) {
             Some(answer.await)
         } else {
             None
@@ -246,11 +249,11 @@ impl Instance for NdbMember {
         _: &MemberId,
         body: &[u8],
     ) -> Option<Result<Bytes, RpcError>> {
-        Some(
-            self.answer(method, body)
-                .await?
-                .map_err(|error| RpcError::Failed(format!("{error:#}"))),
-        )
+        let answer = match method {
+            triggers::COPY => triggers::copy(self).await.map(|()| Bytes::new()),
+            _ => self.answer(method, body).await?,
+        };
+        Some(answer.map_err(|error| RpcError::Failed(format!("{error:#}"))))
     }
 
     fn frontend(self: Arc<Self>, options: RouteOptions) -> Arc<dyn Frontend> {

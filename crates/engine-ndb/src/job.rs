@@ -4,10 +4,10 @@ use crate::{
     backup,
     config::sql_node_id,
     definitions::{self, DEFINITIONS, Definitions},
-    member::{NdbMember, RESTORE_DIR},
-    probe, programs, sql_node,
+    member::{NdbMember, RESTORE_DIR, SALVAGE_DIR},
+    probe, programs, sql_node, triggers,
 };
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use sempre_decide::{
     member::{DataDir, Step},
     ndb::member::Step as NdbStep,
@@ -23,7 +23,7 @@ use sempre_model::{Phase, command::Change, ndb::NODE_COUNT};
 use sempre_mysql::{Session, quoted};
 use serde::{Deserialize, Serialize};
 use std::{fs, path::PathBuf, time::Duration};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Counts the clients that run a statement or have an open NDB transaction.
 const BUSY_CLIENTS: &str = "SELECT COUNT(*) FROM information_schema.PROCESSLIST \
@@ -91,6 +91,9 @@ impl NdbJob<'_> {
             &Started { parameters, data_nodes: self.context.record.ndb.data_nodes.len() },
         )?;
         let sempre_mysql::Command { program, mut args } = member.sql.start_command()?;
+        let script = member.sql.layout.config_dir.join("reset-accounts.sql");
+        fs::write(&script, sql_node::RESET_ACCOUNTS)?;
+        args.push(format!("--init-file={}", script.display()));
         args.extend(sql_node::REQUIRED.map(String::from));
         args.extend(programs::connection(&member.manager()?, &member.tls_dir(), sql_node_id(id)));
         args.extend([
@@ -114,7 +117,12 @@ impl NdbJob<'_> {
                 failures =
                     definitions::create(&mut session, &self.copy_definitions().await?.programs)
                         .await?;
-            } else if member.dir.root().join(backup::RESTORE_MARKER).exists() {
+            } else if self.context.record.ndb.loads_backup {
+                ensure!(
+                    staged.exists(),
+                    "the backup to load is not in {}; mount its volume, or create the cluster again",
+                    staged.display()
+                );
                 let target = backup::Target {
                     programs: &member.programs,
                     manager: &member.manager()?,
@@ -152,7 +160,8 @@ impl NdbJob<'_> {
     /// new.
     async fn copy_definitions(&self) -> Result<Definitions> {
         let (state, mut result) = (&self.context.record, Ok(Definitions::default()));
-        for other in state.primary.iter().chain(state.data_members().map(|it| &it.name)) {
+        let primary = state.primary.iter().filter(|it| state.member(it).is_some());
+        for other in primary.chain(state.data_members().map(|it| &it.name)) {
             match self.member.call(other, DEFINITIONS, &()).await {
                 Ok(Some(found)) => return Ok(found),
                 Ok(None) => {}
@@ -185,6 +194,12 @@ impl NdbJob<'_> {
         }
         session.wait_briefly().await?;
         definitions::share_accounts(&mut session).await?;
+        if let Phase::HandingOver { to, .. } = &self.context.record.phase {
+            // If that fails, the status warns of the difference.
+            let _ =
+                timeout(triggers::HAND_OVER_TIMEOUT, self.member.call_raw(to, triggers::COPY, &()))
+                    .await;
+        }
         self.open(false).await
     }
 
@@ -198,8 +213,11 @@ impl NdbJob<'_> {
         for (name, dir) in [("ndb", member.node_dir()), ("sql", member.sql.layout.data_dir.clone())]
         {
             // The files may have commits or tables that no other member has.
-            if fs::rename(&dir, member.dir.salvage().join(format!("{name}-{now}"))).is_err() {
-                run_blocking(|| sempre_fs_util::remove(&dir))?;
+            let name = format!("{name}-{now}");
+            if dir.exists() && fs::rename(&dir, member.dir.salvage().join(&name)).is_err() {
+                let on_volume = member.dir.data().join(SALVAGE_DIR);
+                fs::create_dir_all(&on_volume)?;
+                fs::rename(&dir, on_volume.join(name))?;
             }
         }
         let propose = vec![Change::ReinitDone(member.config.name.clone())];

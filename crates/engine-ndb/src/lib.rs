@@ -11,7 +11,7 @@
 //! | `management` | the client of the management node, and the nodes' certificates |
 //! | `supervisor` | runs the data node or the management node |
 //! | `probe` | tests whether the SQL node can write, and reads its view of the data nodes |
-//! | `audit`, `definitions` | the objects that NDB does not distribute |
+//! | `audit`, `definitions`, `triggers` | the objects that NDB does not distribute |
 //! | `growth` | creates the second node group |
 //! | `backup` | backups, restores and drills |
 
@@ -29,5 +29,6 @@ mod probe;
 mod programs;
 mod sql_node;
 mod supervisor;
+mod triggers;
 
 pub use driver::NDB;

@@ -7,6 +7,7 @@
 //! | `sql/` | the data directory of the SQL node |
 //! | `restore/` | the backup that the first member has yet to load |
 //! | `backup/` | the parts of a backup that is being stored |
+//! | `salvage/` | the files before a reinitialization, if the member directory is on another volume |
 
 use crate::{
     management::{Management, write_certificates},
@@ -40,6 +41,7 @@ use tokio::sync::{Mutex, OnceCell, watch};
 
 pub const RESTORE_DIR: &str = "restore";
 pub const BACKUP_DIR: &str = "backup";
+pub const SALVAGE_DIR: &str = "salvage";
 const CLUSTER_FILE: &str = "cluster";
 /// The timeout of a call to another member.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(60);

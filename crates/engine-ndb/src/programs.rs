@@ -37,7 +37,11 @@ impl Programs {
         let named =
             std::env::var_os("SEMPRE_NDB_BIN").filter(|dir| !dir.is_empty()).map(PathBuf::from);
         let dirs = match named.or(config.mariadb.ndb_bin_dir.clone()) {
-            Some(dir) => vec![dir.clone(), dir.with_file_name("sbin"), dir.with_file_name("bin")],
+            // The packages put the servers and the tools into different directories.
+            Some(dir) if dir.ends_with("bin") || dir.ends_with("sbin") => {
+                vec![dir.clone(), dir.with_file_name("sbin"), dir.with_file_name("bin")]
+            }
+            Some(dir) => vec![dir],
             None => {
                 let usual = ["/usr/sbin", "/usr/bin", "/usr/local/mysql/bin"].map(PathBuf::from);
                 let path = std::env::var_os("PATH").unwrap_or_default();
@@ -86,7 +90,9 @@ impl Programs {
 
     pub fn path(&self, name: &str) -> Result<PathBuf> {
         let found = self.dirs.iter().map(|dir| dir.join(name)).find(|path| path.is_file());
-        found.with_context(|| format!("`{name}` was not found; {INSTALL}"))
+        found.with_context(|| {
+            format!("`{name}` was not found in {}; {INSTALL}", self.dirs[0].display())
+        })
     }
 
     /// The version of a program, such as 80403.

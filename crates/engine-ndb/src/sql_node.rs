@@ -6,8 +6,9 @@ use sempre_model::ndb::PARAMETER_PREFIX;
 use sempre_mysql::Session;
 
 /// The options that sempre sets, beyond those that it manages for every MySQL server.
-pub const MANAGED: [&str; 10] = [
+pub const MANAGED: [&str; 11] = [
     "default_storage_engine",
+    "init_file",
     "ndb_cluster_connection_pool",
     "ndb_cluster_connection_pool_nodeids",
     "ndb_connectstring",
@@ -36,6 +37,16 @@ pub const REQUIRED: [&str; 6] = [
     "--persisted-globals-load=0",
     "--loose-mysqlx=0",
 ];
+
+/// Runs at each start, before NDB applies the shared accounts. NDB only adds privileges to an account
+/// that looks unchanged, so it would miss a REVOKE. It replaces those of one with another limit.
+pub const RESET_ACCOUNTS: &str = "\
+UPDATE mysql.user SET max_questions = 2147483646 WHERE (User, Host) IN \
+    (SELECT USER, HOST FROM mysql.global_grants WHERE PRIV = 'NDB_STORED_USER');
+DELETE FROM mysql.role_edges WHERE (TO_USER, TO_HOST) IN \
+    (SELECT USER, HOST FROM mysql.global_grants WHERE PRIV = 'NDB_STORED_USER');
+FLUSH PRIVILEGES;
+";
 
 /// The schemas that do not belong to users, as an SQL list.
 pub const SYSTEM_SCHEMAS: &str =

@@ -60,7 +60,9 @@ pub struct NdbState {
     pub manager: Option<Place>,
     /// The number of node groups that exist. Further data nodes are being added.
     pub groups: usize,
-    /// The backup that is being restored does not fit into one node group.
+    /// The first member must load a backup before the cluster serves.
+    pub loads_backup: bool,
+    /// That backup does not fit into one node group.
     pub needs_two_groups: bool,
     /// The tables have yet to be spread over a new node group.
     pub redistributes: bool,
@@ -163,8 +165,11 @@ pub struct NdbReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NdbChange {
-    /// The cluster must not form with fewer than four data members.
-    RequireTwoGroups,
+    /// The cluster is created from a backup.
+    LoadBackup {
+        /// It must not form with fewer than four data members.
+        needs_two_groups: bool,
+    },
     /// The two waiting members get data nodes.
     AddNodes,
     /// Those nodes have become a node group.
@@ -201,9 +206,9 @@ impl ClusterState {
     /// Applies a change, and returns the text of its event.
     pub(crate) fn change_ndb(&mut self, at: u64, change: &NdbChange) -> Result<String, Rejected> {
         Ok(match change {
-            NdbChange::RequireTwoGroups => {
-                self.ndb.needs_two_groups = true;
-                "the backup needs the memory of four data members".into()
+            NdbChange::LoadBackup { needs_two_groups } => {
+                (self.ndb.loads_backup, self.ndb.needs_two_groups) = (true, *needs_two_groups);
+                "the backup is loaded when all members have joined".into()
             }
             NdbChange::AddNodes if self.ndb.groups == 1 && self.ndb_waiting().len() == 2 => {
                 self.place_waiting();
@@ -223,6 +228,8 @@ impl ClusterState {
                 self.ndb.excluded = nodes.clone();
                 let names = self.ndb.names(nodes.clone());
                 if *abandons {
+                    // The other nodes have the data that count from now on.
+                    self.reinits.clear();
                     let members =
                         nodes.iter().filter_map(|id| self.members.get(self.ndb.member_of(*id)?));
                     self.reinits

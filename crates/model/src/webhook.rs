@@ -337,6 +337,26 @@ mod tests {
     }
 
     #[test]
+    fn failed_drill_of_a_file_set_is_queued() {
+        use crate::backup::{FileSet, KeptFiles};
+        let (mut before, (paths, excludes)) = (ClusterState::default(), Default::default());
+        put(&mut before.webhooks, "a").unwrap();
+        let set = FileSet {
+            repository: "main".into(),
+            member: crate::MemberId::new("m").unwrap(),
+            paths,
+            excludes,
+        };
+        before.backups.files.insert("uploads".into(), KeptFiles::new(set, 0));
+        let mut after = before.clone();
+        let files = after.backups.files.get_mut("uploads").unwrap();
+        (files.proved, files.drilled_unix_ms) = (Some(Err("damaged".into())), Some(1));
+        after.queue_notifications(&before, 1);
+        after.queue_notifications(&after.clone(), 2);
+        assert_eq!(after.webhooks.queue.len(), 1);
+    }
+
+    #[test]
     fn each_failed_drill_is_queued_once() {
         let mut before = ClusterState::default();
         put(&mut before.webhooks, "a").unwrap();

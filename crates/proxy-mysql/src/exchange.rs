@@ -129,7 +129,22 @@ impl Session<'_> {
             }
         }
         self.delivered = Delivered::All;
+        if last.failed && command.upload.is_over() && self.proxy.shared.table.borrow().ndb {
+            Box::pin(self.read_transaction_status()).await?;
+        }
         self.learn(command, &last).await
+    }
+
+    /// In NDB, an error such as a duplicate key ends the transaction, and later statements commit by
+    /// themselves. An error packet has no status that would show it.
+    async fn read_transaction_status(&mut self) -> Result<(), ExchangeError> {
+        let link = self.link.as_mut().ok_or(ExchangeError::Lost)?;
+
+        let reply =
+            link.server.command(vec![command::PING]).await.map_err(|_| ExchangeError::Lost)?;
+        self.status =
+            self.status & !status::IN_TRANSACTION | reply.done.status & status::IN_TRANSACTION;
+        Ok(())
     }
 
     /// Forwards one piece to the client and records its effects.
@@ -175,14 +190,10 @@ impl Session<'_> {
                 }
                 let of_ndb = crate::ndb::classify(&failure);
                 if of_ndb.is_some() {
-                    // NDB ends the whole transaction.
+                    // NDB rolls the whole transaction back.
                     self.status &= !status::IN_TRANSACTION;
                 }
-                if self.in_doubt && of_ndb == Some(NodeFailure::Unanswered) {
-                    link.server.channel.take(size);
-                    self.wrote = false;
-                    return Err(ExchangeError::Failed(crate::errors::unknown()));
-                }
+
                 let read_only = matches!(failure.code, code::READ_ONLY | code::PREVENTED);
                 let out_of_group =
                     may_leave && (is_out_of_group(&failure) || of_ndb.is_some() && !self.in_doubt);
@@ -197,7 +208,12 @@ impl Session<'_> {
                 if command.kind == command::PREPARE {
                     self.statements.failed();
                 }
-                self.client.put(bytes);
+                if self.in_doubt && of_ndb == Some(NodeFailure::Unanswered) {
+                    self.client.sequence = bytes[HEAD - 1];
+                    self.client.put_packet(&crate::errors::unknown().encode());
+                } else {
+                    self.client.put(bytes);
+                }
             }
             Piece::Done(_) => {
                 let done = Done::decode(&bytes[HEAD..], link.server.capabilities);

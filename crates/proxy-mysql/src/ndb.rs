@@ -21,8 +21,12 @@ pub(crate) fn classify(failure: &Failure) -> Option<NodeFailure> {
         return None;
     }
     match text.split(|c: char| !c.is_ascii_digit()).find_map(|word| word.parse::<u32>().ok())? {
-        270 | 280 | 281 | 286 | 499 | 1204 | 1223 | 20016 => Some(NodeFailure::RolledBack),
-        157 | 4002 | 4007..=4010 | 4012 | 4013 | 4023..=4041 => Some(NodeFailure::Unanswered),
+        250 | 270 | 280 | 281 | 286 | 499 | 631 | 1204 | 1223 | 20016 => {
+            Some(NodeFailure::RolledBack)
+        }
+        157 | 4002 | 4007..=4010 | 4012 | 4013 | 4023..=4041 | 4115 | 4119 => {
+            Some(NodeFailure::Unanswered)
+        }
         _ => None,
     }
 }
@@ -42,6 +46,7 @@ mod tests {
         };
         assert_eq!(of(1297, 4010), Some(NodeFailure::Unanswered));
         assert_eq!(of(1296, 4009), Some(NodeFailure::Unanswered));
+        assert_eq!(of(1297, 4115), Some(NodeFailure::Unanswered));
         assert_eq!(of(1297, 286), Some(NodeFailure::RolledBack));
         assert_eq!(of(1297, 233), None);
         assert_eq!(of(1062, 4010), None);

@@ -131,7 +131,7 @@ fn only_the_registry_names_a_driver_crate() {
 /// A choice by engine belongs in `Driver` or `BackupEngine`. Patroni manages only PostgreSQL.
 #[test]
 fn only_the_registry_and_the_patroni_import_name_an_engine() {
-    let variants = ["Postgresql", "Mariadb", "Mysql", "Mongodb", "{", "*"];
+    let variants = ["Postgresql", "Mariadb", "Mysql", "Mongodb", "Ndb", "{", "*"];
     let (crates, mut naming) = (root().join("crates"), BTreeSet::new());
     for name in ["agent", "api", "cli", "decide"] {
         for (path, text) in sources(&crates.join(name).join("src")) {

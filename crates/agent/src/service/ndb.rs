@@ -21,7 +21,10 @@ pub fn check(view: &LeaderView, action: &Action) -> Result<(), ActionError> {
             };
             (format!("{member} was not reinitialized"), why)
         }
-        Action::Remove { member, force: false } if view.fresh(member) => {
+        Action::Remove { member, force: false }
+            if view.fresh(member)
+                || state.id_of(member).is_some_and(|id| ndb::is_connected(view, id)) =>
+        {
             let lacks = match state.id_of(member) {
                 Some(_) => Some("an odd number of data members, and a node group with one copy"),
                 None => {
@@ -29,7 +32,7 @@ pub fn check(view: &LeaderView, action: &Action) -> Result<(), ActionError> {
                 }
             };
             let why = lacks.map(|it| {
-                format!("the cluster would have {it}; to replace the member, stop it first")
+                format!("the cluster would have {it}; to replace the member, shut its machine down first")
             });
             (format!("{member} was not removed"), why)
         }

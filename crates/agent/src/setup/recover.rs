@@ -53,11 +53,18 @@ pub async fn preview(config: &Config) -> Result<RecoveryPreview> {
             "the lease of {primary} is held, so its database may run without an agent: stop it first"
         ));
     }
+    ensure!(
+        config.kind == MemberKind::Data || !(record.is_replica_set() || record.is_ndb()),
+        "a witness has no data; run `sempre recover` on a member with a database"
+    );
+    if record.is_ndb() {
+        warnings.truncate(1);
+        warnings.extend([
+"the removed NDB nodes keep serving without their agents: shut their machines down first".into(),
+"the data directory of a removed member may have the only copy of a node group: do not delete it".into(),
+]);
+    }
     if record.is_replica_set() {
-        ensure!(
-            config.kind == MemberKind::Data,
-            "a witness has no data; run `sempre recover` on a member with a database"
-        );
         warnings.push(
             "the removed servers can still elect a second primary among themselves, even without agents: stop them first".into(),
         );

@@ -18,8 +18,11 @@ pub(super) fn write(status: &Status, page: &mut Page) {
     };
     gauge(
         "sempre_archive_running",
-        "1 if a member is archiving the log to the repository.",
-        &|n| Some(f64::from(u8::from(all[n].archive.is_some()))),
+        "1 if a member is archiving the log to the repository. Absent for NDB Cluster.",
+        &|n| {
+            (!status.engine.capabilities().ndb)
+                .then(|| f64::from(u8::from(all[n].archive.is_some())))
+        },
     );
     gauge(
         "sempre_archive_lag_bytes",

@@ -99,6 +99,9 @@ fn table(listing: &Listing, width: u16) -> String {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
+    if let Some(position) = table.column_mut(6).filter(|_| listing.engine.capabilities().ndb) {
+        position.set_constraint(comfy_table::ColumnConstraint::Hidden);
+    }
     table.trim_fmt()
 }
 

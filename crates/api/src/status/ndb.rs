@@ -81,9 +81,7 @@ fn replacement(view: &LeaderView, Place { member, host, .. }: &Place) -> Option<
 
 fn outage(view: &LeaderView) -> Warning {
     let state = &view.record.ndb;
-    let is_blocked = |id: &usize| {
-        ndb::node_report(view, *id).is_none_or(|it| !it.has_data || it.failure.is_some())
-    };
+    let is_blocked = |id: &usize| !ndb::can_recover(view, *id);
     let awaited = Vec::from_iter(
         state.grouped().filter(|id| !state.excluded.contains(id)).filter(is_blocked),
     );

@@ -12,6 +12,7 @@ mod health;
 mod images;
 mod metrics;
 mod metrics_reference;
+mod ndb;
 mod render;
 mod repositories;
 mod rest;

@@ -22,15 +22,16 @@ Every member serves these metrics at `/metrics` on its REST port, in the Prometh
 Each sample also has the labels `scope` (the cluster name) and `name` (the member that serves it).
 A standalone router serves only the routing and pool metrics, without those two labels.
 
-Metrics of groups, sites, repositories, file sets, images, pools and a tie-breaker appear only when those exist.
+Metrics of groups, NDB nodes, sites, repositories, file sets, images, pools and a tie-breaker appear only when those exist.
 For MariaDB and MySQL, a log position or lag in bytes is a transaction count multiplied by 4096.
 See also [Monitoring](../guides/monitoring.md).
 ";
 
 /// Title and name prefixes. A metric belongs to the last section that has a matching prefix.
-const SECTIONS: [(&str, &[&str]); 7] = [
+const SECTIONS: [(&str, &[&str]); 8] = [
     ("Cluster and members", &["sempre_"]),
     ("Replication groups", &["sempre_group_"]),
+    ("NDB Cluster", &["sempre_ndb_"]),
     ("Sites", &["sempre_site_"]),
     (
         "Backups",
@@ -81,7 +82,9 @@ fn page_with_every_metric() -> String {
             values: vec![(name, 0.0)],
         }
     });
-    metrics::render(&snapshot, &pools)
+    let ndb = metrics::render(&crate::ndb::serving(&[1, 2], 10), &[]);
+    let ndb = ndb.split_inclusive('\n').filter(|line| line.contains("sempre_ndb_"));
+    metrics::render(&snapshot, &pools) + &String::from_iter(ndb)
 }
 
 #[test]

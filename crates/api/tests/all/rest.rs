@@ -582,7 +582,7 @@ async fn openapi_document_matches_the_routes() {
     let schemas = &document["components"]["schemas"];
     // Only a paired cluster has the field `site`.
     let mut present = fields(&status);
-    assert!(present.insert("site".into()) && present.insert("tie_breaker".into()));
+    assert!(["site", "tie_breaker", "ndb"].into_iter().all(|it| present.insert(it.into())));
     // An empty list is omitted.
     for list in ["unreplicated", "operations", "copies", "protected"] {
         assert!(present.insert(list.into()));

@@ -61,7 +61,7 @@ pub fn directories(config: &Config, user: &User, is_root: bool, report: &mut Rep
 
 /// Checks that the database is installed in a version that the cluster can use.
 pub fn database(config: &Config, engine: Engine, major: Option<u32>, report: &mut Report) {
-    if !has_server(config, engine) {
+    if !has_server(config, engine) && !engine.capabilities().ndb {
         return report.ok("database", "a witness needs no database");
     }
     let error = match engines::driver(engine).installation(config, major) {

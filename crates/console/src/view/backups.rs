@@ -215,6 +215,8 @@ pub(super) fn windows(view: &View, status: &RepositoryStatus, listing: &Listing)
             }
             (axis(from))
             p.legend { span.dot.good { "restorable" } span.dot.planned { "base backup" } }
+        } @else if listing.engine.capabilities().ndb && !listing.backups.is_empty() {
+            p { "Each backup restores the data as they were at its end." }
         } @else {
             (problem(Tone::Bad, "Nothing can be restored",
                 "the repository has no base backup with the log that it needs", "make a backup"))

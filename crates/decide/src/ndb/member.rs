@@ -93,6 +93,10 @@ fn start(local: &Local) -> Option<member::Step> {
     // The other SQL nodes find the restored tables when they start.
     let has_turn = match state.phase {
         Phase::Forming => id == 1,
+        // An empty directory may be a volume that is not mounted.
+        _ if local.data == DataDir::Missing => {
+            report(view, view.me)?.has_data && is_started(view, id)
+        }
         _ => state.ndb.grouped().contains(&id) || is_started(view, id),
     };
     let is_usable =

@@ -87,6 +87,7 @@ fn start(view: &LeaderView, id: DataNodeId, own: &NdbReport, process: &Process) 
     // A view that still has the last process would count for the next one.
     if !manager_is_current(view)
         || ndb.excluded.contains(&id)
+        || state.reinits.contains_key(view.me)
         || views(view).any(|it| it.started.contains(&id))
     {
         return None;
@@ -108,8 +109,10 @@ fn start(view: &LeaderView, id: DataNodeId, own: &NdbReport, process: &Process) 
             .then_some(Step::Start { initial: true, without: BTreeSet::new() });
     }
     if state.phase == Phase::Forming || is_started(view, partner(id)) {
-        let start = Step::Start { initial: !process.has_complete_files, without: BTreeSet::new() };
-        return (!state.reinits.contains_key(view.me)).then_some(start);
+        return Some(Step::Start {
+            initial: !process.has_complete_files,
+            without: BTreeSet::new(),
+        });
     }
     // With an empty node, NDB would begin an empty cluster, or take an outdated copy for current.
     own.has_data.then(|| Step::Start { initial: false, without: ndb.excluded.clone() })

@@ -13,6 +13,7 @@ mod identity_table;
 mod in_place_table;
 mod leader_table;
 mod member_table;
+mod ndb_table;
 mod only_copy_table;
 mod operations_table;
 mod replica_set_restore_table;

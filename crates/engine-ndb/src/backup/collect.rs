@@ -168,15 +168,16 @@ async fn participants(member: &NdbMember, session: &mut Session) -> Result<BTree
 async fn collect(member: &NdbMember, id: u32, staging: &Path) -> Result<()> {
     let (state, mut session) = (member.record(), member.session().await?);
     ensure!(member.prepared_file().exists(), "the SQL node is not ready; repeat the backup later");
-    ensure!(
-        !state.ndb.adds_group(),
-        "a node group is being added; repeat the backup when `sempre status` no longer shows that"
-    );
+
     run_blocking(|| sempre_fs_util::remove(staging))?;
     create_private_dir(staging)?;
     session.wait_briefly().await?;
     let (nodes, before) =
         (participants(member, &mut session).await?, count_rows(&mut session).await?);
+    ensure!(
+        nodes.iter().all(|node| state.ndb.grouped().contains(node)),
+        "a node group is being added; repeat the backup when `sempre status` no longer shows that"
+    );
     let mut management = member.management().await?;
     tokio::select! {
         result = management.back_up(id) => result?,
@@ -232,11 +233,16 @@ async fn manager_is_lost(member: &NdbMember) -> anyhow::Error {
 async fn add_definitions(member: &NdbMember, manifest: &mut Manifest) -> Result<()> {
     let mut unread =
         BTreeSet::from_iter(member.record().ndb.nodes().map(|(_, it)| it.member.to_string()));
+    let mut all: Option<Definitions> = None;
     for other in member.reachable_members() {
         match member.call::<Option<Definitions>>(&other, DEFINITIONS, &()).await {
             Ok(found) => {
                 unread.remove(other.as_str());
-                manifest.definitions.merge(found.unwrap_or_default());
+                match (&mut all, found) {
+                    (Some(all), Some(found)) => all.merge(found),
+                    (None, found) => all = found,
+                    (Some(_), None) => {}
+                }
             }
             Err(error)
                 if other == member.config.name
@@ -247,7 +253,11 @@ async fn add_definitions(member: &NdbMember, manifest: &mut Manifest) -> Result<
             Err(_) => {}
         }
     }
-    ensure!(!unread.contains(member.config.name.as_str()), "could not read the accounts and views");
+    manifest.definitions = all.context("could not read the accounts and views")?;
+    if !manifest.definitions.inactive.is_empty() {
+        let names = sample(manifest.definitions.inactive.iter().map(|it| &it.name));
+        manifest.notes.push(format!("the primary lacked these objects, so a restore does not create them: {names}; {MANIFEST} has their statements"));
+    }
     if !unread.is_empty() {
         manifest.notes.push(format!(
             "the backup lacks any view or stored program that only {} had",

@@ -40,10 +40,6 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// This file in the member directory says that the first member must load a backup. Without it, a
-/// missing volume would give an empty cluster.
-pub const RESTORE_MARKER: &str = "loads-backup";
-
 /// A worker's description of its member.
 #[derive(Serialize, Deserialize)]
 pub struct Spec {
@@ -91,7 +87,7 @@ pub fn prepare_first_member(
         show_bytes(needed / manifest.node_groups as u64),
         show_bytes(size)
     );
-    sempre_fs_util::write_durably(&dir.root().join(RESTORE_MARKER), b"", 0o600)?;
+
     let mut changes = vec![Change::Identify {
         system_identifier: cluster.system_identifier,
         major_version: major * 100 + minor,
@@ -104,7 +100,7 @@ pub fn prepare_first_member(
             parameters: [(sempre_mysql::SCHEDULER.into(), Some("OFF".into()))].into(),
         });
     }
-    changes.extend(needs_two_groups.then_some(Change::Ndb(NdbChange::RequireTwoGroups)));
+    changes.push(Change::Ndb(NdbChange::LoadBackup { needs_two_groups }));
     Ok(changes)
 }
 

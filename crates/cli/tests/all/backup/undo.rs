@@ -167,7 +167,6 @@ fn whole_backup_is_fetched_without_fuse() {
     assert_eq!(std::fs::read_dir(&shop.scratch).unwrap().count(), 0);
 }
 
-/// Prints the figures of docs/guides/undo.md.
 #[test]
 #[ignore = "needs root: mounts the backup"]
 fn restore_of_a_table_does_not_depend_on_the_size_of_the_database() {

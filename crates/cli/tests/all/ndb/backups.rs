@@ -10,13 +10,15 @@ const TABLES: &str = "USE t;
     INSERT INTO parent (name, body, doc) WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 500)
         SELECT SHA2(i, 256), REPEAT(RANDOM_BYTES(50), i), JSON_ARRAY(i) FROM n;
     INSERT INTO child SELECT id FROM parent;
-    CREATE ROLE reader; GRANT SELECT ON t.parent TO reader; GRANT reader TO app@'%'";
+    CREATE ROLE reader; GRANT SELECT ON t.parent TO reader; GRANT reader TO app@'%';
+    SET DEFAULT ROLE reader TO app@'%'";
 const PROGRAMS: &str = "USE t;
     CREATE FUNCTION digest (body LONGBLOB) RETURNS BIGINT DETERMINISTIC RETURN CRC32(body);
     CREATE VIEW b AS SELECT id, name, digest(body) AS body, doc FROM parent JOIN child USING (id);
     CREATE VIEW a AS SELECT * FROM b;
-    CREATE TRIGGER named BEFORE INSERT ON parent FOR EACH ROW SET NEW.name = 'new'";
-const CONTENT: &str = "SELECT * FROM t.a ORDER BY id; SHOW GRANTS FOR app@'%' USING reader";
+    CREATE TRIGGER IF NOT EXISTS named BEFORE INSERT ON parent FOR EACH ROW SET NEW.name = 'new'";
+const CONTENT: &str = "SELECT * FROM t.a ORDER BY id; SHOW GRANTS FOR app@'%' USING reader;
+    SELECT * FROM mysql.default_roles";
 
 #[test]
 #[ignore = "needs MySQL and NDB Cluster"]
@@ -38,7 +40,10 @@ fn deleted_cluster_returns_from_a_backup_that_was_taken_under_writes() {
     assert_eq!(written.errors, [""; 0]);
     written.rows.truncate(before);
     cluster.ok(&["drill", "restore"]);
+    let page = crate::common::http_get(&cluster.member("a").rest(), "/ui/backups").unwrap();
+    assert!(page.contains("Each backup restores the data"), "{page}");
     let content = administer(&cluster, "a", CONTENT);
+    assert_eq!(administer(&cluster, "b", CONTENT), content);
     fails(
         &cluster,
         "a",
@@ -50,7 +55,7 @@ fn deleted_cluster_returns_from_a_backup_that_was_taken_under_writes() {
 
     // The data node of b writes its part, and no agent is there to send it.
     cluster.kill_agent("b");
-    rig::until_warned(&cluster, "unreachable");
+    rig::until_warned(&cluster, "b is silent");
     fails(&cluster, "a", &["backup", "run"], "the part of b is missing");
     assert!(cluster.ok(&["backup", "list"]).contains(" 1 backup"));
     drop(cluster);

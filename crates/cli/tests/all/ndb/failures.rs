@@ -108,6 +108,10 @@ fn outdated_copy_starts_only_when_an_operator_accepts_the_loss() {
     administer(&cluster, "b", "INSERT INTO t.w VALUES (4)");
     cluster.run("a");
     until_event(&cluster, "all data nodes may start");
+    until_warned(&cluster, "a keeps salvaged transactions");
+    for entry in fs::read_dir(cluster.member("a").dir.join("salvage")).unwrap() {
+        fs::remove_dir_all(entry.unwrap().path()).unwrap();
+    }
     cluster.until_healthy();
     cluster.kill_members(&["b"]);
     cluster.primary_is("a");
@@ -145,4 +149,75 @@ fn lost_member_is_replaced_and_empty_volumes_start_no_empty_cluster() {
     }
     cluster.until_healthy();
     has_rows(&cluster, "b", &written);
+}
+
+#[test]
+#[ignore = "needs MySQL and NDB Cluster"]
+fn sql_nodes_do_not_differ_silently() {
+    let mut cluster = rig::start();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut session = runtime.block_on(connect(&routed(&cluster, "b"), &trust(&cluster))).unwrap();
+    administer(
+        &cluster,
+        "a",
+        "CREATE ROLE old, kept; GRANT old, kept TO app@'%'; SET DEFAULT ROLE kept TO app@'%'; GRANT SELECT, INSERT ON t.w TO app@'%'",
+    );
+    cluster.until("the roles are shared", |it| {
+        administer(it, "b", "SELECT * FROM mysql.default_roles").contains("kept").then_some(())
+    });
+    // The duplicate key ends the transaction, so none is lost with the SQL node.
+    let insert = "INSERT INTO t.w VALUES (1)";
+    assert!(runtime.block_on(session.run(["BEGIN", insert, insert])).is_err());
+
+    cluster.kill_agent("a");
+    cluster.primary_is("b");
+    until_warned(&cluster, "events could run twice");
+
+    assert_eq!(administer(&cluster, "b", "SELECT @@event_scheduler"), "OFF\n");
+    cluster.kill_members(&["a"]);
+    until_event(&cluster, "the data nodes continue without a");
+    runtime.block_on(session.run([insert])).unwrap();
+    cluster.until("events run", |it| {
+        (administer(it, "b", "SELECT @@event_scheduler") == "ON\n").then_some(())
+    });
+
+    administer(
+        &cluster,
+        "b",
+        "REVOKE DELETE ON t.* FROM app@'%'; REVOKE SELECT ON t.w FROM app@'%'; REVOKE old FROM app@'%'",
+    );
+    cluster.run("a");
+    cluster.until_healthy();
+    let account = "SHOW GRANTS FOR app@'%'; SELECT * FROM mysql.default_roles; SELECT MAX(max_questions) FROM mysql.user";
+    assert_eq!(administer(&cluster, "a", account), administer(&cluster, "b", account));
+
+    administer(&cluster, "b", rig::TRIGGER);
+    cluster.until("the trigger is copied", |it| {
+        administer(it, "a", "SHOW TRIGGERS FROM t").contains("doubles").then_some(())
+    });
+    administer(&cluster, "b", "ALTER TABLE t.doubled ADD COLUMN more INT");
+    cluster.switchover(&[]);
+    rig::has_trigger(&cluster, "a");
+}
+
+#[test]
+#[ignore = "needs MySQL and NDB Cluster"]
+fn recovery_of_the_quorum_keeps_the_data_directories() {
+    let mut cluster = rig::start();
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (1), (2); DO SLEEP(2)");
+    cluster.kill_members(&["a", "b", "w"]);
+    fails(&cluster, "w", &["recover", "--yes"], "a witness has no data");
+    let (code, _, advice) = cluster.at("a", &["recover", "--yes"]);
+    assert!(code == 0 && advice.contains("do not delete it"), "{advice}");
+    cluster.run("a");
+    fs::remove_dir_all(&cluster.member("w").dir).unwrap();
+    for entry in fs::read_dir(&cluster.member("b").dir).unwrap().map(|it| it.unwrap().path()) {
+        if entry != cluster.data_dir("b") {
+            sempre_fs_util::remove_entry(&entry).unwrap();
+        }
+    }
+    cluster.join("w");
+    cluster.join("b");
+    cluster.until_healthy();
+    assert_eq!(administer(&cluster, "b", "SELECT SUM(id) FROM t.w"), "3\n");
 }

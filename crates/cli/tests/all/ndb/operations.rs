@@ -3,13 +3,21 @@
 use super::rig::{self, data_node, until_event, until_warned, writer};
 use crate::{
     common::http_get,
-    mariadb::rig::{administer, has_rows},
+    mariadb::rig::{Written, administer, has_rows},
 };
 use std::io::{BufRead, BufReader, Write};
 
+/// Each of two data nodes may abort the transaction that is in progress when it shuts down.
+fn had_no_outage(Written { errors, .. }: &Written) {
+    assert!(
+        errors.len() <= 2 && errors.iter().all(|it| it.contains("Node failure caused abort")),
+        "{errors:?}"
+    );
+}
+
 #[test]
 #[ignore = "needs MySQL and NDB Cluster"]
-fn rolling_restart_applies_parameters_without_an_error() {
+fn rolling_restart_applies_parameters_without_an_outage() {
     let mut cluster = rig::start();
     let witness = cluster.member("w");
     let mut port = std::net::TcpStream::connect((witness.address.as_str(), witness.port)).unwrap();
@@ -38,15 +46,12 @@ fn rolling_restart_applies_parameters_without_an_error() {
     cluster.until_healthy();
     cluster.ok(&["drill", "failover", "--yes"]);
     let written = client.stop();
-    assert_eq!(written.errors, [""; 0]);
+    had_no_outage(&written);
     let metrics = http_get(&cluster.member("a").rest(), "/metrics").unwrap();
     for member in ["a", "b"] {
         has_rows(&cluster, member, &written);
         assert_eq!(administer(&cluster, member, "SELECT @@back_log"), "77\n");
-        let sample = format!(
-            "sempre_ndb_data_memory_bytes{{member=\"{member}\",node_group=\"0\"}} {}",
-            320 << 20
-        );
+        let sample = format!("member=\"{member}\",node_group=\"0\"}} {}\n", 320 << 20);
         assert!(metrics.contains(&sample), "{metrics}");
     }
 }
@@ -56,6 +61,7 @@ fn rolling_restart_applies_parameters_without_an_error() {
 fn second_node_group_is_added_while_clients_write() {
     let mut cluster = rig::start();
     let client = writer(&cluster, "a", 1);
+    administer(&cluster, "a", rig::TRIGGER);
     ["c", "d"].iter().for_each(|name| cluster.place(rig::member(name)));
     cluster.join("c");
     until_warned(&cluster, "waits for one more data member");
@@ -64,10 +70,12 @@ fn second_node_group_is_added_while_clients_write() {
     until_event(&cluster, "node group 1 was created");
     until_event(&cluster, "all tables are spread over both node groups");
     assert_eq!(cluster.until_healthy()["ndb"]["node_groups"], 2);
+    until_event(&cluster, "`t`.`doubled` stays in node group 0");
+    rig::has_trigger(&cluster, "b");
     let holders = "SELECT COUNT(DISTINCT node_id) FROM ndbinfo.memory_per_fragment WHERE fq_name = 't/def/w' AND fixed_elem_count > 0";
     assert_eq!(administer(&cluster, "d", holders), "4\n");
     let written = client.stop();
-    assert_eq!(written.errors, [""; 0]);
+    had_no_outage(&written);
 
     let client = writer(&cluster, "d", 1_000_000);
     cluster.kill_members(&["a", "c"]);

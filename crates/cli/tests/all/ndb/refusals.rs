@@ -16,6 +16,11 @@ fn unsafe_layouts_and_parameters_are_refused() {
     ] {
         fails(&cluster, "a", &[&INIT[..], &["--set", setting]].concat(), text);
     }
+    let mut init = cluster.member("a").command();
+    let mistyped = sempre_lab::ndb::bin().unwrap().with_file_name("typo");
+    let (code, _, error) =
+        crate::common::told(init.args(INIT).env("SEMPRE_NDB_BIN", mistyped).output().unwrap());
+    assert!(code != 0 && error.contains("typo"), "{error}");
     cluster.ok_at("a", &INIT);
     cluster.run("a");
     let refuses = |cluster: &Cluster, name, count, text| {

@@ -11,8 +11,10 @@ pub const INIT: [&str; 5] = ["init", "--engine", "mysql", "--topology", "ndb"];
 /// A member with the programs of NDB. A name that begins with `w` is that of a witness.
 pub fn member(name: &str) -> Spec {
     let programs = sempre_lab::ndb::bin().unwrap();
-    let more = format!("{}\nndb_bin_dir = \"{}\"", mysql().config, programs.display());
-    Spec { more, witness: name.starts_with('w'), ..data(name) }
+    let witness = name.starts_with('w');
+    let table = if witness { "[mysql]".into() } else { mysql().config };
+    let more = format!("{table}\nndb_bin_dir = \"{}\"", programs.display());
+    Spec { more, witness, ..data(name) }
 }
 
 pub fn configure() -> Cluster {
@@ -64,7 +66,7 @@ pub fn data_node(cluster: &Cluster, member: &str) -> Pid {
 
 /// Waits for a warning with this text.
 pub fn until_warned(cluster: &Cluster, text: &str) {
-    cluster.until(text, |it| it.status()?["warnings"].to_string().contains(text).then_some(()));
+    cluster.until(text, |it| it.status()?["oddities"].to_string().contains(text).then_some(()));
 }
 
 /// Waits for an event with this text.
@@ -77,4 +79,20 @@ pub fn until_event(cluster: &Cluster, text: &str) {
 pub fn fails(cluster: &Cluster, member: &str, arguments: &[&str], text: &str) {
     let (code, _, error) = cluster.at(member, arguments);
     assert!(code != 0 && error.contains(text), "{arguments:?}: exit {code}, {error}");
+}
+
+/// Creates a table with a trigger.
+pub const TRIGGER: &str = "CREATE TABLE t.doubled (id INT PRIMARY KEY);
+    CREATE TRIGGER t.doubles BEFORE INSERT ON t.doubled FOR EACH ROW SET NEW.id = 2 * NEW.id";
+
+/// Asserts that this trigger fires on a member.
+pub fn has_trigger(cluster: &Cluster, member: &str) {
+    assert_eq!(
+        administer(
+            cluster,
+            member,
+            "BEGIN; INSERT INTO t.doubled (id) VALUES (4); SELECT id FROM t.doubled; ROLLBACK"
+        ),
+        "8\n"
+    );
 }

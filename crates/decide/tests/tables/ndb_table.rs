@@ -1,0 +1,186 @@
+//! Tests of the rule tables of the NDB topology, and of the placement of its nodes.
+
+use crate::common::{Cluster3, member, name};
+use sempre_decide::{
+    leader::decide,
+    ndb::{
+        self,
+        node::{self, Process, Step},
+    },
+};
+use sempre_model::{
+    Command, Engine, FeatureLevel, Member, MemberKind, SyncSet, Topology,
+    command::Change,
+    ndb::{NdbReport, NodesView},
+};
+use std::collections::BTreeSet;
+
+const NAMES: [&str; 3] = ["m0", "m1", "m2"];
+
+fn apply(all: &mut Cluster3, change: Change) -> Result<(), String> {
+    let mut next = all.record.clone();
+    next.apply(&Command { at_unix_ms: 1_000_000, change }).map_err(|it| it.to_string())?;
+    all.record = next;
+    Ok(())
+}
+
+fn join(all: &mut Cluster3, member: Member) -> Result<(), String> {
+    apply(all, Change::PutMember { member: Box::new(member), token_hash: None })
+}
+
+fn witness(m: &str, node: u64) -> Member {
+    Member { kind: MemberKind::Witness, ..member(m, node) }
+}
+
+fn without_witness() -> Cluster3 {
+    let mut all = Cluster3::serving("m2");
+    let cluster = all.record.cluster.as_mut().unwrap();
+    (cluster.engine, cluster.topology) = (Engine::Ndb, Topology::Ndb);
+    all.record.feature_level = FeatureLevel::NDB;
+    (all.record.sync, all.record.sync_wanted) = (SyncSet::default(), SyncSet::default());
+    all.record.members.remove(&name("m2"));
+    all
+}
+
+/// `m0` and `m1` have the data nodes 1 and 2, and `m2` is the witness.
+fn serving() -> Cluster3 {
+    let mut all = without_witness();
+    join(&mut all, witness("m2", 3)).unwrap();
+    all.observation("m2").database = None;
+    run_only(&mut all, &[1, 2]);
+    all
+}
+
+fn run_only(all: &mut Cluster3, ids: &[usize]) {
+    let (started, settings) = (BTreeSet::from_iter(ids.iter().copied()), all.record.ndb_settings());
+    let view =
+        NodesView { connected: started.clone(), started, has_arbitrator: true, memory: Vec::new() };
+    for (id, m) in (1..).zip(NAMES) {
+        all.observation(m).ndb = Some(Box::new(NdbReport {
+            pid: (id == 3 || ids.contains(&id)).then_some(7),
+            settings: settings.clone(),
+            has_data: true,
+            view: Some(view.clone()),
+            is_prepared: true,
+            can_write: !ids.is_empty(),
+            ..NdbReport::default()
+        }));
+    }
+}
+
+fn report<'a>(all: &'a mut Cluster3, m: &str) -> &'a mut NdbReport {
+    all.observation(m).ndb.as_mut().unwrap()
+}
+
+/// Applies the Raft leader's proposals, and returns their rules.
+fn lead(all: &mut Cluster3) -> Vec<&'static str> {
+    let step = || {
+        let proposal = decide(&all.view()).proposal?;
+        apply(all, proposal.change).unwrap();
+        Some(proposal.rule)
+    };
+    std::iter::from_fn(step).take(9).collect()
+}
+
+fn node_step(all: &mut Cluster3, m: &str) -> Option<Step> {
+    let (own, me) = (report(all, m).clone(), name(m));
+    let process = Process { has_complete_files: own.has_data, ..Process::default() };
+    node::next(&sempre_decide::LeaderView { me: &me, ..all.view() }, &own, &process)
+}
+
+fn start(initial: bool, without: &[usize]) -> Step {
+    Step::Start { initial, without: without.iter().copied().collect() }
+}
+
+#[test]
+fn unsafe_layouts_are_refused() {
+    let mut all = without_witness();
+    let beside = Member {
+        paths: member("m0", 1).paths,
+        ports: sempre_model::member::Ports {
+            database: 1,
+            read_write: 2,
+            read_only: 3,
+            rest: 4,
+            peer: 5,
+        },
+        ..witness("w", 9)
+    };
+    assert!(join(&mut all, beside).unwrap_err().contains("arbitrator together with a data node"));
+    let in_zone =
+        |m, node, zone: &str| Member { zone: Some(zone.parse().unwrap()), ..member(m, node) };
+    join(&mut all, in_zone("m3", 4, "x")).unwrap();
+    assert!(join(&mut all, witness("w", 9)).unwrap_err().contains("odd number"));
+    assert!(join(&mut all, in_zone("m4", 5, "x")).unwrap_err().contains("both copies"));
+    join(&mut all, in_zone("m4", 5, "y")).unwrap();
+    assert_eq!(all.record.ndb.groups, 0);
+    join(&mut all, witness("w", 9)).unwrap();
+    assert_eq!((all.record.ndb.groups, all.record.ndb.names(3..=4)), (2, "m3, m4".into()));
+    assert!(join(&mut all, member("m5", 10)).unwrap_err().contains("two or four"));
+}
+
+#[test]
+fn clients_move_only_when_the_sql_node_cannot_write() {
+    let mut all = serving();
+    run_only(&mut all, &[2]);
+    report(&mut all, "m0").can_write = false;
+    assert_eq!(lead(&mut all), [""; 0]);
+    report(&mut all, "m0").write_error = Some("error 4009".into());
+    assert_eq!(lead(&mut all), ["replace-lost-primary", "choose-member"]);
+    assert_eq!(all.record.primary, Some(name("m1")));
+}
+
+#[test]
+fn node_is_not_stopped_without_its_partner_or_the_arbitrator() {
+    let mut all = serving();
+    let refusal = |all: &Cluster3| ndb::stop_refusal(&all.view(), &name("m0"));
+    assert_eq!(refusal(&all), None);
+    for m in NAMES {
+        report(&mut all, m).view.as_mut().unwrap().has_arbitrator = false;
+    }
+    assert!(refusal(&all).unwrap().contains("without the arbitrator"));
+    run_only(&mut all, &[1]);
+    assert!(refusal(&all).unwrap().contains("no copy"));
+}
+
+#[test]
+fn empty_node_starts_only_while_its_partner_serves() {
+    let mut all = serving();
+    for (running, step) in [(&[1][..], Some(start(true, &[]))), (&[], None)] {
+        run_only(&mut all, running);
+        report(&mut all, "m1").has_data = false;
+        assert_eq!(node_step(&mut all, "m1"), step);
+    }
+}
+
+#[test]
+fn only_the_node_that_served_last_starts_alone() {
+    let mut all = serving();
+    run_only(&mut all, &[1]);
+    all.silent_for("m1", 6_000);
+    assert_eq!(lead(&mut all), ["exclude-nodes"]);
+    run_only(&mut all, &[]);
+    all.silent_for("m1", 10);
+    assert_eq!(lead(&mut all), ["note-outage"]);
+    assert_eq!(node_step(&mut all, "m0"), Some(start(false, &[2])));
+    assert_eq!(node_step(&mut all, "m1"), None);
+    run_only(&mut all, &[1]);
+    assert_eq!(lead(&mut all), ["note-outage", "exclude-nodes"]);
+    assert_eq!(node_step(&mut all, "m1"), Some(start(false, &[])));
+}
+
+#[test]
+fn operator_can_return_to_a_copy_that_was_given_up() {
+    let mut all = serving();
+    run_only(&mut all, &[]);
+    assert!(ndb::continue_with(&all.view(), &name("m1")).is_err());
+    all.silent_for("m0", 6_000);
+    for (to, other, other_id) in [("m1", "m0", 1), ("m0", "m1", 2)] {
+        let change = ndb::continue_with(&all.view(), &name(to)).unwrap();
+        apply(&mut all, Change::Ndb(change)).unwrap();
+        all.silent_for("m0", 10);
+        assert_eq!(Vec::from_iter(all.record.reinits.keys()), [&name(other)]);
+        assert_eq!(node_step(&mut all, to), Some(start(false, &[other_id])));
+        assert_eq!(node_step(&mut all, other), None);
+    }
+}
