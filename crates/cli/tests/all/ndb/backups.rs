@@ -56,7 +56,7 @@ fn deleted_cluster_returns_from_a_backup_that_was_taken_under_writes() {
     // The data node of b writes its part, and no agent is there to send it.
     cluster.kill_agent("b");
     rig::until_warned(&cluster, "b is silent");
-    fails(&cluster, "a", &["backup", "run"], "the part of b is missing");
+    fails(&cluster, "a", &["backup", "run", "--member", "a"], "the part of b is missing");
     assert!(cluster.ok(&["backup", "list"]).contains(" 1 backup"));
     drop(cluster);
 
