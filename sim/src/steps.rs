@@ -159,6 +159,7 @@ impl World {
             Step::Rest => self.started(m),
             Step::Group(step) => self.group_stage(m, step, stage, began),
             Step::ReplicaSet(_) => unreachable!("replica sets have a simulation of their own"),
+            Step::Ndb(_) => unreachable!("NDB Cluster is not simulated"),
             Step::EndRest => self.shut_down(m, stage, db_life, began, None),
             // A running server must report its position.
             Step::Rejoin { .. } if stage < 2 && self.members[m].db.hung_since.is_some() => wait,
