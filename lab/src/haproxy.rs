@@ -1,6 +1,7 @@
 //! HAProxy in front of MySQL servers. It sends all clients to the first healthy one.
 
 use crate::{
+    engine::Engine,
     rig::{Base, DATABASE_PORT},
     topology::{APP, Net},
 };
@@ -22,13 +23,15 @@ fn admin_socket(base: &Base) -> PathBuf {
     base.root.join("haproxy.sock")
 }
 
-/// Starts HAProxy on the application host. Its checks log in as `proxy`.
+/// Starts HAProxy on the application host. With MariaDB, its checks log in as `proxy`. They lack
+/// the authentication method of MySQL 9, so there they only read the greeting.
 pub fn start(base: &mut Base) -> Result<()> {
+    let login = if base.engine == Engine::Mariadb { " user proxy" } else { "" };
     let mut config = format!(
         "global\n  stats socket {} mode 666 level admin\n\
              defaults\n  mode tcp\n  timeout connect 4s\n  timeout client 30m\n  timeout server 30m\n\
              \x20 timeout check 2s\n  option redispatch\nlisten database\n  bind 127.0.0.1:{PORT}\n\
-             \x20 option mysql-check user proxy\n\
+             \x20 option mysql-check{login}\n\
              \x20 default-server inter 500ms fall 2 rise 1 on-marked-down shutdown-sessions\n",
         admin_socket(base).display()
     );

@@ -18,7 +18,7 @@ const DATA_HOSTS: [&str; 2] = ["h1", "h2"];
 const WITNESS: &str = "h3";
 const START_DEADLINE: Duration = Duration::from_secs(180);
 /// Counts the data nodes that serve and are connected to the arbitrator.
-const READY: &str = "select count(*) from ndbinfo.nodes join ndbinfo.membership using (node_id) where status = 'STARTED' and arb_connected = 'Yes'";
+const READY: &str = "select count(*) from ndbinfo.nodes join ndbinfo.membership using (node_id) where status = _binary 'STARTED' and arb_connected = _binary 'Yes'";
 
 /// The directory of the NDB programs: `SEMPRE_NDB_BIN`, or else that of `scripts/ndb.sh`.
 pub fn bin() -> Result<PathBuf> {
@@ -65,9 +65,7 @@ impl PlainNdb {
         let accounts = base.root.join("accounts.sql");
         fs::write(
             &accounts,
-            format!(
-                "create database lab;\ncreate user {ROLE}, proxy;\ngrant all on *.* to {ROLE};\n"
-            ),
+            format!("create database lab;\ncreate user {ROLE};\ngrant all on *.* to {ROLE};\n"),
         )?;
         for host in DATA_HOSTS {
             config += &section("ndbd", host)?;
