@@ -107,7 +107,7 @@ impl SqlAuditor {
             found.push(Warning::new(
                 format!("objects of the SQL node of {me} are missing or different on {other}: {}", sample(names)),
                 "NDB does not distribute views, routines, triggers and events, so a session that moves sees the difference",
-                "run the same CREATE, DROP or REVOKE statements on each SQL node, as root through its socket",
+                "run the same CREATE, DROP or REVOKE statements on each SQL node, as root through its socket and with the same DEFINER",
             ));
         }
         let salvage = self.member.dir.data().join(SALVAGE_DIR);

@@ -12,6 +12,11 @@ pub const DEFINITIONS: &str = "ndb/definitions";
 const ACCOUNTS: &str = "SELECT User, Host FROM mysql.user u WHERE NOT (Host = 'localhost' \
     AND (User IN ('root', 'sempre') OR User LIKE 'mysql.%' OR plugin = 'auth_socket'))";
 
+/// The properties of a routine that are compared, including its parameters and its result type.
+const ROUTINE_CONTENT: &str = "SECURITY_TYPE, ROUTINE_DEFINITION, \
+    (SELECT SUM(CRC32(CONCAT_WS(_binary ' ', ORDINAL_POSITION, PARAMETER_MODE, PARAMETER_NAME, p.DTD_IDENTIFIER))) \
+    FROM information_schema.PARAMETERS p WHERE p.SPECIFIC_SCHEMA = ROUTINE_SCHEMA AND p.SPECIFIC_NAME = ROUTINE_NAME)";
+
 /// The statements that create one object. They can be repeated.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Definition {
@@ -36,13 +41,13 @@ pub struct Definitions {
 pub async fn list_programs(session: &mut Session) -> Result<Vec<[String; 4]>> {
     let mut all = Vec::new();
     for (kind, prefix, table, content, order) in [
-        ("ROUTINE_TYPE", "ROUTINE", "ROUTINES", "ROUTINE_DEFINITION", "2, 3"),
-        ("'VIEW'", "TABLE", "VIEWS", "VIEW_DEFINITION", "2, 3"),
+        ("ROUTINE_TYPE", "ROUTINE", "ROUTINES", ROUTINE_CONTENT, "2, 3"),
+        ("'VIEW'", "TABLE", "VIEWS", "SECURITY_TYPE, CHECK_OPTION, VIEW_DEFINITION", "2, 3"),
         (
             "'TRIGGER'",
             "TRIGGER",
             "TRIGGERS",
-            "ACTION_TIMING, EVENT_MANIPULATION, ACTION_STATEMENT",
+            "EVENT_OBJECT_TABLE, ACTION_TIMING, EVENT_MANIPULATION, ACTION_STATEMENT",
             "ACTION_ORDER",
         ),
         (
@@ -54,7 +59,7 @@ pub async fn list_programs(session: &mut Session) -> Result<Vec<[String; 4]>> {
         ),
     ] {
         let query = format!(
-            "SELECT {kind}, {prefix}_SCHEMA, {prefix}_NAME, CRC32(CONCAT_WS(_binary ' ', {content})) \
+            "SELECT {kind}, {prefix}_SCHEMA, {prefix}_NAME, CRC32(CONCAT_WS(_binary ' ', DEFINER, {content})) \
              FROM information_schema.{table} WHERE {prefix}_SCHEMA NOT IN {SYSTEM_SCHEMAS} ORDER BY {order}"
         );
         all.extend(rows(session, &query).await?);
@@ -80,14 +85,22 @@ async fn accounts(session: &mut Session, condition: &str) -> Result<Vec<String>>
     Ok(found.iter().map(|[user, host]| account(user, host)).collect())
 }
 
-/// Each account with its privileges. An SQL node that was cut off does not learn of a REVOKE.
+/// Each account with its privileges and a digest of its password. An SQL node that was cut off does
+/// not learn of a REVOKE.
 pub async fn list_grants(session: &mut Session) -> Result<Vec<(String, String)>> {
     let mut all = Vec::new();
-    for name in accounts(session, "TRUE").await? {
+    for [user, host] in rows(session, ACCOUNTS).await? {
+        let name = account(&user, &host);
         let mut grants = rows::<1>(session, &format!("SHOW GRANTS FOR {name}")).await?.concat();
 
         let created = session.query(&format!("SHOW CREATE USER {name}")).await?;
         grants.extend(created.value().split_once(" DEFAULT ROLE ").map(|(_, roles)| roles.into()));
+        let login = format!(
+            "SELECT CRC32(CONCAT_WS(_binary ' ', plugin, authentication_string, account_locked)) FROM mysql.user WHERE User = {} AND Host = {}",
+            quoted(&user),
+            quoted(&host)
+        );
+        grants.push(session.query(&login).await?.value().into());
         grants.sort();
         all.push((format!("account {name}"), grants.join(";")));
     }

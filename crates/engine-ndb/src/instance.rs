@@ -51,8 +51,8 @@ impl NdbMember {
                     serde_json::to_vec(&Definitions::read(&mut self.session().await?).await?)?
                 }
                 DEFINITIONS => b"null".to_vec(),
-                triggers::NAMES => {
-                    serde_json::to_vec(&triggers::names(&mut self.session().await?).await?)?
+                triggers::LIST => {
+                    serde_json::to_vec(&triggers::list(&mut self.session().await?).await?)?
                 }
                 INVENTORY => {
                     ensure!(is_prepared, "the SQL node is new");
@@ -64,7 +64,7 @@ impl NdbMember {
             }
             .into())
         };
-        if [DEFINITIONS, INVENTORY, triggers::NAMES, backup::PART].contains(&method) {
+        if [DEFINITIONS, INVENTORY, triggers::LIST, backup::PART].contains(&method) {
             Some(answer.await)
         } else {
             None

@@ -176,6 +176,9 @@ impl NdbJob<'_> {
     }
 
     async fn open(&mut self, is_open: bool) -> Result<Outcome> {
+        if is_open {
+            triggers::inherit(self.member).await?;
+        }
         set_access(&mut self.member.session().await?, is_open).await?;
         self.context.update(|applied| applied.admitted = is_open)
     }

@@ -63,6 +63,8 @@ pub struct NdbMember {
     pub refused_parameters: watch::Sender<Vec<(String, String)>>,
     /// Why a new node group makes no progress.
     pub growth_warning: watch::Sender<Option<Warning>>,
+    /// Held while missing triggers are created.
+    pub trigger_creation: Mutex<()>,
     node_guard: OnceCell<GuardClient>,
 }
 
@@ -120,6 +122,7 @@ impl NdbMember {
             set_parameters,
             refused_parameters,
             growth_warning,
+            trigger_creation,
             node_guard,
         ) = Default::default();
         Ok(Self {
@@ -133,6 +136,7 @@ impl NdbMember {
             set_parameters,
             refused_parameters,
             growth_warning,
+            trigger_creation,
             node_guard,
         })
     }

@@ -1,44 +1,96 @@
 //! Copies the primary's triggers. When one SQL node alters or truncates a table, the others lose the
-//! triggers of that table.
+//! triggers of that table. The primary can fail right after that, so each other member also keeps the
+//! definitions in a file.
 
 use crate::{
-    definitions::{self, DEFINITIONS, Definitions},
+    definitions::{self, DEFINITIONS, Definition, Definitions},
     member::NdbMember,
     sql_node::rows,
 };
 use anyhow::Result;
+use sempre_member::member_dir::{read_json, write_json};
+use sempre_model::{MemberId, command::Change};
 use sempre_mysql::Session;
-use std::time::Duration;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-/// The peer call that returns the [`names`] of a member's triggers.
-pub const NAMES: &str = "ndb/triggers";
+/// The peer call that returns the [`list`] of a member's triggers.
+pub const LIST: &str = "ndb/triggers";
 /// The peer call that runs [`copy`].
 pub const COPY: &str = "ndb/copy-triggers";
 /// How long a switchover waits for that.
 pub const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The names that the triggers have as definitions.
-pub async fn names(session: &mut Session) -> Result<Vec<String>> {
-    let all = rows(session, "SELECT TRIGGER_SCHEMA, TRIGGER_NAME FROM information_schema.TRIGGERS")
-        .await?;
-    Ok(all.iter().map(|[schema, name]| format!("trigger {schema}.{name}")).collect())
+/// The table and the creation time of each trigger, by the name that it has as a definition.
+type List = BTreeMap<String, [String; 2]>;
+
+/// The primary's triggers, as they were last seen.
+#[derive(Default, Serialize, Deserialize)]
+struct Saved {
+    list: List,
+    definitions: Vec<Definition>,
+}
+
+impl Saved {
+    fn path(member: &NdbMember) -> PathBuf {
+        member.sql.layout.data_dir.join("sempre.triggers")
+    }
+
+    /// Creates those that an SQL node lacks. Returns their names and the errors.
+    async fn create_missing(mut self, session: &mut Session) -> Result<[Vec<String>; 2]> {
+        let own = list(session).await?;
+        self.definitions.retain(|it| !own.contains_key(&it.name));
+        let errors = definitions::create(session, &self.definitions).await?;
+        Ok([self.definitions.into_iter().map(|it| it.name).collect(), errors])
+    }
+}
+
+pub async fn list(session: &mut Session) -> Result<List> {
+    let query = "SELECT TRIGGER_SCHEMA, TRIGGER_NAME, EVENT_OBJECT_TABLE, CREATED \
+        FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA <> 'sys'";
+    let all = rows::<4>(session, query).await?.into_iter();
+    Ok(all.map(|[schema, name, rest @ ..]| (format!("trigger {schema}.{name}"), rest)).collect())
 }
 
 /// Creates the triggers of the primary that this SQL node lacks.
 pub async fn copy(member: &NdbMember) -> Result<()> {
-    let Some(primary) = member.record().primary.clone().filter(|it| *it != member.config.name)
-    else {
-        return Ok(());
-    };
-    let mut session = member.session().await?;
-    let (own, mut missing) =
-        (names(&mut session).await?, member.call::<Vec<String>>(&primary, NAMES, &()).await?);
-    missing.retain(|name| !own.contains(name));
-    if !missing.is_empty() {
-        let mut all = member.call::<Definitions>(&primary, DEFINITIONS, &()).await?.programs;
-        all.retain(|it| missing.contains(&it.name));
-        // A trigger of a table that only the primary has cannot be created. The audit reports both.
-        definitions::create(&mut session, &all).await?;
+    match member.record().primary.clone() {
+        Some(primary) if primary == member.config.name => inherit(member).await,
+        Some(primary) => copy_from(member, &primary).await,
+        None => Ok(()),
     }
-    Ok(())
+}
+
+async fn copy_from(member: &NdbMember, primary: &MemberId) -> Result<()> {
+    let mut saved = read_json::<Saved>(&Saved::path(member))?.unwrap_or_default();
+    let list = member.call::<List>(primary, LIST, &()).await?;
+    if list != saved.list || list.len() != saved.definitions.len() {
+        let mut definitions = member.call::<Definitions>(primary, DEFINITIONS, &()).await?.programs;
+        definitions.retain(|it| list.contains_key(&it.name));
+        saved = Saved { list, definitions };
+        write_json(&Saved::path(member), &saved)?;
+    }
+    let _creating = member.trigger_creation.lock().await;
+    // A trigger of a table that only the primary has cannot be created. The audit reports both.
+    saved.create_missing(&mut member.session().await?).await.map(drop)
+}
+
+/// On a new primary, creates the triggers of the previous one that are missing.
+pub async fn inherit(member: &NdbMember) -> Result<()> {
+    let me = &member.config.name;
+    if member.record().primary.as_ref() != Some(me) {
+        return Ok(());
+    }
+    let _creating = member.trigger_creation.lock().await;
+    let Some(saved) = read_json::<Saved>(&Saved::path(member))? else { return Ok(()) };
+    let [names, errors] = saved.create_missing(&mut member.session().await?).await?;
+    if !names.is_empty() {
+        let (names, outcome) = (
+            crate::audit::sample(&names),
+            errors.first().map_or("they were created", String::as_str),
+        );
+        let text = format!("{me} lacked triggers of the previous primary ({names}); {outcome}");
+        member.propose(Change::Note { rule: "ndb".into(), text }).await?;
+    }
+    Ok(std::fs::remove_file(&Saved::path(member))?)
 }

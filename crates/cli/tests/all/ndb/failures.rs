@@ -60,6 +60,7 @@ fn lost_node_group_recovers_to_its_checkpoint_and_a_shutdown_loses_nothing() {
     let mut cluster = rig::start();
     let client = writer(&cluster, "a", 1);
     let (on_disk, nodes) = (client.count(), ["a", "b"].map(|it| data_node(&cluster, it)));
+    // This is the tested bound: the checkpoint interval, and a write to a busy disk.
     std::thread::sleep(Duration::from_secs(2));
     nodes.into_iter().for_each(|node| signal(node, Signal::SIGKILL));
     let mut written = client.stop();
@@ -198,6 +199,41 @@ fn sql_nodes_do_not_differ_silently() {
     administer(&cluster, "b", "ALTER TABLE t.doubled ADD COLUMN more INT");
     cluster.switchover(&[]);
     rig::has_trigger(&cluster, "a");
+
+    // The stopped agent cannot hand out the trigger that b loses here.
+    cluster.until("b has saved the trigger", |it| {
+        it.data_dir("b").join("sql/sempre.triggers").exists().then_some(())
+    });
+    cluster.ok(&["pause"]);
+    cluster.kill_agent("a");
+    administer(&cluster, "a", "ALTER TABLE t.doubled ADD COLUMN last INT");
+    assert_eq!(administer(&cluster, "b", "SHOW TRIGGERS FROM t"), "");
+    cluster.until("automation resumes", |it| (it.at("b", &["resume"]).0 == 0).then_some(()));
+    cluster.primary_is("b");
+    rig::has_trigger(&cluster, "b");
+    until_event(&cluster, "b lacked triggers of the previous primary");
+}
+
+#[test]
+#[ignore = "needs MySQL and NDB Cluster"]
+fn sql_nodes_are_compared_in_definers_parameters_and_logins() {
+    let cluster = rig::start();
+    administer(
+        &cluster,
+        "a",
+        "ALTER USER app IDENTIFIED BY 'y'; CREATE USER other, locked; GRANT NDB_STORED_USER ON *.* TO other, locked; SET PASSWORD FOR other = 'z'",
+    );
+    for (member, definer, size) in [("a", "app", 5), ("b", "other", 6)] {
+        administer(
+            &cluster,
+            member,
+            &format!(
+                "CREATE DEFINER = {definer} VIEW t.v AS SELECT 1; CREATE PROCEDURE t.p (x CHAR({size})) DO 1; CREATE PROCEDURE t.equal (x INT) DO 1"
+            ),
+        );
+    }
+    administer(&cluster, "b", "UPDATE mysql.user SET account_locked = 'Y' WHERE User = 'locked'");
+    until_warned(&cluster, "on b: account 'locked'@'%', procedure t.p, view t.v\"");
 }
 
 #[test]
