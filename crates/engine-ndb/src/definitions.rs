@@ -96,7 +96,7 @@ pub async fn list_grants(session: &mut Session) -> Result<Vec<(String, String)>>
         let created = session.query(&format!("SHOW CREATE USER {name}")).await?;
         grants.extend(created.value().split_once(" DEFAULT ROLE ").map(|(_, roles)| roles.into()));
         let login = format!(
-            "SELECT CRC32(CONCAT_WS(_binary ' ', plugin, authentication_string, account_locked)) FROM mysql.user WHERE User = {} AND Host = {}",
+            "SELECT CRC32(CONCAT_WS(_binary ' ', plugin, authentication_string, password_expired, account_locked)) FROM mysql.user WHERE User = {} AND Host = {}",
             quoted(&user),
             quoted(&host)
         );

@@ -92,7 +92,7 @@ impl NdbJob<'_> {
         )?;
         let sempre_mysql::Command { program, mut args } = member.sql.start_command()?;
         let script = member.sql.layout.config_dir.join("reset-accounts.sql");
-        fs::write(&script, sql_node::RESET_ACCOUNTS)?;
+        fs::write(&script, sql_node::reset_privileges())?;
         args.push(format!("--init-file={}", script.display()));
         args.extend(sql_node::REQUIRED.map(String::from));
         args.extend(programs::connection(&member.manager()?, &member.tls_dir(), sql_node_id(id)));

@@ -161,7 +161,8 @@ fn sql_nodes_do_not_differ_silently() {
     administer(
         &cluster,
         "a",
-        "CREATE ROLE old, kept; GRANT old, kept TO app@'%'; SET DEFAULT ROLE kept TO app@'%'; GRANT SELECT, INSERT ON t.w TO app@'%'",
+        "CREATE USER no_password; GRANT ALL ON *.* TO no_password; \
+         CREATE ROLE old, kept; GRANT old, kept TO app@'%'; SET DEFAULT ROLE kept TO app@'%'; GRANT SELECT, INSERT ON t.w TO app@'%'",
     );
     cluster.until("the roles are shared", |it| {
         administer(it, "b", "SELECT * FROM mysql.default_roles").contains("kept").then_some(())
@@ -185,11 +186,13 @@ fn sql_nodes_do_not_differ_silently() {
     administer(
         &cluster,
         "b",
-        "REVOKE DELETE ON t.* FROM app@'%'; REVOKE SELECT ON t.w FROM app@'%'; REVOKE old FROM app@'%'",
+        "REVOKE FILE, BACKUP_ADMIN ON *.* FROM no_password; \
+         REVOKE DELETE ON t.* FROM app@'%'; REVOKE SELECT ON t.w FROM app@'%'; REVOKE old FROM app@'%'",
     );
     cluster.run("a");
     cluster.until_healthy();
-    let account = "SHOW GRANTS FOR app@'%'; SELECT * FROM mysql.default_roles; SELECT MAX(max_questions) FROM mysql.user";
+    let account = "SHOW GRANTS FOR app@'%'; SELECT * FROM mysql.default_roles; \
+        SHOW GRANTS FOR no_password; SHOW CREATE USER no_password";
     assert_eq!(administer(&cluster, "a", account), administer(&cluster, "b", account));
 
     administer(&cluster, "b", rig::TRIGGER);
