@@ -205,6 +205,11 @@ impl Instance for MysqlServer {
             LINEAGE => self.serve_lineage().await,
             TRANSFER => self.serve_transfer(body).await,
             GROUP => self.serve_group().await,
+            routing::ACCOUNTS => {
+                async { routing::serve_accounts(self.session().await?, body).await }
+                    .await
+                    .map_err(|error| RpcError::Failed(format!("{error:#}")))
+            }
             RESTORE_ACCOUNT_CALL => self.serve_restore_account(body).await,
             _ => return None,
         })

@@ -3,6 +3,7 @@
 mod accounts;
 
 use accounts::OwnAccounts;
+pub use accounts::{ACCOUNTS, serve_accounts};
 use sempre_engine::{Host, Reader, RouteOptions};
 use sempre_mysql::Flavour;
 use sempre_proxy_mysql::{Accounts, MySqlSettings, QueryAccounts};

@@ -156,8 +156,12 @@ pub(crate) async fn recover_secret(
     login: &Login,
     scramble: &[u8; SCRAMBLE],
 ) -> Result<Option<Secret>, LoginError> {
-    let Some(accounts) = &proxy.settings.accounts else { return Ok(None) };
-    let accounts = match accounts.accounts(&login.user).await {
+    let Some(source) = &proxy.settings.accounts else { return Ok(None) };
+    let found = match source.accounts(&login.user).await {
+        Ok(accounts) if !accounts.is_empty() => Ok(accounts),
+        other => source.on_primary(&login.user).await.map_or(other, Ok),
+    };
+    let accounts = match found {
         Ok(accounts) => accounts,
         Err(why) => {
             tracing::warn!(
@@ -187,8 +191,14 @@ pub(crate) async fn recover_secret(
         // The server decides whether an empty password suffices.
         return Ok(Some(Secret::None));
     }
-    let revealed = |kept: &[u8]| NativeKey::revealed(&proof, scramble, kept);
-    match natives.iter().find_map(|account| revealed(&account.kept)) {
+    let reveal = |all: &[Account]| {
+        all.iter().filter(native).find_map(|it| NativeKey::revealed(&proof, scramble, &it.kept))
+    };
+    let mut key = reveal(&accounts);
+    if key.is_none() {
+        key = source.on_primary(&login.user).await.and_then(|all| reveal(&all));
+    }
+    match key {
         Some(key) => Ok(Some(Secret::Native(key))),
         // A lagging standby may not have a new password yet, so let the server decide. That needs
         // an authentication switch, which clients accept only once, and clients without plugin

@@ -138,6 +138,10 @@ impl Session<'_> {
                 }
             };
             if let Err(over) = done {
+                if let SessionEnd::Failed(failure) = &over {
+                    let why = String::from_utf8_lossy(&failure.message);
+                    tracing::info!(?why, "the router ends a session");
+                }
                 return over;
             }
             if self.state.expired_sequences.is_some() {

@@ -51,4 +51,9 @@ impl fmt::Debug for Account {
 pub trait Accounts: Send + Sync {
     /// All accounts of `user`, for any host. Fails if they cannot be read at present.
     async fn accounts(&self, user: &[u8]) -> Result<Vec<Account>, String>;
+
+    /// The same from the primary, if [`Self::accounts`] reads another server, which may lag or be down.
+    async fn on_primary(&self, _user: &[u8]) -> Option<Vec<Account>> {
+        None
+    }
 }

@@ -35,6 +35,7 @@ impl Session<'_> {
         if !is_up || cut.is_draining() || proxy.shared.table.borrow().primary.is_none() {
             return Ok(());
         }
+        tracing::debug!("the server has ended a session");
         Err(self.pass_last_error())
     }
 

@@ -1,12 +1,15 @@
 //! Account lookup for routing. Accounts are replicated, so a member reads them from its own server,
-//! whether that is the primary or a standby.
+//! whether that is the primary or a standby. It asks the primary if that does not confirm a login.
 
+use bytes::Bytes;
 use sempre_engine::Host;
 use sempre_mysql::{Instance, Session};
 use sempre_proxy_mysql::{Account, Accounts};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::Mutex, time::timeout};
 
+/// The peer call that returns the accounts of the user in its body. Release 0.2.0 does not know it.
+pub const ACCOUNTS: &str = "mysql/accounts";
 /// The timeout for one lookup.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -42,25 +45,44 @@ impl OwnAccounts {
             }
         };
         *kept = Some(session);
-        let account = |row: Vec<Option<String>>| {
-            let [plugin, kept] = <[_; 2]>::try_from(row).ok()?;
-            Some(Account { plugin: plugin?, kept: kept.unwrap_or_default().into_bytes() })
-        };
-        Ok(rows.rows.into_iter().filter_map(account).collect())
+        Ok(decode(rows.rows))
     }
+}
+
+fn statement(user: &[u8]) -> String {
+    // The name is hex-encoded to prevent SQL injection.
+    let name: String = user.iter().map(|byte| format!("{byte:02X}")).collect();
+    format!(
+        "SELECT plugin,authentication_string FROM mysql.user WHERE User=CONVERT(X'{name}' USING utf8mb4)"
+    )
+}
+
+fn decode(rows: Vec<Vec<Option<String>>>) -> Vec<Account> {
+    let account = |row: Vec<Option<String>>| {
+        let [plugin, kept] = <[_; 2]>::try_from(row).ok()?;
+        Some(Account { plugin: plugin?, kept: kept.unwrap_or_default().into_bytes() })
+    };
+    rows.into_iter().filter_map(account).collect()
+}
+
+/// Answers [`ACCOUNTS`].
+pub async fn serve_accounts(mut session: Session, user: &[u8]) -> anyhow::Result<Bytes> {
+    Ok(serde_json::to_vec(&session.query(&statement(user)).await?.rows)?.into())
 }
 
 #[async_trait::async_trait]
 impl Accounts for OwnAccounts {
     async fn accounts(&self, user: &[u8]) -> Result<Vec<Account>, String> {
-        // The name is hex-encoded to prevent SQL injection.
-        let name: String = user.iter().map(|byte| format!("{byte:02X}")).collect();
-        let statement = format!(
-            "SELECT plugin,authentication_string FROM mysql.user WHERE User=CONVERT(X'{name}' USING utf8mb4)"
-        );
-        match timeout(ANSWER_TIMEOUT, self.ask(&statement)).await {
+        match timeout(ANSWER_TIMEOUT, self.ask(&statement(user))).await {
             Ok(found) => found.map_err(|error| format!("{error:#}")),
             Err(_) => Err("the account lookup timed out".into()),
         }
+    }
+
+    async fn on_primary(&self, user: &[u8]) -> Option<Vec<Account>> {
+        let primary =
+            self.host.record().primary.clone().filter(|it| *it != self.host.config.name)?;
+        let reply = self.host.peers.call(&primary, ACCOUNTS, user.to_vec().into(), ANSWER_TIMEOUT);
+        serde_json::from_slice(&reply.await.ok()?).ok().map(decode)
     }
 }

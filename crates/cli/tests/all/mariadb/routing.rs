@@ -13,6 +13,30 @@ fn sessions_outlive_their_primary() {
     carried(&MARIADB);
 }
 
+#[test]
+fn sessions_move_although_the_routing_member_has_outdated_accounts() {
+    let cluster = cluster(&MARIADB, &["a", "b", "c"]);
+    let unlogged =
+        |member, text| administer(&cluster, member, &format!("SET sql_log_bin = 0; {text}"));
+    for member in ["a", "c"] {
+        unlogged(member, "CREATE USER created IDENTIFIED BY 'x', altered IDENTIFIED BY 'x'");
+    }
+    unlogged("b", "CREATE USER altered IDENTIFIED BY 'old'");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let log_in = |user, password| {
+        runtime.block_on(async {
+            let stream = tokio::net::TcpStream::connect(routed(&cluster, "b")).await.unwrap();
+            Session::over(stream, None, user, password).await
+        })
+    };
+    assert!(log_in("altered", "old").is_err() && log_in("created", "wrong").is_err());
+    let sessions = ["created", "altered"].map(|user| log_in(user, "x").unwrap());
+    cluster.switchover(&["--to", "c"]);
+    for mut session in sessions {
+        runtime.block_on(session.run(["DO 1"])).unwrap();
+    }
+}
+
 /// The agent lists the members as proxies.
 #[test]
 fn the_account_is_chosen_by_the_clients_address() {
