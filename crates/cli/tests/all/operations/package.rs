@@ -2,6 +2,7 @@
 
 pub mod container;
 mod systemd;
+mod upgrade;
 
 use crate::common::{run, told};
 use std::{fs, path::Path, process::Command};
