@@ -12,7 +12,7 @@ pub const TOOL_IDS: std::ops::RangeInclusive<usize> = 61..=64;
 const BASE_MEMORY_BYTES: u64 = 1400 << 20;
 
 /// The defaults that parameters can override.
-const DEFAULTS: [(&str, &str); 12] = [
+const DEFAULTS: [(&str, &str); 14] = [
     ("DataMemory", "256M"),
     ("SharedGlobalMemory", "128M"),
     ("DiskPageBufferMemory", "16M"),
@@ -23,6 +23,11 @@ const DEFAULTS: [(&str, &str); 12] = [
     ("TransactionDeadlockDetectionTimeout", "3000"),
     // A stalled disk stops the checkpoints, while commits continue in memory.
     ("TimeBetweenGlobalCheckpointsTimeout", "10000"),
+    // A data node that is cut off must exit before it accepts SQL nodes again, which it does after
+    // 3 s. An SQL node that reached it would wait forever for its failure to be handled.
+    ("ArbitrationTimeout", "2000"),
+    // If that still happens, the restarted data node makes the SQL node reconnect after this time.
+    ("RestartSubscriberConnectTimeout", "10000"),
     ("MaxNoOfTables", "1024"),
     ("MaxNoOfAttributes", "10000"),
     ("MaxNoOfOrderedIndexes", "2048"),
