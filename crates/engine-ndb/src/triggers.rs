@@ -92,5 +92,5 @@ pub async fn inherit(member: &NdbMember) -> Result<()> {
         let text = format!("{me} lacked triggers of the previous primary ({names}); {outcome}");
         member.propose(Change::Note { rule: "ndb".into(), text }).await?;
     }
-    Ok(std::fs::remove_file(&Saved::path(member))?)
+    Ok(std::fs::remove_file(Saved::path(member))?)
 }
