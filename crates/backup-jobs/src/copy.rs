@@ -147,7 +147,9 @@ impl Run<'_> {
         }
         let sources = async {
             if has_new_backups {
-                Self::newest_of_sources(&transfer.target, &self.task.to).await
+                let files = FileBackups::beside(transfer.target.clone(), &self.task.to).await?;
+                self.report_unreadable(&files.snapshots.unreadable).await?;
+                Self::newest_of_sources(&transfer.target, files).await
             } else {
                 Ok(contents.newest_unix_ms.clone())
             }
@@ -277,7 +279,8 @@ impl Run<'_> {
 
     async fn report_lost_sources(&self) -> Result<()> {
         let CopyTask { from, to, expected, .. } = self.task;
-        let found = Self::newest_of_sources(&self.transfer.source, from).await?;
+        let files = FileBackups::beside(self.transfer.source.clone(), from).await?;
+        let found = Self::newest_of_sources(&self.transfer.source, files).await?;
         for lost in expected.iter().filter(|it| !found.contains_key(*it)) {
             let (from, to) = (&from.name, &to.name);
             let advice = format!("run `sempre backup copy --from {to} --to {from}`");
@@ -286,11 +289,26 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Reports the snapshots of the source that the target lists but cannot read.
+    async fn report_unreadable(&self, ids: &[String]) -> Result<()> {
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let source = FileBackups::beside(self.transfer.source.clone(), &self.task.from).await?;
+        let to = &self.task.to.name;
+        let advice = format!("run `sempre backup verify --repository {to}`, then copy again");
+        for snapshot in source.snapshots.readable.iter().filter(|it| ids.contains(&it.id)) {
+            let id = &snapshot.id[..8];
+            self.transfer.problem(format!("snapshot {id} cannot be read from {to}; {advice}"));
+        }
+        Ok(())
+    }
+
     async fn newest_of_sources(
         target: &Repository,
-        location: &RepositoryLocation,
+        files: FileBackups,
     ) -> Result<BTreeMap<String, u64>> {
-        let snapshots = FileBackups::beside(target.clone(), location).await?.snapshots.readable;
+        let snapshots = files.snapshots.readable;
         let mut all = BTreeMap::new();
         all.extend(
             snapshots

@@ -23,6 +23,17 @@ fn first_copy_that_ended_after_its_key_files_is_completed() {
 }
 
 #[test]
+fn snapshot_that_cannot_be_read_from_the_copy_is_reported_and_replaced() {
+    copied().sh(r#"for snapshot in b/files/snapshots/*; do flip $snapshot; done
+        fill 200K; sempre backup run
+        refused 'cannot be read from off' backup copy --from main --to off
+        refused damaged backup verify --repository off
+        sempre backup copy --from main --to off
+        sempre backup verify --repository off
+        same --repository-file off.key"#);
+}
+
+#[test]
 fn damage_stays_in_its_repository_and_the_other_one_repairs_it() {
     let machine = copied();
     machine.sh(r#"packs() { find $1/files/data $1/images/disk/packs -type f; }
