@@ -24,8 +24,13 @@ pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
             true => "",
             false => ", or run `sempre restore --in-place --to-latest`",
         };
+        // The oplog of a stopped secondary does not show whether it ever had the later commits.
+        let or_behind = match view.record.is_replica_set() {
+            true => ", or no running server has the newest commits",
+            false => "",
+        };
         first.push(warning(
-            format!("writes are refused: data went backwards, as after a return to a snapshot ({})", codes::DATA_WENT_BACK),
+            format!("writes are refused: data went backwards, as after a return to a snapshot{or_behind} ({})", codes::DATA_WENT_BACK),
             shortfalls.join("; "),
             format!(
                 "{resume}bring back the member or the volume with the newer data{site}{restore}; to continue with the best reachable copy and give up the rest, {}",

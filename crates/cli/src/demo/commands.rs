@@ -78,7 +78,7 @@ pub fn suggested(
     add("Crash the primary's database", format!("kill -9 {}", primary("database-pid")));
     add("Hang the primary's database", format!("kill -STOP {}", primary("database-pid")));
     add(
-        "Crash the primary's agent; clients are not affected",
+        "Crash the primary's agent; clients stay connected",
         format!("kill -9 {}", primary("agent-pid")),
     );
     if has_tie_breaker {

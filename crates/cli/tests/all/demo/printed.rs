@@ -33,7 +33,7 @@ pub fn commands_work(demo: &Demo) {
         primary = settled(demo, title, |now| database_pid(now).is_some_and(|now| now != pid));
     }
     let agent = primary["agent"]["pid"].as_u64().unwrap();
-    shell.run("Crash the primary's agent; clients are not affected", "");
+    shell.run("Crash the primary's agent; clients stay connected", "");
     until("the agent has exited", || has_exited(agent).then_some(()));
     settled(demo, "the agent is back", |_| true);
 
