@@ -203,7 +203,8 @@ impl NdbJob<'_> {
                 timeout(triggers::HAND_OVER_TIMEOUT, self.member.call_raw(to, triggers::COPY, &()))
                     .await;
         }
-        self.open(false).await
+        set_access(&mut session, false).await?;
+        self.context.update(|applied| applied.admitted = false)
     }
 
     async fn discard(&mut self) -> Result<Outcome> {

@@ -72,6 +72,9 @@ async fn copy_from(member: &NdbMember, primary: &MemberId) -> Result<()> {
         saved = Saved { list, definitions };
         write_json(&Saved::path(member), &saved)?;
     }
+    if saved.definitions.is_empty() {
+        return Ok(());
+    }
     let _creating = member.trigger_creation.lock().await;
     // A trigger of a table that only the primary has cannot be created. The audit reports both.
     saved.create_missing(&mut member.session().await?).await.map(drop)
