@@ -149,13 +149,15 @@ impl Session {
         self.execute(sql).await.map(|()| Some(fault))
     }
 
-    /// Terminates sempre's other idle sessions in `template1`. Their owners connect again.
+    /// Terminates sempre's other idle sessions in `template1`. Their owners connect again. New
+    /// sessions are spared, because a comparison uses one there for up to 2 s.
     pub async fn leave_template(&self) -> Result<()> {
         if is_vacated() {
             return Ok(());
         }
         let sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = $1 \
-             AND application_name = 'sempre' AND state = 'idle' AND pid <> pg_backend_pid()";
+             AND application_name = 'sempre' AND state = 'idle' AND pid <> pg_backend_pid() \
+             AND backend_start < now() - interval '3 s'";
         self.rows("terminate sessions in template1", sql, &[&FALLBACK_DATABASE]).await.map(drop)
     }
 }

@@ -29,8 +29,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 const ARCHIVER_REPORT: Duration = Duration::from_millis(1_500);
 /// The wait for an archiver that does not advance, in addition to its flush interval.
 const ARCHIVER_STALL: Duration = Duration::from_secs(10);
-/// A read gives way to a session that waits for it, and the agent ends its own idle sessions in
-/// PostgreSQL's `template1`. The next attempt has a new connection.
+/// A read gives way to a session that waits for it. The next attempt has a new connection.
 const READ_ATTEMPTS: u32 = 3;
 const POLL: Duration = Duration::from_millis(50);
 

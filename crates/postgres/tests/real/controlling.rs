@@ -77,3 +77,16 @@ async fn sessions_work_without_a_free_connection_and_with_a_missing_library() ->
     assert!(a.instance.session(&admin).await?.is_primary().await?);
     Ok(())
 }
+
+#[tokio::test]
+async fn session_in_the_template_is_ended_only_when_it_is_too_old_for_a_comparison() -> Result<()> {
+    let root = temp_dir();
+    let mut server = Server::new(root.path(), "a").await;
+    let agent = server.start(&server.primary_settings()).await?;
+    let reader = server.instance.session_in(&secrets().admin, "template1").await?;
+    agent.leave_template().await?;
+    reader.execute("SELECT pg_sleep(3)").await?;
+    agent.leave_template().await?;
+    assert!(reader.execute("SELECT pg_sleep(3)").await.is_err());
+    Ok(())
+}
