@@ -58,7 +58,7 @@ pub(crate) async fn run(
         source.restore_identity(store.clone(), &key).await?;
     }
     let target = match source.open_copy(store.clone(), &key).await {
-        Err(Error::NoRepository { repository }) => {
+        Err(Error::NoRepository { repository }) if !source.has_identity_in(&*store).await => {
             let advice = "mount its disk, or detach the copy and create it again";
             let error = Some(format!("{repository} no longer has the copy; {advice}"));
             return Ok(RepositoryReport {
@@ -138,7 +138,13 @@ impl Run<'_> {
                 return Ok(None);
             }
             if has_new_backups {
-                self.report_lost_sources().await?;
+                let manifests = async {
+                    for name in transfer.target.image_names().await? {
+                        self.check_manifests(&transfer.target.image(&name)?).await?;
+                    }
+                    self.check_manifests(&transfer.target).await
+                };
+                tokio::try_join!(self.report_lost_sources(), manifests)?;
             }
             if has_new_backups && transfer.sent().problems.is_empty() {
                 transfer.target.renew_protection().await?;
@@ -148,7 +154,7 @@ impl Run<'_> {
         let sources = async {
             if has_new_backups {
                 let files = FileBackups::beside(transfer.target.clone(), &self.task.to).await?;
-                self.report_unreadable(&files.snapshots.unreadable).await?;
+                files.snapshots.unreadable.iter().for_each(|id| self.report_unreadable(id));
                 Self::newest_of_sources(&transfer.target, files).await
             } else {
                 Ok(contents.newest_unix_ms.clone())
@@ -289,17 +295,22 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Reports the snapshots of the source that the target lists but cannot read.
-    async fn report_unreadable(&self, ids: &[String]) -> Result<()> {
-        if ids.is_empty() {
-            return Ok(());
-        }
-        let source = FileBackups::beside(self.transfer.source.clone(), &self.task.from).await?;
-        let to = &self.task.to.name;
-        let advice = format!("run `sempre backup verify --repository {to}`, then copy again");
-        for snapshot in source.snapshots.readable.iter().filter(|it| ids.contains(&it.id)) {
-            let id = &snapshot.id[..8];
-            self.transfer.problem(format!("snapshot {id} cannot be read from {to}; {advice}"));
+    fn report_unreadable(&self, id: &str) {
+        let (from, to) = (&self.task.from.name, &self.task.to.name);
+        self.transfer.problem(format!(
+            "backup {id} cannot be read from {to}; run `sempre backup verify --repository {to}`, \
+             then copy again; if {from} no longer has the backup, \
+             run `sempre backup forget {id} --repository {to}`"
+        ));
+    }
+
+    /// Repairs the target's manifests from their second copies, and reports the other damaged ones.
+    async fn check_manifests(&self, target: &Repository) -> Result<()> {
+        if target.catalog().await?.damaged_ids().next().is_some() {
+            if let Err(error) = target.repair_descriptions().await {
+                self.transfer.problem(format!("could not repair a manifest: {error}"));
+            }
+            target.catalog().await?.damaged_ids().for_each(|id| self.report_unreadable(id));
         }
         Ok(())
     }

@@ -20,6 +20,13 @@ pub struct Catalog {
     pub unreadable: BTreeMap<String, Error>,
 }
 
+impl Catalog {
+    /// The IDs in `unreadable`, without the files of other programs. An ID begins with a year.
+    pub fn damaged_ids(&self) -> impl Iterator<Item = &String> {
+        self.unreadable.keys().filter(|id| id.starts_with(|first: char| first.is_ascii_digit()))
+    }
+}
+
 /// The sort key of a backup. WAL positions never decrease on a timeline, but clocks may.
 fn order(backup: &Backup) -> (Timeline, Lsn, u64, &str) {
     (backup.timeline, backup.start, backup.began_unix_ms, &backup.id)

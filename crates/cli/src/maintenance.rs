@@ -21,6 +21,10 @@ use std::{sync::Arc, time::Duration};
 /// The timeout for reporting the result to the cluster.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The first advice after damage, because it gives up no backup.
+const REPAIR: &str = "If the repository is a copy or has one, run \
+    `sempre backup copy --from INTACT --to DAMAGED`, which replaces the objects.";
+
 /// Asks the cluster for the repository and the policy, then switches to the member's user.
 fn prepare(
     global: &GlobalOptions,
@@ -156,9 +160,9 @@ pub fn verify(
         }
         if !damaged_files.is_empty() && verified.damages.is_empty() {
             let what = format!("files in {} are damaged", place.name);
-            return Err(Fail::coded(codes::REPOSITORY, what, damaged_files.join("\n")).next(
-                "Database backups are not affected. `sempre backup run --files NAME` (or --images NAME) stores the lost data again, as far as the files still have them. Then repeat this command, and forget the snapshots that it still names.",
-            ));
+            return Err(Fail::coded(codes::REPOSITORY, what, damaged_files.join("\n")).next(format!(
+                "Database backups are not affected. {REPAIR} Otherwise `sempre backup run --files NAME` (or --images NAME) stores the lost data again, as far as the files still have them. Then repeat this command, and forget the snapshots that it still names.",
+            )));
         }
         if verified.damages.is_empty() {
             return Ok(());
@@ -176,9 +180,9 @@ pub fn verify(
             }
         }
         let what = format!("{} objects of {} are damaged", verified.damages.len(), place.name);
-        Err(Fail::coded(codes::REPOSITORY, what, lines.join("\n")).next(
-            "Backups that are not listed are intact. Points in time after a damaged log segment can be restored only from a later backup. Run `sempre backup run --full` (with --images NAME or --files NAME for those), forget the affected backups, run `sempre backup prune`, and repeat this command. Between a repository and its copy, `sempre backup copy --from INTACT --to DAMAGED` replaces the objects instead.",
-        ))
+        Err(Fail::coded(codes::REPOSITORY, what, lines.join("\n")).next(format!(
+            "Backups that are not listed are intact. Points in time after a damaged log segment can be restored only from a later backup. {REPAIR} Otherwise run `sempre backup run --full` (with --images NAME or --files NAME for those), forget the affected backups, run `sempre backup prune`, and repeat this command.",
+        )))
     })
 }
 

@@ -88,7 +88,7 @@ impl Run<'_> {
             .packs
             .iter()
             .chain(&self.to.packs)
-            .any(|it| it.listing == Listing::Live && !intact.contains(&it.entry.id))
+            .any(|it| !matches!(it.listing, Listing::Retired(_)) && !intact.contains(&it.entry.id))
     }
 
     fn copy(&self, wanted: &[Snapshot], transfer: &Transfer) -> Result<()> {
@@ -107,8 +107,9 @@ impl Run<'_> {
             Need::Source(number) => Some(key(FileType::Pack, &self.from.packs[*number].entry.id)),
             _ => None,
         };
-        let failed = runtime
-            .block_on(transfer.send(all.iter().copied().filter_map(sent).collect(), &check))?;
+        let failed = runtime.block_on(
+            transfer.send_or_verify(all.iter().copied().filter_map(sent).collect(), &check),
+        )?;
         let failure = |need: &Need| match need {
             Need::Lost => Some("some of its data are missing or damaged".to_owned()),
             _ => failed.get(&sent(need)?).map(ToString::to_string),

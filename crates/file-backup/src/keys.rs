@@ -175,7 +175,7 @@ impl<'a> Keys<'a> {
         if self.config.is_none() {
             self.add_config(master)?;
         }
-        if self.damaged.is_empty() {
+        if self.damaged.is_empty() && self.config.is_none() {
             Ok(())
         } else {
             Self::read(self.files, self.runtime)?.repair().map(drop)

@@ -119,7 +119,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
             warning(
                 format!("the copy {name} is damaged"),
                 why,
-                format!("{run}, which replaces the damaged objects"),
+                format!("{run}, which replaces the damaged objects that its source still has"),
             )
         }));
         let drill = backups.proved.get(name).and_then(|it| it.as_ref().err());

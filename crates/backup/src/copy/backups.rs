@@ -41,13 +41,14 @@ impl Transfer {
     ) -> Result<()> {
         let forgotten = target.forgotten().await?;
         all.retain(|backup| !forgotten.contains(&backup.id));
-        let (old, new) =
+        let (old, new): (Vec<_>, _) =
             all.into_iter().partition(|it| self.has(&source.store_key(&names::backup(&it.id))));
         self.publish(source, target, new).await?;
         let parts = [names::PACKS, names::SEGMENTS, names::WRITERS]
             .map(|it| self.keys(&source.store_key(it)))
             .concat();
-        if !parts.iter().all(|key| self.has(key)) {
+        if !parts.iter().all(|key| self.has(key)) || !old.iter().all(|it| self.is_whole(source, it))
+        {
             self.publish(source, target, old).await?;
         }
         for (id, error) in source.catalog().await?.unreadable {
@@ -58,6 +59,14 @@ impl Transfer {
         self.flags(source).await
     }
 
+    /// Whether the source lists as many bytes for a backup as its manifest states.
+    fn is_whole(&self, source: &Repository, backup: &Backup) -> bool {
+        let listed = [names::PACKS, names::SEGMENTS]
+            .into_iter()
+            .flat_map(|root| self.listed(&source.store_key(&format!("{root}{}/", backup.id))));
+        listed.map(|it| it.bytes).sum::<u64>() == backup.stats.stored_bytes
+    }
+
     /// Finds packs that were cut between two frames, which their authentication does not show. A backup is
     /// verified only if no manifest confirms the size of one of its new packs.
     async fn truncated(
@@ -66,15 +75,7 @@ impl Transfer {
         all: &[Backup],
         packs: &[Result<BTreeSet<PackRef>>],
     ) -> Result<BTreeMap<String, Error>> {
-        let size = |root, id: &str| {
-            self.listed(&source.store_key(&format!("{root}{id}/")))
-                .iter()
-                .map(|it| it.bytes)
-                .sum::<u64>()
-        };
-        let is_whole = |it: &&Backup| {
-            size(names::PACKS, &it.id) + size(names::SEGMENTS, &it.id) == it.stats.stored_bytes
-        };
+        let is_whole = |it: &&Backup| self.is_whole(source, it);
         let whole = BTreeSet::from_iter(all.iter().filter(is_whole).map(|it| it.id.as_str()));
         let (mut checked, mut found) = (BTreeSet::new(), BTreeMap::new());
         for (backup, packs) in all.iter().zip(packs) {

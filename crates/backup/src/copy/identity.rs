@@ -54,6 +54,12 @@ impl Repository {
         Ok(copy)
     }
 
+    /// Whether `store` is known to have the authenticated identity of this repository.
+    pub async fn has_identity_in(&self, store: &dyn Store) -> bool {
+        let found = store.get(IDENTITY).await;
+        found.is_ok_and(|it| seal::open(&self.keys, Kind::Identity, IDENTITY, &it).is_ok())
+    }
+
     fn unrelated(&self, store: &dyn Store) -> Error {
         Error::Refused(format!(
             "{} and {} are not copies of one repository",

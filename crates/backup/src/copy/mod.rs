@@ -266,9 +266,18 @@ impl Transfer {
         mut keys: Vec<String>,
         check: &Check,
     ) -> Result<BTreeMap<String, Error>> {
+        keys.retain(|key| !self.has(key));
+        self.send_or_verify(keys, check).await
+    }
+
+    /// The same, but the objects that the target has are read, and replaced if they are damaged.
+    pub async fn send_or_verify(
+        &self,
+        mut keys: Vec<String>,
+        check: &Check,
+    ) -> Result<BTreeMap<String, Error>> {
         keys.sort();
         keys.dedup();
-        keys.retain(|key| !self.has(key));
         self.progress.expect(keys.iter().filter_map(|key| self.size(key)).sum());
         let sends = stream::iter(keys).map(|key| async move {
             let failure = self.send_one(&key, check).await?;

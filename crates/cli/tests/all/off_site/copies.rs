@@ -34,6 +34,37 @@ fn snapshot_that_cannot_be_read_from_the_copy_is_reported_and_replaced() {
 }
 
 #[test]
+fn ordinary_run_repairs_the_damage_that_it_can_see() {
+    let machine = copied();
+    for damage in [
+        "flip b/images/disk/backups/*",
+        "rm b/files/{index,snapshots}/*; find b/files/data -type f -exec shred -xn1 {} +",
+        "rm b/repository",
+        "rm b/files/keys/*; flip b/files/config",
+        "rm {a,b}/files/index/*; rm $(find b/files/data -type f -size +20k)",
+    ] {
+        machine.sh(&format!("{damage}; sempre backup copy --from main --to off"));
+        machine.sh("same --repository-file off.key; sempre backup verify --repository off");
+    }
+    machine.sh("echo x >b/images/disk/backups/Thumbs.db; same --repository-file off.key");
+}
+
+#[test]
+fn ordinary_run_reports_the_damage_that_it_cannot_repair() {
+    copied().sh(r#"old=$(ls b/files/snapshots)
+        fill 200K; sempre backup run
+        sempre backup forget $old --repository main --yes
+        flip b/files/snapshots/$old
+        refused 'cannot be read from off' backup copy --from main --to off
+        sempre backup forget $old --repository off --yes
+        sempre backup copy --from main --to off
+        same --repository-file off.key
+
+        rm {a,b}/images/disk/packs/*/*0
+        refused incomplete backup copy --from main --to off"#);
+}
+
+#[test]
 fn damage_stays_in_its_repository_and_the_other_one_repairs_it() {
     let machine = copied();
     machine.sh(r#"packs() { find $1/files/data $1/images/disk/packs -type f; }
