@@ -31,24 +31,26 @@ const PROBE_EVERY: Duration = Duration::from_millis(300);
 /// Timeout of one probe. It allows for one TCP retransmission after 200 ms. Beyond that, a new
 /// connection detects a recovered path sooner.
 const PROBE_WITHIN: Duration = Duration::from_millis(500);
-/// Initial silence after which an address is dead, provided that another address of its member
-/// responds.
-const DEAD_AFTER: Duration = Duration::from_millis(300);
-/// An address counts as responding only if its last response is this much newer than that of the
-/// silent one. A member that stops altogether may have answered one more probe on one address.
-const NEWER_BY: Duration = Duration::from_millis(150);
+/// The shortest silence after which an address is dead, ms. It covers a probe on each connection.
+const TIMEOUT_MIN_MS: u64 = 300;
 /// Host and REST port.
 pub(crate) type Endpoint = (String, u16);
 
 /// The response history of each address.
 pub(crate) struct PathMonitor {
     began: Instant,
+    timeout_ms: u64,
     answers: BTreeMap<Endpoint, PathTimeout>,
 }
 
 impl PathMonitor {
     pub fn new(now: Instant) -> Self {
-        Self { began: now, answers: BTreeMap::new() }
+        Self { began: now, timeout_ms: TIMEOUT_MIN_MS, answers: BTreeMap::new() }
+    }
+
+    /// Applies the policy's `path_detect_ms`.
+    pub fn set_timeout(&mut self, path_detect_ms: u64) {
+        self.timeout_ms = path_detect_ms.max(TIMEOUT_MIN_MS);
     }
 
     fn at_ms(&self, now: Instant) -> u64 {
@@ -56,7 +58,7 @@ impl PathMonitor {
     }
 
     fn steady(&self, endpoint: &Endpoint, now_ms: u64) -> bool {
-        self.answers.get(endpoint).is_some_and(|p| p.steady(millis(DEAD_AFTER), now_ms))
+        self.answers.get(endpoint).is_some_and(|p| p.steady(self.timeout_ms, now_ms))
     }
 
     /// Records a response from an address.
@@ -71,7 +73,7 @@ impl PathMonitor {
             members.values().filter(|endpoints| endpoints.contains(&endpoint)).flatten();
         let others = owner.any(|other| *other != endpoint && self.steady(other, now_ms));
         let threshold = self.answers.entry(endpoint).or_default();
-        threshold.speaks(others, millis(DEAD_AFTER), now_ms);
+        threshold.speaks(others, self.timeout_ms, now_ms);
     }
 
     /// The hosts that are unreachable from this router while their member is alive.
@@ -81,7 +83,7 @@ impl PathMonitor {
         now: Instant,
     ) -> Vec<String> {
         let now_ms = self.at_ms(now);
-        let limit_ms = millis(DEAD_AFTER);
+        let limit_ms = self.timeout_ms;
         let mut dead = Vec::new();
         for endpoints in members.values() {
             // An address that never responded is not judged, because it may be unreachable by
@@ -89,9 +91,9 @@ impl PathMonitor {
             let known: Vec<_> =
                 endpoints.iter().filter_map(|e| Some((e, self.answers.get(e)?))).collect();
             let is_dead = |(endpoint, silent): &&(&Endpoint, &PathTimeout)| {
+                // A member that stops altogether may have answered its last probes on one address.
                 let is_newer = |other: &PathTimeout| {
-                    other.silent_ms(now_ms).map(|ms| ms + millis(NEWER_BY))
-                        < silent.silent_ms(now_ms)
+                    other.silent_ms(now_ms).map(|ms| ms + limit_ms / 2) < silent.silent_ms(now_ms)
                 };
                 silent.over(limit_ms, now_ms)
                     && !silent.may_recover(known.iter().map(|(_, path)| *path), limit_ms, now_ms)
@@ -200,9 +202,14 @@ mod tests {
 
     /// The first time at which an address is dead, if each responds every 100 ms while it is up.
     fn first_dead_ms(is_up: [&dyn Fn(u64) -> bool; 2]) -> Option<u64> {
+        first_dead_ms_with(0, is_up)
+    }
+
+    fn first_dead_ms_with(path_detect_ms: u64, is_up: [&dyn Fn(u64) -> bool; 2]) -> Option<u64> {
         let (a, b, members) = two();
         let start = Instant::now();
         let mut monitor = PathMonitor::new(start);
+        monitor.set_timeout(path_detect_ms);
         (0..30_000).step_by(100).find(|ms| {
             let now = start + Duration::from_millis(*ms);
             for (endpoint, _) in [&a, &b].into_iter().zip(is_up).filter(|(_, is_up)| is_up(*ms)) {
@@ -222,6 +229,15 @@ mod tests {
         assert_eq!(first_dead_ms([&down_until(u64::MAX), &|_| true]), Some(5_200));
         assert_eq!(first_dead_ms([&down_until(u64::MAX), &down_until(5_700)]), Some(8_200));
         assert!(first_dead_ms([&down_until(u64::MAX), &flaps(0)]).is_some_and(|ms| ms < 13_000));
+    }
+
+    #[test]
+    fn policy_raises_the_timeout() {
+        let loses_three_probes = |ms: u64| !(5_000..5_300).contains(&ms);
+        assert_eq!(first_dead_ms_with(100, [&loses_three_probes, &|_| true]), Some(5_200));
+        assert_eq!(first_dead_ms_with(1_500, [&loses_three_probes, &|_| true]), None);
+        assert_eq!(first_dead_ms_with(1_500, [&|ms| ms < 5_000, &|_| true]), Some(6_400));
+        assert_eq!(first_dead_ms_with(1_500, [&|ms| ms < 5_000, &|ms| ms < 5_300]), None);
     }
 
     #[test]

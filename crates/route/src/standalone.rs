@@ -376,6 +376,7 @@ impl WatchLoop {
     fn publish(&mut self) {
         let Some(mut table) = self.best.clone() else { return };
         table.own_zone.clone_from(&self.zone);
+        self.monitor.set_timeout(table.limits.path_detect_ms);
         table.dead_hosts =
             self.monitor.dead_hosts(&self.publish_endpoints.borrow(), time::Instant::now());
         let dead = &table.dead_hosts;

@@ -54,6 +54,10 @@ pub struct Limits {
     /// The databases use the administrator's certificate, which clients expect.
     #[serde(default)]
     pub database_tls: bool,
+    /// The silence after which a network path is dead, in milliseconds. Members of release 0.2.0 and
+    /// earlier do not send it.
+    #[serde(default)]
+    pub path_detect_ms: u64,
 }
 
 impl From<&Policy> for Limits {
@@ -66,6 +70,7 @@ impl From<&Policy> for Limits {
             client_tls: policy.client_tls,
             route_tls: policy.route_tls,
             database_tls: false,
+            path_detect_ms: policy.path_detect_ms,
         }
     }
 }
