@@ -22,6 +22,19 @@ pub async fn objects(
     Ok(verified)
 }
 
+/// Whether damage caused `error` when the repository was opened with the cluster's key.
+pub async fn is_damage(location: &RepositoryLocation, error: &sempre_backup::Error) -> bool {
+    use sempre_backup::Error::{Damaged, Missing, NoRepository, WrongKey};
+    match (error, location.store()) {
+        (Damaged { .. } | Missing { .. } | WrongKey { .. }, _) => true,
+        // An empty directory may be a mount point that only this machine has not mounted.
+        (NoRepository { .. }, Ok(store)) => {
+            store.list("").await.is_ok_and(|objects| !objects.is_empty())
+        }
+        _ => false,
+    }
+}
+
 /// Verifies a repository, and stores the findings in it.
 pub(crate) async fn scheduled(
     engine: &dyn BackupEngine,

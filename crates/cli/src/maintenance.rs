@@ -49,10 +49,28 @@ fn prepare(
 }
 
 async fn open(place: &RepositoryLocation) -> Result<Repository, Fail> {
-    place.open().await.map_err(|error| {
-        let what = format!("repository {} is not usable", place.name);
-        Fail::coded(codes::REPOSITORY, what, error.to_string())
-    })
+    place.open().await.map_err(|error| unusable(place, error))
+}
+
+fn unusable(place: &RepositoryLocation, error: impl std::fmt::Display) -> Fail {
+    let what = format!("repository {} is not usable", place.name);
+    Fail::coded(codes::REPOSITORY, what, error.to_string())
+}
+
+/// Opens a repository for a verification, and raises the warning if damage prevents that.
+async fn open_or_report(
+    place: &RepositoryLocation,
+    client: Option<&Client>,
+) -> Result<Repository, Fail> {
+    match (place.open().await, client) {
+        (Err(error), Some(client))
+            if sempre_backup_jobs::verify::is_damage(place, &error).await =>
+        {
+            report_verified(client, &place.name, Some(error.to_string())).await;
+            Err(unusable(place, error).next(REPAIR))
+        }
+        (opened, _) => opened.map_err(|error| unusable(place, error)),
+    }
 }
 
 fn failed(error: impl std::fmt::Display) -> Fail {
@@ -71,7 +89,7 @@ pub fn verify(
         None => prepare(global, repository).map(|(place, _, client)| (place, Some(client)))?,
     };
     connect::block_on_threads(async {
-        let repository = open(&place).await?;
+        let repository = open_or_report(&place, client.as_ref()).await?;
         let progress = Arc::new(Progress::default());
         let work = async {
             match backup {
@@ -227,10 +245,14 @@ async fn record_damage(
     if first.is_some() || client.status().await.is_ok_and(was_damaged) {
         let damage =
             first.map(|first| format!("{first} (affected backups: {})", known.backups.len()));
-        let verified = BackupRequest::Verified { repository: name.to_owned(), damage };
-        if let Err(error) = client.backups::<Value>(&verified, REPORT_TIMEOUT).await {
-            eprintln!("could not report the result, so `sempre status` does not show it: {error}");
-        }
+        report_verified(client, name, damage).await;
+    }
+}
+
+async fn report_verified(client: &Client, name: &str, damage: Option<String>) {
+    let verified = BackupRequest::Verified { repository: name.to_owned(), damage };
+    if let Err(error) = client.backups::<Value>(&verified, REPORT_TIMEOUT).await {
+        eprintln!("could not report the result, so `sempre status` does not show it: {error}");
     }
 }
 

@@ -160,16 +160,36 @@ impl<'a> Keys<'a> {
         Ok(master)
     }
 
+    /// Whether there are snapshots, and `cipher` opens neither one of them nor the configuration.
+    fn has_other_master(&self, cipher: &Cipher) -> Result<bool> {
+        let store = &self.files.store;
+        let snapshots = self.runtime.block_on(store.list(&directory(FileType::Snapshot)))?;
+        for listed in &snapshots {
+            let file = unless_damaged(self.runtime.block_on(store.get(&listed.key)))?;
+            if file.is_some_and(|file| cipher.open(&file).is_some()) {
+                return Ok(false);
+            }
+        }
+        Ok(!snapshots.is_empty() && !self.opens_config(cipher))
+    }
+
     /// Gives a copy the master key of its source.
     pub(crate) fn adopt(self, master: &MasterKey) -> Result<()> {
+        let refuse = |old: &str| {
+            Err(Error::Refused(format!(
+                "the file backups in {} have another master key, because the original's were deleted and begun again. Create a new copy; the old one {old}",
+                self.files.location()
+            )))
+        };
         match self.open() {
             Ok(opened) if opened.master.encrypt != master.encrypt => {
-                return Err(Error::Refused(format!(
-                    "the file backups in {} have another master key, because the original's were deleted and begun again. Create a new copy; the old one still restores",
-                    self.files.location()
-                )));
+                return refuse("still restores");
             }
             Ok(_) => return self.repair().map(drop),
+            // Its damaged key files are all that remains of its master key.
+            Err(_) if self.has_other_master(&Cipher::new(master))? => {
+                return refuse("has no usable key file");
+            }
             Err(_) => self.add_copies(master, &self.files.key, self.files.key_copies)?,
         }
         if self.config.is_none() {

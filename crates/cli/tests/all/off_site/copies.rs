@@ -65,6 +65,27 @@ fn ordinary_run_reports_the_damage_that_it_cannot_repair() {
 }
 
 #[test]
+fn verification_that_cannot_open_the_copy_raises_the_warning() {
+    let machine = copied();
+    for damage in ["rm b/repository", "flip b/identity", "rm -r b/keys/*"] {
+        machine.sh(&format!("{damage}; refused 'not usable' backup verify --repository off"));
+        machine.until("the copy is damaged", |it| it["copies"][0]["damage"].is_string());
+        machine.sh("sempre backup copy --from main --to off; same --repository-file off.key");
+        machine.until("the copy is repaired", |it| it["copies"][0]["damage"].is_null());
+    }
+}
+
+#[test]
+fn damaged_key_files_of_another_master_key_are_kept() {
+    copied().sh(r#"sempre backup copy --from main --to off --stop
+        for key in b/files/keys/*; do flip $key; done
+        cp -r b/files before
+        rm -r a/files; sempre backup run --files set || test -d a/files/snapshots
+        refused 'no usable key file' backup copy --from main --to off
+        diff -r before b/files"#);
+}
+
+#[test]
 fn damage_stays_in_its_repository_and_the_other_one_repairs_it() {
     let machine = copied();
     machine.sh(r#"packs() { find $1/files/data $1/images/disk/packs -type f; }
