@@ -123,6 +123,11 @@ const OF_TESTS: &[Need] = &[
         "ls /var/tmp/sempre-postgresql-17/bin/initdb /var/tmp/sempre-postgresql-18/bin/initdb",
         "scripts/postgresql.sh 17 && scripts/postgresql.sh 18",
     ),
+    need(
+        "an older MySQL",
+        "/var/tmp/sempre-mysql-8.4/bin/mysqld --no-defaults --version",
+        "scripts/mysql.sh 8.4",
+    ),
     need("release 0.1.0", r#""$SEMPRE_RELEASE_0_1_0" --version"#, "scripts/released.sh 55e73b8"),
     need("release 0.2.0", r#""$SEMPRE_RELEASE_0_2_0" --version"#, "scripts/released.sh f1aa77d5"),
 ];

@@ -3,9 +3,13 @@
 use super::rig::{self, data_node, until_event, until_warned, writer};
 use crate::{
     common::http_get,
-    mariadb::rig::{Written, administer, has_rows},
+    mariadb::rig::{Written, administer, has_rows, mysql},
+    mongodb::backups::shared_dir,
 };
-use std::io::{BufRead, BufReader, Write};
+use std::{
+    io::{BufRead, BufReader, Write},
+    os::unix::fs::symlink,
+};
 
 /// Each of two data nodes may abort the transaction that is in progress when it shuts down.
 fn had_no_outage(Written { errors, .. }: &Written) {
@@ -53,6 +57,37 @@ fn rolling_restart_applies_parameters_without_an_outage() {
         assert_eq!(administer(&cluster, member, "SELECT @@back_log"), "77\n");
         let sample = format!("member=\"{member}\",node_group=\"0\"}} {}\n", 320 << 20);
         assert!(metrics.contains(&sample), "{metrics}");
+    }
+}
+
+#[test]
+#[ignore = "needs MySQL, an older MySQL and NDB Cluster"]
+fn rolling_restart_upgrades_the_sql_nodes() {
+    let (mut cluster, new) = (rig::configure(), mysql().programs.unwrap());
+    let installed = shared_dir(&cluster, "mysql").join("bin");
+    symlink("/var/tmp/sempre-mysql-8.4/bin", &installed).unwrap();
+    for (index, name) in ["a", "b"].into_iter().enumerate() {
+        let tables = &mut cluster.members[index].spec.more;
+        *tables = tables.replace(new.to_str().unwrap(), installed.to_str().unwrap());
+        cluster.rewrite_config(name);
+    }
+    let cluster = rig::start_configured(cluster);
+    let are_old =
+        || ["a", "b"].map(|it| administer(&cluster, it, "SELECT @@version").starts_with("8.4."));
+    assert_eq!(are_old(), [true; 2]);
+    administer(&cluster, "a", rig::TRIGGER);
+
+    let client = writer(&cluster, "a", 1);
+    std::fs::remove_file(&installed).unwrap();
+    symlink(new, &installed).unwrap();
+    cluster.ok(&["restart", "--rolling"]);
+    cluster.until_healthy();
+    let written = client.stop();
+    had_no_outage(&written);
+    assert_eq!(are_old(), [false; 2]);
+    for member in ["a", "b"] {
+        has_rows(&cluster, member, &written);
+        rig::has_trigger(&cluster, member);
     }
 }
 

@@ -32,7 +32,11 @@ pub fn form(cluster: &mut Cluster) {
 
 /// A healthy cluster with the account and the table of a [`Writer`].
 pub fn start() -> Cluster {
-    let mut cluster = configure();
+    start_configured(configure())
+}
+
+/// The same, from members that the caller has configured.
+pub fn start_configured(mut cluster: Cluster) -> Cluster {
     cluster.ok_at("a", &INIT);
     form(&mut cluster);
     administer(
