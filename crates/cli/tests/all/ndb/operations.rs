@@ -9,6 +9,7 @@ use crate::{
 use std::{
     io::{BufRead, BufReader, Write},
     os::unix::fs::symlink,
+    path::Path,
 };
 
 /// Each of two data nodes may abort the transaction that is in progress when it shuts down.
@@ -60,12 +61,21 @@ fn rolling_restart_applies_parameters_without_an_outage() {
     }
 }
 
+/// Replaces the installation around `bin` with links to the one around `programs`.
+fn install(programs: &Path, bin: &Path) {
+    let beside = |name| (programs.with_file_name(name), bin.with_file_name(name));
+    for (original, link) in [(programs.into(), bin.into()), beside("lib"), beside("share")] {
+        let _ = std::fs::remove_file(&link);
+        symlink(original, link).unwrap();
+    }
+}
+
 #[test]
 #[ignore = "needs MySQL, an older MySQL and NDB Cluster"]
 fn rolling_restart_upgrades_the_sql_nodes() {
     let (mut cluster, new) = (rig::configure(), mysql().programs.unwrap());
     let installed = shared_dir(&cluster, "mysql").join("bin");
-    symlink("/var/tmp/sempre-mysql-8.4/bin", &installed).unwrap();
+    install(Path::new("/var/tmp/sempre-mysql-8.4/bin"), &installed);
     for (index, name) in ["a", "b"].into_iter().enumerate() {
         let tables = &mut cluster.members[index].spec.more;
         *tables = tables.replace(new.to_str().unwrap(), installed.to_str().unwrap());
@@ -78,8 +88,7 @@ fn rolling_restart_upgrades_the_sql_nodes() {
     administer(&cluster, "a", rig::TRIGGER);
 
     let client = writer(&cluster, "a", 1);
-    std::fs::remove_file(&installed).unwrap();
-    symlink(new, &installed).unwrap();
+    install(&new, &installed);
     cluster.ok(&["restart", "--rolling"]);
     cluster.until_healthy();
     let written = client.stop();
