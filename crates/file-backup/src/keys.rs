@@ -160,17 +160,17 @@ impl<'a> Keys<'a> {
         Ok(master)
     }
 
-    /// Whether there are snapshots, and `cipher` opens neither one of them nor the configuration.
+    /// Whether `cipher` cannot open the first snapshot that matches its hash.
     fn has_other_master(&self, cipher: &Cipher) -> Result<bool> {
         let store = &self.files.store;
         let snapshots = self.runtime.block_on(store.list(&directory(FileType::Snapshot)))?;
         for listed in &snapshots {
             let file = unless_damaged(self.runtime.block_on(store.get(&listed.key)))?;
-            if file.is_some_and(|file| cipher.open(&file).is_some()) {
-                return Ok(false);
+            if let Some(file) = file.filter(|it| key(FileType::Snapshot, &hash(it)) == listed.key) {
+                return Ok(cipher.open(&file).is_none());
             }
         }
-        Ok(!snapshots.is_empty() && !self.opens_config(cipher))
+        Ok(false)
     }
 
     /// Gives a copy the master key of its source.
