@@ -82,7 +82,15 @@ pub(crate) async fn run(
         task,
         transfer: Arc::new(Transfer::begin(source, target, options, progress.clone()).await?),
     };
-    let (contents, mut report) = (run.update().await?, RepositoryReport::default());
+    // The first problem is often the cause of a later error.
+    let contents =
+        run.update().await.map_err(|error| match run.transfer.sent().problems.first() {
+            Some(first) if *first != error.to_string() => {
+                crate::Error::JobFailed(format!("{first}; {error}"))
+            }
+            _ => error,
+        })?;
+    let mut report = RepositoryReport::default();
     if reads_target {
         // The packs that were replaced are intact now, and a collection replaces damaged index files.
         let mut files = FileBackups::open(&task.to).await?;

@@ -81,7 +81,7 @@ fn damaged_key_files_of_another_master_key_are_kept() {
         for key in b/files/keys/*; do flip $key; done
         cp -r b/files before
         rm -r a/files; sempre backup run --files set || test -d a/files/snapshots
-        refused 'no key file is intact' backup copy --from main --to off
+        refused 'Create a new copy' backup copy --from main --to off
         diff -r before b/files"#);
 }
 
