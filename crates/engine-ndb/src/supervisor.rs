@@ -50,6 +50,10 @@ struct Supervisor<'a> {
     report: NdbReport,
     has_served: bool,
     seen_at: Instant,
+    /// The last result of [`ndb::node::unconnected`], and the time at which it changed.
+    unconnected: (BTreeSet<(DataNodeId, u32)>, Instant),
+    /// The unconnected nodes at the last kill.
+    killed_for: BTreeSet<(DataNodeId, u32)>,
     failures: u32,
     retry_at: Instant,
     /// The length of the log at the last start.
@@ -69,6 +73,8 @@ pub async fn run(member: &NdbMember, cluster: &ClusterHandle) {
         },
         has_served: false,
         seen_at: Instant::now(),
+        unconnected: (BTreeSet::new(), Instant::now()),
+        killed_for: BTreeSet::new(),
         failures: 0,
         retry_at: Instant::now(),
         log_offset: 0,
@@ -95,6 +101,7 @@ impl Supervisor<'_> {
         match snapshot.with_view(|view| ndb::node::next(view, &self.report, &process)) {
             Some(Step::Kill(why)) => {
                 tracing::warn!(why, "killing the NDB node");
+                self.killed_for = self.unconnected.0.clone();
                 member.kill_node().await
             }
             Some(Step::Start { initial, without }) if Instant::now() >= self.retry_at => {
@@ -125,6 +132,11 @@ impl Supervisor<'_> {
         if !is_missed || pid.is_none() {
             self.seen_at = Instant::now();
         }
+        let unconnected = snapshot.with_view(ndb::node::unconnected);
+        if unconnected != self.unconnected.0 || unconnected.is_subset(&self.killed_for) {
+            self.unconnected = (unconnected, Instant::now());
+        }
+        let unconnected_ms = self.unconnected.1.elapsed().as_millis() as u64;
         let complete = member.node_dir().join(COMPLETE_FILE);
         run_blocking(|| {
             if serves && pid.is_some() {
@@ -144,6 +156,7 @@ impl Supervisor<'_> {
             Ok(Process {
                 has_served: self.has_served,
                 missing_ms: self.seen_at.elapsed().as_millis() as u64,
+                unconnected_ms,
                 without: self.started.without.clone(),
                 has_complete_files: self.report.has_data && complete.exists(),
             })

@@ -1,6 +1,6 @@
 //! Decides when a member starts or kills its data node, or the witness its management node.
 
-use super::{is_started, is_up, manager, node_report, views};
+use super::{has_arbitrator, is_started, is_up, manager, node_report, views};
 use crate::LeaderView;
 use sempre_model::{
     Phase,
@@ -12,6 +12,8 @@ use std::collections::BTreeSet;
 const FROZEN_MS: u64 = 10_000;
 /// The same for a node that is starting. It allocates its memory before it makes contact.
 const FROZEN_IN_START_MS: u64 = 600_000;
+/// The time that the management node is given to connect to a data node that serves, ms.
+const CONNECT_MS: u64 = 5_000;
 
 /// What the agent knows about its node beyond its report.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +22,9 @@ pub struct Process {
     pub has_served: bool,
     /// For how long it has been out of contact, ms.
     pub missing_ms: u64,
+    /// For how long [`unconnected`] has had the same nodes, ms. It is 0 if the running process was
+    /// started because of them, since another restart would not help.
+    pub unconnected_ms: u64,
     /// The nodes for which it does not wait.
     pub without: BTreeSet<DataNodeId>,
     /// A node has served with the present files.
@@ -51,6 +56,19 @@ pub fn manager_is_current(view: &LeaderView) -> bool {
     manager(view).is_some_and(|report| is_current(view, report))
 }
 
+/// The data nodes that serve without a connection to the management node, with their process IDs.
+///
+/// The management node reconnects to a data node only after the others have reported its failure.
+/// They do not report a node that has not joined them yet. If such a node misses heartbeats, the
+/// cluster has no arbitrator until the management node restarts.
+pub fn unconnected(view: &LeaderView) -> BTreeSet<(DataNodeId, u32)> {
+    let nodes = manager(view).and_then(|it| it.view.as_ref()).filter(|_| !has_arbitrator(view));
+    let ids = view.record.ndb.nodes().map(|(id, _)| id);
+    ids.filter(|id| is_started(view, *id) && nodes.is_some_and(|it| !it.connected.contains(id)))
+        .filter_map(|id| Some((id, node_report(view, id)?.pid?)))
+        .collect()
+}
+
 /// Decides the next step, if there is one. `own` is the member's newest report.
 pub fn next(view: &LeaderView, own: &NdbReport, process: &Process) -> Option<Step> {
     let ndb = &view.record.ndb;
@@ -72,6 +90,9 @@ pub fn next(view: &LeaderView, own: &NdbReport, process: &Process) -> Option<Ste
             it.stopping.is_some()
                 || it.busy.is_some() && it.ndb.as_ref().is_some_and(|ndb| ndb.is_prepared)
         });
+        if process.unconnected_ms >= CONNECT_MS && !is_needed {
+            return Some(Step::Kill("it does not reconnect to a data node"));
+        }
         return (!is_current(view, own) && !is_needed)
             .then_some(Step::Kill("its configuration or its program has changed"));
     }

@@ -120,6 +120,27 @@ fn unsafe_layouts_are_refused() {
 }
 
 #[test]
+fn management_node_that_misses_a_serving_data_node_is_restarted() {
+    let mut all = serving();
+    let nodes = report(&mut all, "m2").view.as_mut().unwrap();
+    (nodes.started, nodes.connected) = ([1].into(), [1].into());
+    assert!(node::unconnected(&all.view()).is_empty(), "the arbitrator may be deciding");
+    for m in NAMES {
+        report(&mut all, m).view.as_mut().unwrap().has_arbitrator = false;
+    }
+    assert_eq!(node::unconnected(&all.view()), [(2, 7)].into());
+
+    let own = report(&mut all, "m2").clone();
+    let step = |unconnected_ms| {
+        node::next(&all.view(), &own, &Process { unconnected_ms, ..Process::default() })
+    };
+    assert!(matches!([4_999, 5_000].map(step), [None, Some(Step::Kill(_))]));
+
+    report(&mut all, "m1").pid = None;
+    assert!(node::unconnected(&all.view()).is_empty(), "the data node has failed");
+}
+
+#[test]
 fn clients_move_only_when_the_sql_node_cannot_write() {
     let mut all = serving();
     run_only(&mut all, &[2]);

@@ -2,11 +2,21 @@
 
 use super::rig::{self, data_node, fails, until_event, until_warned, writer};
 use crate::{
-    common::{cluster::signal, processes_below},
+    common::{
+        cluster::{Cluster, signal},
+        processes_below,
+    },
     mariadb::rig::{administer, connect, has_rows, routed, trust},
 };
 use nix::{sys::signal::Signal, unistd::Pid};
 use std::{collections::BTreeSet, fs, time::Duration};
+
+/// The process of a member whose command line has this text.
+fn process(cluster: &Cluster, member: &str, text: &str) -> Pid {
+    let processes = processes_below(&cluster.member(member).dir);
+    let found = processes.iter().find(|it| it.contains(text)).unwrap();
+    Pid::from_raw(found.split(' ').next().unwrap().parse().unwrap())
+}
 
 #[test]
 #[ignore = "needs MySQL and NDB Cluster"]
@@ -17,9 +27,7 @@ fn failed_nodes_restart_and_sessions_continue() {
     runtime.block_on(session.run(["USE t", "SET time_zone = '+03:00'"])).unwrap();
     let clients = [1, 2, 3, 4].map(|number| writer(&cluster, "b", number * 1_000_000));
 
-    let processes = processes_below(&cluster.member("a").dir);
-    let sql_node = processes.iter().find(|it| it.contains("--ndbcluster")).unwrap();
-    signal(Pid::from_raw(sql_node.split(' ').next().unwrap().parse().unwrap()), Signal::SIGKILL);
+    signal(process(&cluster, "a", "--ndbcluster"), Signal::SIGKILL);
     cluster.primary_is("b");
     let state = runtime
         .block_on(session.query("SELECT CONCAT_WS(' ', DATABASE(), @@time_zone, @@server_id)"));
@@ -52,6 +60,36 @@ fn failed_nodes_restart_and_sessions_continue() {
             );
         }
     }
+}
+
+#[test]
+#[ignore = "needs MySQL and NDB Cluster"]
+fn arbitrator_returns_after_a_data_node_pauses_early_in_its_start() {
+    let cluster = rig::start();
+    let client = writer(&cluster, "b", 1);
+    let count = |member, text| {
+        let log = fs::read_to_string(cluster.member(member).dir.join("log/ndb.log"));
+        log.unwrap().matches(text).count()
+    };
+    let (allocates, drops) = ("index = 4, name = DBTUP", "Node 49 disconnecting node 2");
+    let (allocations, dropped) = (count("b", allocates), count("w", drops));
+    let starts = count("w", "Node 49: Node 49 Connected");
+
+    signal(data_node(&cluster, "b"), Signal::SIGKILL);
+    cluster.until(allocates, |_| (count("b", allocates) > allocations).then_some(()));
+    let survivor = process(&cluster, "b", "/ndbmtd ");
+    signal(survivor, Signal::SIGSTOP);
+    cluster.until(drops, |_| (count("w", drops) > dropped).then_some(()));
+    signal(survivor, Signal::SIGCONT);
+    until_warned(&cluster, "is not known to be connected");
+    cluster.until_healthy();
+    assert_eq!(count("w", "Node 49: Node 49 Connected"), starts + 1);
+
+    signal(data_node(&cluster, "a"), Signal::SIGKILL);
+    until_warned(&cluster, "node group 0 has one copy");
+    client.goes_on(20);
+    assert_eq!(data_node(&cluster, "b"), survivor);
+    has_rows(&cluster, "b", &client.stop());
 }
 
 #[test]
