@@ -29,8 +29,12 @@ fn lost_machine_is_restored_on_a_new_one_from_a_repository_server() {
         sempre backup init offsite --copy-of main --server-token /root/token"
     ));
     lost.reboot();
-    crate::common::until("the agent answers", || {
-        (lost.sh("sempre backup list").0 == 0).then_some(())
+    // A request is refused while a scheduled backup runs.
+    crate::common::until("the scheduled backups have ended", || {
+        let status: serde_json::Value =
+            serde_json::from_str(&lost.sh("sempre --json status").1).ok()?;
+        let sources = ["files", "images"].map(|kind| &status["repositories"][0][kind][0]);
+        sources.iter().all(|it| it["order"].is_null() && !it["ended"].is_null()).then_some(())
     });
     lost.ok("sempre backup run; sempre backup copy --from main --to offsite
         sempre drill restore --files system --repository offsite; sempre doctor");
