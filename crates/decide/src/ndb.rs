@@ -8,10 +8,12 @@
 //! | `leader` | the primary, the excluded nodes, and the restarts that add a node group |
 //! | `member` | the steps of a member's SQL node, and its restart |
 //! | `node` | when a data node or the management node starts, or is killed |
+//! | `stop` | what a planned stop waits for, and whether it ends the writes |
 
 pub(crate) mod leader;
 pub mod member;
 pub mod node;
+pub mod stop;
 
 use crate::LeaderView;
 use sempre_model::{
@@ -60,7 +62,18 @@ pub fn is_up(view: &LeaderView) -> bool {
 
 /// Whether the data nodes could ask their arbitrator now.
 pub fn has_arbitrator(view: &LeaderView) -> bool {
-    manager(view).is_some() && views(view).any(|it| it.has_arbitrator)
+    // A view from before the start of a node says nothing about that node.
+    let covers_all = |nodes: &NodesView| unreached(view).all(|id| nodes.started.contains(&id));
+    manager(view).is_some() && views(view).any(|it| it.has_arbitrator && covers_all(it))
+}
+
+/// The data nodes that serve, and that a running management node does not see.
+fn unreached<'a>(view: &'a LeaderView) -> impl Iterator<Item = DataNodeId> + 'a {
+    let nodes = manager(view).and_then(|it| it.view.as_ref());
+    let ids = view.record.ndb.nodes().map(|(id, _)| id);
+    ids.filter(move |id| {
+        is_started(view, *id) && nodes.is_some_and(|it| !it.connected.contains(id))
+    })
 }
 
 /// The data memory of a node that serves.
@@ -85,11 +98,20 @@ pub fn why_fatal(view: &LeaderView, is_lost: impl Fn(&MemberId) -> bool) -> Opti
             group_of(id)
         ));
     }
+    let splits = |fails: &dyn Fn(DataNodeId) -> bool| {
+        ndb.grouped().all(|id| fails(id) || fails(partner(id)))
+    };
     let fails = |id| before.contains(&id) && !is_left(id);
-    let could_be_split = ndb.grouped().all(|id| fails(id) || fails(partner(id)));
-    let keeps_arbitrator =
-        has_arbitrator(view) && ndb.manager.iter().all(|it| !is_lost(&it.member));
-    (could_be_split && !keeps_arbitrator).then(|| {
+    // A node that starts or shuts down does not serve, but its exit needs an arbitration too.
+    let exits = |id| {
+        let runs = node_report(view, id).is_some_and(|it| it.pid.is_some());
+        fails(id) || runs && ndb.member_of(id).is_some_and(&is_lost)
+    };
+    // The election after that exit may be reported first, so only the connections count for it.
+    let keeps_manager = manager(view).is_some()
+        && ndb.manager.iter().all(|it| !is_lost(&it.member))
+        && !unreached(view).any(is_left);
+    (splits(&fails) && !has_arbitrator(view) || splits(&exits) && !keeps_manager).then(|| {
         "half of the data nodes would stop without the arbitrator, and the newest commits would be lost".into()
     })
 }
@@ -102,7 +124,8 @@ pub fn stop_refusal(view: &LeaderView, member: &MemberId) -> Option<String> {
             "the management node is not available, and no node can start without it".into(),
         );
     }
-    why_fatal(view, |it| it == member).filter(|_| is_started(view, id))
+    why_fatal(view, |it| it == member || stop::is_stopping(view, it))
+        .filter(|_| is_started(view, id))
 }
 
 /// Why a request to restart a member is refused. The management node restarts after each change of

@@ -147,6 +147,7 @@ impl Instance for NdbMember {
         if std::mem::replace(&mut *has_stopped, true) {
             return;
         }
+        self.delay_stop().await;
         // If this stop ends the cluster, writes have ended, and must reach the disks.
         self.wait_for_checkpoint().await;
         if self.id().is_ok()

@@ -28,6 +28,8 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(16);
 /// A data node that shuts down waits for transactions and for a checkpoint.
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
+/// The longest delay of a planned stop for the arbitrator.
+const STOP_DELAY: Duration = Duration::from_secs(30);
 /// The time that a disk is given to write a checkpoint.
 const CHECKPOINT_WRITE: Duration = Duration::from_secs(1);
 const LOG_MAX_BYTES: u64 = 16 << 20;
@@ -277,6 +279,12 @@ impl NdbMember {
         let interval_ms =
             self.node.borrow().as_ref().map_or(0, |it| checkpoint_interval_ms(&it.settings));
         sleep(Duration::from_millis(2 * interval_ms) + CHECKPOINT_WRITE).await;
+    }
+
+    /// Waits while [`ndb::stop::waits`] is true.
+    pub async fn delay_stop(&self) {
+        let Some(mut snapshot) = self.cluster.get().map(|it| it.snapshot.clone()) else { return };
+        let _ = timeout(STOP_DELAY, snapshot.wait_for(|it| !it.with_view(ndb::stop::waits))).await;
     }
 
     pub async fn kill_node(&self) -> Result<()> {

@@ -1,15 +1,10 @@
 //! The rule table of a member for its SQL node.
 
 use super::{
-    is_started, is_up, leader::planned_target, node::manager_is_current, report, stop_refusal,
-    why_fatal,
+    is_started, is_up, leader::planned_target, node::manager_is_current, report, stop, stop_refusal,
 };
 use crate::member::{self, DataDir, Local, Next};
-use sempre_model::{
-    ClusterState, MemberId, Phase,
-    ndb::partner,
-    observation::{ProcessState, Stopping},
-};
+use sempre_model::{ClusterState, MemberId, Phase, ndb::partner, observation::ProcessState};
 
 /// One action on the member's nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,12 +45,7 @@ fn step_if(is_due: bool, step: Step) -> Option<member::Step> {
 fn open(local: &Local) -> Option<member::Step> {
     let (view, state) = (&local.view, local.view.record);
     let is_primary = state.primary.as_ref() == Some(view.me);
-    // Writes end before a planned stop ends the cluster, so that a checkpoint has all commits.
-    let stops = |member: &MemberId| {
-        view.observation(member).is_some_and(|it| it.stopping == Some(Stopping::Member))
-    };
-    let ends = state.data_members().any(|it| stops(&it.name)) && why_fatal(view, stops).is_some();
-    let should_open = (is_primary || state.policy.write_anywhere) && !ends;
+    let should_open = (is_primary || state.policy.write_anywhere) && !stop::ends_cluster(view);
     match state.phase {
         _ if local.database.process != ProcessState::Running => None,
         Phase::HandingOver { .. } => step_if(is_primary && local.admitted, Step::HandOver),

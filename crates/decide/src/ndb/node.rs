@@ -1,6 +1,6 @@
 //! Decides when a member starts or kills its data node, or the witness its management node.
 
-use super::{has_arbitrator, is_started, is_up, manager, node_report, views};
+use super::{has_arbitrator, is_started, is_up, manager, node_report, unreached, views};
 use crate::LeaderView;
 use sempre_model::{
     Phase,
@@ -62,9 +62,8 @@ pub fn manager_is_current(view: &LeaderView) -> bool {
 /// They do not report a node that has not joined them yet. If such a node misses heartbeats, the
 /// cluster has no arbitrator until the management node restarts.
 pub fn unconnected(view: &LeaderView) -> BTreeSet<(DataNodeId, u32)> {
-    let nodes = manager(view).and_then(|it| it.view.as_ref()).filter(|_| !has_arbitrator(view));
-    let ids = view.record.ndb.nodes().map(|(id, _)| id);
-    ids.filter(|id| is_started(view, *id) && nodes.is_some_and(|it| !it.connected.contains(id)))
+    unreached(view)
+        .filter(|_| !has_arbitrator(view))
         .filter_map(|id| Some((id, node_report(view, id)?.pid?)))
         .collect()
 }
@@ -85,14 +84,15 @@ pub fn next(view: &LeaderView, own: &NdbReport, process: &Process) -> Option<Ste
         return Some(Step::Kill("it does not respond"));
     }
     if is_manager {
+        if process.unconnected_ms >= CONNECT_MS {
+            return Some(Step::Kill("it does not reconnect to a data node"));
+        }
         // A data node that stops needs the arbitrator.
         let is_needed = view.heard.keys().filter_map(|it| view.observation(it)).any(|it| {
             it.stopping.is_some()
                 || it.busy.is_some() && it.ndb.as_ref().is_some_and(|ndb| ndb.is_prepared)
         });
-        if process.unconnected_ms >= CONNECT_MS && !is_needed {
-            return Some(Step::Kill("it does not reconnect to a data node"));
-        }
+
         return (!is_current(view, own) && !is_needed)
             .then_some(Step::Kill("its configuration or its program has changed"));
     }

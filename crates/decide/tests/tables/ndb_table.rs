@@ -12,6 +12,7 @@ use sempre_model::{
     Command, Engine, FeatureLevel, Member, MemberKind, SyncSet, Topology,
     command::Change,
     ndb::{NdbReport, NodesView},
+    observation::Stopping,
 };
 use std::collections::BTreeSet;
 
@@ -138,6 +139,54 @@ fn management_node_that_misses_a_serving_data_node_is_restarted() {
 
     report(&mut all, "m1").pid = None;
     assert!(node::unconnected(&all.view()).is_empty(), "the data node has failed");
+}
+
+#[test]
+fn old_view_does_not_vouch_for_the_arbitrator_of_a_new_node() {
+    let mut all = serving();
+    run_only(&mut all, &[1]);
+    let new = report(&mut all, "m1");
+    new.pid = Some(7);
+    new.view = Some(NodesView { started: [1, 2].into(), ..NodesView::default() });
+    assert!(!ndb::has_arbitrator(&all.view()));
+}
+
+#[test]
+fn writes_stay_closed_until_a_node_without_an_arbitrator_has_exited() {
+    let mut all = serving();
+    run_only(&mut all, &[2]);
+    all.observation("m0").stopping = Some(Stopping::Member);
+    report(&mut all, "m0").pid = Some(7);
+    for m in NAMES {
+        report(&mut all, m).view.as_mut().unwrap().has_arbitrator = false;
+    }
+    assert!(!ndb::stop::ends_cluster(&all.view()), "an election follows each exit");
+    for nodes in [Some(NodesView::default()), None] {
+        report(&mut all, "m2").view = nodes;
+        assert!(ndb::stop::ends_cluster(&all.view()));
+    }
+    report(&mut all, "m0").pid = None;
+    assert!(!ndb::stop::ends_cluster(&all.view()));
+}
+
+#[test]
+fn stops_wait_for_the_arbitrator_but_not_for_each_other() {
+    let mut all = serving();
+    let waiting = |all: &Cluster3| {
+        Vec::from_iter(all.record.members.keys().map(|me| {
+            let mut view = all.view();
+            view.me = me;
+            ndb::stop::waits(&view)
+        }))
+    };
+    all.observation("m0").stopping = Some(Stopping::Member);
+    assert_eq!(waiting(&all), [false; 3]);
+    report(&mut all, "m2").view = None;
+    assert_eq!(waiting(&all), [true, false, false]);
+    all.observation("m2").stopping = Some(Stopping::Member);
+    assert_eq!(waiting(&all), [false, false, true]);
+    report(&mut all, "m0").pid = None;
+    assert_eq!(waiting(&all), [false; 3]);
 }
 
 #[test]

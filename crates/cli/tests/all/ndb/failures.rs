@@ -1,22 +1,12 @@
 //! Failures of nodes, of members, and of a whole node group.
 
-use super::rig::{self, data_node, fails, until_event, until_warned, writer};
+use super::rig::{self, data_node, fails, process, until_event, until_warned, writer};
 use crate::{
-    common::{
-        cluster::{Cluster, signal},
-        processes_below,
-    },
+    common::cluster::signal,
     mariadb::rig::{administer, connect, has_rows, routed, trust},
 };
-use nix::{sys::signal::Signal, unistd::Pid};
+use nix::sys::signal::Signal;
 use std::{collections::BTreeSet, fs, time::Duration};
-
-/// The process of a member whose command line has this text.
-fn process(cluster: &Cluster, member: &str, text: &str) -> Pid {
-    let processes = processes_below(&cluster.member(member).dir);
-    let found = processes.iter().find(|it| it.contains(text)).unwrap();
-    Pid::from_raw(found.split(' ').next().unwrap().parse().unwrap())
-}
 
 #[test]
 #[ignore = "needs MySQL and NDB Cluster"]
@@ -60,36 +50,6 @@ fn failed_nodes_restart_and_sessions_continue() {
             );
         }
     }
-}
-
-#[test]
-#[ignore = "needs MySQL and NDB Cluster"]
-fn arbitrator_returns_after_a_data_node_pauses_early_in_its_start() {
-    let cluster = rig::start();
-    let client = writer(&cluster, "b", 1);
-    let count = |member, text| {
-        let log = fs::read_to_string(cluster.member(member).dir.join("log/ndb.log"));
-        log.unwrap().matches(text).count()
-    };
-    let (allocates, drops) = ("index = 4, name = DBTUP", "Node 49 disconnecting node 2");
-    let (allocations, dropped) = (count("b", allocates), count("w", drops));
-    let starts = count("w", "Node 49: Node 49 Connected");
-
-    signal(data_node(&cluster, "b"), Signal::SIGKILL);
-    cluster.until(allocates, |_| (count("b", allocates) > allocations).then_some(()));
-    let survivor = process(&cluster, "b", "/ndbmtd ");
-    signal(survivor, Signal::SIGSTOP);
-    cluster.until(drops, |_| (count("w", drops) > dropped).then_some(()));
-    signal(survivor, Signal::SIGCONT);
-    until_warned(&cluster, "is not known to be connected");
-    cluster.until_healthy();
-    assert_eq!(count("w", "Node 49: Node 49 Connected"), starts + 1);
-
-    signal(data_node(&cluster, "a"), Signal::SIGKILL);
-    until_warned(&cluster, "node group 0 has one copy");
-    client.goes_on(20);
-    assert_eq!(data_node(&cluster, "b"), survivor);
-    has_rows(&cluster, "b", &client.stop());
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! MySQL NDB Cluster, with real nodes.
 
+mod arbitrator;
 mod backups;
 mod failures;
 mod operations;

@@ -68,6 +68,13 @@ pub fn data_node(cluster: &Cluster, member: &str) -> Pid {
     Pid::from_raw(node["pid"].as_i64().unwrap().try_into().unwrap())
 }
 
+/// The process of a member whose command line has this text.
+pub fn process(cluster: &Cluster, member: &str, text: &str) -> Pid {
+    let processes = crate::common::processes_below(&cluster.member(member).dir);
+    let found = processes.iter().find(|it| it.contains(text)).unwrap();
+    Pid::from_raw(found.split(' ').next().unwrap().parse().unwrap())
+}
+
 /// Waits for a warning with this text.
 pub fn until_warned(cluster: &Cluster, text: &str) {
     cluster.until(text, |it| it.status()?["oddities"].to_string().contains(text).then_some(()));
