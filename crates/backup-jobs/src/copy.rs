@@ -2,7 +2,9 @@
 
 use crate::{
     BackupEngine, MassDeletion, Pruned, RepositoryLocation, Result, backups_without_window,
-    files::FileBackups, images, newest, plan_prune, prune, retention, retention_of_copy, verify,
+    expected::{Expected, newest_of_sources},
+    files::FileBackups,
+    images, newest, plan_prune, prune, retention, retention_of_copy, verify,
 };
 use sempre_backup::{
     Backup, Error, Progress, Repository, Retention, Secret, Verdict,
@@ -16,7 +18,7 @@ use sempre_model::{
     },
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 /// The parameters of [`Task::Copy`](crate::Task::Copy).
 #[derive(Serialize, Deserialize)]
@@ -96,7 +98,7 @@ pub(crate) async fn run(
         let mut files = FileBackups::open(&task.to).await?;
         files.files.damaged = files.files.check(Arc::default()).await?.known.objects;
         files.collect(false, &mut Pruned::default()).await?;
-        report = verify::scheduled(engine, &task.to, progress).await?;
+        report = verify::scheduled(engine, &task.to, &Expected::default(), progress).await?;
     }
     let sent = run.transfer.sent();
     let error = sent.problems.first().map(|first| match sent.problems.len() {
@@ -163,7 +165,7 @@ impl Run<'_> {
             if has_new_backups {
                 let files = FileBackups::beside(transfer.target.clone(), &self.task.to).await?;
                 files.snapshots.unreadable.iter().for_each(|id| self.report_unreadable(id));
-                Self::newest_of_sources(&transfer.target, files).await
+                newest_of_sources(&transfer.target, files).await
             } else {
                 Ok(contents.newest_unix_ms.clone())
             }
@@ -294,7 +296,7 @@ impl Run<'_> {
     async fn report_lost_sources(&self) -> Result<()> {
         let CopyTask { from, to, expected, .. } = self.task;
         let files = FileBackups::beside(self.transfer.source.clone(), from).await?;
-        let found = Self::newest_of_sources(&self.transfer.source, files).await?;
+        let found = newest_of_sources(&self.transfer.source, files).await?;
         for lost in expected.iter().filter(|it| !found.contains_key(*it)) {
             let (from, to) = (&from.name, &to.name);
             let advice = format!("run `sempre backup copy --from {to} --to {from}`");
@@ -321,30 +323,6 @@ impl Run<'_> {
             target.catalog().await?.damaged_ids().for_each(|id| self.report_unreadable(id));
         }
         Ok(())
-    }
-
-    async fn newest_of_sources(
-        target: &Repository,
-        files: FileBackups,
-    ) -> Result<BTreeMap<String, u64>> {
-        let snapshots = files.snapshots.readable;
-        let mut all = BTreeMap::new();
-        all.extend(
-            snapshots
-                .into_iter()
-                .filter_map(|it| Some((files_scope(&it.set?), it.at_unix_ms + it.took_ms))),
-        );
-        for name in target.image_names().await? {
-            all.extend(
-                target
-                    .image(&name)?
-                    .backups()
-                    .await?
-                    .pop()
-                    .map(|it| (image_scope(&name), it.ended_unix_ms)),
-            );
-        }
-        Ok(all)
     }
 
     async fn newest_of_database(&self) -> Result<Option<u64>> {

@@ -51,8 +51,9 @@ impl Task {
             Task::Copy(task) => JobResult::Repository(
                 with_progress(send, |p| crate::copy::run(engine, &task, p)).await?,
             ),
-            Task::Verify(location) => JobResult::Repository(
-                with_progress(send, |p| crate::verify::scheduled(engine, &location, p)).await?,
+            Task::Verify(location, expected) => JobResult::Repository(
+                with_progress(send, |p| crate::verify::scheduled(engine, &location, &expected, p))
+                    .await?,
             ),
             Task::Browse(location, request) => {
                 crate::browse::answer(&location, request, send).await?

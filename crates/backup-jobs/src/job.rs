@@ -49,7 +49,7 @@ pub enum Task {
     /// Copies a repository.
     Copy(crate::copy::CopyTask),
     /// Verifies a repository or a copy.
-    Verify(RepositoryLocation),
+    Verify(RepositoryLocation, crate::expected::Expected),
     /// Lists a directory of a snapshot, or reads a file.
     Browse(RepositoryLocation, sempre_model::backup::browse::BrowseRequest),
 }

@@ -12,6 +12,7 @@ mod drill;
 mod engine;
 mod error;
 mod execute;
+pub mod expected;
 pub mod files;
 pub mod images;
 mod job;

@@ -2,6 +2,7 @@
 
 use crate::{
     BackupEngine, RepositoryLocation, Result,
+    expected::Expected,
     files::{Checked, FileBackups},
     unix_ms,
 };
@@ -39,9 +40,12 @@ pub async fn is_damage(location: &RepositoryLocation, error: &sempre_backup::Err
 pub(crate) async fn scheduled(
     engine: &dyn BackupEngine,
     location: &RepositoryLocation,
+    expected: &Expected,
     progress: Arc<Progress>,
 ) -> Result<RepositoryReport> {
     let repository = location.open().await?;
+    // This comes first, because retention may remove those backups during the verification.
+    let lost = expected.lost(&repository, location).await;
     let verified = objects(&repository, &progress).await?;
     let Checked { damages, mut known, .. } =
         FileBackups::beside(repository.clone(), location).await?.files.check(progress).await?;
@@ -52,7 +56,11 @@ pub(crate) async fn scheduled(
     let gaps = engine.coverage(&repository, &backups).await?.gaps(&backups).into_values();
     let gaps =
         gaps.map(|ids| format!("a part of the log is missing after backup {}", ids.join(", ")));
-    let damage = verified.damages.into_iter().map(|it| it.why).chain(damages).chain(gaps).next();
+    let damage =
+        match verified.damages.into_iter().map(|it| it.why).chain(damages).chain(gaps).next() {
+            None => lost?.into_iter().next(),
+            found => found,
+        };
     Ok(RepositoryReport {
         verified: Some(location.name.clone()),
         damage,

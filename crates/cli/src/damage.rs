@@ -5,9 +5,8 @@ use crate::{arguments::RestoreArgs, connect::GlobalOptions};
 use sempre_api::{backup::BackupRequest, client::Client};
 use sempre_backup::Repository;
 use sempre_backup_jobs::{
-    BackupEngine, Error, RepositoryLocation, RestoreRequest, files::FileBackups,
+    BackupEngine, Error, RepositoryLocation, RestoreRequest, expected::Expected,
 };
-use sempre_model::backup::BackupEnded;
 use serde_json::Value;
 use std::{fmt::Display, time::Duration};
 
@@ -73,28 +72,22 @@ fn is_damage(error: &Error) -> bool {
     }
 }
 
-/// Names each file set and image whose newest backup, as the cluster knows it, has disappeared.
+/// Names each protected thing whose newest backup, as the cluster knows it, has disappeared.
 pub async fn lost_backups(
     client: &Client,
     repository: &Repository,
     place: &RepositoryLocation,
 ) -> Result<Vec<String>, Error> {
-    let mut all = client.status().await.map_err(Error::engine)?.repositories.into_iter();
-    let Some(known) = all.find(|known| known.name == place.name) else { return Ok(Vec::new()) };
-    let id = |ended: Option<BackupEnded>| Some(ended?.outcome.ok()?.id);
-    let mut lost = Vec::new();
-    let files = FileBackups::beside(repository.clone(), place).await?;
-    for (name, id) in known.files.into_iter().filter_map(|set| Some((set.name, id(set.ended)?))) {
-        if files.sets_of(&id).is_empty() {
-            lost.push(format!("the newest snapshot of file set {name}, {id}, no longer exists"));
+    let (status, mut expected) =
+        (client.status().await.map_err(Error::engine)?, Expected::default());
+    if let Some(known) = status.repositories.into_iter().find(|it| it.name == place.name) {
+        expected.files = known.files.into_iter().map(|it| (it.name, it.ended)).collect();
+        expected.images = known.images.into_iter().map(|it| (it.name, it.ended)).collect();
+    } else {
+        for it in status.protected {
+            let copy = it.copies.iter().find(|copy| copy.repository == place.name);
+            expected.copied.extend(copy.map(|copy| (it.name, copy.newest_unix_ms)));
         }
     }
-    for (name, id) in known.images.into_iter().filter_map(|it| Some((it.name, id(it.ended)?))) {
-        let image = repository.image(&name)?;
-        let is_listed = image.backups().await?.iter().any(|backup| backup.id == id);
-        if !is_listed && !image.forgotten().await?.contains(&id) {
-            lost.push(format!("the newest backup of image {name}, {id}, no longer exists"));
-        }
-    }
-    Ok(lost)
+    expected.lost(repository, place).await
 }

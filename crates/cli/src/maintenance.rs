@@ -179,7 +179,7 @@ pub fn verify(
         if !damaged_files.is_empty() && verified.damages.is_empty() {
             let what = format!("files in {} are damaged", place.name);
             return Err(Fail::coded(codes::REPOSITORY, what, damaged_files.join("\n")).next(format!(
-                "Database backups are not affected. {REPAIR} Otherwise `sempre backup run --files NAME` (or --images NAME) stores the lost data again, as far as the files still have them. Then repeat this command, and forget the snapshots that it still names.",
+                "{REPAIR} Otherwise `sempre backup run --files NAME` (or --images NAME) stores the lost data again, as far as the files still have them. Then repeat this command, and forget the snapshots that it still names.",
             )));
         }
         if verified.damages.is_empty() {
@@ -243,8 +243,10 @@ async fn record_damage(
             || it.copies.iter().any(|one| one.name == name && one.damage.is_some())
     };
     if first.is_some() || client.status().await.is_ok_and(was_damaged) {
-        let damage =
-            first.map(|first| format!("{first} (affected backups: {})", known.backups.len()));
+        let damage = first.map(|first| match known.backups.len() {
+            0 => first.clone(),
+            count => format!("{first} (affected backups: {count})"),
+        });
         report_verified(client, name, damage).await;
     }
 }

@@ -23,7 +23,7 @@ pub fn run() -> Result<(), Fail> {
     let nice = match &task {
         Task::Archive(_) | Task::Fence(_) | Task::ReadEnd(_) => ARCHIVE_NICE,
         Task::BaseBackup(_) | Task::Seed(_) | Task::Drill(_) | Task::Files(_) => BACKUP_NICE,
-        Task::Copy(_) | Task::Verify(_) | Task::Browse(..) => BACKUP_NICE,
+        Task::Copy(_) | Task::Verify(..) | Task::Browse(..) => BACKUP_NICE,
         Task::Image(_) | Task::ImageDrill(_) | Task::FilesDrill(_) | Task::Trial(..) => BACKUP_NICE,
     };
     privileges::set_nice(nice);

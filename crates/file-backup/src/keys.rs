@@ -160,14 +160,15 @@ impl<'a> Keys<'a> {
         Ok(master)
     }
 
-    /// Whether `cipher` cannot open the first snapshot that matches its hash.
+    /// Whether `cipher` cannot open the first snapshot or index file that matches its hash.
     fn has_other_master(&self, cipher: &Cipher) -> Result<bool> {
         let store = &self.files.store;
-        let snapshots = self.runtime.block_on(store.list(&directory(FileType::Snapshot)))?;
-        for listed in &snapshots {
-            let file = unless_damaged(self.runtime.block_on(store.get(&listed.key)))?;
-            if let Some(file) = file.filter(|it| key(FileType::Snapshot, &hash(it)) == listed.key) {
-                return Ok(cipher.open(&file).is_none());
+        for kind in [FileType::Snapshot, FileType::Index] {
+            for listed in self.runtime.block_on(store.list(&directory(kind)))? {
+                let file = unless_damaged(self.runtime.block_on(store.get(&listed.key)))?;
+                if let Some(file) = file.filter(|it| key(kind, &hash(it)) == listed.key) {
+                    return Ok(cipher.open(&file).is_none());
+                }
             }
         }
         Ok(false)

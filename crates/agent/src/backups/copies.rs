@@ -1,7 +1,7 @@
 //! The tasks that copy, repair and verify whole repositories.
 
 use super::{BackupSupervisor, jobs::JobKey};
-use sempre_backup_jobs::{Task, copy::CopyTask};
+use sempre_backup_jobs::{Task, copy::CopyTask, expected::Expected};
 use sempre_model::{
     ClusterState,
     backup::{
@@ -28,6 +28,19 @@ fn backed_up(state: &ClusterState, repository: &str) -> Vec<String> {
         .collect()
 }
 
+/// The backups that a verification must find in a repository or a copy.
+pub(super) fn expected(state: &ClusterState, repository: &str) -> Expected {
+    let backups = &state.backups;
+    let files = backups.files.iter().filter(|(_, it)| it.set.repository == repository);
+    let images = backups.images.iter().filter(|(_, it)| it.image.repository == repository);
+    let copy = backups.copies.get(repository);
+    Expected {
+        files: files.map(|(name, it)| (name.clone(), it.ended.clone())).collect(),
+        images: images.map(|(name, it)| (name.clone(), it.ended.clone())).collect(),
+        copied: copy.map(|it| it.contents.newest_unix_ms.clone()).unwrap_or_default(),
+    }
+}
+
 /// Whether a repair is writing to a repository.
 pub(super) fn is_in_repair(state: &ClusterState, repository: &str) -> bool {
     let copies = state.backups.copies.iter().filter(|(_, it)| it.from == repository);
@@ -44,7 +57,7 @@ impl BackupSupervisor {
             let (key, mut to) =
                 (JobKey::Repository(name.clone(), job.version), self.access.location(state, name)?);
             if job.work == RepositoryWork::Verify {
-                return Some((key, Task::Verify(to)));
+                return Some((key, Task::Verify(to, Expected::default())));
             }
             let copy = state.backups.copies.get(name)?;
             let mut from = self.access.location(state, &copy.from)?;

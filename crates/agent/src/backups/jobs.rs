@@ -209,6 +209,9 @@ impl BackupSupervisor {
                 && record.pending_rollback().is_none();
             archive.intact_since = (!is_compared).then(|| record.archive_intact_since().0);
         }
+        if let Task::Verify(location, expected) = &mut task {
+            *expected = super::copies::expected(record, &location.name);
+        }
         if let Task::Drill(drill) | Task::Trial(drill, _) = &mut task {
             drill.threads = threads(&record.policy);
         }

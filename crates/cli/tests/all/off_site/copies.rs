@@ -76,9 +76,27 @@ fn verification_that_cannot_open_the_copy_raises_the_warning() {
 }
 
 #[test]
+fn verification_finds_backups_that_have_disappeared() {
+    let machine = copied();
+    for loss in ["b/files", "b/files/snapshots/*", "b/images"] {
+        machine.sh(&format!(
+            "rm -r {loss}; refused 'no longer exists' backup verify --repository off"
+        ));
+        machine.until("the copy is damaged", |it| it["copies"][0]["damage"].is_string());
+        machine.sh(&format!("{COPY}; sempre backup verify --repository off"));
+    }
+    machine.sh("rm {a,b}/files/snapshots/*; sempre config set verify_schedule='*/2 * * * * *'");
+    machine.until("both losses are found", |it| {
+        ["repositories", "copies"]
+            .iter()
+            .all(|kind| it[kind][0]["damage"].to_string().contains("no longer exists"))
+    });
+}
+
+#[test]
 fn damaged_key_files_of_another_master_key_are_kept() {
     copied().sh(r#"sempre backup copy --from main --to off --stop
-        for key in b/files/keys/*; do flip $key; done
+        for file in b/files/{keys,snapshots}/*; do flip $file; done
         cp -r b/files before
         rm -r a/files; sempre backup run --files set || test -d a/files/snapshots
         refused 'Create a new copy' backup copy --from main --to off
