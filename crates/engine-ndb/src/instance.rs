@@ -30,10 +30,14 @@ use sempre_model::{
 use sempre_mysql::{Error, Session};
 use sempre_net::RpcError;
 use sempre_route::Frontend;
-use std::{path::Path, sync::Arc};
+use std::{path::Path, sync::Arc, time::Duration};
 
 /// The error of a server that shuts down.
 const SERVER_SHUTDOWN: u16 = 1053;
+/// The longest delay of a planned stop for the arbitrator.
+const STOP_DELAY: Duration = Duration::from_secs(30);
+/// The time that data nodes are given to notice an exit. They need 2 s with the default heartbeats.
+const NOTICE_TIME: Duration = Duration::from_secs(5);
 
 impl NdbMember {
     pub fn report(&self) -> Option<NdbReport> {
@@ -147,7 +151,7 @@ impl Instance for NdbMember {
         if std::mem::replace(&mut *has_stopped, true) {
             return;
         }
-        self.delay_stop().await;
+        self.wait_while(ndb::stop::waits, STOP_DELAY).await;
         // If this stop ends the cluster, writes have ended, and must reach the disks.
         self.wait_for_checkpoint().await;
         if self.id().is_ok()
@@ -158,6 +162,10 @@ impl Instance for NdbMember {
         }
         if let Ok(guard) = self.node_guard().await {
             let _ = guard.stop(sempre_guard::StopMode::Kill, GUARD_TIMEOUT).await;
+        }
+        if self.has_database() {
+            // The others keep the writes closed only while they hear this member.
+            self.wait_while(ndb::stop::is_undecided, NOTICE_TIME).await;
         }
     }
 

@@ -28,8 +28,6 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(16);
 /// A data node that shuts down waits for transactions and for a checkpoint.
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
-/// The longest delay of a planned stop for the arbitrator.
-const STOP_DELAY: Duration = Duration::from_secs(30);
 /// The time that a disk is given to write a checkpoint.
 const CHECKPOINT_WRITE: Duration = Duration::from_secs(1);
 const LOG_MAX_BYTES: u64 = 16 << 20;
@@ -281,10 +279,10 @@ impl NdbMember {
         sleep(Duration::from_millis(2 * interval_ms) + CHECKPOINT_WRITE).await;
     }
 
-    /// Waits while [`ndb::stop::waits`] is true.
-    pub async fn delay_stop(&self) {
+    /// Waits while a condition is true, but not longer than `limit`.
+    pub async fn wait_while(&self, holds: fn(&sempre_decide::LeaderView) -> bool, limit: Duration) {
         let Some(mut snapshot) = self.cluster.get().map(|it| it.snapshot.clone()) else { return };
-        let _ = timeout(STOP_DELAY, snapshot.wait_for(|it| !it.with_view(ndb::stop::waits))).await;
+        let _ = timeout(limit, snapshot.wait_for(|it| !it.with_view(holds))).await;
     }
 
     pub async fn kill_node(&self) -> Result<()> {

@@ -45,7 +45,9 @@ fn step_if(is_due: bool, step: Step) -> Option<member::Step> {
 fn open(local: &Local) -> Option<member::Step> {
     let (view, state) = (&local.view, local.view.record);
     let is_primary = state.primary.as_ref() == Some(view.me);
-    let should_open = (is_primary || state.policy.write_anywhere) && !stop::ends_cluster(view);
+    let should_open = (is_primary || state.policy.write_anywhere)
+        && !stop::ends_cluster(view)
+        && (local.admitted || !stop::is_undecided(view));
     match state.phase {
         _ if local.database.process != ProcessState::Running => None,
         Phase::HandingOver { .. } => step_if(is_primary && local.admitted, Step::HandOver),

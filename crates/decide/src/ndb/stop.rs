@@ -1,8 +1,8 @@
 //! Decides what the planned stop of a member waits for, and whether it ends the writes.
 
-use super::{is_started, report, why_fatal};
+use super::{has_arbitrator, is_started, node_report, report, why_fatal};
 use crate::LeaderView;
-use sempre_model::{MemberId, observation::Stopping};
+use sempre_model::{MemberId, ndb::partner, observation::Stopping};
 
 pub(super) fn is_stopping(view: &LeaderView, member: &MemberId) -> bool {
     view.observation(member).is_some_and(|it| it.stopping == Some(Stopping::Member))
@@ -13,6 +13,20 @@ pub(super) fn is_stopping(view: &LeaderView, member: &MemberId) -> bool {
 pub fn ends_cluster(view: &LeaderView) -> bool {
     view.record.data_members().any(|it| is_stopping(view, &it.name))
         && why_fatal(view, |it| is_stopping(view, it)).is_some()
+}
+
+/// Whether the other data nodes may still lose the arbitration that a stop causes. They accept commits
+/// until they notice the exit, so writes that have ended must not resume yet.
+pub fn is_undecided(view: &LeaderView) -> bool {
+    let ndb = &view.record.ndb;
+    let stops = |id| ndb.member_of(id).is_some_and(|it| is_stopping(view, it));
+    let keeps_arbitrator =
+        has_arbitrator(view) && !ndb.manager.iter().any(|it| is_stopping(view, &it.member));
+    !keeps_arbitrator
+        && ndb.grouped().all(|id| stops(id) || stops(partner(id)))
+        && ndb
+            .grouped()
+            .any(|id| !stops(id) && node_report(view, id).is_some_and(|it| it.pid.is_some()))
 }
 
 /// Whether this member should delay the stop of its node. The caller limits the delay.

@@ -167,6 +167,9 @@ fn writes_stay_closed_until_a_node_without_an_arbitrator_has_exited() {
     }
     report(&mut all, "m0").pid = None;
     assert!(!ndb::stop::ends_cluster(&all.view()));
+    assert!(ndb::stop::is_undecided(&all.view()), "the other node may not have noticed the exit");
+    run_only(&mut all, &[2]);
+    assert!(!ndb::stop::is_undecided(&all.view()));
 }
 
 #[test]

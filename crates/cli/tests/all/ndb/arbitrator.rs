@@ -84,5 +84,29 @@ fn witness_outlasts_a_data_node_that_is_shutting_down() {
     });
     client.goes_on(20);
     assert_eq!(data_node(&cluster, "a"), survivor);
+    // NDB needs no majority of the agents.
+    cluster.stop_agent("b");
+    until_warned(&cluster, "no confirmed lease");
+    client.goes_on(20);
+    cluster.until("the status shows that", |it| (it.status()?["writable"] == true).then_some(()));
     has_rows(&cluster, "a", &client.stop());
+}
+
+#[test]
+#[ignore = "needs MySQL and NDB Cluster"]
+fn shutdown_without_an_arbitrator_ends_the_writes_until_the_other_node_has_stopped() {
+    let mut cluster = start();
+    let client = writer(&cluster, "a", 1);
+    cluster.stop_agent("w");
+    cluster.stop_agent("b");
+    cluster.until("the other node stops", |it| {
+        (count(it, "a", "Arbitrator decided to shutdown") > 0).then_some(())
+    });
+    let log = fs::read_to_string(&cluster.member("a").log).unwrap();
+    let (before_exit, _) = log.split_once("the NDB node has exited").unwrap_or((&log, ""));
+    assert!(before_exit.rfind("Open(false)") > before_exit.rfind("Open(true)"));
+    let written = client.stop();
+    ["b", "w"].iter().for_each(|member| cluster.run(member));
+    cluster.until_healthy();
+    has_rows(&cluster, "a", &written);
 }
