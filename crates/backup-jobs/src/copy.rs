@@ -2,9 +2,9 @@
 
 use crate::{
     BackupEngine, MassDeletion, Pruned, RepositoryLocation, Result, backups_without_window,
-    expected::{Expected, newest_of_sources},
+    expected::{Expected, newest_of_database, newest_of_sources},
     files::FileBackups,
-    images, newest, plan_prune, prune, retention, retention_of_copy, verify,
+    images, plan_prune, prune, retention, retention_of_copy, verify,
 };
 use sempre_backup::{
     Backup, Error, Progress, Repository, Retention, Secret, Verdict,
@@ -326,15 +326,10 @@ impl Run<'_> {
     }
 
     async fn newest_of_database(&self) -> Result<Option<u64>> {
-        let (target, backups) = (&self.transfer.target, self.transfer.target.backups().await?);
-        if backups.is_empty() {
-            return Ok(None);
-        }
-        let coverage = self.engine.coverage(target, newest(&backups)).await?;
-        if !coverage.gaps(newest(&backups)).is_empty() {
+        let (unix_ms, has_gap) = newest_of_database(self.engine, &self.transfer.target).await?;
+        if has_gap {
             self.transfer.problem("the log after the newest base backup has a gap; take a new one");
         }
-        let windows = coverage.windows(target, newest(&backups), None).await?;
-        Ok(windows.iter().map(|it| it.to_unix_ms.max(it.from_unix_ms)).max())
+        Ok(unix_ms)
     }
 }

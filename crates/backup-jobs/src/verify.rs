@@ -45,7 +45,7 @@ pub(crate) async fn scheduled(
 ) -> Result<RepositoryReport> {
     let repository = location.open().await?;
     // This comes first, because retention may remove those backups during the verification.
-    let lost = expected.lost(&repository, location).await;
+    let lost = expected.lost(engine, &repository, location).await;
     let verified = objects(&repository, &progress).await?;
     let Checked { damages, mut known, .. } =
         FileBackups::beside(repository.clone(), location).await?.files.check(progress).await?;

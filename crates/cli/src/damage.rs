@@ -74,6 +74,7 @@ fn is_damage(error: &Error) -> bool {
 
 /// Names each protected thing whose newest backup, as the cluster knows it, has disappeared.
 pub async fn lost_backups(
+    engine: &dyn BackupEngine,
     client: &Client,
     repository: &Repository,
     place: &RepositoryLocation,
@@ -81,6 +82,7 @@ pub async fn lost_backups(
     let (status, mut expected) =
         (client.status().await.map_err(Error::engine)?, Expected::default());
     if let Some(known) = status.repositories.into_iter().find(|it| it.name == place.name) {
+        (expected.database, expected.counts) = (known.ended, known.backup_counts);
         expected.files = known.files.into_iter().map(|it| (it.name, it.ended)).collect();
         expected.images = known.images.into_iter().map(|it| (it.name, it.ended)).collect();
     } else {
@@ -89,5 +91,5 @@ pub async fn lost_backups(
             expected.copied.extend(copy.map(|copy| (it.name, copy.newest_unix_ms)));
         }
     }
-    expected.lost(repository, place).await
+    expected.lost(engine, repository, place).await
 }

@@ -124,7 +124,7 @@ pub fn verify(
             None => verify_files(&repository, &place).await?,
         };
         if let Some(client) = client.as_ref().filter(|_| backup.is_none()) {
-            match lost_backups(client, &repository, &place).await {
+            match lost_backups(location::engine(&repository)?, client, &repository, &place).await {
                 Ok(lost) => damaged_files.extend(lost),
                 Err(error) => eprintln!("warning: could not check for missing backups: {error}"),
             }
@@ -133,7 +133,7 @@ pub fn verify(
         let first = verified.damages.first().map(|damage| &damage.why).or(damaged_files.first());
         // One intact backup says nothing about the others.
         if let Some(client) = client.as_ref().filter(|_| backup.is_none() || first.is_some()) {
-            record_damage(client, &repository, &place.name, &known, first).await;
+            record_damage(client, &repository, &place.name, &known, first, !gaps.is_empty()).await;
         }
         if global.json {
             show::print_json(&json!({
@@ -179,7 +179,7 @@ pub fn verify(
         if !damaged_files.is_empty() && verified.damages.is_empty() {
             let what = format!("files in {} are damaged", place.name);
             return Err(Fail::coded(codes::REPOSITORY, what, damaged_files.join("\n")).next(format!(
-                "{REPAIR} Otherwise `sempre backup run --files NAME` (or --images NAME) stores the lost data again, as far as the files still have them. Then repeat this command, and forget the snapshots that it still names.",
+                "{REPAIR} Otherwise `sempre backup run --files NAME` (or --images NAME, or --full for the database) stores the lost data again, as far as the files still have them. Then repeat this command, and forget the snapshots that it still names.",
             )));
         }
         if verified.damages.is_empty() {
@@ -230,6 +230,7 @@ async fn record_damage(
     name: &str,
     known: &KnownDamage,
     first: Option<&String>,
+    has_gaps: bool,
 ) {
     let recorded = async {
         repository.record_damage(known).await?;
@@ -242,7 +243,7 @@ async fn record_damage(
         it.repositories.iter().any(|one| one.name == name && one.damage.is_some())
             || it.copies.iter().any(|one| one.name == name && one.damage.is_some())
     };
-    if first.is_some() || client.status().await.is_ok_and(was_damaged) {
+    if first.is_some() || !has_gaps && client.status().await.is_ok_and(was_damaged) {
         let damage = first.map(|first| match known.backups.len() {
             0 => first.clone(),
             count => format!("{first} (affected backups: {count})"),

@@ -37,6 +37,8 @@ pub(super) fn expected(state: &ClusterState, repository: &str) -> Expected {
     Expected {
         files: files.map(|(name, it)| (name.clone(), it.ended.clone())).collect(),
         images: images.map(|(name, it)| (name.clone(), it.ended.clone())).collect(),
+        database: backups.ended.get(repository).cloned(),
+        counts: sempre_api::status::backup_counts(backups, repository),
         copied: copy.map(|it| it.contents.newest_unix_ms.clone()).unwrap_or_default(),
     }
 }

@@ -27,6 +27,7 @@ mod zones;
 
 pub(crate) use member::member_status;
 pub use member::{DatabaseStatus, MemberRole, MemberStatus, PathState, PathStatus};
+pub use repositories::backup_counts;
 pub use slots::LOSES_SLOTS;
 pub use software::DIFFERENT_VERSIONS;
 pub use states::{ClusterPhase, MemberState};
@@ -297,8 +298,8 @@ pub(crate) fn is_writable(snapshot: &Snapshot) -> bool {
     let record = &snapshot.record;
     let database = record.primary.as_ref().and_then(|primary| snapshot.database(primary));
     let disk = record.primary.as_ref().and_then(|name| Some(&snapshot.observation(name)?.disk));
-    // A replication group enforces its own quorum and needs no lease.
-    (snapshot.has_leader() || record.topology() == Topology::Group)
+    // A replication group and NDB enforce their own quorum and need no lease.
+    (snapshot.has_leader() || record.is_ndb() || record.topology() == Topology::Group)
         && matches!(record.phase, Phase::Serving | Phase::HandingOver { .. })
         && database.is_some_and(member::accepts_writes)
         && disk.is_some_and(|disk| *disk == DiskState::Healthy)

@@ -122,3 +122,19 @@ fn archiving_continues_after_a_repair_and_a_gap_fails_the_copy() {
     machine
         .sh("rm $(ls a/wal/*/* | tail -3 | head -1); refused gap backup copy --from main --to off");
 }
+
+#[test]
+fn verification_tells_lost_database_backups_from_removed_ones() {
+    let machine = super::stores::with_database();
+    machine.sh(&format!(
+        r#"sempre backup init main --dir $PWD/a; sempre backup run; {ADD_COPY}; {COPY}
+        cp -a b old; sleep 2 # The times of objects count only to the second.
+        sempre backup run --full; {COPY}; sempre backup verify --repository off
+        rm -r b; mv old b; refused 'no longer exists' backup verify --repository off
+
+        sempre backup forget --yes --repository main $(ls a/backups | tail -1)
+        sempre backup prune --yes --repository main; sempre backup verify --repository main
+        sempre backup run --full; rm -r a/*/$(ls a/backups | tail -1)*
+        refused 'no longer exists' backup verify --repository main"#
+    ));
+}
