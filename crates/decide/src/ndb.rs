@@ -8,11 +8,13 @@
 //! | `leader` | the primary, the excluded nodes, and the restarts that add a node group |
 //! | `member` | the steps of a member's SQL node, and its restart |
 //! | `node` | when a data node or the management node starts, or is killed |
+//! | `rollback` | whether the files of a node group went backwards |
 //! | `stop` | what a planned stop waits for, and whether it ends the writes |
 
 pub(crate) mod leader;
 pub mod member;
 pub mod node;
+pub(crate) mod rollback;
 pub mod stop;
 
 use crate::LeaderView;
@@ -171,8 +173,10 @@ pub fn continue_with(view: &LeaderView, to: &MemberId) -> Result<NdbChange, Stri
             group_of(*id)
         ));
     }
-    if nodes.is_empty() || ndb.grouped().any(|id| is_started(view, id)) {
+    let can_start = nodes.is_empty() && rollback::shortfalls(view).is_empty();
+    if can_start || ndb.grouped().any(|id| is_started(view, id)) {
         return Err("the data nodes need no operator to start".into());
     }
-    Ok(NdbChange::Exclude { expect_version: view.record.version, nodes, abandons: true })
+    let new_history = Some(rollback::next_history(view));
+    Ok(NdbChange::Exclude { expect_version: view.record.version, nodes, new_history })
 }

@@ -12,7 +12,8 @@ use crate::{
     member::{DataDir, Local, Step},
     replica_set::{self, Verdict},
 };
-use evidence::{Seen, position_of, reports, watermarks};
+pub(crate) use evidence::reports;
+use evidence::{Seen, position_of, watermarks};
 use sempre_model::{
     ClusterState, FeatureLevel, Generation, Lsn, MemberId, Phase, Timeline, Topology,
     cluster_state::{Cause, Fenced},
@@ -300,7 +301,7 @@ pub fn shortfalls(view: &LeaderView) -> Vec<String> {
     let is_fencing = matches!(record.phase, Phase::Fencing { .. });
     match record.topology() {
         _ if is_deliberate(view) => Vec::new(),
-        Topology::Ndb => Vec::new(),
+        Topology::Ndb => crate::ndb::rollback::shortfalls(view),
         Topology::Group => Vec::from_iter(group_shortfall(view)),
         Topology::Standbys if is_fencing => {
             let standbys = names().filter(|m| record.sync.members.contains(*m));
@@ -318,6 +319,9 @@ pub fn shortfalls(view: &LeaderView) -> Vec<String> {
 
 /// The reachable member with the longest log among those that may become primary.
 pub fn best_copy<'a>(view: &LeaderView<'a>) -> Option<&'a MemberId> {
+    if view.record.is_ndb() {
+        return crate::ndb::rollback::best_copy(view);
+    }
     let ends = view.record.data_members().filter(|m| m.can_lead()).filter_map(|m| {
         let running = view.database(&m.name).filter(|d| d.process == ProcessState::Running);
         let running = running.map(|d| LogPosition { timeline: d.timeline, lsn: d.lsn });

@@ -10,6 +10,7 @@
 //! | `programs`, `config`, `sql_node` | the binaries, their arguments and their configuration |
 //! | `management` | the client of the management node, and the nodes' certificates |
 //! | `supervisor` | runs the data node or the management node |
+//! | `system_file` | reads the newest checkpoint of the data node's files |
 //! | `probe` | tests whether the SQL node can write, and reads its view of the data nodes |
 //! | `audit`, `definitions`, `triggers` | the objects that NDB does not distribute |
 //! | `growth` | creates the second node group |
@@ -29,6 +30,7 @@ mod probe;
 mod programs;
 mod sql_node;
 mod supervisor;
+mod system_file;
 mod triggers;
 
 pub use driver::NDB;

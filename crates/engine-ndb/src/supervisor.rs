@@ -5,6 +5,7 @@ use crate::{
     management::Management,
     member::NdbMember,
     programs::{self, DATA_NODE, MANAGER},
+    system_file,
 };
 use anyhow::{Context, Result, ensure};
 use sempre_decide::ndb::{
@@ -146,9 +147,9 @@ impl Supervisor<'_> {
                 }
             }
             let _ = sempre_fs_util::rotate_log(&member.node_log(), LOG_MAX_BYTES);
-            let system_file =
-                id.map(|id| member.node_dir().join(format!("ndb_{id}_fs/D1/DBDIH/P0.sysfile")));
-            self.report.has_data = system_file.is_some_and(|file| file.exists());
+            let dir = member.node_dir();
+            self.report.has_data = id.is_some_and(|id| system_file::paths(&dir, id)[0].exists());
+            self.report.checkpoint = id.and_then(|id| system_file::newest_checkpoint(&dir, id));
             self.report.is_prepared = member.prepared_file().exists();
             self.report.has_new_program =
                 self.program_stamp().is_some_and(|it| Some(it) != self.started.program);

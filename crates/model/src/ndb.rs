@@ -6,7 +6,7 @@
 
 mod placement;
 
-use crate::{ClusterState, MemberId, Topology, command::Rejected, refusal::stale};
+use crate::{ClusterState, MemberId, Timeline, Topology, command::Rejected, refusal::stale};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,6 +73,8 @@ pub struct NdbState {
     pub is_down: bool,
     /// When that was last noticed, Unix ms.
     pub last_down_unix_ms: Option<u64>,
+    /// It rises when an operator gives up commits. The checkpoints of two histories are unrelated.
+    pub history: Timeline,
 }
 
 impl NdbState {
@@ -149,6 +151,8 @@ pub struct NdbReport {
     pub failure: Option<String>,
     /// The data node has files from which it can recover.
     pub has_data: bool,
+    /// The newest global checkpoint in those files.
+    pub checkpoint: Option<u64>,
     /// The view of the SQL node or the management node, if it has one.
     pub view: Option<NodesView>,
     /// The SQL node has its copy of the views and stored programs.
@@ -184,8 +188,9 @@ pub enum NdbChange {
         expect_version: u64,
         /// The nodes.
         nodes: BTreeSet<DataNodeId>,
-        /// The nodes may have commits that an operator gave up, so they must be reinitialized.
-        abandons: bool,
+        /// The next [`NdbState::history`], if an operator gives up commits. The nodes may have some
+        /// of them, so they must be reinitialized.
+        new_history: Option<Timeline>,
     },
     /// Sets [`NdbState::is_down`].
     SetDown(bool),
@@ -224,19 +229,23 @@ impl ClusterState {
                 self.ndb.redistributes = false;
                 "all tables are spread over both node groups".into()
             }
-            NdbChange::Exclude { expect_version, nodes, abandons }
+            NdbChange::Exclude { expect_version, nodes, new_history }
                 if *expect_version == self.version =>
             {
                 self.ndb.excluded = nodes.clone();
                 let names = self.ndb.names(nodes.clone());
-                if *abandons {
+                if let Some(history) = new_history {
+                    self.ndb.history = *history;
                     // The other nodes have the data that count from now on.
                     self.reinits.clear();
                     let members =
                         nodes.iter().filter_map(|id| self.members.get(self.ndb.member_of(*id)?));
                     self.reinits
                         .extend(members.map(|member| (member.name.clone(), expect_version + 1)));
-                    format!("an operator gave up the commits that only {names} had")
+                    match nodes.is_empty() {
+                        true => "an operator accepted that the data went backwards".into(),
+                        false => format!("an operator gave up the commits that only {names} had"),
+                    }
                 } else if nodes.is_empty() {
                     "all data nodes may start".into()
                 } else {

@@ -1,7 +1,7 @@
 //! Checks of an operator's requests to an NDB Cluster.
 
 use sempre_api::{Action, ActionError, codes};
-use sempre_decide::{LeaderView, ndb};
+use sempre_decide::{LeaderView, ndb, rollback};
 use sempre_model::{
     MemberId, Phase,
     cluster_state::{Cause, Switchover},
@@ -60,6 +60,10 @@ pub fn failover(
     };
     if !ndb::is_up(view) {
         let change = ndb::continue_with(view, to).map_err(|why| codes::REFUSED.error(what, why))?;
+        let shortfalls = rollback::shortfalls(view);
+        if !allow_data_loss && !shortfalls.is_empty() {
+            return Err(codes::DATA_WENT_BACK.error(what, shortfalls.join("; ")));
+        }
         if !allow_data_loss {
             let why = "a data node that is missing may have served for longer than its partner; how much would be lost is not known";
             let next =
@@ -68,7 +72,9 @@ pub fn failover(
         }
         return Ok((
             Change::Together(vec![Change::Ndb(change), begin]),
-            format!("the data nodes start with the data of {to}"),
+            format!(
+                "the data nodes start with the data of {to}, or with a newer copy that is usable"
+            ),
         ));
     }
     match &state.primary {

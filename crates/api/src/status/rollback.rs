@@ -20,7 +20,7 @@ pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
             Some(_) => ", or run `sempre site failover` at the standby site if it has them",
             None => "",
         };
-        let restore = match view.record.backups.repositories.is_empty() {
+        let restore = match view.record.backups.repositories.is_empty() || view.record.is_ndb() {
             true => "",
             false => ", or run `sempre restore --in-place --to-latest`",
         };

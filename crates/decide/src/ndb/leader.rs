@@ -177,7 +177,7 @@ fn exclude(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
     (nodes != ndb.excluded).then_some(Change::Ndb(NdbChange::Exclude {
         expect_version,
         nodes,
-        abandons: false,
+        new_history: None,
     }))
 }
 

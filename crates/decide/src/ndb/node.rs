@@ -1,6 +1,6 @@
 //! Decides when a member starts or kills its data node, or the witness its management node.
 
-use super::{has_arbitrator, is_started, is_up, manager, node_report, unreached, views};
+use super::{has_arbitrator, is_started, is_up, manager, node_report, rollback, unreached, views};
 use crate::LeaderView;
 use sempre_model::{
     Phase,
@@ -92,7 +92,6 @@ pub fn next(view: &LeaderView, own: &NdbReport, process: &Process) -> Option<Ste
             it.stopping.is_some()
                 || it.busy.is_some() && it.ndb.as_ref().is_some_and(|ndb| ndb.is_prepared)
         });
-
         return (!is_current(view, own) && !is_needed)
             .then_some(Step::Kill("its configuration or its program has changed"));
     }
@@ -136,5 +135,6 @@ fn start(view: &LeaderView, id: DataNodeId, own: &NdbReport, process: &Process) 
         });
     }
     // With an empty node, NDB would begin an empty cluster, or take an outdated copy for current.
-    own.has_data.then(|| Step::Start { initial: false, without: ndb.excluded.clone() })
+    (own.has_data && rollback::may_start(view, id))
+        .then(|| Step::Start { initial: false, without: ndb.excluded.clone() })
 }

@@ -22,6 +22,9 @@ pub(super) fn record_end(record: &ClusterState, lsn: Lsn) -> Option<Lsn> {
 /// The member's next watermark, or `None` if it keeps `own`. `start` is that of its running server.
 pub fn next(view: &LeaderView, own: Option<&Watermark>, start: Option<Start>) -> Option<Watermark> {
     let record = view.record;
+    if record.is_ndb() {
+        return crate::ndb::rollback::watermark(view, own);
+    }
     let has_data = view.database(view.me).is_some_and(|database| database.has_data);
     let keeps_data = has_data && !record.reinits.contains_key(view.me);
     if own.is_some_and(|own| own.is_abandoned) {

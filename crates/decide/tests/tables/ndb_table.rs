@@ -7,12 +7,14 @@ use sempre_decide::{
         self,
         node::{self, Process, Step},
     },
+    rollback,
 };
 use sempre_model::{
-    Command, Engine, FeatureLevel, Member, MemberKind, SyncSet, Topology,
+    Command, Engine, FeatureLevel, Member, MemberKind, SyncSet, Timeline, Topology,
     command::Change,
     ndb::{NdbReport, NodesView},
     observation::Stopping,
+    rollback::HistoryReport,
 };
 use std::collections::BTreeSet;
 
@@ -279,5 +281,61 @@ fn operator_can_return_to_a_copy_that_was_given_up() {
         assert_eq!(Vec::from_iter(all.record.reinits.keys()), [&name(other)]);
         assert_eq!(node_step(&mut all, to), Some(start(false, &[other_id])));
         assert_eq!(node_step(&mut all, other), None);
+    }
+}
+
+/// A stopped cluster whose witness has seen checkpoint 100, and whose files end at these checkpoints.
+fn stopped_at(checkpoints: [Option<u64>; 2]) -> Cluster3 {
+    let mut all = serving();
+    report(&mut all, "m0").checkpoint = Some(100);
+    let watermark = rollback::watermark::next(&all.view(), None, None);
+    all.observation("m2").history =
+        Some(Box::new(HistoryReport { watermark, ..Default::default() }));
+    run_only(&mut all, &[]);
+    for (m, checkpoint) in NAMES.into_iter().zip(checkpoints) {
+        report(&mut all, m).checkpoint = checkpoint;
+    }
+    all
+}
+
+#[test]
+fn node_group_starts_only_with_a_copy_that_has_the_watermark() {
+    for (checkpoints, starts) in [
+        ([Some(97), Some(97)], true),
+        ([Some(20), Some(100)], true),
+        ([Some(20), None], true),
+        ([Some(96), Some(20)], false),
+    ] {
+        let mut all = stopped_at(checkpoints);
+        let steps = ["m0", "m1"].map(|m| node_step(&mut all, m).is_some());
+        assert_eq!(steps, [starts; 2], "{checkpoints:?}");
+        assert_eq!(rollback::shortfalls(&all.view()).is_empty(), starts, "{checkpoints:?}");
+    }
+
+    let mut all = stopped_at([Some(20), Some(100)]);
+    all.silent_for("m1", 6_000);
+    assert_eq!(node_step(&mut all, "m0"), None);
+    assert!(rollback::shortfalls(&all.view()).is_empty(), "m1 may have all commits");
+    all.record.ndb.excluded = [2].into();
+    assert_eq!(node_step(&mut all, "m0"), None);
+    assert!(rollback::shortfalls(&all.view())[0].contains("at least 16 s later"));
+}
+
+#[test]
+fn accepted_snapshot_begins_a_history_that_no_member_has_seen() {
+    for seen in [0, 4] {
+        let mut all = stopped_at([Some(20), Some(30)]);
+        let mark = all.observation("m2").history.as_mut().unwrap().watermark.as_mut().unwrap();
+        mark.timeline = Timeline(seen);
+        let old = mark.clone();
+        assert_eq!(rollback::best_copy(&all.view()), Some(&name("m1")));
+        let change = ndb::continue_with(&all.view(), &name("m1")).unwrap();
+        apply(&mut all, Change::Ndb(change)).unwrap();
+        assert_eq!(node_step(&mut all, "m0"), Some(start(false, &[])));
+
+        run_only(&mut all, &[1, 2]);
+        report(&mut all, "m0").checkpoint = Some(31);
+        let new = rollback::watermark::next(&all.view(), Some(&old), None).unwrap();
+        assert_eq!((new.timeline.0, new.written.0), (seen + 1, 31));
     }
 }

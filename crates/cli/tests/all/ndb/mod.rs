@@ -6,3 +6,4 @@ mod failures;
 mod operations;
 mod refusals;
 mod rig;
+mod snapshots;

@@ -1,0 +1,72 @@
+//! Data nodes whose volumes return to a snapshot.
+
+use super::rig::{self, fails, until_warned};
+use crate::{common::cluster::Cluster, mariadb::rig::administer};
+use std::{fs, path::PathBuf, process::Command};
+
+const DATA_MEMBERS: [&str; 2] = ["a", "b"];
+
+fn aside(cluster: &Cluster, member: &str, name: &str) -> PathBuf {
+    cluster.member(member).dir.with_extension(name)
+}
+
+/// Keeps a member's data directory as `old`, and puts `new` in its place.
+fn exchange(cluster: &Cluster, member: &str, old: &str, new: &str) {
+    fs::rename(cluster.data_dir(member), aside(cluster, member, old)).unwrap();
+    fs::rename(aside(cluster, member, new), cluster.data_dir(member)).unwrap();
+}
+
+/// Runs `action` while no process of the cluster runs, and starts the agents again.
+fn without_power(cluster: &mut Cluster, action: impl Fn(&Cluster, &str)) {
+    cluster.kill_members(&["a", "b", "w"]);
+    DATA_MEMBERS.iter().for_each(|member| action(cluster, member));
+    ["a", "b", "w"].iter().for_each(|member| cluster.run(member));
+}
+
+/// Inserts a row, and waits until the witness has stored ten more checkpoints.
+fn insert(cluster: &Cluster, id: u32) {
+    let seen = |cluster: &Cluster| {
+        let text = fs::read(cluster.member("w").dir.join("watermark.json")).ok()?;
+        let mark: sempre_model::rollback::Watermark = serde_json::from_slice(&text).ok()?;
+        Some(mark.written.0)
+    };
+    administer(cluster, "a", &format!("INSERT INTO t.w VALUES ({id})"));
+    let before = cluster.until("the witness has a watermark", seen);
+    cluster.until("the watermark advances", |it| (seen(it)? > before + 10).then_some(()));
+}
+
+fn sum(cluster: &Cluster) -> String {
+    cluster.until_healthy();
+    administer(cluster, "a", "SELECT SUM(id) FROM t.w")
+}
+
+#[test]
+#[ignore = "needs MySQL and NDB Cluster"]
+fn node_group_that_went_back_starts_only_with_a_newer_copy_or_an_operator() {
+    let mut cluster = rig::start();
+    insert(&cluster, 1);
+    without_power(&mut cluster, |cluster, member| {
+        for name in ["first", "second"] {
+            let (from, to) = (cluster.data_dir(member), aside(cluster, member, name));
+            assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+        }
+    });
+    assert_eq!(sum(&cluster), "1\n");
+    insert(&cluster, 2);
+
+    without_power(&mut cluster, |cluster, member| exchange(cluster, member, "newest", "first"));
+    until_warned(&cluster, "SEMPRE-0115");
+    assert_eq!(cluster.status().unwrap()["writable"], false);
+    fails(&cluster, "a", &["failover", "--to", "a", "--yes"], "global checkpoint");
+
+    // One newer volume is enough, and the other copy catches up.
+    cluster.kill_members(&["b"]);
+    exchange(&cluster, "b", "first", "newest");
+    cluster.run("b");
+    assert_eq!(sum(&cluster), "3\n");
+
+    without_power(&mut cluster, |cluster, member| exchange(cluster, member, "given-up", "second"));
+    until_warned(&cluster, "SEMPRE-0115");
+    cluster.ok(&["failover", "--to", "a", "--allow-data-loss", "--yes"]);
+    assert_eq!(sum(&cluster), "1\n");
+}
