@@ -32,7 +32,7 @@ const NOT_IN_REPLICA_SET: [(&[&str], &str); 5] = [
 ];
 
 /// The same for an NDB Cluster.
-const NOT_IN_NDB: [(&[&str], &str); 4] = [
+const NOT_IN_NDB: [(&[&str], &str); 5] = [
     (
         &["durability", "strict", "sync_count", "sync_spares", "sync_across_zones"],
         "an NDB commit waits for the running data nodes of its node groups",
@@ -42,6 +42,10 @@ const NOT_IN_NDB: [(&[&str], &str); 4] = [
         "every SQL node has all commits, so clients move to another one without a promotion",
     ),
     (&["compare_interval_ms", "compare_schedule"], "all SQL nodes read the same data nodes"),
+    (
+        &["max_lag_bytes", "switchover_max_lag_bytes", "route_max_lag_bytes", "slot_max_wal_bytes"],
+        "the SQL nodes have no replication log, and no lag",
+    ),
     (
         &["backup_rpo_ms", "archive_flush_interval_ms", "recover_from_backup"],
         "the log of an NDB Cluster is not archived",

@@ -123,7 +123,7 @@ keys! {
     route_stale_reads ROUTING Flag,
         "While there is no known primary, send read-only connections to standbys although their lag is unknown."
     write_anywhere ROUTING Flag,
-        "Group topology only. Every member accepts writes on its database port, while the router still connects to the primary. If two concurrent transactions change the same rows, one fails."
+        "Group topology and NDB Cluster only. Every member accepts writes on its database port, while the router still connects to the primary. If two concurrent transactions change the same rows, one fails."
     route_hold_max ROUTING Count,
         "The maximum number of client connections that are held while there is no primary."
     route_hold_timeout_ms ROUTING Milliseconds,
