@@ -14,7 +14,7 @@
 pub(crate) mod leader;
 pub mod member;
 pub mod node;
-pub(crate) mod rollback;
+pub mod rollback;
 pub mod stop;
 
 use crate::LeaderView;
@@ -143,6 +143,7 @@ pub fn restart_refusal(view: &LeaderView, member: &MemberId) -> Option<String> {
 /// Whether a data node can take part in a start of all nodes.
 pub fn can_recover(view: &LeaderView, id: DataNodeId) -> bool {
     node_report(view, id).is_some_and(|it| it.has_data && it.failure.is_none())
+        && !rollback::is_given_up(view, id)
         && view.record.ndb.member_of(id).is_some_and(|it| !view.record.reinits.contains_key(it))
 }
 
@@ -152,6 +153,9 @@ pub fn continue_with(view: &LeaderView, to: &MemberId) -> Result<NdbChange, Stri
     let ndb = &view.record.ndb;
     if manager(view).is_none() {
         return Err("the management node is not available, so a data node may still be serving; start the witness".into());
+    }
+    if rollback::is_partial(view) {
+        return Err("only one node group went backwards, and NDB cannot start with both; put a newer volume back, or rebuild the cluster from a backup".into());
     }
     let has_data = |id| node_report(view, id).is_some_and(|it| it.has_data);
     let is_usable = |id| {

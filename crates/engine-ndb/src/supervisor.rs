@@ -17,8 +17,10 @@ use sempre_fs_util::run_blocking;
 use sempre_guard::{StartRequest, StopMode};
 use sempre_member::member_dir::{read_json, write_json};
 use sempre_model::{
-    ClusterState,
-    ndb::{DataNodeId, NdbReport, NodesView, Settings, checkpoint_interval_ms, partner},
+    ClusterState, Timeline,
+    ndb::{
+        Checkpoint, DataNodeId, NdbReport, NodesView, Settings, checkpoint_interval_ms, partner,
+    },
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt, path::PathBuf, time::Duration};
@@ -34,6 +36,8 @@ const CHECKPOINT_WRITE: Duration = Duration::from_secs(1);
 const LOG_MAX_BYTES: u64 = 16 << 20;
 /// This file in the node's directory exists once a node has served from it.
 const COMPLETE_FILE: &str = "sempre.complete";
+/// This file in the node's directory has the last history in which the node ran, unless that is the first.
+const HISTORY_FILE: &str = "sempre.history";
 
 /// The last start, for an agent that restarts while the node runs.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -149,7 +153,10 @@ impl Supervisor<'_> {
             let _ = sempre_fs_util::rotate_log(&member.node_log(), LOG_MAX_BYTES);
             let dir = member.node_dir();
             self.report.has_data = id.is_some_and(|id| system_file::paths(&dir, id)[0].exists());
-            self.report.checkpoint = id.and_then(|id| system_file::newest_checkpoint(&dir, id));
+            self.report.checkpoint = match id {
+                Some(id) => self.read_checkpoint(id, snapshot.record.ndb.history)?,
+                None => None,
+            };
             self.report.is_prepared = member.prepared_file().exists();
             self.report.has_new_program =
                 self.program_stamp().is_some_and(|it| Some(it) != self.started.program);
@@ -162,6 +169,18 @@ impl Supervisor<'_> {
                 has_complete_files: self.report.has_data && complete.exists(),
             })
         })
+    }
+
+    /// The end of the data node's files. Those of a running node become part of the current history.
+    fn read_checkpoint(&self, id: DataNodeId, current: Timeline) -> Result<Option<Checkpoint>> {
+        let dir = self.member.node_dir();
+        let file = dir.join(HISTORY_FILE);
+        let mut history = read_json::<Timeline>(&file)?.unwrap_or_default();
+        if self.report.pid.is_some() && history < current {
+            write_json(&file, &current)?;
+            history = current;
+        }
+        Ok(system_file::newest_checkpoint(&dir, id).map(|number| Checkpoint { history, number }))
     }
 
     async fn read_view(&mut self) -> Option<NodesView> {

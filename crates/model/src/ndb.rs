@@ -123,6 +123,15 @@ pub struct DataMemory {
     pub total_bytes: u64,
 }
 
+/// A global checkpoint. All checkpoints of a later history count as newer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// The [`NdbState::history`] in which it was written.
+    pub history: Timeline,
+    /// NDB's number for it.
+    pub number: u64,
+}
+
 /// The data nodes, as the management node or an SQL node sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -152,7 +161,7 @@ pub struct NdbReport {
     /// The data node has files from which it can recover.
     pub has_data: bool,
     /// The newest global checkpoint in those files.
-    pub checkpoint: Option<u64>,
+    pub checkpoint: Option<Checkpoint>,
     /// The view of the SQL node or the management node, if it has one.
     pub view: Option<NodesView>,
     /// The SQL node has its copy of the views and stored programs.

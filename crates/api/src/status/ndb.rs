@@ -23,7 +23,9 @@ pub(super) fn warnings(view: &LeaderView, status: &NdbStatus, found: &mut Vec<Wa
     }
     let Some(manager) = &state.ndb.manager else { return };
     let is_up = ndb::is_up(view);
-    if !is_up && state.phase != Phase::Forming {
+    // Data that went backwards have their own warning.
+    let went_back = !ndb::rollback::shortfalls(view).is_empty();
+    if !is_up && !went_back && state.phase != Phase::Forming {
         found.push(outage(view));
     }
     if !status.arbitrator_is_ready && (is_up || ndb::manager(view).is_none()) {
@@ -38,7 +40,9 @@ pub(super) fn warnings(view: &LeaderView, status: &NdbStatus, found: &mut Vec<Wa
         .data_nodes
         .iter()
         .filter(|it| it.node_group >= status.node_groups && it.failure.is_some());
-    found.extend(status.missing().chain(new).map(|node| missing_node(view, node)));
+    if !went_back {
+        found.extend(status.missing().chain(new).map(|node| missing_node(view, node)));
+    }
     if state.ndb.adds_group() || state.ndb.redistributes || state.ndb_waiting().len() == 2 {
         let why = match state.ndb.redistributes {
             true => "the tables are being spread over both node groups",
@@ -106,6 +110,15 @@ fn outage(view: &LeaderView) -> Warning {
 
 fn missing_node(view: &LeaderView, node: &DataNodeStatus) -> Warning {
     let DataNodeStatus { member, state, node_group, .. } = node;
+    if ndb::rollback::is_given_up(view, node.id) {
+        return warning(
+            format!("the data node of {member} does not start"),
+            "its files have a history that an operator gave up",
+            format!(
+                "put its newer volume back, or run `sempre reinit {member}` while its partner serves"
+            ),
+        );
+    }
     if let Some(why) = &node.failure {
         let advice = format!(
             "remove the cause; if its files are damaged and its partner serves, run `sempre reinit {member}`"

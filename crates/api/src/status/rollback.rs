@@ -2,7 +2,7 @@
 
 use super::warnings::{Warning, warning};
 use crate::codes;
-use sempre_decide::{LeaderView, rollback};
+use sempre_decide::{LeaderView, ndb, rollback};
 use sempre_model::MemberId;
 
 /// Puts the warnings first, and withdraws the advice to replace copies that may be the better ones.
@@ -29,13 +29,19 @@ pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
             true => ", or no running server has the newest commits",
             false => "",
         };
+        let otherwise = match ndb::rollback::is_partial(view) {
+            true => {
+                "otherwise rebuild the cluster from a backup, because the node groups differ".into()
+            }
+            false => format!(
+                "to continue with the best reachable copy and give up the rest, {}",
+                accept(rollback::best_copy(view))
+            ),
+        };
         first.push(warning(
             format!("writes are refused: data went backwards, as after a return to a snapshot{or_behind} ({})", codes::DATA_WENT_BACK),
             shortfalls.join("; "),
-            format!(
-                "{resume}bring back the member or the volume with the newer data{site}{restore}; to continue with the best reachable copy and give up the rest, {}",
-                accept(rollback::best_copy(view))
-            ),
+            format!("{resume}bring back the member or the volume with the newer data{site}{restore}; {otherwise}"),
         ));
     }
     for member in view.record.members.keys().filter(|m| rollback::is_ahead(view, m)) {

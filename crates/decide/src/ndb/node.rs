@@ -109,6 +109,9 @@ fn start(view: &LeaderView, id: DataNodeId, own: &NdbReport, process: &Process) 
         || ndb.excluded.contains(&id)
         || state.reinits.contains_key(view.me)
         || views(view).any(|it| it.started.contains(&id))
+        // The view must have the present files, because a volume may just have been mounted.
+        || rollback::checkpoint(view, id) != own.checkpoint
+        || rollback::is_given_up(view, id)
     {
         return None;
     }
@@ -135,6 +138,6 @@ fn start(view: &LeaderView, id: DataNodeId, own: &NdbReport, process: &Process) 
         });
     }
     // With an empty node, NDB would begin an empty cluster, or take an outdated copy for current.
-    (own.has_data && rollback::may_start(view, id))
+    (own.has_data && (is_new || rollback::may_start(view, id)))
         .then(|| Step::Start { initial: false, without: ndb.excluded.clone() })
 }

@@ -8,51 +8,61 @@ use super::{can_recover, is_started, node_report};
 use crate::LeaderView;
 use sempre_model::{
     Lsn, MemberId, Phase, Timeline,
-    ndb::{DataNodeId, checkpoint_interval_ms, partner},
+    ndb::{Checkpoint, DataNodeId, partner},
     rollback::Watermark,
 };
 
 /// A power failure can take this many checkpoints that an agent has read and a disk has not stored.
 const UNFLUSHED_CHECKPOINTS: u64 = 3;
 
-/// The number of a history, and that of a global checkpoint in it.
-type Position = (Timeline, u64);
-
-fn position_of(mark: &Watermark) -> Position {
-    (mark.timeline, mark.written.0)
+fn checkpoint_of(mark: &Watermark) -> Checkpoint {
+    Checkpoint { history: mark.timeline, number: mark.written.0 }
 }
 
-fn checkpoint(view: &LeaderView, id: DataNodeId) -> Option<u64> {
+/// The end of a node's files.
+pub(super) fn checkpoint(view: &LeaderView, id: DataNodeId) -> Option<Checkpoint> {
     node_report(view, id)?.checkpoint
 }
 
 /// The member's next watermark, or `None` if it keeps `own`.
 pub(crate) fn watermark(view: &LeaderView, own: Option<&Watermark>) -> Option<Watermark> {
-    let ndb = &view.record.ndb;
-    let serving = ndb.grouped().filter(|id| is_started(view, *id));
+    let serving = view.record.ndb.grouped().filter(|id| is_started(view, *id));
     let newest = serving.filter_map(|id| checkpoint(view, id)).max()?;
-    let mark = Watermark { timeline: ndb.history, written: Lsn(newest), ..Watermark::default() };
-    let is_newer = own.map(position_of) < Some(position_of(&mark));
-    (is_newer && view.record.phase != Phase::Forming).then_some(mark)
+    let is_newer = own.map(checkpoint_of) < Some(newest);
+    (is_newer && view.record.phase != Phase::Forming).then(|| Watermark {
+        timeline: newest.history,
+        written: Lsn(newest.number),
+        ..Watermark::default()
+    })
 }
 
-/// The newest position that a member has seen.
-fn newest_seen<'a>(view: &'a LeaderView) -> Option<(Position, &'a MemberId)> {
+/// The newest checkpoint that a member has seen, unless an operator has since given it up.
+fn newest_seen<'a>(view: &'a LeaderView) -> Option<(Checkpoint, &'a MemberId)> {
     let marks = crate::rollback::reports(view)
-        .filter_map(|(member, report)| Some((position_of(report.watermark.as_ref()?), member)));
-    marks.max()
+        .filter_map(|(member, report)| Some((checkpoint_of(report.watermark.as_ref()?), member)));
+    marks.max().filter(|(seen, _)| seen.history >= view.record.ndb.history)
 }
 
 /// The number for a history that an operator begins. No member has seen it.
 pub(super) fn next_history(view: &LeaderView) -> Timeline {
-    let seen = newest_seen(view).map(|((history, _), _)| history).unwrap_or_default();
-    Timeline(seen.max(view.record.ndb.history).0 + 1)
+    let ndb = &view.record.ndb;
+    let known = ndb.grouped().filter_map(|id| checkpoint(view, id));
+    let known = known.chain(newest_seen(view).map(|(seen, _)| seen));
+    Timeline(known.map(|it| it.history).fold(ndb.history, Timeline::max).0 + 1)
 }
 
 /// Whether the files of a node end before the watermark.
 fn is_behind(view: &LeaderView, id: DataNodeId) -> bool {
-    let end = checkpoint(view, id).map(|it| (view.record.ndb.history, it + UNFLUSHED_CHECKPOINTS));
-    end.zip(newest_seen(view)).is_some_and(|(end, (seen, _))| end < seen)
+    checkpoint(view, id).zip(newest_seen(view)).is_some_and(|(end, (seen, _))| {
+        Checkpoint { number: end.number + UNFLUSHED_CHECKPOINTS, ..end } < seen
+    })
+}
+
+/// Whether another history has replaced that of a node's files. NDB would prefer them if their
+/// checkpoint has the higher number.
+pub fn is_given_up(view: &LeaderView, id: DataNodeId) -> bool {
+    let both = checkpoint(view, id).zip(newest_seen(view));
+    both.is_some_and(|(end, (seen, _))| end.history < seen.history)
 }
 
 /// Whether a node may take part in a start of all nodes. An old copy catches up from its partner.
@@ -65,29 +75,43 @@ pub(super) fn may_start(view: &LeaderView, id: DataNodeId) -> bool {
 }
 
 /// Describes each node that does not start because its whole node group went backwards.
-pub(crate) fn shortfalls(view: &LeaderView) -> Vec<String> {
+pub fn shortfalls(view: &LeaderView) -> Vec<String> {
     let ndb = &view.record.ndb;
-    let is_held =
-        |id| node_report(view, id).is_some_and(|it| it.pid.is_none()) && is_behind(view, id);
-    let is_lost = |id| ndb.excluded.contains(&id) && !is_started(view, id) || is_held(id);
-    let describe = |id| {
-        let (((history, seen), by), end) = (newest_seen(view)?, checkpoint(view, id)?);
-        let files = format!("the files of the data node of {}", ndb.member_of(id)?);
-        if history > ndb.history {
-            return Some(format!("{files} are of a history that was given up, as {by} has seen"));
-        }
-        let seconds = (seen - end) * checkpoint_interval_ms(&view.record.parameters) / 1000;
-        Some(format!(
-            "{files} end at global checkpoint {end}, but the agent of {by} has seen {seen}, at least {seconds} s later"
-        ))
+    let is_held = |id| {
+        let is_stopped = node_report(view, id).is_some_and(|it| it.pid.is_none());
+        is_stopped && !ndb.excluded.contains(&id) && is_behind(view, id)
     };
-    let held = ndb.grouped().filter(|id| !ndb.excluded.contains(id) && is_held(*id));
-    held.filter(|id| is_lost(partner(*id))).filter_map(describe).collect()
+    let is_lost = |id| !is_started(view, id) && (ndb.excluded.contains(&id) || is_behind(view, id));
+    let describe = |id| {
+        let ((seen, by), end) = (newest_seen(view)?, checkpoint(view, id)?);
+        let files = format!("the files of the data node of {}", ndb.member_of(id)?);
+        Some(match is_given_up(view, id) {
+            true => {
+                format!("{files} have a history that was given up, as the agent of {by} has seen")
+            }
+            false => format!(
+                "{files} end at global checkpoint {}, but the agent of {by} has seen {}",
+                end.number, seen.number
+            ),
+        })
+    };
+    ndb.grouped().filter(|id| is_held(*id) && is_lost(partner(*id))).filter_map(describe).collect()
 }
 
-/// The member whose data node has the newest files.
-pub(crate) fn best_copy<'a>(view: &LeaderView<'a>) -> Option<&'a MemberId> {
+/// Whether one node group went backwards and the other did not. NDB cannot start from such files.
+pub fn is_partial(view: &LeaderView) -> bool {
     let ndb = &view.record.ndb;
-    let usable = ndb.grouped().filter(|id| can_recover(view, *id));
-    ndb.member_of(usable.max_by_key(|id| checkpoint(view, *id))?)
+    let is_current =
+        |id| !ndb.excluded.contains(&id) && checkpoint(view, id).is_some() && !is_behind(view, id);
+    !shortfalls(view).is_empty() && ndb.grouped().any(is_current)
+}
+
+/// The member with the newest files among those that may become primary.
+pub(crate) fn best_copy<'a>(view: &LeaderView<'a>) -> Option<&'a MemberId> {
+    let state = view.record;
+    let ends = state
+        .data_members()
+        .filter(|it| it.can_lead())
+        .filter_map(|it| Some((checkpoint(view, state.ndb.id_of(&it.name)?)?, &it.name)));
+    ends.max().map(|(_, member)| member)
 }

@@ -12,7 +12,7 @@ use sempre_decide::{
 use sempre_model::{
     Command, Engine, FeatureLevel, Member, MemberKind, SyncSet, Timeline, Topology,
     command::Change,
-    ndb::{NdbReport, NodesView},
+    ndb::{Checkpoint, NdbChange, NdbReport, NodesView},
     observation::Stopping,
     rollback::HistoryReport,
 };
@@ -284,58 +284,87 @@ fn operator_can_return_to_a_copy_that_was_given_up() {
     }
 }
 
-/// A stopped cluster whose witness has seen checkpoint 100, and whose files end at these checkpoints.
-fn stopped_at(checkpoints: [Option<u64>; 2]) -> Cluster3 {
+fn at(history: u32, number: u64) -> Option<Checkpoint> {
+    Some(Checkpoint { history: Timeline(history), number })
+}
+
+/// A stopped cluster whose witness has seen a checkpoint, and whose files end at these checkpoints.
+fn stopped_at(seen: Option<Checkpoint>, ends: [Option<Checkpoint>; 2]) -> Cluster3 {
     let mut all = serving();
-    report(&mut all, "m0").checkpoint = Some(100);
+    report(&mut all, "m0").checkpoint = seen;
     let watermark = rollback::watermark::next(&all.view(), None, None);
     all.observation("m2").history =
         Some(Box::new(HistoryReport { watermark, ..Default::default() }));
     run_only(&mut all, &[]);
-    for (m, checkpoint) in NAMES.into_iter().zip(checkpoints) {
-        report(&mut all, m).checkpoint = checkpoint;
+    for (m, end) in NAMES.into_iter().zip(ends) {
+        report(&mut all, m).checkpoint = end;
     }
     all
 }
 
 #[test]
 fn node_group_starts_only_with_a_copy_that_has_the_watermark() {
-    for (checkpoints, starts) in [
-        ([Some(97), Some(97)], true),
-        ([Some(20), Some(100)], true),
-        ([Some(20), None], true),
-        ([Some(96), Some(20)], false),
+    for (ends, starts) in [
+        ([at(1, 97), at(1, 97)], [true, true]),
+        ([at(1, 20), at(1, 100)], [true, true]),
+        ([at(1, 20), None], [true, true]),
+        ([at(1, 96), at(1, 20)], [false, false]),
+        ([at(0, 500), at(1, 100)], [false, true]),
+        ([at(0, 500), at(0, 500)], [false, false]),
     ] {
-        let mut all = stopped_at(checkpoints);
-        let steps = ["m0", "m1"].map(|m| node_step(&mut all, m).is_some());
-        assert_eq!(steps, [starts; 2], "{checkpoints:?}");
-        assert_eq!(rollback::shortfalls(&all.view()).is_empty(), starts, "{checkpoints:?}");
+        let mut all = stopped_at(at(1, 100), ends);
+        assert_eq!(["m0", "m1"].map(|m| node_step(&mut all, m).is_some()), starts, "{ends:?}");
+        assert_eq!(rollback::shortfalls(&all.view()).is_empty(), starts[1], "{ends:?}");
     }
 
-    let mut all = stopped_at([Some(20), Some(100)]);
+    let mut all = stopped_at(at(0, 100), [at(0, 20), at(0, 100)]);
     all.silent_for("m1", 6_000);
     assert_eq!(node_step(&mut all, "m0"), None);
     assert!(rollback::shortfalls(&all.view()).is_empty(), "m1 may have all commits");
     all.record.ndb.excluded = [2].into();
     assert_eq!(node_step(&mut all, "m0"), None);
-    assert!(rollback::shortfalls(&all.view())[0].contains("at least 16 s later"));
+    assert!(rollback::shortfalls(&all.view())[0].contains("the agent of m2 has seen 100"));
+}
+
+#[test]
+fn volume_that_was_just_mounted_is_compared_before_the_start() {
+    let mut all = stopped_at(at(0, 100), [None, None]);
+    let own = NdbReport { checkpoint: at(0, 20), ..report(&mut all, "m0").clone() };
+    let view = sempre_decide::LeaderView { me: &name("m0"), ..all.view() };
+    assert_eq!(node::next(&view, &own, &Process::default()), None);
+}
+
+#[test]
+fn node_that_waits_for_its_partner_does_not_hide_a_snapshot() {
+    let mut all = stopped_at(at(0, 100), [at(0, 20), at(0, 30)]);
+    report(&mut all, "m0").pid = Some(7);
+    assert_eq!(rollback::shortfalls(&all.view()).len(), 1);
+}
+
+#[test]
+fn snapshot_of_only_one_node_group_cannot_be_accepted() {
+    let mut all = stopped_at(at(0, 100), [at(0, 20), at(0, 30)]);
+    join(&mut all, member("m3", 4)).unwrap();
+    join(&mut all, member("m4", 5)).unwrap();
+    apply(&mut all, Change::Ndb(NdbChange::AddNodes)).unwrap();
+    apply(&mut all, Change::Ndb(NdbChange::GroupCreated)).unwrap();
+    for m in ["m3", "m4"] {
+        all.heard.insert(name(m), all.heard[&name("m0")].clone());
+        report(&mut all, m).checkpoint = at(0, 100);
+    }
+    let refusal = ndb::continue_with(&all.view(), &name("m1")).unwrap_err();
+    assert!(refusal.contains("only one node group"), "{refusal}");
 }
 
 #[test]
 fn accepted_snapshot_begins_a_history_that_no_member_has_seen() {
     for seen in [0, 4] {
-        let mut all = stopped_at([Some(20), Some(30)]);
-        let mark = all.observation("m2").history.as_mut().unwrap().watermark.as_mut().unwrap();
-        mark.timeline = Timeline(seen);
-        let old = mark.clone();
+        let mut all = stopped_at(at(seen, 100), [at(0, 20), at(0, 30)]);
         assert_eq!(rollback::best_copy(&all.view()), Some(&name("m1")));
         let change = ndb::continue_with(&all.view(), &name("m1")).unwrap();
         apply(&mut all, Change::Ndb(change)).unwrap();
-        assert_eq!(node_step(&mut all, "m0"), Some(start(false, &[])));
-
-        run_only(&mut all, &[1, 2]);
-        report(&mut all, "m0").checkpoint = Some(31);
-        let new = rollback::watermark::next(&all.view(), Some(&old), None).unwrap();
-        assert_eq!((new.timeline.0, new.written.0), (seen + 1, 31));
+        assert_eq!(all.record.ndb.history, Timeline(seen + 1));
+        assert!(node_step(&mut all, "m1").is_some());
+        assert!(rollback::shortfalls(&all.view()).is_empty());
     }
 }

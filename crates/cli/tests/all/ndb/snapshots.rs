@@ -1,6 +1,6 @@
 //! Data nodes whose volumes return to a snapshot.
 
-use super::rig::{self, fails, until_warned};
+use super::rig::{self, until_warned};
 use crate::{common::cluster::Cluster, mariadb::rig::administer};
 use std::{fs, path::PathBuf, process::Command};
 
@@ -35,6 +35,17 @@ fn insert(cluster: &Cluster, id: u32) {
     cluster.until("the watermark advances", |it| (seen(it)? > before + 10).then_some(()));
 }
 
+/// Waits until the status and a failover say that the data went backwards.
+fn until_refused(cluster: &Cluster) {
+    until_warned(cluster, "SEMPRE-0115");
+    assert_eq!(cluster.status().unwrap()["writable"], false);
+    cluster.until("the failover names the checkpoint", |it| {
+        let (code, _, error) = it.at("a", &["failover", "--to", "a", "--yes"]);
+        assert_ne!(code, 0);
+        error.contains("global checkpoint").then_some(())
+    });
+}
+
 fn sum(cluster: &Cluster) -> String {
     cluster.until_healthy();
     administer(cluster, "a", "SELECT SUM(id) FROM t.w")
@@ -55,9 +66,7 @@ fn node_group_that_went_back_starts_only_with_a_newer_copy_or_an_operator() {
     insert(&cluster, 2);
 
     without_power(&mut cluster, |cluster, member| exchange(cluster, member, "newest", "first"));
-    until_warned(&cluster, "SEMPRE-0115");
-    assert_eq!(cluster.status().unwrap()["writable"], false);
-    fails(&cluster, "a", &["failover", "--to", "a", "--yes"], "global checkpoint");
+    until_refused(&cluster);
 
     // One newer volume is enough, and the other copy catches up.
     cluster.kill_members(&["b"]);
@@ -66,7 +75,14 @@ fn node_group_that_went_back_starts_only_with_a_newer_copy_or_an_operator() {
     assert_eq!(sum(&cluster), "3\n");
 
     without_power(&mut cluster, |cluster, member| exchange(cluster, member, "given-up", "second"));
-    until_warned(&cluster, "SEMPRE-0115");
+    until_refused(&cluster);
     cluster.ok(&["failover", "--to", "a", "--allow-data-loss", "--yes"]);
     assert_eq!(sum(&cluster), "1\n");
+
+    // The volume that was given up has the higher checkpoint, so NDB would prefer it.
+    cluster.kill_members(&["b"]);
+    exchange(&cluster, "b", "second", "given-up");
+    cluster.run("b");
+    until_warned(&cluster, "a history that an operator gave up");
+    assert!(cluster.status().unwrap()["ndb"]["data_nodes"][1]["pid"].is_null());
 }
