@@ -165,11 +165,14 @@ pub fn continue_with(view: &LeaderView, to: &MemberId) -> Result<NdbChange, Stri
     if !ndb.id_of(to).is_some_and(is_usable) {
         return Err(format!("{to} is unreachable or has no data"));
     }
+    // Two snapshots are of different times, so only one copy of each node group starts.
+    let went_back = !rollback::shortfalls(view).is_empty();
+    let rank = |id| (is_usable(id), ndb.id_of(to) == Some(id), rollback::checkpoint(view, id), id);
     let nodes = BTreeSet::from_iter(ndb.grouped().filter(|id| {
         // A copy that was given up must not start beside the one that replaced it.
         let has_diverged =
             ndb.id_of(to) == Some(partner(*id)) && view.record.reinits.contains_key(to);
-        has_diverged || !is_usable(*id)
+        has_diverged || !is_usable(*id) || went_back && rank(*id) < rank(partner(*id))
     }));
     if let Some(id) = nodes.iter().find(|id| nodes.contains(&partner(**id))) {
         return Err(format!(
@@ -177,8 +180,7 @@ pub fn continue_with(view: &LeaderView, to: &MemberId) -> Result<NdbChange, Stri
             group_of(*id)
         ));
     }
-    let can_start = nodes.is_empty() && rollback::shortfalls(view).is_empty();
-    if can_start || ndb.grouped().any(|id| is_started(view, id)) {
+    if nodes.is_empty() || ndb.grouped().any(|id| is_started(view, id)) {
         return Err("the data nodes need no operator to start".into());
     }
     let new_history = Some(rollback::next_history(view));

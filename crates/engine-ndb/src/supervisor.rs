@@ -157,6 +157,8 @@ impl Supervisor<'_> {
                 Some(id) => self.read_checkpoint(id, snapshot.record.ndb.history)?,
                 None => None,
             };
+            self.report.partner_checkpoint =
+                id.and_then(|id| system_file::newest_checkpoint(&dir, id, partner(id)));
             self.report.is_prepared = member.prepared_file().exists();
             self.report.has_new_program =
                 self.program_stamp().is_some_and(|it| Some(it) != self.started.program);
@@ -180,7 +182,8 @@ impl Supervisor<'_> {
             write_json(&file, &current)?;
             history = current;
         }
-        Ok(system_file::newest_checkpoint(&dir, id).map(|number| Checkpoint { history, number }))
+        Ok(system_file::newest_checkpoint(&dir, id, id)
+            .map(|number| Checkpoint { history, number }))
     }
 
     async fn read_view(&mut self) -> Option<NodesView> {

@@ -25,9 +25,9 @@ pub fn paths(node_dir: &Path, id: DataNodeId) -> [PathBuf; 2] {
     ["D1", "D2"].map(|copy| node_dir.join(format!("ndb_{id}_fs/{copy}/DBDIH/P0.sysfile")))
 }
 
-/// The newest global checkpoint to which the node can recover, if its files show it.
-pub fn newest_checkpoint(node_dir: &Path, id: DataNodeId) -> Option<u64> {
-    let found = paths(node_dir, id).into_iter().filter_map(|path| parse(&fs::read(path).ok()?, id));
+/// The newest global checkpoint to which the node `of` can recover, according to the files of `id`.
+pub fn newest_checkpoint(node_dir: &Path, id: DataNodeId, of: DataNodeId) -> Option<u64> {
+    let found = paths(node_dir, id).into_iter().filter_map(|path| parse(&fs::read(path).ok()?, of));
     found.max().map(u64::from)
 }
 

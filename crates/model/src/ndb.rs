@@ -162,6 +162,8 @@ pub struct NdbReport {
     pub has_data: bool,
     /// The newest global checkpoint in those files.
     pub checkpoint: Option<Checkpoint>,
+    /// The number of the newest one that the partner has stored, according to those files.
+    pub partner_checkpoint: Option<u64>,
     /// The view of the SQL node or the management node, if it has one.
     pub view: Option<NodesView>,
     /// The SQL node has its copy of the views and stored programs.
@@ -251,10 +253,9 @@ impl ClusterState {
                         nodes.iter().filter_map(|id| self.members.get(self.ndb.member_of(*id)?));
                     self.reinits
                         .extend(members.map(|member| (member.name.clone(), expect_version + 1)));
-                    match nodes.is_empty() {
-                        true => "an operator accepted that the data went backwards".into(),
-                        false => format!("an operator gave up the commits that only {names} had"),
-                    }
+                    format!(
+                        "an operator gave up the newest commits, and the data nodes start without {names}"
+                    )
                 } else if nodes.is_empty() {
                     "all data nodes may start".into()
                 } else {

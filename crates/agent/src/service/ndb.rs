@@ -72,9 +72,7 @@ pub fn failover(
         }
         return Ok((
             Change::Together(vec![Change::Ndb(change), begin]),
-            format!(
-                "the data nodes start with the data of {to}, or with a newer copy that is usable"
-            ),
+            format!("the data nodes start with the data of {to}"),
         ));
     }
     match &state.primary {

@@ -1,7 +1,8 @@
 //! The rule table of the Raft leader for an NDB Cluster.
 
 use super::{
-    can_write, is_connected, is_started, is_up, manager, node_report, report, stop_refusal,
+    can_write, is_connected, is_started, is_up, manager, node_report, report, rollback,
+    stop_refusal,
 };
 use crate::{
     LeaderView, detect,
@@ -155,7 +156,8 @@ fn note_outage(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
         .then_some(Change::Ndb(NdbChange::SetDown(true)))
 }
 
-/// Excludes a node while its partner serves alone. It is included again before it may start.
+/// Excludes a node while its partner serves alone, or has to start alone. It is included again before it
+/// may start.
 fn exclude(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
     let ndb = &view.record.ndb;
     let is_silent = |id| {
@@ -165,6 +167,7 @@ fn exclude(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
     let is_excluded = |id: &usize| match ndb.excluded.contains(id) {
         _ if is_started(view, *id) => false,
         true => node_report(view, *id).is_none() || !is_started(view, partner(*id)),
+        false if rollback::is_outdated(view, *id) => true,
         false => {
             is_silent(*id)
                 && manager(view).is_some()

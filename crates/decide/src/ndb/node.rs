@@ -133,7 +133,7 @@ fn start(view: &LeaderView, id: DataNodeId, own: &NdbReport, process: &Process) 
     }
     if state.phase == Phase::Forming || is_started(view, partner(id)) {
         return Some(Step::Start {
-            initial: !process.has_complete_files,
+            initial: !process.has_complete_files || rollback::has_lost_checkpoints(view, id),
             without: BTreeSet::new(),
         });
     }

@@ -8,7 +8,7 @@ use super::{can_recover, is_started, node_report};
 use crate::LeaderView;
 use sempre_model::{
     Lsn, MemberId, Phase, Timeline,
-    ndb::{Checkpoint, DataNodeId, partner},
+    ndb::{Checkpoint, DataNodeId, NdbReport, partner},
     rollback::Watermark,
 };
 
@@ -65,22 +65,43 @@ pub fn is_given_up(view: &LeaderView, id: DataNodeId) -> bool {
     both.is_some_and(|(end, (seen, _))| end.history < seen.history)
 }
 
-/// Whether a node may take part in a start of all nodes. An old copy catches up from its partner.
+/// Whether a node may take part in a start of all nodes. If the end of its partner's files is not
+/// known, NDB compares the two.
 pub(super) fn may_start(view: &LeaderView, id: DataNodeId) -> bool {
-    let other = partner(id);
+    let is_unknown = |it: &NdbReport| it.has_data && it.checkpoint.is_none();
     !is_behind(view, id)
-        || !view.record.ndb.excluded.contains(&other)
-            && can_recover(view, other)
-            && !is_behind(view, other)
+        || !view.record.ndb.excluded.contains(&partner(id))
+            && node_report(view, partner(id)).is_some_and(is_unknown)
+}
+
+/// Whether a stopped node lacks checkpoints that its stopped partner has. The partner must then start
+/// alone, because a start of both fails if the node went backwards.
+pub(super) fn is_outdated(view: &LeaderView, id: DataNodeId) -> bool {
+    let other = partner(id);
+    is_held(view, id)
+        && !is_started(view, other)
+        && !view.record.ndb.excluded.contains(&other)
+        && can_recover(view, other)
+        && checkpoint(view, other).is_some()
+        && !is_behind(view, other)
+}
+
+/// Whether a node lacks checkpoints that it has stored. It must then copy all data from its partner,
+/// because NDB would send only the later changes.
+pub(super) fn has_lost_checkpoints(view: &LeaderView, id: DataNodeId) -> bool {
+    let stored = node_report(view, partner(id)).and_then(|it| it.partner_checkpoint);
+    checkpoint(view, id).is_some_and(|end| Some(end.number + UNFLUSHED_CHECKPOINTS) < stored)
+}
+
+/// Whether the comparison keeps a node from starting.
+fn is_held(view: &LeaderView, id: DataNodeId) -> bool {
+    let is_stopped = node_report(view, id).is_some_and(|it| it.pid.is_none());
+    is_stopped && !view.record.ndb.excluded.contains(&id) && is_behind(view, id)
 }
 
 /// Describes each node that does not start because its whole node group went backwards.
 pub fn shortfalls(view: &LeaderView) -> Vec<String> {
     let ndb = &view.record.ndb;
-    let is_held = |id| {
-        let is_stopped = node_report(view, id).is_some_and(|it| it.pid.is_none());
-        is_stopped && !ndb.excluded.contains(&id) && is_behind(view, id)
-    };
     let is_lost = |id| !is_started(view, id) && (ndb.excluded.contains(&id) || is_behind(view, id));
     let describe = |id| {
         let ((seen, by), end) = (newest_seen(view)?, checkpoint(view, id)?);
@@ -95,7 +116,10 @@ pub fn shortfalls(view: &LeaderView) -> Vec<String> {
             ),
         })
     };
-    ndb.grouped().filter(|id| is_held(*id) && is_lost(partner(*id))).filter_map(describe).collect()
+    ndb.grouped()
+        .filter(|id| is_held(view, *id) && is_lost(partner(*id)))
+        .filter_map(describe)
+        .collect()
 }
 
 /// Whether one node group went backwards and the other did not. NDB cannot start from such files.

@@ -306,7 +306,7 @@ fn stopped_at(seen: Option<Checkpoint>, ends: [Option<Checkpoint>; 2]) -> Cluste
 fn node_group_starts_only_with_a_copy_that_has_the_watermark() {
     for (ends, starts) in [
         ([at(1, 97), at(1, 97)], [true, true]),
-        ([at(1, 20), at(1, 100)], [true, true]),
+        ([at(1, 20), at(1, 100)], [false, true]),
         ([at(1, 20), None], [true, true]),
         ([at(1, 96), at(1, 20)], [false, false]),
         ([at(0, 500), at(1, 100)], [false, true]),
@@ -324,6 +324,20 @@ fn node_group_starts_only_with_a_copy_that_has_the_watermark() {
     all.record.ndb.excluded = [2].into();
     assert_eq!(node_step(&mut all, "m0"), None);
     assert!(rollback::shortfalls(&all.view())[0].contains("the agent of m2 has seen 100"));
+}
+
+#[test]
+fn older_copy_joins_its_partner_and_is_erased_only_if_it_went_back() {
+    for (stored, initial) in [(20, false), (100, true)] {
+        let mut all = stopped_at(at(0, 100), [at(0, 20), at(0, 100)]);
+        assert_eq!(lead(&mut all), ["note-outage", "exclude-nodes"]);
+        assert_eq!(node_step(&mut all, "m1"), Some(start(false, &[1])));
+        run_only(&mut all, &[2]);
+        report(&mut all, "m0").checkpoint = at(0, 20);
+        report(&mut all, "m1").partner_checkpoint = Some(stored);
+        assert_eq!(lead(&mut all), ["note-outage", "exclude-nodes"]);
+        assert_eq!(node_step(&mut all, "m0"), Some(start(initial, &[])));
+    }
 }
 
 #[test]
@@ -364,7 +378,7 @@ fn accepted_snapshot_begins_a_history_that_no_member_has_seen() {
         let change = ndb::continue_with(&all.view(), &name("m1")).unwrap();
         apply(&mut all, Change::Ndb(change)).unwrap();
         assert_eq!(all.record.ndb.history, Timeline(seen + 1));
-        assert!(node_step(&mut all, "m1").is_some());
+        assert_eq!(node_step(&mut all, "m1"), Some(start(false, &[1])));
         assert!(rollback::shortfalls(&all.view()).is_empty());
     }
 }

@@ -107,10 +107,7 @@ fn outdated_copy_starts_only_when_an_operator_accepts_the_loss() {
     administer(&cluster, "b", "INSERT INTO t.w VALUES (4)");
     cluster.run("a");
     until_event(&cluster, "all data nodes may start");
-    until_warned(&cluster, "a keeps salvaged transactions");
-    for entry in fs::read_dir(cluster.member("a").dir.join("salvage")).unwrap() {
-        fs::remove_dir_all(entry.unwrap().path()).unwrap();
-    }
+    rig::remove_salvage(&cluster, "a");
     cluster.until_healthy();
     cluster.kill_members(&["b"]);
     cluster.primary_is("a");

@@ -80,6 +80,14 @@ pub fn until_warned(cluster: &Cluster, text: &str) {
     cluster.until(text, |it| it.status()?["oddities"].to_string().contains(text).then_some(()));
 }
 
+/// Waits until a reinitialized member has set both of its directories aside, and removes them.
+pub fn remove_salvage(cluster: &Cluster, member: &str) {
+    until_warned(cluster, &format!("{member} keeps salvaged transactions"));
+    for entry in std::fs::read_dir(cluster.member(member).dir.join("salvage")).unwrap() {
+        std::fs::remove_dir_all(entry.unwrap().path()).unwrap();
+    }
+}
+
 /// Waits for an event with this text.
 pub fn until_event(cluster: &Cluster, text: &str) {
     cluster

@@ -73,10 +73,17 @@ fn node_group_that_went_back_starts_only_with_a_newer_copy_or_an_operator() {
     exchange(&cluster, "b", "first", "newest");
     cluster.run("b");
     assert_eq!(sum(&cluster), "3\n");
+    cluster.kill_members(&["b"]);
+    cluster.until("the other copy serves alone", |it| {
+        let is_alone = it.status()?["ndb"]["data_nodes"][1]["state"] != "started";
+        (is_alone && it.status()?["writable"] == true).then_some(())
+    });
+    assert_eq!(administer(&cluster, "a", "SELECT SUM(id) FROM t.w"), "3\n");
 
     without_power(&mut cluster, |cluster, member| exchange(cluster, member, "given-up", "second"));
     until_refused(&cluster);
     cluster.ok(&["failover", "--to", "a", "--allow-data-loss", "--yes"]);
+    rig::remove_salvage(&cluster, "b");
     assert_eq!(sum(&cluster), "1\n");
 
     // The volume that was given up has the higher checkpoint, so NDB would prefer it.
