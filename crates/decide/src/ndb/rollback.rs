@@ -78,7 +78,14 @@ pub(super) fn may_start(view: &LeaderView, id: DataNodeId) -> bool {
 /// alone, because a start of both fails if the node went backwards.
 pub(super) fn is_outdated(view: &LeaderView, id: DataNodeId) -> bool {
     let other = partner(id);
-    is_held(view, id)
+    // An empty directory may be a volume that is not mounted, so only the partner's files can tell.
+    let is_empty = node_report(view, id).is_some_and(|it| it.pid.is_none() && !it.has_data);
+    let stored = node_report(view, other).and_then(|it| it.partner_checkpoint);
+    let was_outlived = stored
+        .zip(checkpoint(view, other))
+        .is_some_and(|(stored, end)| stored + UNFLUSHED_CHECKPOINTS < end.number);
+    (is_held(view, id) || is_empty && was_outlived)
+        && view.record.phase != Phase::Forming
         && !is_started(view, other)
         && !view.record.ndb.excluded.contains(&other)
         && can_recover(view, other)

@@ -341,6 +341,17 @@ fn older_copy_joins_its_partner_and_is_erased_only_if_it_went_back() {
 }
 
 #[test]
+fn empty_node_is_not_awaited_if_its_partner_has_outlived_it() {
+    for (stored, without) in [(20, &[1][..]), (99, &[])] {
+        let mut all = stopped_at(at(0, 100), [None, at(0, 100)]);
+        report(&mut all, "m0").has_data = false;
+        report(&mut all, "m1").partner_checkpoint = Some(stored);
+        lead(&mut all);
+        assert_eq!(node_step(&mut all, "m1"), Some(start(false, without)));
+    }
+}
+
+#[test]
 fn volume_that_was_just_mounted_is_compared_before_the_start() {
     let mut all = stopped_at(at(0, 100), [None, None]);
     let own = NdbReport { checkpoint: at(0, 20), ..report(&mut all, "m0").clone() };

@@ -284,3 +284,26 @@ fn recovery_of_the_quorum_keeps_the_data_directories() {
     cluster.until_healthy();
     assert_eq!(administer(&cluster, "b", "SELECT SUM(id) FROM t.w"), "3\n");
 }
+
+#[test]
+#[ignore = "needs MySQL and NDB Cluster"]
+fn cluster_restarts_by_itself_after_a_power_failure_during_a_reinitialization() {
+    let mut cluster = rig::start();
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (1), (2); DO SLEEP(2)");
+    let mut reinit = cluster.member("a").command().args(["reinit", "b", "--yes"]).spawn().unwrap();
+    let salvage = cluster.member("b").dir.join("salvage");
+    cluster.until("the files are set aside", |_| {
+        (fs::read_dir(&salvage).ok()?.count() == 2).then_some(())
+    });
+    cluster.kill_members(&["a", "b", "w"]);
+    reinit.kill().unwrap();
+    reinit.wait().unwrap();
+    ["a", "b", "w"].iter().for_each(|member| cluster.run(member));
+    until_event(&cluster, "the data nodes continue without b");
+    cluster.until("b has a copy again", |it| {
+        (it.status()?["ndb"]["data_nodes"][1]["state"] == "started").then_some(())
+    });
+    rig::remove_salvage(&cluster, "b");
+    cluster.until_healthy();
+    assert_eq!(administer(&cluster, "b", "SELECT SUM(id) FROM t.w"), "3\n");
+}
