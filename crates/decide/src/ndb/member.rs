@@ -1,7 +1,8 @@
 //! The rule table of a member for its SQL node.
 
 use super::{
-    is_started, is_up, leader::planned_target, node::manager_is_current, report, stop, stop_refusal,
+    can_write, is_started, is_up, leader::planned_target, node::manager_is_current, report, stop,
+    stop_refusal,
 };
 use crate::member::{self, DataDir, Local, Next};
 use sempre_model::{ClusterState, MemberId, Phase, ndb::partner, observation::ProcessState};
@@ -76,7 +77,14 @@ fn restart(local: &Local) -> Option<member::Step> {
     let is_safe = manager_is_current(view) && stop_refusal(view, view.me).is_none();
     let moves_clients =
         matches!(state.phase, Phase::HandingOver { .. }) || planned_target(view).is_some();
-    (is_due && is_safe && !moves_clients).then_some(member::Step::Restart)
+    // The data node of the previous member serves before its SQL node can take the clients.
+    let is_returning = |member: &MemberId| {
+        let process = view.database(member).map(|it| &it.process);
+        matches!(process, Some(ProcessState::Starting | ProcessState::Running))
+            && !can_write(view, member)
+    };
+    let waits = can_write(view, view.me) && state.data_members().any(|it| is_returning(&it.name));
+    (is_due && is_safe && !moves_clients && !waits).then_some(member::Step::Restart)
 }
 
 fn start(local: &Local) -> Option<member::Step> {

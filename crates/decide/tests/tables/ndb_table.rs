@@ -1,8 +1,9 @@
 //! Tests of the rule tables of the NDB topology, and of the placement of its nodes.
 
-use crate::common::{Cluster3, member, name};
+use crate::common::{Cluster3, local, member, name};
 use sempre_decide::{
     leader::decide,
+    member::DataDir,
     ndb::{
         self,
         node::{self, Process, Step},
@@ -240,6 +241,21 @@ fn restart_is_accepted_and_waits_while_the_management_node_restarts() {
     all.silent_for("m2", 6_000);
     assert!(refusal(&all).is_some());
     assert!(refusal(&restarting(&[1])).is_some());
+}
+
+#[test]
+fn restart_waits_for_an_sql_node_that_is_returning() {
+    let mut all = serving();
+    all.me = name("m1");
+    all.record.restarts.insert(name("m1"), 5);
+    let database = all.database("m1").clone();
+    for can_write in [false, true] {
+        report(&mut all, "m0").can_write = can_write;
+        let mut own = local(&all, &database, DataDir::Present { was_primary: false });
+        (own.running, own.admitted) = (true, false);
+        let rule = sempre_decide::member::next(&own).map(|it| it.rule);
+        assert_eq!(rule == Some("restart-on-request"), can_write, "{rule:?}");
+    }
 }
 
 #[test]

@@ -12,12 +12,10 @@ use std::{
     path::Path,
 };
 
-/// Each of two data nodes may abort the transaction that is in progress when it shuts down.
+/// Each of two data nodes may abort the transaction that is in progress when it shuts down. NDB
+/// gives several reasons for that, all under the temporary error 1297.
 fn had_no_outage(Written { errors, .. }: &Written) {
-    assert!(
-        errors.len() <= 2 && errors.iter().all(|it| it.contains("Node failure caused abort")),
-        "{errors:?}"
-    );
+    assert!(errors.len() <= 2 && errors.iter().all(|it| it.contains("(error 1297)")), "{errors:?}");
 }
 
 #[test]
