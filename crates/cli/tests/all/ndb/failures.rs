@@ -299,10 +299,10 @@ fn cluster_restarts_by_itself_after_a_power_failure_during_a_reinitialization() 
     reinit.kill().unwrap();
     reinit.wait().unwrap();
     ["a", "b", "w"].iter().for_each(|member| cluster.run(member));
-    until_event(&cluster, "the data nodes continue without b");
     cluster.until("b has a copy again", |it| {
         (it.status()?["ndb"]["data_nodes"][1]["state"] == "started").then_some(())
     });
+    until_event(&cluster, "the data nodes continue without b");
     rig::remove_salvage(&cluster, "b");
     cluster.until_healthy();
     assert_eq!(administer(&cluster, "b", "SELECT SUM(id) FROM t.w"), "3\n");
