@@ -62,8 +62,11 @@ impl Repository {
         self.expect_owner().await?;
         let number = newest.map_or(1, |newest| newest.number + 1);
         let key = ConfigurationVersion { number, unix_ms, lsn }.key();
-        self.put(Kind::Configuration, &key, value).await?;
-        self.store.barrier().await
+        match self.put(Kind::Configuration, &key, value).await {
+            // The archiver and a base backup can save the configuration in the same millisecond.
+            Ok(()) | Err(Error::Exists { .. }) => self.store.barrier().await,
+            Err(error) => Err(error),
+        }
     }
 
     /// Reads every version, and adds the damaged ones to `found`.

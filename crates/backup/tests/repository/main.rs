@@ -5,6 +5,7 @@
 mod common;
 
 mod collect;
+mod configuration;
 mod credentials;
 mod faults;
 mod files;
