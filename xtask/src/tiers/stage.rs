@@ -97,7 +97,7 @@ fn lab(options: &str) -> Command {
     let mut command = Command::new(built.join("xtask"));
     if !rustix::process::geteuid().is_root() {
         let kept = "--preserve-env=SEMPRE_PG_BIN,SEMPRE_MARIADB_BIN,SEMPRE_MYSQL_BIN,\
-                    SEMPRE_MONGODB_BIN,SEMPRE_PYMONGO_PYTHON,SEMPRE_DRIVERS";
+                    SEMPRE_NDB_BIN,SEMPRE_MONGODB_BIN,SEMPRE_PYMONGO_PYTHON,SEMPRE_DRIVERS";
         command = Command::new("sudo");
         command.args(["--non-interactive", kept]).arg(built.join("xtask"));
     }
