@@ -54,7 +54,7 @@ pub(super) fn warnings(view: &LeaderView, status: &NdbStatus, found: &mut Vec<Wa
             "wait; it needs all members, and a cluster that is not paused",
         ));
     }
-    for DataNodeStatus { member, data_memory, .. } in &status.data_nodes {
+    for DataNodeStatus { id, member, data_memory, .. } in &status.data_nodes {
         let percent = data_memory.map_or(0, |it| 100 * it.used_bytes / it.total_bytes.max(1));
         if percent >= MEMORY_WARNING_PERCENT {
             found.push(warning(
@@ -66,10 +66,20 @@ pub(super) fn warnings(view: &LeaderView, status: &NdbStatus, found: &mut Vec<Wa
         let is_running =
             view.database(member).is_some_and(|it| it.process == ProcessState::Running);
         if is_up && is_running && !ndb::can_write(view, member) {
+            let waiting = if state.restarts.is_empty() { "" } else { ", and restarts wait for it" };
             found.push(warning(
                 format!("the SQL node of {member} cannot write an NDB table"),
                 ndb::report(view, member).and_then(|it| it.write_error.clone()).unwrap_or("it is starting".into()),
-                "check that it reaches the first address of each member; it gets no clients meanwhile",
+                format!("check that it reaches the first address of each member; it gets no clients meanwhile{waiting}"),
+            ));
+        }
+        let is_unreadable =
+            ndb::report(view, member).is_some_and(|it| it.has_data && it.checkpoint.is_none());
+        if is_unreadable && ndb::is_started(view, *id) {
+            found.push(warning(
+                format!("a return of the data node of {member} to a snapshot would not be noticed"),
+                "sempre cannot read the checkpoint in the node's system file",
+                "use a version of sempre that supports this version of NDB",
             ));
         }
     }
@@ -121,7 +131,7 @@ fn missing_node(view: &LeaderView, node: &DataNodeStatus) -> Warning {
     }
     if let Some(why) = &node.failure {
         let advice = format!(
-            "remove the cause; if its files are damaged and its partner serves, run `sempre reinit {member}`"
+            "remove the cause, such as a changed parameter; if its files are damaged and its partner serves, run `sempre reinit {member}`"
         );
         return warning(format!("the data node of {member} does not start"), why, advice);
     }

@@ -7,7 +7,7 @@ use crate::{
 use sempre_api::{Snapshot, metrics, status::status};
 use sempre_model::{
     Engine, SyncSet, Topology,
-    ndb::{DataMemory, NdbReport, NodesView, Place},
+    ndb::{Checkpoint, DataMemory, NdbReport, NodesView, Place},
 };
 use std::collections::BTreeSet;
 
@@ -34,6 +34,7 @@ pub fn serving(nodes: &[usize], used_percent: u64) -> Snapshot {
     let report = NdbReport {
         pid: Some(7),
         has_data: true,
+        checkpoint: Some(Checkpoint { history: Default::default(), number: 9 }),
         view: Some(view),
         can_write: true,
         ..NdbReport::default()
@@ -52,6 +53,21 @@ fn status_shows_a_single_copy_and_full_memory() {
         ["node group 0 has one copy", "the data memory of m1 is nearly full", "would have no copy"]
     {
         assert!(weak.contains(finding) && !healthy.contains(finding), "{finding}: {weak}");
+    }
+}
+
+#[test]
+fn status_names_an_unreadable_checkpoint_and_the_cause_of_a_waiting_restart() {
+    let mut snapshot = serving(&[1, 2], 10);
+    let healthy = serde_json::to_string(&status(&snapshot)).unwrap();
+    change_record(&mut snapshot, |state| state.restarts.extend([(id("m1"), 5)]));
+    change_seen(&mut snapshot, "m2", |it| {
+        let report = it.ndb.as_mut().unwrap();
+        (report.checkpoint, report.can_write) = (None, false);
+    });
+    let text = serde_json::to_string(&status(&snapshot)).unwrap();
+    for finding in ["m2 to a snapshot would not be noticed", "restarts wait for it"] {
+        assert!(text.contains(finding) && !healthy.contains(finding), "{finding}: {text}");
     }
 }
 
