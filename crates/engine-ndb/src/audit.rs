@@ -2,7 +2,7 @@
 
 use crate::{
     config::sql_node_id,
-    definitions::{list_grants, list_programs, local_tables, share_accounts},
+    definitions::{list_grants, list_programs, local_tables, share_accounts, shared_tables},
     member::{NdbMember, SALVAGE_DIR},
     sql_node::{ndb_tables, rows},
 };
@@ -59,6 +59,7 @@ pub struct SqlAuditor {
     /// The objects that each other member lacked at its last comparison, and at its last two.
     lacking: BTreeMap<MemberId, (BTreeSet<String>, BTreeSet<String>)>,
     local_tables: Vec<String>,
+    shared_tables: BTreeMap<String, bool>,
 }
 
 impl SqlAuditor {
@@ -68,6 +69,7 @@ impl SqlAuditor {
             compare_at: Instant::now(),
             lacking: BTreeMap::new(),
             local_tables: Vec::new(),
+            shared_tables: BTreeMap::new(),
         }
     }
 
@@ -76,6 +78,7 @@ impl SqlAuditor {
         let _ = timeout(COPY_TIMEOUT, crate::triggers::copy(&self.member)).await;
         let (member, own) = (&self.member, inventory(session).await?);
         self.local_tables = local_tables(session).await?;
+        self.shared_tables = shared_tables(session).await?;
         self.lacking.retain(|other, _| member.record().member(other).is_some());
         for other in member.reachable_members().into_iter().filter(|it| *it != member.config.name) {
             let Ok(Ok(theirs)) =
@@ -93,22 +96,51 @@ impl SqlAuditor {
         Ok(())
     }
 
-    fn warnings(&self) -> Vec<Warning> {
-        let me = &self.member.config.name;
-        let mut found = Vec::from_iter(self.member.growth_warning.borrow().clone());
-        found.extend(crate::triggers::warning(&self.member));
-        if !self.local_tables.is_empty() {
+    /// The warnings about tables whose rows a failure can lose.
+    fn table_warnings(&self) -> Vec<Warning> {
+        let (me, mut found) = (&self.member.config.name, Vec::new());
+        // The SQL node crashes if such a table is converted.
+        let (hiding, local): (Vec<_>, Vec<_>) =
+            self.local_tables.iter().partition(|it| self.shared_tables.contains_key(*it));
+        if !hiding.is_empty() {
             found.push(Warning::new(
-                format!("only the SQL node of {me} has these tables: {}", sample(&self.local_tables)),
+                format!(
+                    "local tables of {me} hide NDB tables of the same name: {}",
+                    sample(hiding)
+                ),
+                "they have other rows than the NDB tables, and no second copy and no backup",
+                format!("rename them on {me}, and copy the rows that you need into the NDB tables"),
+            ));
+        }
+        if !local.is_empty() {
+            found.push(Warning::new(
+                format!("only the SQL node of {me} has these tables: {}", sample(local)),
                 "they are not NDB tables, so they have no second copy and no backup, and a session that moves does not find them",
                 format!("run `ALTER TABLE ... ENGINE = NDB` on {me}"),
             ));
         }
+        let unlogged = self.shared_tables.iter().filter(|(_, is_logged)| !**is_logged);
+        let unlogged = sample(unlogged.map(|(name, _)| name));
+        if !unlogged.is_empty() && self.member.record().primary.as_ref() == Some(me) {
+            found.push(Warning::new(
+                format!("these tables lose all rows when the data nodes stop: {unlogged}"),
+                "they have NOLOGGING, so NDB does not write them to disk, even at a shutdown",
+                "run `ALTER TABLE ... ALGORITHM = COPY, COMMENT = 'NDB_TABLE=NOLOGGING=0'`",
+            ));
+        }
+        found
+    }
+
+    fn warnings(&self) -> Vec<Warning> {
+        let me = &self.member.config.name;
+        let mut found = Vec::from_iter(self.member.growth_warning.borrow().clone());
+        found.extend(crate::triggers::warning(&self.member));
+        found.extend(self.table_warnings());
         for (other, (_, names)) in self.lacking.iter().filter(|(_, (_, names))| !names.is_empty()) {
             found.push(Warning::new(
                 format!("objects of the SQL node of {me} are missing or different on {other}: {}", sample(names)),
                 "NDB does not distribute views, routines, triggers and events, so a session that moves sees the difference",
-                "run the same CREATE, DROP or REVOKE statements on each SQL node, as root through its socket and with the same DEFINER",
+                "run the same CREATE, DROP, GRANT or REVOKE statements on each SQL node, as root through its socket and with the same DEFINER",
             ));
         }
         let salvage = self.member.dir.data().join(SALVAGE_DIR);

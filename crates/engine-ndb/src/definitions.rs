@@ -1,10 +1,10 @@
 //! The objects that belong to an SQL node: databases, accounts, views and stored programs.
 
-use crate::sql_node::{SYSTEM_SCHEMAS, identifier, qualified, rows};
+use crate::sql_node::{SYSTEM_SCHEMAS, identifier, qualified, rows, utf8};
 use anyhow::{Context, Result};
 use sempre_mysql::{Error, Session, quoted};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The peer call that returns a member's [`Definitions`], or null if its SQL node is new.
 pub const DEFINITIONS: &str = "ndb/definitions";
@@ -13,7 +13,7 @@ const ACCOUNTS: &str = "SELECT User, Host FROM mysql.user u WHERE NOT (Host = 'l
     AND (User IN ('root', 'sempre') OR User LIKE 'mysql.%' OR plugin = 'auth_socket'))";
 
 /// The properties of a routine that are compared, including its parameters and its result type.
-const ROUTINE_CONTENT: &str = "SECURITY_TYPE, ROUTINE_DEFINITION, \
+const ROUTINE_CONTENT: &str = "SECURITY_TYPE, SQL_MODE, ROUTINE_DEFINITION, \
     (SELECT SUM(CRC32(CONCAT_WS(_binary ' ', ORDINAL_POSITION, PARAMETER_MODE, PARAMETER_NAME, p.DTD_IDENTIFIER))) \
     FROM information_schema.PARAMETERS p WHERE p.SPECIFIC_SCHEMA = ROUTINE_SCHEMA AND p.SPECIFIC_NAME = ROUTINE_NAME)";
 
@@ -47,14 +47,15 @@ pub async fn list_programs(session: &mut Session) -> Result<Vec<[String; 4]>> {
             "'TRIGGER'",
             "TRIGGER",
             "TRIGGERS",
-            "EVENT_OBJECT_TABLE, ACTION_TIMING, EVENT_MANIPULATION, ACTION_STATEMENT",
+            "EVENT_OBJECT_TABLE, ACTION_TIMING, EVENT_MANIPULATION, ACTION_ORDER, SQL_MODE, ACTION_STATEMENT",
             "ACTION_ORDER",
         ),
         (
             "'EVENT'",
             "EVENT",
             "EVENTS",
-            "STATUS, INTERVAL_VALUE, INTERVAL_FIELD, EVENT_DEFINITION",
+            // `STARTS` defaults to the time of the statement, which differs between the nodes.
+            "STATUS, EXECUTE_AT, INTERVAL_VALUE, INTERVAL_FIELD, ENDS, SQL_MODE, EVENT_DEFINITION",
             "2, 3",
         ),
     ] {
@@ -74,6 +75,18 @@ pub async fn local_tables(session: &mut Session) -> Result<Vec<String>> {
          AND ENGINE <> 'ndbcluster' AND TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS} ORDER BY 1, 2"
     );
     Ok(rows::<2>(session, &query).await?.iter().map(|name| name.join(".")).collect())
+}
+
+/// The users' tables in NDB's own dictionary, and whether each is written to disk.
+pub async fn shared_tables(session: &mut Session) -> Result<BTreeMap<String, bool>> {
+    let query = format!(
+        "SELECT {}, {}, logging FROM ndbinfo.dictionary_tables WHERE database_name NOT IN {SYSTEM_SCHEMAS} \
+         AND table_name NOT LIKE '#sql%' AND table_name NOT LIKE 'NDB$BLOB%'",
+        utf8("database_name"),
+        utf8("table_name")
+    );
+    let found = rows(session, &query).await?.into_iter();
+    Ok(found.map(|[schema, name, logging]| (format!("{schema}.{name}"), logging != "0")).collect())
 }
 
 fn account(user: &str, host: &str) -> String {

@@ -114,9 +114,13 @@ impl NdbJob<'_> {
         if !member.prepared_file().exists() {
             let mut session = member.session().await?;
             if self.context.record.phase != Phase::Forming {
-                failures =
-                    definitions::create(&mut session, &self.copy_definitions().await?.programs)
-                        .await?;
+                let Definitions { programs, accounts, .. } = self.copy_definitions().await?;
+                failures = definitions::create(&mut session, &programs).await?;
+                // NDB grants the shared privileges at each start, and skips objects that do not exist.
+                // A GRANT from here would reach all SQL nodes, and could undo a concurrent REVOKE.
+                if !programs.is_empty() && !accounts.is_empty() {
+                    self.context.stop(StopMode::Fast).await?;
+                }
             } else if self.context.record.ndb.loads_backup {
                 ensure!(
                     staged.exists(),

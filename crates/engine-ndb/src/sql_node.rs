@@ -78,6 +78,11 @@ pub fn identifier(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
+/// Selects a name from `ndbinfo`, whose columns declare UTF-8 text as Latin-1.
+pub fn utf8(column: &str) -> String {
+    format!("CONVERT(CAST({column} AS BINARY) USING utf8mb4) COLLATE utf8mb4_bin")
+}
+
 /// Runs a query of `N` columns. NULL is returned as an empty text.
 pub async fn rows<const N: usize>(session: &mut Session, query: &str) -> Result<Vec<[String; N]>> {
     let row = |row: Vec<Option<String>>| {

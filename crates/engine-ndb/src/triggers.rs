@@ -12,7 +12,12 @@ use sempre_member::member_dir::{read_json, write_file, write_json};
 use sempre_model::{MemberId, command::Change, observation::Warning};
 use sempre_mysql::Session;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fs, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::PathBuf,
+    time::Duration,
+};
 
 /// The peer call that returns the [`list`] of a member's triggers.
 pub const LIST: &str = "ndb/triggers";
@@ -36,17 +41,30 @@ impl Saved {
         member.sql.layout.data_dir.join("sempre.triggers")
     }
 
+    /// Keeps the definitions that `own` lacks, and the later ones of the same tables. Triggers fire in
+    /// the order of their creation.
+    fn retain_missing(&mut self, own: &List) {
+        let mut tables = BTreeSet::new();
+        self.definitions.retain(|it| {
+            let table = self.list.get(&it.name).map(|[table, _]| table);
+            if !own.contains_key(&it.name) {
+                tables.insert(table);
+            }
+            tables.contains(&table)
+        });
+    }
+
     /// Creates those that an SQL node lacks. Returns their names and the errors.
     async fn create_missing(mut self, session: &mut Session) -> Result<[Vec<String>; 2]> {
         let own = list(session).await?;
-        self.definitions.retain(|it| !own.contains_key(&it.name));
+        self.retain_missing(&own);
         let errors = definitions::create(session, &self.definitions).await?;
         Ok([self.definitions.into_iter().map(|it| it.name).collect(), errors])
     }
 }
 
 pub async fn list(session: &mut Session) -> Result<List> {
-    let query = "SELECT TRIGGER_SCHEMA, TRIGGER_NAME, EVENT_OBJECT_TABLE, CREATED \
+    let query = "SELECT TRIGGER_SCHEMA, TRIGGER_NAME, CONCAT(TRIGGER_SCHEMA, '.', EVENT_OBJECT_TABLE), CREATED \
         FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA <> 'sys'";
     let all = rows::<4>(session, query).await?.into_iter();
     Ok(all.map(|[schema, name, rest @ ..]| (format!("trigger {schema}.{name}"), rest)).collect())

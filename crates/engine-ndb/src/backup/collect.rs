@@ -5,13 +5,14 @@
 use super::{
     Spec,
     manifest::{Files, MANIFEST, Manifest, part_dir},
+    restorable,
 };
 use crate::{
     audit::sample,
     definitions::{DEFINITIONS, Definitions},
     member::{NdbMember, create_private_dir},
     probe::read_view,
-    sql_node::{ndb_tables, qualified, rows},
+    sql_node::{ndb_tables, qualified, rows, utf8},
 };
 use anyhow::{Context, Result, bail, ensure};
 use sempre_backup::SourceContent;
@@ -135,27 +136,42 @@ async fn serve(member: &NdbMember, staging: &Path, mut stream: UnixStream) {
     }
 }
 
-/// For each NDB table, the number of its rows and of the operations that could change it.
-async fn count_rows(session: &mut Session) -> Result<BTreeMap<String, Option<(u64, String)>>> {
-    let query = "SELECT fq_name, CONCAT(MAX(table_id), ' ', SUM(tot_key_inserts + tot_key_writes + tot_key_deletes)) FROM ndbinfo.operations_per_fragment GROUP BY fq_name";
+/// The number of a table's rows, with its version and the number of the operations that could change it.
+type Count = Option<(u64, String)>;
+
+/// Counts the rows of each NDB table, by its quoted name and its internal name.
+async fn count_rows(session: &mut Session) -> Result<BTreeMap<(String, String), Count>> {
+    let name = utf8("fq_name");
+    // A table that is created again can get the same ID.
+    let queries = [
+        format!("SELECT {name}, CONCAT(id, ' ', version) FROM ndbinfo.dict_obj_info"),
+        format!(
+            "SELECT {name}, SUM(tot_key_inserts + tot_key_writes + tot_key_deletes) FROM ndbinfo.operations_per_fragment GROUP BY 1"
+        ),
+    ];
     let operations = async |session: &mut Session| {
-        anyhow::Ok(BTreeMap::from_iter(
-            rows(session, query).await?.into_iter().map(|[name, sum]| (name, sum)),
-        ))
+        let mut all = BTreeMap::<String, String>::new();
+        for query in &queries {
+            for [name, value] in rows(session, query).await? {
+                *all.entry(name).or_default() += &format!("{value} ");
+            }
+        }
+        anyhow::Ok(all)
     };
     let (before, mut counts) = (operations(session).await?, Vec::new());
     for [schema, name] in ndb_tables(session).await? {
-        let count =
-            session.query(&format!("SELECT COUNT(*) FROM {}", qualified(&schema, &name))).await;
-        counts.push((
-            qualified(&schema, &name),
-            format!("{schema}/def/{name}"),
-            count.ok().and_then(|it| it.value().parse().ok()),
-        ));
+        let table = qualified(&schema, &name);
+        let count = session.query(&format!("SELECT COUNT(*) FROM {table}")).await;
+        let count = count.ok().and_then(|it| it.value().parse().ok());
+        counts.push((table, format!("{schema}/def/{name}"), count));
     }
     let after = operations(session).await?;
     let steady = |key: &String| before.get(key).filter(|it| after.get(key) == Some(it)).cloned();
-    Ok(counts.into_iter().map(|(table, key, count)| (table, count.zip(steady(&key)))).collect())
+    let entry = |(table, key, count): (String, String, Option<u64>)| {
+        let count = count.zip(steady(&key));
+        ((table, key), count)
+    };
+    Ok(counts.into_iter().map(entry).collect())
 }
 
 /// The nodes that take part in a backup. The view of either source may lack a node that it cannot reach.
@@ -172,6 +188,7 @@ async fn collect(member: &NdbMember, id: u32, staging: &Path) -> Result<()> {
     run_blocking(|| sempre_fs_util::remove(staging))?;
     create_private_dir(staging)?;
     session.wait_briefly().await?;
+    restorable::check_names(&mut session).await?;
     let (nodes, before) =
         (participants(member, &mut session).await?, count_rows(&mut session).await?);
     ensure!(
@@ -193,10 +210,20 @@ async fn collect(member: &NdbMember, id: u32, staging: &Path) -> Result<()> {
         participants(member, &mut session).await? == nodes,
         "a data node started or stopped during the backup; repeat it"
     );
-    for (table, count) in count_rows(&mut session).await? {
-        manifest.tables.extend(before.get(&table).map(|earlier| {
-            (table, count.filter(|it| earlier.as_ref() == Some(it)).map(|it| it.0))
-        }));
+    restorable::check_names(&mut session).await?;
+    let mut tables = Vec::new();
+    for (names, count) in count_rows(&mut session).await? {
+        let Some(earlier) = before.get(&names) else { continue };
+        let steady = count.filter(|it| earlier.as_ref() == Some(it));
+        manifest.tables.insert(names.0, steady.map(|it| it.0));
+        tables.push(names.1);
+    }
+    manifest.outside_files = restorable::outside_files(&mut session).await?;
+    if !manifest.outside_files.is_empty() {
+        manifest.notes.push(format!(
+            "a restore creates these files on each data member, so their directories must exist there: {}",
+            sample(&manifest.outside_files)
+        ));
     }
     let memory =
         read_view(&mut session).await?.memory.into_iter().filter(|(node, _)| nodes.contains(node));
@@ -216,6 +243,7 @@ async fn collect(member: &NdbMember, id: u32, staging: &Path) -> Result<()> {
             })?,
         );
     }
+    restorable::check_tables(&member.programs, staging, &manifest, &tables).await?;
     Ok(write_json(&staging.join(MANIFEST), &manifest)?)
 }
 

@@ -33,6 +33,9 @@ pub struct Manifest {
     /// The NDB tables by their quoted names. One whose rows did not change in number has that number.
     pub tables: BTreeMap<String, Option<u64>>,
     pub definitions: Definitions,
+    /// The disk data files that are not in the directory of their data node.
+    #[serde(default)]
+    pub outside_files: Vec<String>,
     /// What the backup lacks.
     pub notes: Vec<String>,
 }

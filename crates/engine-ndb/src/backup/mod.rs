@@ -4,6 +4,7 @@
 mod collect;
 mod load;
 mod manifest;
+mod restorable;
 mod scratch;
 mod store;
 

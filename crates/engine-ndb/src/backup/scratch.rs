@@ -56,8 +56,13 @@ impl Scratch {
         me: &MemberId,
         mut parameters: Parameters,
     ) -> Result<Self> {
-        let data_memory =
-            config::memory_for(Manifest::open(&dir.join(RESTORE_DIR))?.used_bytes) + (64 << 20);
+        let Manifest { used_bytes, outside_files, .. } = Manifest::open(&dir.join(RESTORE_DIR))?;
+        ensure!(
+            outside_files.is_empty(),
+            "a drill would create files outside its directory: {}; test this backup with `sempre init --from-backup` on other machines",
+            crate::audit::sample(&outside_files)
+        );
+        let data_memory = config::memory_for(used_bytes) + (64 << 20);
         parameters.extend(OVERRIDES.map(|(name, value)| (name.into(), value.into())));
         parameters.insert("ndbd.datamemory".into(), data_memory.to_string());
         let available = sempre_fs_util::available_memory_bytes().unwrap_or(u64::MAX);

@@ -6,4 +6,5 @@ mod failures;
 mod operations;
 mod refusals;
 mod rig;
+mod schemas;
 mod snapshots;
