@@ -226,9 +226,9 @@ pub struct RepositoryStatus {
     /// Whether a key rotation is incomplete.
     #[serde(default)]
     pub key_is_replaced: bool,
-    /// The number of backups after the last retention, for `database`, `files:NAME` and `images:NAME`.
+    /// The newest backup that must exist, for `database`, `files:NAME` and `images:NAME`.
     #[serde(default)]
-    pub backup_counts: std::collections::BTreeMap<String, u32>,
+    pub newest_backups: std::collections::BTreeMap<String, sempre_model::backup::NewestBackup>,
     /// The file sets that are backed up to this repository.
     #[serde(default)]
     pub files: Vec<FilesStatus>,

@@ -33,8 +33,8 @@ pub struct CopyTask {
     pub policy: Box<Policy>,
     /// The result of the previous run.
     pub previous: CopyContents,
-    /// The file sets and images that the cluster has backed up to the original.
-    pub expected: Vec<String>,
+    /// The backups that `from` must have.
+    pub expected: Expected,
 }
 
 struct Run<'a> {
@@ -295,12 +295,12 @@ impl Run<'_> {
 
     async fn report_lost_sources(&self) -> Result<()> {
         let CopyTask { from, to, expected, .. } = self.task;
-        let files = FileBackups::beside(self.transfer.source.clone(), from).await?;
-        let found = newest_of_sources(&self.transfer.source, files).await?;
-        for lost in expected.iter().filter(|it| !found.contains_key(*it)) {
+        for lost in expected.lost(self.engine, &self.transfer.source, from).await? {
             let (from, to) = (&from.name, &to.name);
-            let advice = format!("run `sempre backup copy --from {to} --to {from}`");
-            self.transfer.problem(format!("{from} has lost its backups of {lost}; {advice}"));
+            self.transfer.problem(format!(
+                "{from} has lost a backup: {lost}; \
+                 run `sempre backup copy --from {to} --to {from}`, or take a new backup"
+            ));
         }
         Ok(())
     }

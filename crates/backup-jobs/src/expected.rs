@@ -2,7 +2,9 @@
 
 use crate::{BackupEngine, RepositoryLocation, Result, files::FileBackups, newest};
 use sempre_backup::Repository;
-use sempre_model::backup::{BackupEnded, copies::DATABASE, files_scope, image_scope};
+use sempre_model::backup::{
+    NewestBackup, copies::DATABASE, file_set_of, files_scope, image_of, image_scope,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -12,42 +14,23 @@ const PRECISION_MS: u64 = 1000;
 /// The newest backups of a repository, as the cluster knows them.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Expected {
-    /// The last backup of the database.
-    pub database: Option<BackupEnded>,
-    /// The last backup of each file set.
-    pub files: Vec<(String, Option<BackupEnded>)>,
-    /// The last backup of each image.
-    pub images: Vec<(String, Option<BackupEnded>)>,
-    /// The number of backups of each protected thing after the last retention.
-    pub counts: BTreeMap<String, u32>,
+    /// For an original, the newest backup of each protected thing.
+    pub newest: BTreeMap<String, NewestBackup>,
     /// For a copy, the newest time that it restores of each protected thing, Unix ms.
     pub copied: BTreeMap<String, u64>,
 }
 
-impl Expected {
-    /// The ID of the last backup of a protected thing, if it has disappeared.
-    async fn missing(
-        &self,
-        holder: &Repository,
-        scope: &str,
-        last: &Option<BackupEnded>,
-    ) -> Result<Option<String>> {
-        let Some(BackupEnded { at_unix_ms, outcome: Ok(made), .. }) = last else { return Ok(None) };
-        let (listed, forgotten) = (holder.backups().await?, holder.forgotten().await?);
-        // `backup prune` leaves no trace of a forgotten backup but a new count.
-        let was_pruned = match self.counts.get(scope) {
-            Some(&count) => {
-                Some(count) != made.there && listed.len() + forgotten.len() >= count as usize
-            }
-            None => scope == DATABASE,
-        };
-        let is_explained = was_pruned
-            || forgotten.contains(&made.id)
-            || listed.iter().any(|it| it.id == made.id || it.began_unix_ms >= *at_unix_ms)
-            || holder.catalog().await?.damaged_ids().any(|id| *id == made.id);
-        Ok((!is_explained).then(|| made.id.clone()))
-    }
+/// Whether a backup has disappeared, and no later one has replaced it.
+async fn is_missing(holder: &Repository, newest: &NewestBackup) -> Result<bool> {
+    let (NewestBackup { id, at_unix_ms }, catalog) = (newest, holder.catalog().await?);
+    let is_explained =
+        catalog.backups.iter().any(|it| it.id == *id || it.began_unix_ms >= *at_unix_ms)
+            || catalog.damaged_ids().any(|it| *it == *id)
+            || holder.forgotten().await?.contains(id);
+    Ok(!is_explained)
+}
 
+impl Expected {
     /// Names each of these backups that the repository does not have.
     pub async fn lost(
         &self,
@@ -56,24 +39,15 @@ impl Expected {
         place: &RepositoryLocation,
     ) -> Result<Vec<String>> {
         let (files, mut lost) = (FileBackups::beside(repository.clone(), place).await?, Vec::new());
-        if let Some(id) = self.missing(repository, DATABASE, &self.database).await? {
-            lost.push(format!("the newest backup of the database, {id}, no longer exists"));
-        }
-        for (name, last) in &self.files {
-            if let Some(id) =
-                self.missing(&files.of_set(Some(name)), &files_scope(name), last).await?
-                && files.sets_of(&id).is_empty()
-            {
-                lost.push(format!(
-                    "the newest snapshot of file set {name}, {id}, no longer exists"
-                ));
-            }
-        }
-        for (name, last) in &self.images {
-            if let Some(id) =
-                self.missing(&repository.image(name)?, &image_scope(name), last).await?
-            {
-                lost.push(format!("the newest backup of image {name}, {id}, no longer exists"));
+        for (scope, newest) in &self.newest {
+            let (holder, what) = match (file_set_of(scope), image_of(scope)) {
+                (Some(_), _) if !files.sets_of(&newest.id).is_empty() => continue,
+                (Some(set), _) => (files.of_set(Some(set)), format!("snapshot of file set {set}")),
+                (_, Some(image)) => (repository.image(image)?, format!("backup of image {image}")),
+                _ => (repository.clone(), "backup of the database".into()),
+            };
+            if is_missing(&holder, newest).await? {
+                lost.push(format!("the newest {what}, {}, no longer exists", newest.id));
             }
         }
         if self.copied.is_empty() {

@@ -82,9 +82,7 @@ pub async fn lost_backups(
     let (status, mut expected) =
         (client.status().await.map_err(Error::engine)?, Expected::default());
     if let Some(known) = status.repositories.into_iter().find(|it| it.name == place.name) {
-        (expected.database, expected.counts) = (known.ended, known.backup_counts);
-        expected.files = known.files.into_iter().map(|it| (it.name, it.ended)).collect();
-        expected.images = known.images.into_iter().map(|it| (it.name, it.ended)).collect();
+        expected.newest = known.newest_backups;
     } else {
         for it in status.protected {
             let copy = it.copies.iter().find(|copy| copy.repository == place.name);

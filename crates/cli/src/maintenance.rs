@@ -123,6 +123,7 @@ pub fn verify(
             }
             None => verify_files(&repository, &place).await?,
         };
+        let is_loss_only = damaged_files.is_empty();
         if let Some(client) = client.as_ref().filter(|_| backup.is_none()) {
             match lost_backups(location::engine(&repository)?, client, &repository, &place).await {
                 Ok(lost) => damaged_files.extend(lost),
@@ -175,6 +176,11 @@ pub fn verify(
             return Err(Fail::coded(codes::REPOSITORY, what, lines.join("\n")).next(
                 "These backups restore only up to the gap. Make sure that there is a later one (`sempre backup run`), then forget them when they are no longer needed.",
             ));
+        }
+        if !damaged_files.is_empty() && verified.damages.is_empty() && is_loss_only {
+            let what = format!("backups are missing in {}", place.name);
+            return Err(Fail::coded(codes::REPOSITORY, what, damaged_files.join("\n"))
+                .next(format!("{REPAIR} Otherwise take new backups. Then repeat this command.")));
         }
         if !damaged_files.is_empty() && verified.damages.is_empty() {
             let what = format!("files in {} are damaged", place.name);
@@ -320,6 +326,16 @@ pub fn prune(
         // A collection must not run beside the job that writes to a copy.
         if is_copy {
             return crate::copies::prune(global, &client, place.name.clone()).await;
+        }
+        // The newest backup expires if it belongs to an abandoned history. It is forgotten through
+        // the cluster, which would otherwise report it as lost.
+        let known = status.repositories.iter().filter(|it| it.name == place.name);
+        for newest in known.flat_map(|it| it.newest_backups.values()) {
+            if plan.iter().any(|it| it.id == newest.id && !it.is_kept()) {
+                let (repository, backup) = (Some(place.name.clone()), newest.id.clone());
+                let forget = BackupRequest::Forget { repository, backup };
+                client.backups::<Value>(&forget, REPORT_TIMEOUT).await?;
+            }
         }
         let mut pruned = do_prune(engine, &repository, &rules, None, MassDeletion::Confirmed)
             .await

@@ -6,14 +6,18 @@ pub mod copies;
 mod files;
 mod images;
 mod in_place;
+mod newest;
 mod recovery_target;
 mod store;
 
 pub use files::{
     FILE_SETS_MAX, FileSet, FilesChange, KeptFiles, PendingFileBackup, file_set_of, files_scope,
 };
-pub use images::{DiskImage, IMAGES_MAX, ImageChange, ImageState, PendingImageBackup, image_scope};
+pub use images::{
+    DiskImage, IMAGES_MAX, ImageChange, ImageState, PendingImageBackup, image_of, image_scope,
+};
 pub use in_place::{InPlace, InPlaceChange, Restored, Stage};
+pub use newest::NewestBackup;
 pub use recovery_target::{RecoveryTarget, TargetPoint};
 pub use store::{
     BackupKey, Bucket, BucketService, CredentialProvider, OnMember, ServerLocation, SftpLocation,
@@ -140,6 +144,9 @@ pub struct Backups {
     pub ended: BTreeMap<String, BackupEnded>,
     /// The time of the newest successful backup, by repository, Unix ms.
     pub newest_unix_ms: BTreeMap<String, u64>,
+    /// The newest backup that must exist, by the key of its source's alarms.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub newest: BTreeMap<String, NewestBackup>,
     /// The result of the last restore drill, by repository.
     pub proved: BTreeMap<String, Result<DrillReport, String>>,
     /// The time of the last restore drill, by repository, Unix ms.
@@ -319,6 +326,15 @@ pub enum BackupChange {
         backup: String,
         /// The text of the alarm.
         words: String,
+    },
+    /// Reports that an operator has forgotten the newest backup of a source.
+    Forgotten {
+        /// The key of the source's alarms.
+        scope: String,
+        /// The backup.
+        backup: String,
+        /// The newest backup that remains.
+        previous: Option<NewestBackup>,
     },
     /// Records a number of backups that an operator has confirmed.
     Counted {

@@ -164,6 +164,7 @@ impl Change {
                     FeatureLevel::S3_EXTENSIONS
                 }
                 BackupChange::Verified { .. }
+                | BackupChange::Forgotten { .. }
                 | BackupChange::InPlace(
                     InPlaceChange::Order { needs_trial: true, .. } | InPlaceChange::EndTrial { .. },
                 )

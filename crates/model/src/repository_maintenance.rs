@@ -135,10 +135,11 @@ impl Backups {
         Ok(format!("{repository} has {there} backups"))
     }
 
-    /// Removes the alarms and the count of a repository, a file set or an image.
+    /// Removes the alarms, the count and the newest backup of a repository, a file set or an image.
     pub(crate) fn remove_alarms(&mut self, scope: &str) {
         self.alarms.remove(scope);
         self.there.remove(scope);
+        self.newest.remove(scope);
         self.may_forget_many.remove(scope);
     }
 

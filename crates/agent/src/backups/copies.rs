@@ -4,41 +4,14 @@ use super::{BackupSupervisor, jobs::JobKey};
 use sempre_backup_jobs::{Task, copy::CopyTask, expected::Expected};
 use sempre_model::{
     ClusterState,
-    backup::{
-        copies::{RepositoryJobs, RepositoryWork},
-        files_scope, image_scope,
-    },
+    backup::copies::{RepositoryJobs, RepositoryWork},
 };
-
-/// The file sets and images that have a backup in a repository.
-fn backed_up(state: &ClusterState, repository: &str) -> Vec<String> {
-    let sets = state
-        .backups
-        .files
-        .iter()
-        .map(|(name, it)| (files_scope(name), &it.set.repository, it.newest_unix_ms));
-    let images = state
-        .backups
-        .images
-        .iter()
-        .map(|(name, it)| (image_scope(name), &it.image.repository, it.newest_unix_ms));
-    sets.chain(images)
-        .filter(|(_, at, newest)| *at == repository && newest.is_some())
-        .map(|(name, ..)| name)
-        .collect()
-}
 
 /// The backups that a verification must find in a repository or a copy.
 pub(super) fn expected(state: &ClusterState, repository: &str) -> Expected {
-    let backups = &state.backups;
-    let files = backups.files.iter().filter(|(_, it)| it.set.repository == repository);
-    let images = backups.images.iter().filter(|(_, it)| it.image.repository == repository);
-    let copy = backups.copies.get(repository);
+    let copy = state.backups.copies.get(repository);
     Expected {
-        files: files.map(|(name, it)| (name.clone(), it.ended.clone())).collect(),
-        images: images.map(|(name, it)| (name.clone(), it.ended.clone())).collect(),
-        database: backups.ended.get(repository).cloned(),
-        counts: sempre_api::status::backup_counts(backups, repository),
+        newest: state.backups.newest_in(repository),
         copied: copy.map(|it| it.contents.newest_unix_ms.clone()).unwrap_or_default(),
     }
 }
@@ -74,7 +47,7 @@ impl BackupSupervisor {
                     job,
                     policy: state.policy.clone().into(),
                     previous: copy.contents.clone(),
-                    expected: backed_up(state, &copy.from),
+                    expected: Expected::default(),
                 }),
             ))
         };

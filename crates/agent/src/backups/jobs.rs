@@ -212,6 +212,9 @@ impl BackupSupervisor {
         if let Task::Verify(location, expected) = &mut task {
             *expected = super::copies::expected(record, &location.name);
         }
+        if let Task::Copy(copy) = &mut task {
+            copy.expected = super::copies::expected(record, &copy.from.name);
+        }
         if let Task::Drill(drill) | Task::Trial(drill, _) = &mut task {
             drill.threads = threads(&record.policy);
         }

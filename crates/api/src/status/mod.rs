@@ -27,7 +27,6 @@ mod zones;
 
 pub(crate) use member::member_status;
 pub use member::{DatabaseStatus, MemberRole, MemberStatus, PathState, PathStatus};
-pub use repositories::backup_counts;
 pub use slots::LOSES_SLOTS;
 pub use software::DIFFERENT_VERSIONS;
 pub use states::{ClusterPhase, MemberState};

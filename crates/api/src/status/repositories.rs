@@ -7,9 +7,7 @@ use crate::{
     units::{show_ms, show_time_short},
 };
 use sempre_decide::schedule::Schedule;
-use sempre_model::backup::{Backups, copies::DATABASE, files_scope, image_scope};
 use sempre_model::repository_maintenance::{AlarmOf, BackupAlarm};
-use std::collections::BTreeMap;
 
 /// How long a new repository may be without an archiver before a warning is raised.
 const ARCHIVER_MISSED_MS: u64 = 5_000;
@@ -45,23 +43,12 @@ pub(super) fn repositories(snapshot: &Snapshot) -> Vec<RepositoryStatus> {
             alarms: backups.alarms.get(name).cloned().unwrap_or_default(),
             damage: backups.damage.get(name).cloned(),
             key_is_replaced: backups.next_keys.contains_key(name),
-            backup_counts: backup_counts(backups, name),
+            newest_backups: backups.newest_in(name),
             files: files::files(snapshot, name),
             images: images::images(snapshot, name),
         }
     };
     backups.repositories.iter().map(status).collect()
-}
-
-/// The value of [`RepositoryStatus::backup_counts`].
-pub fn backup_counts(backups: &Backups, repository: &str) -> BTreeMap<String, u32> {
-    let files = backups.files.iter().map(|(name, it)| (files_scope(name), &it.set.repository));
-    let images = backups.images.iter().map(|(name, it)| (image_scope(name), &it.image.repository));
-    let own = files.chain(images).filter(|(_, at)| *at == repository);
-    own.map(|(scope, _)| (backups.there.get(&scope), scope))
-        .chain([(backups.there.get(repository), DATABASE.into())])
-        .filter_map(|(count, name)| Some((name, *count?)))
-        .collect()
 }
 
 /// Adds warnings about archiving, backups and restore drills.

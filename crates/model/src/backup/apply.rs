@@ -138,6 +138,9 @@ impl ClusterState {
                 };
                 let ended = BackupEnded { member, at_unix_ms, outcome: outcome.clone() };
                 backups.ended.insert(repository.clone(), ended);
+                if let Ok(made) = outcome {
+                    self.set_newest_backup(repository, &made.id, at_unix_ms);
+                }
                 event(text)
             }
             BackupChange::Accept { repository, backup } => {
@@ -145,6 +148,9 @@ impl ClusterState {
             }
             BackupChange::Gone { repository, backup, words } => {
                 event(backups.gone(repository, backup, words, at_unix_ms)?)
+            }
+            BackupChange::Forgotten { scope, backup, previous } => {
+                event(backups.forget_newest(scope, backup, previous.as_ref())?)
             }
             BackupChange::Counted { repository, there } => {
                 event(backups.counted(repository, *there)?)

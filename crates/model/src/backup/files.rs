@@ -251,6 +251,7 @@ impl ClusterState {
                 let text = match outcome {
                     Ok(made) => {
                         kept.newest_unix_ms = Some(at_unix_ms);
+                        self.set_newest_backup(&scope, &made.id, at_unix_ms);
                         let (id, agreed) = (&made.id, request.may_forget_many);
                         // An earlier release applies this change without the alarms.
                         let alarm = match self.feature_level >= FeatureLevel::BACKUP_SAFEGUARDS {

@@ -109,6 +109,11 @@ pub fn image_scope(name: &str) -> String {
     format!("{SCOPE}{name}")
 }
 
+/// The inverse of [`image_scope`].
+pub fn image_of(scope: &str) -> Option<&str> {
+    scope.strip_prefix(SCOPE)
+}
+
 impl ImageState {
     /// A new image.
     pub fn new(image: DiskImage, added_unix_ms: u64) -> Self {
@@ -131,7 +136,7 @@ impl ImageState {
 impl Backups {
     /// Whether `scope` is the [`image_scope`] of an image.
     pub(crate) fn is_image_scope(&self, scope: &str) -> bool {
-        scope.strip_prefix(SCOPE).is_some_and(|name| self.images.contains_key(name))
+        image_of(scope).is_some_and(|name| self.images.contains_key(name))
     }
 
     /// An image whose backup to this repository is in progress.
@@ -195,6 +200,7 @@ impl ClusterState {
                 let text = match outcome {
                     Ok(made) => {
                         state.newest_unix_ms = Some(at_unix_ms);
+                        self.set_newest_backup(&scope, &made.id, at_unix_ms);
                         let agreed = order.may_forget_many;
                         let alarm = self.backups.raise(&scope, made, agreed, at_unix_ms);
                         format!("backup {} of image {name} completed on {member}{alarm}", made.id)

@@ -25,7 +25,11 @@ use sempre_backup::{Repository, mass_deletion_alarm};
 use sempre_backup_jobs::{BackupEngine, RepositoryLocation};
 use sempre_consensus::Consensus;
 use sempre_engine::AgentSnapshot;
-use sempre_model::{ClusterState, MemberId, backup::BackupChange, command::Change};
+use sempre_model::{
+    ClusterState, MemberId,
+    backup::{BackupChange, NewestBackup},
+    command::Change,
+};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -144,6 +148,7 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
                 }
                 opened.forget(&backup).await.map_err(failed)?;
                 if let Some(scope) = &scope {
+                    self.forget_newest(record, scope, &opened).await?;
                     self.clear_alarms(record, scope, &backup).await?;
                     self.check_mass_deletion(record, scope, &opened, &backup).await?;
                 }
@@ -221,6 +226,23 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
             self.propose(BackupChange::Accept { repository, backup }).await?;
         }
         Ok(())
+    }
+
+    /// Tells the cluster if its newest backup was forgotten, so that it is not reported as lost.
+    async fn forget_newest(
+        &self,
+        state: &ClusterState,
+        scope: &str,
+        opened: &Repository,
+    ) -> Result<(), ActionError> {
+        let Some(newest) = state.backups.newest.get(scope) else { return Ok(()) };
+        if !opened.forgotten().await.map_err(failed)?.contains(&newest.id) {
+            return Ok(());
+        }
+        let previous = opened.backups().await.map_err(failed)?.pop();
+        let previous = previous.map(|it| NewestBackup { id: it.id, at_unix_ms: it.ended_unix_ms });
+        let (scope, backup) = (scope.to_owned(), newest.id.clone());
+        self.propose(BackupChange::Forgotten { scope, backup, previous }).await.map(drop)
     }
 
     /// Raises an alarm if most backups have been forgotten manually, even one at a time.

@@ -239,6 +239,17 @@ fn verification_names_a_newest_backup_that_has_disappeared() {
         let (exit, _, error) = source.run("backup verify");
         assert!(exit == 1 && error.contains(&id), "{error}");
         source.expect_warning("no longer exists", true);
+
+        // Neither pruning nor a failed backup hides the loss.
+        source.ok("backup prune --yes");
+        let (directory, away) =
+            (source.file.parent().unwrap(), source.cluster.folder.path().join("away"));
+        fs::rename(directory, &away).unwrap();
+        assert_ne!(source.run("backup run SOURCE").0, 0);
+        let (exit, _, error) = source.run("backup verify");
+        assert!(exit == 1 && error.contains(&id) && error.contains("are missing"), "{error}");
+        fs::rename(away, directory).unwrap();
+
         source.back_up();
         source.ok("backup verify");
     }

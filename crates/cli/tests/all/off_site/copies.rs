@@ -94,6 +94,23 @@ fn verification_finds_backups_that_have_disappeared() {
 }
 
 #[test]
+fn copy_reports_that_its_source_has_lost_the_newest_backup() {
+    copied().sh(&format!(
+        r#"fill 200K; sempre backup run; {COPY}
+        rm a/files/snapshots/$(ls -t a/files/snapshots | head -1)
+        rm -r a/images/disk/*/$(ls a/images/disk/backups | tail -1)*
+        refused 'main has lost a backup' backup copy --from main --to off
+        sempre backup copy --from off --to main
+        sempre backup verify --repository main; {COPY}
+
+        sempre backup forget --yes --repository main $(ls a/images/disk/backups | tail -1)
+        sempre backup prune --yes --repository main
+        sempre backup verify --repository main; {COPY}
+        rm -r a/images; refused 'no longer exists' backup verify --repository main"#
+    ));
+}
+
+#[test]
 fn damaged_key_files_of_another_master_key_are_kept() {
     copied().sh(r#"sempre backup copy --from main --to off --stop
         for file in b/files/{keys,snapshots}/*; do flip $file; done

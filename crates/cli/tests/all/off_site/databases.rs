@@ -135,6 +135,8 @@ fn verification_tells_lost_database_backups_from_removed_ones() {
         sempre backup forget --yes --repository main $(ls a/backups | tail -1)
         sempre backup prune --yes --repository main; sempre backup verify --repository main
         sempre backup run --full; rm -r a/*/$(ls a/backups | tail -1)*
-        refused 'no longer exists' backup verify --repository main"#
+        sempre backup prune --yes --repository main
+        refused 'no longer exists' backup verify --repository main
+        refused 'main has lost a backup' backup copy --from main --to off"#
     ));
 }

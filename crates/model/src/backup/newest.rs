@@ -1,0 +1,54 @@
+//! The newest backup of each source, which a verification expects to find.
+
+use super::{Backups, copies::DATABASE, files_scope, image_scope};
+use crate::{ClusterState, FeatureLevel, command::Rejected, refusal::stale};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The newest backup of a database, a file set or an image that no operator has forgotten.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct NewestBackup {
+    /// The backup's ID.
+    pub id: String,
+    /// The end time, Unix ms.
+    pub at_unix_ms: u64,
+}
+
+impl Backups {
+    /// The newest backups in a repository, for `database`, `files:NAME` and `images:NAME`.
+    pub fn newest_in(&self, repository: &str) -> BTreeMap<String, NewestBackup> {
+        let files = self.files.iter().map(|(name, it)| (files_scope(name), &it.set.repository));
+        let images = self.images.iter().map(|(name, it)| (image_scope(name), &it.image.repository));
+        let own = files.chain(images).filter(|(_, at)| *at == repository);
+        own.map(|(scope, _)| (self.newest.get(&scope), scope))
+            .chain([(self.newest.get(repository), DATABASE.into())])
+            .filter_map(|(newest, name)| Some((name, newest?.clone())))
+            .collect()
+    }
+
+    /// Replaces a forgotten newest backup with the one before it.
+    pub(super) fn forget_newest(
+        &mut self,
+        scope: &str,
+        backup: &str,
+        previous: Option<&NewestBackup>,
+    ) -> Result<String, Rejected> {
+        if self.newest.get(scope).is_none_or(|it| it.id != backup) {
+            return Err(stale("the backup is no longer the newest"));
+        }
+        self.newest.remove(scope);
+        self.newest.extend(previous.map(|it| (scope.to_owned(), it.clone())));
+        Ok(format!("the newest backup of {scope}, {backup}, was forgotten"))
+    }
+}
+
+impl ClusterState {
+    /// Records a completed backup as the newest of its source.
+    pub(super) fn set_newest_backup(&mut self, scope: &str, id: &str, at_unix_ms: u64) {
+        // An earlier release applies the same change without this entry.
+        if self.feature_level >= FeatureLevel::BACKUP_SAFEGUARDS {
+            let newest = NewestBackup { id: id.to_owned(), at_unix_ms };
+            self.backups.newest.insert(scope.to_owned(), newest);
+        }
+    }
+}
