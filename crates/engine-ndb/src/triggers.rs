@@ -41,25 +41,32 @@ impl Saved {
         member.sql.layout.data_dir.join("sempre.triggers")
     }
 
-    /// Keeps the definitions that `own` lacks, and the later ones of the same tables. Triggers fire in
-    /// the order of their creation.
-    fn retain_missing(&mut self, own: &List) {
-        let mut tables = BTreeSet::new();
-        self.definitions.retain(|it| {
-            let table = self.list.get(&it.name).map(|[table, _]| table);
-            if !own.contains_key(&it.name) {
-                tables.insert(table);
+    /// The triggers that must be created again, because triggers fire in the order of their creation.
+    /// An SQL node had the triggers `before`, and then created the other ones of `after`.
+    fn out_of_order(&self, before: &List, after: &List) -> Vec<&Definition> {
+        let (mut extended, mut disordered, mut all) =
+            (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        for definition in &self.definitions {
+            let Some([table, _]) = after.get(&definition.name) else { continue };
+            if !before.contains_key(&definition.name) {
+                extended.insert(table);
+            } else if extended.contains(table) {
+                disordered.insert(table);
             }
-            tables.contains(&table)
-        });
+            all.extend(disordered.contains(table).then_some(definition));
+        }
+        all
     }
 
     /// Creates those that an SQL node lacks. Returns their names and the errors.
-    async fn create_missing(mut self, session: &mut Session) -> Result<[Vec<String>; 2]> {
-        let own = list(session).await?;
-        self.retain_missing(&own);
-        let errors = definitions::create(session, &self.definitions).await?;
-        Ok([self.definitions.into_iter().map(|it| it.name).collect(), errors])
+    async fn create_missing(self, session: &mut Session) -> Result<[Vec<String>; 2]> {
+        let before = list(session).await?;
+        let missing = self.definitions.iter().filter(|it| !before.contains_key(&it.name));
+        let missing = Vec::from_iter(missing);
+        let mut errors = definitions::create(session, missing.iter().copied()).await?;
+        let later = self.out_of_order(&before, &list(session).await?);
+        errors.extend(definitions::create(session, later).await?);
+        Ok([missing.into_iter().map(|it| it.name.clone()).collect(), errors])
     }
 }
 
@@ -151,4 +158,28 @@ pub fn warning(member: &NdbMember) -> Option<Warning> {
             path.display()
         ),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_triggers_behind_a_new_one_are_created_again() {
+        // The first letter of a name is its table.
+        let list = |names: &str| {
+            List::from_iter(names.split(' ').map(|it| (it.into(), [it[..1].into(), String::new()])))
+        };
+        let definitions = ["a1", "b1", "a2", "b2", "a3", "a4"]
+            .map(|name| Definition { name: name.into(), statements: Vec::new() });
+        let saved = Saved { definitions: definitions.into(), ..Saved::default() };
+        for (before, after, expected) in [
+            ("a1 a3 b1 b2", "a1 a2 a3 a4 b1 b2", "a3 a4"),
+            ("a1 b1", "a1 a2 a3 a4 b1 b2", ""),
+            ("a2 a3", "a2 a3", ""),
+        ] {
+            let found = saved.out_of_order(&list(before), &list(after));
+            assert_eq!(Vec::from_iter(found.iter().map(|it| &*it.name)).join(" "), expected);
+        }
+    }
 }
