@@ -122,7 +122,9 @@ impl Run<'_> {
         let (transfer, work, mut contents) =
             (&self.transfer, &self.task.job.work, self.task.previous.clone());
         let rules = serde_json::to_string(&self.rules(""))?;
-        let with_rules = |[backups, log]: [String; 2]| [backups + &rules, log];
+        // A source that went back to a snapshot has an old listing, but the cluster knows more.
+        let newest = self.task.expected.newest.values().map(|it| it.at_unix_ms).max();
+        let with_rules = |[backups, log]: [String; 2]| [format!("{backups}{rules}{newest:?}"), log];
         let digests = with_rules(transfer.digests.clone());
         let has_new_backups = *work != RepositoryWork::Copy || digests[0] != contents.digests[0];
         if !has_new_backups && digests[1] == contents.digests[1] {
@@ -131,6 +133,12 @@ impl Run<'_> {
         if *work == RepositoryWork::Prune {
             self.prune(MassDeletion::Confirmed).await?;
         } else {
+            // This comes first, because an operator may remove those backups during the copy.
+            let mut lost = Ok(Vec::new());
+            if has_new_backups && !transfer.options.is_repair {
+                lost =
+                    self.task.expected.lost(self.engine, &transfer.source, &self.task.from).await;
+            }
             if has_new_backups {
                 transfer.target.fill_reserve().await?;
             }
@@ -148,16 +156,16 @@ impl Run<'_> {
                 return Ok(None);
             }
             if has_new_backups {
-                let manifests = async {
-                    for name in transfer.target.image_names().await? {
-                        self.check_manifests(&transfer.target.image(&name)?).await?;
-                    }
-                    self.check_manifests(&transfer.target).await
-                };
-                tokio::try_join!(self.report_lost_sources(), manifests)?;
+                for name in transfer.target.image_names().await? {
+                    self.check_manifests(&transfer.target.image(&name)?).await?;
+                }
+                self.check_manifests(&transfer.target).await?;
             }
             if has_new_backups && transfer.sent().problems.is_empty() {
                 transfer.target.renew_protection().await?;
+            }
+            lost?.iter().for_each(|it| self.report_lost(it));
+            if has_new_backups && transfer.sent().problems.is_empty() {
                 self.prune(MassDeletion::Refused).await?;
             }
         }
@@ -293,16 +301,12 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn report_lost_sources(&self) -> Result<()> {
-        let CopyTask { from, to, expected, .. } = self.task;
-        for lost in expected.lost(self.engine, &self.transfer.source, from).await? {
-            let (from, to) = (&from.name, &to.name);
-            self.transfer.problem(format!(
-                "{from} has lost a backup: {lost}; \
-                 run `sempre backup copy --from {to} --to {from}`, or take a new backup"
-            ));
-        }
-        Ok(())
+    fn report_lost(&self, loss: &str) {
+        let (from, to) = (&self.task.from.name, &self.task.to.name);
+        self.transfer.problem(format!(
+            "{from} has lost a backup: {loss}; \
+             run `sempre backup copy --from {to} --to {from}`, or take a new backup"
+        ));
     }
 
     fn report_unreadable(&self, id: &str) {

@@ -5,7 +5,7 @@ use crate::{
     connect::{self, GlobalOptions},
     damage::lost_backups,
     fail::Fail,
-    files, images, location, privileges, restore, show, terminal,
+    files, images, location, privileges, prune_checks, restore, show, terminal,
 };
 use sempre_api::{BackupRequest, Client, backup::gap_text, codes, units::show_bytes};
 use sempre_backup::{KnownDamage, Progress, Repository, VerifyOptions};
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
 
 /// The timeout for reporting the result to the cluster.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+pub const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The first advice after damage, because it gives up no backup.
 const REPAIR: &str = "If the repository is a copy or has one, run \
@@ -293,7 +293,14 @@ pub fn prune(
             false => retention(&policy, &[scope, &place.name]),
         };
         let (engine, rules) = (location::engine(&repository)?, rules_of(""));
+        let unknown = match is_copy {
+            true => None,
+            false => prune_checks::unknown_timeline(&status, &repository).await.map_err(failed)?,
+        };
         let mut plan = plan_prune(engine, &repository, &rules, None).await.map_err(failed)?;
+        if !dry_run {
+            prune_checks::expect_known(&plan, unknown)?;
+        }
         let old = sempre_backup_jobs::backups_without_window(&repository, &rules, &plan);
         let files = FileBackups::beside(repository.clone(), &place).await.map_err(failed)?;
         for set in files.sets() {
@@ -327,19 +334,13 @@ pub fn prune(
         if is_copy {
             return crate::copies::prune(global, &client, place.name.clone()).await;
         }
-        // The newest backup expires if it belongs to an abandoned history. It is forgotten through
-        // the cluster, which would otherwise report it as lost.
-        let known = status.repositories.iter().filter(|it| it.name == place.name);
-        for newest in known.flat_map(|it| it.newest_backups.values()) {
-            if plan.iter().any(|it| it.id == newest.id && !it.is_kept()) {
-                let (repository, backup) = (Some(place.name.clone()), newest.id.clone());
-                let forget = BackupRequest::Forget { repository, backup };
-                client.backups::<Value>(&forget, REPORT_TIMEOUT).await?;
-            }
-        }
+        let current = plan_prune(engine, &repository, &rules, None).await.map_err(failed)?;
+        prune_checks::expect_confirmed(&current, &plan)?;
+        let forgotten = prune_checks::forget_expired_newest(&client, &place.name, &current).await?;
         let mut pruned = do_prune(engine, &repository, &rules, None, MassDeletion::Confirmed)
             .await
             .map_err(failed)?;
+        pruned.backups.extend(forgotten);
         report_count(&client, place.name.clone(), pruned.remaining).await;
         let of_images = images::prune(&client, &place.name, &repository, &rules_of, &mut pruned);
         let of_images = of_images.await.map_err(failed)?;

@@ -103,6 +103,10 @@ fn copy_reports_that_its_source_has_lost_the_newest_backup() {
         sempre backup copy --from off --to main
         sempre backup verify --repository main; {COPY}
 
+        cp -a a old; fill 200K; sempre backup run; mv a new; mv old a
+        refused 'main has lost a backup' backup copy --from main --to off
+        rm -r a; mv new a; {COPY}
+
         sempre backup forget --yes --repository main $(ls a/images/disk/backups | tail -1)
         sempre backup prune --yes --repository main
         sempre backup verify --repository main; {COPY}
@@ -253,7 +257,7 @@ fn losses_and_foreign_files_do_not_pass_as_complete() {
         rm -r b/files/{data,index}; flip b/identity; sempre $copy
         same --repository off
 
-        rm -r a/files; refused 'lost its backups of files:set' $copy; sempre $repair
+        rm -r a/files; refused 'lost a backup: the newest snapshot of file set set' $copy; sempre $repair
         mv b away; refused 'no longer has' $copy; sempre status | grep '1 copy'; mv away b
 
         fill 1M; sempre backup run

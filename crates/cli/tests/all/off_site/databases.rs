@@ -140,3 +140,16 @@ fn verification_tells_lost_database_backups_from_removed_ones() {
         refused 'main has lost a backup' backup copy --from main --to off"#
     ));
 }
+
+#[test]
+fn pruned_backups_of_an_abandoned_history_are_not_reported_as_lost() {
+    let machine = super::stores::with_database();
+    machine.sh("sempre backup init main --dir $PWD/a; sempre backup run");
+    query(&machine.cluster.member("m1").direct(), "select pg_create_restore_point('before')")
+        .unwrap();
+    machine.sh(r#"first=$(ls a/backups); sempre backup run; sempre backup run
+        sempre restore --in-place --to-name before --yes
+        sempre config set backup_keep_last=1
+        sempre backup prune --yes | grep '^2 backups'; sempre backup verify
+        sempre backup list | grep $first"#);
+}
