@@ -44,7 +44,7 @@ pub fn expect_known(plan: &[Verdict], unknown: Option<Timeline>) -> Result<(), F
         "the repository does not have the history of timeline {timeline}, so it is unknown which backups lead to the current data"
     );
     Err(Fail::coded(codes::REPOSITORY, "nothing was removed", why).next(
-        "Repeat the command when `sempre status` shows that WAL is archived. To free space before that, first remove the expired backups with `sempre backup forget`.",
+        "Repeat the command when `sempre status` shows that WAL is archived. To free space before that, first remove the expired backups with `sempre backup forget ID`.",
     ))
 }
 
