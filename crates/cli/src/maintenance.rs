@@ -123,7 +123,7 @@ pub fn verify(
             }
             None => verify_files(&repository, &place).await?,
         };
-        let is_loss_only = damaged_files.is_empty();
+        let files_are_intact = damaged_files.is_empty();
         if let Some(client) = client.as_ref().filter(|_| backup.is_none()) {
             match lost_backups(location::engine(&repository)?, client, &repository, &place).await {
                 Ok(lost) => damaged_files.extend(lost),
@@ -177,7 +177,7 @@ pub fn verify(
                 "These backups restore only up to the gap. Make sure that there is a later one (`sempre backup run`), then forget them when they are no longer needed.",
             ));
         }
-        if !damaged_files.is_empty() && verified.damages.is_empty() && is_loss_only {
+        if !damaged_files.is_empty() && verified.damages.is_empty() && files_are_intact {
             let what = format!("backups are missing in {}", place.name);
             return Err(Fail::coded(codes::REPOSITORY, what, damaged_files.join("\n"))
                 .next(format!("{REPAIR} Otherwise take new backups. Then repeat this command.")));
@@ -298,9 +298,8 @@ pub fn prune(
             false => prune_checks::unknown_timeline(&status, &repository).await.map_err(failed)?,
         };
         let mut plan = plan_prune(engine, &repository, &rules, None).await.map_err(failed)?;
-        if !dry_run {
-            prune_checks::expect_known(&plan, unknown)?;
-        }
+        // A dry run is refused too, because an operator could act on its wrong list.
+        prune_checks::expect_known(&plan, unknown)?;
         let old = sempre_backup_jobs::backups_without_window(&repository, &rules, &plan);
         let files = FileBackups::beside(repository.clone(), &place).await.map_err(failed)?;
         for set in files.sets() {

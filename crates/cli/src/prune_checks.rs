@@ -1,4 +1,4 @@
-//! What `sempre backup prune` checks and reports before it removes backups of the database.
+//! The checks of `sempre backup prune` before it removes backups of the database.
 
 use crate::{fail::Fail, maintenance::REPORT_TIMEOUT};
 use sempre_api::{BackupRequest, Client, Status, codes};
@@ -44,7 +44,7 @@ pub fn expect_known(plan: &[Verdict], unknown: Option<Timeline>) -> Result<(), F
         "the repository does not have the history of timeline {timeline}, so it is unknown which backups lead to the current data"
     );
     Err(Fail::coded(codes::REPOSITORY, "nothing was removed", why).next(
-        "Repeat the command when `sempre status` shows that WAL is archived. To free space before that, first remove the expired backups with `sempre backup forget ID`.",
+        "Repeat the command when `sempre status` shows that WAL is archived. To free space before that, first run `sempre backup forget ID` for backups that you do not need. After a restore in place, keep the backup from which it began.",
     ))
 }
 

@@ -150,6 +150,7 @@ fn pruned_backups_of_an_abandoned_history_are_not_reported_as_lost() {
     machine.sh(r#"first=$(ls a/backups); sempre backup run; sempre backup run
         sempre restore --in-place --to-name before --yes
         sempre config set backup_keep_last=1
+        sempre backup prune --dry-run | grep "keep  *$first"
         sempre backup prune --yes | grep '^2 backups'; sempre backup verify
         sempre backup list | grep $first"#);
 }
