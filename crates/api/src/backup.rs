@@ -3,15 +3,17 @@
 pub mod copies;
 mod files;
 mod images;
+mod source;
 
 pub use files::{FilesRequest, FilesStatus, ListedSnapshot};
 pub use images::{ImageStatus, ImagesRequest, ListedImageBackup};
+pub use source::SourceStatus;
 
 use sempre_model::{
     Engine, Lsn, MemberId, Timeline,
     backup::{
         ArchiveView, BackupEnded, BackupKey, BackupProgress, DrillReport, PendingBackup,
-        RecoveryTarget, StoreAt,
+        RecoveryTarget, SourceId, StoreAt,
     },
     engine::Positions,
     repository_maintenance::BackupAlarm,
@@ -185,6 +187,17 @@ pub enum BackupRequest {
         #[serde(default)]
         repository: Option<String>,
     },
+}
+
+impl BackupRequest {
+    /// The request that records the result of a drill.
+    pub fn drill_result(source: SourceId, outcome: Result<DrillReport, String>) -> Self {
+        match source {
+            SourceId::Database(repository) => Self::Prove { repository, outcome },
+            SourceId::Files(name) => Self::Files(FilesRequest::Prove { name, outcome }),
+            SourceId::Image(name) => Self::Images(ImagesRequest::Prove { name, outcome }),
+        }
+    }
 }
 
 /// The status of a backup repository.

@@ -1,20 +1,22 @@
 //! The job that copies a repository, applies the copy's retention, and lists what it can restore.
 
 use crate::{
-    BackupEngine, MassDeletion, Pruned, RepositoryLocation, Result, backups_without_window,
+    BackupEngine, MassDeletion, Prune, Pruned, RepositoryLocation, Result, SourcePlan,
+    database_verdicts,
     expected::{Expected, newest_of_database, newest_of_sources},
     files::FileBackups,
-    images, plan_prune, prune, retention, retention_of_copy, verify,
+    prune::backups_without_window,
+    retention, retention_of_copy, verify,
 };
 use sempre_backup::{
     Backup, Error, Progress, Repository, Retention, Secret, Verdict,
     copy::{CopyOptions, Transfer},
 };
 use sempre_model::{
-    Policy,
+    Policy, Timeline,
     backup::{
-        copies::{CopyContents, DATABASE, RepositoryJob, RepositoryReport, RepositoryWork},
-        files_scope, image_scope,
+        DATABASE, SourceId,
+        copies::{CopyContents, RepositoryJob, RepositoryReport, RepositoryWork},
     },
 };
 use serde::{Deserialize, Serialize};
@@ -35,6 +37,8 @@ pub struct CopyTask {
     pub previous: CopyContents,
     /// The backups that `from` must have.
     pub expected: Expected,
+    /// The primary's timeline, if there is a primary.
+    pub primary: Option<Timeline>,
 }
 
 struct Run<'a> {
@@ -105,23 +109,28 @@ pub(crate) async fn run(
         1 => first.clone(),
         count => format!("{first} (and {} more problems)", count - 1),
     });
+    let error = error.or(report.error.take());
     Ok(RepositoryReport { objects: sent.objects, bytes: sent.bytes, error, contents, ..report })
 }
 
 impl Run<'_> {
     /// The target's retention. Nothing is sent that it would remove.
-    fn rules(&self, scope: &str) -> Retention {
+    fn rules(&self, source: &SourceId) -> Retention {
         match self.transfer.options.is_repair {
-            true => retention(&self.task.policy, &[scope, &self.task.to.name]),
+            true => retention(&self.task.policy, source, &self.task.to.name),
             false => retention_of_copy(&self.task.policy, &self.task.to.name),
         }
+    }
+
+    fn database_rules(&self) -> Retention {
+        self.rules(&SourceId::Database(self.task.to.name.clone()))
     }
 
     /// Returns the contents of a copy.
     async fn update(&self) -> Result<Option<CopyContents>> {
         let (transfer, work, mut contents) =
             (&self.transfer, &self.task.job.work, self.task.previous.clone());
-        let rules = serde_json::to_string(&self.rules(""))?;
+        let rules = serde_json::to_string(&self.database_rules())?;
         // A source that went back to a snapshot has an old listing, but the cluster knows more.
         let newest = self.task.expected.newest.values().map(|it| it.at_unix_ms).max();
         let with_rules = |[backups, log]: [String; 2]| [format!("{backups}{rules}{newest:?}"), log];
@@ -189,7 +198,7 @@ impl Run<'_> {
     }
 
     async fn database(&self, has_new_backups: bool) -> Result<()> {
-        let (transfer, rules) = (&*self.transfer, self.rules(""));
+        let (transfer, rules) = (&*self.transfer, self.database_rules());
         let (source, target) = (&transfer.source, &transfer.target);
         let all = source.backups().await?;
         // The log also extends the backups that only the target still has.
@@ -203,13 +212,13 @@ impl Run<'_> {
         };
         let (mut kept, mut first, mut old) = (all.clone(), 0, Vec::new());
         if !rules.keeps_all() {
-            let plan = plan_prune(self.engine, source, &rules, None).await?;
+            let plan = database_verdicts(self.engine, source, &rules, None).await?;
             kept.retain(|it| keeps(&plan, &it.id));
             old = backups_without_window(target, &rules, &plan);
         }
         if kept.len() < all.len() || !old.is_empty() {
             let stored = target.backups().await?;
-            let plan = plan_prune(self.engine, target, &rules, None).await?;
+            let plan = database_verdicts(self.engine, target, &rules, None).await?;
             old.extend(backups_without_window(target, &rules, &plan));
             // Until retention has run, the target's own window must stay without a gap.
             first = kept
@@ -244,9 +253,10 @@ impl Run<'_> {
         for name in self.transfer.source.image_names().await? {
             let (source, target) =
                 (self.transfer.source.image(&name)?, self.transfer.target.image(&name)?);
-            let (mut all, rules) = (source.backups().await?, self.rules(&image_scope(&name)));
+            let id = SourceId::Image(name);
+            let (mut all, rules) = (source.backups().await?, self.rules(&id));
             if !rules.keeps_all() {
-                let plan = images::plan_prune(&source, &rules).await?;
+                let plan = SourcePlan::new(&id, source.clone(), &rules).await?.verdicts;
                 all.retain(|it| keeps(&plan, &it.id));
             }
             self.transfer.backups(&source, &target, all).await?;
@@ -263,9 +273,10 @@ impl Run<'_> {
         target.forgotten = transfer.target.file_set(Vec::new(), Vec::new()).forgotten().await?;
         let mut wanted = source.snapshots.readable.clone();
         for set in source.sets() {
-            let rules = self.rules(&files_scope(set));
+            let id = SourceId::Files(set.to_owned());
+            let rules = self.rules(&id);
             if !rules.keeps_all() {
-                let plan = source.plan_prune(set, &rules).await?;
+                let plan = SourcePlan::new(&id, source.of_set(Some(set)), &rules).await?.verdicts;
                 wanted.retain(|it| it.set.as_deref() != Some(set) || keeps(&plan, &it.id));
             }
         }
@@ -282,20 +293,25 @@ impl Run<'_> {
     }
 
     async fn prune(&self, how: MassDeletion) -> Result<()> {
-        let (target, rules) = (&self.transfer.target, self.rules(""));
-        if rules.keeps_all() && how == MassDeletion::Refused {
+        if self.database_rules().keeps_all() && how == MassDeletion::Refused {
             return Ok(());
         }
-        let mut all = vec![prune(self.engine, target, &rules, None, how).await?];
-        for name in target.image_names().await? {
-            all.push(images::prune(&target.image(&name)?, &rules, how).await?);
-        }
-        let files = FileBackups::beside(target.clone(), &self.task.to).await?;
-        for set in files.sets() {
-            all.push(files.expire(set, &rules, how).await?);
-        }
-        files.collect(how == MassDeletion::Confirmed, &mut Pruned::default()).await?;
-        for refusal in all.into_iter().filter_map(|it| it.refusal) {
+        let prune = Prune {
+            engine: self.engine,
+            repository: &self.transfer.target,
+            location: &self.task.to,
+            rules: &|source| self.rules(source),
+            primary: self.task.primary,
+        };
+        let plan = match prune.plan().await {
+            // The contents of the copy must still be listed.
+            Err(error @ crate::Error::UnknownTimeline(_)) => {
+                self.transfer.problem(format!("nothing was removed: {error}"));
+                return Ok(());
+            }
+            plan => plan?,
+        };
+        for refusal in plan.execute(how, async |_, _| {}).await?.refusals {
             self.transfer.problem(format!("everything was copied, but {refusal}; confirm that with `sempre backup prune --repository {}`", self.task.to.name));
         }
         Ok(())

@@ -73,7 +73,7 @@ pub(crate) fn expect_room_for(bytes: u64, path: &Path) -> Result<()> {
     make_directory(path, bytes + bytes / EXTRA_SPACE_DIVISOR + EXTRA_SPACE_BYTES)
 }
 
-/// Creates the directory of a scheduled drill, and checks its free space.
+/// Creates the directory of a drill, and checks its free space.
 pub(crate) fn make_directory(path: &Path, needed: u64) -> Result<()> {
     fs::create_dir_all(path).map_err(Error::io("create", path))?;
     // If the data directory is a separate volume, this one may hold the cluster state.

@@ -1,6 +1,6 @@
 //! Errors of backup jobs.
 
-use sempre_model::Lsn;
+use sempre_model::{Lsn, Timeline};
 use std::{io, path::PathBuf};
 
 /// The result of this crate's operations.
@@ -62,6 +62,14 @@ pub enum Error {
         /// The end of the missing range.
         to: Lsn,
     },
+    /// A prune cannot tell which backups a restore has abandoned.
+    #[error(
+        "the repository does not have the history of timeline {0}, so it is unknown which backups lead to the current data"
+    )]
+    UnknownTimeline(Timeline),
+    /// A prune would remove this backup, which the confirmed plan keeps.
+    #[error("the repository has changed, and backup {0} would now be removed")]
+    PlanChanged(String),
     /// The disk has too little free space for a drill.
     #[error("the drill needs {} MB in {}, but only {} MB are free", .needed >> 20, .path.display(), .free >> 20)]
     NoSpace {

@@ -1,8 +1,8 @@
 //! Executes a task inside the worker process.
 
 use crate::{
-    ArchiveTask, BackupEngine, BaseBackupTask, FenceTask, JobResult, Result, Task, WorkerMessage,
-    audit::audit, files, images, prune, safeguards::conclude, trial,
+    ArchiveTask, BackupEngine, BaseBackupTask, FenceTask, JobResult, Result, SourcePlan, Task,
+    WorkerMessage, audit::audit, files, images, safeguards::conclude, trial,
 };
 use sempre_backup::Progress;
 use sempre_model::{
@@ -47,7 +47,7 @@ impl Task {
             Task::Files(task) => {
                 JobResult::Backup(with_progress(send, |p| files::back_up(&task, p)).await?)
             }
-            Task::FilesDrill(task) => JobResult::Drill(files::scheduled_drill(&task).await?),
+            Task::SourceDrill(task) => JobResult::Drill(task.run(Arc::default()).await??),
             Task::Copy(task) => JobResult::Repository(
                 with_progress(send, |p| crate::copy::run(engine, &task, p)).await?,
             ),
@@ -59,7 +59,6 @@ impl Task {
                 crate::browse::answer(&location, request, send).await?
             }
             Task::Image(task) => with_progress(send, |p| images::back_up(&task, p)).await?,
-            Task::ImageDrill(task) => JobResult::Drill(images::scheduled_drill(&task).await?),
         })
     }
 }
@@ -129,8 +128,11 @@ async fn base_backup(
     }
     let made =
         with_progress(send, |progress| engine.base_backup(task, repository, progress)).await?;
-    let timeline = Some(made.timeline);
-    let prune = |mass_deletion| prune(engine, repository, &task.retention, timeline, mass_deletion);
+    let (name, rules, timeline) = (&task.location.name, &task.retention, Some(made.timeline));
+    let prune = async |mass_deletion| {
+        let plan = SourcePlan::of_database(engine, name, repository, rules, timeline, timeline);
+        plan.await?.execute(mass_deletion).await
+    };
     Ok(conclude(repository, made, task.previous_count, task.mass_deletion_confirmed, prune).await)
 }
 

@@ -2,9 +2,7 @@
 
 use crate::{BackupEngine, RepositoryLocation, Result, files::FileBackups, newest};
 use sempre_backup::Repository;
-use sempre_model::backup::{
-    NewestBackup, copies::DATABASE, file_set_of, files_scope, image_of, image_scope,
-};
+use sempre_model::backup::{DATABASE, NewestBackup, SourceId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -38,13 +36,17 @@ impl Expected {
         repository: &Repository,
         place: &RepositoryLocation,
     ) -> Result<Vec<String>> {
+        if self.newest.is_empty() && self.copied.is_empty() {
+            return Ok(Vec::new());
+        }
         let (files, mut lost) = (FileBackups::beside(repository.clone(), place).await?, Vec::new());
-        for (scope, newest) in &self.newest {
-            let (holder, what) = match (file_set_of(scope), image_of(scope)) {
-                (Some(_), _) if !files.sets_of(&newest.id).is_empty() => continue,
-                (Some(set), _) => (files.of_set(Some(set)), format!("snapshot of file set {set}")),
-                (_, Some(image)) => (repository.image(image)?, format!("backup of image {image}")),
-                _ => (repository.clone(), "backup of the database".into()),
+        for (key, newest) in &self.newest {
+            let source = SourceId::parse(key);
+            let (holder, what) = match &source {
+                SourceId::Files(_) if !files.sets_of(&newest.id).is_empty() => continue,
+                SourceId::Files(set) => (files.of_set(Some(set)), format!("snapshot of {source}")),
+                SourceId::Image(name) => (repository.image(name)?, format!("backup of {source}")),
+                SourceId::Database(_) => (repository.clone(), "backup of the database".into()),
             };
             if is_missing(&holder, newest).await? {
                 lost.push(format!("the newest {what}, {}, no longer exists", newest.id));
@@ -78,17 +80,11 @@ pub(crate) async fn newest_of_sources(
     all.extend(
         snapshots
             .into_iter()
-            .filter_map(|it| Some((files_scope(&it.set?), it.at_unix_ms + it.took_ms))),
+            .filter_map(|it| Some((SourceId::Files(it.set?).key(), it.at_unix_ms + it.took_ms))),
     );
     for name in target.image_names().await? {
-        all.extend(
-            target
-                .image(&name)?
-                .backups()
-                .await?
-                .pop()
-                .map(|it| (image_scope(&name), it.ended_unix_ms)),
-        );
+        let newest = target.image(&name)?.backups().await?.pop();
+        all.extend(newest.map(|it| (SourceId::Image(name).key(), it.ended_unix_ms)));
     }
     Ok(all)
 }

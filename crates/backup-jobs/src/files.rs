@@ -1,27 +1,17 @@
-//! The jobs of file sets: backups, pruning and drills.
+//! The file backups of a repository, and the backup of a file set.
 
 use crate::{
-    Error, FilesTask, MassDeletion, Pruned, RepositoryLocation, Result,
-    drill::{EXTRA_SPACE_BYTES, make_directory, run_checks},
-    images::SourceDrillTask,
-    prune::forget_expired,
-    safeguards::conclude,
-    unix_ms,
+    Error, FilesTask, Pruned, RepositoryLocation, Result, SourcePlan, safeguards::conclude, unix_ms,
 };
-use sempre_backup::{Backup, Progress, Repository, Retention, Verdict};
+use sempre_backup::{Backup, Progress, Repository};
 use sempre_file_backup::{Files, Snapshot, SnapshotSettings, Snapshots};
 use sempre_model::{
     MemberId,
-    backup::{BackupResult, DrillReport, StoreAt},
+    backup::{BackupResult, SourceId, StoreAt},
 };
-use std::{collections::BTreeSet, path::Path, sync::Arc, time::Instant};
+use std::{collections::BTreeSet, sync::Arc};
 
 pub use sempre_file_backup::{Checked, RestoreSettings, check_excludes};
-
-/// The environment variable that gives a check the directory of the restored files.
-const FILES_VARIABLE: &str = "SEMPRE_FILES";
-/// The space that a file may need besides its content.
-const BLOCK_BYTES: u64 = 4096;
 
 /// The file backups of a repository, with their flags.
 pub struct FileBackups {
@@ -76,18 +66,8 @@ impl FileBackups {
         all.filter(|(id, _)| id.starts_with(wanted)).map(|(_, set)| set).collect()
     }
 
-    /// The verdict of retention on each snapshot of a set.
-    pub async fn plan_prune(&self, set: &str, rules: &Retention) -> Result<Vec<Verdict>> {
-        Ok(self.of_set(Some(set)).plan_retention(rules, &BTreeSet::new(), unix_ms()).await?)
-    }
-
-    /// Forgets the snapshots of a set that the rules do not retain.
-    pub async fn expire(&self, set: &str, rules: &Retention, how: MassDeletion) -> Result<Pruned> {
-        forget_expired(&self.of_set(Some(set)), self.plan_prune(set, rules).await?, how).await
-    }
-
     /// Removes forgotten snapshots and unused data, repairs what it can, and adds that to `total`.
-    pub async fn collect(&self, is_forced: bool, total: &mut Pruned) -> Result<()> {
+    pub(crate) async fn collect(&self, is_forced: bool, total: &mut Pruned) -> Result<()> {
         self.repository.expect_owner().await?;
         let (flags, mut files) = (self.of_set(None), self.files.clone());
         files.forgotten = flags.forgotten().await?;
@@ -104,37 +84,6 @@ impl FileBackups {
         }));
         Ok(self.repository.fill_reserve().await?)
     }
-
-    /// Restores the contents of a snapshot into the empty `directory`, and runs `checks` on them.
-    pub async fn drill(
-        &self,
-        snapshot: &Snapshot,
-        directory: &Path,
-        threads: usize,
-        checks: &[String],
-        progress: Arc<Progress>,
-    ) -> Result<DrillReport> {
-        let (how, began) = (RestoreSettings { threads, contents_only: true }, Instant::now());
-        let bytes = self.files.restore(snapshot, directory, how, progress).await?.bytes;
-        let rto_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        run_checks(checks, FILES_VARIABLE, directory).await?;
-        let (backup, checks) = (snapshot.id.clone(), checks.to_vec());
-        Ok(DrillReport { backup, rto_ms, bytes, checks, ..DrillReport::default() })
-    }
-}
-
-/// Creates the directory of a drill, and checks that it has room for a snapshot.
-pub fn make_drill_directory(directory: &Path, snapshot: &Snapshot) -> Result<()> {
-    let data_bytes = snapshot.bytes.saturating_sub(snapshot.stats.unread_bytes);
-    make_directory(directory, data_bytes + snapshot.entries * BLOCK_BYTES + EXTRA_SPACE_BYTES)
-}
-
-pub(crate) async fn scheduled_drill(task: &SourceDrillTask) -> Result<DrillReport> {
-    let backups = FileBackups::open(&task.location).await?;
-    let (snapshot, directory) =
-        (backups.snapshots.select(&task.name, None)?, task.directory.join("files"));
-    make_drill_directory(&directory, snapshot)?;
-    backups.drill(snapshot, &directory, task.threads, &task.checks, Arc::default()).await
 }
 
 pub(crate) async fn back_up(task: &FilesTask, progress: Arc<Progress>) -> Result<BackupResult> {
@@ -161,9 +110,10 @@ pub(crate) async fn back_up(task: &FilesTask, progress: Arc<Progress>) -> Result
     let snapshot = snapshot?;
     let made = manifest(&snapshot);
     backups.snapshots.readable.push(snapshot);
-    let (view, backups) = (backups.of_set(Some(&set.name)), &backups);
-    let prune = |mass_deletion| async move {
-        let mut pruned = backups.expire(&set.name, &task.retention, mass_deletion).await?;
+    let (source, view) = (SourceId::Files(set.name.clone()), backups.of_set(Some(&set.name)));
+    let prune = async |mass_deletion| {
+        let plan = SourcePlan::new(&source, view.clone(), &task.retention).await?;
+        let mut pruned = plan.execute(mass_deletion).await?;
         backups.collect(false, &mut pruned).await.map(|()| pruned)
     };
     let result = conclude(&view, made, request.there, request.may_forget_many, prune).await;

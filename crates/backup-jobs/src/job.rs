@@ -40,12 +40,10 @@ pub enum Task {
     Trial(DrillTask, RecoveryTarget),
     /// Backs up a file set and applies retention.
     Files(FilesTask),
-    /// Runs a restore drill of a file set.
-    FilesDrill(crate::images::SourceDrillTask),
     /// Backs up a disk image and applies retention.
     Image(crate::images::ImageTask),
-    /// Runs a restore drill of a disk image.
-    ImageDrill(crate::images::SourceDrillTask),
+    /// Runs a restore drill of a file set or a disk image.
+    SourceDrill(crate::SourceDrill),
     /// Copies a repository.
     Copy(crate::copy::CopyTask),
     /// Verifies a repository or a copy.

@@ -20,6 +20,7 @@ mod location;
 mod no_database;
 mod prune;
 mod safeguards;
+mod source_drill;
 mod trial;
 pub mod undo;
 pub mod verify;
@@ -39,6 +40,8 @@ pub use job::{
 pub use location::{PeerEndpoint, RepositoryLocation, new_store};
 pub use no_database::NoDatabase;
 pub use prune::{
-    MassDeletion, Pruned, backups_without_window, plan_prune, prune, retention, retention_of_copy,
+    MassDeletion, Prune, PrunePlan, PruneReport, Pruned, SourcePlan, database_verdicts, retention,
+    retention_of_copy,
 };
 pub use sempre_file_backup::{Error as FilesError, Set as FileSet, Snapshot as FilesSnapshot};
+pub use source_drill::SourceDrill;

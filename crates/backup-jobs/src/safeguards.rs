@@ -9,12 +9,12 @@ use sempre_model::{
 
 /// Checks that the earlier backups still exist, and applies retention with `prune`. `backups` has the
 /// backups of one source, and `previous_count` is their number at the last count.
-pub(crate) async fn conclude<F: Future<Output = Result<Pruned>>>(
+pub(crate) async fn conclude(
     backups: &Repository,
     made: Backup,
     previous_count: Option<u32>,
     is_mass_deletion_confirmed: bool,
-    prune: impl FnOnce(MassDeletion) -> F,
+    prune: impl AsyncFnOnce(MassDeletion) -> Result<Pruned>,
 ) -> BackupResult {
     let Backup { id, stats, mut alarms, mut notes, .. } = made;
     alarms.extend(missing_backups(backups, previous_count).await);

@@ -1,4 +1,4 @@
-//! The verification of a whole repository.
+//! The verification of a repository or of one backup, both scheduled and by command.
 
 use crate::{
     BackupEngine, RepositoryLocation, Result,
@@ -6,21 +6,102 @@ use crate::{
     files::{Checked, FileBackups},
     unix_ms,
 };
-use sempre_backup::{Progress, Repository, Verified, VerifyOptions};
-use sempre_model::backup::copies::RepositoryReport;
-use std::sync::Arc;
+use sempre_backup::{KnownDamage, Progress, Repository, Verified, VerifyOptions};
+use sempre_model::{Lsn, backup::copies::RepositoryReport};
+use std::{collections::BTreeMap, sync::Arc};
 
-/// Reads everything but the file backups.
-pub async fn objects(
-    repository: &Repository,
-    progress: &Arc<Progress>,
-) -> sempre_backup::Result<Verified> {
-    let options = VerifyOptions::default();
-    let mut verified = repository.verify(None, options, progress.clone()).await?;
-    repository.verify_images(&mut verified, options, progress).await?;
-    repository.verify_wal(&mut verified, progress.clone()).await?;
-    repository.verify_configuration(&mut verified, progress).await?;
-    Ok(verified)
+/// The findings of a verification.
+pub struct Verification {
+    /// The objects of everything but the file backups.
+    pub objects: Verified,
+    /// The number of file snapshots.
+    pub snapshots: usize,
+    /// Descriptions of the damage in the file backups.
+    pub damaged_files: Vec<String>,
+    /// Each range of the log that is missing, with the backups that it follows.
+    pub gaps: BTreeMap<(Lsn, Lsn), Vec<String>>,
+    /// Descriptions of the expected backups that have disappeared.
+    pub lost: Vec<String>,
+    /// What later backups must not refer to.
+    known: KnownDamage,
+}
+
+impl Verification {
+    /// Reads everything in a repository. It writes nothing.
+    pub async fn of_repository(
+        engine: &dyn BackupEngine,
+        repository: &Repository,
+        location: &RepositoryLocation,
+        expected: &Expected,
+        progress: Arc<Progress>,
+    ) -> Result<Self> {
+        // This comes first, because retention may remove those backups during the verification.
+        let lost = expected.lost(engine, repository, location).await;
+        let options = VerifyOptions::default();
+        let mut objects = repository.verify(None, options, progress.clone()).await?;
+        repository.verify_images(&mut objects, options, &progress).await?;
+        repository.verify_wal(&mut objects, progress.clone()).await?;
+        repository.verify_configuration(&mut objects, &progress).await?;
+        let files = async {
+            let files = FileBackups::beside(repository.clone(), location).await?.files;
+            Ok::<_, crate::Error>(files.check(progress).await?)
+        };
+        let Checked { snapshots, damages: damaged_files, mut known } = match files.await {
+            Ok(checked) => checked,
+            Err(error) => Checked {
+                snapshots: 0,
+                damages: vec![format!("the file backups are not usable: {error}")],
+                // This fails too if the store is unavailable, which is no damage.
+                known: repository.known_damage().await?,
+            },
+        };
+        known.add(&objects);
+        let backups = repository.backups().await?;
+        let gaps = engine.coverage(repository, &backups).await?.gaps(&backups);
+        let found = Self { objects, snapshots, damaged_files, gaps, lost: Vec::new(), known };
+        match lost {
+            // The damage may be the cause of that error, and must be reported in any case.
+            Err(_) if found.damage().is_some() => Ok(found),
+            lost => Ok(Self { lost: lost?, ..found }),
+        }
+    }
+
+    /// Reads one backup of the database or of an image. It writes nothing.
+    pub async fn of_backup(
+        engine: &dyn BackupEngine,
+        repository: &Repository,
+        wanted: &str,
+        progress: Arc<Progress>,
+    ) -> Result<Self> {
+        let holder = repository.holder_of(wanted).await?;
+        let objects = holder.verify(Some(wanted), VerifyOptions::default(), progress).await?;
+        // The backup of an image is not found here, and has no log.
+        let backups = Vec::from_iter(repository.backup(wanted).await);
+        let gaps = engine.coverage(repository, &backups).await?.gaps(&backups);
+        let mut known = repository.known_damage().await?;
+        known.add(&objects);
+        Ok(Self { objects, snapshots: 0, damaged_files: Vec::new(), gaps, lost: Vec::new(), known })
+    }
+
+    /// The first finding, as the cluster state stores it.
+    pub fn damage(&self) -> Option<String> {
+        let objects = self.objects.damages.iter().map(|it| &it.why).chain(&self.damaged_files);
+        let gaps = self.gaps.values();
+        let gaps =
+            gaps.map(|ids| format!("a part of the log is missing after backup {}", ids.join(", ")));
+        let first = objects.cloned().chain(gaps).chain(self.lost.iter().cloned()).next()?;
+        Some(match self.known.backups.len() {
+            0 => first,
+            count => format!("{first} (affected backups: {count})"),
+        })
+    }
+
+    /// Stores the findings in the repository, so that no later backup refers to damaged data.
+    pub async fn store(&self, repository: &Repository) -> Result<()> {
+        repository.record_damage(&self.known).await?;
+        repository.take_inventory(unix_ms()).await?;
+        Ok(())
+    }
 }
 
 /// Whether damage caused `error` when the repository was opened with the cluster's key.
@@ -43,27 +124,20 @@ pub(crate) async fn scheduled(
     expected: &Expected,
     progress: Arc<Progress>,
 ) -> Result<RepositoryReport> {
-    let repository = location.open().await?;
-    // This comes first, because retention may remove those backups during the verification.
-    let lost = expected.lost(engine, &repository, location).await;
-    let verified = objects(&repository, &progress).await?;
-    let Checked { damages, mut known, .. } =
-        FileBackups::beside(repository.clone(), location).await?.files.check(progress).await?;
-    known.add(&verified);
-    repository.record_damage(&known).await?;
-    repository.take_inventory(unix_ms()).await?;
-    let backups = repository.backups().await?;
-    let gaps = engine.coverage(&repository, &backups).await?.gaps(&backups).into_values();
-    let gaps =
-        gaps.map(|ids| format!("a part of the log is missing after backup {}", ids.join(", ")));
-    let damage =
-        match verified.damages.into_iter().map(|it| it.why).chain(damages).chain(gaps).next() {
-            None => lost?.into_iter().next(),
-            found => found,
-        };
-    Ok(RepositoryReport {
-        verified: Some(location.name.clone()),
-        damage,
-        ..RepositoryReport::default()
-    })
+    let (damage, error) = match location.open().await {
+        Ok(repository) => {
+            let found =
+                Verification::of_repository(engine, &repository, location, expected, progress);
+            let found = found.await?;
+            (found.damage(), found.store(&repository).await.err())
+        }
+        Err(error) if is_damage(location, &error).await => {
+            (Some(error.to_string()), Some(error.into()))
+        }
+        Err(error) => return Err(error.into()),
+    };
+    // Damage is reported even if the job has failed, but only a complete job ends the warning.
+    let verified = (damage.is_some() || error.is_none()).then(|| location.name.clone());
+    let error = error.map(|error: crate::Error| error.to_string());
+    Ok(RepositoryReport { verified, damage, error, ..RepositoryReport::default() })
 }

@@ -3,10 +3,7 @@
 
 use crate::{arguments::RestoreArgs, connect::GlobalOptions};
 use sempre_api::{backup::BackupRequest, client::Client};
-use sempre_backup::Repository;
-use sempre_backup_jobs::{
-    BackupEngine, Error, RepositoryLocation, RestoreRequest, expected::Expected,
-};
+use sempre_backup_jobs::{BackupEngine, Error, RestoreRequest};
 use serde_json::Value;
 use std::{fmt::Display, time::Duration};
 
@@ -70,24 +67,4 @@ fn is_damage(error: &Error) -> bool {
         }
         _ => false,
     }
-}
-
-/// Names each protected thing whose newest backup, as the cluster knows it, has disappeared.
-pub async fn lost_backups(
-    engine: &dyn BackupEngine,
-    client: &Client,
-    repository: &Repository,
-    place: &RepositoryLocation,
-) -> Result<Vec<String>, Error> {
-    let (status, mut expected) =
-        (client.status().await.map_err(Error::engine)?, Expected::default());
-    if let Some(known) = status.repositories.into_iter().find(|it| it.name == place.name) {
-        expected.newest = known.newest_backups;
-    } else {
-        for it in status.protected {
-            let copy = it.copies.iter().find(|copy| copy.repository == place.name);
-            expected.copied.extend(copy.map(|copy| (it.name, copy.newest_unix_ms)));
-        }
-    }
-    expected.lost(engine, repository, place).await
 }

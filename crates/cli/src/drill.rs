@@ -2,17 +2,22 @@
 
 use crate::{
     arguments::DrillTask,
+    backup_requests::REQUEST_TIMEOUT,
     binaries::Binaries,
     connect::{self, GlobalOptions},
     fail::Fail,
+    images::cancel_on_signal,
     location, privileges, restore, show,
 };
 use sempre_agent::drill::Drill;
 use sempre_api::{BackupRequest, codes, units::show_ms};
 use sempre_backup::{Progress, RestoreOptions, check_target};
-use sempre_backup_jobs::{RestoreRequest, expect_room};
+use sempre_backup_jobs::{Error, RestoreRequest, SourceDrill, expect_room};
 use sempre_member::MemberDir;
-use sempre_model::{backup::TargetPoint, engine::Positions};
+use sempre_model::{
+    backup::{DrillReport, SourceId, TargetPoint},
+    engine::Positions,
+};
 use serde_json::{Value, json};
 use std::{
     hash::{BuildHasher, RandomState},
@@ -36,11 +41,9 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
     };
     let threads = threads.map_or_else(restore::threads, usize::from);
     let parent = target.as_deref().unwrap_or(Path::new("/var/tmp")).to_owned();
-    if let Some(name) = images {
-        return crate::images::drill(global, &name, repository, &parent, threads, &check, keep);
-    }
-    if let Some(name) = files {
-        return crate::files::drill(global, &name, repository, &parent, threads, &check, keep);
+    if let Some(source) = images.map(SourceId::Image).or(files.map(SourceId::Files)) {
+        let work = of_source(global, source, repository, &parent, threads, check, keep);
+        return connect::block_on_threads(work);
     }
     let config = global.read_config()?;
     let place = connect::block_on(location::from_cluster(global, repository))?;
@@ -109,7 +112,7 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
             Ok((_, report)) => Ok(report.clone()),
             Err(error) => Err(error.to_string()),
         };
-        let recorded = BackupRequest::Prove { repository: place.name.clone(), outcome };
+        let recorded = BackupRequest::drill_result(SourceId::Database(place.name.clone()), outcome);
         let recorded: Result<Value, _> = client.backups(&recorded, REPORT_TIMEOUT).await;
         Ok((result, recorded, engine))
     });
@@ -166,4 +169,76 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
         }
     }
     recorded.map(|_| ()).map_err(Fail::from)
+}
+
+/// The drill of a file set or an image. Root keeps its privileges, because a check may need them.
+async fn of_source(
+    global: &GlobalOptions,
+    source: SourceId,
+    repository: Option<String>,
+    directory: &Path,
+    threads: usize,
+    checks: Vec<String>,
+    keep: bool,
+) -> Result<(), Fail> {
+    // These errors say nothing about the backups, so the cluster is not told.
+    let not_run = |why: String| Fail::coded(codes::NOT_RESTORED, "no drill was run", why);
+    let client = global.client()?;
+    let (status, name) = (client.status().await?, source.name());
+    let is_files = matches!(source, SourceId::Files(_));
+    let known = status.source(&source).filter(|it| !is_files || it.newest_unix_ms.is_some());
+    let known = known.ok_or_else(|| {
+        let why = match is_files {
+            true => format!("no file set `{name}` has a backup"),
+            false => format!("image `{name}` does not exist"),
+        };
+        let (command, noun) = (source.option(), source.noun());
+        not_run(why).next(format!("`sempre backup {command} list` shows the {noun}s."))
+    })?;
+    let repository = repository.unwrap_or_else(|| known.repository.to_owned());
+    let drill = SourceDrill {
+        source: source.clone(),
+        expects_backup: known.newest_unix_ms.is_some(),
+        location: location::from_cluster(global, Some(repository.clone())).await?,
+        directory: std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned()),
+        threads,
+        checks,
+        keep,
+    };
+    let (what, progress) =
+        (format!("{name} → {}", drill.directory.display()), Arc::new(Progress::default()));
+    cancel_on_signal(&progress);
+    let outcome = restore::with_progress_bar(what, &progress, drill.run(progress.clone())).await;
+    let outcome = outcome.map_err(|error| match error {
+        Error::NoSpace { .. } => {
+            not_run(error.to_string()).next("Name another directory with --target.")
+        }
+        _ => not_run(error.to_string()),
+    })?;
+    let outcome = outcome.map_err(|error| error.to_string());
+    let request = BackupRequest::drill_result(source.clone(), outcome.clone());
+    // The drill of a copy proves nothing about the original.
+    let recorded = match repository == known.repository {
+        true => client.backups(&request, REQUEST_TIMEOUT).await,
+        false => Ok(Value::Null),
+    };
+    let DrillReport { backup, rto_ms, bytes, checks, .. } =
+        outcome.map_err(|why| Fail::coded(codes::NOT_RESTORED, "the restore drill failed", why))?;
+    let key = if is_files { "files" } else { "image" };
+    match global.json {
+        true => show::print_json(&json!({
+            "repository": repository,
+            key: name,
+            "backup": backup,
+            "rto_ms": rto_ms,
+            "bytes": bytes,
+            "checks": checks,
+        })),
+        false => show::print(&format!(
+            "drill passed: backup {backup} of {source} was restored in {}; checked by {}\n",
+            show_ms(rto_ms),
+            if checks.is_empty() { "its checksums only".to_owned() } else { checks.join(", ") }
+        )),
+    }
+    recorded.map(drop).map_err(Fail::from)
 }

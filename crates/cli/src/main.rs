@@ -40,7 +40,6 @@ mod member;
 mod operations;
 mod plan;
 mod privileges;
-mod prune_checks;
 mod recover;
 mod restore;
 mod retention;

@@ -3,23 +3,23 @@
 use crate::{
     arguments::Location,
     connect::{self, GlobalOptions},
-    damage::lost_backups,
     fail::Fail,
-    files, images, location, privileges, prune_checks, restore, show, terminal,
+    location, privileges, restore, show, terminal,
 };
-use sempre_api::{BackupRequest, Client, backup::gap_text, codes, units::show_bytes};
-use sempre_backup::{KnownDamage, Progress, Repository, VerifyOptions};
+use sempre_api::{BackupRequest, Client, Status, backup::gap_text, codes, units::show_bytes};
+use sempre_backup::{Progress, Repository};
 use sempre_backup_jobs::{
-    MassDeletion, RepositoryLocation,
-    files::{Checked, FileBackups},
-    plan_prune, prune as do_prune, retention,
+    Error, MassDeletion, Prune, PrunePlan, PruneReport, RepositoryLocation,
+    expected::Expected,
+    retention, retention_of_copy,
+    verify::{Verification, is_damage},
 };
-use sempre_model::Policy;
+use sempre_model::{Engine, Policy, Timeline, backup::SourceId};
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
 
 /// The timeout for reporting the result to the cluster.
-pub const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The first advice after damage, because it gives up no backup.
 const REPAIR: &str = "If the repository is a copy or has one, run \
@@ -48,10 +48,6 @@ fn prepare(
     Ok((place, policy, client))
 }
 
-async fn open(place: &RepositoryLocation) -> Result<Repository, Fail> {
-    place.open().await.map_err(|error| unusable(place, error))
-}
-
 fn unusable(place: &RepositoryLocation, error: impl std::fmt::Display) -> Fail {
     let what = format!("repository {} is not usable", place.name);
     Fail::coded(codes::REPOSITORY, what, error.to_string())
@@ -63,9 +59,7 @@ async fn open_or_report(
     client: Option<&Client>,
 ) -> Result<Repository, Fail> {
     match (place.open().await, client) {
-        (Err(error), Some(client))
-            if sempre_backup_jobs::verify::is_damage(place, &error).await =>
-        {
+        (Err(error), Some(client)) if is_damage(place, &error).await => {
             report_verified(client, &place.name, Some(error.to_string())).await;
             Err(unusable(place, error).next(REPAIR))
         }
@@ -73,8 +67,18 @@ async fn open_or_report(
     }
 }
 
-fn failed(error: impl std::fmt::Display) -> Fail {
-    Fail::coded(codes::REPOSITORY, "the operation on the repository failed", error.to_string())
+fn failed(error: Error) -> Fail {
+    let (what, next) = match error {
+        Error::UnknownTimeline(_) => (
+            "nothing was removed",
+            Some(
+                "Repeat the command when `sempre status` shows that WAL is archived. To free space before that, first run `sempre backup forget ID` for backups that you do not need. After a restore in place, keep the backup from which it began. A copy gets the history with its next run.",
+            ),
+        ),
+        Error::PlanChanged(_) => ("nothing was removed", Some("Repeat the command.")),
+        _ => ("the operation on the repository failed", None),
+    };
+    next.into_iter().fold(Fail::coded(codes::REPOSITORY, what, error.to_string()), Fail::next)
 }
 
 /// `sempre backup verify`.
@@ -90,170 +94,133 @@ pub fn verify(
     };
     connect::block_on_threads(async {
         let repository = open_or_report(&place, client.as_ref()).await?;
-        let progress = Arc::new(Progress::default());
+        let (engine, progress) = (location::engine(&repository)?, Arc::new(Progress::default()));
+        let expected = match (&client, backup) {
+            (Some(client), None) => expected(client.status().await?, &place.name),
+            _ => Expected::default(),
+        };
         let work = async {
+            let (repository, progress) = (&repository, progress.clone());
             match backup {
-                Some(wanted) => {
-                    repository
-                        .holder_of(wanted)
-                        .await?
-                        .verify(backup, VerifyOptions::default(), progress.clone())
+                Some(wanted) => Verification::of_backup(engine, repository, wanted, progress).await,
+                None => {
+                    Verification::of_repository(engine, repository, &place, &expected, progress)
                         .await
                 }
-                None => sempre_backup_jobs::verify::objects(&repository, &progress).await,
             }
         };
-        let verified = restore::with_progress_bar(place.name.clone(), &progress, work)
-            .await
-            .map_err(failed)?;
-        let backups = match backup {
-            // `verify` has already reported a damaged manifest.
-            Some(name) => repository.backup(name).await.into_iter().collect(),
-            None => repository.backups().await.map_err(failed)?,
-        };
-        let gaps = location::engine(&repository)?
-            .coverage(&repository, &backups)
-            .await
-            .map_err(failed)?
-            .gaps(&backups);
-        let Checked { snapshots, damages: mut damaged_files, mut known } = match backup {
-            Some(_) => {
-                let known = repository.known_damage().await.map_err(failed)?;
-                Checked { known, ..Checked::default() }
-            }
-            None => verify_files(&repository, &place).await?,
-        };
-        let files_are_intact = damaged_files.is_empty();
-        if let Some(client) = client.as_ref().filter(|_| backup.is_none()) {
-            match lost_backups(location::engine(&repository)?, client, &repository, &place).await {
-                Ok(lost) => damaged_files.extend(lost),
-                Err(error) => eprintln!("warning: could not check for missing backups: {error}"),
-            }
-        }
-        known.add(&verified);
-        let first = verified.damages.first().map(|damage| &damage.why).or(damaged_files.first());
+        let found = restore::with_progress_bar(place.name.clone(), &progress, work).await;
+        let found = found.map_err(failed)?;
         // One intact backup says nothing about the others.
-        if let Some(client) = client.as_ref().filter(|_| backup.is_none() || first.is_some()) {
-            record_damage(client, &repository, &place.name, &known, first, !gaps.is_empty()).await;
+        if let Some(client) =
+            client.as_ref().filter(|_| backup.is_none() || found.damage().is_some())
+        {
+            record(client, &repository, &place.name, &found).await;
         }
-        if global.json {
-            show::print_json(&json!({
-                "repository": place.name,
-                "snapshots_of_files": snapshots,
-                "damaged_files": damaged_files,
-                "gaps": gaps.iter().map(|((from, to), backups)| json!({
-                    "from": from.to_string(), "to": to.to_string(), "backups": backups,
-                })).collect::<Vec<_>>(),
-                "backups": verified.backups,
-                "objects": verified.objects,
-                "bytes": verified.bytes,
-                "damages": verified.damages.iter().map(|damage| json!({
-                    "object": damage.key,
-                    "why": damage.why,
-                    "harms": damage.affected.iter().map(|affected| json!({
-                        "backup": affected.backup, "files": affected.files,
-                    })).collect::<Vec<_>>(),
-                })).collect::<Vec<_>>(),
-            }));
-        } else {
-            show::print(&format!(
-                "{} backups, {} objects, {} read\n",
-                verified.backups,
-                verified.objects,
-                show_bytes(verified.bytes)
-            ));
-            if snapshots > 0 {
-                show::print(&format!("{snapshots} file snapshots\n"));
-            }
-        }
-        let engine = repository.identity().engine;
-        let missing = gaps.iter().map(|(gap, backups)| {
-            format!("{}, after backup {}", gap_text(engine, *gap), backups.join(", "))
-        });
-        let mut lines: Vec<String> = missing.chain(damaged_files.clone()).collect();
-        if !gaps.is_empty() && verified.damages.is_empty() {
-            let what = format!("{} is missing in {}", engine.capabilities().log_name, place.name);
-            return Err(Fail::coded(codes::REPOSITORY, what, lines.join("\n")).next(
-                "These backups restore only up to the gap. Make sure that there is a later one (`sempre backup run`), then forget them when they are no longer needed.",
-            ));
-        }
-        if !damaged_files.is_empty() && verified.damages.is_empty() && files_are_intact {
-            let what = format!("backups are missing in {}", place.name);
-            return Err(Fail::coded(codes::REPOSITORY, what, damaged_files.join("\n"))
-                .next(format!("{REPAIR} Otherwise take new backups. Then repeat this command.")));
-        }
-        if !damaged_files.is_empty() && verified.damages.is_empty() {
-            let what = format!("files in {} are damaged", place.name);
-            return Err(Fail::coded(codes::REPOSITORY, what, damaged_files.join("\n")).next(format!(
-                "{REPAIR} Otherwise `sempre backup run --files NAME` (or --images NAME, or --full for the database) stores the lost data again, as far as the files still have them. Then repeat this command, and forget the snapshots that it still names.",
-            )));
-        }
-        if verified.damages.is_empty() {
-            return Ok(());
-        }
-        for damage in &verified.damages {
-            lines.push(format!("{}: {}", damage.key, damage.why));
-            for affected in &damage.affected {
-                if damage.key.starts_with("images/") {
-                    lines.push(format!("  affects backup {} of that image", affected.backup));
-                    continue;
-                }
-                let files =
-                    affected.files.map_or("an unknown number of".to_owned(), |n| n.to_string());
-                lines.push(format!("  affects {files} files of {}", affected.backup));
-            }
-        }
-        let what = format!("{} objects of {} are damaged", verified.damages.len(), place.name);
-        Err(Fail::coded(codes::REPOSITORY, what, lines.join("\n")).next(format!(
-            "Backups that are not listed are intact. Points in time after a damaged log segment can be restored only from a later backup. {REPAIR} Otherwise run `sempre backup run --full` (with --images NAME or --files NAME for those), forget the affected backups, run `sempre backup prune`, and repeat this command.",
-        )))
+        print_verification(global, &place.name, &found);
+        expect_intact(&place.name, repository.identity().engine, &found)
     })
 }
 
-async fn verify_files(
-    repository: &Repository,
-    place: &RepositoryLocation,
-) -> Result<Checked, Fail> {
-    let progress = Arc::new(Progress::default());
-    let work = async {
-        let files = FileBackups::beside(repository.clone(), place).await?.files;
-        Ok::<_, sempre_backup_jobs::Error>(files.check(progress.clone()).await?)
-    };
-    match restore::with_progress_bar(format!("{}: files", place.name), &progress, work).await {
-        Ok(checked) => Ok(checked),
-        Err(error) => {
-            let known = repository.known_damage().await.map_err(failed)?;
-            let damages = vec![format!("the file backups are not usable: {error}")];
-            Ok(Checked { snapshots: 0, damages, known })
-        }
+/// The newest backups that the status shows for a repository or a copy.
+fn expected(status: Status, repository: &str) -> Expected {
+    if let Some(known) = status.repositories.into_iter().find(|it| it.name == repository) {
+        return Expected { newest: known.newest_backups, ..Expected::default() };
+    }
+    let copied = status.protected.into_iter().filter_map(|source| {
+        let copy = source.copies.iter().find(|copy| copy.repository == repository)?;
+        Some((source.name, copy.newest_unix_ms))
+    });
+    Expected { copied: copied.collect(), ..Expected::default() }
+}
+
+fn print_verification(global: &GlobalOptions, repository: &str, found: &Verification) {
+    let Verification { objects, snapshots, damaged_files, gaps, lost, .. } = found;
+    if global.json {
+        return show::print_json(&json!({
+            "repository": repository,
+            "snapshots_of_files": snapshots,
+            "damaged_files": Vec::from_iter(damaged_files.iter().chain(lost)),
+            "gaps": gaps.iter().map(|((from, to), backups)| json!({
+                "from": from.to_string(), "to": to.to_string(), "backups": backups,
+            })).collect::<Vec<_>>(),
+            "backups": objects.backups,
+            "objects": objects.objects,
+            "bytes": objects.bytes,
+            "damages": objects.damages.iter().map(|damage| json!({
+                "object": damage.key, "why": damage.why, "harms": damage.affected,
+            })).collect::<Vec<_>>(),
+        }));
+    }
+    let bytes = show_bytes(objects.bytes);
+    show::print(&format!(
+        "{} backups, {} objects, {bytes} read\n",
+        objects.backups, objects.objects
+    ));
+    if *snapshots > 0 {
+        show::print(&format!("{snapshots} file snapshots\n"));
     }
 }
 
-/// Stores the findings of a verification for later backups, and raises or ends the warning.
-async fn record_damage(
-    client: &Client,
-    repository: &Repository,
-    name: &str,
-    known: &KnownDamage,
-    first: Option<&String>,
-    has_gaps: bool,
-) {
-    let recorded = async {
-        repository.record_damage(known).await?;
-        repository.take_inventory(sempre_backup_jobs::unix_ms()).await
+/// Fails with all findings, and with the advice for the most serious kind.
+fn expect_intact(name: &str, engine: Engine, found: &Verification) -> Result<(), Fail> {
+    let Verification { objects, damaged_files, gaps, lost, .. } = found;
+    let (what, next) = if !objects.damages.is_empty() {
+        (
+            format!("{} objects of {name} are damaged", objects.damages.len()),
+            format!(
+                "Backups that are not listed are intact. Points in time after a damaged log segment can be restored only from a later backup. {REPAIR} Otherwise run `sempre backup run --full` (with --images NAME or --files NAME for those), forget the affected backups, run `sempre backup prune`, and repeat this command."
+            ),
+        )
+    } else if !gaps.is_empty() {
+        (
+            format!("{} is missing in {name}", engine.capabilities().log_name),
+            "These backups restore only up to the gap. Make sure that there is a later one (`sempre backup run`), then forget them when they are no longer needed, and repeat this command.".into(),
+        )
+    } else if !damaged_files.is_empty() {
+        (
+            format!("files in {name} are damaged"),
+            format!(
+                "{REPAIR} Otherwise `sempre backup run --files NAME` (or --images NAME, or --full for the database) stores the lost data again, as far as the files still have them. Then repeat this command, and forget the snapshots that it still names."
+            ),
+        )
+    } else if !lost.is_empty() {
+        (
+            format!("backups are missing in {name}"),
+            format!("{REPAIR} Otherwise take new backups. Then repeat this command."),
+        )
+    } else {
+        return Ok(());
     };
-    if let Err(error) = recorded.await {
+    let missing = gaps.iter().map(|(gap, backups)| {
+        format!("{}, after backup {}", gap_text(engine, *gap), backups.join(", "))
+    });
+    let mut lines = Vec::from_iter(missing.chain(damaged_files.iter().chain(lost).cloned()));
+    for damage in &objects.damages {
+        lines.push(format!("{}: {}", damage.key, damage.why));
+        for affected in &damage.affected {
+            if damage.key.starts_with("images/") {
+                lines.push(format!("  affects backup {} of that image", affected.backup));
+                continue;
+            }
+            let files = affected.files.map_or("an unknown number of".to_owned(), |n| n.to_string());
+            lines.push(format!("  affects {files} files of {}", affected.backup));
+        }
+    }
+    Err(Fail::coded(codes::REPOSITORY, what, lines.join("\n")).next(next))
+}
+
+/// Stores the findings of a verification for later backups, and raises or ends the warning.
+async fn record(client: &Client, repository: &Repository, name: &str, found: &Verification) {
+    if let Err(error) = found.store(repository).await {
         eprintln!("could not store the result, so take the next backups with --full: {error}");
     }
-    let was_damaged = |it: sempre_api::Status| {
+    let was_damaged = |it: Status| {
         it.repositories.iter().any(|one| one.name == name && one.damage.is_some())
             || it.copies.iter().any(|one| one.name == name && one.damage.is_some())
     };
-    if first.is_some() || !has_gaps && client.status().await.is_ok_and(was_damaged) {
-        let damage = first.map(|first| match known.backups.len() {
-            0 => first.clone(),
-            count => format!("{first} (affected backups: {count})"),
-        });
+    let damage = found.damage();
+    if damage.is_some() || client.status().await.is_ok_and(was_damaged) {
         report_verified(client, name, damage).await;
     }
 }
@@ -262,17 +229,6 @@ async fn report_verified(client: &Client, name: &str, damage: Option<String>) {
     let verified = BackupRequest::Verified { repository: name.to_owned(), damage };
     if let Err(error) = client.backups::<Value>(&verified, REPORT_TIMEOUT).await {
         eprintln!("could not report the result, so `sempre status` does not show it: {error}");
-    }
-}
-
-/// Tells the cluster how many backups a source has. Otherwise its next backup would
-/// raise an alarm about missing backups.
-pub async fn report_count(client: &Client, scope: String, there: u32) {
-    let counted = BackupRequest::Counted { repository: scope, there };
-    if let Err(error) = client.backups::<Value>(&counted, REPORT_TIMEOUT).await {
-        eprintln!(
-            "could not report the removal to the cluster, which may raise an alarm about missing backups: {error}"
-        );
     }
 }
 
@@ -285,95 +241,140 @@ pub fn prune(
 ) -> Result<(), Fail> {
     let (place, policy, client) = prepare(global, repository)?;
     connect::block_on_threads(async {
-        let repository = open(&place).await?.with_threads(sempre_backup_jobs::threads(&policy));
+        let repository = place.open().await.map_err(|error| unusable(&place, error))?;
+        let repository = repository.with_threads(sempre_backup_jobs::threads(&policy));
         let status = client.status().await?;
         let is_copy = status.copies.iter().any(|it| it.name == place.name);
-        let rules_of = |scope: &str| match is_copy {
-            true => sempre_backup_jobs::retention_of_copy(&policy, &place.name),
-            false => retention(&policy, &[scope, &place.name]),
+        let mut prune = Prune {
+            engine: location::engine(&repository)?,
+            repository: &repository,
+            location: &place,
+            rules: &|source| match is_copy {
+                true => retention_of_copy(&policy, &place.name),
+                false => retention(&policy, source, &place.name),
+            },
+            primary: primary_timeline(&status),
         };
-        let (engine, rules) = (location::engine(&repository)?, rules_of(""));
-        let unknown = match is_copy {
-            true => None,
-            false => prune_checks::unknown_timeline(&status, &repository).await.map_err(failed)?,
-        };
-        let mut plan = plan_prune(engine, &repository, &rules, None).await.map_err(failed)?;
         // A dry run is refused too, because an operator could act on its wrong list.
-        prune_checks::expect_known(&plan, unknown)?;
-        let old = sempre_backup_jobs::backups_without_window(&repository, &rules, &plan);
-        let files = FileBackups::beside(repository.clone(), &place).await.map_err(failed)?;
-        for set in files.sets() {
-            plan.extend(
-                files
-                    .plan_prune(set, &rules_of(&sempre_model::backup::files_scope(set)))
-                    .await
-                    .map_err(failed)?,
-            );
-        }
-        plan.extend(images::plan_prune(&repository, &rules_of).await.map_err(failed)?);
-        if dry_run && global.json {
-            show::print_json(&plan);
-            return Ok(());
-        }
-        let mut text = String::new();
-        for verdict in &plan {
-            let why: Vec<String> = verdict.reasons.iter().map(ToString::to_string).collect();
-            let word = if verdict.is_kept() { "keep  " } else { "remove" };
-            let log = if old.contains(&verdict.id) { "; restores only to its end" } else { "" };
-            text += &format!("{word}  {}  {}{log}\n", verdict.id, why.join(", "));
-        }
+        let listed = prune.plan().await.map_err(failed)?;
         if dry_run {
-            show::print(&text);
+            match global.json {
+                true => show::print_json(&Vec::from_iter(listed.verdicts())),
+                false => show::print(&plan_text(&listed)),
+            }
             return Ok(());
         }
-        eprint!("{text}");
-        let going = plan.iter().filter(|verdict| !verdict.is_kept()).count();
+        eprint!("{}", plan_text(&listed));
+        let going = listed.verdicts().filter(|verdict| !verdict.is_kept()).count();
         terminal::confirm(yes, &format!("Remove {going} backups and all unreferenced objects?"))?;
+        let status = client.status().await?;
+        prune.primary = primary_timeline(&status).or(prune.primary);
+        let plan = prune.plan_within(&listed).await.map_err(failed)?;
         // A collection must not run beside the job that writes to a copy.
         if is_copy {
             return crate::copies::prune(global, &client, place.name.clone()).await;
         }
-        let current = plan_prune(engine, &repository, &rules, None).await.map_err(failed)?;
-        prune_checks::expect_confirmed(&current, &plan)?;
-        let forgotten = prune_checks::forget_expired_newest(&client, &place.name, &current).await?;
-        let mut pruned = do_prune(engine, &repository, &rules, None, MassDeletion::Confirmed)
-            .await
-            .map_err(failed)?;
-        pruned.backups.extend(forgotten);
-        report_count(&client, place.name.clone(), pruned.remaining).await;
-        let of_images = images::prune(&client, &place.name, &repository, &rules_of, &mut pruned);
-        let of_images = of_images.await.map_err(failed)?;
-        let snapshots = files::prune(&client, &place.name, &files, &rules_of, &mut pruned);
-        let snapshots = snapshots.await.map_err(failed)?;
-        if global.json {
-            show::print_json(&json!({
-                "repository": place.name,
-                "backups": pruned.backups,
-                "backups_of_images": of_images,
-                "snapshots_of_files": snapshots,
-                "bytes": pruned.bytes,
-                "wal_segments": pruned.wal_segments,
-                "too_early": pruned.too_early,
-                "blocked": pruned.blocked,
-            }));
-        } else {
-            show::print(&format!(
-                "{} backups, {} file snapshots, {} and {} log segments removed\n",
-                pruned.backups.len() + of_images.len(),
-                snapshots.len(),
-                show_bytes(pruned.bytes),
-                pruned.wal_segments
-            ));
-            if pruned.too_early > 0 {
-                let count = pruned.too_early;
-                show::print(&format!(
-                    "{count} more objects will be removed when their immutability period ends\n"
-                ));
+        forget_expired_newest(&client, &place.name, &plan).await?;
+        let on_count = async |source: &SourceId, count: u32| {
+            if status.source(source).is_some_and(|it| it.repository == place.name) {
+                report_count(&client, source, count).await;
             }
-            for why in &pruned.blocked {
-                show::print(&format!("possibly unreferenced objects were kept: {why}\n"));
-            }
-        }
+        };
+        let report = plan.execute(MassDeletion::Confirmed, on_count).await.map_err(failed)?;
+        print_pruned(global, &place.name, &report);
         Ok(())
     })
+}
+
+fn primary_timeline(status: &Status) -> Option<Timeline> {
+    let primary = status.members.iter().find(|it| status.primary.as_ref() == Some(&it.name))?;
+    Some(Timeline(primary.database.as_ref()?.timeline))
+}
+
+fn plan_text(plan: &PrunePlan) -> String {
+    let mut text = String::new();
+    for source in &plan.sources {
+        for verdict in &source.verdicts {
+            let why: Vec<String> = verdict.reasons.iter().map(ToString::to_string).collect();
+            let word = if verdict.is_kept() { "keep  " } else { "remove" };
+            let is_old = source.without_window.contains(&verdict.id);
+            let log = if is_old { "; restores only to its end" } else { "" };
+            text += &format!("{word}  {}  {}{log}\n", verdict.id, why.join(", "));
+        }
+    }
+    text
+}
+
+/// Forgets the expired newest backup of each source through the cluster, which would otherwise report
+/// it as lost. It expires if it belongs to an abandoned history, and so may the one that takes its
+/// place.
+async fn forget_expired_newest(
+    client: &Client,
+    repository: &str,
+    plan: &PrunePlan,
+) -> Result<(), Fail> {
+    let mut forgotten = Vec::new();
+    loop {
+        let known =
+            client.status().await?.repositories.into_iter().find(|it| it.name == repository);
+        let mut newest = known.map(|it| it.newest_backups).unwrap_or_default();
+        let expired = plan.sources.iter().find_map(|it| {
+            let id = newest.remove(&it.source.key_in_repository())?.id;
+            (it.removes(&id) && !forgotten.contains(&id)).then_some(id)
+        });
+        let Some(backup) = expired else { return Ok(()) };
+        forgotten.push(backup.clone());
+        let forget = BackupRequest::Forget { repository: Some(repository.into()), backup };
+        client.backups::<Value>(&forget, REPORT_TIMEOUT).await?;
+    }
+}
+
+/// Tells the cluster how many backups a source has. Otherwise its next backup would raise an alarm
+/// about missing backups.
+async fn report_count(client: &Client, source: &SourceId, there: u32) {
+    let counted = BackupRequest::Counted { repository: source.key(), there };
+    if let Err(error) = client.backups::<Value>(&counted, REPORT_TIMEOUT).await {
+        eprintln!(
+            "could not report the removal to the cluster, which may raise an alarm about missing backups: {error}"
+        );
+    }
+}
+
+fn print_pruned(global: &GlobalOptions, repository: &str, report: &PruneReport) {
+    let (mut backups, mut snapshots, mut of_images) = (Vec::new(), Vec::new(), Vec::new());
+    for (source, id) in &report.forgotten {
+        match source {
+            SourceId::Database(_) => backups.push(id),
+            SourceId::Files(_) => snapshots.push(id),
+            SourceId::Image(_) => of_images.push(id),
+        }
+    }
+    let objects = &report.objects;
+    if global.json {
+        return show::print_json(&json!({
+            "repository": repository,
+            "backups": backups,
+            "backups_of_images": of_images,
+            "snapshots_of_files": snapshots,
+            "bytes": objects.bytes,
+            "wal_segments": objects.wal_segments,
+            "too_early": objects.too_early,
+            "blocked": objects.blocked,
+        }));
+    }
+    show::print(&format!(
+        "{} backups, {} file snapshots, {} and {} log segments removed\n",
+        backups.len() + of_images.len(),
+        snapshots.len(),
+        show_bytes(objects.bytes),
+        objects.wal_segments
+    ));
+    if let count @ 1.. = objects.too_early {
+        show::print(&format!(
+            "{count} more objects will be removed when their immutability period ends\n"
+        ));
+    }
+    for why in &objects.blocked {
+        show::print(&format!("possibly unreferenced objects were kept: {why}\n"));
+    }
 }

@@ -24,7 +24,7 @@ pub fn run() -> Result<(), Fail> {
         Task::Archive(_) | Task::Fence(_) | Task::ReadEnd(_) => ARCHIVE_NICE,
         Task::BaseBackup(_) | Task::Seed(_) | Task::Drill(_) | Task::Files(_) => BACKUP_NICE,
         Task::Copy(_) | Task::Verify(..) | Task::Browse(..) => BACKUP_NICE,
-        Task::Image(_) | Task::ImageDrill(_) | Task::FilesDrill(_) | Task::Trial(..) => BACKUP_NICE,
+        Task::Image(_) | Task::SourceDrill(_) | Task::Trial(..) => BACKUP_NICE,
     };
     privileges::set_nice(nice);
     if nice == BACKUP_NICE {

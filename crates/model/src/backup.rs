@@ -8,6 +8,7 @@ mod images;
 mod in_place;
 mod newest;
 mod recovery_target;
+mod source_id;
 mod store;
 
 pub use files::{
@@ -19,6 +20,7 @@ pub use images::{
 pub use in_place::{InPlace, InPlaceChange, Restored, Stage};
 pub use newest::NewestBackup;
 pub use recovery_target::{RecoveryTarget, TargetPoint};
+pub use source_id::{DATABASE, SourceId};
 pub use store::{
     BackupKey, Bucket, BucketService, CredentialProvider, OnMember, ServerLocation, SftpLocation,
     StoreAt,

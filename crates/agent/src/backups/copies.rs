@@ -48,6 +48,7 @@ impl BackupSupervisor {
                     policy: state.policy.clone().into(),
                     previous: copy.contents.clone(),
                     expected: Expected::default(),
+                    primary: None,
                 }),
             ))
         };

@@ -2,8 +2,8 @@
 //! that has the files runs it.
 
 use super::{BackupSupervisor, jobs::JobKey};
-use sempre_backup_jobs::{FileSet, FilesTask, Task, drill_dir, images::SourceDrillTask, retention};
-use sempre_model::{ClusterState, backup::files_scope};
+use sempre_backup_jobs::{FileSet, FilesTask, SourceDrill, Task, drill_dir, retention};
+use sempre_model::{ClusterState, backup::SourceId};
 
 impl BackupSupervisor {
     /// The backups and drills of file sets that this member should run now.
@@ -25,7 +25,8 @@ impl BackupSupervisor {
                     max_bytes_per_s: Some(state.policy.backup_max_bytes_per_s).filter(|r| *r > 0),
                     retention: retention(
                         &state.policy,
-                        &[&files_scope(name), &kept.set.repository],
+                        &SourceId::Files(name.clone()),
+                        &kept.set.repository,
                     ),
                 };
                 tasks.push((JobKey::Files(name.clone(), request.version), Task::Files(task)));
@@ -33,8 +34,10 @@ impl BackupSupervisor {
             if let Some(request) = &kept.drill
                 && let Some(location) = location()
             {
-                let task = Task::FilesDrill(SourceDrillTask {
-                    name: name.clone(),
+                let task = Task::SourceDrill(SourceDrill {
+                    source: SourceId::Files(name.clone()),
+                    expects_backup: true,
+                    keep: false,
                     threads: 0,
                     location,
                     directory: drill_dir(&self.host.dir.data()),

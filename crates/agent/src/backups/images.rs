@@ -2,14 +2,10 @@
 //! member runs it.
 
 use super::{BackupSupervisor, jobs::JobKey};
-use sempre_backup_jobs::{
-    JobResult, Task, drill_dir,
-    images::{ImageTask, SourceDrillTask},
-    retention,
-};
+use sempre_backup_jobs::{JobResult, SourceDrill, Task, drill_dir, images::ImageTask, retention};
 use sempre_model::{
     ClusterState,
-    backup::{BackupChange, ImageChange, StoreAt, image_scope},
+    backup::{BackupChange, ImageChange, SourceId, StoreAt},
 };
 
 impl BackupSupervisor {
@@ -37,7 +33,8 @@ impl BackupSupervisor {
                     max_bytes_per_s: Some(record.policy.backup_max_bytes_per_s).filter(|r| *r > 0),
                     retention: retention(
                         &record.policy,
-                        &[&image_scope(name), &state.image.repository],
+                        &SourceId::Image(name.clone()),
+                        &state.image.repository,
                     ),
                     threads: None,
                     verifies_first: false,
@@ -47,15 +44,17 @@ impl BackupSupervisor {
             if let Some(request) = &state.drill
                 && let Some(location) = location()
             {
-                let task = SourceDrillTask {
-                    name: name.clone(),
+                let task = SourceDrill {
+                    source: SourceId::Image(name.clone()),
+                    expects_backup: true,
+                    keep: false,
                     location,
                     threads: 0,
                     directory: drill_dir(&self.host.dir.data()),
                     checks: Vec::from_iter(self.host.config.drill.image_checks.get(name).cloned()),
                 };
                 let key = JobKey::ImageDrill(name.clone(), request.version);
-                tasks.push((key, Task::ImageDrill(task)));
+                tasks.push((key, Task::SourceDrill(task)));
             }
         }
         tasks

@@ -8,7 +8,7 @@ use sempre_decide::archive::archiver;
 use sempre_engine::AgentSnapshot;
 use sempre_model::{
     ClusterState, FeatureLevel, Phase,
-    backup::{PendingBackup, archiver_of},
+    backup::{PendingBackup, SourceId, archiver_of},
 };
 use std::collections::BTreeMap;
 
@@ -175,7 +175,7 @@ impl BackupSupervisor {
             verifies_first: false,
             max_bytes_per_s: Some(record.policy.backup_max_bytes_per_s).filter(|rate| *rate > 0),
             refuse_wrong_pages: record.policy.backup_refuse_wrong_pages,
-            retention: retention(&record.policy, &[name]),
+            retention: retention(&record.policy, &SourceId::Database(name.to_owned()), name),
             mass_deletion_confirmed: request.may_forget_many,
             previous_count: request.there,
             settings: ClusterSettings::default(),
@@ -214,11 +214,13 @@ impl BackupSupervisor {
         }
         if let Task::Copy(copy) = &mut task {
             copy.expected = super::copies::expected(record, &copy.from.name);
+            let primary = record.primary.as_ref().and_then(|name| snapshot.heard.get(name));
+            copy.primary = primary.and_then(|it| Some(it.observation.database.as_ref()?.timeline));
         }
         if let Task::Drill(drill) | Task::Trial(drill, _) = &mut task {
             drill.threads = threads(&record.policy);
         }
-        if let Task::FilesDrill(drill) | Task::ImageDrill(drill) = &mut task {
+        if let Task::SourceDrill(drill) = &mut task {
             drill.threads = threads(&record.policy);
         }
         let backups = &record.backups;

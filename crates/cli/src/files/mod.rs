@@ -5,14 +5,14 @@ mod listed;
 mod restore;
 
 pub use listed::{find, loss, show};
-pub use restore::{drill, restore};
+pub use restore::restore;
 
 use crate::{
     arguments::FilesTask,
     backup_requests::{self, REQUEST_TIMEOUT, RequestState, ask},
     connect::GlobalOptions,
     fail::Fail,
-    maintenance, show,
+    show,
 };
 use sempre_api::{
     BackupRequest, Client, Status,
@@ -20,9 +20,7 @@ use sempre_api::{
     codes,
     units::{show_bytes, show_ms, show_time},
 };
-use sempre_backup::Retention;
-use sempre_backup_jobs::{MassDeletion, Pruned, files::FileBackups};
-use sempre_model::backup::{BackupEnded, StoreAt, files_scope};
+use sempre_model::backup::{BackupEnded, StoreAt};
 use serde_json::{Value, json};
 
 fn named(status: Status, name: &str) -> Option<FilesStatus> {
@@ -130,28 +128,6 @@ pub async fn make(
 /// Abbreviates a snapshot ID as `restic` does.
 fn short(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
-}
-
-/// For `sempre backup prune`: removes the expired snapshots from the repository `place`, and returns
-/// their IDs. The objects are added to `total`.
-pub async fn prune(
-    client: &Client,
-    place: &str,
-    backups: &FileBackups,
-    rules: &dyn Fn(&str) -> Retention,
-    total: &mut Pruned,
-) -> sempre_backup_jobs::Result<Vec<String>> {
-    let (status, mut removed) = (client.status().await.ok(), Vec::new());
-    for set in backups.sets() {
-        let pruned =
-            backups.expire(set, &rules(&files_scope(set)), MassDeletion::Confirmed).await?;
-        let known = status.clone().and_then(|status| named(status, set));
-        if known.is_some_and(|known| known.set.repository == place) {
-            maintenance::report_count(client, files_scope(set), pruned.remaining).await;
-        }
-        removed.extend(pruned.backups);
-    }
-    backups.collect(true, total).await.map(|()| removed)
 }
 
 /// The `restic` repository argument for the file backups, if restic can open them.

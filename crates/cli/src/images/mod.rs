@@ -5,14 +5,14 @@ mod listed;
 mod restore;
 
 pub use listed::{find, loss, show};
-pub use restore::{cancel_on_signal, drill, print_drill, restore};
+pub use restore::{cancel_on_signal, restore};
 
 use crate::{
     arguments::ImagesTask,
     backup_requests::{self, REQUEST_TIMEOUT, RequestState, ask},
     connect::GlobalOptions,
     fail::Fail,
-    files, maintenance, show,
+    files, show,
 };
 use sempre_api::{
     BackupRequest, Client, Status,
@@ -20,9 +20,6 @@ use sempre_api::{
     codes,
     units::{show_bytes, show_ms},
 };
-use sempre_backup::{Repository, Retention, Verdict};
-use sempre_backup_jobs::{MassDeletion, Pruned, images};
-use sempre_model::backup::image_scope;
 use serde_json::{Value, json};
 
 /// Runs a subcommand.
@@ -114,48 +111,4 @@ pub async fn back_up(
     status.iter().flat_map(|status| &status.notes).for_each(|note| eprintln!("note: {note}"));
     backup_requests::print_findings(&made);
     Ok(())
-}
-
-/// For `sempre backup prune`: the verdict on each backup of each image.
-pub async fn plan_prune(
-    repository: &Repository,
-    rules: &dyn Fn(&str) -> Retention,
-) -> sempre_backup_jobs::Result<Vec<Verdict>> {
-    let mut plan = Vec::new();
-    for name in repository.image_names().await? {
-        plan.extend(
-            images::plan_prune(&repository.image(&name)?, &rules(&image_scope(&name))).await?,
-        );
-    }
-    Ok(plan)
-}
-
-/// For `sempre backup prune`: removes the expired backups of images from the repository `place`, and
-/// returns their IDs. The objects are added to `total`.
-pub async fn prune(
-    client: &Client,
-    place: &str,
-    repository: &Repository,
-    rules: &dyn Fn(&str) -> Retention,
-    total: &mut Pruned,
-) -> sempre_backup_jobs::Result<Vec<String>> {
-    let known = client.status().await.ok().into_iter().flat_map(all);
-    let known = Vec::from_iter(known.filter(|s| s.image.repository == place).map(|s| s.name));
-    let mut removed = Vec::new();
-    for name in repository.image_names().await? {
-        let pruned = images::prune(
-            &repository.image(&name)?,
-            &rules(&image_scope(&name)),
-            MassDeletion::Confirmed,
-        )
-        .await?;
-        if known.contains(&name) {
-            maintenance::report_count(client, image_scope(&name), pruned.remaining).await;
-        }
-        removed.extend(pruned.backups);
-        total.bytes += pruned.bytes;
-        total.too_early += pruned.too_early;
-        total.blocked.extend(pruned.blocked.iter().map(|why| format!("image {name}: {why}")));
-    }
-    Ok(removed)
 }

@@ -1,11 +1,10 @@
-//! `sempre restore --images` and `sempre drill restore --images`. Root keeps its privileges, because
-//! writing a device or mounting an image needs them.
+//! `sempre restore --images`. Root keeps its privileges, because writing a device or mounting an
+//! image needs them.
 
 use super::named;
 use crate::{
     act,
     arguments::RestoreArgs,
-    backup_requests::REQUEST_TIMEOUT,
     connect::{self, GlobalOptions},
     damage::DamageReport,
     fail::Fail,
@@ -14,16 +13,13 @@ use crate::{
     show, terminal,
 };
 use sempre_api::{
-    BackupRequest,
-    backup::ImagesRequest,
     codes,
     units::{show_bytes, show_ms, show_time},
 };
 use sempre_backup::Progress;
-use sempre_backup_jobs::{RepositoryLocation, images};
+use sempre_backup_jobs::RepositoryLocation;
 use sempre_image_backup::{ImageBackup, Target, select};
-use sempre_model::backup::DrillReport;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::{path::Path, sync::Arc, time::Instant};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -132,83 +128,4 @@ pub fn cancel_on_signal(progress: &Arc<Progress>) {
             std::process::exit(crate::fail::FAILED.into());
         });
     }
-}
-
-/// `sempre drill restore --images NAME`.
-pub fn drill(
-    global: &GlobalOptions,
-    name: &str,
-    repository: Option<String>,
-    directory: &Path,
-    threads: usize,
-    checks: &[String],
-    keep: bool,
-) -> Result<(), Fail> {
-    // These errors say nothing about the backups, so the cluster is not told.
-    let not_run = |why: String| Fail::coded(codes::NOT_RESTORED, "no drill was run", why);
-    let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
-    connect::block_on_threads(async {
-        let client = global.client()?;
-        let known = named(client.status().await?, name).ok_or_else(|| {
-            not_run(format!("image `{name}` does not exist"))
-                .next("`sempre backup images list` shows the images.")
-        })?;
-        let own = known.image.repository;
-        let place = location::from_cluster(global, repository.or(Some(own.clone()))).await?;
-        let repository = place.open().await.map_err(|error| not_run(error.to_string()))?;
-        let outcome = match select(&repository, name, None, None).await {
-            Err(error) if known.newest_unix_ms.is_none() => return Err(not_run(error.to_string())),
-            Err(error) => Err(error.to_string()),
-            Ok(backup) => {
-                std::fs::create_dir_all(&directory).map_err(|error| {
-                    not_run(format!("could not create {}: {error}", directory.display()))
-                })?;
-                let target = images::drill_target(&directory, name, &backup)
-                    .map_err(|error| not_run(error.to_string()))?;
-                let what = format!("{name} → {}", target.path().display());
-                let progress = Arc::new(Progress::default());
-                cancel_on_signal(&progress);
-                let work = images::drill(&backup, target, threads, checks, keep, progress.clone());
-                let outcome = with_progress_bar(what, &progress, work).await;
-                progress.check().map_err(|error| not_run(error.to_string()))?;
-                outcome.map_err(|error| error.to_string())
-            }
-        };
-        let request = ImagesRequest::Prove { name: name.to_owned(), outcome: outcome.clone() };
-        // The drill of a copy proves nothing about the original.
-        let recorded = match place.name == own {
-            true => client.backups(&BackupRequest::Images(request), REQUEST_TIMEOUT).await,
-            false => Ok(Value::Null),
-        };
-        print_drill(global, &place.name, ("image", "image"), name, outcome)?;
-        recorded.map(drop).map_err(Fail::from)
-    })
-}
-
-/// Prints the outcome of the drill of an image or a file set, with its JSON key or its noun.
-pub fn print_drill(
-    global: &GlobalOptions,
-    repository: &str,
-    (key, noun): (&str, &str),
-    name: &str,
-    outcome: Result<DrillReport, String>,
-) -> Result<(), Fail> {
-    let DrillReport { backup, rto_ms, bytes, checks, .. } =
-        outcome.map_err(|why| Fail::coded(codes::NOT_RESTORED, "the restore drill failed", why))?;
-    match global.json {
-        true => show::print_json(&json!({
-            "repository": repository,
-            key: name,
-            "backup": backup,
-            "rto_ms": rto_ms,
-            "bytes": bytes,
-            "checks": checks,
-        })),
-        false => show::print(&format!(
-            "drill passed: backup {backup} of {noun} {name} was restored in {}; checked by {}\n",
-            show_ms(rto_ms),
-            if checks.is_empty() { "its checksums only".to_owned() } else { checks.join(", ") }
-        )),
-    }
-    Ok(())
 }

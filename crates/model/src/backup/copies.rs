@@ -10,8 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// The name of the database among the protected things. The others are `files:NAME` and `images:NAME`.
-pub const DATABASE: &str = "database";
+pub use super::DATABASE;
 
 /// A repository that receives the backups of another, and none of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -142,6 +142,10 @@ fn missing_wal_is_reported_and_closed_by_a_backup_of_the_standby() {
     assert_eq!(listed["repositories"][0]["backups"][1]["member"], "m2");
     cluster.ok(&drill);
     cluster.ok(&["backup", "accept", "latest"]);
+    until_warning(&cluster, "a part of the log is missing after backup");
+    let before_gap = listed["repositories"][0]["backups"][0]["id"].as_str().unwrap();
+    cluster.ok(&["backup", "forget", before_gap, "--yes"]);
+    cluster.ok(&["backup", "verify"]);
     cluster.until_healthy();
 }
 
