@@ -3,6 +3,7 @@
 pub mod copies;
 mod files;
 mod images;
+pub mod responses;
 mod source;
 
 pub use files::{FilesRequest, FilesStatus, ListedSnapshot};

@@ -36,6 +36,17 @@ pub struct RepositoryLocation {
     pub site_epoch: u64,
 }
 
+/// The response to a request for a repository's key, or for its rotation.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RepositoryKey {
+    /// The repository with its current key.
+    #[serde(flatten)]
+    pub location: RepositoryLocation,
+    /// What the operator must still do after a rotation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
 /// The endpoint of a member that serves a repository, and the caller's credentials for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerEndpoint {

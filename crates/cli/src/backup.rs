@@ -2,7 +2,7 @@
 
 use crate::{
     arguments::{BackupTask, Location},
-    backup_requests::{self, REQUEST_TIMEOUT, RequestState, ask},
+    backup_requests::{self, REQUEST_TIMEOUT, RequestState, ask, send},
     connect::GlobalOptions,
     copies,
     fail::Fail,
@@ -10,21 +10,18 @@ use crate::{
 };
 use sempre_api::{
     BackupRequest, Client, ClientError, Status,
-    backup::{ListedBackup, Listing},
+    backup::{
+        ListedBackup, Listing,
+        responses::{BackupList, Forgotten, JobStarted},
+    },
     codes,
     render::render_backups,
     units::{show_bytes, show_ms, show_time},
 };
-use sempre_backup_jobs::RepositoryLocation;
+use sempre_backup_jobs::{RepositoryKey, RepositoryLocation};
 use sempre_model::backup::{OnMember, StoreAt};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::{SystemTime, UNIX_EPOCH};
-
-#[derive(Deserialize)]
-struct Listings {
-    repositories: Vec<Listing>,
-}
 
 /// Runs a subcommand.
 pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
@@ -157,27 +154,20 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
                 true => BackupRequest::RotateKey { repository },
                 false => BackupRequest::Key { repository },
             };
-            let place: Value = client.backups(&request, REQUEST_TIMEOUT).await?;
+            let key = |it: &RepositoryKey| it.location.key.0.clone();
+            let RepositoryKey { location, warning } = send(global, &client, &request, key).await?;
             if rotate {
                 eprintln!("the key was replaced: the previous key no longer opens the repository");
             }
-            if let Some(warning) = place["warning"].as_str() {
-                eprintln!("warning: {warning}");
+            warning.iter().for_each(|warning| eprintln!("warning: {warning}"));
+            if global.json {
+                return Ok(());
             }
-            match global.json {
-                true => show::print_json(&place),
-                false => {
-                    show::print(&format!("{}\n", place["key"].as_str().unwrap_or_default()));
-                    eprintln!(
-                        "next: store the key off-site. The repository cannot be read without it."
-                    );
-                    let store = serde_json::from_value(place["store"].clone()).ok();
-                    if let Some(place) = store.as_ref().and_then(files::restic_repository) {
-                        eprintln!(
-                            "restic can read the file backups (`backup files`), with the key in a file: `restic -r {place} --password-file FILE snapshots`"
-                        );
-                    }
-                }
+            eprintln!("next: store the key off-site. The repository cannot be read without it.");
+            if let Some(place) = files::restic_repository(&location.store) {
+                eprintln!(
+                    "restic can read the file backups (`backup files`), with the key in a file: `restic -r {place} --password-file FILE snapshots`"
+                );
             }
             Ok(())
         }
@@ -241,10 +231,8 @@ async fn make_all(
 }
 
 async fn make(global: &GlobalOptions, client: &Client, request: BackupRequest) -> Result<(), Fail> {
-    let begun: Value = client.backups(&request, REQUEST_TIMEOUT).await?;
-    let name = begun["repository"].as_str().unwrap_or_default();
-    let member = begun["member"].as_str().unwrap_or_default();
-    let version = begun["version"].as_u64().unwrap_or(0);
+    let JobStarted { repository: name, member, version } =
+        client.backups(&request, REQUEST_TIMEOUT).await?;
     let look = |status: Status| -> Result<RequestState, Fail> {
         let known = status.repositories.into_iter().find(|repository| repository.name == name);
         let known = known.ok_or_else(|| {
@@ -291,7 +279,7 @@ async fn cluster_listings(
     client: &Client,
     repository: Option<String>,
 ) -> Result<Vec<Listing>, Fail> {
-    let listed: Listings =
+    let listed: BackupList =
         client.backups(&BackupRequest::List { repository }, REQUEST_TIMEOUT).await?;
     Ok(listed.repositories)
 }
@@ -420,12 +408,9 @@ async fn forget(
     eprintln!("{id}: {lost}");
     terminal::confirm(yes, &format!("Forget {id}?"))?;
     let request = BackupRequest::Forget { repository: Some(repository), backup: id.clone() };
-    let answer: Value = client.backups(&request, REQUEST_TIMEOUT).await?;
-    match global.json {
-        true => show::print_json(&answer),
-        false => show::print(&format!("{id} is forgotten\n")),
-    }
-    if let Some(held) = answer["held"].as_str() {
+    let response: Forgotten =
+        send(global, client, &request, |_| format!("{id} is forgotten")).await?;
+    if let Some(held) = response.held {
         eprintln!(
             "note: its alarm was not accepted, so the backup before it is kept until `sempre backup hold {held} --release`"
         );

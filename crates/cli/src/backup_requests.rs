@@ -3,6 +3,7 @@
 use crate::{connect::GlobalOptions, fail::Fail, show, terminal::Bar};
 use sempre_api::{BackupRequest, Client, Status, codes};
 use sempre_model::backup::{BackupEnded, BackupProgress, BackupResult};
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -11,21 +12,51 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval at which the progress of a backup is polled.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Sends a request, and prints `message` or the whole answer as JSON.
+/// Sends a request. With `--json` it prints the response as it came, so that the keys of a later
+/// release are not lost. Otherwise it prints `message`.
+pub async fn send<T: DeserializeOwned>(
+    global: &GlobalOptions,
+    client: &Client,
+    request: &BackupRequest,
+    message: impl FnOnce(&T) -> String,
+) -> Result<T, Fail> {
+    let json: Value = client.backups(request, REQUEST_TIMEOUT).await?;
+    let response = T::deserialize(&json).map_err(|why| {
+        Fail::coded(codes::BAD_ANSWER, "cannot parse the response of the member", why.to_string())
+    })?;
+    match global.json {
+        true => show::print_json(&json),
+        false => show::print(&format!("{}\n", message(&response))),
+    }
+    Ok(response)
+}
+
+/// The same, if only the warnings of the response matter.
 pub async fn ask(
     global: &GlobalOptions,
     client: &Client,
     request: &BackupRequest,
     message: &str,
 ) -> Result<(), Fail> {
-    let answer: Value = client.backups(request, REQUEST_TIMEOUT).await?;
-    match global.json {
-        true => show::print_json(&answer),
-        false => show::print(&format!("{message}\n")),
+    #[derive(Deserialize)]
+    struct Warnings {
+        #[serde(default)]
+        warnings: Vec<String>,
     }
-    let warnings = answer["warnings"].as_array().into_iter().flatten();
-    warnings.filter_map(Value::as_str).for_each(|warning| eprintln!("warning: {warning}"));
+    let response: Warnings = send(global, client, request, |_| message.to_owned()).await?;
+    response.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     Ok(())
+}
+
+/// The cluster's policy, or the keys of it that `T` has.
+pub async fn policy<T: DeserializeOwned>(client: &Client) -> Result<T, Fail> {
+    #[derive(Deserialize)]
+    struct Config<T> {
+        policy: T,
+    }
+    let config = Config::<T>::deserialize(client.config().await?)
+        .map_err(|why| Fail::new("could not read the cluster's policy", why.to_string(), ""))?;
+    Ok(config.policy)
 }
 
 /// The state of the backups of a repository or file set.

@@ -8,12 +8,16 @@ use crate::{
     show,
     terminal::Bar,
 };
-use sempre_api::{BackupRequest, Client, backup::copies::CopyRequest, codes, units::show_bytes};
+use sempre_api::{
+    BackupRequest, Client,
+    backup::{copies::CopyRequest, responses::CopyStarted},
+    codes,
+    units::show_bytes,
+};
 use sempre_model::{
     MemberId,
     backup::{BackupKey, StoreAt},
 };
-use serde_json::Value;
 
 const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
 /// The default pause of a continuous copy.
@@ -60,9 +64,8 @@ pub async fn prune(global: &GlobalOptions, client: &Client, name: String) -> Res
 
 /// Starts a job, and waits for its result.
 async fn follow(global: &GlobalOptions, client: &Client, request: CopyRequest) -> Result<(), Fail> {
-    let begun: Value = client.backups(&BackupRequest::Copy(request), REQUEST_TIMEOUT).await?;
-    let (name, version) =
-        (begun["copy"].as_str().unwrap_or_default(), begun["version"].as_u64().unwrap_or(0));
+    let begun: CopyStarted = client.backups(&BackupRequest::Copy(request), REQUEST_TIMEOUT).await?;
+    let (name, version) = (begun.copy.as_str(), begun.version.unwrap_or(0));
     let lost = || {
         Fail::coded(
             codes::NOT_BACKED_UP,

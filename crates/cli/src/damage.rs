@@ -2,9 +2,11 @@
 //! status warns, and later backups verify the data to which they would refer.
 
 use crate::{arguments::RestoreArgs, connect::GlobalOptions};
-use sempre_api::{backup::BackupRequest, client::Client};
+use sempre_api::{
+    backup::{BackupRequest, responses::Changed},
+    client::Client,
+};
 use sempre_backup_jobs::{BackupEngine, Error, RestoreRequest};
-use serde_json::Value;
 use std::{fmt::Display, time::Duration};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,7 +26,7 @@ impl DamageReport {
         let Some((client, repository)) = &self.0 else { return };
         let (repository, damage) = (repository.clone(), Some(error.to_string()));
         let request = BackupRequest::Verified { repository, damage };
-        if let Err(error) = client.backups::<Value>(&request, REPORT_TIMEOUT).await {
+        if let Err(error) = client.backups::<Changed>(&request, REPORT_TIMEOUT).await {
             eprintln!("could not report the damage, so run `sempre backup verify`: {error}");
         }
     }

@@ -10,7 +10,7 @@ use crate::{
     location, privileges, restore, show,
 };
 use sempre_agent::drill::Drill;
-use sempre_api::{BackupRequest, codes, units::show_ms};
+use sempre_api::{BackupRequest, backup::responses::Changed, codes, units::show_ms};
 use sempre_backup::{Progress, RestoreOptions, check_target};
 use sempre_backup_jobs::{Error, RestoreRequest, SourceDrill, expect_room};
 use sempre_member::MemberDir;
@@ -18,7 +18,7 @@ use sempre_model::{
     backup::{DrillReport, SourceId, TargetPoint},
     engine::Positions,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use std::{
     hash::{BuildHasher, RandomState},
     path::Path,
@@ -113,7 +113,7 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
             Err(error) => Err(error.to_string()),
         };
         let recorded = BackupRequest::drill_result(SourceId::Database(place.name.clone()), outcome);
-        let recorded: Result<Value, _> = client.backups(&recorded, REPORT_TIMEOUT).await;
+        let recorded: Result<Changed, _> = client.backups(&recorded, REPORT_TIMEOUT).await;
         Ok((result, recorded, engine))
     });
     if is_default {
@@ -219,8 +219,8 @@ async fn of_source(
     let request = BackupRequest::drill_result(source.clone(), outcome.clone());
     // The drill of a copy proves nothing about the original.
     let recorded = match repository == known.repository {
-        true => client.backups(&request, REQUEST_TIMEOUT).await,
-        false => Ok(Value::Null),
+        true => client.backups::<Changed>(&request, REQUEST_TIMEOUT).await.map(drop),
+        false => Ok(()),
     };
     let DrillReport { backup, rto_ms, bytes, checks, .. } =
         outcome.map_err(|why| Fail::coded(codes::NOT_RESTORED, "the restore drill failed", why))?;
@@ -240,5 +240,5 @@ async fn of_source(
             if checks.is_empty() { "its checksums only".to_owned() } else { checks.join(", ") }
         )),
     }
-    recorded.map(drop).map_err(Fail::from)
+    recorded.map_err(Fail::from)
 }

@@ -2,11 +2,20 @@
 
 use crate::{
     arguments::Location,
+    backup_requests,
     connect::{self, GlobalOptions},
     fail::Fail,
     location, privileges, restore, show, terminal,
 };
-use sempre_api::{BackupRequest, Client, Status, backup::gap_text, codes, units::show_bytes};
+use sempre_api::{
+    BackupRequest, Client, Status,
+    backup::{
+        gap_text,
+        responses::{Changed, Forgotten},
+    },
+    codes,
+    units::show_bytes,
+};
 use sempre_backup::{Progress, Repository};
 use sempre_backup_jobs::{
     Error, MassDeletion, Prune, PrunePlan, PruneReport, RepositoryLocation,
@@ -15,7 +24,7 @@ use sempre_backup_jobs::{
     verify::{Verification, is_damage},
 };
 use sempre_model::{Engine, Policy, Timeline, backup::SourceId};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::{sync::Arc, time::Duration};
 
 /// The timeout for reporting the result to the cluster.
@@ -36,13 +45,7 @@ fn prepare(
     let client = global.client()?;
     let (place, policy) = connect::block_on(async {
         let place = location::from_cluster(global, repository).await?;
-        let config = global.client()?.config().await?;
-        let policy = serde_json::from_value(config["policy"].clone());
-        Ok((
-            place,
-            policy
-                .map_err(|e| Fail::new("could not read the cluster's policy", e.to_string(), ""))?,
-        ))
+        Ok((place, backup_requests::policy(&global.client()?).await?))
     })?;
     privileges::become_member(&config)?;
     Ok((place, policy, client))
@@ -227,7 +230,7 @@ async fn record(client: &Client, repository: &Repository, name: &str, found: &Ve
 
 async fn report_verified(client: &Client, name: &str, damage: Option<String>) {
     let verified = BackupRequest::Verified { repository: name.to_owned(), damage };
-    if let Err(error) = client.backups::<Value>(&verified, REPORT_TIMEOUT).await {
+    if let Err(error) = client.backups::<Changed>(&verified, REPORT_TIMEOUT).await {
         eprintln!("could not report the result, so `sempre status` does not show it: {error}");
     }
 }
@@ -325,7 +328,7 @@ async fn forget_expired_newest(
         let Some(backup) = expired else { return Ok(()) };
         forgotten.push(backup.clone());
         let forget = BackupRequest::Forget { repository: Some(repository.into()), backup };
-        client.backups::<Value>(&forget, REPORT_TIMEOUT).await?;
+        client.backups::<Forgotten>(&forget, REPORT_TIMEOUT).await?;
     }
 }
 
@@ -333,7 +336,7 @@ async fn forget_expired_newest(
 /// about missing backups.
 async fn report_count(client: &Client, source: &SourceId, there: u32) {
     let counted = BackupRequest::Counted { repository: source.key(), there };
-    if let Err(error) = client.backups::<Value>(&counted, REPORT_TIMEOUT).await {
+    if let Err(error) = client.backups::<Changed>(&counted, REPORT_TIMEOUT).await {
         eprintln!(
             "could not report the removal to the cluster, which may raise an alarm about missing backups: {error}"
         );

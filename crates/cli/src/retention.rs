@@ -1,8 +1,15 @@
 //! `sempre backup retention`: edits one entry of the policy key `backup_retention`.
 
-use crate::{connect::GlobalOptions, fail::Fail, show};
+use crate::{backup_requests::policy, connect::GlobalOptions, fail::Fail, show};
 use sempre_api::{Action, Client};
 use std::collections::BTreeMap;
+
+/// The part of the policy that the command reads. Releases before 0.3.0 do not have the key.
+#[derive(serde::Deserialize)]
+struct RetentionPolicy {
+    #[serde(default)]
+    backup_retention: String,
+}
 
 /// Runs the command.
 pub async fn run(
@@ -11,8 +18,8 @@ pub async fn run(
     name: Option<String>,
     rules: &str,
 ) -> Result<(), Fail> {
-    let (config, status) = (client.config().await?, client.status().await?);
-    let entries = config["policy"]["backup_retention"].as_str().unwrap_or_default().split(';');
+    let (policy, status) = (policy::<RetentionPolicy>(client).await?, client.status().await?);
+    let entries = policy.backup_retention.split(';');
     let mut all = BTreeMap::from_iter(
         entries.filter_map(|entry| entry.trim().split_once(char::is_whitespace)),
     );

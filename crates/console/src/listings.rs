@@ -4,7 +4,12 @@
 //! therefore share one, and a task refreshes it, so that a slow repository delays no page.
 
 use crate::view::View;
-use sempre_api::{ActionError, backup::Listing, codes, http::Gateway};
+use sempre_api::{
+    ActionError,
+    backup::{Listing, responses::BackupList},
+    codes,
+    http::Gateway,
+};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -126,8 +131,10 @@ async fn list(
     let answer = answer.await.map_err(|_| {
         codes::REPOSITORY.error(what, format!("it did not respond within {} s", limit.as_secs()))
     })??;
-    serde_json::from_value(answer["repositories"][0].clone())
-        .map_err(|why| codes::INTERNAL.error(what, why.to_string()))
+    let invalid = |why: String| codes::INTERNAL.error(what, why);
+    let list: BackupList =
+        serde_json::from_value(answer).map_err(|why| invalid(why.to_string()))?;
+    list.repositories.into_iter().next().ok_or_else(|| invalid("the list is empty".into()))
 }
 
 #[cfg(test)]

@@ -165,7 +165,7 @@ routes! {
     /// Lists the backups and recovery windows of the repositories.
     get "/v1/backups" => Read, backups::list, read()
         .query("repository", "string", "List only this repository.")
-        .json::<BackupList>(200, "The contents of the repositories.")
+        .json::<crate::backup::responses::BackupList>(200, "The contents of the repositories.")
         .repository_errors();
     /// Runs the backup operation that `do` selects.
     post "/v1/backups" => Token(Viewer), backups::submit, change()

@@ -16,12 +16,12 @@ use crate::{
 };
 use sempre_api::{
     BackupRequest, Client, Status,
-    backup::{FilesRequest, FilesStatus},
+    backup::{FilesRequest, FilesStatus, responses::JobStarted},
     codes,
     units::{show_bytes, show_ms, show_time},
 };
 use sempre_model::backup::{BackupEnded, StoreAt};
-use serde_json::{Value, json};
+use serde_json::json;
 
 fn named(status: Status, name: &str) -> Option<FilesStatus> {
     status.repositories.into_iter().flat_map(|one| one.files).find(|set| set.name == name)
@@ -99,9 +99,7 @@ pub async fn make(
     full: bool,
 ) -> Result<(), Fail> {
     let request = BackupRequest::Files(FilesRequest::Run { name: name.clone(), full });
-    let begun: Value = client.backups(&request, REQUEST_TIMEOUT).await?;
-    let member = begun["member"].as_str().unwrap_or_default();
-    let version = begun["version"].as_u64().unwrap_or(0);
+    let JobStarted { member, version, .. } = client.backups(&request, REQUEST_TIMEOUT).await?;
     let look = |status: Status| -> Result<RequestState, Fail> {
         let known = named(status, &name).ok_or_else(|| {
             let why = "the file set was removed during the backup";

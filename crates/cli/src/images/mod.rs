@@ -16,11 +16,11 @@ use crate::{
 };
 use sempre_api::{
     BackupRequest, Client, Status,
-    backup::{ImageStatus, ImagesRequest},
+    backup::{ImageStatus, ImagesRequest, responses::JobStarted},
     codes,
     units::{show_bytes, show_ms},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// Runs a subcommand.
 pub async fn run(global: &GlobalOptions, client: &Client, task: ImagesTask) -> Result<(), Fail> {
@@ -87,7 +87,7 @@ pub async fn back_up(
     full: bool,
 ) -> Result<(), Fail> {
     let request = BackupRequest::Images(ImagesRequest::Run { name: name.clone(), full });
-    let begun: Value = client.backups(&request, REQUEST_TIMEOUT).await?;
+    let JobStarted { version, .. } = client.backups(&request, REQUEST_TIMEOUT).await?;
     let look = |status| -> Result<RequestState, Fail> {
         let ImageStatus { order, progress, ended, .. } = named(status, &name).ok_or_else(|| {
             let why = "the image was removed during the backup";
@@ -95,7 +95,6 @@ pub async fn back_up(
         })?;
         Ok(RequestState { order: order.map(|order| order.version), progress, ended })
     };
-    let version = begun["version"].as_u64().unwrap_or(0);
     let made = backup_requests::made(client, version, format!("image {name}"), look).await?;
     match global.json {
         true => show::print_json(&made),

@@ -1,8 +1,15 @@
 //! Handles requests about copies of repositories.
 
-use super::{Answer, BackupRequestHandler, open, resolve_name};
+use super::{Answer, BackupRequestHandler, open, resolve_name, respond};
 use crate::backups::members::live_members;
-use sempre_api::{ActionError, backup::copies::CopyRequest, codes};
+use sempre_api::{
+    ActionError,
+    backup::{
+        copies::CopyRequest,
+        responses::{CopyStarted, RepositoryChanged},
+    },
+    codes,
+};
 use sempre_backup::{Error, Secret};
 use sempre_backup_jobs::{RepositoryLocation, new_store};
 use sempre_engine::AgentSnapshot;
@@ -13,7 +20,6 @@ use sempre_model::{
         copies::{CopyChange, RepositoryWork},
     },
 };
-use serde_json::json;
 
 /// The shortest and the longest pause of a continuous copy, ms.
 const EVERY_MS: std::ops::RangeInclusive<u64> = 1_000..=365 * 86_400_000;
@@ -72,7 +78,7 @@ impl BackupRequestHandler {
             RepositoryWork::Copy
         };
         let answer = if every_ms == Some(0) {
-            json!({"copy": to})
+            respond(CopyStarted { copy: to.clone(), version: None })?
         } else {
             self.order(snapshot, &to, work, rate).await?
         };
@@ -104,9 +110,8 @@ impl BackupRequestHandler {
         if let CopyChange::Order(_, replaces) = &mut change {
             *replaces = Some(u64::MAX);
         }
-        Ok(
-            json!({"copy": name, "version": self.propose(BackupChange::Copy { name: name.into(), change }).await?}),
-        )
+        let version = self.propose(BackupChange::Copy { name: name.into(), change }).await?;
+        respond(CopyStarted { copy: name.into(), version: Some(version) })
     }
 
     async fn add_copy(
@@ -151,8 +156,7 @@ impl BackupRequestHandler {
             source.create_copy(store.clone(), &key).await.map_err(failed)?;
         }
         source.open_copy(store, &key).await.map_err(failed)?;
-        Ok(
-            json!({"repository": location.name, "key_fingerprint": key.fingerprint(), "version": self.propose(change).await?}),
-        )
+        let (key_fingerprint, version) = (Some(key.fingerprint()), self.propose(change).await?);
+        respond(RepositoryChanged { repository: location.name, key_fingerprint, version })
     }
 }

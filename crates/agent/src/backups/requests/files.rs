@@ -1,11 +1,13 @@
 //! Handles requests about file backups.
 
-use super::{Answer, BackupRequestHandler, resolve_name};
-use sempre_api::{backup::FilesRequest, codes};
+use super::{Answer, BackupRequestHandler, resolve_name, respond};
+use sempre_api::{
+    backup::{FilesRequest, responses::FileSetChanged},
+    codes,
+};
 use sempre_backup_jobs::files::check_excludes;
 use sempre_engine::AgentSnapshot;
 use sempre_model::backup::{BackupChange, FileSet, FilesChange};
-use serde_json::json;
 
 impl BackupRequestHandler {
     pub(super) async fn answer_files(
@@ -26,18 +28,14 @@ impl BackupRequestHandler {
                 let change = FilesChange::Add(set);
                 let version =
                     self.propose(BackupChange::Files { name: name.clone(), change }).await?;
-                Ok(
-                    json!({"files": name, "repository": repository, "version": version, "warnings": warnings}),
-                )
+                let warnings = Some(warnings);
+                respond(FileSetChanged { files: name, repository, member: None, version, warnings })
             }
             FilesRequest::Remove { name } => {
-                let change = FilesChange::Remove;
-                let version = self.propose(BackupChange::Files { name, change }).await?;
-                Ok(json!({"version": version}))
+                self.change(BackupChange::Files { name, change: FilesChange::Remove }).await
             }
             FilesRequest::Prove { name, outcome } => {
-                let change = BackupChange::Files { name, change: FilesChange::Prove(outcome) };
-                Ok(json!({"version": self.propose(change).await?}))
+                self.change(BackupChange::Files { name, change: FilesChange::Prove(outcome) }).await
             }
             FilesRequest::Run { name, full } => {
                 let Some(kept) = record.backups.files.get(&name) else {
@@ -57,13 +55,12 @@ impl BackupRequestHandler {
                         .error("the backup was not started", why)
                         .next("Name an existing file set, or add the file set first."));
                 };
-                let set = kept.set.clone();
+                let (repository, member) =
+                    (kept.set.repository.clone(), Some(kept.set.member.clone()));
                 let change = FilesChange::Order { full };
                 let version =
                     self.propose(BackupChange::Files { name: name.clone(), change }).await?;
-                Ok(json!({
-                    "files": name, "repository": set.repository, "member": set.member, "version": version,
-                }))
+                respond(FileSetChanged { files: name, repository, member, version, warnings: None })
             }
         }
     }

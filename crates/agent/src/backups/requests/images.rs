@@ -1,13 +1,15 @@
 //! Handles requests about disk images.
 
-use super::{Answer, BackupRequestHandler, resolve_name};
-use sempre_api::{backup::ImagesRequest, codes};
+use super::{Answer, BackupRequestHandler, resolve_name, respond};
+use sempre_api::{
+    backup::{ImagesRequest, responses::ImageChanged},
+    codes,
+};
 use sempre_backup_jobs::images::check_source;
 use sempre_model::{
     ClusterState,
     backup::{BackupChange, DiskImage, ImageChange},
 };
-use serde_json::json;
 
 impl BackupRequestHandler {
     pub(super) async fn answer_images(
@@ -53,8 +55,6 @@ impl BackupRequestHandler {
             }
         };
         let version = self.propose(BackupChange::Image { name: name.clone(), change }).await?;
-        Ok(
-            json!({"image": name, "repository": repository, "member": member, "version": version, "warnings": warnings}),
-        )
+        respond(ImageChanged { image: name, repository, member, version, warnings })
     }
 }

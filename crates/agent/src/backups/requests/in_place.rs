@@ -1,7 +1,7 @@
 //! Handles requests to restore the cluster in place to an earlier point in time.
 
-use super::{Answer, BackupRequestHandler, resolve_name};
-use sempre_api::codes;
+use super::{Answer, BackupRequestHandler, resolve_name, respond};
+use sempre_api::{backup::responses::JobStarted, codes};
 use sempre_decide::archive::SILENT;
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
@@ -9,7 +9,6 @@ use sempre_model::{
     ClusterState, FeatureLevel, MemberId,
     backup::{BackupChange, InPlaceChange, RecoveryTarget},
 };
-use serde_json::json;
 
 impl BackupRequestHandler {
     /// Requests the restore, unless the target is already known to be unreachable.
@@ -52,7 +51,7 @@ impl BackupRequestHandler {
             needs_trial,
         };
         let version = self.propose(BackupChange::InPlace(request)).await?;
-        Ok(json!({"member": member, "repository": name, "version": version}))
+        respond(JobStarted { repository: name, member, version })
     }
 
     pub(super) async fn cancel_restore(&self) -> Answer {
@@ -60,8 +59,7 @@ impl BackupRequestHandler {
             version: None,
             why: "an operator cancelled the restore".into(),
         };
-        let version = self.propose(BackupChange::InPlace(change)).await?;
-        Ok(json!({"version": version}))
+        self.change(BackupChange::InPlace(change)).await
     }
 }
 

@@ -20,9 +20,15 @@ use super::{
     members::{backup_source, is_stale},
 };
 use crate::proposal;
-use sempre_api::{ActionError, BackupRequest, codes};
+use sempre_api::{
+    ActionError, BackupRequest,
+    backup::responses::{
+        Accepted, BackupList, Changed, Forgotten, HoldChanged, JobStarted, Unforgotten,
+    },
+    codes,
+};
 use sempre_backup::{Repository, mass_deletion_alarm};
-use sempre_backup_jobs::{BackupEngine, RepositoryLocation};
+use sempre_backup_jobs::{BackupEngine, RepositoryKey, RepositoryLocation};
 use sempre_consensus::Consensus;
 use sempre_engine::AgentSnapshot;
 use sempre_model::{
@@ -30,7 +36,7 @@ use sempre_model::{
     backup::{BackupChange, NewestBackup},
     command::Change,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -49,6 +55,12 @@ pub struct BackupRequestHandler {
 }
 
 type Answer = Result<Value, ActionError>;
+
+/// Encodes one of the types in [`sempre_api::backup::responses`].
+fn respond(response: impl serde::Serialize) -> Answer {
+    serde_json::to_value(response)
+        .map_err(|why| codes::INTERNAL.error("the response could not be encoded", why.to_string()))
+}
 
 impl BackupRequestHandler {
     /// Answers one request.
@@ -82,12 +94,11 @@ impl BackupRequestHandler {
                 self.replace_credentials(record, &name, store).await
             }
             BackupRequest::Detach { name } => {
-                let version = self.propose(BackupChange::RemoveRepository { name }).await?;
-                Ok(json!({"version": version}))
+                self.change(BackupChange::RemoveRepository { name }).await
             }
             BackupRequest::Cancel { repository, files, images, drill } => {
                 let end = cancel::change(record, repository.as_deref(), files, images, drill)?;
-                Ok(json!({"version": self.propose(end).await?}))
+                self.change(end).await
             }
             BackupRequest::Run { repository, member, full } => {
                 let repository = resolve_name(record, repository.as_deref())?.to_owned();
@@ -115,7 +126,7 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
                     full,
                 };
                 let version = self.propose(change).await?;
-                Ok(json!({"repository": repository, "member": member, "version": version}))
+                respond(JobStarted { repository, member, version })
             }
             BackupRequest::List { repository } => {
                 let names: Vec<&str> = match repository.as_deref() {
@@ -137,7 +148,7 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
                     listing.never_drilled =
                         !record.backups.proved.contains_key(&listing.repository);
                 }
-                Ok(json!({"repositories": listings}))
+                respond(BackupList { repositories: listings })
             }
             BackupRequest::Forget { repository, backup } => {
                 let (opened, scope) =
@@ -152,12 +163,12 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
                     self.clear_alarms(record, scope, &backup).await?;
                     self.check_mass_deletion(record, scope, &opened, &backup).await?;
                 }
-                Ok(json!({"forgotten": backup, "held": held}))
+                respond(Forgotten { forgotten: backup, held })
             }
             BackupRequest::Unforget { repository, backup } => {
                 let (opened, _) = self.open_holder(record, repository.as_deref(), &backup).await?;
                 let backup = opened.unforget(&backup).await.map_err(failed)?;
-                Ok(json!({"remembered": backup}))
+                respond(Unforgotten { remembered: backup })
             }
             BackupRequest::Hold { repository, backup, release, reason } => {
                 let (opened, _) = self.open_holder(record, repository.as_deref(), &backup).await?;
@@ -165,7 +176,7 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
                     true => opened.release(&backup).await.map_err(failed)?,
                     false => opened.hold(&backup, &reason).await.map_err(failed)?,
                 }
-                Ok(json!({"backup": backup, "held": !release}))
+                respond(HoldChanged { backup, held: !release })
             }
             BackupRequest::Accept { repository, backup } => {
                 let (opened, scope) =
@@ -181,15 +192,13 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
                     accepted => accepted.map_err(failed)?,
                 };
                 self.clear_alarms(record, name, &backup).await?;
-                Ok(json!({"accepted": backup}))
+                respond(Accepted { accepted: backup })
             }
             BackupRequest::Counted { repository, there } => {
-                let version = self.propose(BackupChange::Counted { repository, there }).await?;
-                Ok(json!({"version": version}))
+                self.change(BackupChange::Counted { repository, there }).await
             }
             BackupRequest::Verified { repository, damage } => {
-                let version = self.propose(BackupChange::Verified { repository, damage }).await?;
-                Ok(json!({"version": version}))
+                self.change(BackupChange::Verified { repository, damage }).await
             }
             BackupRequest::RotateKey { repository } => {
                 let opened = self.open(record, repository.as_deref()).await?;
@@ -203,13 +212,12 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
             BackupRequest::Files(request) => self.answer_files(&snapshot, request).await,
             BackupRequest::Images(request) => self.answer_images(record, request).await,
             BackupRequest::Prove { repository, outcome } => {
-                let version = self.propose(BackupChange::Prove { repository, outcome }).await?;
-                Ok(json!({"version": version}))
+                self.change(BackupChange::Prove { repository, outcome }).await
             }
             BackupRequest::Key { repository } => {
                 let location =
                     self.location(record, resolve_name(record, repository.as_deref())?)?;
-                Ok(serde_json::to_value(location).unwrap_or_default())
+                respond(RepositoryKey { location, warning: None })
             }
         }
     }
@@ -279,6 +287,11 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
         name: Option<&str>,
     ) -> Result<Repository, ActionError> {
         open(&self.location(record, resolve_name(record, name)?)?).await
+    }
+
+    /// Proposes a change, and responds with its version.
+    async fn change(&self, change: BackupChange) -> Answer {
+        respond(Changed { version: self.propose(change).await? })
     }
 
     async fn propose(&self, change: BackupChange) -> Result<u64, ActionError> {

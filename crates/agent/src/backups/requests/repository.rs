@@ -1,8 +1,8 @@
 //! Adds a repository to the cluster, and replaces its credentials.
 
-use super::{Answer, BackupRequestHandler, open};
+use super::{Answer, BackupRequestHandler, open, respond};
 use crate::proposal;
-use sempre_api::{ActionError, codes};
+use sempre_api::{ActionError, backup::responses::RepositoryChanged, codes};
 use sempre_backup::{Identity, Repository, Secret};
 use sempre_backup_jobs::{RepositoryLocation, new_store};
 use sempre_member::clock;
@@ -12,7 +12,6 @@ use sempre_model::{
     cluster_state::Cluster,
     command::Change,
 };
-use serde_json::json;
 
 impl BackupRequestHandler {
     /// Creates a repository.
@@ -37,9 +36,8 @@ impl BackupRequestHandler {
         };
         made.await.map_err(|error| codes::REPOSITORY.error(what, error.to_string()))?;
         let version = self.propose(change).await?;
-        Ok(
-            json!({"repository": location.name, "key_fingerprint": key.fingerprint(), "version": version}),
-        )
+        let key_fingerprint = Some(key.fingerprint());
+        respond(RepositoryChanged { repository: location.name, key_fingerprint, version })
     }
 
     /// Adds an existing repository of this database.
@@ -90,7 +88,7 @@ impl BackupRequestHandler {
         }
         repository.end_copying().await.map_err(failed)?;
         let version = self.propose(change).await?;
-        Ok(json!({"repository": location.name, "version": version}))
+        respond(RepositoryChanged { repository: location.name, key_fingerprint: None, version })
     }
 
     /// Replaces the credentials of a repository, once they have opened it and written to it.
@@ -137,7 +135,7 @@ impl BackupRequestHandler {
         let version = self
             .propose(put(name.into(), repository, backups.copies.get(name).map(|it| &*it.from)))
             .await?;
-        Ok(json!({"repository": name, "version": version}))
+        respond(RepositoryChanged { repository: name.into(), key_fingerprint: None, version })
     }
 
     async fn open_for_writing(

@@ -1,11 +1,11 @@
 //! Rotates the key of a repository. The new key is committed to the cluster state first, so that a
 //! valid key is known if a member fails during the rotation.
 
-use super::{Answer, BackupRequestHandler, open};
+use super::{Answer, BackupRequestHandler, open, respond};
 use crate::backups::shared_key::{self, KeyStep};
 use sempre_api::{ActionError, codes};
 use sempre_backup::Secret;
-use sempre_backup_jobs::RepositoryLocation;
+use sempre_backup_jobs::{RepositoryKey, RepositoryLocation};
 use sempre_model::{
     ClusterState,
     backup::{BackupChange, BackupKey},
@@ -54,11 +54,8 @@ impl BackupRequestHandler {
         }
         self.propose(BackupChange::Rotated { repository, key: next.clone() }).await?;
         let location = RepositoryLocation { key: next, next_key: None, ..known };
-        let mut location = serde_json::to_value(location).unwrap_or_default();
-        if answer.is_none() {
-            location["warning"] = "the other site is unreachable or runs an older sempre; if it uses this repository, detach it there, and attach it with the new key".into();
-        }
-        Ok(location)
+        let warning = "the other site is unreachable or runs an older sempre; if it uses this repository, detach it there, and attach it with the new key";
+        respond(RepositoryKey { location, warning: answer.is_none().then(|| warning.into()) })
     }
 }
 

@@ -1,10 +1,9 @@
 //! Schemas of bodies that have no derivable type in this crate.
 //!
 //! Patroni's requests are parsed key by key, to reproduce its status codes. The agent supplies
-//! the backup list and the access rules as untyped JSON.
+//! the access rules as untyped JSON.
 #![allow(dead_code)] // Only the schemas of these types are used.
 
-use crate::backup::Listing;
 use sempre_model::restart::WantedRole;
 use utoipa::{
     ToSchema,
@@ -80,13 +79,6 @@ fn timeout_schema() -> ObjectBuilder {
     ObjectBuilder::new()
         .schema_type(SchemaType::from_iter([Type::Number, Type::String]))
         .description(Some("A positive number of seconds. It is displayed and has no other effect."))
-}
-
-/// The contents of the backup repositories.
-#[derive(ToSchema)]
-pub struct BackupList {
-    /// One listing per repository.
-    repositories: Vec<Listing>,
 }
 
 /// A member's client authentication rules.
