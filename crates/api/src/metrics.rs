@@ -9,15 +9,14 @@
 
 mod compare;
 mod copies;
-mod files;
 mod group;
-mod images;
 mod ndb;
 mod pools;
 mod replay;
 mod repositories;
 mod routing;
 mod site;
+mod sources;
 
 pub use pools::POOLS;
 pub use routing::render_routing;
@@ -65,8 +64,8 @@ pub fn render(snapshot: &Snapshot, pools: &[PoolView]) -> String {
         repositories::write(&status, &mut page);
     }
     copies::write(&status, &mut page);
-    files::write(&status, &mut page);
-    images::write(&status, &mut page);
+    sources::write(&status, &sources::FILES, &mut page);
+    sources::write(&status, &sources::IMAGES, &mut page);
     pools::write(pools, &mut page);
     page.text
 }

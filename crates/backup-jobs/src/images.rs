@@ -3,7 +3,7 @@
 use crate::{JobResult, RepositoryLocation, Result, SourcePlan, safeguards::conclude, unix_ms};
 use sempre_backup::{Progress, Retention};
 use sempre_image_backup::{BackupSettings, SourceSettings, open_source};
-use sempre_model::backup::{DiskImage, PendingImageBackup, SourceId};
+use sempre_model::backup::{DiskImage, PendingBackup, SourceId};
 use serde::{Deserialize, Serialize};
 use std::{path::PathBuf, sync::Arc};
 
@@ -20,7 +20,7 @@ pub struct ImageTask {
     /// The image.
     pub image: DiskImage,
     /// The request.
-    pub request: PendingImageBackup,
+    pub request: PendingBackup,
     /// The repository.
     pub location: RepositoryLocation,
     /// The directories of the cluster's repositories on this host, which must not be frozen.

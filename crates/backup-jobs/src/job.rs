@@ -167,7 +167,7 @@ pub struct FilesTask {
     /// The repository.
     pub location: RepositoryLocation,
     /// The request.
-    pub request: sempre_model::backup::PendingFileBackup,
+    pub request: sempre_model::backup::PendingBackup,
     /// The stored data may be damaged.
     pub verifies_first: bool,
     /// A member may run an earlier release, whose key rotation would remove only one key file.

@@ -2,7 +2,7 @@
 
 use crate::{
     arguments::{BackupTask, Location},
-    backup_requests::{self, REQUEST_TIMEOUT, RequestState, ask, send},
+    backup_requests::{self, REQUEST_TIMEOUT, ask, back_up, send},
     connect::GlobalOptions,
     copies,
     fail::Fail,
@@ -19,7 +19,7 @@ use sempre_api::{
     units::{show_bytes, show_ms, show_time},
 };
 use sempre_backup_jobs::{RepositoryKey, RepositoryLocation};
-use sempre_model::backup::{OnMember, StoreAt};
+use sempre_model::backup::{OnMember, SourceId, StoreAt};
 use serde_json::json;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -99,21 +99,26 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
             ask(global, &client, &BackupRequest::Detach { name }, &message).await
         }
         BackupTask::Run { files: Some(name), full, .. } => {
-            files::make(global, &client, name, full).await
+            back_up(global, &client, SourceId::Files(name), full).await
         }
         BackupTask::Copy(how) => copies::run(global, &client, how).await,
         BackupTask::Retention { name, rules } => {
             retention::run(global, &client, name, &rules.join(" ")).await
         }
         BackupTask::Run { images: Some(name), full, .. } => {
-            images::back_up(global, &client, name, full).await
+            back_up(global, &client, SourceId::Image(name), full).await
         }
         BackupTask::Images { task } => images::run(global, &client, task).await,
         BackupTask::Run { repository, member, full, .. } => match client.status().await {
             Ok(status) if !status.engine.has_database() => {
                 make_all(global, &client, status, repository, full).await
             }
-            _ => make(global, &client, BackupRequest::Run { repository, member, full }).await,
+            _ => {
+                let request = BackupRequest::Run { repository, member, full };
+                let started: JobStarted = client.backups(&request, REQUEST_TIMEOUT).await?;
+                let source = SourceId::Database(started.repository.clone());
+                backup_requests::follow(global, &client, &source, started).await
+            }
         },
         BackupTask::Cancel { repository, files, images, drill } => {
             let message = format!("the {} was cancelled", if drill { "drill" } else { "backup" });
@@ -206,14 +211,9 @@ async fn make_all(
     full: bool,
 ) -> Result<(), Fail> {
     let mut results = Vec::new();
-    for repository in
-        status.repositories.into_iter().filter(|it| only.iter().all(|name| *name == it.name))
-    {
-        for set in repository.files {
-            results.push(files::make(global, client, set.name, full).await);
-        }
-        for image in repository.images {
-            results.push(images::back_up(global, client, image.name, full).await);
+    for source in status.sources().filter(|it| only.iter().all(|name| name == it.repository)) {
+        if !source.id.is_database() {
+            results.push(back_up(global, client, source.id, full).await);
         }
     }
     if results.is_empty() {
@@ -228,34 +228,6 @@ async fn make_all(
     let last = failures.pop();
     failures.iter().for_each(|it| it.print(global.json));
     last.map_or(Ok(()), Err)
-}
-
-async fn make(global: &GlobalOptions, client: &Client, request: BackupRequest) -> Result<(), Fail> {
-    let JobStarted { repository: name, member, version } =
-        client.backups(&request, REQUEST_TIMEOUT).await?;
-    let look = |status: Status| -> Result<RequestState, Fail> {
-        let known = status.repositories.into_iter().find(|repository| repository.name == name);
-        let known = known.ok_or_else(|| {
-            let why = format!("repository {name} was detached");
-            Fail::coded(codes::UNKNOWN_REPOSITORY, "the backup failed", why)
-        })?;
-        let order = known.order.map(|order| order.version);
-        Ok(RequestState { order, progress: known.progress, ended: known.ended })
-    };
-    let made = backup_requests::made(client, version, format!("{member} → {name}"), look).await?;
-    if global.json {
-        show::print_json(&made);
-        return Ok(());
-    }
-    show::print(&format!(
-        "backup {} of {member} in {name}: {} in {}, {} stored\n",
-        made.id,
-        show_bytes(made.bytes),
-        show_ms(made.took_ms),
-        show_bytes(made.stored_bytes)
-    ));
-    backup_requests::print_findings(&made);
-    Ok(())
 }
 
 /// The listing of the repository at this location, or else those of the cluster.

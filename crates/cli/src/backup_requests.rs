@@ -1,8 +1,13 @@
-//! Sends backup requests to the cluster, and waits for base backups and file backups.
+//! Sends backup requests to the cluster, and waits for backups.
 
 use crate::{connect::GlobalOptions, fail::Fail, show, terminal::Bar};
-use sempre_api::{BackupRequest, Client, Status, codes};
-use sempre_model::backup::{BackupEnded, BackupProgress, BackupResult};
+use sempre_api::{
+    BackupRequest, Client,
+    backup::{FilesRequest, ImagesRequest, responses::JobStarted},
+    codes,
+    units::{show_bytes, show_ms},
+};
+use sempre_model::backup::{BackupResult, SourceId};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use std::time::Duration;
@@ -59,50 +64,84 @@ pub async fn policy<T: DeserializeOwned>(client: &Client) -> Result<T, Fail> {
     Ok(config.policy)
 }
 
-/// The state of the backups of a repository or file set.
-pub struct RequestState {
-    /// The cluster state version of the pending request.
-    pub order: Option<u64>,
-    /// The progress of that request.
-    pub progress: Option<BackupProgress>,
-    /// The outcome of the last request.
-    pub ended: Option<BackupEnded>,
+/// `sempre backup run` for a file set or an image, or for the database with the default member.
+pub async fn back_up(
+    global: &GlobalOptions,
+    client: &Client,
+    source: SourceId,
+    full: bool,
+) -> Result<(), Fail> {
+    let request = match source.clone() {
+        SourceId::Database(name) => {
+            BackupRequest::Run { repository: Some(name), member: None, full }
+        }
+        SourceId::Files(name) => BackupRequest::Files(FilesRequest::Run { name, full }),
+        SourceId::Image(name) => BackupRequest::Images(ImagesRequest::Run { name, full }),
+    };
+    follow(global, client, &source, client.backups(&request, REQUEST_TIMEOUT).await?).await
 }
 
-/// Waits with a progress bar for the backup that was requested in this version of the cluster
-/// state.
-pub async fn made(
+/// Waits with a progress bar for a backup that has started, and prints its result.
+pub async fn follow(
+    global: &GlobalOptions,
     client: &Client,
-    version: u64,
-    what: String,
-    look: impl Fn(Status) -> Result<RequestState, Fail>,
-) -> Result<BackupResult, Fail> {
-    let bar = Bar::start(what);
-    let ended = loop {
+    source: &SourceId,
+    JobStarted { member, version, .. }: JobStarted,
+) -> Result<(), Fail> {
+    let failed = |code, why: String| Fail::coded(code, "the backup failed", why);
+    let bar = Bar::start(match source {
+        SourceId::Database(name) => format!("{member} → {name}"),
+        SourceId::Files(name) => format!("{name} of {member}"),
+        SourceId::Image(_) => source.to_string(),
+    });
+    let (outcome, notes) = loop {
         // Keep polling if a member is briefly busy or was replaced.
         if let Ok(status) = client.status().await
             && status.record_version >= version
         {
-            let known = look(status)?;
-            if known.order != Some(version) {
-                break known.ended;
+            let known = status.source(source).ok_or_else(|| match source.is_database() {
+                true => failed(codes::UNKNOWN_REPOSITORY, format!("{source} was detached")),
+                false => {
+                    let why = format!("the {} was removed during the backup", source.noun());
+                    failed(codes::NOT_BACKED_UP, why)
+                }
+            })?;
+            if known.request != Some(version) {
+                break (known.ended.map(|ended| ended.outcome.clone()), known.notes.to_vec());
             }
-            if let Some(progress) = known.progress {
-                bar.at(progress.done_bytes, progress.total_bytes);
-            }
+            known.progress.into_iter().for_each(|it| bar.at(it.done_bytes, it.total_bytes));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
-    let why = match ended.map(|ended| ended.outcome) {
-        Some(Ok(made)) => return Ok(made),
-        Some(Err(why)) => why,
-        None => "the request no longer exists, and no outcome was recorded".to_owned(),
+    drop(bar);
+    let lost = || Err("the request no longer exists, and no outcome was recorded".to_owned());
+    let made = outcome.unwrap_or_else(lost).map_err(|why| failed(codes::NOT_BACKED_UP, why))?;
+    let subject = match source {
+        SourceId::Database(name) => format!("backup {} of {member} in {name}", made.id),
+        SourceId::Files(name) => format!("snapshot {} of {name}", short_id(&made.id)),
+        SourceId::Image(_) => format!("backup {} of {source}", made.id),
     };
-    Err(Fail::coded(codes::NOT_BACKED_UP, "the backup failed", why))
+    match global.json {
+        true => show::print_json(&made),
+        false => show::print(&format!(
+            "{subject}: {} in {}, {} stored\n",
+            show_bytes(made.bytes),
+            show_ms(made.took_ms),
+            show_bytes(made.stored_bytes)
+        )),
+    }
+    notes.iter().for_each(|note| eprintln!("note: {note}"));
+    print_findings(&made);
+    Ok(())
+}
+
+/// Abbreviates a snapshot ID as `restic` does.
+pub fn short_id(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
 }
 
 /// Prints the notes and the alarms of a new backup to standard error.
-pub fn print_findings(made: &BackupResult) {
+fn print_findings(made: &BackupResult) {
     made.notes.iter().for_each(|note| eprintln!("note: {note}"));
     made.alarms.iter().chain(&made.kept_from).for_each(|words| eprintln!("alarm: {words}"));
     if let Some(alarm) = &made.earlier_alarm {

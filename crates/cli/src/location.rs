@@ -11,7 +11,7 @@ use sempre_backup_jobs::{BackupEngine, RepositoryLocation};
 use sempre_member::member_dir::MemberDir;
 use sempre_model::{
     Engine,
-    backup::{BackupKey, Bucket, CredentialProvider, StoreAt},
+    backup::{BackupKey, Bucket, CredentialProvider, SourceId, StoreAt},
 };
 use std::time::Duration;
 
@@ -177,4 +177,21 @@ pub async fn from_cluster(
         error => error.into(),
     })?;
     Ok(with_local_certificate(global, place))
+}
+
+/// The repository that the options name, or else the one to which a source is backed up.
+pub async fn of_source(
+    global: &GlobalOptions,
+    location: &Location,
+    mut repository: Option<String>,
+    source: SourceId,
+) -> Result<RepositoryLocation, Fail> {
+    if let Some(place) = location.read(global)? {
+        return Ok(place);
+    }
+    if repository.is_none() {
+        let status = global.client()?.status().await.ok();
+        repository = status.and_then(|it| Some(it.source(&source)?.repository.to_owned()));
+    }
+    from_cluster(global, repository).await
 }

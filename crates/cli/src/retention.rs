@@ -2,6 +2,7 @@
 
 use crate::{backup_requests::policy, connect::GlobalOptions, fail::Fail, show};
 use sempre_api::{Action, Client};
+use sempre_model::backup::SourceId;
 use std::collections::BTreeMap;
 
 /// The part of the policy that the command reads. Releases before 0.3.0 do not have the key.
@@ -34,7 +35,7 @@ pub async fn run(
         status
             .protected
             .iter()
-            .filter(|it| it.name.contains(':'))
+            .filter(|it| !SourceId::parse(&it.name).is_database())
             .map(|it| (&*it.name, "as its repository")),
     );
     if let Some(name) = name.as_deref() {

@@ -1,4 +1,4 @@
-//! Chooses the WAL archiver of a repository, schedules base backups, and decides when a repository
+//! Chooses the WAL archiver of a repository, schedules base backups after a gap, and decides when a repository
 //! may replace a standby in the sync set.
 //!
 //! Each member chooses the archiver independently. A brief disagreement is harmless: there is only
@@ -65,28 +65,6 @@ pub fn archiver(
 /// A member that is silent for this multiple of `detect_ms` no longer counts as an archiver.
 pub const SILENT: u64 = 2;
 
-/// The longest delay before a failed backup is retried, ms.
-pub(crate) const RETRY_MAX_MS: u64 = 15 * 60_000;
-
-/// The repositories in which a scheduled base backup is due.
-pub fn due(record: &ClusterState, now_unix_ms: u64) -> Vec<String> {
-    let Some(schedule) = crate::schedule::Schedule::of_backups(&record.policy, None) else {
-        return Vec::new();
-    };
-    if record.paused || record.phase != Phase::Serving {
-        return Vec::new();
-    }
-    let backups = &record.backups;
-    let is_due = |name: &&String| {
-        let (newest, added) =
-            (backups.newest_unix_ms.get(*name).copied(), backups.repositories[*name].made_unix_ms);
-        let at =
-            crate::files::due_at(schedule, newest, added, backups.ended.get(*name), now_unix_ms);
-        !backups.orders.contains_key(*name) && now_unix_ms >= at
-    };
-    backups.repositories.keys().filter(is_due).cloned().collect()
-}
-
 /// A gap starts a backup no sooner than this after the last one, ms. The archiver needs that time to
 /// find that a new backup has closed the gap.
 const AFTER_SUCCESS_MS: u64 = 15_000;
@@ -108,30 +86,6 @@ pub fn is_due_after_gap(record: &ClusterState, repository: &str, now_unix_ms: u6
 mod tests {
     use super::*;
     use crate::fixtures::{name, record};
-    use sempre_model::backup::BackupEnded;
-
-    #[test]
-    fn backups_follow_the_interval_and_retry_after_a_delay() {
-        let mut record = record(&[]);
-        let hour = 3_600_000;
-        let now = 1_000 * hour;
-        assert!(due(&record, now).is_empty(), "no interval");
-        record.policy.backup_interval_ms = hour;
-        assert_eq!(due(&record, now), ["main"], "there was none yet");
-        record.backups.newest_unix_ms.insert("main".into(), now);
-        assert!(due(&record, now + hour - 1).is_empty());
-        assert_eq!(due(&record, now + hour), ["main"]);
-        let ended = BackupEnded {
-            member: name("a"),
-            at_unix_ms: now + hour,
-            outcome: Err("no space".into()),
-        };
-        record.backups.ended.insert("main".into(), ended);
-        assert!(due(&record, now + hour + RETRY_MAX_MS - 1).is_empty());
-        assert_eq!(due(&record, now + hour + RETRY_MAX_MS), ["main"]);
-        record.paused = true;
-        assert!(due(&record, now + 2 * hour).is_empty());
-    }
 
     #[test]
     fn archiver_is_stable_and_preferably_not_the_primary() {

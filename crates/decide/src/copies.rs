@@ -45,13 +45,15 @@ pub fn due(
     let verification =
         Schedule::of_verifications(&state.policy).map(|schedule| match &jobs.verification {
             Some(last) if last.report.error.is_some() => {
-                schedule.retry_at(past(last.at_unix_ms), crate::drill::RETRY_MAX_MS)
+                schedule.retry_at(past(last.at_unix_ms), crate::sources::DRILL_RETRY_MAX_MS)
             }
             last => schedule.due_at(last.as_ref().map(|it| past(it.at_unix_ms)), added),
         });
     let copy = backups.copies.get(name).filter(|it| it.every_ms > 0).map(|copy| {
         let at = jobs.transfer.map_or(0, |last| match last.report.error {
-            Some(_) => past(last.at_unix_ms) + copy.every_ms.min(crate::archive::RETRY_MAX_MS),
+            Some(_) => {
+                past(last.at_unix_ms) + copy.every_ms.min(crate::sources::BACKUP_RETRY_MAX_MS)
+            }
             None => past(last.at_unix_ms).saturating_add(copy.every_ms),
         });
         (at, RepositoryWork::Copy, copy.max_bytes_per_s)

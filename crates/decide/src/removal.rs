@@ -15,10 +15,8 @@ pub fn effects(record: &ClusterState, name: &MemberId) -> Vec<String> {
             ));
         }
     }
-    let files = backups.files.iter().map(|(set, kept)| ("file set", set, &kept.set.member));
-    let images = backups.images.iter().map(|(image, kept)| ("image", image, &kept.image.member));
-    for (kind, source, _) in files.chain(images).filter(|(_, _, member)| *member == name) {
-        effects.push(format!("{kind} {source} is on {name}, so its backups stop"));
+    for source in backups.sources().filter(|it| it.member.as_ref() == Some(name)) {
+        effects.push(format!("{} is on {name}, so its backups stop", source.id));
     }
     for member in others().filter(|member| member.tags.replicate_from.as_ref() == Some(name)) {
         let standby = &member.name;

@@ -8,18 +8,17 @@ mod images;
 mod in_place;
 mod newest;
 mod recovery_target;
+mod source;
 mod source_id;
+mod source_jobs;
 mod store;
 
-pub use files::{
-    FILE_SETS_MAX, FileSet, FilesChange, KeptFiles, PendingFileBackup, file_set_of, files_scope,
-};
-pub use images::{
-    DiskImage, IMAGES_MAX, ImageChange, ImageState, PendingImageBackup, image_of, image_scope,
-};
+pub use files::{FileSet, FilesChange, KeptFiles, PendingFileBackup};
+pub use images::{DiskImage, ImageChange, ImageState, PendingImageBackup};
 pub use in_place::{InPlace, InPlaceChange, Restored, Stage};
 pub use newest::NewestBackup;
 pub use recovery_target::{RecoveryTarget, TargetPoint};
+pub use source::SourceState;
 pub use source_id::{DATABASE, SourceId};
 pub use store::{
     BackupKey, Bucket, BucketService, CredentialProvider, OnMember, ServerLocation, SftpLocation,
@@ -271,14 +270,6 @@ pub struct DrillReport {
     pub comparison: Option<crate::compare::DrillComparison>,
 }
 
-/// The event of a drill's outcome.
-fn drill_text(subject: &str, outcome: &Result<DrillReport, String>) -> String {
-    match outcome {
-        Ok(report) => format!("restore drill {subject} succeeded in {} ms", report.rto_ms),
-        Err(why) => format!("restore drill {subject} failed: {why}"),
-    }
-}
-
 /// A change of the backup state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -417,6 +408,16 @@ pub enum BackupChange {
     },
     /// Changes the in-place restore.
     InPlace(InPlaceChange),
+}
+
+/// The [`SourceId::key`] of a file set.
+pub fn files_scope(name: &str) -> String {
+    SourceId::Files(name.to_owned()).key()
+}
+
+/// The [`SourceId::key`] of an image.
+pub fn image_scope(name: &str) -> String {
+    SourceId::Image(name.to_owned()).key()
 }
 
 /// The name of a repository's archiver. It has a replication slot on each member, so that the next

@@ -12,7 +12,7 @@
 
 use crate::{
     ClusterState, Policy,
-    backup::{BackupChange, FilesChange, InPlaceChange, Repository, StoreAt},
+    backup::{BackupChange, FilesChange, InPlaceChange, Repository, SourceId, StoreAt},
     command::{Change, Rejected},
     refusal::{refused, stale},
 };
@@ -172,7 +172,7 @@ impl Change {
                     FeatureLevel::BACKUP_SAFEGUARDS
                 }
                 BackupChange::Counted { repository, .. } | BackupChange::Gone { repository, .. }
-                    if crate::backup::file_set_of(repository).is_some() =>
+                    if matches!(SourceId::parse(repository), SourceId::Files(_)) =>
                 {
                     FeatureLevel::BACKUP_SAFEGUARDS
                 }

@@ -1,7 +1,7 @@
 //! Repository maintenance state: backup alarms and key rotations.
 
 use crate::{
-    backup::{BackupKey, BackupResult, Backups},
+    backup::{BackupKey, BackupResult, Backups, SourceId},
     command::Rejected,
     refusal::refused,
 };
@@ -162,10 +162,7 @@ impl Backups {
     }
 
     fn known_repository(&self, name: &str) -> Result<(), Rejected> {
-        match self.repositories.contains_key(name)
-            || self.is_image_scope(name)
-            || self.is_files_scope(name)
-        {
+        match !self.copies.contains_key(name) && self.source(&SourceId::parse(name)).is_some() {
             true => Ok(()),
             false => Err(refused(format!("there is no repository `{name}`"))),
         }

@@ -1,14 +1,12 @@
 //! Derives this member's backup jobs from the cluster state.
 
 use super::{BackupSupervisor, copies::is_in_repair, fence, members::live_members};
-use sempre_backup_jobs::{
-    ArchiveTask, BaseBackupTask, ClusterSettings, DrillTask, Task, drill_dir, retention, threads,
-};
+use sempre_backup_jobs::{ArchiveTask, ClusterSettings, DrillTask, Task, drill_dir, threads};
 use sempre_decide::archive::archiver;
 use sempre_engine::AgentSnapshot;
 use sempre_model::{
-    ClusterState, FeatureLevel, Phase,
-    backup::{PendingBackup, SourceId, archiver_of},
+    FeatureLevel, Phase,
+    backup::{SourceId, archiver_of, copies::job_scope},
 };
 use std::collections::BTreeMap;
 
@@ -24,20 +22,12 @@ pub(super) enum JobKey {
     Fence(String, u64),
     /// The reading of a repository's end.
     End(String),
-    /// A base backup: the repository, and the version of the request.
-    Backup(String, u64),
-    /// A drill: the repository, and the version of the request.
-    Drill(String, u64),
+    /// A backup: its source, and the version of the request.
+    Backup(SourceId, u64),
+    /// A drill: its source, and the version of the request.
+    Drill(SourceId, u64),
     /// The trial before an in-place restore, with the version of the request.
     Trial(u64),
-    /// A file backup: the file set, and the version of the request.
-    Files(String, u64),
-    /// A drill of a file set: its name, and the version of the request.
-    FilesDrill(String, u64),
-    /// A backup of an image: its name, and the version of the request.
-    Image(String, u64),
-    /// A drill of an image: its name, and the version of the request.
-    ImageDrill(String, u64),
     /// A copy or a verification: the repository, and the version of the request.
     Repository(String, u64),
 }
@@ -45,10 +35,16 @@ pub(super) enum JobKey {
 impl JobKey {
     /// Whether the job uses the drill directory.
     pub(super) fn is_drill(&self) -> bool {
-        matches!(
-            self,
-            JobKey::Drill(..) | JobKey::Trial(_) | JobKey::FilesDrill(..) | JobKey::ImageDrill(..)
-        )
+        matches!(self, JobKey::Drill(..) | JobKey::Trial(_))
+    }
+
+    /// The key under which the job's progress is reported, if it is.
+    pub(super) fn progress_key(&self) -> Option<String> {
+        match self {
+            JobKey::Backup(source, _) => Some(source.key()),
+            JobKey::Repository(name, _) => Some(job_scope(name)),
+            _ => None,
+        }
     }
 }
 
@@ -80,25 +76,8 @@ impl BackupSupervisor {
                 add(JobKey::Fence(name.clone(), record.generation.0), task);
             }
         }
-        for (name, request) in &record.backups.orders {
-            if request.member == snapshot.me
-                && let Some(task) = self.base_backup(record, name, request)
-            {
-                add(JobKey::Backup(name.clone(), request.version), task);
-            }
-        }
-        for (name, request) in &record.backups.drills {
-            if request.member == snapshot.me
-                && let Some(task) = self.drill(snapshot, name)
-            {
-                add(JobKey::Drill(name.clone(), request.version), Task::Drill(task));
-            }
-        }
-        for (key, task) in self
-            .file_tasks(record)
-            .into_iter()
-            .chain(self.image_tasks(record))
-            .chain(self.repository_tasks(record))
+        for (key, task) in
+            self.source_tasks(snapshot).into_iter().chain(self.repository_tasks(record))
         {
             add(key, task);
         }
@@ -159,31 +138,7 @@ impl BackupSupervisor {
         }))
     }
 
-    fn base_backup(
-        &self,
-        record: &ClusterState,
-        name: &str,
-        request: &PendingBackup,
-    ) -> Option<Task> {
-        Some(Task::BaseBackup(BaseBackupTask {
-            server: self.server.backup_spec(record, None, true)?,
-            location: self.access.location(record, name)?,
-            owner: format!("{}/{}", record.cluster.as_ref()?.id, self.access.me),
-            full: request.full,
-            threads: 0,
-            splits_files: false,
-            verifies_first: false,
-            max_bytes_per_s: Some(record.policy.backup_max_bytes_per_s).filter(|rate| *rate > 0),
-            refuse_wrong_pages: record.policy.backup_refuse_wrong_pages,
-            retention: retention(&record.policy, &SourceId::Database(name.to_owned()), name),
-            mass_deletion_confirmed: request.may_forget_many,
-            previous_count: request.there,
-            settings: ClusterSettings::default(),
-            primary_saves_configuration: false,
-        }))
-    }
-
-    fn drill(&self, snapshot: &AgentSnapshot, name: &str) -> Option<DrillTask> {
+    pub(super) fn drill(&self, snapshot: &AgentSnapshot, name: &str) -> Option<DrillTask> {
         let archives =
             |heard: &sempre_decide::LastHeartbeat| heard.observation.archives.get(name).copied();
         let archive = snapshot.heard.values().filter_map(archives).max_by_key(|a| a.server);
@@ -200,7 +155,12 @@ impl BackupSupervisor {
 
     /// Adds the current state of the cluster to a task that is about to start. It is not part of
     /// the desired task, so that a later change does not restart the worker.
-    pub(super) fn with_current_cluster(&self, mut task: Task, snapshot: &AgentSnapshot) -> Task {
+    pub(super) fn with_current_cluster(
+        &self,
+        key: &JobKey,
+        mut task: Task,
+        snapshot: &AgentSnapshot,
+    ) -> Task {
         let record = &snapshot.record;
         if let Task::Archive(archive) = &mut task {
             // The failover has fenced the repository, and the first commits wait for the archiver.
@@ -223,33 +183,19 @@ impl BackupSupervisor {
         if let Task::SourceDrill(drill) = &mut task {
             drill.threads = threads(&record.policy);
         }
-        let backups = &record.backups;
-        // `drill` is the result of a drill since the last backup.
-        let may_be_damaged = |repository: &String, drill: Option<&Result<_, String>>| {
-            drill.is_some_and(Result::is_err) || backups.damage.contains_key(repository)
-        };
+        let verifies_first = matches!(key, JobKey::Backup(id, _)
+            if record.backups.source(id).is_some_and(|it| record.backups.may_be_damaged(&it)));
         if let Task::Files(files) = &mut task {
             files.needs_single_key = record.feature_level < FeatureLevel::BACKUP_SAFEGUARDS;
-            files.threads = threads(&record.policy);
-            files.verifies_first = backups.files.get(&files.set.name).is_some_and(|set| {
-                let is_recent = set.drilled_unix_ms > set.newest_unix_ms;
-                may_be_damaged(&files.location.name, set.proved.as_ref().filter(|_| is_recent))
-            });
+            (files.threads, files.verifies_first) = (threads(&record.policy), verifies_first);
         }
         if let Task::Image(image) = &mut task {
             image.threads =
                 Some(threads(&record.policy)).filter(|_| record.policy.backup_threads > 0);
-            image.verifies_first = backups.images.get(&image.name).is_some_and(|state| {
-                let is_recent = state.drilled_unix_ms > state.newest_unix_ms;
-                may_be_damaged(&image.location.name, state.proved.as_ref().filter(|_| is_recent))
-            });
+            image.verifies_first = verifies_first;
         }
         if let Task::BaseBackup(backup) = &mut task {
-            backup.threads = threads(&record.policy);
-            let name = &backup.location.name;
-            let is_recent = backups.drilled_unix_ms.get(name) > backups.newest_unix_ms.get(name);
-            backup.verifies_first =
-                may_be_damaged(name, backups.proved.get(name).filter(|_| is_recent));
+            (backup.threads, backup.verifies_first) = (threads(&record.policy), verifies_first);
             backup.splits_files = record.feature_level >= FeatureLevel::LARGE_BACKUPS;
             backup.full |= record.lacks_backup_after_rollback(&backup.location.name);
             let primary = record.primary.as_ref().filter(|primary| **primary != snapshot.me);

@@ -4,7 +4,7 @@
 use super::{
     RepositoryAccess, configuration,
     drills::DrillDirectory,
-    fence, images,
+    fence,
     jobs::JobKey,
     members::{backup_source, live_members},
 };
@@ -17,15 +17,14 @@ use sempre_backup_jobs::{
     worker::{self, Report},
 };
 use sempre_consensus::Consensus;
-use sempre_decide::{archive, drill, rollback::forked_repositories};
+use sempre_decide::{archive, drill, rollback::forked_repositories, sources};
 use sempre_engine::{AgentSnapshot, Host, Instance};
 use sempre_member::clock;
 use sempre_model::{
     Command, FeatureLevel,
     backup::{
-        BackupChange, BackupResult, DrillReport, FilesChange, InPlaceChange,
-        copies::{CopyChange, RepositoryReport, job_scope},
-        files_scope, image_scope,
+        BackupChange, InPlaceChange, SourceId,
+        copies::{CopyChange, RepositoryReport},
     },
     command::Change,
     rollback::OTHER_HISTORY,
@@ -170,17 +169,17 @@ impl BackupSupervisor {
         for name in snapshot.with_view(forked_repositories) {
             // The archived log would be replayed on a backup of another history.
             let Some(order) = snapshot.record.backups.orders.get(&name) else { continue };
-            let key = JobKey::Backup(name, order.version);
+            let key = JobKey::Backup(SourceId::Database(name), order.version);
             if desired.remove(&key).is_some() {
                 self.running.remove(&key);
                 let why = sempre_backup_jobs::Error::OtherHistory("see `sempre status`".into());
-                self.finish_backup(key, Err(why.to_string())).await;
+                self.finish(key, Err(why.to_string())).await;
             }
         }
         // A drill is measured against the primary's position at its start, so a later position does
         // not restart it.
         let is_current = |key: &JobKey, running: &Running| match key {
-            JobKey::Drill(..) | JobKey::Trial(_) => desired.contains_key(key),
+            JobKey::Drill(SourceId::Database(_), _) | JobKey::Trial(_) => desired.contains_key(key),
             _ => desired.get(key).is_some_and(|(text, _)| *text == running.job),
         };
         self.running.retain(|key, running| is_current(key, running));
@@ -197,21 +196,8 @@ impl BackupSupervisor {
         self.view
             .fenced
             .retain(|name, fenced| is_desired(&JobKey::Fence(name.clone(), fenced.generation.0)));
-        self.view.backing_up.retain(|name, _| {
-            desired.keys().any(|key| match key {
-                JobKey::Archive(_)
-                | JobKey::End(_)
-                | JobKey::Fence(..)
-                | JobKey::Drill(..)
-                | JobKey::Trial(_)
-                | JobKey::FilesDrill(..)
-                | JobKey::ImageDrill(..) => false,
-                JobKey::Image(of, _) => image_scope(of) == *name,
-                JobKey::Backup(of, _) => of == name,
-                JobKey::Repository(of, _) => job_scope(of) == *name,
-                JobKey::Files(of, _) => files_scope(of) == *name,
-            })
-        });
+        let reporting = BTreeSet::from_iter(desired.keys().filter_map(JobKey::progress_key));
+        self.view.backing_up.retain(|key, _| reporting.contains(key));
         self.view.errors.retain(|name, _| has_job(JobKey::Archive, name));
         let drills = self.running.keys().any(JobKey::is_drill);
         let mut may_drill = !drills && self.drill_directory.is_clear().await;
@@ -233,7 +219,7 @@ impl BackupSupervisor {
             let (commits_wait, waits) = watch::channel(true);
             let job = Job {
                 engine: snapshot.record.engine(),
-                task: self.with_current_cluster(task, &snapshot),
+                task: self.with_current_cluster(&key, task, &snapshot),
             };
             let task = worker::run(key.clone(), job, waits, sender.clone());
             let (task, reported) = (tokio::spawn(task), Instant::now());
@@ -253,7 +239,7 @@ impl BackupSupervisor {
         }
     }
 
-    /// On the Raft leader, requests the base backups, file backups and drills that are due.
+    /// On the Raft leader, requests the backups, copies, verifications and drills that are due.
     async fn schedule(&mut self) {
         let snapshot = self.snapshot.borrow().clone();
         let leads =
@@ -262,7 +248,7 @@ impl BackupSupervisor {
             return;
         }
         let now = clock::now_unix_ms();
-        let mut due: BTreeSet<String> = archive::due(&snapshot.record, now).into_iter().collect();
+        let mut due = BTreeSet::from_iter(sources::backups_due(&snapshot.record, now));
         for (name, view) in snapshot.heard.iter().flat_map(|(member, heard)| {
             let archives = heard.observation.archives.iter();
             archives.filter(|(name, _)| live_members(&snapshot, name).contains_key(member))
@@ -271,20 +257,15 @@ impl BackupSupervisor {
                 || snapshot.record.lacks_backup_after_rollback(name)
                 || drill::needs_backup(&snapshot.record, name);
             if is_needed && archive::is_due_after_gap(&snapshot.record, name, now) {
-                due.insert(name.clone());
+                due.insert(SourceId::Database(name.clone()));
             }
         }
-        for repository in due {
-            let Some(member) = backup_source(&snapshot, &repository) else { continue };
+        for source in due.iter().filter_map(|id| snapshot.record.backups.source(id)) {
+            let member = source.member.or_else(|| backup_source(&snapshot, &source.repository));
+            let Some(member) = member else { continue };
             self.last_scheduled = Instant::now();
-            let request = BackupChange::Order { repository, member, full: false };
-            self.propose(request, "could not request a scheduled base backup").await;
-        }
-        self.schedule_files(&snapshot, now).await;
-        for (name, change) in sempre_decide::images::due(&snapshot.record, now) {
-            self.last_scheduled = Instant::now();
-            let request = BackupChange::Image { name, change };
-            self.propose(request, "could not request a scheduled job of an image").await;
+            let request = source.id.request_backup(member, false);
+            self.propose(request, "could not request a scheduled backup").await;
         }
         let live = Vec::from_iter(live_members(&snapshot, "").into_keys());
         for (name, _) in snapshot.record.backups.repositories_and_copies() {
@@ -305,19 +286,18 @@ impl BackupSupervisor {
     /// Requests the drills that are due.
     async fn schedule_drills(&mut self) {
         let snapshot = self.snapshot.borrow().clone();
-        let now = clock::now_unix_ms();
-        for repository in drill::due(&snapshot.record, now) {
-            let live_members = live_members(&snapshot, &repository);
-            let running = snapshot.record.backups.drills.get(&repository);
-            if running.is_some_and(|drill| live_members.contains_key(&drill.member)) {
+        let state = &snapshot.record;
+        let due = sources::drills_due(state, clock::now_unix_ms());
+        for source in due.iter().filter_map(|id| state.backups.source(id)) {
+            let live = live_members(&snapshot, &source.repository);
+            if source.drill.is_some_and(|drill| live.contains_key(&drill.member)) {
                 // The drill is not lost, however long it takes.
                 continue;
             }
-            let Some(member) = drill::driller(&snapshot.record, &repository, &live_members) else {
-                continue;
-            };
+            let member = source.member.or_else(|| drill::driller(state, &source.repository, &live));
+            let Some(member) = member else { continue };
             self.last_scheduled = Instant::now();
-            let request = BackupChange::Drill { repository, member };
+            let request = source.id.request_drill(member);
             self.propose(request, "could not request a scheduled drill").await;
         }
     }
@@ -357,30 +337,8 @@ impl BackupSupervisor {
                 self.running.remove(&JobKey::End(name.clone()));
                 self.view.ends.insert(name, RepositoryEnd::Read(end));
             }
-            (JobKey::Backup(name, _), Report::Message(WorkerMessage::Progress(progress))) => {
-                self.view.backing_up.insert(name, progress);
-            }
-            (JobKey::Repository(name, _), Report::Message(WorkerMessage::Progress(progress))) => {
-                self.view.backing_up.insert(job_scope(&name), progress);
-            }
-            (key, Report::Message(WorkerMessage::Done(JobResult::Repository(report)))) => {
-                self.finish_repository(key, report).await
-            }
-            (JobKey::Files(name, _), Report::Message(WorkerMessage::Progress(progress))) => {
-                self.view.backing_up.insert(files_scope(&name), progress);
-            }
-            (JobKey::Image(name, _), Report::Message(WorkerMessage::Progress(progress))) => {
-                self.view.backing_up.insert(image_scope(&name), progress);
-            }
-            (
-                key @ (JobKey::Image(..) | JobKey::ImageDrill(..)),
-                Report::Message(WorkerMessage::Done(result)),
-            ) => self.finish_image(key, Ok(result)).await,
-            (
-                key @ JobKey::Files(..),
-                Report::Message(WorkerMessage::Done(JobResult::Backup(made))),
-            ) => {
-                self.finish_files(key, Ok(made)).await;
+            (key, Report::Message(WorkerMessage::Progress(progress))) => {
+                self.view.backing_up.extend(key.progress_key().map(|key| (key, progress)));
             }
             (
                 JobKey::Fence(name, generation),
@@ -392,23 +350,8 @@ impl BackupSupervisor {
                     self.view.fenced.insert(name, fenced);
                 }
             }
-            (
-                key @ JobKey::Backup(..),
-                Report::Message(WorkerMessage::Done(JobResult::Backup(made))),
-            ) => {
-                self.finish_backup(key, Ok(made)).await;
-            }
-            (
-                key @ (JobKey::Drill(..) | JobKey::FilesDrill(..)),
-                Report::Message(WorkerMessage::Done(JobResult::Drill(proof))),
-            ) => {
-                self.finish_drill(key, Ok(proof)).await;
-            }
-            (
-                JobKey::Trial(version),
-                Report::Message(WorkerMessage::Done(JobResult::Trial(omission))),
-            ) => {
-                self.finish_trial(version, Ok(omission)).await;
+            (key, Report::Message(WorkerMessage::Done(result))) => {
+                self.finish(key, Ok(result)).await
             }
             (key, Report::Message(WorkerMessage::Failed(why)) | Report::Exited(why)) => {
                 if !self.running.contains_key(&key) {
@@ -437,114 +380,57 @@ impl BackupSupervisor {
                         self.failing.entry(name.clone()).or_insert_with(Instant::now);
                         self.view.errors.insert(name.clone(), why);
                     }
-                    JobKey::Backup(..) => self.finish_backup(key, Err(why)).await,
-                    JobKey::Drill(..) | JobKey::FilesDrill(..) => {
-                        self.finish_drill(key, Err(why)).await
-                    }
-                    JobKey::Repository(..) => {
-                        self.finish_repository(
-                            key,
-                            RepositoryReport { error: Some(why), ..Default::default() },
-                        )
-                        .await
-                    }
-                    JobKey::Trial(version) => self.finish_trial(*version, Err(why)).await,
-                    JobKey::Files(..) => self.finish_files(key, Err(why)).await,
-                    JobKey::Image(..) | JobKey::ImageDrill(..) => {
-                        self.finish_image(key, Err(why)).await
-                    }
+                    _ => self.finish(key, Err(why)).await,
                 }
             }
             _ => {}
         }
     }
 
-    /// Records the outcome of a base backup. If that fails, the request remains and the backup is
-    /// repeated, without copying again what the repository already has.
-    async fn finish_backup(&mut self, key: JobKey, outcome: Result<BackupResult, String>) {
-        let JobKey::Backup(repository, version) = &key else { return };
-        let (repository, version) = (repository.clone(), *version);
-        self.view.backing_up.remove(&repository);
-        let change = BackupChange::End { repository, version, outcome };
-        self.propose(change, "could not record the outcome of a base backup").await;
-        self.running.remove(&key);
-        self.retry_at.insert(key, Instant::now() + RETRY_AFTER);
-    }
-
-    /// Records the outcome of a copy or a verification.
-    async fn finish_repository(&mut self, key: JobKey, report: RepositoryReport) {
-        let JobKey::Repository(name, version) = key.clone() else { return };
-        self.propose(
-            BackupChange::Copy { name, change: CopyChange::End(version, report) },
-            "could not record the outcome of a copy or verification",
-        )
-        .await;
-        self.running.remove(&key);
-        self.retry_at.insert(key, Instant::now() + RETRY_AFTER);
-    }
-
-    /// Records the outcome of a drill.
-    async fn finish_drill(&mut self, key: JobKey, outcome: Result<DrillReport, String>) {
-        let change = match key.clone() {
-            JobKey::Drill(repository, _) => BackupChange::Prove { repository, outcome },
-            JobKey::FilesDrill(name, _) => {
-                BackupChange::Files { name, change: FilesChange::Prove(outcome) }
-            }
-            _ => return,
-        };
-        self.propose(change, "could not record the outcome of a drill; it will be repeated").await;
-        self.running.remove(&key);
-        self.retry_at.insert(key, Instant::now() + RETRY_AFTER);
-    }
-
-    /// Lets an in-place restore begin after its trial, or cancels it.
-    async fn finish_trial(&mut self, version: u64, outcome: Result<Option<String>, String>) {
-        let change = BackupChange::InPlace(match outcome {
-            Ok(omission) => InPlaceChange::EndTrial { version, omission },
-            Err(why) => {
-                let why = format!("its data are unchanged, because a trial restore failed: {why}");
-                InPlaceChange::GiveUp { version: Some(version), why }
-            }
-        });
-        self.propose(change, "could not record the outcome of a trial restore").await;
-        self.running.remove(&JobKey::Trial(version));
-        self.retry_at.insert(JobKey::Trial(version), Instant::now() + RETRY_AFTER);
-    }
-
-    /// Records the outcome of a backup or drill of an image, like [`Self::finish_backup`].
-    async fn finish_image(&mut self, key: JobKey, outcome: Result<JobResult, String>) {
-        let Some(change) = images::outcome(&key, outcome) else { return };
-        self.propose(change, "could not record the outcome of a job of an image").await;
-        self.running.remove(&key);
-        self.retry_at.insert(key, Instant::now() + RETRY_AFTER);
-    }
-
-    /// Requests the backups and drills of file sets that are due.
-    async fn schedule_files(&mut self, snapshot: &AgentSnapshot, now_unix_ms: u64) {
-        for name in sempre_decide::files::due(&snapshot.record, now_unix_ms) {
-            self.last_scheduled = Instant::now();
-            let request = BackupChange::Files { name, change: FilesChange::Order { full: false } };
-            self.propose(request, "could not request a scheduled file backup").await;
+    /// Records the outcome of a requested job. If that fails, the request remains and the job is
+    /// repeated. A backup then does not copy again what the repository already has.
+    async fn finish(&mut self, key: JobKey, outcome: Result<JobResult, String>) {
+        if let (JobKey::Backup(source, _), Err(why)) = (&key, &outcome) {
+            tracing::warn!(%source, %why, "the backup failed");
         }
-        for name in sempre_decide::files::drills_due(&snapshot.record, now_unix_ms) {
-            self.last_scheduled = Instant::now();
-            let request = BackupChange::Files { name, change: FilesChange::Drill };
-            self.propose(request, "could not request a scheduled drill of a file set").await;
+        let Some(change) = outcome_change(key.clone(), outcome) else { return };
+        if let Some(progress_key) = key.progress_key() {
+            self.view.backing_up.remove(&progress_key);
         }
-    }
-
-    /// Records the outcome of a file backup, like [`Self::finish_backup`].
-    async fn finish_files(&mut self, key: JobKey, outcome: Result<BackupResult, String>) {
-        let JobKey::Files(name, version) = &key else { return };
-        let (name, version) = (name.clone(), *version);
-        if let Err(why) = &outcome {
-            tracing::warn!(files = %name, %why, "the file backup failed");
-        }
-        self.view.backing_up.remove(&files_scope(&name));
-        let change = FilesChange::End { version, outcome };
-        let change = BackupChange::Files { name, change };
-        self.propose(change, "could not record the outcome of a file backup").await;
+        self.propose(change, "could not record the outcome of a job; it will be repeated").await;
         self.running.remove(&key);
         self.retry_at.insert(key, Instant::now() + RETRY_AFTER);
     }
+}
+
+/// The change that records the outcome of a requested job.
+fn outcome_change(key: JobKey, outcome: Result<JobResult, String>) -> Option<BackupChange> {
+    Some(match (key, outcome) {
+        (JobKey::Backup(source, version), Ok(JobResult::Backup(made))) => {
+            source.end_backup(version, Ok(made), Vec::new())
+        }
+        (JobKey::Backup(source, version), Ok(JobResult::Image(made, notes))) => {
+            source.end_backup(version, Ok(made), notes)
+        }
+        (JobKey::Backup(source, version), Err(why)) => {
+            source.end_backup(version, Err(why), Vec::new())
+        }
+        (JobKey::Drill(source, _), Ok(JobResult::Drill(report))) => source.end_drill(Ok(report)),
+        (JobKey::Drill(source, _), Err(why)) => source.end_drill(Err(why)),
+        (JobKey::Repository(name, version), Ok(JobResult::Repository(report))) => {
+            BackupChange::Copy { name, change: CopyChange::End(version, report) }
+        }
+        (JobKey::Repository(name, version), Err(why)) => {
+            let report = RepositoryReport { error: Some(why), ..Default::default() };
+            BackupChange::Copy { name, change: CopyChange::End(version, report) }
+        }
+        (JobKey::Trial(version), Ok(JobResult::Trial(omission))) => {
+            BackupChange::InPlace(InPlaceChange::EndTrial { version, omission })
+        }
+        (JobKey::Trial(version), Err(why)) => {
+            let why = format!("its data are unchanged, because a trial restore failed: {why}");
+            BackupChange::InPlace(InPlaceChange::GiveUp { version: Some(version), why })
+        }
+        _ => return None,
+    })
 }

@@ -1,6 +1,6 @@
 //! Metrics of backup repositories.
 
-use super::{Page, seconds};
+use super::{Page, seconds, sources};
 use crate::status::Status;
 
 pub(super) fn write(status: &Status, page: &mut Page) {
@@ -44,29 +44,5 @@ pub(super) fn write(status: &Status, page: &mut Page) {
         "Backups that depend on objects whose Object Lock retention has expired.",
         &|n| Some(f64::from(all[n].archive?.unprotected)),
     );
-    gauge(
-        "sempre_backup_last_success_timestamp_seconds",
-        "Time of the newest successful base backup, in seconds since the Unix epoch.",
-        &|n| all[n].newest_unix_ms.map(seconds),
-    );
-    gauge("sempre_backup_running", "1 if a base backup is running.", &|n| {
-        Some(f64::from(u8::from(all[n].order.is_some())))
-    });
-    gauge("sempre_backup_last_failed", "1 if the last base backup failed.", &|n| {
-        let ended = all[n].ended.as_ref()?;
-        Some(f64::from(u8::from(ended.outcome.is_err())))
-    });
-    gauge("sempre_backup_alarms", "Backup anomalies that no operator has accepted.", &|n| {
-        Some(all[n].alarms.len() as f64)
-    });
-    gauge(
-        "sempre_restore_proved_seconds",
-        "Duration of the last restore drill, if it succeeded.",
-        &|n| Some(seconds(all[n].proved.as_ref()?.as_ref().ok()?.rto_ms)),
-    );
-    gauge(
-        "sempre_restore_proved_timestamp_seconds",
-        "Time of the last restore drill, if it succeeded, in seconds since the Unix epoch.",
-        &|n| Some(seconds(all[n].proved.as_ref()?.as_ref().ok()?.at_unix_ms)),
-    );
+    sources::write(status, &sources::DATABASE, page);
 }

@@ -7,7 +7,7 @@ use crate::{
 use sempre_api::Snapshot;
 use sempre_model::{
     Command, FeatureLevel,
-    backup::{BackupChange, BackupKey, BackupResult, DiskImage, ImageChange, image_scope},
+    backup::{BackupChange, BackupKey, BackupResult, DiskImage, ImageChange},
     command::Change,
     webhook::{Subject, Url, WebhookChange},
 };
@@ -89,7 +89,7 @@ fn mass_deletion_guard_of_an_image_is_separate_from_the_database() {
     assert!(warnings(&snapshot).concat().contains("retention in image vm is held back"));
     let accept = |repository| backup(BackupChange::Accept { repository, backup: "b".into() });
     assert!(!apply(&mut snapshot, accept("main".into())));
-    assert!(apply(&mut snapshot, accept(image_scope("vm"))));
+    assert!(apply(&mut snapshot, accept("images:vm".into())));
     assert!(apply(&mut snapshot, image(ImageChange::Order { full: false })));
     let order = snapshot.record.backups.images["vm"].order.clone().unwrap();
     assert_eq!((order.may_forget_many, order.there), (true, Some(9)));

@@ -1,20 +1,19 @@
 //! `sempre backup files ls` and `sempre backup files versions`.
 
-use super::short;
 use crate::{
-    act,
-    arguments::{Location, files::EntryArgs},
-    connect::GlobalOptions,
-    fail::Fail,
-    location, show,
+    act, arguments::files::EntryArgs, backup_requests::short_id, connect::GlobalOptions,
+    fail::Fail, location, show,
 };
 use sempre_api::{
     codes,
     render::clean,
     units::{show_bytes, show_time},
 };
-use sempre_backup_jobs::{FilesSnapshot, RepositoryLocation, files::FileBackups};
-use sempre_model::backup::browse::{EntryKind, SnapshotEntry};
+use sempre_backup_jobs::{FilesSnapshot, files::FileBackups};
+use sempre_model::backup::{
+    SourceId,
+    browse::{EntryKind, SnapshotEntry},
+};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
@@ -23,32 +22,11 @@ fn failed(error: impl std::fmt::Display) -> Fail {
         .next("`sempre backup list` shows the file sets and their snapshots.")
 }
 
-/// The repository that the options name, or else that of the file set.
-pub(super) async fn place(
-    global: &GlobalOptions,
-    location: &Location,
-    mut repository: Option<String>,
-    set: &str,
-) -> Result<RepositoryLocation, Fail> {
-    if let Some(place) = location.read(global)? {
-        return Ok(place);
-    }
-    if repository.is_none() {
-        repository = global
-            .client()?
-            .status()
-            .await
-            .ok()
-            .and_then(|it| Some(super::named(it, set)?.set.repository));
-    }
-    location::from_cluster(global, repository).await
-}
-
 impl EntryArgs {
     async fn open(&self, global: &GlobalOptions) -> Result<FileBackups, Fail> {
-        FileBackups::open(&place(global, &self.location, self.repository.clone(), &self.set).await?)
-            .await
-            .map_err(failed)
+        let (repository, source) = (self.repository.clone(), SourceId::Files(self.set.clone()));
+        let place = location::of_source(global, &self.location, repository, source).await?;
+        FileBackups::open(&place).await.map_err(failed)
     }
 
     fn path_in(&self, snapshot: &FilesSnapshot) -> PathBuf {
@@ -99,7 +77,7 @@ pub async fn list(
             &json!({"snapshot": snapshot.id, "entries": Vec::from_iter(entries.iter().map(as_json))}),
         );
     } else {
-        eprintln!("snapshot {} of {}", short(&snapshot.id), show_time(snapshot.at_unix_ms));
+        eprintln!("snapshot {} of {}", short_id(&snapshot.id), show_time(snapshot.at_unix_ms));
         show::print(&entries.iter().map(line).collect::<String>());
     }
     Ok(())
@@ -124,7 +102,7 @@ pub async fn versions(global: &GlobalOptions, how: &EntryArgs) -> Result<(), Fai
         found.for_each(|(it, entry)| {
             show::print(&format!(
                 "{}  {}  {}",
-                short(&it.id),
+                short_id(&it.id),
                 show_time(it.at_unix_ms),
                 entry.as_ref().map_or("removed\n".into(), line)
             ))

@@ -9,23 +9,18 @@ pub use restore::restore;
 
 use crate::{
     arguments::FilesTask,
-    backup_requests::{self, REQUEST_TIMEOUT, RequestState, ask},
+    backup_requests::{self, ask},
     connect::GlobalOptions,
     fail::Fail,
     show,
 };
 use sempre_api::{
-    BackupRequest, Client, Status,
-    backup::{FilesRequest, FilesStatus, responses::JobStarted},
-    codes,
-    units::{show_bytes, show_ms, show_time},
+    BackupRequest,
+    backup::{FilesRequest, FilesStatus},
+    units::show_time,
 };
 use sempre_model::backup::{BackupEnded, StoreAt};
 use serde_json::json;
-
-fn named(status: Status, name: &str) -> Option<FilesStatus> {
-    status.repositories.into_iter().flat_map(|one| one.files).find(|set| set.name == name)
-}
 
 /// Runs a subcommand.
 pub async fn run(global: &GlobalOptions, task: FilesTask) -> Result<(), Fail> {
@@ -89,43 +84,6 @@ pub fn state(is_running: bool, ended: Option<&BackupEnded>, newest_unix_ms: Opti
         (_, _, Some(newest)) => format!("backed up at {}", show_time(newest)),
         _ => "not backed up yet".to_owned(),
     }
-}
-
-/// `sempre backup run --files NAME`.
-pub async fn make(
-    global: &GlobalOptions,
-    client: &Client,
-    name: String,
-    full: bool,
-) -> Result<(), Fail> {
-    let request = BackupRequest::Files(FilesRequest::Run { name: name.clone(), full });
-    let JobStarted { member, version, .. } = client.backups(&request, REQUEST_TIMEOUT).await?;
-    let look = |status: Status| -> Result<RequestState, Fail> {
-        let known = named(status, &name).ok_or_else(|| {
-            let why = "the file set was removed during the backup";
-            Fail::coded(codes::NOT_BACKED_UP, "the backup failed", why)
-        })?;
-        let order = known.order.map(|order| order.version);
-        Ok(RequestState { order, progress: known.progress, ended: known.ended })
-    };
-    let made = backup_requests::made(client, version, format!("{name} of {member}"), look).await?;
-    match global.json {
-        true => show::print_json(&made),
-        false => show::print(&format!(
-            "snapshot {} of {name}: {} in {}, {} stored\n",
-            short(&made.id),
-            show_bytes(made.bytes),
-            show_ms(made.took_ms),
-            show_bytes(made.stored_bytes)
-        )),
-    }
-    backup_requests::print_findings(&made);
-    Ok(())
-}
-
-/// Abbreviates a snapshot ID as `restic` does.
-fn short(id: &str) -> &str {
-    id.get(..8).unwrap_or(id)
 }
 
 /// The `restic` repository argument for the file backups, if restic can open them.

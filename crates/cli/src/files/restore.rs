@@ -1,12 +1,13 @@
 //! `sempre restore --files`. Root keeps its privileges, so that file ownership is restored.
 
-use super::short;
 use crate::{
     arguments::RestoreArgs,
+    backup_requests::short_id,
     connect::{self, GlobalOptions},
     damage::DamageReport,
     fail::Fail,
     images::cancel_on_signal,
+    location,
     restore::{failed, with_progress_bar},
     show,
 };
@@ -20,7 +21,7 @@ use sempre_backup_jobs::{
     FilesError,
     files::{FileBackups, RestoreSettings},
 };
-use sempre_model::backup::TargetPoint;
+use sempre_model::backup::{SourceId, TargetPoint};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -38,8 +39,8 @@ pub fn restore(global: &GlobalOptions, how: &RestoreArgs, name: &str) -> Result<
         }
     };
     connect::block_on_threads(async {
-        let place =
-            super::browse::place(global, &how.location, how.repository.clone(), name).await?;
+        let (repository, source) = (how.repository.clone(), SourceId::Files(name.to_owned()));
+        let place = location::of_source(global, &how.location, repository, source).await?;
         let (files, snapshots) = match FileBackups::open(&place).await {
             Ok(backups) => (backups.files, backups.snapshots),
             // The directory `files/` alone is enough.
@@ -80,7 +81,7 @@ pub fn restore(global: &GlobalOptions, how: &RestoreArgs, name: &str) -> Result<
             })),
             false => show::print(&format!(
                 "restored snapshot {} of {}: {} files and directories, {}, under {}\n",
-                short(&snapshot.id),
+                short_id(&snapshot.id),
                 show_time(snapshot.at_unix_ms),
                 restored.entries,
                 show_bytes(restored.bytes),

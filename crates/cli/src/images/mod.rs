@@ -9,16 +9,15 @@ pub use restore::{cancel_on_signal, restore};
 
 use crate::{
     arguments::ImagesTask,
-    backup_requests::{self, REQUEST_TIMEOUT, RequestState, ask},
+    backup_requests::{self, ask},
     connect::GlobalOptions,
     fail::Fail,
     files, show,
 };
 use sempre_api::{
-    BackupRequest, Client, Status,
-    backup::{ImageStatus, ImagesRequest, responses::JobStarted},
-    codes,
-    units::{show_bytes, show_ms},
+    BackupRequest, Client,
+    backup::{ImageStatus, ImagesRequest},
+    units::show_ms,
 };
 use serde_json::json;
 
@@ -41,7 +40,8 @@ pub async fn run(global: &GlobalOptions, client: &Client, task: ImagesTask) -> R
             ask(global, client, &request, &message).await
         }
         ImagesTask::List => {
-            let all = Vec::from_iter(all(client.status().await?));
+            let repositories = client.status().await?.repositories;
+            let all = Vec::from_iter(repositories.into_iter().flat_map(|it| it.images));
             match (global.json, all.is_empty()) {
                 (true, _) => show::print_json(&json!({"images": all})),
                 (false, true) => show::print(
@@ -52,14 +52,6 @@ pub async fn run(global: &GlobalOptions, client: &Client, task: ImagesTask) -> R
             Ok(())
         }
     }
-}
-
-fn all(status: Status) -> impl Iterator<Item = ImageStatus> {
-    status.repositories.into_iter().flat_map(|repository| repository.images)
-}
-
-fn named(status: Status, name: &str) -> Option<ImageStatus> {
-    all(status).find(|image| image.name == name)
 }
 
 fn describe(status: &ImageStatus) -> String {
@@ -77,37 +69,4 @@ fn describe(status: &ImageStatus) -> String {
     let lines = [Some(image.path.clone()), bitmap, interval, drill].into_iter().flatten();
     let lines = String::from_iter(lines.chain(status.notes.clone()).map(|l| format!("  {l}\n")));
     format!("{name}  {} → {}  {state}\n{lines}", image.member, image.repository)
-}
-
-/// `sempre backup run --images NAME`.
-pub async fn back_up(
-    global: &GlobalOptions,
-    client: &Client,
-    name: String,
-    full: bool,
-) -> Result<(), Fail> {
-    let request = BackupRequest::Images(ImagesRequest::Run { name: name.clone(), full });
-    let JobStarted { version, .. } = client.backups(&request, REQUEST_TIMEOUT).await?;
-    let look = |status| -> Result<RequestState, Fail> {
-        let ImageStatus { order, progress, ended, .. } = named(status, &name).ok_or_else(|| {
-            let why = "the image was removed during the backup";
-            Fail::coded(codes::NOT_BACKED_UP, "the backup failed", why)
-        })?;
-        Ok(RequestState { order: order.map(|order| order.version), progress, ended })
-    };
-    let made = backup_requests::made(client, version, format!("image {name}"), look).await?;
-    match global.json {
-        true => show::print_json(&made),
-        false => show::print(&format!(
-            "backup {} of image {name}: {} in {}, {} stored\n",
-            made.id,
-            show_bytes(made.bytes),
-            show_ms(made.took_ms),
-            show_bytes(made.stored_bytes)
-        )),
-    }
-    let status = client.status().await.ok().and_then(|status| named(status, &name));
-    status.iter().flat_map(|status| &status.notes).for_each(|note| eprintln!("note: {note}"));
-    backup_requests::print_findings(&made);
-    Ok(())
 }

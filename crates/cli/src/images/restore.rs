@@ -1,7 +1,6 @@
 //! `sempre restore --images`. Root keeps its privileges, because writing a device or mounting an
 //! image needs them.
 
-use super::named;
 use crate::{
     act,
     arguments::RestoreArgs,
@@ -17,25 +16,11 @@ use sempre_api::{
     units::{show_bytes, show_ms, show_time},
 };
 use sempre_backup::Progress;
-use sempre_backup_jobs::RepositoryLocation;
 use sempre_image_backup::{ImageBackup, Target, select};
+use sempre_model::backup::SourceId;
 use serde_json::json;
 use std::{path::Path, sync::Arc, time::Instant};
 use tokio::signal::unix::{SignalKind, signal};
-
-/// The repository that the options name, or else the one to which the image is backed up.
-async fn place(
-    global: &GlobalOptions,
-    how: &RestoreArgs,
-    name: &str,
-) -> Result<RepositoryLocation, Fail> {
-    if let Some(place) = how.location.read(global)? {
-        return Ok(place);
-    }
-    let known = global.client()?.status().await.ok().and_then(|status| named(status, name));
-    let repository = how.repository.clone().or(known.map(|status| status.image.repository));
-    location::from_cluster(global, repository).await
-}
 
 /// `sempre restore --images NAME`.
 pub fn restore(global: &GlobalOptions, how: &RestoreArgs, name: &str) -> Result<(), Fail> {
@@ -47,7 +32,9 @@ pub fn restore(global: &GlobalOptions, how: &RestoreArgs, name: &str) -> Result<
     }
     let path = std::path::absolute(how.target()).unwrap_or_else(|_| how.target().to_owned());
     connect::block_on_threads(async {
-        let place = place(global, how, name).await?;
+        let source = SourceId::Image(name.to_owned());
+        let place =
+            location::of_source(global, &how.location, how.repository.clone(), source).await?;
         let repository = place.open().await.map_err(failed)?;
         let backup = select(&repository, name, point.backup.as_deref(), to_time).await;
         let backup = backup.map_err(failed)?;

@@ -84,12 +84,12 @@ fn repository(view: &View, status: &RepositoryStatus, listed: Option<&Listed>) -
                 p.empty { "Reading the repository…" }
             }
             @if has_database { h3 { "Last restore drill" } (drill(view, status)) }
-            @for set in &status.files { (super::sources::Source::of_files(set).render(view)) }
+            (super::sources::files(view, status))
             @if let Some(listing) = listing.filter(|listing| !listing.files.is_empty()) {
                 h3 { "File snapshots" }
                 (files(view, listing))
             }
-            @for image in &status.images { (super::images::state(view, image)) }
+            (super::sources::images(view, status))
             @if let Some(listing) = listing.filter(|listing| !listing.images.is_empty()) {
                 h3 { "Image backups" }
                 (super::images::backups(listing))

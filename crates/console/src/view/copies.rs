@@ -6,7 +6,7 @@ use super::{
 };
 use maud::{Markup, Render, html};
 use sempre_api::{backup::copies::Protected, render::Tone};
-use sempre_model::{access::Role, backup::file_set_of};
+use sempre_model::{access::Role, backup::SourceId};
 
 const RECENT_EVENTS: usize = 8;
 
@@ -16,8 +16,8 @@ pub fn render(view: &View) -> Markup {
             @for copy in &it.copies {
                 p.warn[copy.is_doubtful] {
                     strong { (copy.repository) } " (" (copy.place) "), " (ago(view, copy.newest_unix_ms))
-                    @if let Some(set) = file_set_of(&it.name).filter(|_| view.has(Role::Admin)) {
-                        " · " a href=(files::url(&copy.repository, set, "latest")) { "Browse" }
+                    @if let (SourceId::Files(set), true) = (SourceId::parse(&it.name), view.has(Role::Admin)) {
+                        " · " a href=(files::url(&copy.repository, &set, "latest")) { "Browse" }
                     }
                 }
             }

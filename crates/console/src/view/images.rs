@@ -1,34 +1,14 @@
 //! The disk images on the Backups page.
 
 use super::{
-    View,
     backups::{ROWS_MAX, older},
     parts::table,
-    sources::Source,
 };
 use maud::{Markup, Render, html};
 use sempre_api::{
-    backup::{ImageStatus, ListedImageBackup, Listing},
+    backup::{ListedImageBackup, Listing},
     units::{show_bytes, show_ms, show_time_short},
 };
-
-/// An image with its last backup and its last drill.
-pub fn state(view: &View, status: &ImageStatus) -> Markup {
-    let source = Source {
-        heading: format!("Image {}", status.name),
-        paths: vec![status.image.path.clone()],
-        member: &status.image.member,
-        newest_unix_ms: status.newest_unix_ms,
-        is_running: status.order.is_some(),
-        progress: status.progress,
-        ended: status.ended.as_ref(),
-        drill: status.proved.as_ref(),
-    };
-    html! {
-        (source.render(view))
-        @for note in &status.notes { p.note { (note) } }
-    }
-}
 
 /// The table of the backups of all images, the newest first.
 pub fn backups(listing: &Listing) -> Markup {

@@ -5,71 +5,68 @@ use super::{
     parts::{ago, meter, problem},
 };
 use maud::{Markup, html};
-use sempre_api::{backup::FilesStatus, render::Tone, units::show_ms};
-use sempre_model::{
-    MemberId,
-    backup::{BackupEnded, BackupProgress, DrillReport},
+use sempre_api::{
+    backup::{RepositoryStatus, SourceStatus},
+    render::Tone,
+    units::show_ms,
 };
+use sempre_model::{MemberId, backup::SourceId};
 
-/// A file set or an image.
-pub struct Source<'a> {
-    pub heading: String,
-    pub paths: Vec<String>,
-    pub member: &'a MemberId,
-    pub newest_unix_ms: Option<u64>,
-    pub is_running: bool,
-    pub progress: Option<BackupProgress>,
-    pub ended: Option<&'a BackupEnded>,
-    pub drill: Option<&'a Result<DrillReport, String>>,
-}
-
-impl<'a> Source<'a> {
-    pub fn of_files(status: &'a FilesStatus) -> Self {
-        Self {
-            heading: format!("File set {}", status.name),
-            paths: status.set.paths.iter().map(|path| path.display().to_string()).collect(),
-            member: &status.set.member,
-            newest_unix_ms: status.newest_unix_ms,
-            is_running: status.order.is_some(),
-            progress: status.progress,
-            ended: status.ended.as_ref(),
-            drill: status.proved.as_ref(),
+/// The file sets of a repository.
+pub fn files(view: &View, repository: &RepositoryStatus) -> Markup {
+    let sources = repository.sources().into_iter().filter(|it| matches!(it.id, SourceId::Files(_)));
+    html! {
+        @for (source, status) in sources.zip(&repository.files) {
+            @let paths = Vec::from_iter(status.set.paths.iter().map(|path| path.to_string_lossy()));
+            h3 { "File set " (status.name) }
+            (state(view, &source, &paths.join(", "), &status.set.member))
         }
     }
+}
 
-    /// Its last backup and its last drill.
-    pub fn render(&self, view: &View) -> Markup {
-        html! {
-            h3 { (self.heading) }
-            p {
-                code { (self.paths.join(", ")) } " on " (self.member)
-                @match self.newest_unix_ms {
-                    Some(newest) => { " was backed up " (ago(view, newest)) "." }
-                    None => { " has no backup yet." }
-                }
-                @if let Some(Ok(report)) = self.drill {
-                    " A drill restored it in " (show_ms(report.rto_ms)) ", "
-                        (ago(view, report.at_unix_ms)) "."
-                } @else if self.drill.is_none() && self.newest_unix_ms.is_some() {
-                    " It has never had a drill."
-                }
+/// The images of a repository.
+pub fn images(view: &View, repository: &RepositoryStatus) -> Markup {
+    let sources = repository.sources().into_iter().filter(|it| matches!(it.id, SourceId::Image(_)));
+    html! {
+        @for (source, status) in sources.zip(&repository.images) {
+            h3 { "Image " (status.name) }
+            (state(view, &source, &status.image.path, &status.image.member))
+        }
+    }
+}
+
+/// The last backup and the last drill of a source.
+fn state(view: &View, source: &SourceStatus, paths: &str, member: &MemberId) -> Markup {
+    html! {
+        p {
+            code { (paths) } " on " (member)
+            @match source.newest_unix_ms {
+                Some(newest) => { " was backed up " (ago(view, newest)) "." }
+                None => { " has no backup yet." }
             }
-            @if self.is_running {
-                div.progress {
-                    span { "Backing up" }
-                    @if let Some(progress) = self.progress.filter(|p| p.total_bytes > 0) {
-                        (meter(progress.done_bytes, progress.total_bytes))
-                    }
-                }
-            }
-            @match self.ended.map(|ended| &ended.outcome) {
-                Some(Err(why)) => { (problem(Tone::Bad, "The last backup failed", why, "")) }
-                Some(Ok(made)) => { @for note in &made.notes { p.note { (note) } } }
-                None => {}
-            }
-            @if let Some(Err(why)) = self.drill {
-                (problem(Tone::Bad, "The restore drill failed", why, ""))
+            @if let Some(Ok(report)) = source.last_drill {
+                " A drill restored it in " (show_ms(report.rto_ms)) ", "
+                    (ago(view, report.at_unix_ms)) "."
+            } @else if source.last_drill.is_none() && source.newest_unix_ms.is_some() {
+                " It has never had a drill."
             }
         }
+        @if source.request.is_some() {
+            div.progress {
+                span { "Backing up" }
+                @if let Some(progress) = source.progress.filter(|p| p.total_bytes > 0) {
+                    (meter(progress.done_bytes, progress.total_bytes))
+                }
+            }
+        }
+        @match source.ended.map(|ended| &ended.outcome) {
+            Some(Err(why)) => { (problem(Tone::Bad, "The last backup failed", why, "")) }
+            Some(Ok(made)) => { @for note in &made.notes { p.note { (note) } } }
+            None => {}
+        }
+        @if let Some(Err(why)) = source.last_drill {
+            (problem(Tone::Bad, "The restore drill failed", why, ""))
+        }
+        @for note in source.notes { p.note { (note) } }
     }
 }

@@ -2,20 +2,12 @@
 //! uploads or configuration.
 
 use super::{
-    BackupEnded, BackupResult, Backups, DrillReport, NAME_MAX, PendingDrill, Repository, StoreAt,
+    BackupEnded, BackupResult, Backups, DrillReport, PendingDrill, Repository, SourceId, StoreAt,
 };
-use crate::{
-    FeatureLevel,
-    cluster_state::ClusterState,
-    command::Rejected,
-    ids::MemberId,
-    refusal::{refused, stale},
-};
+use crate::{cluster_state::ClusterState, command::Rejected, ids::MemberId, refusal::refused};
 use serde::{Deserialize, Serialize};
 use std::path::{Component, Path, PathBuf};
 
-/// The maximum number of file sets of a cluster.
-pub const FILE_SETS_MAX: usize = 64;
 /// The maximum number of paths, and of patterns, in one set.
 const LINES_MAX: usize = 128;
 /// The maximum length of a path or pattern.
@@ -114,17 +106,6 @@ pub enum FilesChange {
     Prove(Result<DrillReport, String>),
 }
 
-/// The key of a file set's progress, alarms and count of snapshots. It cannot collide with a
-/// repository name, which has no colon.
-pub fn files_scope(set: &str) -> String {
-    format!("files:{set}")
-}
-
-/// The inverse of [`files_scope`].
-pub fn file_set_of(scope: &str) -> Option<&str> {
-    scope.strip_prefix("files:")
-}
-
 impl FileSet {
     fn check(&self, repository: &Repository) -> Result<(), Rejected> {
         if self.paths.is_empty() {
@@ -177,18 +158,6 @@ impl Backups {
         sets.any(|kept| kept.set.repository == repository && kept.order.is_some())
     }
 
-    pub(crate) fn is_files_scope(&self, scope: &str) -> bool {
-        file_set_of(scope).is_some_and(|name| self.files.contains_key(name))
-    }
-
-    /// Removes the file sets that `is_removed` selects, with their alarms.
-    pub(super) fn remove_file_sets(&mut self, is_removed: impl Fn(&str, &FileSet) -> bool) {
-        let removed = self.files.extract_if(.., |name, kept| is_removed(name, &kept.set));
-        for (name, _) in Vec::from_iter(removed) {
-            self.remove_alarms(&files_scope(&name));
-        }
-    }
-
     /// Drops the backup requests of a removed member.
     pub(crate) fn forget_orders_of(&mut self, member: &MemberId) {
         self.orders.retain(|_, order| order.member != *member);
@@ -200,115 +169,33 @@ impl Backups {
 }
 
 impl ClusterState {
+    /// Applies a change, and returns the text of its event.
     pub(super) fn change_files(
         &mut self,
         at_unix_ms: u64,
         name: &str,
         change: &FilesChange,
-    ) -> Result<Option<(String, String)>, Rejected> {
-        let event = |text: String| Ok(Some(("backup".to_owned(), text)));
-        let next_version = self.version + 1;
-        if let FilesChange::Add(set) = change {
-            self.check_set(name, set)?;
-            let added = KeptFiles::new(set.clone(), at_unix_ms);
-            self.backups.files.insert(name.to_owned(), added);
-            return event(format!(
-                "file set {name} on {} added to repository {}",
-                set.member, set.repository
-            ));
-        }
-        let Some(mut kept) = self.backups.files.get(name).cloned() else {
-            return Err(refused(format!("there is no file set `{name}`")));
-        };
-        let (member, scope) = (kept.set.member.clone(), files_scope(name));
-        let text = match change {
-            FilesChange::Add(_) => return Ok(None),
+    ) -> Result<String, Rejected> {
+        let id = SourceId::Files(name.to_owned());
+        let source = self.known_source(&id);
+        match change {
+            FilesChange::Add(set @ FileSet { repository, member, .. }) => {
+                let count = self.backups.files.len();
+                set.check(self.check_new_source(&id, count, repository, member)?)?;
+                self.backups.files.insert(name.to_owned(), KeptFiles::new(set.clone(), at_unix_ms));
+                Ok(format!("{id} on {member} added to repository {repository}"))
+            }
             FilesChange::Remove => {
-                self.backups.remove_file_sets(|known, _| known == name);
-                return event(format!("file set {name} was removed; its snapshots are kept"));
+                self.backups.remove_source(&source?.id);
+                Ok(format!("{id} was removed; its snapshots are kept"))
             }
-            FilesChange::Order { full } => {
-                self.known(&member)?;
-                let repository = &kept.set.repository;
-                if self.backups.files_are_written(repository) {
-                    return Err(refused(format!(
-                        "a file backup to {repository} is already running"
-                    )));
-                }
-                kept.order = Some(PendingFileBackup {
-                    full: *full,
-                    version: next_version,
-                    at_unix_ms,
-                    may_forget_many: self.backups.may_forget_many.contains(&scope),
-                    there: self.backups.there.get(&scope).copied(),
-                });
-                format!("{member} started a backup of file set {name}")
-            }
+            FilesChange::Order { full } => self.begin_backup(at_unix_ms, source?, None, *full),
             FilesChange::End { version, outcome } => {
-                let request = kept.order.take().filter(|request| request.version == *version);
-                let request =
-                    request.ok_or_else(|| stale("the request was cancelled or replaced"))?;
-                let text = match outcome {
-                    Ok(made) => {
-                        kept.newest_unix_ms = Some(at_unix_ms);
-                        self.set_newest_backup(&scope, &made.id, at_unix_ms);
-                        let (id, agreed) = (&made.id, request.may_forget_many);
-                        // An earlier release applies this change without the alarms.
-                        let alarm = match self.feature_level >= FeatureLevel::BACKUP_SAFEGUARDS {
-                            true => self.backups.raise(&scope, made, agreed, at_unix_ms),
-                            false => String::new(),
-                        };
-                        format!(
-                            "backup of file set {name} completed on {member}: snapshot {id}{alarm}"
-                        )
-                    }
-                    Err(why) => format!("backup of file set {name} failed on {member}: {why}"),
-                };
-                kept.ended = Some(BackupEnded { member, at_unix_ms, outcome: outcome.clone() });
-                text
+                self.finish_backup(at_unix_ms, source?, *version, outcome)
             }
-            FilesChange::Drill => {
-                self.known(&member)?;
-                let text = format!("{member} started a restore drill of file set {name}");
-                kept.drill = Some(PendingDrill { member, version: next_version, at_unix_ms });
-                text
-            }
-            FilesChange::Prove(outcome) => {
-                (kept.drill, kept.drilled_unix_ms) = (None, Some(at_unix_ms));
-                kept.proved = Some(outcome.clone().map(|done| DrillReport { at_unix_ms, ..done }));
-                super::drill_text(&format!("of file set {name}"), outcome)
-            }
-        };
-        self.backups.files.insert(name.to_owned(), kept);
-        event(text)
-    }
-
-    fn check_set(&self, name: &str, set: &FileSet) -> Result<(), Rejected> {
-        let backups = &self.backups;
-        if name.len() > NAME_MAX || MemberId::new(name).is_err() {
-            return Err(refused(format!(
-                "`{name}` is not a valid file set name: use up to {NAME_MAX} lower-case letters, digits, `_` or `-`, starting with a letter"
-            )));
+            FilesChange::Drill => self.begin_drill(at_unix_ms, source?, None),
+            FilesChange::Prove(outcome) => Ok(self.finish_drill(at_unix_ms, source?, outcome)),
         }
-        if backups.files.contains_key(name) {
-            return Err(refused(format!("file set `{name}` already exists: remove it first")));
-        }
-        if backups.files.len() >= FILE_SETS_MAX {
-            return Err(refused(format!(
-                "the cluster already has the maximum of {FILE_SETS_MAX} file sets"
-            )));
-        }
-        let Some(repository) = backups.repositories.get(&set.repository) else {
-            return Err(refused(format!("there is no repository `{}`", set.repository)));
-        };
-        self.known(&set.member)?;
-        if !repository.is_reached_by(&set.member) {
-            return Err(refused(format!(
-                "{} cannot access repository {}",
-                set.member, set.repository
-            )));
-        }
-        set.check(repository)
     }
 }
 

@@ -1,23 +1,14 @@
 //! Disk images: block devices, raw files and NBD exports that are backed up in addition to the
 //! database. Commands that run on a member are in its config file, never here.
 
-use super::{BackupEnded, BackupResult, Backups, DrillReport, NAME_MAX, PendingDrill};
-use crate::{
-    cluster_state::ClusterState,
-    command::Rejected,
-    ids::MemberId,
-    refusal::{refused, stale},
-};
+use super::{BackupEnded, BackupResult, Backups, DrillReport, PendingDrill, SourceId, SourceState};
+use crate::{cluster_state::ClusterState, command::Rejected, ids::MemberId, refusal::refused};
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of images of a cluster.
-pub const IMAGES_MAX: usize = 64;
 /// The maximum length of a path or of a bitmap's name.
 const TEXT_MAX: usize = 4096;
 /// The shortest and the longest interval between scheduled backups, ms: a second and ten years.
 const INTERVALS_MS: std::ops::RangeInclusive<u64> = 1000..=3650 * 86_400_000;
-/// The prefix of an [`image_scope`].
-const SCOPE: &str = "images:";
 
 /// A disk image that is backed up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
@@ -103,17 +94,6 @@ pub enum ImageChange {
     Prove(Result<DrillReport, String>),
 }
 
-/// The key of an image's progress, alarms and count of backups, where the database's have the
-/// repository's name. The two cannot collide, because a repository's name has no colon.
-pub fn image_scope(name: &str) -> String {
-    format!("{SCOPE}{name}")
-}
-
-/// The inverse of [`image_scope`].
-pub fn image_of(scope: &str) -> Option<&str> {
-    scope.strip_prefix(SCOPE)
-}
-
 impl ImageState {
     /// A new image.
     pub fn new(image: DiskImage, added_unix_ms: u64) -> Self {
@@ -134,23 +114,27 @@ impl ImageState {
 }
 
 impl Backups {
-    /// Whether `scope` is the [`image_scope`] of an image.
-    pub(crate) fn is_image_scope(&self, scope: &str) -> bool {
-        image_of(scope).is_some_and(|name| self.images.contains_key(name))
-    }
-
     /// An image whose backup to this repository is in progress.
     pub(crate) fn image_written_to(&self, repository: &str) -> Option<&String> {
         let mut running = self.images.iter().filter(|(_, state)| state.order.is_some());
         running.find(|(_, state)| state.image.repository == repository).map(|(name, _)| name)
     }
+}
 
-    /// Removes the images that `is_removed` selects, with their alarms.
-    pub(super) fn remove_images(&mut self, is_removed: impl Fn(&str, &DiskImage) -> bool) {
-        let removed = self.images.extract_if(.., |name, state| is_removed(name, &state.image));
-        for (name, _) in Vec::from_iter(removed) {
-            self.remove_alarms(&image_scope(&name));
+impl DiskImage {
+    fn check(&self) -> Result<(), Rejected> {
+        let is_invalid = |text: &String| {
+            text.is_empty() || text.len() > TEXT_MAX || text.contains(char::is_control)
+        };
+        if is_invalid(&self.path) || self.bitmap.as_ref().is_some_and(is_invalid) {
+            return Err(refused(format!(
+                "a path or bitmap must have 1 to {TEXT_MAX} bytes, and no control characters"
+            )));
         }
+        if self.interval_ms.is_some_and(|ms| ms != 0 && !INTERVALS_MS.contains(&ms)) {
+            return Err(refused("the interval must be 0, or from one second to ten years"));
+        }
+        Ok(())
     }
 }
 
@@ -162,101 +146,27 @@ impl ClusterState {
         name: &str,
         change: &ImageChange,
     ) -> Result<String, Rejected> {
-        let mut state = match (change, self.backups.images.get(name)) {
-            (ImageChange::Add(image), _) => {
-                self.check_image(name, image)?;
-                ImageState::new(image.clone(), at_unix_ms)
-            }
-            (_, Some(state)) => state.clone(),
-            (_, None) => return Err(refused(format!("there is no image `{name}`"))),
-        };
-        let (member, scope) = (state.image.member.clone(), image_scope(name));
-        let next_version = self.version + 1;
-        let text = match change {
-            ImageChange::Add(image) => {
-                format!("image {name} on {member} added to repository {}", image.repository)
+        let id = SourceId::Image(name.to_owned());
+        let source = self.known_source(&id);
+        match change {
+            ImageChange::Add(image @ DiskImage { repository, member, .. }) => {
+                self.check_new_source(&id, self.backups.images.len(), repository, member)?;
+                image.check()?;
+                let added = ImageState::new(image.clone(), at_unix_ms);
+                self.backups.images.insert(name.to_owned(), added);
+                Ok(format!("{id} on {member} added to repository {repository}"))
             }
             ImageChange::Remove => {
-                self.backups.remove_images(|known, _| known == name);
-                return Ok(format!("image {name} was removed; its backups are kept"));
+                self.backups.remove_source(&source?.id);
+                Ok(format!("{id} was removed; its backups are kept"))
             }
-            ImageChange::Order { full } => {
-                self.known(&member)?;
-                if state.order.is_some() {
-                    return Err(refused(format!("a backup of image {name} is already running")));
-                }
-                state.order = Some(PendingImageBackup {
-                    full: *full,
-                    version: next_version,
-                    at_unix_ms,
-                    may_forget_many: self.backups.may_forget_many.contains(&scope),
-                    there: self.backups.there.get(&scope).copied(),
-                });
-                format!("{member} started a backup of image {name}")
-            }
+            ImageChange::Order { full } => self.begin_backup(at_unix_ms, source?, None, *full),
             ImageChange::End { version, outcome, notes } => {
-                let order = state.order.take().filter(|order| order.version == *version);
-                let order = order.ok_or_else(|| stale("the request was cancelled or replaced"))?;
-                let text = match outcome {
-                    Ok(made) => {
-                        state.newest_unix_ms = Some(at_unix_ms);
-                        self.set_newest_backup(&scope, &made.id, at_unix_ms);
-                        let agreed = order.may_forget_many;
-                        let alarm = self.backups.raise(&scope, made, agreed, at_unix_ms);
-                        format!("backup {} of image {name} completed on {member}{alarm}", made.id)
-                    }
-                    Err(why) => format!("backup of image {name} failed on {member}: {why}"),
-                };
-                state.ended = Some(BackupEnded { member, at_unix_ms, outcome: outcome.clone() });
-                state.notes = notes.clone();
-                text
+                let source = SourceState { notes: notes.clone(), ..source? };
+                self.finish_backup(at_unix_ms, source, *version, outcome)
             }
-            ImageChange::Drill => {
-                self.known(&member)?;
-                let text = format!("{member} started a restore drill of image {name}");
-                state.drill = Some(PendingDrill { member, version: next_version, at_unix_ms });
-                text
-            }
-            ImageChange::Prove(outcome) => {
-                state.drill = None;
-                state.drilled_unix_ms = Some(at_unix_ms);
-                state.proved = Some(outcome.clone().map(|done| DrillReport { at_unix_ms, ..done }));
-                super::drill_text(&format!("of image {name}"), outcome)
-            }
-        };
-        self.backups.images.insert(name.to_owned(), state);
-        Ok(text)
-    }
-
-    fn check_image(&self, name: &str, image: &DiskImage) -> Result<(), Rejected> {
-        let DiskImage { repository, member, path, bitmap, interval_ms } = image;
-        let backups = &self.backups;
-        self.known(member)?;
-        let is_invalid = |text: &String| {
-            text.is_empty() || text.len() > TEXT_MAX || text.contains(char::is_control)
-        };
-        let why = match backups.repositories.get(repository) {
-            _ if name.len() > NAME_MAX || MemberId::new(name).is_err() => format!(
-                "`{name}` is not a valid image name: use up to {NAME_MAX} lower-case letters, digits, `_` or `-`, starting with a letter"
-            ),
-            _ if backups.images.contains_key(name) => {
-                format!("image `{name}` already exists: remove it first")
-            }
-            _ if backups.images.len() >= IMAGES_MAX => {
-                format!("the cluster already has the maximum of {IMAGES_MAX} images")
-            }
-            None => format!("there is no repository `{repository}`"),
-            Some(known) if !known.is_reached_by(member) => {
-                format!("{member} cannot access repository {repository}")
-            }
-            _ if is_invalid(path) || bitmap.as_ref().is_some_and(is_invalid) => format!(
-                "a path or bitmap must have 1 to {TEXT_MAX} bytes, and no control characters"
-            ),
-            _ if interval_ms.is_some_and(|ms| ms != 0 && !INTERVALS_MS.contains(&ms)) => {
-                "the interval must be 0, or from one second to ten years".to_owned()
-            }
-            _ => return Ok(()),
-        };
-        Err(refused(why))
+            ImageChange::Drill => self.begin_drill(at_unix_ms, source?, None),
+            ImageChange::Prove(outcome) => Ok(self.finish_drill(at_unix_ms, source?, outcome)),
+        }
     }
 }

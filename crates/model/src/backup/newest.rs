@@ -1,6 +1,6 @@
 //! The newest backup of each source, which a verification expects to find.
 
-use super::{Backups, copies::DATABASE, files_scope, image_scope};
+use super::Backups;
 use crate::{ClusterState, FeatureLevel, command::Rejected, refusal::stale};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -17,12 +17,8 @@ pub struct NewestBackup {
 impl Backups {
     /// The newest backups in a repository, for `database`, `files:NAME` and `images:NAME`.
     pub fn newest_in(&self, repository: &str) -> BTreeMap<String, NewestBackup> {
-        let files = self.files.iter().map(|(name, it)| (files_scope(name), &it.set.repository));
-        let images = self.images.iter().map(|(name, it)| (image_scope(name), &it.image.repository));
-        let own = files.chain(images).filter(|(_, at)| *at == repository);
-        own.map(|(scope, _)| (self.newest.get(&scope), scope))
-            .chain([(self.newest.get(repository), DATABASE.into())])
-            .filter_map(|(newest, name)| Some((name, newest?.clone())))
+        let own = self.sources().filter(|source| source.repository == repository).map(|it| it.id);
+        own.filter_map(|id| Some((id.key_in_repository(), self.newest.get(&id.key())?.clone())))
             .collect()
     }
 

@@ -70,6 +70,15 @@ impl SourceId {
         }
     }
 
+    /// The words after the noun of a job: `of file set NAME`, `of image NAME`, or for the database
+    /// `preposition` and the repository's name.
+    pub fn phrase(&self, preposition: &str) -> String {
+        match self {
+            Self::Database(repository) => format!("{preposition} {repository}"),
+            _ => format!("of {self}"),
+        }
+    }
+
     /// Whether it is the database.
     pub fn is_database(&self) -> bool {
         matches!(self, Self::Database(_))

@@ -46,3 +46,60 @@ fn backup_request_is_ended_once_by_its_own_version() {
     assert!(record.backups.orders.is_empty() && record.backups.newest_unix_ms.is_empty());
     assert!(record.change_backups(5, &end(7, Err("again".into()))).is_err());
 }
+
+/// Members of earlier releases apply the same commands, and must store the same state and events.
+#[test]
+fn jobs_of_each_kind_of_source_keep_their_stored_layout_and_event_texts() {
+    let (m1, main) = (MemberId::new("m1").unwrap(), || "main".to_owned());
+    let mut state = ClusterState::default();
+    let member = crate::Member {
+        name: m1.clone(),
+        node: 1,
+        kind: crate::MemberKind::Data,
+        paths: Vec::new(),
+        ports: Default::default(),
+        zone: None,
+        tags: Default::default(),
+        own_certificate: false,
+    };
+    state.members.insert(m1.clone(), member);
+    state.backups.repositories.insert(main(), repository());
+    let (paths, path) = (vec!["/srv".into()], "/dev/vdb".into());
+    let set = FileSet { repository: main(), member: m1.clone(), paths, excludes: Vec::new() };
+    state.backups.files.insert("x".into(), KeptFiles::new(set, 0));
+    let (bitmap, interval_ms) = (None, None);
+    let image = DiskImage { repository: main(), member: m1.clone(), path, bitmap, interval_ms };
+    state.backups.images.insert("x".into(), ImageState::new(image, 0));
+
+    let mut events = Vec::new();
+    for id in Vec::from_iter(state.backups.sources().map(|source| source.id)) {
+        let made = BackupResult { id: "b".into(), ..BackupResult::default() };
+        for change in [
+            id.clone().request_backup(m1.clone(), false),
+            id.clone().end_backup(1, Ok(made), vec!["note".into()]),
+            id.clone().request_drill(m1.clone()),
+            id.clone().end_drill(Err("no".into())),
+            id.request_backup(m1.clone(), true),
+        ] {
+            events.push(state.change_backups(5, &change).unwrap().unwrap().1);
+        }
+    }
+    assert_eq!(
+        Vec::from_iter(events.chunks(5).map(|events| events[..4].join("; "))),
+        [
+            "m1 started a backup to main; backup b to main completed on m1; m1 started a restore drill from main; restore drill from main failed: no",
+            "m1 started a backup of file set x; backup of file set x completed on m1: snapshot b; m1 started a restore drill of file set x; restore drill of file set x failed: no",
+            "m1 started a backup of image x; backup b of image x completed on m1; m1 started a restore drill of image x; restore drill of image x failed: no",
+        ]
+    );
+    let (backups, failed) = (&state.backups, Some(Err("no".to_owned())));
+    let (set, image) = (&backups.files["x"], &backups.images["x"]);
+    assert!(backups.orders["main"].full && backups.drills.is_empty());
+    assert!(set.order.as_ref().unwrap().full && image.order.as_ref().unwrap().full);
+    assert_eq!([&backups.proved.get("main").cloned(), &set.proved, &image.proved], [&failed; 3]);
+    assert_eq!((backups.newest_unix_ms["main"], set.newest_unix_ms), (5, Some(5)));
+    assert_eq!((image.newest_unix_ms, &image.notes[..]), (Some(5), &["note".to_owned()][..]));
+
+    state.change_backups(6, &BackupChange::RemoveRepository { name: main() }).unwrap();
+    assert_eq!(state.backups, Backups::default());
+}

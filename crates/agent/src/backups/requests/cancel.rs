@@ -4,12 +4,9 @@ use super::resolve_name;
 use sempre_api::{ActionError, codes};
 use sempre_model::{
     ClusterState,
-    backup::{BackupChange, FilesChange, ImageChange},
+    backup::{BackupChange, SourceId},
+    operation::BY_OPERATOR,
 };
-
-fn cancelled<T>() -> Result<T, String> {
-    Err("an operator cancelled it".to_owned())
-}
 
 /// The change that ends the job of a file set, of an image, or else of the database.
 pub(super) fn change(
@@ -19,42 +16,22 @@ pub(super) fn change(
     images: Option<String>,
     drill: bool,
 ) -> Result<BackupChange, ActionError> {
-    let (backups, kind) = (&state.backups, if drill { "scheduled drill" } else { "backup" });
     let refused = |why: String| codes::REFUSED.error("nothing was cancelled", why);
-    let (job, change) = match (files, images) {
+    let id = match (files, images) {
         (Some(_), Some(_)) => return Err(refused("name a file set or an image, not both".into())),
-        (Some(name), None) => {
-            let job = format!("{kind} of file set {name}");
-            let end = |version| FilesChange::End { version, outcome: cancelled() };
-            let change = backups.files.get(&name).and_then(|set| match drill {
-                true => set.drill.as_ref().map(|_| FilesChange::Prove(cancelled())),
-                false => set.order.as_ref().map(|request| end(request.version)),
-            });
-            (job, change.map(|change| BackupChange::Files { name, change }))
-        }
-        (None, Some(name)) => {
-            let job = format!("{kind} of image {name}");
-            let end = |version| ImageChange::End { version, outcome: cancelled(), notes: vec![] };
-            let change = backups.images.get(&name).and_then(|image| match drill {
-                true => image.drill.as_ref().map(|_| ImageChange::Prove(cancelled())),
-                false => image.order.as_ref().map(|request| end(request.version)),
-            });
-            (job, change.map(|change| BackupChange::Image { name, change }))
-        }
-        (None, None) if drill => {
-            let name = resolve_name(state, repository)?;
-            let end = BackupChange::Prove { repository: name.to_owned(), outcome: cancelled() };
-            (format!("{kind} of {name}"), backups.drills.contains_key(name).then_some(end))
-        }
-        (None, None) => {
-            let name = resolve_name(state, repository)?;
-            let change = backups.orders.get(name).map(|request| BackupChange::End {
-                repository: name.to_owned(),
-                version: request.version,
-                outcome: cancelled(),
-            });
-            (format!("base backup to {name}"), change)
-        }
+        (Some(name), None) => SourceId::Files(name),
+        (None, Some(name)) => SourceId::Image(name),
+        (None, None) => SourceId::Database(resolve_name(state, repository)?.to_owned()),
     };
+    let job = match (drill, id.is_database()) {
+        (true, _) => format!("scheduled drill {}", id.phrase("of")),
+        (false, true) => format!("base backup {}", id.phrase("to")),
+        (false, false) => format!("backup of {id}"),
+    };
+    let why = BY_OPERATOR.to_owned();
+    let change = state.backups.source(&id).and_then(|source| match drill {
+        true => source.drill.map(|_| id.end_drill(Err(why))),
+        false => source.request.map(|it| id.end_backup(it.version, Err(why), Vec::new())),
+    });
     change.ok_or_else(|| refused(format!("no {job} is running")))
 }

@@ -5,10 +5,7 @@ use crate::backups::access::unusable;
 use sempre_api::{ActionError, codes};
 use sempre_backup::Repository;
 use sempre_backup_jobs::files::FileBackups;
-use sempre_model::{
-    ClusterState, FeatureLevel,
-    backup::{files_scope, image_scope},
-};
+use sempre_model::{ClusterState, FeatureLevel, backup::SourceId};
 
 impl BackupRequestHandler {
     /// Opens the backups among which `backup` is. Also returns the key of their alarms, unless their
@@ -22,12 +19,10 @@ impl BackupRequestHandler {
         let name = resolve_name(state, repository)?;
         let location = self.location(state, name)?;
         let opened = open(&location).await?;
-        let images = state.backups.images.iter().filter(|(_, s)| s.image.repository == name);
-        let mut images = images.map(|(image, _)| image.as_str());
         // The backup of an alarm may be gone.
-        let holder = match images.clone().find(|i| has_alarm(state, &image_scope(i), backup)) {
-            Some(image) => opened.image(image),
-            None => opened.holder_of(backup).await,
+        let holder = match alarmed(state, name, backup) {
+            Some(SourceId::Image(image)) => opened.image(&image),
+            _ => opened.holder_of(backup).await,
         };
         let holder = holder.map_err(failed)?;
         // The ID of any other backup has a `T` after its date.
@@ -40,12 +35,23 @@ impl BackupRequestHandler {
                 return Ok(found);
             }
         }
-        let scope = match holder.image_name() {
-            Some(image) => images.find(|known| *known == image).map(image_scope),
+        let key = match holder.image_name() {
+            Some(image) => key_in(state, name, SourceId::Image(image.to_owned())),
             None => Some(name.to_owned()),
         };
-        Ok((holder, scope))
+        Ok((holder, key))
     }
+}
+
+/// The file set or image of a repository that has an alarm for this backup.
+fn alarmed(state: &ClusterState, repository: &str, backup: &str) -> Option<SourceId> {
+    let own = state.backups.sources().filter(|it| it.repository == repository).map(|it| it.id);
+    own.filter(|id| !id.is_database()).find(|id| has_alarm(state, &id.key(), backup))
+}
+
+/// The key of a source, if it is backed up to this repository.
+fn key_in(state: &ClusterState, repository: &str, id: SourceId) -> Option<String> {
+    state.backups.source(&id).filter(|it| it.repository == repository).map(|_| id.key())
 }
 
 fn file_set(
@@ -56,18 +62,17 @@ fn file_set(
 ) -> Result<Option<(Repository, Option<String>)>, ActionError> {
     let refused =
         |why: &str| codes::REFUSED.error(format!("snapshot {snapshot} was not changed"), why);
-    let sets = state.backups.files.iter().filter(|(_, kept)| kept.set.repository == repository);
-    let mut sets = sets.map(|(set, _)| set.as_str());
-    let alarmed = sets.clone().find(|set| has_alarm(state, &files_scope(set), snapshot));
-    let set = match (alarmed, &files.sets_of(snapshot)[..]) {
-        (Some(_), _) => alarmed,
-        (None, []) => return Ok(None),
-        (None, [set]) => *set,
-        (None, _) => return Err(refused("it matches several snapshots").next("Give the full ID.")),
+    let alarmed = alarmed(state, repository, snapshot);
+    let set = match (&alarmed, &files.sets_of(snapshot)[..]) {
+        (Some(SourceId::Files(set)), _) => Some(set.as_str()),
+        (_, []) => return Ok(None),
+        (_, [set]) => *set,
+        _ => return Err(refused("it matches several snapshots").next("Give the full ID.")),
     };
     if state.feature_level < FeatureLevel::BACKUP_SAFEGUARDS {
         let why = "a member of an earlier release would ignore the change";
         return Err(refused(why).next("Upgrade all members first."));
     }
-    Ok(Some((files.of_set(set), sets.find(|known| Some(*known) == set).map(files_scope))))
+    let key = set.and_then(|set| key_in(state, repository, SourceId::Files(set.to_owned())));
+    Ok(Some((files.of_set(set), key)))
 }
