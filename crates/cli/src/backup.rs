@@ -2,6 +2,7 @@
 
 use crate::{
     arguments::{BackupTask, Location},
+    backup_listed::{Listed, find},
     backup_requests::{self, REQUEST_TIMEOUT, ask, back_up, send},
     connect::GlobalOptions,
     copies,
@@ -11,12 +12,11 @@ use crate::{
 use sempre_api::{
     BackupRequest, Client, ClientError, Status,
     backup::{
-        ListedBackup, Listing,
+        Listing,
         responses::{BackupList, Forgotten, JobStarted},
     },
     codes,
     render::render_backups,
-    units::{show_bytes, show_ms, show_time},
 };
 use sempre_backup_jobs::{RepositoryKey, RepositoryLocation};
 use sempre_model::backup::{OnMember, SourceId, StoreAt};
@@ -34,18 +34,10 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
         }
         BackupTask::Show { backup, repository, location } => {
             let listings = listings(global, repository.clone(), location).await?;
-            if let Some((place, found)) = images::find(&listings, backup)? {
-                images::show(global, place, found);
-                return Ok(());
-            }
-            if let Some((place, found)) = files::find(&listings, backup)? {
-                files::show(global, place, found);
-                return Ok(());
-            }
-            let (place, found) = find(listings, backup)?;
+            let (place, found) = find(&listings, backup)?;
             match global.json {
                 true => show::print_json(&found),
-                false => show::print(&describe(&place, &found)),
+                false => show::print(&found.describe(place)),
             }
             return Ok(());
         }
@@ -273,90 +265,6 @@ fn list(global: &GlobalOptions, listings: Vec<Listing>) -> Result<(), Fail> {
     Ok(())
 }
 
-fn find(listings: Vec<Listing>, wanted: &str) -> Result<(Listing, ListedBackup), Fail> {
-    let mut fitting = Vec::new();
-    for listing in listings {
-        let newest = listing.backups.last().map(|backup| backup.id.clone());
-        for backup in &listing.backups {
-            if backup.id.starts_with(wanted)
-                || (wanted == "latest" && Some(&backup.id) == newest.as_ref())
-            {
-                fitting.push((listing.clone(), backup.clone()));
-            }
-        }
-    }
-    match (fitting.pop(), fitting.is_empty()) {
-        (Some(found), true) => Ok(found),
-        (Some(_), false) => Err(Fail::usage(
-            format!("`{wanted}` is ambiguous"),
-            "it matches several backups",
-            "Give the full ID, or --repository; `sempre backup list` shows them.",
-        )),
-        (None, _) => Err(Fail::usage(
-            format!("there is no backup `{wanted}`"),
-            "no backup ID has this prefix",
-            "`sempre backup list` shows them.",
-        )),
-    }
-}
-
-fn describe(place: &Listing, backup: &ListedBackup) -> String {
-    let ratio = backup.stored_bytes as f64 / backup.new_bytes.max(1) as f64;
-    let how = match &backup.compared_because {
-        None if backup.unread_bytes > 0 => {
-            format!(", {} unchanged by WAL summaries", show_bytes(backup.unread_bytes))
-        }
-        None => String::new(),
-        Some(why) => format!(", without WAL summaries: {why}"),
-    };
-    let read = format!("{}{how}", show_bytes(backup.read_bytes));
-    let lines = [
-        ("backup", backup.id.clone()),
-        ("repository", format!("{} ({})", place.repository, place.place)),
-        ("member", backup.member.to_string()),
-        ("parent", backup.parent.clone().unwrap_or_else(|| "none".into())),
-        ("began", show_time(backup.began_unix_ms)),
-        (
-            "complete",
-            format!("{}, after {}", show_time(backup.ended_unix_ms), show_ms(backup.took_ms)),
-        ),
-        ("timeline", backup.timeline.to_string()),
-        match &backup.position {
-            Some(position) => ("position", position.clone()),
-            None if place.engine.capabilities().ndb => ("log", "not archived".into()),
-            None => (
-                "WAL",
-                format!("{} to {}, archived up to {}", backup.start, backup.stop, backup.reach),
-            ),
-        },
-        ("size", show_bytes(backup.bytes)),
-        ("read", read),
-        ("new", show_bytes(backup.new_bytes)),
-        (
-            "stored",
-            format!("{} ({:.0} % of the new data)", show_bytes(backup.stored_bytes), ratio * 100.0),
-        ),
-        ("rewritten", show_bytes(backup.rewritten_bytes)),
-        ("incompressible", show_bytes(backup.noise_bytes)),
-        ("pages", format!("{} verified", backup.checked_pages)),
-        ("held", if backup.held { "yes" } else { "no" }.to_owned()),
-    ];
-    let accepted = if backup.accepted { " (accepted)" } else { "" };
-    let alarms = backup.alarms.iter().map(|words| ("alarm", format!("{words}{accepted}")));
-    let protected = backup.protected_until_unix_ms.map(protection);
-    let notes = backup.notes.iter().map(|note| ("note", note.clone()));
-    let lines = lines.into_iter().chain(protected).chain(alarms).chain(notes);
-    lines.map(|(label, value)| format!("{label:<14} {value}\n")).collect()
-}
-
-/// The line about the end of a backup's Object Lock protection.
-pub fn protection(until: u64) -> (&'static str, String) {
-    match until {
-        0 => ("protected", "no: an object that it needs has no retention".to_owned()),
-        until => ("protected", format!("until {}", show_time(until))),
-    }
-}
-
 async fn forget(
     global: &GlobalOptions,
     client: &Client,
@@ -365,17 +273,16 @@ async fn forget(
     yes: bool,
 ) -> Result<(), Fail> {
     let listings = cluster_listings(client, repository).await?;
-    let (repository, id, lost) = if let Some((place, found)) = images::find(&listings, wanted)? {
-        (place.repository.clone(), found.id.clone(), images::loss(place, found))
-    } else if let Some((place, found)) = files::find(&listings, wanted)? {
-        (place.repository.clone(), found.id.clone(), files::loss(place, found))
-    } else if let Some(place) = listings.iter().find(|place| place.damaged.contains(wanted)) {
-        // A backup whose manifest is damaged is not listed.
-        (place.repository.clone(), wanted.to_owned(), "it is damaged".to_owned())
-    } else {
-        let (place, found) = find(listings, wanted)?;
-        let lost = loss(&place, &found);
-        (place.repository, found.id, lost)
+    // A backup whose manifest is damaged is not listed.
+    let damaged = listings.iter().find(|place| place.damaged.contains(wanted));
+    let (repository, id, lost) = match (find(&listings, wanted), damaged) {
+        (Ok((_, Listed::Database(_))) | Err(_), Some(place)) => {
+            (place.repository.clone(), wanted.to_owned(), "it is damaged".to_owned())
+        }
+        (found, _) => {
+            let (place, found) = found?;
+            (place.repository.clone(), found.id().to_owned(), found.loss(place))
+        }
     };
     eprintln!("{id}: {lost}");
     terminal::confirm(yes, &format!("Forget {id}?"))?;
@@ -388,21 +295,4 @@ async fn forget(
         );
     }
     Ok(())
-}
-
-/// What can no longer be restored without a backup.
-fn loss(place: &Listing, found: &ListedBackup) -> String {
-    let index = place.backups.iter().position(|backup| backup.id == found.id).unwrap_or(0);
-    match index {
-        0 => match place.backups.get(1) {
-            Some(next) => format!(
-                "points in time from {} to {} can no longer be restored",
-                show_time(found.ended_unix_ms),
-                show_time(next.ended_unix_ms)
-            ),
-            None => "it is the only backup, so nothing can be restored afterwards".to_owned(),
-        },
-        _ => "its period can still be restored from the previous backup, with more of the log to replay"
-            .to_owned(),
-    }
 }

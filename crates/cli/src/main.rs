@@ -10,6 +10,7 @@ mod access;
 mod act;
 mod arguments;
 mod backup;
+mod backup_listed;
 mod backup_requests;
 mod binaries;
 mod change;

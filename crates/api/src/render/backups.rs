@@ -9,6 +9,7 @@ use crate::{
     units::{show_bytes, show_ms, show_time_zoned},
 };
 use comfy_table::{CellAlignment, Table, presets};
+use std::ops::RangeInclusive;
 
 /// The maximum width of the chart.
 const TIMELINE_COLUMNS_MAX: u16 = 100;
@@ -75,13 +76,23 @@ pub fn render_backups(listings: &[Listing], now_unix_ms: u64, colours: bool, wid
     text
 }
 
-fn table(listing: &Listing, width: u16) -> String {
+/// An empty table whose columns `numbers` are aligned to the right.
+fn new_table(header: [&str; 8], numbers: RangeInclusive<usize>, width: u16) -> Table {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_width(width);
+    table.set_header(header);
+    for column in table.column_iter_mut().take(numbers.end() + 1).skip(*numbers.start()) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
+    table
+}
+
+fn table(listing: &Listing, width: u16) -> String {
     let has_positions = listing.backups.iter().any(|backup| backup.position.is_some());
     let position = if has_positions { "position" } else { "WAL up to" };
-    table.set_header(["  backup", "member", "size", "new", "stored", "duration", position, ""]);
+    let header = ["  backup", "member", "size", "new", "stored", "duration", position, ""];
+    let mut table = new_table(header, 2..=5, width);
     for backup in &listing.backups {
         table.add_row([
             format!("  {}", backup.id),
@@ -93,11 +104,6 @@ fn table(listing: &Listing, width: u16) -> String {
             backup.position.clone().unwrap_or_else(|| backup.reach.to_string()),
             note(backup, listing.engine.capabilities().log_name),
         ]);
-    }
-    for column in 2..=5 {
-        if let Some(column) = table.column_mut(column) {
-            column.set_cell_alignment(CellAlignment::Right);
-        }
     }
     if let Some(position) = table.column_mut(6).filter(|_| listing.engine.capabilities().ndb) {
         position.set_constraint(comfy_table::ColumnConstraint::Hidden);
@@ -134,19 +140,8 @@ fn note(backup: &ListedBackup, log: &str) -> String {
 
 /// The table of file snapshots, with IDs shortened as `restic` prints them.
 fn files(listing: &Listing, width: u16) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-    table.set_width(width);
-    table.set_header([
-        "  snapshot",
-        "file set",
-        "member",
-        "size",
-        "stored",
-        "duration",
-        "created",
-        "",
-    ]);
+    let header = ["  snapshot", "file set", "member", "size", "stored", "duration", "created", ""];
+    let mut table = new_table(header, 3..=5, width);
     for snapshot in &listing.files {
         let flags = [
             (!snapshot.alarms.is_empty() && !snapshot.accepted).then_some("ALARM"),
@@ -164,20 +159,13 @@ fn files(listing: &Listing, width: u16) -> String {
             Vec::from_iter(flags.into_iter().flatten()).join(", "),
         ]);
     }
-    for column in 3..=5 {
-        if let Some(column) = table.column_mut(column) {
-            column.set_cell_alignment(CellAlignment::Right);
-        }
-    }
     table.trim_fmt()
 }
 
 /// The table of the backups of images.
 fn images(listing: &Listing, now_unix_ms: u64, width: u16) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-    table.set_width(width);
-    table.set_header(["  backup", "image", "member", "size", "new", "stored", "duration", ""]);
+    let header = ["  backup", "image", "member", "size", "new", "stored", "duration", ""];
+    let mut table = new_table(header, 3..=6, width);
     for backup in &listing.images {
         let protection = backup.protected_until_unix_ms.map(|until| match until < now_unix_ms {
             true => "not protected".to_owned(),
@@ -196,11 +184,6 @@ fn images(listing: &Listing, now_unix_ms: u64, width: u16) -> String {
             Vec::from_iter(notes.into_iter().flatten()).join(", "),
         ]);
     }
-    table
-        .column_iter_mut()
-        .skip(3)
-        .take(4)
-        .for_each(|c| c.set_cell_alignment(CellAlignment::Right));
     table.trim_fmt()
 }
 

@@ -1,10 +1,8 @@
 //! `sempre backup files`, and the file backup parts of other commands.
 
 mod browse;
-mod listed;
 mod restore;
 
-pub use listed::{find, loss, show};
 pub use restore::restore;
 
 use crate::{

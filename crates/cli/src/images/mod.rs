@@ -1,10 +1,8 @@
 //! `sempre backup images`, and the parts of other commands that concern disk images.
 
 mod instant;
-mod listed;
 mod restore;
 
-pub use listed::{find, loss, show};
 pub use restore::{cancel_on_signal, restore};
 
 use crate::{
