@@ -1,5 +1,6 @@
 //! The wall clock, for timestamps in a repository.
 
+use jiff::Timestamp;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The current time, in ms since 1970.
@@ -10,8 +11,6 @@ pub fn unix_ms() -> u64 {
 
 /// A time in ms since 1970, in UTC and in whole seconds.
 pub fn show_time(unix_ms: u64) -> String {
-    let at = time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(unix_ms) * 1_000_000);
-    let format =
-        time::macros::format_description!("[year]-[month]-[day] [hour]:[minute]:[second]Z");
-    at.ok().and_then(|at| at.format(format).ok()).unwrap_or_else(|| format!("{unix_ms} ms"))
+    let at = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    at.map_or_else(|| format!("{unix_ms} ms"), |at| at.strftime("%F %TZ").to_string())
 }

@@ -7,11 +7,10 @@
 //! an abandoned history count as older than all others.
 
 use crate::{Backup, Error, Repository, Result, alarm};
-use jiff::{Timestamp, tz::TimeZone};
+use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use sempre_model::{Lsn, policy::OldWal};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use time::OffsetDateTime;
 
 /// Retention rules. Each rule adds to the backups that are kept. Without any rule, all are kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,17 +112,13 @@ impl Verdict {
     }
 }
 
-type Period = (i32, u32);
-type PeriodOf = fn(OffsetDateTime) -> Period;
+type Period = (i16, i16);
+type PeriodOf = fn(DateTime) -> Period;
 
-/// Later times are clamped to the end of the year 9999.
-const LAST_SECOND: i64 = 253_402_300_799;
-
-fn at(unix_ms: u64, zone: &TimeZone) -> OffsetDateTime {
-    let seconds = i64::try_from(unix_ms / 1000).unwrap_or(LAST_SECOND);
-    let offset = Timestamp::from_second(seconds).map_or(0, |at| zone.to_offset(at).seconds());
-    let seconds = (seconds + i64::from(offset)).min(LAST_SECOND);
-    OffsetDateTime::from_unix_timestamp(seconds).expect("years up to 9999 are known")
+/// The local time. Times after the year 9999 count as its end.
+fn at(unix_ms: u64, zone: &TimeZone) -> DateTime {
+    let at = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    zone.to_datetime(at.unwrap_or(Timestamp::MAX))
 }
 
 impl Retention {
@@ -133,17 +128,16 @@ impl Retention {
     }
 
     fn periods(&self) -> [(Reason, u32, PeriodOf); 5] {
-        let hour =
-            |at: OffsetDateTime| (at.year(), u32::from(at.ordinal()) * 24 + at.hour() as u32);
-        let week = |at: OffsetDateTime| {
-            let (year, week, _) = at.to_iso_week_date();
-            (year, u32::from(week))
+        let hour = |at: DateTime| (at.year(), at.day_of_year() * 24 + i16::from(at.hour()));
+        let week = |at: DateTime| {
+            let date = at.iso_week_date();
+            (date.year(), i16::from(date.week()))
         };
         [
             (Reason::Hourly, self.hourly, hour),
-            (Reason::Daily, self.daily, |at| (at.year(), u32::from(at.ordinal()))),
+            (Reason::Daily, self.daily, |at| (at.year(), at.day_of_year())),
             (Reason::Weekly, self.weekly, week),
-            (Reason::Monthly, self.monthly, |at| (at.year(), at.month() as u32)),
+            (Reason::Monthly, self.monthly, |at| (at.year(), i16::from(at.month()))),
             (Reason::Yearly, self.yearly, |at| (at.year(), 0)),
         ]
     }

@@ -122,17 +122,6 @@ async fn heartbeat(repository: Repository, id: String, announcement: Announcemen
 /// A new backup ID. IDs sort by time.
 fn new_id(now_unix_ms: u64) -> String {
     let seconds = i64::try_from(now_unix_ms / 1000).unwrap_or(0);
-    let at = time::OffsetDateTime::from_unix_timestamp(seconds)
-        .unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
-    let (date, clock) = (at.date(), at.time());
-    format!(
-        "{:04}{:02}{:02}T{:02}{:02}{:02}Z-{:08x}",
-        date.year(),
-        u8::from(date.month()),
-        date.day(),
-        clock.hour(),
-        clock.minute(),
-        clock.second(),
-        rand::random::<u32>()
-    )
+    let at = jiff::Timestamp::from_second(seconds).unwrap_or_default();
+    format!("{}-{:08x}", at.strftime("%Y%m%dT%H%M%SZ"), rand::random::<u32>())
 }

@@ -8,8 +8,7 @@ use tracing_subscriber::EnvFilter;
 const VARIABLE: &str = "SEMPRE_LOG";
 /// The default filter. Only errors of the Raft library are of interest. Its messages about an
 /// unreachable member are turned off, because sempre logs that itself, once.
-const DEFAULT: &str =
-    "info,openraft=error,openraft::replication=off,openraft::engine=off,rustic_core=warn";
+const DEFAULT: &str = "info,openraft=error,openraft::replication=off,openraft::engine=off";
 
 /// The filter for interactive commands.
 pub const QUIET: &str = "warn";

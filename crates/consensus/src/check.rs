@@ -5,11 +5,15 @@ use crate::{
     format::{StoredEntry, StoredLogId, StoredSnapshot, StoredVote},
     store::{self, Failure, SealFile, Store, Write, read_entry, read_row},
 };
-use redb::{Builder, Database, ReadableDatabase, ReadableTable, backends::InMemoryBackend};
+use redb::{
+    Builder, Database, ReadableDatabase, ReadableTable, StorageBackend,
+    backends::{FileBackend, InMemoryBackend},
+};
 use sempre_model::{Generation, NodeId};
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read},
+    ops::Bound,
     os::unix::fs::OpenOptionsExt,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
@@ -293,29 +297,29 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<(), OpenError> {
 /// Reads and validates an in-memory copy of the store in `dir`. The files are not modified.
 pub(crate) fn load_copy(dir: &Path) -> Result<(PathBuf, Content), OpenError> {
     let path = dir.join(store::FILE);
-    let mut file = match File::open(&path) {
-        Ok(file) => file,
+    let file = match File::open(&path) {
+        Ok(file) => FileBackend::new(file),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(OpenError::Missing { file: path });
         }
         Err(error) => return Err(io_error(&path, "open")(error)),
     };
-    match file.try_lock_shared() {
-        Ok(()) => {}
-        Err(fs::TryLockError::WouldBlock) => return Err(OpenError::Busy { file: path }),
-        Err(fs::TryLockError::Error(error)) => return Err(io_error(&path, "lock")(error)),
+    // A running member holds redb's range locks, which `flock` does not detect.
+    match file.try_lock_shared_range(Bound::Unbounded, Bound::Unbounded) {
+        Ok(true) => {}
+        Ok(false) => return Err(OpenError::Busy { file: path }),
+        Err(error) => return Err(io_error(&path, "lock")(error.into())),
     }
-    let length = file.metadata().map_err(io_error(&path, "read"))?.len();
+    let length = file.len().map_err(|error| io_error(&path, "read")(error.into()))?;
     if length > COPY_BYTES_MAX || length == 0 {
         let what = format!("its size of {length} bytes is impossible for a cluster state file");
         return Err(OpenError::Corrupt { file: path, what });
     }
-    let mut bytes = vec![];
-    file.read_to_end(&mut bytes).map_err(io_error(&path, "read"))?;
+    let mut bytes = vec![0; length as usize];
+    file.read(0, &mut bytes).map_err(|error| io_error(&path, "read")(error.into()))?;
     let seal = fs::read(dir.join(store::SEAL)).unwrap_or_default();
 
     let content = guarded(&path, || {
-        use redb::StorageBackend;
         let copy = InMemoryBackend::new();
         copy.set_len(bytes.len() as u64)
             .and_then(|()| copy.write(0, &bytes))

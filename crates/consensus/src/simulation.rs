@@ -6,7 +6,7 @@
 //! paused clock, one thread and a seeded generator, a run replays exactly.
 
 use openraft::{AsyncRuntime, TokioRuntime};
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use std::{fmt::Debug, future::Future, io, sync::Arc, time::Duration};
 use tokio::task::{AbortHandle, JoinHandle};
 
@@ -79,20 +79,20 @@ pub(crate) fn disk_work<T: Send + 'static>(
 pub(crate) struct Backend(pub Arc<dyn SimulatedFile>);
 
 impl StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
-        self.0.len()
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.0.len()?)
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read(offset, out)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.0.read(offset, out)?)
     }
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.0.set_len(len)?)
     }
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.sync()?)
     }
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write(offset, data)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.0.write(offset, data)?)
     }
 }
 

@@ -27,8 +27,8 @@ use crate::{
     format::{self, StoredEntry, StoredLogId, StoredSnapshot, StoredVote},
 };
 use redb::{
-    Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
-    WriteTransaction,
+    Database, Durability, KeyRange, ReadTransaction, ReadableDatabase, ReadableTable,
+    TableDefinition, WriteTransaction,
 };
 use sempre_model::Generation;
 use serde::{Serialize, de::DeserializeOwned};
@@ -224,8 +224,8 @@ impl<'a> Write<'a> {
     }
 
     /// Removes log entries.
-    pub fn remove_entries(&self, range: impl std::ops::RangeBounds<u64>) -> Result<(), Failure> {
-        self.0.open_table(LOG)?.retain_in::<u64, _>(range, |_, _| false)?;
+    pub fn remove_entries(&self, range: impl KeyRange<u64>) -> Result<(), Failure> {
+        self.0.open_table(LOG)?.retain_in(range, |_, _| false)?;
         Ok(())
     }
 
@@ -360,14 +360,14 @@ impl Store {
     /// The entries in `range`. With `limited`, at least one entry and at most [`READ_BYTES_MAX`].
     pub fn entries(
         &self,
-        range: impl std::ops::RangeBounds<u64>,
+        range: impl KeyRange<u64>,
         limited: bool,
     ) -> Result<Vec<StoredEntry>, StoreError> {
         self.read(|transaction| {
             let table = transaction.open_table(LOG)?;
             let mut entries = vec![];
             let mut bytes = 0;
-            for row in table.range::<u64>(range)? {
+            for row in table.range(range)? {
                 let (index, row) = row?;
                 bytes += row.value().len();
                 if limited && bytes > READ_BYTES_MAX && !entries.is_empty() {

@@ -65,10 +65,10 @@ fn next(expression: &str, zone: &str, after: i64) -> Option<i64> {
     let now = after + offset(after)?;
     let (mut local, mut runs) = (now - margin, Vec::new());
     while local <= now + margin {
-        let from = chrono::DateTime::from_timestamp(local, 0)?.naive_utc();
-        local = cron.find_next_occurrence(&from, false).ok()?.and_utc().timestamp();
-        let real = zone
-            .to_ambiguous_timestamp(Offset::UTC.to_datetime(Timestamp::from_second(local).ok()?));
+        let from = Offset::UTC.to_datetime(Timestamp::from_second(local).ok()?);
+        let run = cron.find_next_occurrence(&from, false).ok()?;
+        local = Offset::UTC.to_timestamp(run).ok()?.as_second();
+        let real = zone.to_ambiguous_timestamp(run);
         runs.extend(real.compatible().into_iter().chain(real.later().ok().filter(|_| is_hourly)));
     }
     runs.into_iter().map(Timestamp::as_second).filter(|at| *at > after).min()

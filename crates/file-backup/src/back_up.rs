@@ -2,15 +2,11 @@
 
 use crate::{
     Error, Files, Result, Snapshot, Snapshots,
-    format::{Index, Listing, Objects},
-    snapshot::{Details, Stored, TAG_PREFIX},
+    format::{FileType, Index, Listing, Objects, Time},
+    snapshot::{Details, Stored, Summary, TAG_PREFIX},
     source::{Selection, Sink, Walk},
 };
-use rustic_core::{
-    FileType,
-    jiff::Zoned,
-    repofile::{SnapshotFile, SnapshotSummary},
-};
+use jiff::Timestamp;
 use sempre_backup::{Baseline, Progress, Stats};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -89,7 +85,7 @@ impl Files {
         how: &SnapshotSettings,
         progress: &Progress,
     ) -> Result<Snapshot> {
-        let (mut file, began) = (SnapshotFile::default(), Instant::now());
+        let (time, began) = (Time(Timestamp::now()), Instant::now());
         let selection = Selection::new(set, how.helper.clone())?;
         let earlier = Snapshots::read(objects, &self.forgotten)?;
         let previous = earlier.of(&set.name).next_back();
@@ -121,16 +117,17 @@ impl Files {
         };
         let alarms = found.alarm().into_iter().chain(how.baseline.alarms(&stats)).collect();
         let notes = [selection.notes(), found.notes()].concat();
-
-        file.tree = tree.into();
-        file.hostname = set.member.clone();
-        file.program_version = concat!("sempre ", env!("CARGO_PKG_VERSION")).into();
-        file.tags.add(format!("{TAG_PREFIX}{}", set.name));
-        set.paths.iter().for_each(|path| file.paths.add(path.to_string_lossy().into_owned()));
-        file.summary = Some(summary(&stats, &file.time));
         let order_min = previous.map_or(0, |previous| previous.order + 1);
-        let sempre = Some(Details { stats, alarms, notes, volumes: found.volumes, order_min });
-        let stored = Stored { file, sempre };
+        let stored = Stored {
+            time,
+            program_version: concat!("sempre ", env!("CARGO_PKG_VERSION")).into(),
+            tree,
+            paths: set.paths.iter().map(|path| path.to_string_lossy().into_owned()).collect(),
+            hostname: set.member.clone(),
+            tags: [format!("{TAG_PREFIX}{}", set.name)].into(),
+            summary: Some(summary(&stats, time)),
+            sempre: Some(Details { stats, alarms, notes, volumes: found.volumes, order_min }),
+        };
         Ok(Snapshot::new(objects.write_json(FileType::Snapshot, &stored)?, stored))
     }
 }
@@ -151,14 +148,14 @@ fn discard_packs(objects: &Objects) -> Result<()> {
     objects.barrier()
 }
 
-/// The statistics that `restic` and earlier releases read.
-fn summary(stats: &Stats, began: &Zoned) -> SnapshotSummary {
-    let mut summary = SnapshotSummary::default();
-    summary.backup_start = began.clone();
-    summary.backup_duration = stats.took_ms as f64 / 1000.0;
-    summary.total_files_processed = stats.files;
-    summary.total_bytes_processed = stats.bytes;
-    summary.data_added = stats.new_bytes;
-    summary.data_added_packed = stats.stored_bytes;
-    summary
+fn summary(stats: &Stats, began: Time) -> Summary {
+    Summary {
+        total_files_processed: stats.files,
+        total_bytes_processed: stats.bytes,
+        data_added: stats.new_bytes,
+        data_added_packed: stats.stored_bytes,
+        backup_start: Some(began),
+        backup_end: Some(Time(Timestamp::now())),
+        backup_duration: stats.took_ms as f64 / 1000.0,
+    }
 }

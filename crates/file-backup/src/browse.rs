@@ -4,12 +4,8 @@ use crate::{
     Error, Files, Result, Snapshot,
     error::LOST,
     findings::printable,
-    format::{Entry, Index},
+    format::{BlobType, Entry, Id, Index, Kind},
     source::mode_from_go,
-};
-use rustic_core::{
-    Id,
-    repofile::{BlobType, NodeType},
 };
 use sempre_model::backup::browse::{EntryKind, SnapshotEntry};
 use std::{
@@ -38,9 +34,9 @@ fn find(index: &Index, snapshot: &Snapshot, path: &Path) -> Result<Option<Entry>
         // Releases before 0.3.0 stored a link and a directory under one name.
         found = entries(index, id, path)?
             .into_iter()
-            .filter(|it| *it.node.name() == *name)
-            .max_by_key(|it| it.node.is_dir());
-        tree = found.as_ref().and_then(Entry::subtree);
+            .filter(|it| it.name() == name)
+            .max_by_key(|it| it.is_dir());
+        tree = found.as_ref().and_then(|entry| entry.subtree);
     }
     Ok(found)
 }
@@ -50,22 +46,22 @@ pub(crate) fn expect(index: &Index, snapshot: &Snapshot, path: &Path) -> Result<
     find(index, snapshot, path)?.ok_or_else(|| refused(path, &format!("is not in snapshot {}; `sempre backup files versions SET PATH` shows which have it", &snapshot.id[..8])))
 }
 
-fn describe(path: PathBuf, Entry { node, .. }: &Entry) -> SnapshotEntry {
+fn describe(path: PathBuf, entry: &Entry) -> SnapshotEntry {
     SnapshotEntry {
         path: path.into(),
-        kind: match node.node_type {
-            NodeType::File => EntryKind::File,
-            NodeType::Dir => EntryKind::Directory,
-            NodeType::Symlink { .. } => EntryKind::Link,
+        kind: match entry.kind {
+            Kind::File => EntryKind::File,
+            Kind::Dir => EntryKind::Directory,
+            Kind::Symlink(_) => EntryKind::Link,
             _ => EntryKind::Special,
         },
-        bytes: node.meta.size,
-        mode: node.meta.mode.map_or(0, mode_from_go),
-        owner: (node.meta.uid.unwrap_or(0), node.meta.gid.unwrap_or(0)),
-        modified_unix_ms: node
+        bytes: entry.meta.size,
+        mode: entry.meta.mode.map_or(0, mode_from_go),
+        owner: (entry.meta.uid.unwrap_or(0), entry.meta.gid.unwrap_or(0)),
+        modified_unix_ms: entry
             .meta
             .mtime
-            .and_then(|it| it.as_millisecond().try_into().ok())
+            .and_then(|it| it.0.as_millisecond().try_into().ok())
             .unwrap_or(0),
     }
 }
@@ -77,14 +73,14 @@ impl Files {
             let (index, mut tree) = (Index::load(objects, &files.damaged)?, snapshot.tree);
             if path != Path::new("/") {
                 let entry = expect(&index, &snapshot, &path)?;
-                let Some(subtree) = entry.subtree() else {
+                let Some(subtree) = entry.subtree else {
                     return Ok(vec![describe(path, &entry)]);
                 };
                 tree = subtree;
             }
             Ok(entries(&index, tree, &path)?
                 .iter()
-                .map(|it| describe(path.join(it.node.name()), it))
+                .map(|it| describe(path.join(it.name()), it))
                 .collect())
         })
         .await
@@ -100,9 +96,8 @@ impl Files {
             let (index, mut all, mut previous) =
                 (Index::load(objects, &files.damaged)?, Vec::new(), None);
             for snapshot in snapshots {
-                let found = find(&index, &snapshot, &path)?.map(|it| {
-                    (describe(path.clone(), &it), it.subtree(), it.node.content, it.node.node_type)
-                });
+                let found = find(&index, &snapshot, &path)?
+                    .map(|it| (describe(path.clone(), &it), it.subtree, it.content, it.kind));
                 if found != previous {
                     all.push((snapshot, found.as_ref().map(|it| it.0.clone())));
                 }
@@ -127,7 +122,7 @@ impl Files {
         self.run("read the file", move |files, objects| {
             let index = Index::load(objects, &files.damaged)?;
             let entry = expect(&index, &snapshot, &path)?;
-            if !entry.node.is_file() {
+            if !entry.is_file() {
                 return Err(refused(&path, "is not a regular file"));
             }
             let mut output = open(describe(path.clone(), &entry));

@@ -3,10 +3,11 @@
 use crate::{
     Files, Result, Snapshots,
     findings::Findings,
-    format::{BlobKey, Health, Index, Listing, Objects, directory, hash, key},
+    format::{
+        BlobKey, BlobType, FileType, Health, Id, Index, Listing, Objects, directory, hash, key,
+    },
     keys::Keys,
 };
-use rustic_core::{FileType, Id, repofile::BlobType};
 use sempre_backup::{KnownDamage, Progress, share};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -138,10 +139,10 @@ impl Run<'_> {
                 lost.add("*");
             }
             for entry in tree.unwrap_or_default().nodes {
-                if let Some(subtree) = entry.subtree() {
-                    lost.add_below(entry.node.name().display(), self.lost_in(subtree)?);
+                if let Some(subtree) = entry.subtree {
+                    lost.add_below(entry.name().display(), self.lost_in(subtree)?);
                 } else if !entry.chunks().all(|id| self.is_intact((BlobType::Data, id))) {
-                    lost.add(entry.node.name().display());
+                    lost.add(entry.name().display());
                 }
             }
             self.visited.insert(id, lost);

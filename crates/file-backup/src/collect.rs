@@ -6,9 +6,12 @@
 
 use crate::{
     Files, Result, Snapshots,
-    format::{Blob, BlobKey, Health, Index, IndexFile, Listing, Objects, Pack, PackBuilder},
+    format::{
+        Blob, BlobKey, BlobType, FileType, Health, Id, Index, IndexFile, Listing, Objects, Pack,
+        PackBuilder,
+    },
 };
-use rustic_core::{FileType, jiff::Timestamp, repofile::BlobType};
+use jiff::Timestamp;
 use std::collections::{BTreeSet, HashSet};
 
 /// The time for which a retired pack stays. It is less than a day, so that daily runs delete it.
@@ -98,7 +101,7 @@ impl Files {
     fn remove_forgotten(&self, objects: &Objects) -> Result<Collected> {
         let mut collected = Collected::default();
         for name in &self.forgotten {
-            let Ok(id) = name.parse() else { continue };
+            let Some(id) = Id::parse(name) else { continue };
             match objects.remove(FileType::Snapshot, &id)? {
                 true => collected.removed.push(name.clone()),
                 false => collected.too_early += 1,
@@ -124,7 +127,7 @@ fn used_blobs(
                 let Some(tree) = index.tree(id)? else { return Ok(Err(snapshot.id.clone())) };
                 for entry in tree.nodes {
                     used.extend(entry.chunks().map(|id| (BlobType::Data, id)));
-                    left.extend(entry.subtree());
+                    left.extend(entry.subtree);
                 }
             }
         }

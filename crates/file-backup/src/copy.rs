@@ -3,10 +3,12 @@
 
 use crate::{
     Files, Result, Snapshot, Snapshots,
-    format::{BlobKey, Health, Index, IndexFile, Listing, Objects, Tree, hash, key},
+    format::{
+        BlobKey, BlobType, FileType, Health, Id, Index, IndexFile, Listing, Objects, Tree, hash,
+        key,
+    },
     keys::Keys,
 };
-use rustic_core::{FileType, Id, repofile::BlobType};
 use sempre_backup::{
     Error as StoreError,
     copy::{Check, Transfer},
@@ -94,14 +96,12 @@ impl Run<'_> {
     fn copy(&self, wanted: &[Snapshot], transfer: &Transfer) -> Result<()> {
         let (trees, runtime) =
             (self.walk(wanted.iter().map(|it| it.tree).collect())?, &self.to.objects.runtime);
-        let check: Check =
-            Arc::new(|key, object| match key.ends_with(hash(object).to_hex().as_str()) {
-                true => Ok(()),
-                false => Err(StoreError::Damaged {
-                    key: key.into(),
-                    why: "its checksum is wrong".into(),
-                }),
-            });
+        let check: Check = Arc::new(|key, object| match key.ends_with(&hash(object).to_string()) {
+            true => Ok(()),
+            false => {
+                Err(StoreError::Damaged { key: key.into(), why: "its checksum is wrong".into() })
+            }
+        });
         let all = BTreeSet::from_iter(trees.values().flat_map(|(_, needs)| needs));
         let sent = |need: &Need| match need {
             Need::Source(number) => Some(key(FileType::Pack, &self.from.packs[*number].entry.id)),
@@ -214,7 +214,7 @@ impl Run<'_> {
             let chunks =
                 tree.nodes.iter().flat_map(|entry| entry.chunks()).map(|id| (BlobType::Data, id));
             let needs = chunks.chain([(BlobType::Tree, *id)]).map(|blob| self.need(blob)).collect();
-            Ok((*id, (tree.nodes.iter().filter_map(|entry| entry.subtree()).collect(), needs)))
+            Ok((*id, (tree.nodes.iter().filter_map(|entry| entry.subtree).collect(), needs)))
         };
         ids.iter().map(needs).collect()
     }

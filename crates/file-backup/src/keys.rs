@@ -6,10 +6,12 @@
 
 use crate::{
     Error, Files, PREFIX, Result,
-    format::{COMPRESSION, Cipher, config, directory, hash, key, key_file, open_key_file},
+    format::{
+        COMPRESSION, Cipher, FileType, Id, MasterKey, config, directory, hash, key, key_file,
+        open_key_file,
+    },
 };
 use bytes::Bytes;
-use rustic_core::{FileType, Id, repofile::MasterKey};
 use sempre_backup::{Error as StoreError, Secret, unless_damaged};
 use serde_json::json;
 use tokio::runtime::Handle;
@@ -112,7 +114,7 @@ impl<'a> Keys<'a> {
     }
 
     fn add_config(&self, master: &MasterKey) -> Result<()> {
-        let id = Id::new(rand::random());
+        let id = Id(rand::random());
         let content = json!({
             "version": 2, "id": id, "chunker_polynomial": POLYNOMIAL, "compression": COMPRESSION,
         });
@@ -128,7 +130,7 @@ impl<'a> Keys<'a> {
         let list = |kind| self.runtime.block_on(files.store.list(&directory(kind)));
         if self.config.is_none() && list(FileType::Pack)?.is_empty() {
             // A rotation in progress may already have passed the file repository.
-            let master = MasterKey::new();
+            let master = MasterKey::random();
             self.add_copies(
                 &master,
                 files.next_key.as_ref().unwrap_or(&files.key),

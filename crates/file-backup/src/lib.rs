@@ -1,7 +1,6 @@
 //! File backup: backs up directories such as an application's uploads or configuration. The
 //! repository has the `restic` format, so `restic` can read and restore it without sempre.
 //!
-//! `rustic_core` supplies the types of snapshots and directory entries.
 //! This crate reads and writes all objects itself, because it must choose among the copies of
 //! a blob and continue after damage (ADR 21). All objects go through [`sempre_backup::Store`].
 

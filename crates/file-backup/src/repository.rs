@@ -2,10 +2,9 @@
 
 use crate::{
     Error, PREFIX, Result,
-    format::{Cipher, Objects, config, directory},
+    format::{Cipher, FileType, Objects, config, directory},
     keys::Keys,
 };
-use rustic_core::FileType;
 use sempre_backup::{Secret, Store};
 use std::{
     collections::BTreeSet,

@@ -1,7 +1,9 @@
 //! Snapshots, and the facts that sempre stores with them.
 
-use crate::{Error, Files, Result, format::Objects};
-use rustic_core::{FileType, Id, repofile::SnapshotFile};
+use crate::{
+    Error, Files, Result,
+    format::{FileType, Id, Objects, Time, empty_if_null},
+};
 use sempre_backup::Stats;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -9,13 +11,36 @@ use std::collections::BTreeSet;
 /// Precedes the set name in a snapshot's tag.
 pub(crate) const TAG_PREFIX: &str = "sempre:";
 
-/// The content of a snapshot's object.
+/// The content of a snapshot's object. It is never rewritten, so unknown fields are ignored.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Stored {
-    #[serde(flatten)]
-    pub(crate) file: SnapshotFile,
+    pub(crate) time: Time,
+    #[serde(default)]
+    pub(crate) program_version: String,
+    pub(crate) tree: Id,
+    #[serde(deserialize_with = "empty_if_null")]
+    pub(crate) paths: BTreeSet<String>,
+    #[serde(default)]
+    pub(crate) hostname: String,
+    #[serde(default)]
+    pub(crate) tags: BTreeSet<String>,
+    pub(crate) summary: Option<Summary>,
     /// It is absent from the snapshots of `restic`, and of releases before 0.3.0.
     pub(crate) sempre: Option<Details>,
+}
+
+/// The statistics that `restic` and releases before 0.3.0 read.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Summary {
+    pub(crate) total_files_processed: u64,
+    pub(crate) total_bytes_processed: u64,
+    pub(crate) data_added: u64,
+    pub(crate) data_added_packed: u64,
+    pub(crate) backup_start: Option<Time>,
+    pub(crate) backup_end: Option<Time>,
+    /// In seconds.
+    pub(crate) backup_duration: f64,
 }
 
 /// The part of a snapshot that `restic` ignores.
@@ -77,8 +102,9 @@ impl Snapshot {
         crate::format::directory(FileType::Snapshot) + &self.id
     }
 
-    pub(crate) fn new(id: Id, Stored { file, sempre }: Stored) -> Self {
-        let (summary, marks_sparse_files) = (file.summary.unwrap_or_default(), sempre.is_some());
+    pub(crate) fn new(id: Id, file: Stored) -> Self {
+        let (summary, marks_sparse_files) =
+            (file.summary.unwrap_or_default(), file.sempre.is_some());
         let estimated = Stats {
             files: summary.total_files_processed,
             bytes: summary.total_bytes_processed,
@@ -88,21 +114,21 @@ impl Snapshot {
             took_ms: (summary.backup_duration * 1000.0) as u64,
             ..Stats::default()
         };
-        let at_unix_ms = u64::try_from(file.time.timestamp().as_millisecond()).unwrap_or(0);
+        let at_unix_ms = u64::try_from(file.time.0.as_millisecond()).unwrap_or(0);
         let Details { stats, alarms, notes, volumes, order_min } =
-            sempre.unwrap_or(Details { stats: estimated, ..Details::default() });
+            file.sempre.unwrap_or(Details { stats: estimated, ..Details::default() });
         Self {
-            id: id.to_hex().to_string(),
+            id: id.to_string(),
             set: file.tags.iter().find_map(|tag| tag.strip_prefix(TAG_PREFIX)).map(str::to_owned),
             member: file.hostname,
             at_unix_ms,
             order: at_unix_ms.max(order_min),
-            paths: file.paths.iter().cloned().collect(),
+            paths: file.paths.into_iter().collect(),
             entries: stats.files,
             bytes: stats.bytes,
             stored_bytes: stats.stored_bytes,
             took_ms: stats.took_ms,
-            tree: *file.tree,
+            tree: file.tree,
             alarms,
             notes,
             stats,
@@ -128,7 +154,7 @@ impl Snapshots {
     pub(crate) fn read(objects: &Objects, omitted: &BTreeSet<String>) -> Result<Self> {
         let (mut all, mut failed) = (Self::default(), Vec::new());
         let ids = objects.list(FileType::Snapshot)?.into_keys();
-        let ids = Vec::from_iter(ids.filter(|id| !omitted.contains(id.to_hex().as_str())));
+        let ids = Vec::from_iter(ids.filter(|id| !omitted.contains(&id.to_string())));
         for (id, stored) in objects.read_all(FileType::Snapshot, &ids)? {
             match stored {
                 Some(stored) => all.readable.push(Snapshot::new(id, stored)),
@@ -141,7 +167,7 @@ impl Snapshots {
             failed.retain(|id| left.contains_key(id));
             all.unreadable_unix_ms = failed.iter().map(|id| left[id].written_unix_ms).collect();
         }
-        all.unreadable = failed.iter().map(|id| id.to_hex().to_string()).collect();
+        all.unreadable = failed.iter().map(|id| id.to_string()).collect();
         all.readable.sort_by_key(|snapshot| snapshot.order);
         Ok(all)
     }

@@ -9,8 +9,7 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use sempre_model::MemberId;
 use sha2::{Digest, Sha256};
-use std::time::Duration;
-use time::OffsetDateTime;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The lifetime of the CA certificate.
 pub const CA_LIFETIME: Duration = Duration::from_secs(20 * 365 * 86_400);
@@ -18,6 +17,8 @@ pub const CA_LIFETIME: Duration = Duration::from_secs(20 * 365 * 86_400);
 pub const MEMBER_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 /// Certificates are backdated by this much, to tolerate clock skew between members.
 pub(crate) const BACKDATED: Duration = Duration::from_secs(3600);
+/// No certificate lasts into the year 9999, the last that X.509 can express.
+const YEAR_9999: Duration = Duration::from_secs(253_370_764_800);
 
 /// A certificate could not be created or read.
 #[derive(Debug, thiserror::Error)]
@@ -141,8 +142,8 @@ impl Authority {
         let mut params = params_for(lifetime)?;
         params.use_authority_key_identifier_extension = true;
         if params.not_after.unix_timestamp() > self.not_after {
-            params.not_after = OffsetDateTime::from_unix_timestamp(self.not_after)
-                .map_err(|e| CertError::Unmakeable { what: "certificate", why: e.to_string() })?;
+            let end = Duration::from_secs(self.not_after.try_into().unwrap_or(0));
+            params.not_after = (UNIX_EPOCH + end).into();
         }
         Ok(params)
     }
@@ -220,14 +221,14 @@ fn dns_name(dns: &str) -> Result<SanType, CertError> {
 
 fn params_for(lifetime: Duration) -> Result<CertificateParams, CertError> {
     let bad = |why: String| CertError::Unmakeable { what: "certificate", why };
-    let now = OffsetDateTime::now_utc();
+    let now = SystemTime::now();
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    params.not_before = now - BACKDATED;
-    params.not_after = i64::try_from(lifetime.as_secs())
-        .ok()
-        .and_then(|s| now.checked_add(time::Duration::seconds(s)))
-        .filter(|end| end.year() < 9999)
-        .ok_or_else(|| bad("its lifetime is too long".into()))?;
+    params.not_before = (now - BACKDATED).into();
+    params.not_after = now
+        .checked_add(lifetime)
+        .filter(|end| *end < UNIX_EPOCH + YEAR_9999)
+        .ok_or_else(|| bad("its lifetime is too long".into()))?
+        .into();
     Ok(params)
 }

@@ -87,16 +87,7 @@ impl Instance {
                 ),
             });
         }
-        let now = time::OffsetDateTime::now_utc();
-        let stamp = format!(
-            "{:04}{:02}{:02}T{:02}{:02}{:02}Z",
-            now.year(),
-            u8::from(now.month()),
-            now.day(),
-            now.hour(),
-            now.minute(),
-            now.second()
-        );
+        let stamp = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
         let target = self.layout.salvage_dir.join(stamp + &suffix);
         let work = files::with_suffix(&target, UNFINISHED);
         files::private_dir(&work)?;

@@ -118,7 +118,7 @@ fn relative(text: &str, now: Timestamp) -> Option<Timestamp> {
         return None;
     }
     let span = if past.is_some() { span.negate() } else { span };
-    Some(now.to_zoned(TimeZone::UTC).checked_add(span).ok()?.timestamp())
+    Some(now.to_zoned_datetime(TimeZone::UTC).checked_add(span).ok()?.timestamp())
 }
 
 /// Seconds since 1970 as in the metrics, or milliseconds as in the JSON output.

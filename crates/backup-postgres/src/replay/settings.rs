@@ -143,10 +143,6 @@ impl Plan<'_> {
 }
 
 fn timestamp(unix_ms: u64) -> String {
-    let nanos = i128::from(unix_ms) * 1_000_000;
-    let at = time::OffsetDateTime::from_unix_timestamp_nanos(nanos);
-    let format = time::macros::format_description!(
-        "[year]-[month]-[day] [hour]:[minute]:[second].[subsecond digits:3]+00"
-    );
-    at.ok().and_then(|at| at.format(format).ok()).unwrap_or_else(|| unix_ms.to_string())
+    let at = i64::try_from(unix_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    at.map_or_else(|| unix_ms.to_string(), |at| at.strftime("%F %T.%3f+00").to_string())
 }

@@ -1,12 +1,13 @@
 //! The hashes, the encryption and the key files of the format.
 
+use super::{Base64, Id};
 use aes256ctr_poly1305aes::{
     Aes256CtrPoly1305Aes, Key,
     aead::{Aead, AeadInPlace, Nonce},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ring::digest::{SHA256, digest};
-use rustic_core::{Id, repofile::MasterKey};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 const NONCE_BYTES: usize = 16;
@@ -17,7 +18,29 @@ const SCRYPT_R: u32 = 8;
 
 /// The ID of a blob or an object.
 pub(crate) fn hash(content: &[u8]) -> Id {
-    Id::new(digest(&SHA256, content).as_ref().try_into().expect("SHA-256 has 32 bytes"))
+    Id(digest(&SHA256, content).as_ref().try_into().expect("SHA-256 has 32 bytes"))
+}
+
+/// The key of all objects but the key files.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct MasterKey {
+    mac: MacKey,
+    pub(crate) encrypt: Base64,
+}
+
+/// The two halves of a key of Poly1305-AES.
+#[derive(Clone, Serialize, Deserialize)]
+struct MacKey {
+    k: Base64,
+    r: Base64,
+}
+
+impl MasterKey {
+    pub(crate) fn random() -> Self {
+        let half = || Base64(rand::random::<[u8; 16]>().into());
+        let encrypt = Base64(rand::random::<[u8; 32]>().into());
+        Self { mac: MacKey { k: half(), r: half() }, encrypt }
+    }
 }
 
 /// AES-256 in counter mode with Poly1305-AES.
@@ -29,7 +52,7 @@ impl Cipher {
     pub(crate) const OVERHEAD: u32 = 32;
 
     pub(crate) fn new(key: &MasterKey) -> Self {
-        Self(*Key::from_slice(&[&key.encrypt[..], &key.mac.k, &key.mac.r].concat()))
+        Self(*Key::from_slice(&[&key.encrypt.0[..], &key.mac.k.0, &key.mac.r.0].concat()))
     }
 
     /// Appends the encrypted form of `plain` to `out`.

@@ -3,9 +3,9 @@
 //! It is compared with the store's listing when it is loaded. A pack that no readable index file
 //! lists is read by its header, so neither a lost index file nor an interrupted backup loses data.
 
-use super::{Blob, BlobKey, Objects, PackEntry, Tree, key};
+use super::{Blob, BlobKey, BlobType, FileType, Id, Objects, PackEntry, Tree, key};
 use crate::Result;
-use rustic_core::{FileType, Id, jiff::Timestamp, repofile::BlobType};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::{
     cmp::Reverse,

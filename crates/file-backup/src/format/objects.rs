@@ -1,9 +1,8 @@
 //! Reads and writes the objects of an open repository, under the names that `restic` uses.
 
-use super::{COMPRESSION, Cipher, hash};
+use super::{COMPRESSION, Cipher, Id, hash};
 use crate::{Error, PREFIX, Result};
 use bytes::Bytes;
-use rustic_core::{FileType, Id};
 use sempre_backup::{Error as StoreError, Listed, Store};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
@@ -18,24 +17,37 @@ use tokio::runtime::Handle;
 const COMPRESSED: u8 = 2;
 const READS_AT_ONCE: usize = 8;
 
+/// The types of the objects that are named by their hash.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum FileType {
+    Index,
+    Key,
+    Pack,
+    Snapshot,
+}
+
 /// The directory for a file type.
 pub(crate) fn directory(kind: FileType) -> String {
-    format!("{PREFIX}{}/", kind.dirname())
+    let name = match kind {
+        FileType::Index => "index",
+        FileType::Key => "keys",
+        FileType::Pack => "data",
+        FileType::Snapshot => "snapshots",
+    };
+    format!("{PREFIX}{name}/")
 }
 
 /// The key of an object in the store.
 pub(crate) fn key(kind: FileType, id: &Id) -> String {
-    let hex = id.to_hex();
     match kind {
-        FileType::Config => config(),
-        FileType::Pack => format!("{}{}/{}", directory(kind), &hex[..2], hex.as_str()),
-        _ => format!("{}{}", directory(kind), hex.as_str()),
+        FileType::Pack => format!("{}{:02x}/{id}", directory(kind), id.0[0]),
+        _ => format!("{}{id}", directory(kind)),
     }
 }
 
 /// The key of the repository's configuration file.
 pub(crate) fn config() -> String {
-    format!("{PREFIX}{}", FileType::Config.dirname())
+    format!("{PREFIX}config")
 }
 
 /// An open repository.
@@ -50,7 +62,7 @@ pub(crate) struct Objects {
 impl Objects {
     pub(crate) fn list(&self, kind: FileType) -> Result<BTreeMap<Id, Listed>> {
         let listed = self.runtime.block_on(self.store.list(&directory(kind)))?;
-        let named = |object: Listed| Some((object.key.rsplit('/').next()?.parse().ok()?, object));
+        let named = |object: Listed| Some((Id::parse(object.key.rsplit('/').next()?)?, object));
         Ok(listed.into_iter().filter_map(named).collect())
     }
 

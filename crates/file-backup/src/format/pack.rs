@@ -1,9 +1,8 @@
 //! Packs. A pack has encrypted blobs, an encrypted header that lists them, and the header's length.
 
-use super::{COMPRESSION, Cipher, Objects, hash};
+use super::{COMPRESSION, Cipher, FileType, Id, Objects, hash};
 use crate::{Error, PREFIX, Result};
 use bytes::{Buf, Bytes};
-use rustic_core::{FileType, Id, repofile::BlobType};
 use serde::{Deserialize, Serialize};
 use std::{mem, num::NonZeroU32, ops::Range};
 use zstd::bulk::Compressor;
@@ -15,6 +14,14 @@ const PACK_BLOBS: usize = 10_000;
 /// The bits of a header entry's type.
 const IS_TREE: u8 = 1;
 const IS_COMPRESSED: u8 = 2;
+
+/// What a blob holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum BlobType {
+    Tree,
+    Data,
+}
 
 /// Identifies a blob.
 pub(crate) type BlobKey = (BlobType, Id);
@@ -64,9 +71,7 @@ impl Blob {
         header.push(kind | self.uncompressed_length.map_or(0, |_| IS_COMPRESSED));
         header.extend(self.length.to_le_bytes());
         header.extend(self.uncompressed_length.iter().flat_map(|n| n.get().to_le_bytes()));
-        // The library gives the bytes of an ID only as text.
-        let hex = self.id.to_hex();
-        header.extend((0..32).filter_map(|n| u8::from_str_radix(&hex[2 * n..][..2], 16).ok()));
+        header.extend(self.id.0);
     }
 
     fn read_header(header: &mut &[u8], offset: u32) -> Option<Self> {
@@ -75,7 +80,7 @@ impl Blob {
             0 => None,
             _ => NonZeroU32::new(header.try_get_u32_le().ok()?),
         };
-        let id = Id::new(header.split_off(..32)?.try_into().ok()?);
+        let id = Id(header.split_off(..32)?.try_into().ok()?);
         let kind = if bits & IS_TREE == 0 { BlobType::Data } else { BlobType::Tree };
         Some(Self { id, kind, offset, length, uncompressed_length })
     }

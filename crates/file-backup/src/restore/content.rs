@@ -3,10 +3,9 @@
 use crate::{
     Error, Result,
     error::LOST,
-    format::{Entry, Index, hash},
+    format::{BlobType, Entry, Id, Index, hash},
     source::CHUNK_MAX,
 };
-use rustic_core::{Id, repofile::BlobType};
 use sempre_backup::Progress;
 use std::{
     fs::{self, File},
@@ -58,7 +57,7 @@ impl Output {
             partial: path.with_file_name(format!(".sempre-partial-{:016x}", rand::random::<u64>())),
             path,
             shown,
-            bytes: entry.node.meta.size,
+            bytes: entry.meta.size,
             is_sparse: entry.sparse,
             parts_left: chunks.len().div_ceil(PART_CHUNKS).max(1).into(),
             chunks,

@@ -1,11 +1,14 @@
 //! Creates special files, and sets the metadata of restored entries.
 
-use crate::{findings::Findings, source::mode_from_go};
+use crate::{
+    findings::Findings,
+    format::{Entry, Time},
+    source::mode_from_go,
+};
 use nix::{
     sys::stat::{Mode, SFlag, makedev, mknod},
     unistd::Uid,
 };
-use rustic_core::repofile::Node;
 use rustix::{
     fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags, lremovexattr, lsetxattr, utimensat},
     io::Errno,
@@ -41,8 +44,8 @@ pub(super) fn remove_acls(path: &Path) -> io::Result<()> {
 
 /// Sets all that can be set, and returns the failures. The attributes of the system that this user
 /// or this file system cannot set are added to `omitted`, under the name `shown`.
-pub(super) fn set(path: &Path, shown: &Path, node: &Node, omitted: &mut Findings) -> Vec<String> {
-    let (meta, is_root, mut failures) = (&node.meta, Uid::effective().is_root(), Vec::new());
+pub(super) fn set(path: &Path, shown: &Path, entry: &Entry, omitted: &mut Findings) -> Vec<String> {
+    let (meta, is_root, mut failures) = (&entry.meta, Uid::effective().is_root(), Vec::new());
     let mut expect = |what: &str, set: io::Result<()>| {
         failures.extend(set.err().map(|error| format!("could not set {what}: {error}")));
     };
@@ -56,25 +59,25 @@ pub(super) fn set(path: &Path, shown: &Path, node: &Node, omitted: &mut Findings
     let mut attributes = Vec::from_iter(&meta.extended_attributes);
     attributes.sort_by_key(|attribute| ACLS.contains(&attribute.name.as_str()));
     for attribute in attributes {
-        let (name, value) = (attribute.name.as_str(), attribute.value.as_deref());
+        let (name, value) = (attribute.name.as_str(), &attribute.value.0);
         let is_of_system = !name.starts_with("user.") && !ACLS.contains(&name);
-        match lsetxattr(path, name, value.unwrap_or_default(), XattrFlags::empty()) {
+        match lsetxattr(path, name, value, XattrFlags::empty()) {
             Err(error) if is_of_system && (error == Errno::NOTSUP || !is_root) => {
                 omitted.add(format!("{} ({name})", shown.display()));
             }
             set => expect(name, set.map_err(Into::into)),
         }
     }
-    if let Some(mut mode) = meta.mode.filter(|_| !node.is_symlink()).map(mode_from_go) {
+    if let Some(mut mode) = meta.mode.filter(|_| !entry.is_symlink()).map(mode_from_go) {
         // The program would run with the privileges of another user than the original did.
-        if node.is_file() && !has_owner && mode & 0o6000 != 0 {
+        if entry.is_file() && !has_owner && mode & 0o6000 != 0 {
             mode &= !0o6000;
             omitted.add(format!("{} (its setuid or setgid bit)", shown.display()));
         }
         expect("the permissions", fs::set_permissions(path, Permissions::from_mode(mode)));
     }
     if let Some(mtime) = meta.mtime {
-        let time = |at: rustic_core::jiff::Timestamp| {
+        let time = |Time(at)| {
             // Before 1970, both parts of a `Timestamp` are negative. In a `Timespec`, only the
             // seconds are.
             let nanoseconds = i64::from(at.subsec_nanosecond());

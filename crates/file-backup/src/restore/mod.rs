@@ -11,12 +11,11 @@ use crate::{
     Error, Files, Result, Snapshot,
     error::LOST,
     findings::{Findings, printable},
-    format::{Entry, Index},
+    format::{Entry, Id, Index, Kind},
     target::Target,
 };
 use content::Output;
 use nix::sys::stat::SFlag;
-use rustic_core::{Id, repofile::NodeType};
 use sempre_backup::{Progress, share};
 use std::{
     collections::{HashMap, HashSet},
@@ -145,25 +144,25 @@ impl Task<'_> {
             return Ok(false);
         };
         // Releases before 0.3.0 stored a link above a path of the set beside its directory.
-        let directories = tree.nodes.iter().filter(|entry| entry.node.is_dir());
-        let directories: HashSet<_> = directories.map(|entry| entry.node.name.clone()).collect();
+        let directories = tree.nodes.iter().filter(|entry| entry.is_dir());
+        let directories: HashSet<_> = directories.map(Entry::name).collect();
         for mut entry in tree.nodes {
-            if entry.node.is_symlink() && directories.contains(&entry.node.name) {
+            let name = entry.name();
+            if entry.is_symlink() && directories.contains(&name) {
                 continue;
             }
-            let name = entry.node.name().into_owned();
             if Path::new(&name).file_name() != Some(&name) {
                 self.fail(directory, format!("the snapshot has the invalid name {name:?}"));
                 continue;
             }
             entry.sparse |= !self.snapshot.marks_sparse_files;
-            let (path, subtree) = (directory.join(name), entry.subtree());
+            let (path, subtree) = (directory.join(name), entry.subtree);
             if !self.paths.is_empty()
                 && !self.paths.iter().any(|it| it.starts_with(&path) || path.starts_with(it))
             {
                 continue;
             }
-            let subtree = subtree.filter(|_| entry.node.is_dir());
+            let subtree = subtree.filter(|_| entry.is_dir());
             match self.create(&path, &entry) {
                 Ok(None) => continue,
                 Ok(Some(state)) => self.items.push(Item { path: path.clone(), entry, state }),
@@ -185,34 +184,34 @@ impl Task<'_> {
 
     /// Creates an entry, or prepares that. Returns `None` if it is left out.
     fn create(&mut self, path: &Path, entry: &Entry) -> io::Result<Option<State>> {
-        let (at, node) = (self.target.path().join(path), &entry.node);
-        let inode = (node.meta.device_id, node.meta.inode);
-        let is_linked = node.meta.links > 1 && inode.0 != 0 && !node.is_dir();
+        let at = self.target.path().join(path);
+        let inode = (entry.meta.device_id, entry.meta.inode);
+        let is_linked = entry.meta.links > 1 && inode.0 != 0 && !entry.is_dir();
         // A file may have changed, or its inode may have been reused, between two of its names.
         if let Some(first) = self.inodes.get(&inode).filter(|_| is_linked)
-            && let other = &self.items[*first].entry.node
-            && (&other.content, &other.node_type) == (&node.content, &node.node_type)
+            && let other = &self.items[*first].entry
+            && (&other.content, &other.kind) == (&entry.content, &entry.kind)
         {
             return Ok(Some(State::Link(*first)));
         }
         let mut state = State::Created;
-        match &node.node_type {
-            NodeType::File => {
+        match &entry.kind {
+            Kind::File => {
                 let shown = self.target.name().join(path);
                 state = State::File(Output::new(&self.index, entry, at, shown));
             }
-            NodeType::Dir => {
+            Kind::Dir => {
                 DirBuilder::new().mode(0o700).create(&at)?;
                 if is_top_level(path) {
                     metadata::remove_acls(&at)?;
                 }
             }
-            NodeType::Symlink { .. } => symlink(node.node_type.to_link(), &at)?,
+            Kind::Symlink(link) => symlink(link.target(), &at)?,
             _ if self.how.contents_only => return Ok(None),
-            NodeType::Fifo => metadata::special(&at, SFlag::S_IFIFO, 0)?,
-            NodeType::Socket => metadata::special(&at, SFlag::S_IFSOCK, 0)?,
-            NodeType::Chardev { device } => metadata::special(&at, SFlag::S_IFCHR, *device)?,
-            NodeType::Dev { device } => metadata::special(&at, SFlag::S_IFBLK, *device)?,
+            Kind::Fifo => metadata::special(&at, SFlag::S_IFIFO, 0)?,
+            Kind::Socket => metadata::special(&at, SFlag::S_IFSOCK, 0)?,
+            Kind::CharacterDevice { device } => metadata::special(&at, SFlag::S_IFCHR, *device)?,
+            Kind::BlockDevice { device } => metadata::special(&at, SFlag::S_IFBLK, *device)?,
         }
         if is_linked {
             self.inodes.insert(inode, self.items.len());
@@ -223,7 +222,7 @@ impl Task<'_> {
     /// Returns the size of the files.
     fn write_files(&self, items: &[Item], progress: &Progress) -> Result<u64> {
         let files = items.iter().filter_map(|item| match &item.state {
-            State::File(output) => Some((output, item.entry.node.meta.size)),
+            State::File(output) => Some((output, item.entry.meta.size)),
             _ => None,
         });
         let bytes = files.clone().map(|(_, bytes)| bytes).sum();
@@ -263,7 +262,7 @@ impl Task<'_> {
             {
                 self.fail(path, format!("could not remove an inherited ACL: {error}"));
             }
-            let failures = metadata::set(&at, &shown, &entry.node, &mut omitted);
+            let failures = metadata::set(&at, &shown, entry, &mut omitted);
             if !failures.is_empty() {
                 self.fail(path, failures.join(", "));
             }

@@ -1,13 +1,9 @@
 //! Conversion of file metadata to the restic format.
 
 use super::access::{Inspected, Stat};
-use base64::{Engine, engine::general_purpose::STANDARD};
-use rustic_core::{
-    jiff::Timestamp,
-    repofile::{Metadata, Node, NodeType},
-};
+use crate::format::{Base64, Entry, ExtendedAttribute, Kind, Link, Metadata, Time};
+use jiff::Timestamp;
 use rustix::{fs as sys, io::Errno};
-use serde_json::{Value, json};
 use std::{
     ffi::{CStr, OsStr},
     fs::File,
@@ -52,16 +48,17 @@ pub(crate) fn mode_from_go(mode: u32) -> u32 {
     bits.fold(mode & PERMISSIONS, |mode, (_, ours)| mode | ours)
 }
 
-pub(crate) fn time((seconds, nanoseconds): (i64, i64)) -> Option<Timestamp> {
-    Timestamp::new(seconds, i32::try_from(nanoseconds).unwrap_or(0)).ok()
+pub(crate) fn time((seconds, nanoseconds): (i64, i64)) -> Option<Time> {
+    Timestamp::new(seconds, i32::try_from(nanoseconds).unwrap_or(0)).ok().map(Time)
 }
 
-/// Builds the node for an entry.
-pub(crate) fn node(name: &OsStr, inspected: Inspected) -> io::Result<Node> {
+/// Builds an entry without its content.
+pub(crate) fn entry(name: &OsStr, inspected: Inspected) -> io::Result<Entry> {
     let Inspected { stat: ref found, link, attributes, .. } = inspected;
     let kind = found.kind();
     let is_linked = found.nlink > 1 && !kind.is_dir();
     let mtime = time(found.mtime);
+    let attribute = |(name, value)| ExtendedAttribute { name, value: Base64(value) };
     let metadata = Metadata {
         mode: Some(mode_to_go(found)),
         mtime,
@@ -70,37 +67,28 @@ pub(crate) fn node(name: &OsStr, inspected: Inspected) -> io::Result<Node> {
         ctime: time(found.ctime),
         uid: Some(found.uid),
         gid: Some(found.gid),
-        user: None,
-        group: None,
         inode: found.ino,
         // Needed only to identify hard links. For other files it would change whenever disks are
         // detected in another order.
         device_id: if is_linked { found.dev } else { 0 },
         size: if kind.is_file() { found.len } else { 0 },
         links: if kind.is_dir() { 0 } else { found.nlink },
-        // The library does not export the attribute type.
-        extended_attributes: serde_json::from_value(in_format(attributes))?,
+        extended_attributes: attributes.into_iter().map(attribute).collect(),
     };
     let kind = match &link {
-        Some(target) => NodeType::from_link(Path::new(target)),
-        None if kind.is_dir() => NodeType::Dir,
-        None if kind.is_block_device() => NodeType::Dev { device: found.rdev },
-        None if kind.is_char_device() => NodeType::Chardev { device: found.rdev },
-        None if kind.is_fifo() => NodeType::Fifo,
-        None if kind.is_socket() => NodeType::Socket,
-        None => NodeType::File,
+        Some(target) => Kind::Symlink(Link::new(target)),
+        None if kind.is_dir() => Kind::Dir,
+        None if kind.is_block_device() => Kind::BlockDevice { device: found.rdev },
+        None if kind.is_char_device() => Kind::CharacterDevice { device: found.rdev },
+        None if kind.is_fifo() => Kind::Fifo,
+        None if kind.is_socket() => Kind::Socket,
+        None => Kind::File,
     };
-    let node = Node::new_node(name, kind, metadata);
-    match *node.name() == *name {
-        true => Ok(node),
+    let entry = Entry::new(name, kind, metadata);
+    match entry.name() == name {
+        true => Ok(entry),
         false => Err(io::Error::other("the file name cannot be represented in the restic format")),
     }
-}
-
-fn in_format(attributes: Vec<Attribute>) -> Value {
-    let attribute =
-        |(name, value): Attribute| json!({"name": name, "value": STANDARD.encode(value)});
-    attributes.into_iter().map(attribute).collect()
 }
 
 pub(super) type Attribute = (String, Vec<u8>);

@@ -2,9 +2,11 @@
 
 use crate::{
     Error, Result,
-    format::{BlobKey, Index, IndexFile, Listing, PackBuilder, PackEntry, hash, key},
+    format::{
+        BlobKey, BlobType, FileType, Id, Index, IndexFile, Listing, PackBuilder, PackEntry, hash,
+        key,
+    },
 };
-use rustic_core::{FileType, Id, repofile::BlobType};
 use sempre_backup::{Stats, is_incompressible};
 use std::{
     collections::{BTreeSet, HashSet},

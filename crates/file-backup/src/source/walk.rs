@@ -13,9 +13,8 @@ use super::{
 use crate::{
     Error, Result, Snapshot,
     findings::Findings,
-    format::{Entry, PackBuilder, Tree, hash},
+    format::{BlobType, Entry, Id, PackBuilder, Tree, hash},
 };
-use rustic_core::{Id, repofile::BlobType};
 use sempre_backup::Progress;
 use std::{
     collections::{BTreeSet, HashMap},
@@ -156,7 +155,7 @@ impl<'a> Walk<'a> {
         };
         let earlier = before.map(|id| self.sink.index.tree(id)).transpose()?.flatten();
         let nodes = earlier.iter().flat_map(|tree| &tree.nodes);
-        let by_name: HashMap<_, _> = nodes.map(|entry| (entry.node.name(), entry)).collect();
+        let by_name: HashMap<_, _> = nodes.map(|entry| (entry.name(), entry)).collect();
         let mut visited = Vec::with_capacity(children.len());
         for (name, child) in children {
             match self.entry(&child, device, by_name.get(&*name).copied()) {
@@ -175,8 +174,8 @@ impl<'a> Walk<'a> {
         let mut tree = Tree::default();
         for (mut entry, chunks) in visited {
             if let Some(chunks) = chunks {
-                let ids = chunks.iter().map(|chunk| chunk.wait().map(Into::into));
-                entry.node.content = Some(ids.collect::<Result<_>>()?);
+                let ids = chunks.iter().map(Pending::wait);
+                entry.content = Some(ids.collect::<Result<_>>()?);
             }
             tree.nodes.push(entry);
         }
@@ -223,7 +222,7 @@ impl<'a> Walk<'a> {
             .omitted
             .iter()
             .for_each(|what| self.found.attributes.add(format!("{} ({what})", path.display())));
-        let mut node = metadata::node(selected.path.file_name().unwrap_or_default(), inspected)?;
+        let mut entry = metadata::entry(selected.path.file_name().unwrap_or_default(), inspected)?;
         let mut chunks = None;
         if let Some(file) = &file {
             start_writeback(file);
@@ -233,22 +232,22 @@ impl<'a> Walk<'a> {
                 tracing::warn!("{:?} changed while it was read", selected.path);
                 self.found.changed.add(selected.path.display());
             }
-            (node.meta.size, chunks) = (content.bytes, Some(content.chunks));
+            (entry.meta.size, chunks) = (content.bytes, Some(content.chunks));
         } else if let Some(unchanged) = unchanged {
-            node.content.clone_from(&unchanged.node.content);
+            entry.content.clone_from(&unchanged.content);
             self.progress.advance(found.len);
         } else if found.kind().is_file() {
             return Err(io::Error::other("its descriptor was lost").into());
         }
         if found.kind().is_dir() {
-            let (before, entries) = (before.and_then(Entry::subtree), self.found.entries);
+            let (before, entries) = (before.and_then(|entry| entry.subtree), self.found.entries);
             // The descriptor keeps the inode number from changing, and from being reused.
             let flags = nix::libc::O_PATH | nix::libc::O_DIRECTORY;
             let held = helper
                 .is_none()
                 .then(|| File::options().read(true).custom_flags(flags).open(&path))
                 .transpose()?;
-            node.subtree = Some(self.directory(selected, found.dev, before)?.into());
+            entry.subtree = Some(self.directory(selected, found.dev, before)?);
             self.check_unmoved(
                 selected,
                 held.as_ref().map_or(Ok(found), |it| it.metadata().map(Stat::from))?,
@@ -268,15 +267,15 @@ impl<'a> Walk<'a> {
             }
         } else {
             self.found.entries += 1;
-            self.found.bytes += node.meta.size;
-            self.found.hole_bytes += node.meta.size.saturating_sub(found.blocks * 512);
-            let had_content = before.is_some_and(|before| before.node.meta.size > 0);
-            if node.meta.size == 0 && had_content && self.selection.is_root(selected) {
+            self.found.bytes += entry.meta.size;
+            self.found.hole_bytes += entry.meta.size.saturating_sub(found.blocks * 512);
+            let had_content = before.is_some_and(|before| before.meta.size > 0);
+            if entry.meta.size == 0 && had_content && self.selection.is_root(selected) {
                 self.emptied.insert(selected.path.to_string_lossy().into_owned());
             }
         }
-        let sparse = found.kind().is_file() && found.blocks * 512 < found.len;
-        Ok((Entry { node, sparse }, chunks))
+        entry.sparse = found.kind().is_file() && found.blocks * 512 < found.len;
+        Ok((entry, chunks))
     }
 
     /// Entries are read by their paths, so some are missing, or are those of another directory, if the
@@ -300,13 +299,13 @@ impl<'a> Walk<'a> {
 
     /// Whether a file has the content that it had, and the repository still has that content.
     fn is_unchanged(&self, found: &Stat, before: &Entry) -> bool {
-        let was = &before.node.meta;
+        let was = &before.meta;
         found.kind().is_file()
-            && before.node.is_file()
+            && before.is_file()
             && (was.inode, was.size) == (found.ino, found.len)
             && was.mtime == metadata::time(found.mtime)
             && was.ctime == metadata::time(found.ctime)
-            && was.ctime.is_some_and(|time| time.as_millisecond() < self.trusted_before_ms)
+            && was.ctime.is_some_and(|time| time.0.as_millisecond() < self.trusted_before_ms)
             && before.chunks().all(|id| self.sink.reuse((BlobType::Data, id)))
     }
 
@@ -315,7 +314,7 @@ impl<'a> Walk<'a> {
         let mut left = Vec::from_iter(tree);
         while let Some(id) = left.pop() {
             for entry in self.sink.index.tree(id)?.unwrap_or_default().nodes {
-                let Some(subtree) = entry.subtree() else { return Ok(true) };
+                let Some(subtree) = entry.subtree else { return Ok(true) };
                 left.push(subtree);
             }
         }

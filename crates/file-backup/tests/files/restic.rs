@@ -102,6 +102,22 @@ async fn restic_and_sempre_both_verify_and_restore_a_snapshot() -> anyhow::Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn snapshot_that_restic_wrote_is_restored_exactly() -> anyhow::Result<()> {
+    let fixture = common::Fixture::new();
+    fixture.back_up(false).await;
+    // restic escapes more characters than sempre does.
+    fixture.write("control \x01, space \u{a0} and tag \u{e0001}", "x");
+    let tree = Tree::make(&fixture.source);
+    let restic = Restic::of(fixture.root.path(), &fixture.key);
+    restic.expect(&["backup", "--tag", "sempre:data", fixture.source.to_str().unwrap()]);
+    let (copy, restored) = fixture.restore("latest").await;
+    restored?;
+    // restic supports non-UTF-8 link targets only since 0.17.
+    tree.expect_at_but(&copy, "link to bytes");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn incremental_snapshots_restore_their_own_contents() -> anyhow::Result<()> {
     let root = tempfile::tempdir()?;
     let source = root.path().join("data");

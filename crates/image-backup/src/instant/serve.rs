@@ -3,9 +3,8 @@
 use super::overlay::Overlay;
 use crate::Error;
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, INodeNo, KernelConfig,
-    LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyWrite, Request, TimeOrNow,
-    WriteFlags,
+    Errno, FileAttr, FileHandle, FileType, Filesystem, INodeNo, InitFlags, KernelConfig, LockOwner,
+    OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyWrite, Request, SetAttr, WriteFlags,
 };
 use std::{
     io,
@@ -69,6 +68,8 @@ fn errno(offset: u64, error: &Error) -> Errno {
 impl Filesystem for ImageFile {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         let _ = config.set_max_write(WRITE_BYTES_MAX);
+        // With it, a direct write across the end of the image would fail instead of being short.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         Ok(())
     }
 
@@ -80,25 +81,16 @@ impl Filesystem for ImageFile {
         &self,
         _: &Request,
         _: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        SetAttr { mode, uid, gid, size, .. }: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
+        _: bool,
         reply: ReplyAttr,
     ) {
         let mut attributes = self.attributes();
         if size.is_some_and(|size| size != attributes.size) {
             return reply.error(Errno::EPERM);
         }
-        attributes.perm = mode.map_or(attributes.perm, |mode| mode as u16 & 0o666);
+        attributes.perm = mode.map_or(attributes.perm, |mode| mode.bits() & 0o666);
         attributes.uid = uid.unwrap_or(attributes.uid);
         attributes.gid = gid.unwrap_or(attributes.gid);
         reply.attr(&ATTRIBUTE_TTL, &attributes);

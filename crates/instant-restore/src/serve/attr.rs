@@ -25,6 +25,18 @@ pub(super) fn kind(mode: u32) -> FileType {
     }
 }
 
+pub(super) fn native_kind(kind: FileType) -> Kind {
+    match kind {
+        FileType::Directory => Kind::Directory,
+        FileType::Symlink => Kind::Symlink,
+        FileType::NamedPipe => Kind::Fifo,
+        FileType::Socket => Kind::Socket,
+        FileType::CharDevice => Kind::CharacterDevice,
+        FileType::BlockDevice => Kind::BlockDevice,
+        FileType::RegularFile => Kind::RegularFile,
+    }
+}
+
 impl FileSystem {
     pub(super) fn attr(&self, stat: &Stat, inode: INodeNo) -> FileAttr {
         FileAttr {

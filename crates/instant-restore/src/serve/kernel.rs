@@ -2,13 +2,13 @@
 
 use super::{ATTRIBUTE_TTL, Connection, NAME_TTL, files::DIRECT, locked};
 use fuser::{
-    Errno, FileAttr, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
-    KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow,
-    WriteFlags,
+    Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
+    INodeNo, InitFlags, KernelConfig, LockOwner, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs,
+    ReplyWrite, Request, SecurityContext, SetAttr, WriteFlags,
 };
 use rustix::fs::{AtFlags, OFlags, fstat, fstatvfs};
-use std::{ffi::OsStr, io, path::Path, sync::PoisonError, time::SystemTime};
+use std::{ffi::OsStr, io, path::Path, sync::PoisonError};
 
 /// Maximum size of a write request. PostgreSQL writes 8 KiB, `cp` 128 KiB or more.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
@@ -46,7 +46,7 @@ impl Filesystem for Connection {
         Ok(())
     }
 
-    fn destroy(&mut self) {
+    fn destroy(&self) {
         self.close();
     }
 
@@ -76,24 +76,15 @@ impl Filesystem for Connection {
         &self,
         _: &Request,
         inode: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        SetAttr { mode, uid, gid, size, atime, mtime, .. }: SetAttr,
         fh: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<fuser::BsdFileFlags>,
+        _: bool,
         reply: ReplyAttr,
     ) {
         let Some(fs) = &*self.enter() else { return reply.error(CLOSED) };
         let set = || {
             if let Some(mode) = mode {
-                fs.set_mode(inode, mode)?;
+                fs.set_mode(inode, mode.bits().into())?;
             }
             if uid.is_some() || gid.is_some() {
                 fs.set_owner(inode, uid, gid)?;
@@ -126,29 +117,34 @@ impl Filesystem for Connection {
 
     fn mknod(
         &self,
-        request: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
+        kind: FileType,
+        mode: Mode,
+        _: Mode,
         _: u32,
-        _: u32,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let Some(fs) = &*self.enter() else { return reply.error(CLOSED) };
-        entry(reply, fs.make_node(request, parent, name, mode));
+        entry(reply, fs.make_node(owner, parent, name, kind, mode.bits().into()));
     }
 
     fn mkdir(
         &self,
-        request: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
+        mode: Mode,
+        _: Mode,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let Some(fs) = &*self.enter() else { return reply.error(CLOSED) };
-        entry(reply, fs.make_dir(request, parent, name, mode));
+        entry(reply, fs.make_dir(owner, parent, name, mode.bits().into()));
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -163,14 +159,16 @@ impl Filesystem for Connection {
 
     fn symlink(
         &self,
-        request: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
         target: &Path,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let Some(fs) = &*self.enter() else { return reply.error(CLOSED) };
-        entry(reply, fs.make_link(request, parent, name, target));
+        entry(reply, fs.make_link(owner, parent, name, target));
     }
 
     fn rename(
@@ -181,6 +179,7 @@ impl Filesystem for Connection {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let Some(fs) = &*self.enter() else { return reply.error(CLOSED) };
@@ -192,7 +191,7 @@ impl Filesystem for Connection {
         entry(reply, fs.hard_link(inode, parent, name));
     }
 
-    fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         let Some(fs) = &*self.enter() else { return reply.error(CLOSED) };
         let file = fs.open_node(inode).map_err(Errno::from);
         let opened = file.and_then(|file| fs.opened(inode, file, |f| reply.open_backing(f)));
@@ -209,17 +208,21 @@ impl Filesystem for Connection {
 
     fn create(
         &self,
-        request: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
-        flags: i32,
+        mode: Mode,
+        _: Mode,
+        flags: OpenFlags,
+        _: bool,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let Some(fs) = &*self.enter() else { return reply.error(CLOSED) };
-        let flags = OFlags::from_bits_retain(flags.cast_unsigned());
-        let made = fs.make_file(request, parent, name, mode, flags).map_err(Errno::from);
+        let flags = OFlags::from_bits_retain(flags.0.cast_unsigned());
+        let made =
+            fs.make_file(owner, parent, name, mode.bits().into(), flags).map_err(Errno::from);
         let opened = made.and_then(|(attr, file)| {
             let opened = fs.opened(attr.ino, file, |f| reply.open_backing(f))?;
             Ok((attr, opened))
@@ -364,10 +367,10 @@ impl Filesystem for Connection {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let Some(fs) = &*self.enter() else { return reply.error(CLOSED) };
-        empty(reply, fs.allocate(fh, offset, length, mode));
+        empty(reply, fs.allocate(fh, offset, length, mode.bits()));
     }
 }

@@ -1,7 +1,7 @@
 //! FUSE operations on names: lookup, create, rename and remove.
 
 use super::{FileSystem, attr, locked, nodes::path_of};
-use fuser::{FileAttr, FileType, INodeNo, Request};
+use fuser::{FileAttr, FileType, INodeNo, Owner};
 use rustix::fs::{
     AtFlags, CWD, Mode, OFlags, RenameFlags, Stat, chownat, fstat, linkat, mkdirat, openat,
     readlinkat, renameat_with, symlinkat, unlinkat,
@@ -71,12 +71,12 @@ impl FileSystem {
     /// Gives a new entry the requester's ownership and exactly the requested mode.
     fn give(
         &self,
-        request: &Request,
+        owner: Owner,
         parent: &InodeFd,
         name: &OsStr,
         mode: Option<u32>,
     ) -> io::Result<()> {
-        self.give_owner(request, parent, name)?;
+        self.give_owner(owner, parent, name)?;
         if let Some(mode) = mode {
             // `fchmod` does not accept an `O_PATH` descriptor.
             let fd = openat(parent, name, PATH_ONLY, Mode::empty())?;
@@ -85,10 +85,10 @@ impl FileSystem {
         Ok(())
     }
 
-    fn give_owner(&self, request: &Request, parent: &InodeFd, name: &OsStr) -> io::Result<()> {
+    fn give_owner(&self, owner: Owner, parent: &InodeFd, name: &OsStr) -> io::Result<()> {
         if self.shared.privileged {
-            let user = Some(rustix::fs::Uid::from_raw(request.uid()));
-            let group = Some(rustix::fs::Gid::from_raw(request.gid()));
+            let user = Some(rustix::fs::Uid::from_raw(owner.uid));
+            let group = Some(rustix::fs::Gid::from_raw(owner.gid));
             chownat(parent, name, user, group, AtFlags::SYMLINK_NOFOLLOW)?;
         }
         Ok(())
@@ -96,34 +96,34 @@ impl FileSystem {
 
     pub(super) fn make_dir(
         &self,
-        request: &Request,
+        owner: Owner,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
     ) -> io::Result<FileAttr> {
         let at = self.at(parent)?;
         mkdirat(&at, name, Mode::from_raw_mode(mode & 0o7777))?;
-        self.give(request, &at, name, Some(mode))?;
+        self.give(owner, &at, name, Some(mode))?;
         self.look_up(parent, name)
     }
 
     pub(super) fn make_link(
         &self,
-        request: &Request,
+        owner: Owner,
         parent: INodeNo,
         name: &OsStr,
         target: &Path,
     ) -> io::Result<FileAttr> {
         let at = self.at(parent)?;
         symlinkat(target, &at, name)?;
-        self.give(request, &at, name, None)?;
+        self.give(owner, &at, name, None)?;
         self.look_up(parent, name)
     }
 
     /// Creates and opens a file.
     pub(super) fn make_file(
         &self,
-        request: &Request,
+        owner: Owner,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -134,7 +134,7 @@ impl FileSystem {
         let how = OFlags::CREATE | OFlags::EXCL | OFlags::RDWR | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let file = match openat(&at, name, how, Mode::from_raw_mode(mode & 0o7777)) {
             Ok(file) => {
-                self.give(request, &at, name, Some(mode))?;
+                self.give(owner, &at, name, Some(mode))?;
                 File::from(file)
             }
             // The file was created after the kernel's lookup.
@@ -149,18 +149,24 @@ impl FileSystem {
 
     pub(super) fn make_node(
         &self,
-        request: &Request,
+        owner: Owner,
         parent: INodeNo,
         name: &OsStr,
+        kind: FileType,
         mode: u32,
     ) -> io::Result<FileAttr> {
         let at = self.at(parent)?;
-        if attr::kind(mode) == FileType::RegularFile {
-            self.make_file(request, parent, name, mode, OFlags::EXCL)?;
+        if kind == FileType::RegularFile {
+            self.make_file(owner, parent, name, mode, OFlags::EXCL)?;
         } else {
-            let kind = rustix::fs::FileType::from_raw_mode(mode);
-            rustix::fs::mknodat(&at, name, kind, Mode::from_raw_mode(mode & 0o7777), 0)?;
-            self.give(request, &at, name, Some(mode))?;
+            rustix::fs::mknodat(
+                &at,
+                name,
+                attr::native_kind(kind),
+                Mode::from_raw_mode(mode & 0o7777),
+                0,
+            )?;
+            self.give(owner, &at, name, Some(mode))?;
         }
         self.look_up(parent, name)
     }

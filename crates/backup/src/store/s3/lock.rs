@@ -10,7 +10,6 @@ use object_store::{
     client::{HttpClient, HttpRequestBody},
 };
 use serde::{Deserialize, de::DeserializeOwned};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
@@ -87,8 +86,8 @@ impl S3 {
             Setting::Set(_) | Setting::NotSet => return Ok(Some(0)),
             Setting::Unknown => return Ok(None),
         };
-        let date = OffsetDateTime::parse(&date, &Rfc3339).ok();
-        Ok(date.and_then(|date| u64::try_from(date.unix_timestamp() * 1000).ok()))
+        let date = date.parse::<jiff::Timestamp>().ok();
+        Ok(date.and_then(|date| u64::try_from(date.as_second() * 1000).ok()))
     }
 
     /// The size and time of one object.

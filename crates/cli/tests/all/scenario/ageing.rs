@@ -46,7 +46,7 @@ fn listed(cluster: &Cluster) -> Vec<(String, i16)> {
     let list: Value = serde_json::from_str(&cluster.ok(&["--json", "backup", "list"])).unwrap();
     let describe = |backup: &Value| {
         let ended = Timestamp::from_millisecond(backup["ended_unix_ms"].as_i64().unwrap()).unwrap();
-        (backup["id"].as_str().unwrap().to_owned(), ended.to_zoned(TimeZone::UTC).year())
+        (backup["id"].as_str().unwrap().to_owned(), ended.to_zoned_datetime(TimeZone::UTC).year())
     };
     list["repositories"][0]["backups"].as_array().unwrap().iter().map(describe).collect()
 }
