@@ -8,8 +8,8 @@ use crate::state::{
 use sempre_decide::Millis;
 use sempre_engine::{Findings, Job, Outcome};
 use sempre_model::{
-    FeatureLevel, Generation, MemberId,
-    observation::{DiskState, Stopping, Warning},
+    FeatureLevel, Generation, MemberId, Warning,
+    observation::{DiskState, Stopping},
 };
 use tokio::sync::oneshot;
 

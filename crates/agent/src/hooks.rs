@@ -13,7 +13,7 @@ use sempre_member::{
     config::Hooks,
     member_dir::{read_json, write_json},
 };
-use sempre_model::{Command, command::Change, observation::Warning};
+use sempre_model::{Command, Condition, Warning, command::Change};
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, watch},
@@ -136,7 +136,7 @@ impl HookRunner {
             consensus.propose(Command { at_unix_ms: clock::now_unix_ms(), change }).await
         });
         let advice = "the hook is not repeated: fix it, do its work by hand, and run `sempre reload` on that member";
-        Some(Err(Warning::new(what, why, advice)))
+        Some(Err(Condition::HookFailed.of_part(me, hook).warning(what, why, advice)))
     }
 
     async fn publish(&self, failures: &BTreeMap<&str, Warning>) {

@@ -34,10 +34,10 @@ use sempre_guard::GuardStatus;
 use sempre_member::{Applied, MemberIdentity, clock};
 use sempre_model::{
     ClusterState, FeatureLevel, Generation, Lsn, MemberId, NodeId, Observation, PathTimeout,
-    Timeline, Topology,
+    Timeline, Topology, Warning,
     cluster_state::{Fenced, Phase},
     feature::Features,
-    observation::{Database, DiskState, LeaseView, ProcessState, Role, Stopping, Warning},
+    observation::{Database, DiskState, LeaseView, ProcessState, Role, Stopping},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

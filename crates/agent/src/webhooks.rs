@@ -50,7 +50,7 @@ impl Notifier {
             }
             if leads(&snapshot) && !running.is_empty() {
                 let current = status(&snapshot).oddities;
-                if let Some(change) = filter.update(&webhooks.warnings, current, clock::now_ms()) {
+                if let Some(change) = filter.update(webhooks, current, clock::now_ms()) {
                     self.propose(Change::Webhook(change)).await;
                 }
             } else {

@@ -52,13 +52,8 @@ pub fn render(snapshot: &Snapshot, pools: &[PoolView]) -> String {
         group::write(snapshot, &mut page);
         ndb::write(&status, &mut page);
         site::write(&status, &mut page);
-    } else {
-        page.gauge(
-            "sempre_oddities",
-            "Number of warnings in the cluster status.",
-            status.oddities.len(),
-        );
     }
+    warnings(&status, &mut page);
     agent(snapshot, &mut page);
     if status.engine.has_database() {
         repositories::write(&status, &mut page);
@@ -68,6 +63,21 @@ pub fn render(snapshot: &Snapshot, pools: &[PoolView]) -> String {
     sources::write(&status, &sources::IMAGES, &mut page);
     pools::write(pools, &mut page);
     page.text
+}
+
+fn warnings(status: &Status, page: &mut Page) {
+    let all = &status.oddities;
+    page.gauge("sempre_oddities", "Number of warnings in the cluster status.", all.len());
+    // Prometheus refuses a page that has a series twice.
+    let mut counts = BTreeMap::<_, usize>::new();
+    for it in all {
+        *counts.entry((&*it.id, &*it.subject, it.severity.as_str())).or_default() += 1;
+    }
+    page.head("sempre_condition", "gauge", "Number of warnings with this ID and subject.");
+    for ((id, subject, severity), count) in counts {
+        let labels = [("id", id), ("subject", subject), ("severity", severity)];
+        page.sample("sempre_condition", &labels, count);
+    }
 }
 
 struct Page {
@@ -286,11 +296,6 @@ fn cluster(snapshot: &Snapshot, status: &Status, page: &mut Page) {
         status.sync.record.k,
     );
     page.gauge("sempre_members", "Number of members in the cluster.", record.members.len());
-    page.gauge(
-        "sempre_oddities",
-        "Number of warnings in the cluster status.",
-        status.oddities.len(),
-    );
     page.gauge("sempre_raft_term", "Current Raft term.", snapshot.raft.term);
     page.counter(
         "sempre_raft_applied_index",

@@ -118,9 +118,6 @@ pub(crate) fn warning(snapshot: &Snapshot) -> Option<crate::Warning> {
         }
         false => "the rotation continues by itself when every member is ready",
     };
-    Some(crate::Warning {
-        what: format!("the rotation of {} is not finished", Secret::list(&rotation.secrets)),
-        why: rotation.describe(),
-        what_to_do: advice.into(),
-    })
+    let what = format!("the rotation of {} is not finished", Secret::list(&rotation.secrets));
+    Some(sempre_model::Condition::RotationUnfinished.warning(what, rotation.describe(), advice))
 }

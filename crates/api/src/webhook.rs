@@ -8,6 +8,7 @@ use crate::{render::cause_text, units::show_ms};
 use sempre_model::{
     MemberId,
     cluster_state::Cause,
+    condition::ConditionRef,
     webhook::{Subject, Url},
 };
 use serde::{Deserialize, Serialize};
@@ -66,12 +67,15 @@ pub struct Origin<'a> {
     pub sender: &'a MemberId,
     /// The time of the event.
     pub at_unix_ms: u64,
+    /// The condition of a cleared warning, if it is known.
+    pub cleared: Option<&'a ConditionRef>,
 }
 
 /// The JSON body of a notification. Slack and compatible services display the `text` of the general
 /// form.
 pub fn body(service: Service, origin: &Origin, subject: &Subject) -> Value {
-    let ((event, _, details), text) = (describe(subject), text(origin.cluster, subject));
+    let (event, _, details) = describe(subject, origin.cleared);
+    let text = text(origin.cluster, subject);
     if let Some(message) = service.message(&text) {
         return message;
     }
@@ -89,10 +93,10 @@ pub fn body(service: Service, origin: &Origin, subject: &Subject) -> Value {
 
 /// The plain text of a notification. Its first line is a summary.
 pub fn text(cluster: &str, subject: &Subject) -> String {
-    format!("[{cluster}] {}", describe(subject).1).chars().take(TEXT_MAX).collect()
+    format!("[{cluster}] {}", describe(subject, None).1).chars().take(TEXT_MAX).collect()
 }
 
-fn describe(subject: &Subject) -> (&'static str, String, Value) {
+fn describe(subject: &Subject, cleared: Option<&ConditionRef>) -> (&'static str, String, Value) {
     match subject {
         Subject::PrimaryChanged(entry) => {
             let (event, title) = match entry.cause {
@@ -105,10 +109,15 @@ fn describe(subject: &Subject) -> (&'static str, String, Value) {
         }
         Subject::Warning(warning) => {
             let (what, why, next) = (&warning.what, &warning.why, &warning.what_to_do);
-            ("warning", format!("Warning: {what}\nCause: {why}\nNext: {next}"), json!(warning))
+            let cause = warning.caused_by.as_ref().map(|cause| format!(", follows from {cause}"));
+            let id = format!("{}{}", warning.reference(), cause.unwrap_or_default());
+            let text = format!("Warning: {what}\nCause: {why}\nNext: {next}\nID: {id}");
+            ("warning", text, json!(warning))
         }
         Subject::WarningCleared(what) => {
-            ("warning_cleared", format!("Cleared: {what}"), json!({"what": what}))
+            let mut details = cleared.map_or(json!({}), |condition| json!(condition));
+            details["what"] = json!(what);
+            ("warning_cleared", format!("Cleared: {what}"), details)
         }
         Subject::BackupFailed { repository, files, image, member, why } => {
             let of = files
@@ -137,11 +146,31 @@ fn of_image(image: &Option<String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sempre_model::Condition;
+
+    #[test]
+    fn warning_and_its_end_have_the_same_id_and_subject() {
+        let (sender, silent) = (MemberId::new("a").unwrap(), Condition::MemberSilent.of("b"));
+        let (id, cleared) = ("1".into(), Some(&silent));
+        let origin = Origin { id, cluster: "main", sender: &sender, at_unix_ms: 0, cleared };
+        let warning = Subject::Warning(silent.clone().warning("b is silent", "", ""));
+        for subject in [warning, Subject::WarningCleared("b is silent".into())] {
+            let body = body(Service::General, &origin, &subject);
+            let shown = ["id", "subject", "severity", "what"].map(|key| &body["details"][key]);
+            assert_eq!(shown, ["member_silent", "b", "warning", "b is silent"]);
+        }
+    }
 
     #[test]
     fn error_text_cannot_become_slack_markup() {
         let sender = MemberId::new("a").unwrap();
-        let origin = Origin { id: "1".into(), cluster: "main", sender: &sender, at_unix_ms: 0 };
+        let origin = Origin {
+            id: "1".into(),
+            cluster: "main",
+            sender: &sender,
+            at_unix_ms: 0,
+            cleared: None,
+        };
         let why = "<!channel> & <https://x|y>";
         let body = body(
             Service::General,

@@ -61,9 +61,9 @@ pub fn warn_before_promotion(status: &sempre_api::Status) {
     for sessions in &status.blocked_sessions {
         eprintln!("warning: {}", sempre_api::render::clean(&sessions.summary()));
     }
-    let warnings = status.oddities.iter().map(|warning| &warning.what);
-    for lost in warnings.filter(|what| what.starts_with(sempre_api::status::LOSES_SLOTS)) {
-        eprintln!("warning: {}", sempre_api::render::clean(lost));
+    let warnings = status.oddities.iter();
+    for lost in warnings.filter(|it| it.is(sempre_model::Condition::LogicalSlotsNotReady)) {
+        eprintln!("warning: {}", sempre_api::render::clean(&lost.what));
     }
 }
 

@@ -12,7 +12,8 @@ use async_trait::async_trait;
 use bson::{Document, doc};
 use sempre_engine::Audit;
 use sempre_model::{
-    observation::{Database, Role, Warning},
+    Condition, Warning,
+    observation::{Database, Role},
     replica_set::{ReplicaSetView, ServerState},
     rotation::Secret,
 };
@@ -64,7 +65,7 @@ pub async fn create_admin(server: &Server, connection: &mut Connection) -> Resul
 /// indexes afterwards.
 async fn unfinished_restore(connection: &mut Connection) -> Result<Option<Warning>> {
     Ok(connection.find_one("admin", "tempusers", doc! {}).await?.map(|_| {
-        Warning::new(
+        Condition::MongorestoreUnfinished.warning(
             "a mongorestore has not finished, so its collections may lack their indexes",
             "with --drop, it replaces the users, which ends its own login",
             "repeat it with `--drop --nsExclude 'admin.*'`, then drop the collection admin.tempusers",
@@ -104,7 +105,11 @@ impl Auditor {
             audit.findings.not_writable = Some(why.into());
             audit.findings.warnings.extend((database.role == Role::Standby).then(|| {
                 let what = format!("{me} applies nothing, and majority writes may wait for it");
-                Warning::new(what, "`db.fsyncLock()` has locked it", "run `db.fsyncUnlock()` there")
+                Condition::ServerLocked.of(me).warning(
+                    what,
+                    "`db.fsyncLock()` has locked it",
+                    "run `db.fsyncUnlock()` there",
+                )
             }));
             return Ok(audit);
         }
@@ -113,7 +118,7 @@ impl Auditor {
         warnings.extend(self.member_warnings());
         let optional_login = server.running_settings().remove(crate::settings::OPTIONAL_LOGIN);
         if optional_login.is_some_and(|value| value == "true") {
-            warnings.push(Warning::new(
+            warnings.push(Condition::LoginOptional.of(me).warning(
                 format!("{me} gives every client full access without a login"),
                 "`security.transitionToAuth` is on",
                 "give the applications users, reset the parameter, and run `sempre restart --rolling`",
@@ -146,11 +151,13 @@ impl Auditor {
                 Ok(text) => {
                     audit.repairs.extend(text.map(|text| ("salvage", format!("{me}: {text}"))))
                 }
-                Err(error) => audit.findings.warnings.push(Warning::new(
-                    format!("{me} has rolled-back writes that could not be moved to salvage/"),
-                    format!("{error:#}"),
-                    "fix the cause; the documents stay in rollback/ in the data directory",
-                )),
+                Err(error) => {
+                    audit.findings.warnings.push(Condition::SalvageFailed.of(me).warning(
+                        format!("{me} has rolled-back writes that could not be moved to salvage/"),
+                        format!("{error:#}"),
+                        "fix the cause; the documents stay in rollback/ in the data directory",
+                    ))
+                }
             }
         }
         audit.rewrite = std::mem::take(&mut server.memory().must_reload);
@@ -162,10 +169,14 @@ impl Auditor {
         let unused = [("clone_from", tags.clone_from), ("spare", tags.spare)];
         let unused = unused.into_iter().filter(|(_, is_set)| *is_set).map(|(tag, _)| {
             let what = format!("the tag {tag} of {me} has no effect");
-            Warning::new(what, "MongoDB clones every new member itself", "remove the tag")
+            Condition::TagUnused.of_part(me, tag).warning(
+                what,
+                "MongoDB clones every new member itself",
+                "remove the tag",
+            )
         });
         let sockets = self.server.memory().disconnect_error.clone().map(|why| {
-            Warning::new(
+            Condition::DisconnectUnavailable.of(me).warning(
                 format!("{me} cannot close its server's connections to a lost primary"),
                 why,
                 "allow the system call pidfd_getfd (Linux 5.6); without it, a failover waits for MongoDB's own timeout",
@@ -176,7 +187,11 @@ impl Auditor {
         let rollback =
             value.filter(|value| ["false", "0"].contains(&value.trim_matches('"'))).map(|_| {
                 let what = format!("{me} does not save the writes that a failover rolls back");
-                Warning::new(what, format!("{setting} is off"), "remove that setting")
+                Condition::RollbackFilesDisabled.of(me).warning(
+                    what,
+                    format!("{setting} is off"),
+                    "remove that setting",
+                )
             });
         unused.chain(sockets).chain(rollback).collect()
     }
@@ -189,7 +204,7 @@ impl Auditor {
         let status = connection.admin(command).await?;
         let counts = status.get_document("connections")?;
         let [used, free] = ["current", "available"].map(|key| number(counts, key).unwrap_or(0));
-        let warning = Warning::new(
+        let warning = Condition::ConnectionsNearlyExhausted.of(&self.server.config.name).warning(
             format!("connections are nearly exhausted on {}", self.server.config.name),
             format!("{used} are open, and {} are free", free.max(0)),
             "close idle clients, or raise mongodb.net.maxIncomingConnections and the open file limit",
@@ -216,7 +231,7 @@ impl Auditor {
         let [size, limit] = ["size", "maxSize"].map(|key| number(&stats, key).unwrap_or(0));
         // The oplog of a new member is short only because it is young.
         Ok((size >= limit / 10 * 8).then(|| {
-            Warning::new(
+            Condition::OplogShort.of(&self.server.config.name).warning(
                 format!(
                     "the oplog of {} covers less than {} min",
                     self.server.config.name,

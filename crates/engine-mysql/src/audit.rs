@@ -12,7 +12,7 @@ mod warnings;
 use crate::{MysqlServer, unblock::Unblocker};
 use anyhow::Result;
 use sempre_engine::{Audit, Findings};
-use sempre_model::{ClusterState, Topology, cluster_state::Phase, observation::Warning};
+use sempre_model::{ClusterState, Condition, Topology, Warning, cluster_state::Phase};
 use sempre_mysql::{Health, Session};
 use std::{sync::Arc, time::Duration};
 
@@ -159,7 +159,7 @@ impl Audited<'_> {
         // The first check after a start belongs to the job that starts the primary.
         self.server.dir.applied().recovered?;
         let error = self.server.restore_history(session).await.err()?;
-        Some(Warning::new(
+        Some(Condition::BinaryLogUnchecked.of(&instance.me).warning(
             format!("{} cannot check or repair the position of its binary log", instance.me),
             format!("{error:#}"),
             "If the binary log was reset, stop the writes of privileged accounts until it is repaired.",

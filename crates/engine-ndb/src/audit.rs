@@ -9,7 +9,7 @@ use crate::{
 use anyhow::Result;
 use async_trait::async_trait;
 use sempre_engine::{Audit, Auditor};
-use sempre_model::{MemberId, observation::Warning};
+use sempre_model::{Condition, MemberId, Warning};
 use sempre_mysql::{SCHEDULER, Session};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -103,7 +103,7 @@ impl SqlAuditor {
         let (hiding, local): (Vec<_>, Vec<_>) =
             self.local_tables.iter().partition(|it| self.shared_tables.contains_key(*it));
         if !hiding.is_empty() {
-            found.push(Warning::new(
+            found.push(Condition::NdbTablesHidden.of(me).warning(
                 format!(
                     "local tables of {me} hide NDB tables of the same name: {}",
                     sample(hiding)
@@ -113,7 +113,7 @@ impl SqlAuditor {
             ));
         }
         if !local.is_empty() {
-            found.push(Warning::new(
+            found.push(Condition::NdbLocalTables.of(me).warning(
                 format!("only the SQL node of {me} has these tables: {}", sample(local)),
                 "they are not NDB tables, so they have no second copy and no backup, and a session that moves does not find them",
                 format!("run `ALTER TABLE ... ENGINE = NDB` on {me}"),
@@ -122,7 +122,7 @@ impl SqlAuditor {
         let unlogged = self.shared_tables.iter().filter(|(_, is_logged)| !**is_logged);
         let unlogged = sample(unlogged.map(|(name, _)| name));
         if !unlogged.is_empty() && self.member.record().primary.as_ref() == Some(me) {
-            found.push(Warning::new(
+            found.push(Condition::NdbTablesUnlogged.warning(
                 format!("these tables lose all rows when the data nodes stop: {unlogged}"),
                 "they have NOLOGGING, so NDB does not write them to disk, even at a shutdown",
                 "run `ALTER TABLE ... ALGORITHM = COPY, COMMENT = 'NDB_TABLE=NOLOGGING=0'`",
@@ -137,7 +137,7 @@ impl SqlAuditor {
         found.extend(crate::triggers::warning(&self.member));
         found.extend(self.table_warnings());
         for (other, (_, names)) in self.lacking.iter().filter(|(_, (_, names))| !names.is_empty()) {
-            found.push(Warning::new(
+            found.push(Condition::NdbObjectsDiffer.of_part(other, me).warning(
                 format!("objects of the SQL node of {me} are missing or different on {other}: {}", sample(names)),
                 "NDB does not distribute views, routines, triggers and events, so a session that moves sees the difference",
                 "run the same CREATE, DROP, GRANT or REVOKE statements on each SQL node, as root through its socket and with the same DEFINER",
@@ -145,14 +145,14 @@ impl SqlAuditor {
         }
         let salvage = self.member.dir.data().join(SALVAGE_DIR);
         if salvage.exists() {
-            found.push(Warning::new(
+            found.push(Condition::NdbFilesKept.of(me).warning(
                 format!("{me} keeps its files from before a reinitialization"),
                 "they may have commits or tables that no other member has",
                 format!("remove {} when you no longer need them", salvage.display()),
             ));
         }
         for (name, why) in &*self.member.refused_parameters.borrow() {
-            found.push(Warning::new(
+            found.push(Condition::ParameterRefused.of_part(me, name).warning(
                 format!("the SQL node of {me} refused the parameter {name}"),
                 why,
                 "correct it with `sempre config edit`",
@@ -172,11 +172,13 @@ impl Auditor for SqlAuditor {
             session.wait_briefly().await?;
             if let Err(error) = share_accounts(&mut session).await {
                 let what = format!("only the SQL node of {} has some accounts", member.config.name);
-                audit.findings.warnings.push(Warning::new(
-                    what,
-                    format!("{error:#}"),
-                    "remove the cause; the agent keeps trying to share them",
-                ));
+                audit.findings.warnings.push(
+                    Condition::NdbAccountsNotShared.of(&member.config.name).warning(
+                        what,
+                        format!("{error:#}"),
+                        "remove the cause; the agent keeps trying to share them",
+                    ),
+                );
             }
             follow_role(&member, &mut session, &mut audit).await?;
             if Instant::now() >= self.compare_at {
@@ -206,7 +208,7 @@ async fn follow_role(member: &NdbMember, session: &mut Session, audit: &mut Audi
     if ![desired, "DISABLED"].contains(&found.get("scheduler")) {
         match unmanaged_sql_node(member, session).await?.filter(|_| desired == "ON") {
 None => session.run([format!("SET GLOBAL event_scheduler = {desired}")]).await?,
-Some(other) => audit.findings.warnings.push(Warning::new(
+Some(other) => audit.findings.warnings.push(Condition::NdbSchedulerOff.of(&member.config.name).warning(
 format!("the event scheduler of {} stays off", member.config.name),
 format!("the SQL node of {other} runs without a reachable agent, so events could run twice"),
 format!("start the agent of {other}, or stop its SQL node"))),

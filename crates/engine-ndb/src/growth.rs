@@ -7,7 +7,7 @@ use crate::{
 use anyhow::{Context, Result};
 use sempre_decide::{LeaderView, ndb};
 use sempre_engine::ClusterHandle;
-use sempre_model::{command::Change, ndb::NdbChange, observation::Warning};
+use sempre_model::{Condition, command::Change, ndb::NdbChange};
 use sempre_mysql::Error;
 use std::{collections::BTreeSet, time::Duration};
 
@@ -38,7 +38,7 @@ pub async fn run(member: &NdbMember, cluster: &ClusterHandle) {
             false => redistribute(member, &mut done).await,
         };
         member.growth_warning.send_replace(result.err().map(|error| {
-            Warning::new(
+            Condition::NdbGrowthFailed.warning(
                 "a step of adding the node group failed",
                 format!("{error:#}"),
                 "remove the cause; the agent keeps trying",

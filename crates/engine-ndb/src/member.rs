@@ -21,10 +21,9 @@ use sempre_engine::{ClusterHandle, DataState, Host};
 use sempre_guard::{GuardClient, SpawnBinary};
 use sempre_member::{Config, MemberDir};
 use sempre_model::{
-    MemberId,
+    MemberId, Warning,
     command::{Change, Command},
     ndb::{DataNodeId, NdbReport, Place},
-    observation::Warning,
 };
 use sempre_mysql::{Data, Instance, Session};
 use sempre_net::Authority;

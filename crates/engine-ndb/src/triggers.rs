@@ -9,7 +9,7 @@ use crate::{
 };
 use anyhow::Result;
 use sempre_member::member_dir::{read_json, write_file, write_json};
-use sempre_model::{MemberId, command::Change, observation::Warning};
+use sempre_model::{Condition, MemberId, Warning, command::Change};
 use sempre_mysql::Session;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -150,7 +150,7 @@ fn set_aside(member: &NdbMember, errors: &str) -> Result<()> {
 pub fn warning(member: &NdbMember) -> Option<Warning> {
     let path = failures_path(member);
     let failures = fs::read(&path).ok()?;
-    Some(Warning::new(
+    Some(Condition::NdbTriggersMissing.of(&member.config.name).warning(
         format!("{} may lack triggers of a previous primary", member.config.name),
         String::from_utf8_lossy(&failures).lines().next().unwrap_or_default(),
         format!(

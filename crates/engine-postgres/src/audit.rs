@@ -12,9 +12,7 @@ use drift::Drift;
 use physical_slots::PhysicalSlots;
 use sempre_decide::sync::{enforced, others_acknowledge};
 use sempre_engine::Audit;
-use sempre_model::{
-    ClusterState, cluster_state::Secrets, observation::Warning, software::Software,
-};
+use sempre_model::{ClusterState, Condition, Warning, cluster_state::Secrets, software::Software};
 use sempre_postgres::{ArchiverFacts, Facts, RoleCheck, Session, SettingFacts};
 use std::{
     sync::Arc,
@@ -99,7 +97,7 @@ impl Auditor {
             && record.primary.as_ref() == Some(me)
             && let Err(error) = self.repair_roles(server, &session, &facts, secrets).await
         {
-            audit.findings.warnings.push(Warning::new(
+            audit.findings.warnings.push(Condition::AccountRepairFailed.of(me).warning(
                 format!("{me} could not repair sempre's roles or database postgres"),
                 format!("{error:#}"),
                 "remove the cause; replication and backups may fail until then",
@@ -132,7 +130,7 @@ impl Auditor {
         };
         audit.findings.warnings.extend(audited.warnings());
         if !instance.installation.is_tested() {
-            audit.findings.warnings.push(Warning::new(
+            audit.findings.warnings.push(Condition::UntestedVersion.of(me).warning(
                 format!(
                     "{me} runs PostgreSQL {}, with which sempre was not tested",
                     instance.installation.major
@@ -154,7 +152,7 @@ impl Auditor {
         let mut overrides = drift::overrides(&files.settings, &instance.config_file(), edited);
         match server.replay_delay_ms(&record) {
             0 => {}
-            _ if server.is_skipping_delay() => audit.findings.warnings.push(Warning::new(
+            _ if server.is_skipping_delay() => audit.findings.warnings.push(Condition::ReplayDelaySuspended.of(me).warning(
                 format!("{me} replays without its delay"),
                 "a major upgrade was prepared, for which it must catch up",
                 "wait; the delay returns when the upgrade ends, or after 10 minutes if it does not begin",

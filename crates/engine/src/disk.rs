@@ -1,6 +1,6 @@
 //! Free space on the file system of the data directory.
 
-use sempre_model::{MemberId, observation::Warning};
+use sempre_model::{Condition, MemberId, Warning};
 use std::{path::Path, time::Duration};
 
 /// The interval between two checks while a caller waits.
@@ -34,7 +34,7 @@ pub fn space_warning(data_dir: &Path, member: &MemberId) -> Option<Warning> {
     let blocks: u64 = disk.blocks();
     let (free, size) = (free_bytes(data_dir)?, blocks.saturating_mul(disk.fragment_size()));
     is_nearly_full(free, size).then(|| {
-        Warning::new(
+        Condition::DiskNearlyFull.of(member).warning(
             format!("the disk of {member} is nearly full"),
             format!("less than {} % of it is free", 100 / NEARLY_FULL_DIVISOR),
             format!("free space on the file system of {}", data_dir.display()),

@@ -8,9 +8,7 @@ use sempre_api::{Action, ActionError};
 use sempre_backup_jobs::ServerSpec;
 use sempre_consensus::Consensus;
 use sempre_model::{
-    ClusterState, MemberId,
-    observation::{Database, Warning},
-    unreplicated::Unreplicated,
+    ClusterState, MemberId, Warning, observation::Database, unreplicated::Unreplicated,
 };
 use sempre_net::RpcError;
 use sempre_route::{Access, Frontend, Login, LostCommit};

@@ -1,7 +1,7 @@
 //! The contents of a heartbeat: a member's own state and its view of its peers.
 
 use crate::{
-    GroupView,
+    GroupView, Warning,
     backup::{ArchiveView, BackupProgress, Restored},
     cluster_state::{Fenced, SyncSet},
     feature::Features,
@@ -249,28 +249,6 @@ impl Replay {
 
     fn is_default(&self) -> bool {
         *self == Self::default()
-    }
-}
-
-/// A problem that a member reports about itself. `sempre status` shows it unchanged.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Warning {
-    /// The problem. It names the member.
-    pub what: String,
-    /// Its cause or its consequence.
-    pub why: String,
-    /// The remedy.
-    pub what_to_do: String,
-}
-
-impl Warning {
-    /// A warning from its three parts.
-    pub fn new(
-        what: impl Into<String>,
-        why: impl Into<String>,
-        what_to_do: impl Into<String>,
-    ) -> Self {
-        Self { what: what.into(), why: why.into(), what_to_do: what_to_do.into() }
     }
 }
 

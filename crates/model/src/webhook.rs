@@ -4,10 +4,10 @@
 //! cluster, and a new Raft leader continues the deliveries of the previous one.
 
 use crate::{
-    ClusterState, MemberId,
+    ClusterState, Condition, MemberId, Warning,
     backup::BackupEnded,
     cluster_state::{Cause, HistoryEntry},
-    observation::Warning,
+    condition::ConditionRef,
     refusal::{Rejected, refused, stale},
 };
 use serde::{Deserialize, Serialize};
@@ -95,6 +95,9 @@ pub struct Notification {
     pub at_unix_ms: u64,
     /// What it reports.
     pub subject: Subject,
+    /// The condition of a cleared warning, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cleared: Option<ConditionRef>,
 }
 
 /// The webhooks of a cluster.
@@ -108,6 +111,10 @@ pub struct Webhooks {
     pub last_seq: u64,
     /// The summaries of the warnings that were reported and have not cleared, by key.
     pub warnings: BTreeMap<String, String>,
+    /// The conditions of those warnings, by key. Older releases drop them, so no command may be
+    /// accepted, refused or queued because of them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub conditions: BTreeMap<String, ConditionRef>,
 }
 
 /// A change of [`Webhooks`].
@@ -151,9 +158,9 @@ impl Webhooks {
         &self.queue[self.queue.partition_point(|entry| entry.seq <= webhook.delivered)..]
     }
 
-    fn push(&mut self, at_unix_ms: u64, subject: Subject) {
+    fn push(&mut self, at_unix_ms: u64, subject: Subject, cleared: Option<ConditionRef>) {
         self.last_seq += 1;
-        self.queue.push(Notification { seq: self.last_seq, at_unix_ms, subject });
+        self.queue.push(Notification { seq: self.last_seq, at_unix_ms, subject, cleared });
         if self.queue.len() > QUEUE_MAX {
             self.queue.remove(0);
         }
@@ -188,12 +195,16 @@ impl Webhooks {
             WebhookChange::Warnings { appeared, cleared } => {
                 for (key, warning) in appeared {
                     if self.warnings.insert(key.clone(), warning.what.clone()).is_none() {
-                        self.push(at, Subject::Warning(warning.clone()));
+                        self.push(at, Subject::Warning(warning.clone()), None);
+                        if !warning.is(Condition::Unclassified) {
+                            self.conditions.insert(key.clone(), warning.reference());
+                        }
                     }
                 }
                 for key in cleared {
                     if let Some(what) = self.warnings.remove(key) {
-                        self.push(at, Subject::WarningCleared(what));
+                        let condition = self.conditions.remove(key);
+                        self.push(at, Subject::WarningCleared(what), condition);
                     }
                 }
             }
@@ -210,6 +221,7 @@ impl Webhooks {
         self.queue.retain(|entry| slowest.is_some_and(|slowest| entry.seq > slowest));
         if self.receivers.is_empty() {
             self.warnings.clear();
+            self.conditions.clear();
         }
         Ok(event)
     }
@@ -265,7 +277,7 @@ impl ClusterState {
             }
         }
         for subject in subjects {
-            self.webhooks.push(at, subject);
+            self.webhooks.push(at, subject, None);
         }
     }
 }
@@ -296,7 +308,7 @@ mod tests {
     }
 
     fn warn(webhooks: &mut Webhooks, key: &str) {
-        let appeared = vec![(key.to_owned(), Warning::new(key, "", ""))];
+        let appeared = vec![(key.to_owned(), Condition::Paused.warning(key, "", ""))];
         webhooks.change(0, &WebhookChange::Warnings { appeared, cleared: vec![] }).unwrap();
     }
 

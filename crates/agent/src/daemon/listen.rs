@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use sempre_member::Config;
-use sempre_model::observation::Warning;
+use sempre_model::{Condition, Warning};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 /// The listen addresses for `port`: every address of the member, and the loopback address.
@@ -29,7 +29,7 @@ pub fn loopback_warnings(config: &Config) -> Vec<Warning> {
     let warning = |host: &String| {
         let resolved: Vec<_> = (host.as_str(), 0).to_socket_addrs().ok()?.collect();
         let ip = resolved.first().filter(|_| resolved.iter().all(|a| a.ip().is_loopback()))?.ip();
-        Some(Warning::new(
+        Some(Condition::LoopbackAddress.of_part(&config.name, host).warning(
             format!(
                 "the host name {host} of {} resolves to the loopback address {ip}",
                 config.name

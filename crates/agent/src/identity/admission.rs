@@ -13,9 +13,8 @@ use sempre_decide::{Millis, identity};
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
 use sempre_model::{
-    ClusterState, Member, MemberId,
+    ClusterState, Condition, Member, MemberId, Warning,
     claim::{Claim, Inquiry, Verdict},
-    observation::Warning,
 };
 use sempre_net::{Peers, RpcError};
 use std::{
@@ -164,7 +163,7 @@ impl Admission {
             },
         };
         if let (Verdict::Duplicate(at), true) = (&verdict, inquiry.leaves) {
-            let warning = Warning::new(
+            let warning = Condition::DuplicateMember.of(name).warning(
                 format!("a second machine, at {from}, started as {name} and was refused"),
                 format!("it has a copy of the member directory, and {name} is the machine at {at}"),
                 "disable sempre on the copy, or empty its directories and join it under another name",

@@ -5,7 +5,7 @@ use crate::event::Event;
 use sempre_decide::{Millis, identity::replica_in_my_place};
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
-use sempre_model::{Command, Topology, command::Change, observation::Warning};
+use sempre_model::{Command, Condition, Topology, Warning, command::Change};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::{mpsc, watch};
 
@@ -36,7 +36,7 @@ pub async fn watch_other_machines(
         seen = if replica.is_some() { seen % CHECKS + 1 } else { 0 };
         if let Some(address) = replica.filter(|_| seen == CHECKS) {
             let why = format!("another server, at {address}, replicated as {me}");
-            found.push(Warning::new(
+            found.push(Condition::DuplicateReplica.of(me).warning(
                 &why,
                 format!(
                     "it has a copy of the settings of {me}, which now replicates under new ones"

@@ -6,7 +6,7 @@ use crate::event::Event;
 use sempre_consensus::Consensus;
 use sempre_engine::{Auditor, Findings, Host, disk};
 use sempre_member::clock;
-use sempre_model::{Command, MemberId, command::Change, observation::Warning};
+use sempre_model::{Command, Condition, MemberId, command::Change};
 use std::{
     sync::Arc,
     time::{Duration, Instant, SystemTime},
@@ -28,7 +28,7 @@ const OLD_AFTER: Duration = Duration::from_secs(30);
 /// The last findings with a warning, if the audits have failed for too long.
 fn outdated(me: &MemberId, last: &Findings, age: Duration, why: String) -> Option<Findings> {
     let mut findings = (age >= OLD_AFTER).then(|| last.clone())?;
-    findings.warnings.push(Warning::new(
+    findings.warnings.push(Condition::ChecksStalled.of(me).warning(
         format!("the checks of the database of {me} have not completed for {} s", age.as_secs()),
         why,
         "check its load and its log; until then, the other warnings about it may be old or missing",

@@ -4,7 +4,7 @@
 //! agent has seen it, so that neither an upgrade, a long stop nor a clock jump removes it without
 //! weeks of warnings.
 
-use sempre_model::{MemberId, observation::Warning};
+use sempre_model::{Condition, MemberId, Warning};
 use std::{
     collections::BTreeMap,
     fs,
@@ -87,7 +87,7 @@ impl Salvage {
         } else {
             left.filter(|days| *days <= QUIET_DAYS).map(|_| fate)?
         };
-        Some(Warning::new(
+        Some(Condition::SalvageKept.of(&self.member).warning(
             format!("{} keeps salvaged transactions", self.member),
             why,
             format!("recover what you need from {}, and remove its contents", self.dir.display()),

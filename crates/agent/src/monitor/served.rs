@@ -2,7 +2,7 @@
 
 use crate::event::Event;
 use sempre_backup::serve::{Rule, machines};
-use sempre_model::observation::Warning;
+use sempre_model::{Condition, Warning};
 use std::time::Duration;
 use tokio::sync::mpsc::Sender;
 
@@ -22,7 +22,7 @@ fn check(rule: &Rule) -> Option<Warning> {
         }
         Ok(_) => return None,
     };
-    Some(Warning::new(
+    Some(Condition::ServedDirectoryNotReady.of(rule.folder.display()).warning(
         format!("{} is not ready for other machines", rule.folder.display()),
         why,
         advice,

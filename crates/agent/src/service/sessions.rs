@@ -4,8 +4,8 @@ use crate::{event::Event, service::Service, state::SessionFindings};
 use sempre_api::Backend;
 use sempre_member::config::RouteStyle;
 use sempre_model::{
-    FeatureLevel,
-    observation::{ProcessState, Warning},
+    Condition, FeatureLevel, Warning,
+    observation::ProcessState,
     sessions::{BlockedSessions, MigrationBlocker, SessionReport},
 };
 use std::{
@@ -173,7 +173,7 @@ impl SessionMonitor {
             serves && !socket.exists()
         });
         let warning = |path: &std::path::PathBuf| {
-            Warning::new(
+            Condition::SocketMissing.of_part(me, path.display()).warning(
                 format!("local programs on {me} find no socket at {}", path.display()),
                 "its directory was missing or not writable when the database started, or was removed",
                 format!(

@@ -35,7 +35,7 @@ impl Service {
                 let what = "the test notification was not delivered";
                 let (webhook, now) = (known(webhooks, &name, what)?, snapshot.now_unix_ms);
                 let id = format!("test-{now}");
-                http::post(&webhook.url, &snapshot, (&id, now), &Subject::Test).await.map_err(|failure| {
+                http::post(&webhook.url, &snapshot, (&id, now), &Subject::Test, None).await.map_err(|failure| {
                     let next = format!("Check the receiver, or correct the URL with `sempre webhook add {name} URL`.");
                     codes::REFUSED.error(what, failure.why).next(next)
                 })?;

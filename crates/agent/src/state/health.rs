@@ -2,11 +2,7 @@
 
 use super::{Report, State, replay_delay::ends_in_next_record};
 use sempre_decide::Millis;
-use sempre_model::{
-    Topology,
-    engine::Positions,
-    observation::{Role, Warning},
-};
+use sempre_model::{Condition, Topology, Warning, engine::Positions, observation::Role};
 
 /// The result of a check of the sessions, the sockets and the database's certificate.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -30,7 +26,11 @@ impl State {
     pub(super) fn warnings(&self, now: Millis) -> Vec<Warning> {
         let failing = self.backoff.persistent(now).map(|(job, error)| {
             let what = format!("{} repeatedly fails at: {job}", self.me);
-            Warning::new(what, error, "remove the cause; the agent keeps trying")
+            Condition::JobFailing.of_part(&self.me, job).warning(
+                what,
+                error,
+                "remove the cause; the agent keeps trying",
+            )
         });
         let own =
             self.config_warnings.iter().chain(&self.hook_warnings).chain(&self.identity_warnings);

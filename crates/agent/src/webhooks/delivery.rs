@@ -10,8 +10,9 @@ use sempre_api::Snapshot;
 use sempre_decide::Millis;
 use sempre_member::clock;
 use sempre_model::{
+    Condition,
     command::Change,
-    observation::Warning,
+    condition::ConditionRef,
     webhook::{Subject, Webhook, WebhookChange},
 };
 use tokio::time::sleep;
@@ -78,7 +79,10 @@ impl Delivery {
         };
         if next.seq > self.sent {
             let id = (&*next.seq.to_string(), next.at_unix_ms);
-            self.refusal = match self.post(webhook, snapshot, id, &next.subject).await {
+            self.refusal = match self
+                .post(webhook, snapshot, id, &next.subject, next.cleared.as_ref())
+                .await
+            {
                 Ok(()) => None,
                 Err(Failure { why, is_final: true, .. }) => Some(why),
                 Err(Failure { why, .. }) => {
@@ -102,7 +106,7 @@ impl Delivery {
     async fn report_outage(&mut self, webhook: &Webhook, snapshot: &Snapshot, now: Millis) {
         let (me, members) = (&snapshot.me, || snapshot.record.members.keys());
         let is_first = members().find(|member| !snapshot.is_silent(member)) == Some(me);
-        let what = format!("{me} has no Raft quorum");
+        let (condition, what) = (Condition::NoQuorum.of(me), format!("{me} has no Raft quorum"));
         let (began, id, subject) = match (self.outage, self.reported_outage) {
             (Some((since, began)), None) if is_first && now >= since + SETTLE_MS => {
                 let silent = members().filter(|member| snapshot.is_silent(member));
@@ -112,13 +116,13 @@ impl Delivery {
                     false => format!("no heartbeat arrives from {}", silent.join(", ")),
                 };
                 let advice = "run `sempre status` on each member; without a majority, no failover is possible and writes can stop";
-                (began, "lost", Subject::Warning(Warning::new(what, why, advice)))
+                (began, "lost", Subject::Warning(condition.clone().warning(what, why, advice)))
             }
             (None, Some(began)) => (began, "regained", Subject::WarningCleared(what)),
             _ => return,
         };
         let id = (&*format!("{me}-{began}-{id}"), snapshot.now_unix_ms);
-        let failure = self.post(webhook, snapshot, id, &subject).await.err();
+        let failure = self.post(webhook, snapshot, id, &subject, Some(&condition)).await.err();
         if failure.is_none_or(|failure| failure.is_final) {
             self.reported_outage = self.outage.map(|_| began);
         }
@@ -130,8 +134,9 @@ impl Delivery {
         snapshot: &Snapshot,
         id: (&str, u64),
         subject: &Subject,
+        cleared: Option<&ConditionRef>,
     ) -> Result<(), Failure> {
-        let result = http::post(&webhook.url, snapshot, id, subject).await;
+        let result = http::post(&webhook.url, snapshot, id, subject, cleared).await;
         match &result {
             Ok(()) => self.failures = 0,
             Err(Failure { why, is_final: true, .. }) => {

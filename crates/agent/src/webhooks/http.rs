@@ -65,6 +65,7 @@ pub async fn post(
     snapshot: &Snapshot,
     (id, at_unix_ms): (&str, u64),
     subject: &Subject,
+    cleared: Option<&sempre_model::condition::ConditionRef>,
 ) -> Result<(), Failure> {
     let site = site(url)?;
     let service = reqwest::Url::parse(&url.0).map_or(Service::General, |url| {
@@ -79,7 +80,8 @@ pub async fn post(
     if url.is_mail() {
         return Mail::parse(&url.0)?.send(&id, text(cluster, subject)).await;
     }
-    let body = body(service, &Origin { id, cluster, sender: &snapshot.me, at_unix_ms }, subject);
+    let origin = Origin { id, cluster, sender: &snapshot.me, at_unix_ms, cleared };
+    let body = body(service, &origin, subject);
     let failed = |error: reqwest::Error| {
         let error = anyhow::Error::new(error.without_url());
         format!("the request from {} to {site} failed: {}", snapshot.me, error.root_cause())

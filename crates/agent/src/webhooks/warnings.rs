@@ -1,118 +1,145 @@
 //! Decides which warnings of the status are reported. This module does no I/O.
 
-use sempre_api::Warning;
 use sempre_decide::Millis;
-use sempre_model::{observation, webhook::WebhookChange};
+use sempre_model::{
+    Condition, Warning, legacy,
+    webhook::{WebhookChange, Webhooks},
+};
 use std::collections::BTreeMap;
 
 /// A warning is reported after it has lasted this long, and as cleared after it has been absent
 /// this long. A switchover or a restart causes shorter ones.
 pub const SETTLE_MS: Millis = 10_000;
-/// The units that follow a measurement in a warning.
-const UNITS: [&str; 14] = [
-    "ms",
-    "s",
-    "min",
-    "h",
-    "d",
-    "B",
-    "kB",
-    "MB",
-    "GB",
-    "TB",
-    "PB",
-    "%",
-    "transaction",
-    "transactions",
-];
 
-/// The times since which the status has differed from the reported warnings, by key.
+/// A difference between the status and the reported warnings.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Difference {
+    /// The status has a warning with this ID and subject.
+    Appeared(String, String),
+    /// The status lacks the warning with this key.
+    Cleared(String),
+}
+
+/// The time since which each difference has existed.
 #[derive(Default)]
-pub struct WarningFilter(BTreeMap<String, Millis>);
+pub struct WarningFilter(BTreeMap<Difference, Millis>);
 
 impl WarningFilter {
     /// Returns the differences that have lasted [`SETTLE_MS`].
     pub fn update(
         &mut self,
-        reported: &BTreeMap<String, String>,
+        reported: &Webhooks,
         current: Vec<Warning>,
         now: Millis,
     ) -> Option<WebhookChange> {
-        let mut current: BTreeMap<_, _> = current.into_iter().map(|w| (key(&w.what), w)).collect();
-        let differing = (current.keys().chain(reported.keys()))
-            .filter(|key| current.contains_key(*key) != reported.contains_key(*key));
-        self.0 = differing.map(|key| (key.clone(), *self.0.get(key).unwrap_or(&now))).collect();
-        let (mut appeared, mut cleared) = (Vec::new(), Vec::new());
-        for (key, _) in self.0.iter().filter(|(_, since)| now >= *since + SETTLE_MS) {
-            match current.remove(key) {
-                Some(Warning { what, why, what_to_do }) => {
-                    appeared.push((key.clone(), observation::Warning { what, why, what_to_do }));
-                }
-                None => cleared.push(key.clone()),
-            }
-        }
+        let keyed = |warning: Warning| (legacy::warnings::key(&warning.what), warning);
+        let current = Vec::from_iter(current.into_iter().map(keyed));
+        // What an older leader has reported has only its key.
+        let is_same = |stored: &String, (key, warning): &(String, Warning)| {
+            stored == key || reported.conditions.get(stored).is_some_and(|it| it.names(warning))
+        };
+        let earlier = std::mem::take(&mut self.0);
+        let mut has_lasted = |difference: Difference| {
+            let since = earlier.get(&difference).copied().unwrap_or(now);
+            self.0.insert(difference, since);
+            now >= since + SETTLE_MS
+        };
+        let cleared: Vec<_> = (reported.warnings.keys())
+            .filter(|stored| !current.iter().any(|it| is_same(stored, it)))
+            .filter(|stored| has_lasted(Difference::Cleared((*stored).clone())))
+            .cloned()
+            .collect();
+        let appeared: Vec<_> = (current.into_iter())
+            .filter(|it| !reported.warnings.keys().any(|stored| is_same(stored, it)))
+            .filter(|(key, it)| {
+                let subject = if it.is(Condition::Unclassified) { key } else { &it.subject };
+                has_lasted(Difference::Appeared(it.id.clone(), subject.clone()))
+            })
+            .collect();
         let is_due = !appeared.is_empty() || !cleared.is_empty();
         is_due.then_some(WebhookChange::Warnings { appeared, cleared })
     }
 }
 
-/// Identifies a warning by its summary without measurements, which change while it lasts.
-fn key(what: &str) -> String {
-    // A Raft leader that started after a member was lost has never received its heartbeats.
-    let unheard = what.strip_prefix("this member has received no heartbeat from ");
-    if let Some(member) = unheard.or(what.split_once(" is silent:").map(|(member, _)| member)) {
-        return format!("{member} is silent");
-    }
-    let mut words: Vec<&str> = Vec::new();
-    for word in what.split(' ') {
-        let is_number = |word: &&str| word.trim_start_matches('(').parse::<f64>().is_ok();
-        match UNITS.contains(&word.trim_end_matches([',', ':', ')'])) {
-            true if words.last().is_some_and(is_number) => drop(words.pop()),
-            _ => words.push(word),
-        }
-    }
-    words.join(" ")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sempre_model::{
+        ClusterState, Command, FeatureLevel,
+        command::Change,
+        webhook::{Subject, Url},
+    };
 
-    #[test]
-    fn measurements_do_not_make_a_new_warning() {
-        for (one, other, is_same) in [
-            ("m2 is 900 kB behind", "m2 is 1.5 GB behind", true),
-            ("m2 is 1 transaction behind", "m2 is 20 transactions behind", true),
-            ("no drill has run for 3 d, since", "no drill has run for 4 d, since", true),
-            (
-                "m2 is silent: its last heartbeat arrived 3.0 s ago",
-                "this member has received no heartbeat from m2",
-                true,
-            ),
-            ("2 is 1 MB behind", "3 is 1 MB behind", false),
-            ("network path 10.0.0.1 to a is down", "network path 10.0.1.1 to a is down", false),
-        ] {
-            assert_eq!(key(one) == key(other), is_same, "{one}, {other}");
+    fn warning(condition: Condition, what: &str) -> Warning {
+        condition.of("m2").warning(what, "", "")
+    }
+
+    fn apply(state: &mut ClusterState, change: WebhookChange) {
+        state.apply(&Command { at_unix_ms: 0, change: Change::Webhook(change) }).unwrap();
+    }
+
+    fn with_webhook() -> ClusterState {
+        let mut state =
+            ClusterState { feature_level: FeatureLevel::SUPPORTED, ..Default::default() };
+        apply(&mut state, WebhookChange::Put { name: "ops".into(), url: Url("x".into()) });
+        state
+    }
+
+    /// Lets a new leader see `current` for long enough. Returns the new notifications.
+    fn settle(state: &mut ClusterState, current: &[Warning]) -> Vec<Subject> {
+        let (mut filter, known) = (WarningFilter::default(), state.webhooks.queue.len());
+        for now in [0, SETTLE_MS] {
+            if let Some(change) = filter.update(&state.webhooks, current.to_vec(), now) {
+                apply(state, change);
+            }
         }
+        state.webhooks.queue[known..].iter().map(|it| it.subject.clone()).collect()
     }
 
     #[test]
     fn only_lasting_changes_are_reported() {
-        let lag = || vec![Warning { what: "lag".into(), why: "".into(), what_to_do: "".into() }];
-        let (mut filter, mut reported) = (WarningFilter::default(), BTreeMap::new());
+        let lag = || vec![warning(Condition::ReplayLag, "lag")];
+        let (mut filter, mut reported) = (WarningFilter::default(), Webhooks::default());
         for (now, current) in [(0, lag()), (9_000, vec![]), (9_500, lag()), (19_000, lag())] {
             assert_eq!(filter.update(&reported, current, now), None, "{now}");
         }
-        let appeared = vec![("lag".into(), observation::Warning::new("lag", "", ""))];
+        let appeared = vec![("lag".into(), lag().remove(0))];
         let change = filter.update(&reported, lag(), 19_500);
         assert_eq!(change, Some(WebhookChange::Warnings { appeared, cleared: vec![] }));
 
-        reported.insert("lag".into(), "lag".into());
+        reported.warnings.insert("lag".into(), "lag".into());
         for (now, current) in [(20_000, lag()), (21_000, vec![]), (30_000, vec![])] {
             assert_eq!(filter.update(&reported, current, now), None, "{now}");
         }
         let cleared = vec!["lag".into()];
         let change = filter.update(&reported, vec![], 31_000);
         assert_eq!(change, Some(WebhookChange::Warnings { appeared: vec![], cleared }));
+    }
+
+    #[test]
+    fn another_text_with_the_same_id_and_subject_is_not_reported() {
+        let (mut state, first) = (with_webhook(), warning(Condition::InactiveSlot, "slot a"));
+        assert_eq!(settle(&mut state, std::slice::from_ref(&first)).len(), 1);
+        assert_eq!(settle(&mut state, &[warning(Condition::InactiveSlot, "slots a, b")]), []);
+        assert_eq!(settle(&mut state, &[]), [Subject::WarningCleared("slot a".into())]);
+        assert_eq!(state.webhooks.queue[1].cleared, Some(first.reference()));
+        assert!(state.webhooks.conditions.is_empty());
+    }
+
+    #[test]
+    fn upgrade_of_a_member_repeats_no_notification_and_loses_none() {
+        let mut state = with_webhook();
+        let old = ["m2 is 1 MB behind", "a disk"].map(|it| warning(Condition::Unclassified, it));
+        assert_eq!(settle(&mut state, &old[..1]).len(), 1);
+        assert_eq!(settle(&mut state, &old), [Subject::Warning(old[1].clone())]);
+        let new = [warning(Condition::ReceiveLag, "m2 is 2 GB behind")];
+        assert_eq!(settle(&mut state, &new), [Subject::WarningCleared("a disk".into())]);
+    }
+
+    #[test]
+    fn older_leader_finds_a_reported_warning_by_its_key() {
+        let mut state = with_webhook();
+        settle(&mut state, &[warning(Condition::ReceiveLag, "m2 is 2 GB behind")]);
+        assert_eq!(Vec::from_iter(state.webhooks.warnings.keys()), ["m2 is behind"]);
     }
 }

@@ -23,6 +23,7 @@ use crate::{
     units::{show_ms, show_time_short},
 };
 use paint::{Paint, wrap};
+use sempre_model::condition::Severity;
 
 /// The minimum output width, in columns.
 pub const WIDTH_MIN: u16 = 40;
@@ -180,14 +181,20 @@ fn warnings(status: &Status, paint: Paint, width: u16) -> Vec<String> {
     }
     let mut lines = Vec::new();
     for warning in &status.oddities {
-        for (index, line) in wrap(&warning.what, usize::from(width) - 2).into_iter().enumerate() {
-            let mark = if index == 0 { paint.tone("!", Tone::Warn) } else { " ".into() };
-            lines.push(format!("{mark} {}", paint.bold(&line)));
+        let (indent, mark) = if warning.caused_by.is_some() { ("  ", "↳") } else { ("", "!") };
+        let width = usize::from(width) - indent.len();
+        let tone = if warning.severity == Severity::Critical { Tone::Bad } else { Tone::Warn };
+        for (index, line) in wrap(&warning.what, width - 2).into_iter().enumerate() {
+            let mark = if index == 0 { paint.tone(mark, tone) } else { " ".into() };
+            lines.push(format!("{indent}{mark} {}", paint.bold(&line)));
         }
-        for (label, text) in [("why: ", &warning.why), ("do:  ", &warning.what_to_do)] {
-            for (index, line) in wrap(text, usize::from(width) - 7).into_iter().enumerate() {
+        let id = warning.reference().to_string();
+        for (label, text) in
+            [("why: ", &warning.why), ("do:  ", &warning.what_to_do), ("id:  ", &id)]
+        {
+            for (index, line) in wrap(text, width - 7).into_iter().enumerate() {
                 let label = if index == 0 { label } else { "     " };
-                lines.push(format!("  {}{line}", paint.dim(label)));
+                lines.push(format!("{indent}  {}{line}", paint.dim(label)));
             }
         }
     }

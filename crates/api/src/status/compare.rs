@@ -1,8 +1,7 @@
 //! Warnings about the results of `sempre compare`.
 
-use super::{Warning, warnings::warning};
 use crate::Snapshot;
-use sempre_model::compare::ObjectKind;
+use sempre_model::{Condition, Warning, compare::ObjectKind};
 
 pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
     let state = &snapshot.record;
@@ -25,7 +24,7 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
             true => format!("the data of {name} is damaged"),
             false => format!("the data of {name} differs from that of {primary}"),
         };
-        found.push(warning(
+        found.push(Condition::DataDiffers.of(name).warning(
             what,
             format!("a comparison found differences in {}", objects.join(", ")),
             advice,
@@ -34,7 +33,7 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
     if sempre_decide::schedule::Schedule::of_comparisons(&state.policy).is_some()
         && stored.attempted_unix_ms > stored.completed_unix_ms
     {
-        found.push(warning(
+        found.push(Condition::ComparisonIncomplete.warning(
             "the last comparison of the members was incomplete",
             "a member or a table could not be read, or the primary changed",
             "run `sempre compare`, which lists what is undecided",

@@ -1,16 +1,19 @@
 //! Status and warnings of the copies of repositories, of verifications, and of schedules.
 
-use super::{Status, Warning, warnings::warning};
+use super::Status;
 use crate::{
     Snapshot,
     backup::copies::{CopyStatus, Protected, StoredCopy},
     units::show_ms,
 };
 use sempre_decide::schedule::{Schedule, check_zone};
-use sempre_model::backup::{
-    BackupEnded,
-    copies::{DATABASE, RepositoryWork, job_scope},
-    files_scope, image_scope,
+use sempre_model::{
+    Condition, Warning,
+    backup::{
+        BackupEnded,
+        copies::{DATABASE, RepositoryWork, job_scope},
+        files_scope, image_scope,
+    },
 };
 
 /// A run of a continuous copy may take this long before it is overdue, ms.
@@ -100,7 +103,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
         let (what, age) =
             (format!("the copy {name} is out of date"), snapshot.now_unix_ms.saturating_sub(last));
         if !backups.repositories.contains_key(from) {
-            found.push(warning(
+            found.push(Condition::CopySourceDetached.of(name).warning(
                 what,
                 format!("repository {from} was detached"),
                 format!("attach it again, or run `sempre backup detach {name}`"),
@@ -108,7 +111,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
         } else if age > 2 * copy.every_ms + RUN_MS
             && (copy.every_ms > 0 || copy.complete_unix_ms.is_none())
         {
-            found.push(warning(
+            found.push(Condition::CopyOutdated.of(name).warning(
                 what,
                 format!("no run has completed for {}", show_ms(age)),
                 format!("check its bandwidth, or {run}"),
@@ -116,7 +119,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
         }
         let damage = backups.damage.get(name);
         found.extend(damage.map(|why| {
-            warning(
+            Condition::CopyDamaged.of(name).warning(
                 format!("the copy {name} is damaged"),
                 why,
                 format!("{run}, which replaces the damaged objects that its source still has"),
@@ -124,7 +127,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
         }));
         let drill = backups.proved.get(name).and_then(|it| it.as_ref().err());
         found.extend(drill.map(|why| {
-            warning(
+            Condition::DrillFailed.of(name).warning(
                 format!("the last drill could not restore from {name}"),
                 why,
                 format!("fix the cause, then run `sempre drill restore --repository {name}`"),
@@ -134,16 +137,24 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
     for (name, repository) in backups.repositories_and_copies() {
         let jobs = backups.jobs.get(name).cloned().unwrap_or_default();
         let schedule = Schedule::of_verifications(policy);
-        for ended in jobs.transfer.iter().chain(schedule.and(jobs.verification.as_ref())) {
+        for (condition, ended) in [
+            (Condition::CopyFailed, jobs.transfer.as_ref()),
+            (Condition::VerificationFailed, schedule.and(jobs.verification.as_ref())),
+        ] {
+            let Some(ended) = ended else { continue };
             let advice = "fix the cause; a scheduled job is repeated by itself";
             found.extend(ended.report.error.iter().map(|why| {
-                warning(format!("{} failed", ended.job.work.describe(name)), why, advice)
+                condition.of(name).warning(
+                    format!("{} failed", ended.job.work.describe(name)),
+                    why,
+                    advice,
+                )
             }));
         }
         let last = jobs.verification.map_or(repository.made_unix_ms, |it| it.at_unix_ms);
         found.extend(overdue(snapshot, schedule, last).filter(|_| jobs.running.is_none()).map(
             |when| {
-                warning(
+                Condition::VerificationOverdue.of(name).warning(
                     format!("the verification of {name} is overdue"),
                     format!("the policy requires one {when}"),
                     "start a member that can access it",
@@ -157,7 +168,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
                 && backups.repositories.contains_key(&copy.repository)
         };
         found.extend(it.copies.iter().find(is_ahead).map(|_| {
-            warning(
+            Condition::BackupInFuture.of(&it.name).warning(
                 format!("the last backup of {} has a time in the future", it.name),
                 "a clock is or was wrong, which delays the schedule by up to a day",
                 "correct the clocks, and take a backup",
@@ -165,7 +176,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
         }));
     }
     if let Err(why) = check_zone(&policy.schedule_time_zone) {
-        found.push(warning(
+        found.push(Condition::TimeZoneMissing.of(&snapshot.me).warning(
             format!("{} follows the schedules in UTC", snapshot.me),
             why,
             "install the time zones, and restart the agent",
@@ -177,7 +188,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
         if backups.repository_or_copy(name).is_none()
             && !status.protected.iter().any(|it| it.name == name && name != DATABASE)
         {
-            found.push(warning(
+            found.push(Condition::RetentionNameUnknown.of(name).warning(
                 format!("`backup_retention` names `{name}`, which is not backed up"),
                 "it is no repository, `files:SET` or `images:IMAGE` of the cluster",
                 "correct the policy key",

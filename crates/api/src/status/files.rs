@@ -1,6 +1,6 @@
 //! Status and warnings of file backups.
 
-use super::{Warning, copies::overdue, repositories::alarms, warnings::warning};
+use super::{copies::overdue, repositories::alarms};
 use crate::{
     Snapshot,
     backup::FilesStatus,
@@ -8,7 +8,7 @@ use crate::{
 };
 use sempre_decide::schedule::Schedule as Times;
 use sempre_model::{
-    FeatureLevel, MemberId,
+    Condition, FeatureLevel, MemberId, Warning,
     backup::{BackupEnded, DrillReport, files_scope},
     repository_maintenance::BackupAlarm,
 };
@@ -44,6 +44,7 @@ pub(super) fn warnings(snapshot: &Snapshot, files: &[FilesStatus], found: &mut V
             label: "files",
             command: "files",
             name: &files.name,
+            scope: files_scope(&files.name),
             member: &files.set.member,
             ended: files.ended.as_ref(),
             since_unix_ms: files.newest_unix_ms.unwrap_or(state.added_unix_ms),
@@ -68,6 +69,8 @@ pub(super) struct Schedule<'a> {
     /// Its subcommand of `sempre backup`, which is also its option of `sempre backup run`.
     pub command: &'a str,
     pub name: &'a str,
+    /// The subject of its warnings.
+    pub scope: String,
     pub member: &'a MemberId,
     pub ended: Option<&'a BackupEnded>,
     /// The time of the newest backup, or else the time at which it was added.
@@ -86,16 +89,20 @@ impl Schedule<'_> {
     pub(super) fn warn(&self, snapshot: &Snapshot, found: &mut Vec<Warning>) {
         let Self { kind, command, name, member, .. } = *self;
         self.warn_of_backups(snapshot, found);
-        alarms(&format!("{kind} {name}"), self.alarms, found);
+        alarms(&format!("{kind} {name}"), &self.scope, self.alarms, found);
         let drill = format!("`sempre drill restore --{command} {name}`");
         if let Some(Err(why)) = self.drill {
             let what = format!("the last drill of {kind} {name} failed");
-            found.push(warning(what, why.clone(), format!("fix the cause, then run {drill}")));
+            found.push(Condition::DrillFailed.of(&self.scope).warning(
+                what,
+                why.clone(),
+                format!("fix the cause, then run {drill}"),
+            ));
         }
         let since = self.drill_since_unix_ms.unwrap_or(snapshot.now_unix_ms);
         let age = snapshot.now_unix_ms.saturating_sub(since);
         if let Some(when) = overdue(snapshot, Times::of_drills(&snapshot.record.policy), since) {
-            found.push(warning(
+            found.push(Condition::DrillOverdue.of(&self.scope).warning(
                 format!("no restore drill of {kind} {name} has run for {}", show_ms(age)),
                 format!("the policy requires one {when}"),
                 format!("check the log of {member}, or run {drill}"),
@@ -107,7 +114,7 @@ impl Schedule<'_> {
     fn warn_of_backups(&self, snapshot: &Snapshot, found: &mut Vec<Warning>) {
         let Self { kind, label, command, name, member, interval_ms, .. } = *self;
         if !snapshot.record.members.contains_key(member) {
-            found.push(warning(
+            found.push(Condition::BackupMemberRemoved.of(&self.scope).warning(
                 format!("{kind} {name} is not being backed up"),
                 format!("its member {member} is no longer in the cluster"),
                 format!("run `sempre backup {command} remove {name}`, then add the {kind} on another member"),
@@ -118,7 +125,7 @@ impl Schedule<'_> {
         if let Some(ended) = self.ended
             && let Err(why) = &ended.outcome
         {
-            found.push(warning(
+            found.push(Condition::BackupFailed.of(&self.scope).warning(
                 format!("the last backup of {label} {name} failed"),
                 format!("{}, at {} UTC: {why}", ended.member, show_time_short(ended.at_unix_ms)),
                 format!("fix the cause, then run {run}"),
@@ -130,7 +137,7 @@ impl Schedule<'_> {
             Times::of_backups(&snapshot.record.policy, interval_ms),
             self.since_unix_ms,
         ) {
-            found.push(warning(
+            found.push(Condition::BackupOverdue.of(&self.scope).warning(
                 format!("the newest backup of {label} {name} is {} old", show_ms(age)),
                 format!("{member} should make one {when}"),
                 format!("run {run}, which makes a backup or reports the error"),

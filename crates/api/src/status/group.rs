@@ -1,9 +1,8 @@
 //! Warnings about replication groups, and about unsupported MariaDB and MySQL tables.
 
-use super::warnings::{Warning, warning};
 use crate::snapshot::Snapshot;
 use sempre_model::{
-    Phase,
+    Condition, Phase, Warning,
     observation::{ProcessState, Role},
 };
 
@@ -13,7 +12,7 @@ const FLOW_CONTROL_WARNING_PERMILLE: u64 = 100;
 pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
     found.extend(without_majority(snapshot));
     for member in snapshot.record.data_members().filter(|m| snapshot.is_left_out(&m.name)) {
-        found.push(warning(
+        found.push(Condition::ExpelledFromGroup.of(&member.name).warning(
             format!("the replication group has expelled the database of {}", member.name),
             "the other databases formed a smaller group, and this one has not detected it yet",
             "do not stop another member; this one rejoins automatically",
@@ -25,7 +24,7 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
         let unsupported = database.unfit_tables.join(", ");
         let Some(group) = &database.group else {
             if database.role == Role::Primary && !unsupported.is_empty() {
-                found.push(warning(
+                found.push(Condition::UnsupportedTables.warning(
                     format!("tables that do not use InnoDB: {unsupported}"),
                     "writes to them are not rolled back and do not wait for a standby, so a failover can lose them or leave members with different data",
                     "run `ALTER TABLE ... ENGINE = InnoDB`",
@@ -34,14 +33,14 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
             continue;
         };
         if database.role == Role::Primary && !unsupported.is_empty() {
-            found.push(warning(
+            found.push(Condition::UnsupportedTables.warning(
                 format!("tables that a replication group does not support: {unsupported}"),
                 "tables without a primary key can differ between members, and tables that do not use InnoDB are not replicated",
                 "run `ALTER TABLE ... ADD PRIMARY KEY` or `ALTER TABLE ... ENGINE = InnoDB`",
             ));
         }
         if database.role == Role::Primary && group.held_up > FLOW_CONTROL_WARNING_PERMILLE {
-            found.push(warning(
+            found.push(Condition::FlowControl.warning(
                 format!("flow control delays commits for {} % of the time", group.held_up / 10),
                 "a member applies transactions more slowly than the others write them, and the group waits for it",
                 format!("check the disk and load of the lagging member; raise `{appliers}` to apply more transactions in parallel"),
@@ -61,7 +60,7 @@ fn without_majority(snapshot: &Snapshot) -> Option<Warning> {
         return None;
     }
     let all = record.data_members().count();
-    Some(warning(
+    Some(Condition::GroupWithoutQuorum.of(primary).warning(
         format!("writes are unavailable: the database of {primary} has lost its group's quorum"),
         format!("it is connected to {} of {all} databases, including itself", group.size),
         "restore the other databases or their network; if a member is permanently lost, run `sempre failover --to MEMBER --allow-data-loss`",

@@ -1,9 +1,9 @@
 //! Warnings about conditions that would prevent the next failover, or that lock clients out.
 
-use super::{MemberStatus, Warning, warnings::warning};
+use super::MemberStatus;
 use crate::{snapshot::Snapshot, units::show_ms};
 use sempre_model::{
-    MemberId,
+    Condition, MemberId, Warning,
     observation::{Database, ProcessState, Replay, Role},
 };
 
@@ -11,14 +11,14 @@ use sempre_model::{
 pub(super) fn cluster(snapshot: &Snapshot, found: &mut Vec<Warning>) {
     let record = &snapshot.record;
     if record.maintenance.is_some() {
-        found.push(warning(
+        found.push(Condition::Maintenance.warning(
             "the cluster is in maintenance mode: no member is promoted",
             "an operator enabled it",
             "start every agent, then run `sempre maintenance off`",
         ));
     } else if let Some(hold) = record.hold {
         let limit = hold.limit_ms.map(|ms| format!(", for at most {}", show_ms(ms)));
-        found.push(warning(
+        found.push(Condition::LeaseHeld.warning(
             "no failover is possible: the primary's lease is held",
             format!(
                 "an agent was stopped, and the primary runs without lease renewals{}",
@@ -31,18 +31,24 @@ pub(super) fn cluster(snapshot: &Snapshot, found: &mut Vec<Warning>) {
         && !record.is_ndb()
         && (record.tie_breaker.place.is_none() || record.is_standby_site())
     {
-        found.push(warning(
+        let has_standbys = record.topology() == sempre_model::Topology::Standbys;
+        let (condition, advice) = match has_standbys && !record.is_standby_site() {
+            true => (
+                Condition::TieBreakerMissing,
+                "join a third member (a witness needs no database), or run `sempre tie-breaker set REPOSITORY`",
+            ),
+            false => (Condition::TwoVoters, "join a third member; a witness needs no database"),
+        };
+        found.push(condition.warning(
             "two voters tolerate no failure",
             "a majority needs both members, so the loss of either stops writes",
-            match record.topology() == sempre_model::Topology::Standbys && !record.is_standby_site() {
-true => "join a third member (a witness needs no database), or run `sempre tie-breaker set REPOSITORY`",
-false => "join a third member; a witness needs no database", }
+            advice,
         ));
     }
     for (name, seen) in &snapshot.seen {
         let supported = seen.observation.features.supported;
         if supported < record.feature_level && record.members.contains_key(name) {
-            found.push(warning(
+            found.push(Condition::AgentTooOld.of(name).warning(
                 format!("{name} runs a version of sempre that is too old for this cluster"),
                 format!("it supports feature level {supported}, not {}", record.feature_level),
                 format!("upgrade sempre on {name}"),
@@ -54,14 +60,14 @@ false => "join a third member; a witness needs no database", }
 /// Warnings about the database of a reachable member.
 pub(super) fn database(name: &MemberId, database: &Database, found: &mut Vec<Warning>) {
     if let Some(why) = &database.control_error {
-        found.push(warning(
+        found.push(Condition::DatabaseLoginFails.of(name).warning(
             format!("the agent of {name} cannot log in to its database or query it"),
             why,
             format!("fix the cause; until then {name} cannot be fenced or promoted"),
         ));
     }
     if let Some(why) = &database.configuration_error {
-        found.push(warning(
+        found.push(Condition::ConfigurationRejected.of(name).warning(
             format!("{name} did not start with the current configuration"),
             why,
             "correct it with `sempre config edit`, or in `[parameters]` of the member; restarts and switchovers are refused until then",
@@ -71,10 +77,14 @@ pub(super) fn database(name: &MemberId, database: &Database, found: &mut Vec<War
         return;
     }
     if let Some(why) = database.not_writable.as_ref().filter(|_| database.role == Role::Primary) {
-        found.push(warning(format!("new clients cannot write on {name}"), why, "fix the cause"));
+        found.push(Condition::NotWritable.of(name).warning(
+            format!("new clients cannot write on {name}"),
+            why,
+            "fix the cause",
+        ));
     }
     if database.role == Role::Standby && database.replay.paused {
-        found.push(warning(
+        found.push(Condition::ReplayPaused.of(name).warning(
             format!("replay is paused on {name}"),
             database.replication_error.as_deref().unwrap_or("an operator or the server paused it"),
             "resume replay on this standby; it receives no read-only clients until then",
@@ -89,7 +99,11 @@ pub(super) fn webhooks(snapshot: &Snapshot, found: &mut Vec<Warning>) {
             let advice = format!(
                 "repair the receiver, or correct the URL with `sempre webhook add {name} URL`"
             );
-            warning(format!("webhook {name} does not accept notifications"), why, advice)
+            Condition::WebhookFailing.of(name).warning(
+                format!("webhook {name} does not accept notifications"),
+                why,
+                advice,
+            )
         }));
     }
 }
@@ -99,7 +113,7 @@ pub(super) fn late_replay(name: &MemberId, database: &Database) -> Option<Warnin
     (database.replay.is_stale() && !database.replay.paused).then(|| {
         let usual =
             "a query blocks replay, a setting delays it, or the server is slow";
-        warning(
+        Condition::ReplayLag.of(name).warning(
             format!("replay on {name} is {} behind", show_ms(database.replay.delay_ms)),
             database.replication_error.as_deref().unwrap_or(usual),
             "check it for long-running queries; it receives no read-only clients until it catches up",
@@ -111,7 +125,7 @@ pub(super) fn late_replay(name: &MemberId, database: &Database) -> Option<Warnin
 pub(super) fn beyond_delay(member: &MemberStatus, database: &Database) -> Option<Warning> {
     let (intended, replay) = (member.tags.replay_delay_ms, database.replay);
     (replay.delay_ms > intended + Replay::STALE_MS && !replay.paused).then(|| {
-        warning(
+        Condition::ReplayLag.of(&member.name).warning(
             format!(
                 "replay on {} is {} behind, but its delay is {}",
                 member.name,

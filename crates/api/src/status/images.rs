@@ -37,6 +37,7 @@ pub(super) fn warnings(snapshot: &Snapshot, images: &[ImageStatus], found: &mut 
             label: "image",
             command: "images",
             name,
+            scope: image_scope(name),
             member: &state.image.member,
             ended: state.ended.as_ref(),
             since_unix_ms: state.newest_unix_ms.unwrap_or(state.added_unix_ms),

@@ -27,12 +27,11 @@ mod zones;
 
 pub(crate) use member::member_status;
 pub use member::{DatabaseStatus, MemberRole, MemberStatus, PathState, PathStatus};
-pub use slots::LOSES_SLOTS;
+pub use sempre_model::Warning;
 pub use software::DIFFERENT_VERSIONS;
 pub use states::{ClusterPhase, MemberState};
 pub use survival::{FailureKind, FatalFailure, Survival};
 pub use virtual_ips::VirtualIpStatus;
-pub use warnings::Warning;
 pub use zones::FailbackStatus;
 
 use crate::{
@@ -129,7 +128,7 @@ pub struct Status {
     pub last_stall_ms: Option<u64>,
     /// The responding agent.
     pub agent: AgentView,
-    /// The warnings, most urgent first.
+    /// The warnings. The worst cause comes first, and its consequences follow it.
     pub oddities: Vec<Warning>,
     /// The sessions that a switchover would end.
     #[serde(default)]

@@ -1,10 +1,9 @@
 //! Warnings about the nodes of an NDB Cluster.
 
-use super::warnings::{Warning, warning};
 use crate::ndb::{DataNodeStatus, NdbStatus};
 use sempre_decide::{LeaderView, ndb};
 use sempre_model::{
-    Phase,
+    Condition, Phase, Warning,
     ndb::{Place, partner},
     observation::ProcessState,
 };
@@ -15,7 +14,7 @@ const MEMORY_WARNING_PERCENT: u64 = 80;
 pub(super) fn warnings(view: &LeaderView, status: &NdbStatus, found: &mut Vec<Warning>) {
     let state = view.record;
     if let Some(missing) = state.ndb_missing_members() {
-        found.push(warning(
+        found.push(Condition::NdbMembersMissing.warning(
             format!("the NDB Cluster waits for {missing}"),
             "it needs a witness and two or four data members; with an odd number, the last one holds no data",
             "run `sempre token` here, and `sempre join TOKEN` on each further member",
@@ -30,7 +29,7 @@ pub(super) fn warnings(view: &LeaderView, status: &NdbStatus, found: &mut Vec<Wa
     }
     if !status.arbitrator_is_ready && (is_up || ndb::manager(view).is_none()) {
         let failure = ndb::report(view, &manager.member).and_then(|it| it.failure.clone());
-        found.push(warning(
+        found.push(Condition::NdbArbitratorDown.of(&manager.member).warning(
             format!("the arbitrator on {} is not known to be connected", manager.member),
             failure.unwrap_or("without it, no node can start, and the loss of half of the data nodes stops the others".into()),
             replacement(view, manager).unwrap_or("check the witness and its first address; do not stop a data member meanwhile".into()),
@@ -48,7 +47,7 @@ pub(super) fn warnings(view: &LeaderView, status: &NdbStatus, found: &mut Vec<Wa
             true => "the tables are being spread over both node groups",
             false => "the first members restart in turn, and then the new data nodes start",
         };
-        found.push(warning(
+        found.push(Condition::NdbGroupBeingAdded.warning(
             "a second node group is being added",
             why,
             "wait; it needs all members, and a cluster that is not paused",
@@ -57,7 +56,7 @@ pub(super) fn warnings(view: &LeaderView, status: &NdbStatus, found: &mut Vec<Wa
     for DataNodeStatus { id, member, data_memory, .. } in &status.data_nodes {
         let percent = data_memory.map_or(0, |it| 100 * it.used_bytes / it.total_bytes.max(1));
         if percent >= MEMORY_WARNING_PERCENT {
-            found.push(warning(
+            found.push(Condition::NdbMemoryNearlyFull.of(member).warning(
                 format!("the data memory of {member} is nearly full"),
                 format!("{percent} % are used, and inserts fail at 95 %"),
                 "raise the parameter `ndbd.DataMemory` and run `sempre restart --rolling`, or add a node group",
@@ -67,7 +66,7 @@ pub(super) fn warnings(view: &LeaderView, status: &NdbStatus, found: &mut Vec<Wa
             view.database(member).is_some_and(|it| it.process == ProcessState::Running);
         if is_up && is_running && !ndb::can_write(view, member) {
             let waiting = if state.restarts.is_empty() { "" } else { ", and restarts wait for it" };
-            found.push(warning(
+            found.push(Condition::NdbSqlNodeCannotWrite.of(member).warning(
                 format!("the SQL node of {member} cannot write an NDB table"),
                 ndb::report(view, member).and_then(|it| it.write_error.clone()).unwrap_or("it is starting".into()),
                 format!("check that it reaches the first address of each member; it gets no clients meanwhile{waiting}"),
@@ -76,7 +75,7 @@ pub(super) fn warnings(view: &LeaderView, status: &NdbStatus, found: &mut Vec<Wa
         let is_unreadable =
             ndb::report(view, member).is_some_and(|it| it.has_data && it.checkpoint.is_none());
         if is_unreadable && ndb::is_started(view, *id) {
-            found.push(warning(
+            found.push(Condition::NdbCheckpointUnreadable.of(member).warning(
                 format!("a return of the data node of {member} to a snapshot would not be noticed"),
                 "sempre cannot read the checkpoint in the node's system file",
                 "use a version of sempre that supports this version of NDB",
@@ -101,7 +100,7 @@ fn outage(view: &LeaderView) -> Warning {
     );
     let what = "writes are unavailable: a node group has no data node that is known to serve";
     if awaited.is_empty() {
-        return warning(
+        return Condition::NdbNodeGroupDown.warning(
             what,
             "the data nodes recover from their last checkpoint, and later commits are lost",
             "wait; they need the management node",
@@ -115,13 +114,17 @@ fn outage(view: &LeaderView) -> Warning {
             "restore these members or mount their volumes; to continue without them, run `sempre failover --to MEMBER --allow-data-loss`"
         }
     };
-    warning(what, format!("the newest commits may be only on {}", state.names(awaited)), advice)
+    Condition::NdbNodeGroupDown.warning(
+        what,
+        format!("the newest commits may be only on {}", state.names(awaited)),
+        advice,
+    )
 }
 
 fn missing_node(view: &LeaderView, node: &DataNodeStatus) -> Warning {
     let DataNodeStatus { member, state, node_group, .. } = node;
     if ndb::rollback::is_given_up(view, node.id) {
-        return warning(
+        return Condition::NdbDataNodeDoesNotStart.of(member).warning(
             format!("the data node of {member} does not start"),
             "its files have a history that an operator gave up",
             format!(
@@ -133,7 +136,11 @@ fn missing_node(view: &LeaderView, node: &DataNodeStatus) -> Warning {
         let advice = format!(
             "remove the cause, such as a changed parameter; if its files are damaged and its partner serves, run `sempre reinit {member}`"
         );
-        return warning(format!("the data node of {member} does not start"), why, advice);
+        return Condition::NdbDataNodeDoesNotStart.of(member).warning(
+            format!("the data node of {member} does not start"),
+            why,
+            advice,
+        );
     }
     let why = match ndb::node_report(view, node.id) {
         _ if ndb::is_started(view, partner(node.id)) => {
@@ -146,5 +153,9 @@ fn missing_node(view: &LeaderView, node: &DataNodeStatus) -> Warning {
     let wait = format!(
         "its agent starts it; if this persists, read log/ndb.log on {member}, and check its first network"
     );
-    warning(format!("the data node of {member} is {state}"), why, advice.unwrap_or(wait))
+    Condition::NdbDataNodeDown.of(member).warning(
+        format!("the data node of {member} is {state}"),
+        why,
+        advice.unwrap_or(wait),
+    )
 }

@@ -1,9 +1,9 @@
 //! States and warnings of a replica set.
 
-use super::{Status, Warning, warnings::warning};
+use super::Status;
 use crate::{snapshot::Snapshot, status::MemberState};
 use sempre_model::{
-    Member,
+    Condition, Member, Warning,
     observation::{Database, ProcessState},
     replica_set::{ReplicaSetView, ServerState},
 };
@@ -53,12 +53,12 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
     let unmanaged: BTreeSet<_> = hosts.filter(|host| record.member_at(host).is_none()).collect();
     for host in unmanaged {
         found.push(match record.replica_set.retired.contains(host) {
-            true => warning(
+            true => Condition::RetiredServerInSet.of(host).warning(
                 format!("{host} is still in the replica set"),
                 "its member was removed or has moved",
                 "wait; the primary removes it once a majority is available",
             ),
-            false => warning(
+            false => Condition::UnmanagedServerInSet.of(host).warning(
                 format!("{host} is in the replica set, but is not a member of the cluster"),
                 "sempre does not supervise it, and routes no clients to it even if it is the primary",
                 "adopt it with `sempre join TOKEN`, or remove it with rs.remove()",
@@ -82,13 +82,13 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
         let name = &member.name;
         if let Some(state) = state(database).filter(|_| database.process == ProcessState::Running) {
             let usual = "it serves no clients until it has caught up";
-            found.push(warning(
+            found.push(Condition::SecondaryNotReady.of(name).warning(
                 format!("the database of {name} is {state}"),
                 database.replication_error.as_deref().unwrap_or(usual),
                 format!("wait; if this persists, read its log or run `sempre reinit {name}`"),
             ));
         } else if entry.is_some_and(|e| e.priority == 0 && !e.hidden) && member.can_sync() {
-            found.push(warning(
+            found.push(Condition::NotElectable.of(name).warning(
                 format!("{name} cannot be elected yet"),
                 "a member gets its vote and its priority after it has caught up; 7 members can vote",
                 match has_candidate {
@@ -101,7 +101,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
         }
         let is_empty = !database.has_data && database.process == ProcessState::Stopped;
         if is_empty && !member.database_less() && primary.is_none() {
-            found.push(warning(
+            found.push(Condition::NoCloneSource.of(name).warning(
                 format!("{name} has no data, and there is no primary to clone"),
                 "an empty member never founds a replica set, and must not vote",
                 "bring back the members that have data, or the data directory",
@@ -130,15 +130,19 @@ fn durability(
             }
         };
         let why = format!("the primary does not replicate to {}", absent.join(", "));
-        found.push(warning("majority writes are blocked", why, advice));
+        found.push(Condition::MajorityWritesBlocked.warning(
+            "majority writes are blocked",
+            why,
+            advice,
+        ));
     } else if set.write_majority() < 2 {
-        found.push(warning(
+        found.push(Condition::NoSynchronousStandby.warning(
             "commits wait for 0 standbys instead of 1",
             "the primary is the only member with data and a vote",
             "restore or add standbys; until then, the loss of the primary's disk can lose acknowledged commits",
         ));
     } else if !absent.is_empty() && status.writable {
-        found.push(warning(
+        found.push(Condition::VoterNotReplicating.warning(
             format!("the primary does not replicate to {}", absent.join(", ")),
             "the server is down or catching up, or its first network has failed",
             "check it; another failure can stop writes",

@@ -1,13 +1,16 @@
 //! Status and warnings of backup repositories.
 
-use super::{Warning, copies::overdue, files, images, warnings::warning};
+use super::{copies::overdue, files, images};
 use crate::{
     Snapshot,
     backup::{RepositoryStatus, gap_text},
     units::{show_ms, show_time_short},
 };
 use sempre_decide::schedule::Schedule;
-use sempre_model::repository_maintenance::{AlarmOf, BackupAlarm};
+use sempre_model::{
+    Condition, Warning,
+    repository_maintenance::{AlarmOf, BackupAlarm},
+};
 
 /// How long a new repository may be without an archiver before a warning is raised.
 const ARCHIVER_MISSED_MS: u64 = 5_000;
@@ -66,7 +69,7 @@ pub(super) fn warnings(
             .map(|(copy, _)| format!("run `sempre backup copy --from {copy} --to {name}`; or "))
             .unwrap_or_default();
         if let Some(damage) = &repository.damage {
-            found.push(warning(
+            found.push(Condition::RepositoryDamaged.of(name).warning(
                 format!("repository {name} is damaged"),
                 format!("a verification or a restore found that {damage}"),
                 format!("{repair}take new backups, forget the damaged ones, run `sempre backup prune`, and repeat `sempre backup verify --repository {name}`"),
@@ -84,13 +87,13 @@ pub(super) fn warnings(
         let made = record.backups.repositories.get(name).map_or(now, |known| known.made_unix_ms);
         match (&repository.archive, repository.rpo_ms) {
             _ if !record.capabilities().log_archive => {}
-            (None, _) if now.saturating_sub(made) > ARCHIVER_MISSED_MS => found.push(warning(
+            (None, _) if now.saturating_sub(made) > ARCHIVER_MISSED_MS => found.push(Condition::ArchiveStopped.of(name).warning(
                 format!("{log} is not being archived to repository {name}"),
                 format!("no member with access to {} is running the archiver", repository.place),
                 "check the members' notes and logs; until archiving resumes, newer commits cannot be restored",
             )),
             (Some(_), Some(rpo)) if policy.backup_rpo_ms > 0 && rpo > policy.backup_rpo_ms => {
-                found.push(warning(
+                found.push(Condition::ArchiveLag.of(name).warning(
                     format!("repository {name} is {} behind", show_ms(rpo)),
                     format!("the policy allows {} (backup_rpo_ms)", show_ms(policy.backup_rpo_ms)),
                     "use a faster connection to the repository, or a closer repository",
@@ -99,14 +102,14 @@ pub(super) fn warnings(
             _ => found.extend(old_report(snapshot, repository)),
         }
         if let Some(gap) = repository.archive.and_then(|archive| archive.gap) {
-            found.push(warning(
+            found.push(Condition::ArchiveGap.of(name).warning(
                 format!("{log} is missing in repository {name}"),
                 format!("{}, and no later commit can be restored", gap_text(record.engine(), gap)),
                 "a new base backup starts automatically; `sempre backup list` shows what can be restored",
             ));
         }
         if let Some(count @ 1..) = repository.archive.map(|archive| archive.unprotected) {
-            found.push(warning(
+            found.push(Condition::ObjectLockExpired.of(name).warning(
                 format!("Object Lock no longer protects all backups in {name}"),
                 format!("{count} of them depend on objects whose retention has expired"),
                 format!("run `sempre backup run --full --repository {name}`, and forget the backups that `sempre backup list` names, or lengthen the bucket's retention"),
@@ -116,7 +119,7 @@ pub(super) fn warnings(
             && let Err(why) = &ended.outcome
             && why != sempre_model::operation::BY_OPERATOR
         {
-            found.push(warning(
+            found.push(Condition::BackupFailed.of(name).warning(
                 format!("the last backup in {name} failed"),
                 format!("{}, at {} UTC: {why}", ended.member, show_time_short(ended.at_unix_ms)),
                 format!("fix the cause, then run `sempre backup run --repository {name}`"),
@@ -125,7 +128,7 @@ pub(super) fn warnings(
         let newest = repository.newest_unix_ms.unwrap_or(made);
         let age = now.saturating_sub(newest);
         if let Some(when) = overdue(snapshot, Schedule::of_backups(policy, None), newest) {
-            found.push(warning(
+            found.push(Condition::BackupOverdue.of(name).warning(
                 format!("the newest backup in {name} is {} old", show_ms(age)),
                 format!("the policy requires one {when}"),
                 format!("run `sempre backup run --repository {name}`, which makes a backup or reports the error"),
@@ -140,7 +143,7 @@ pub(super) fn warnings(
         let age = now.saturating_sub(since);
         if let Some(when) = overdue(snapshot, Schedule::of_drills(policy), since) {
             let never = if tried.is_some() { "" } else { ", since the repository was added" };
-            found.push(warning(
+            found.push(Condition::DrillOverdue.of(name).warning(
                 format!("no restore drill from {name} has run for {}{never}", show_ms(age)),
                 format!("the policy requires one {when}"),
                 format!(
@@ -158,7 +161,7 @@ fn old_report(snapshot: &Snapshot, repository: &RepositoryStatus) -> Option<Warn
     let (name, member) = (&repository.name, repository.archiver.as_ref()?);
     let age_ms = snapshot.seen.get(member)?.age_ms;
     (age_ms > ARCHIVER_MISSED_MS).then(|| {
-        warning(
+        Condition::ArchiverSilent.of(name).warning(
             format!("the last report of the archiver of {name} is {} old", show_ms(age_ms)),
             format!("{member} is silent, and no other member has taken the archiving over"),
             format!("restore {member}; until then, newer commits may not be restorable"),
@@ -167,39 +170,42 @@ fn old_report(snapshot: &Snapshot, repository: &RepositoryStatus) -> Option<Warn
 }
 
 /// Adds a warning for each alarm. `name` is the repository or the image.
-pub(super) fn alarms(name: &str, alarms: &[BackupAlarm], found: &mut Vec<Warning>) {
+pub(super) fn alarms(name: &str, subject: &str, alarms: &[BackupAlarm], found: &mut Vec<Warning>) {
     for alarm in alarms {
         let backup = &alarm.backup;
         let accept = format!("`sempre backup accept {backup}`");
-        let (what, next) = match alarm.of {
+        let (condition, what, next) = match alarm.of {
             AlarmOf::Content => (
+                Condition::BackupAnomaly.of_part(subject, backup),
                 format!("backup {backup} in {name} has an anomaly"),
                 format!(
                     "investigate it now; retention removes nothing meanwhile. If the change is expected, run {accept}"
                 ),
             ),
             AlarmOf::Retention => (
+                Condition::RetentionHeld.of(subject),
                 format!("retention in {name} is held back"),
                 format!(
                     "check the retention rules (`sempre config show`) and the clocks. If they are correct, run `sempre backup prune` to apply retention now, or {accept} to apply it after the next backup"
                 ),
             ),
             AlarmOf::Gone => (
+                Condition::BackupsGone.of(subject),
                 format!("most of the backups in {name} are gone"),
                 format!(
                     "run `sempre backup unforget ID` for each backup that still exists. If the removal was intended, run {accept}"
                 ),
             ),
         };
-        found.push(warning(what, alarm.words.join("; "), next));
+        found.push(condition.warning(what, alarm.words.join("; "), next));
     }
 }
 
 fn alarms_and_key(repository: &RepositoryStatus, found: &mut Vec<Warning>) {
     let name = &repository.name;
-    alarms(name, &repository.alarms, found);
+    alarms(name, name, &repository.alarms, found);
     if repository.key_is_replaced {
-        found.push(warning(
+        found.push(Condition::KeyRotationUnfinished.of(name).warning(
             format!("the key rotation of repository {name} is incomplete"),
             "the rotation was started and has not finished; either the old key or the new key opens the repository".to_owned(),
             format!("run `sempre backup key --rotate --repository {name}` to finish it"),
@@ -209,7 +215,7 @@ fn alarms_and_key(repository: &RepositoryStatus, found: &mut Vec<Warning>) {
 
 fn inconclusive_drill(repository: &RepositoryStatus) -> Option<Warning> {
     let (name, report) = (&repository.name, repository.proved.as_ref()?.as_ref().ok()?);
-    Some(warning(
+    Some(Condition::DrillInconclusive.of(name).warning(
         format!("the last drill from {name} could not show that the restored data are equal"),
         report.comparison.as_ref()?.inconclusive.clone()?,
         format!("run `sempre drill restore --repository {name}` as root on the host of a member"),
@@ -219,17 +225,17 @@ fn inconclusive_drill(repository: &RepositoryStatus) -> Option<Warning> {
 fn last_drill(target_ms: u64, repository: &RepositoryStatus, found: &mut Vec<Warning>) {
     let name = &repository.name;
     match &repository.proved {
-        Some(Err(why)) => found.push(warning(
+        Some(Err(why)) => found.push(Condition::DrillFailed.of(name).warning(
             format!("the last drill could not restore from {name}"),
             why.clone(),
             format!("fix the cause, then run `sempre drill restore --repository {name}`"),
         )),
-        Some(Ok(proof)) if target_ms > 0 && proof.rto_ms > target_ms => found.push(warning(
+        Some(Ok(proof)) if target_ms > 0 && proof.rto_ms > target_ms => found.push(Condition::RestoreTooSlow.of(name).warning(
             format!("a restore from {name} takes {}", show_ms(proof.rto_ms)),
             format!("the policy allows {} (backup_rto_ms)", show_ms(target_ms)),
             "make base backups more often, so that less of the log is replayed, or use a faster connection to the repository",
         )),
-        None if target_ms > 0 => found.push(warning(
+        None if target_ms > 0 => found.push(Condition::RestoreUntested.of(name).warning(
             format!("no restore from {name} has been tested"),
             format!("the policy requires a restore to finish within {} (backup_rto_ms)", show_ms(target_ms)),
             format!("run `sempre drill restore --repository {name}`"),

@@ -1,9 +1,8 @@
 //! Warnings about data that went backwards.
 
-use super::warnings::{Warning, warning};
 use crate::codes;
 use sempre_decide::{LeaderView, ndb, rollback};
-use sempre_model::MemberId;
+use sempre_model::{Condition, MemberId, Warning, condition::Remedy};
 
 /// Puts the warnings first, and withdraws the advice to replace copies that may be the better ones.
 pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
@@ -14,7 +13,9 @@ pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
     let mut first = Vec::new();
     let shortfalls = rollback::shortfalls(view);
     if !shortfalls.is_empty() {
-        withdraw(found, |advice| advice.contains("sempre reinit") || advice.starts_with("wait"));
+        withdraw(found, |other| {
+            may_advise(other, Remedy::Reinit) || may_advise(other, Remedy::Wait)
+        });
         let resume = if view.record.paused { "run `sempre resume`, " } else { "" };
         let site = match view.record.pair() {
             Some(_) => ", or run `sempre site failover` at the standby site if it has them",
@@ -38,22 +39,24 @@ pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
                 accept(rollback::best_copy(view))
             ),
         };
-        first.push(warning(
+        first.push(Condition::DataWentBack.warning(
             format!("writes are refused: data went backwards, as after a return to a snapshot{or_behind} ({})", codes::DATA_WENT_BACK),
             shortfalls.join("; "),
             format!("{resume}bring back the member or the volume with the newer data{site}{restore}; {otherwise}"),
         ));
     }
     for member in view.record.members.keys().filter(|m| rollback::is_ahead(view, m)) {
-        withdraw(found, |advice| advice.contains(&format!("`sempre reinit {member}`")));
-        first.push(warning(
+        withdraw(found, |other| {
+            other.owner() == member.as_str() && may_advise(other, Remedy::Reinit)
+        });
+        first.push(Condition::MemberAhead.of(member).warning(
             format!("{member} has commits that the primary has lost ({})", codes::DATA_WENT_BACK),
             "the primary went back to older data and accepted writes while this member was away",
             format!("keep {member}, which stays readable on its database port, until you have copied the missing data from it"),
         ));
     }
     for name in rollback::forked_repositories(view) {
-        first.push(warning(
+        first.push(Condition::RepositoryDiverged.of(&name).warning(
             format!("repository {name} has another history than the database ({})", codes::OTHER_HISTORY),
             "the database went back to older data; nothing is archived, and a restore returns the history that the database has lost",
             format!(
@@ -65,8 +68,13 @@ pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
     found.splice(..0, first);
 }
 
-fn withdraw(found: &mut [Warning], is_wrong: impl Fn(&str) -> bool) {
-    for other in found.iter_mut().filter(|other| is_wrong(&other.what_to_do)) {
+/// The remedies of a newer release's condition are unknown.
+fn may_advise(warning: &Warning, remedy: Remedy) -> bool {
+    warning.condition().is_none_or(|condition| condition.remedies().contains(&remedy))
+}
+
+fn withdraw(found: &mut [Warning], is_wrong: impl Fn(&Warning) -> bool) {
+    for other in found.iter_mut().filter(|other| is_wrong(other)) {
         other.what_to_do = format!("keep the data of all members; see {}", codes::DATA_WENT_BACK);
     }
 }

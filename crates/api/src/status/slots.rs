@@ -1,10 +1,7 @@
 //! The warning about logical slots that a change of primary would lose.
 
-use super::{Warning, warnings::warning};
 use sempre_decide::LeaderView;
-
-/// The beginning of the warning.
-pub const LOSES_SLOTS: &str = "logical slots would be lost";
+use sempre_model::{Condition, Warning};
 
 pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
     let slots = |name| view.database(name)?.failover_slots.as_ref();
@@ -14,8 +11,8 @@ pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
         let lost: Vec<_> =
             needed.iter().filter(|it| !own.contains(it)).map(String::as_str).collect();
         if !lost.is_empty() {
-            found.push(warning(
-                format!("{LOSES_SLOTS} if {} became the primary: {}", member.name, lost.join(", ")),
+            found.push(Condition::LogicalSlotsNotReady.of(&member.name).warning(
+                format!("logical slots would be lost if {} became the primary: {}", member.name, lost.join(", ")),
                 "a copy becomes usable on a standby that streams from the primary, after the slot's consumer has advanced",
                 "postpone a switchover to it; if this persists, check the consumer and the standby's log",
             ));

@@ -1,9 +1,8 @@
 //! Warnings about members whose software can give different results for the same data.
 
-use super::{Warning, warnings::warning};
 use crate::snapshot::Snapshot;
 use sempre_model::{
-    MemberId,
+    Condition, MemberId, Warning,
     observation::{Database, ProcessState},
 };
 use std::collections::BTreeSet;
@@ -25,7 +24,7 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
             .filter(|(_, database)| database.process == ProcessState::Running)
             .collect();
         found.extend(differing(&servers, |d| Some(d.version_num?.to_string())).map(|list| {
-            warning(
+            Condition::DatabaseVersionsDiffer.warning(
                 format!("{DIFFERENT_VERSIONS}: {list}"),
                 "results can change after a failover, and an older server may not replicate from a newer one",
                 "install the same version on every member, then run `sempre restart --rolling`",
@@ -35,7 +34,7 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
         let icu = differing(&servers, |d| d.software.as_ref()?.icu.clone());
         for (library, list) in [("libc", libc), ("ICU", icu)] {
             found.extend(list.map(|list| {
-                warning(
+                Condition::CollationsDiffer.of(library).warning(
                     format!("the members have different versions of the {library} collations: {list}"),
                     "text may sort differently, so an index that one member wrote can miss rows on another",
                     "install the same operating system release on every member; when the primary's version changes, rebuild the indexes that use these collations",
@@ -66,7 +65,7 @@ fn missing_extensions(servers: &Servers, found: &mut Vec<Warning>) {
             0 => String::new(),
             count => format!(" and {count} more"),
         };
-        found.push(warning(
+        found.push(Condition::ExtensionsMissing.of(name).warning(
             format!("{name} lacks extensions or plugins that another member has: {named}{rest}"),
             format!(
                 "replication does not install them, so statements that use them can fail on {name}"

@@ -1,13 +1,13 @@
 //! The state of the tie-breaker, and its warnings.
 
-use super::{Status, Warning, warnings::warning};
+use super::Status;
 use crate::{
     snapshot::Snapshot,
     tie_breaker::{TieBreakerState as State, TieBreakerStatus},
 };
 use sempre_decide::tie_breaker::{HAS_LOST, LACKS_COMMITS, missed_voter, pairing, unfit};
 use sempre_model::{
-    Member, MemberId,
+    Condition, Member, MemberId, Warning,
     tie_breaker::{Pairing, TieReport},
 };
 
@@ -79,17 +79,17 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
     let obstacle =
         reports(snapshot).find(|(name, _)| *name == me).and_then(|(_, it)| it.obstacle.as_ref());
     match (state, winner, obstacle) {
-        (State::Alone, Some(winner), _) if status.members.len() > 1 => found.push(warning(
+        (State::Alone, Some(winner), _) if status.members.len() > 1 => found.push(Condition::OnlyVoter.of(winner).warning(
             format!("{winner} is the only voter: if it fails, no member takes over"),
             "it has won the tie-breaker, and the other member is down, cannot write, or does not accept its calls",
             "restore the other member, which rejoins by itself, or remove it and join a new one",
         )),
-        (State::Waiting, _, Some(why)) => found.push(warning(
+        (State::Waiting, _, Some(why)) => found.push(Condition::TieBreakerWaiting.of(me).warning(
             format!("{me} does not continue without the other member"),
             why,
             format!("restore the other member or the network{}", remedy(snapshot, why)),
         )),
-        (State::Pairing, ..) if !snapshot.record.may_open_pairing() => found.push(warning("the tie-breaker is not in use, and two voters tolerate no failure", "a third member has joined, but does not vote yet", "start that member, or remove it")),
+        (State::Pairing, ..) if !snapshot.record.may_open_pairing() => found.push(Condition::TieBreakerUnused.warning("the tie-breaker is not in use, and two voters tolerate no failure", "a third member has joined, but does not vote yet", "start that member, or remove it")),
 _ => {}
     }
     let effect = |name| match state {
@@ -98,7 +98,7 @@ _ => {}
         _ => ": without the other member, it accepts no writes",
     };
     found.extend(reports(snapshot).filter_map(|(name, report)| {
-        Some(warning(
+        Some(Condition::TieBreakerFailing.of(name).warning(
             format!("{name} cannot use the tie-breaker {repository}{}", effect(name)),
             report.error.as_ref()?,
             "correct the cause; `sempre backup credentials` replaces a key, also while the other member is down",

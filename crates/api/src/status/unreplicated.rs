@@ -1,8 +1,8 @@
 //! Warnings about objects whose contents only one server has.
 
-use super::{Status, Warning, warnings::warning};
+use super::Status;
 use crate::snapshot::Snapshot;
-use sempre_model::unreplicated::list;
+use sempre_model::{Condition, Warning, unreplicated::list};
 use std::collections::BTreeSet;
 
 pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
@@ -14,7 +14,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
     for (name, objects) in servers.filter(|(_, objects)| !objects.is_empty()) {
         let remedies = objects.iter().map(|object| object.remedy.as_str());
         let remedies: BTreeSet<_> = remedies.filter(|remedy| !remedy.is_empty()).collect();
-        found.push(warning(
+        found.push(Condition::UnreplicatedObjects.of(name).warning(
             format!("only {name} has the contents of {}", list(objects)),
             "replication does not carry them, so they are missing after a switchover, a failover or a clone",
             Vec::from_iter(remedies).join("; "),

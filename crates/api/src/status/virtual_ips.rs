@@ -1,9 +1,8 @@
 //! Status and warnings of virtual IPs.
 
-use super::{Warning, warnings::warning};
 use crate::Snapshot;
 use sempre_model::{
-    MemberId,
+    Condition, MemberId, Warning,
     virtual_ip::{AddressReport, Fitness, IpNet},
 };
 use serde::{Deserialize, Serialize};
@@ -68,13 +67,13 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
                     "wait a few seconds; if this persists, restore the unreachable members",
                 ),
             };
-            found.push(warning(
+            found.push(Condition::VirtualIpUnassigned.of(net.addr()).warning(
                 format!("no member is known to hold the virtual IP {net}"),
                 why,
                 advice,
             ));
         } else if !excluded.is_empty() && excluded.len() + 1 == record.members.len() {
-            found.push(warning(
+            found.push(Condition::VirtualIpWithoutStandby.of(net.addr()).warning(
                 format!("no other member can take over the virtual IP {net}"),
                 excluded.join("; "),
                 "attach another member with routing to that network",
@@ -82,12 +81,12 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
         }
         for (name, report) in reports(snapshot, net) {
             match &report.fitness {
-                Fitness::Failed(why) => found.push(warning(
+                Fitness::Failed(why) => found.push(Condition::VirtualIpFailed.of_part(name, net.addr()).warning(
                     format!("{name} cannot hold the virtual IP {net}"),
                     why,
                     "remove the cause; a missing address helper needs a restart of the agent, as root or with CAP_NET_ADMIN and CAP_NET_RAW",
                 )),
-                Fitness::Isolated if report.held && candidates.len() > 1 => found.push(warning(
+                Fitness::Isolated if report.held && candidates.len() > 1 => found.push(Condition::VirtualIpIsolated.of(net.addr()).warning(
                     format!("clients may not reach the virtual IP {net}"),
                     format!("its holder {name} hears no other member on that network"),
                     "repair the network",
@@ -98,7 +97,7 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
         let members = candidates.iter().filter_map(|name| record.member(name));
         let ports: BTreeSet<_> = members.map(|m| (m.ports.read_write, m.ports.read_only)).collect();
         if ports.len() > 1 {
-            found.push(warning(
+            found.push(Condition::VirtualIpPortsDiffer.of(net.addr()).warning(
                 format!("the ports of the virtual IP {net} can change when it moves"),
                 "the members have different routing ports",
                 "give all members the same `read_write` and `read_only` ports",

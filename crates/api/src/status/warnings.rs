@@ -9,21 +9,7 @@ use crate::{
     units::{show_ms, show_time_short},
 };
 use member::{members, scheduled_restart};
-use sempre_model::{Member, Phase, backup::Stage, policy::Durability};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-/// A condition that needs an operator's attention.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Oddity)]
-pub struct Warning {
-    /// The condition.
-    pub what: String,
-    /// The cause, as far as it is known.
-    pub why: String,
-    /// The recommended action.
-    pub what_to_do: String,
-}
+use sempre_model::{Condition, Member, Phase, Warning, backup::Stage, policy::Durability};
 
 /// A certificate that expires within this time (7 days) should already have been renewed.
 const CERTIFICATE_SOON_MS: u64 = 7 * 86_400_000;
@@ -33,15 +19,7 @@ const WAIT_OR_CANCEL: &str =
 /// The advice for a cluster that has lost every copy of its data.
 const WITHOUT_DATA: &str = "if a volume is not mounted, mount it and restart the agent; otherwise run `sempre restore --in-place --to-latest`";
 
-pub(super) fn warning(
-    what: impl Into<String>,
-    why: impl Into<String>,
-    advice: impl Into<String>,
-) -> Warning {
-    Warning { what: what.into(), why: why.into(), what_to_do: advice.into() }
-}
-
-/// Collects all warnings. Those that block writes come first.
+/// Collects all warnings. The worst cause comes first, followed by its consequences.
 pub(super) fn warnings(snapshot: &Snapshot, status: &Status) -> Vec<Warning> {
     let mut found = Vec::new();
     if status.engine.has_database() {
@@ -59,7 +37,7 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status) -> Vec<Warning> {
     repositories::warnings(snapshot, &status.repositories, &mut found);
     super::copies::warnings(snapshot, status, &mut found);
     snapshot.with_view(|view| super::rollback::warnings(view, &mut found));
-    found
+    sempre_model::condition::fold(found, &snapshot.record)
 }
 
 fn of_databases(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
@@ -86,17 +64,18 @@ fn of_databases(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) 
 }
 
 fn of_machine(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
-    let reported = snapshot.seen.values().flat_map(|it| &it.observation.warnings);
-    found.extend(reported.map(|it| warning(&it.what, &it.why, &it.what_to_do)));
+    for (name, seen) in &snapshot.seen {
+        found.extend(seen.observation.warnings.iter().map(|it| it.reported_by(name)));
+    }
     if snapshot.record.paused {
-        found.push(warning(
+        found.push(Condition::Paused.warning(
             "scheduled backups and copies are paused",
             "an operator paused them",
             "run `sempre resume`",
         ));
     }
     if !status.repositories.is_empty() && status.protected.is_empty() {
-        found.push(warning(
+        found.push(Condition::NothingBackedUp.warning(
             "nothing is backed up",
             "the machine has no file set and no image",
             "run `sempre backup files add NAME --path PATH`",
@@ -107,7 +86,7 @@ fn of_machine(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
 fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
     let record = &snapshot.record;
     if record.cluster.is_none() {
-        found.push(warning(
+        found.push(Condition::NotInitialized.warning(
             "the cluster is not initialised",
             "this member has no cluster state yet",
             "run `sempre init` on the first member and `sempre join TOKEN` on the others",
@@ -134,7 +113,7 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
                 )
             }
         };
-        found.push(warning(
+        found.push(Condition::NoQuorum.of(&snapshot.me).warning(
             "this member has no Raft quorum: the cluster state cannot change",
             why,
             "restore the unreachable members or their networks; if they are permanently lost, run `sempre recover`",
@@ -142,33 +121,33 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
     }
     match &record.phase {
         Phase::Forming if record.ndb_missing_members().is_some() => {}
-        Phase::Forming => found.push(warning(
+        Phase::Forming => found.push(Condition::Forming.warning(
             "the cluster has no primary yet",
             "the first member is initialising or adopting its data directory",
             "wait; if this persists, read the first member's notes in `sempre status --json`",
         )),
-        Phase::Fencing { cause, evidence, began_unix_ms, .. } => found.push(warning(
+        Phase::Fencing { cause, evidence, began_unix_ms, .. } => found.push(Condition::NoPrimary.warning(
             format!("no primary: {} is being replaced ({})", former_primary(&record.phase), cause_text(cause)),
             evidence.join("; "),
             since(snapshot, *began_unix_ms, vacancy_advice(snapshot, status)),
         )),
-        Phase::Promoting { evidence, began_unix_ms, .. } => found.push(warning(
+        Phase::Promoting { evidence, began_unix_ms, .. } => found.push(Condition::Promoting.warning(
             "writes are unavailable: the new primary is being promoted",
             evidence.join("; "),
             since(snapshot, *began_unix_ms, "wait; clients are accepted once the sync set has caught up with the new primary"),
         )),
-        Phase::HandingOver { to, began_unix_ms } => found.push(warning(
+        Phase::HandingOver { to, began_unix_ms } => found.push(Condition::SwitchoverRunning.warning(
             format!("a switchover to {to} is in progress"),
             "an operator requested it",
             since(snapshot, *began_unix_ms, "wait; new transactions are held until it ends"),
         )),
-        Phase::Serving if record.is_replica_set() && !snapshot.has_leader() => found.push(warning(
+        Phase::Serving if record.is_replica_set() && !snapshot.has_leader() => found.push(Condition::PrimaryNotServing.warning(
             "the primary is not known to serve",
             "it is unreachable, has stepped down, or does not hear a majority of the replica set",
             unless_no_quorum(status, "wait for an election; if this persists, check the warnings about each member"),
         )),
         Phase::Serving if record.is_replica_set() => {}
-        Phase::Serving if status.lease.is_none() && record.hold.is_none() => found.push(warning(
+        Phase::Serving if status.lease.is_none() && record.hold.is_none() => found.push(Condition::NoLease.warning(
             "the primary has no confirmed lease",
             match &record.primary {
                 Some(primary) if snapshot.is_silent(primary) => {
@@ -182,7 +161,7 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
         Phase::Serving | Phase::Following => {}
     }
     if record.paused && record.maintenance.is_none() {
-        found.push(warning(
+        found.push(Condition::Paused.warning(
             "the cluster is paused: automatic failover and scheduled jobs are suspended",
             "an operator paused it",
             "run `sempre resume` when the work is done",
@@ -207,25 +186,28 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
             ),
         };
         let what = format!("an in-place restore of the cluster is running on {}", order.member);
-        found.push(warning(what, why, advice));
+        found.push(Condition::RestoreRunning.warning(what, why, advice));
     }
     if let Some(request) = &record.switchover {
         let to = request.to.as_ref().map_or("the best standby", |to| to.as_str());
-        let (what, advice) = match request.at_unix_ms.filter(|at| *at > snapshot.now_unix_ms) {
-            Some(at) => (
-                format!("a switchover to {to} is scheduled for {} UTC", show_time_short(at)),
-                "to cancel it, run `sempre switchover --cancel`",
-            ),
-            None => (
-                format!("a switchover to {to} is pending"),
-                "wait until the target has caught up, or run `sempre switchover --cancel`",
-            ),
-        };
+        let (condition, what, advice) =
+            match request.at_unix_ms.filter(|at| *at > snapshot.now_unix_ms) {
+                Some(at) => (
+                    Condition::SwitchoverScheduled,
+                    format!("a switchover to {to} is scheduled for {} UTC", show_time_short(at)),
+                    "to cancel it, run `sempre switchover --cancel`",
+                ),
+                None => (
+                    Condition::SwitchoverPending,
+                    format!("a switchover to {to} is pending"),
+                    "wait until the target has caught up, or run `sempre switchover --cancel`",
+                ),
+            };
         let why = match record.failback.requested {
             true => "the primary returns to its preferred place (failback_after_ms)",
             false => "an operator requested it",
         };
-        found.push(warning(what, why, advice));
+        found.push(condition.warning(what, why, advice));
     }
 }
 
@@ -291,19 +273,23 @@ fn sync_set(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
     // The stored number stays lower than the enforced one until enough standbys have caught up.
     let is_blocked = have < sync.record.k.max(sync.wanted.k);
     if is_blocked || super::lacks_acknowledgements(snapshot) {
-        found.push(warning(
+        found.push(Condition::WritesBlocked.warning(
             "writes are blocked: too few synchronous standbys are available",
             format!("the size of the sync set is {have}, and `strict` is set"),
             "restore or add standbys, or run `sempre config set strict=false` to continue with fewer copies",
         ));
     } else if sync.record.k < sync.wished_k {
-        found.push(warning(
+        let condition = match sync.record.k {
+            0 => Condition::NoSynchronousStandby,
+            _ => Condition::TooFewSynchronousStandbys,
+        };
+        found.push(condition.warning(
             format!("commits wait for {} standbys instead of {}", sync.record.k, sync.wished_k),
             format!("the size of the sync set is {have}"),
             "restore or add standbys; until then, the loss of the primary's disk can lose acknowledged commits",
         ));
     } else if have < sync.wished {
-        found.push(warning(
+        found.push(Condition::SyncSetIncomplete.warning(
             format!("the sync set has {have} of {} members", sync.wished),
             "the other standbys are unreachable, lagging or still catching up, or their data differs",
             "check the standbys outside the sync set; another failure can stall writes briefly",
@@ -311,7 +297,7 @@ fn sync_set(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
     }
     let expected = if is_blocked { &sync.wanted } else { &sync.record };
     if let Some(database) = sync.database.as_ref().filter(|database| *database != expected) {
-        found.push(warning(
+        found.push(Condition::SyncSetChanging.warning(
             "the database's synchronous standbys differ from the cluster state",
             format!(
                 "the database waits for {} of {} standbys while a change is being applied",
@@ -335,11 +321,12 @@ fn tokens(snapshot: &Snapshot, found: &mut Vec<Warning>) {
     {
         let Some(expires) = token.expires_unix_ms else { continue };
         if now + WEEK_MS.min(expires.saturating_sub(token.created_unix_ms) / 10) >= expires {
-            found.push(warning(
-                format!(
-                    "the token of {name} {}",
-                    if now < expires { "expires soon" } else { "has expired" }
-                ),
+            let (condition, state) = match now < expires {
+                true => (Condition::TokenExpiring, "expires soon"),
+                false => (Condition::TokenExpired, "has expired"),
+            };
+            found.push(condition.of(name).warning(
+                format!("the token of {name} {state}"),
                 "a standalone router with an expired token admits no remote client",
                 format!("give its holder a new token, and run `sempre access remove {name}`"),
             ));
@@ -353,13 +340,12 @@ fn certificate(snapshot: &Snapshot, found: &mut Vec<Warning>) {
     if left >= CERTIFICATE_SOON_MS {
         return;
     }
-    let what = if left == 0 {
-        format!("the certificate of {} has expired", snapshot.me)
-    } else {
-        format!("the certificate of {} expires in {}", snapshot.me, show_ms(left))
+    let (condition, state) = match left {
+        0 => (Condition::CertificateExpired, "has expired".into()),
+        _ => (Condition::CertificateExpiring, format!("expires in {}", show_ms(left))),
     };
-    found.push(warning(
-        what,
+    found.push(condition.of(&snapshot.me).warning(
+        format!("the certificate of {} {state}", snapshot.me),
         "automatic renewal should have replaced it by now",
         "check this member's clock and log, then restart its agent; the database keeps running",
     ));

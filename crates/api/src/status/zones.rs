@@ -1,8 +1,7 @@
 //! The status of the failback, and the warnings about zone settings that have no effect.
 
-use super::warnings::{Warning, warning};
 use crate::snapshot::Snapshot;
-use sempre_model::{ClusterState, MemberId, failback::Preference};
+use sempre_model::{ClusterState, Condition, MemberId, Warning, failback::Preference};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -64,14 +63,14 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
     let eligible = || record.members.values().filter(|member| member.can_lead());
     let (zone, member) = (&policy.preferred_zone, &policy.preferred_member);
     if !zone.is_empty() && !eligible().any(|m| m.zone.as_ref() == Some(zone)) {
-        found.push(warning(
+        found.push(Condition::PreferredZoneUnusable.warning(
             format!("preferred_zone = {zone} has no effect"),
             "no member in that zone can become primary",
             "add a member to the zone, or run `sempre config set preferred_zone=ZONE`",
         ));
     }
     if !member.is_empty() && !eligible().any(|m| record.preference(&m.name) == Preference::Member) {
-        found.push(warning(
+        found.push(Condition::PreferredMemberUnusable.warning(
             format!("preferred_member = {member} has no effect"),
             "no member of that name can become primary",
             "add the member, or run `sempre config set preferred_member=MEMBER`",
@@ -84,7 +83,7 @@ pub(super) fn warnings(snapshot: &Snapshot, found: &mut Vec<Warning>) {
         record.archive(standby).is_none() && !record.in_different_zones(primary, standby)
     });
     if record.sync.k > 0 && local.count() >= record.sync.k {
-        found.push(warning(
+        found.push(Condition::SyncSetInOneZone.warning(
             "commits do not wait for another zone, although sync_across_zones is set",
             match record.zone(primary) {
                 Some(zone) => format!("the sync set relies on standbys in zone {zone}"),

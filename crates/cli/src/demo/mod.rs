@@ -211,7 +211,7 @@ fn is_ready(status: &Status, standbys: usize) -> bool {
     let streaming =
         status.members.iter().filter(|member| member.state == MemberState::Streaming).count();
     // A secondary becomes electable some time after it has begun to stream.
-    let is_expected = |warning: &Warning| !warning.what.ends_with("cannot be elected yet");
+    let is_expected = |warning: &Warning| !warning.is(sempre_model::Condition::NotElectable);
     status.writable
         && streaming == standbys
         && status.raft.voters == standbys + 1

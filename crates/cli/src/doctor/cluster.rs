@@ -11,7 +11,7 @@ use sempre_api::{
     units::{show_ms, show_time_short},
 };
 use sempre_member::{Config, MemberDir, clock};
-use sempre_model::{FeatureLevel, MemberKind};
+use sempre_model::{Condition, FeatureLevel, MemberKind};
 use sempre_net::JoinToken;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::{net::TcpStream, time::timeout};
@@ -156,12 +156,8 @@ pub fn judge(config: &Config, status: &Status, is_member: bool, report: &mut Rep
         return;
     }
     // Different versions are no problem during an upgrade; the check `versions` reports them.
-    for warning in status.oddities.iter().filter(|w| !w.what.starts_with(DIFFERENT_VERSIONS)) {
-        report.problem(
-            "cluster",
-            format!("{}; {}", warning.what, warning.why),
-            &warning.what_to_do,
-        );
+    for warning in status.oddities.iter().filter(|it| !it.is(Condition::DatabaseVersionsDiffer)) {
+        report.warning("cluster", warning);
     }
     report.otherwise_ok("cluster", "the status has no warning");
     for sessions in &status.blocked_sessions {

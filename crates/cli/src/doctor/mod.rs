@@ -11,7 +11,7 @@ use crate::{
 use console::Style;
 use nix::unistd::{Uid, User};
 use sempre_member::MemberDir;
-use sempre_model::Engine;
+use sempre_model::{Engine, Warning, condition::ConditionRef};
 use serde::Serialize;
 use serde_json::json;
 
@@ -35,6 +35,17 @@ struct Finding {
     level: Level,
     what: String,
     fix: Option<String>,
+    /// The ID, the subject and the severity, for a warning of the status.
+    #[serde(flatten)]
+    condition: Option<ConditionRef>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    caused_by: Option<ConditionRef>,
+}
+
+impl Finding {
+    fn new(level: Level, check: &'static str, what: String, fix: Option<&str>) -> Self {
+        Self { check, level, what, fix: fix.map(Into::into), condition: None, caused_by: None }
+    }
 }
 
 /// The findings so far.
@@ -43,15 +54,25 @@ struct Report(Vec<Finding>);
 
 impl Report {
     fn ok(&mut self, check: &'static str, what: impl Into<String>) {
-        self.0.push(Finding { check, level: Level::Ok, what: what.into(), fix: None });
+        self.0.push(Finding::new(Level::Ok, check, what.into(), None));
     }
 
     fn add(&mut self, level: Level, check: &'static str, what: impl Into<String>, fix: &str) {
-        self.0.push(Finding { check, level, what: what.into(), fix: Some(fix.into()) });
+        self.0.push(Finding::new(level, check, what.into(), Some(fix)));
     }
 
     fn problem(&mut self, check: &'static str, what: impl Into<String>, fix: &str) {
         self.add(Level::Problem, check, what, fix);
+    }
+
+    /// Reports a warning of the status as a problem.
+    fn warning(&mut self, check: &'static str, warning: &Warning) {
+        let what = format!("{}; {}", warning.what, warning.why);
+        self.0.push(Finding {
+            condition: Some(warning.reference()),
+            caused_by: warning.caused_by.clone(),
+            ..Finding::new(Level::Problem, check, what, Some(&warning.what_to_do))
+        });
     }
 
     /// Reports success unless the check has a finding already.
@@ -62,7 +83,7 @@ impl Report {
     }
 
     fn text(&self, colours: bool) -> String {
-        let line = |Finding { check, level, what, fix }: &Finding| {
+        let line = |Finding { check, level, what, fix, condition, caused_by }: &Finding| {
             let (label, style) = match level {
                 Level::Ok => ("ok", Style::new().green()),
                 Level::Skipped => ("skipped", Style::new().dim()),
@@ -71,7 +92,10 @@ impl Report {
             };
             let label = style.force_styling(colours).apply_to(format!("{label:<8}"));
             let fix = fix.as_ref().map(|fix| format!("{:19}do: {fix}\n", ""));
-            format!("{label} {check:<9} {what}\n{}", fix.unwrap_or_default())
+            let id = condition.as_ref().map(|it| format!("{:19}id: {it}\n", ""));
+            let (fix, id) = (fix.unwrap_or_default(), id.unwrap_or_default());
+            let mark = if caused_by.is_some() { "↳ " } else { "" };
+            format!("{label} {check:<9} {mark}{what}\n{fix}{id}")
         };
         self.0.iter().map(line).collect()
     }

@@ -122,7 +122,7 @@ pub async fn run(
 async fn offer_tie_breaker(client: &Client, how: &SetupArgs) -> Result<(), Fail> {
     let (status, mut chosen) = (client.status().await?, how.tie_breaker.clone());
     let is_useful = status.tie_breaker.is_none()
-        && status.oddities.iter().any(|it| it.what_to_do.contains("tie-breaker set"));
+        && status.oddities.iter().any(|it| it.is(sempre_model::Condition::TieBreakerMissing));
     if is_useful && !status.repositories.is_empty() {
         let names =
             Vec::from_iter(status.repositories.iter().map(|it| it.name.as_str())).join(", ");

@@ -57,7 +57,7 @@ pub fn machine(view: &View) -> Markup {
             @if !status.oddities.is_empty() {
                 section #warnings .card {
                     h2 { "Warnings" }
-                    @for it in &status.oddities { (problem(Tone::Warn, &it.what, &it.why, &it.what_to_do)) }
+                    @for it in &status.oddities { (super::parts::warning(it)) }
                 }
             }
         }

@@ -2,7 +2,7 @@
 
 use super::{
     View,
-    parts::{self, ago, capitalized, class, fact, icon, problem, prose, table},
+    parts::{self, ago, capitalized, class, fact, icon, prose, table},
     picture, sites,
 };
 use maud::{Markup, html};
@@ -46,7 +46,7 @@ pub fn render(view: &View) -> Markup {
             section #warnings .card {
                 h2 { "Warnings" }
                 @for warning in &status.oddities {
-                    (problem(Tone::Warn, &warning.what, &warning.why, &warning.what_to_do))
+                    (parts::warning(warning))
                 }
                 @if status.oddities.is_empty() {
                     p.all-clear { (icon(Tone::Good)) "No warnings" }

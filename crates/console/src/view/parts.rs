@@ -124,13 +124,27 @@ pub fn table<const N: usize>(
 
 /// A problem with its cause and the advice.
 pub fn problem(tone: Tone, what: &str, why: &str, advice: &str) -> Markup {
+    labelled(tone, what, &[("Why", why), ("Do", advice)])
+}
+
+/// A warning of the status. A consequence is indented under its cause.
+pub fn warning(it: &sempre_model::Warning) -> Markup {
+    let is_critical = it.severity == sempre_model::condition::Severity::Critical;
+    let tone = if is_critical { Tone::Bad } else { Tone::Warn };
+    let id = it.reference().to_string();
+    let shown = labelled(tone, &it.what, &[("Why", &it.why), ("Do", &it.what_to_do), ("ID", &id)]);
+    html! { @if it.caused_by.is_some() { div.consequence { (shown) } } @else { (shown) } }
+}
+
+fn labelled(tone: Tone, what: &str, lines: &[(&str, &str)]) -> Markup {
     html! {
         div.problem {
             (icon(tone))
             div {
                 strong { (prose(what)) }
-                @if !why.is_empty() { p { span.label { "Why" } span { (prose(why)) } } }
-                @if !advice.is_empty() { p { span.label { "Do" } span { (prose(advice)) } } }
+                @for (label, text) in lines {
+                    @if !text.is_empty() { p { span.label { (label) } span { (prose(text)) } } }
+                }
             }
         }
     }

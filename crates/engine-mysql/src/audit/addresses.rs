@@ -3,7 +3,7 @@
 
 use super::{Audited, warnings::list};
 use anyhow::Result;
-use sempre_model::{ClusterState, observation::Warning};
+use sempre_model::{ClusterState, Condition, Warning};
 use sempre_mysql::{Error, Flavour, PROXY_NETWORKS, Session, proxy_networks};
 use std::{
     collections::BTreeMap,
@@ -43,7 +43,7 @@ impl AddressAuditor {
             }
             let accounts = session.accounts_by_address().await?;
             return Ok((!accounts.is_empty()).then(|| {
-                Warning::new(
+                Condition::AccountsDependOnAddress.warning(
                     format!("accounts on {me} depend on the client's address: {}", list(&accounts)),
                     "MySQL sees the router's address for every routed client, and chooses the account by it",
                     "Use accounts with the host `%`, and restrict clients with a firewall.",
@@ -53,11 +53,13 @@ impl AddressAuditor {
         let members = self.addresses(record).await;
         let networks = proxy_networks(members.into_iter(), record.parameters.get(PROXY_NETWORKS));
         match session.trust_proxies(&networks).await {
-            Err(Error::Server { message, .. }) => Ok(Some(Warning::new(
-                format!("{me} may not see the addresses of routed clients"),
-                format!("`{PROXY_NETWORKS}` could not be set: {message}"),
-                "Correct the parameter with `sempre config edit`.",
-            ))),
+            Err(Error::Server { message, .. }) => {
+                Ok(Some(Condition::ClientAddressesHidden.of(me).warning(
+                    format!("{me} may not see the addresses of routed clients"),
+                    format!("`{PROXY_NETWORKS}` could not be set: {message}"),
+                    "Correct the parameter with `sempre config edit`.",
+                )))
+            }
             result => Ok(result.map(|()| None)?),
         }
     }

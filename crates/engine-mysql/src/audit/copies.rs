@@ -2,7 +2,7 @@
 
 use crate::MysqlServer;
 use anyhow::Result;
-use sempre_model::observation::Warning;
+use sempre_model::{Condition, Warning};
 use sempre_mysql::{History, Session};
 use std::sync::Arc;
 
@@ -31,14 +31,14 @@ pub(super) async fn audit(
     stopped.extend(locked.keys().cloned());
     let stopped = stopped.into_iter().map(|name| {
         let undo = locked.get(&name).map(|undo| format!(" Then run `{undo}` on the primary."));
-        Warning::new(
+        Condition::ForeignReplicaStopped.of_part(me, &name).warning(
             format!("{me} has stopped the replica {name}, which is not a member"),
             "it acknowledged commits, and a failover would lose those that no standby had",
             format!("Set `{switch} = 0` on that replica and in its option file, and restart its replication.{}", undo.unwrap_or_default()),
         )
     });
     let load = server.check_load(session).await?.map(|sessions| {
-        Warning::new(
+        Condition::DumpLoading.of(me).warning(
             format!("a dump is being loaded into {me} without the binary log"),
             "it has set `gtid_purged`; no standby or repository receives its data",
             format!("The standbys are cloned again once the sessions {sessions} have ended or have been idle for a minute."),

@@ -2,7 +2,7 @@
 
 use super::{Audited, warnings::list};
 use anyhow::Result;
-use sempre_model::observation::Warning;
+use sempre_model::{Condition, Warning};
 use sempre_mysql::{EventPlan, Session, scheduler_wanted};
 use std::time::Duration;
 use tokio::{task::JoinHandle, time::Instant};
@@ -42,14 +42,14 @@ impl EventAuditor {
         }
         let me = &audited.server.instance.me;
         if let Some((_, error)) = self.failure.as_ref().filter(|_| !plan.is_empty()) {
-            warnings.push(Warning::new(
+            warnings.push(Condition::EventStatusFailed.of(me).warning(
                 format!("{me} cannot restore or record the status of scheduled events"),
                 error,
                 "Remove the cause. Until then, events may stay disabled after a change of primary.",
             ));
         }
         if !plan.unknown.is_empty() {
-            warnings.push(Warning::new(
+            warnings.push(Condition::EventsDisabled.of(me).warning(
                 format!("scheduled events do not run on {me}: {}", list(&plan.unknown)),
                 "they are disabled on the replica, and their status on the former primary is not known",
                 "Run `ALTER DEFINER = ... EVENT ... ENABLE` or `DISABLE` for each on the primary.",
@@ -64,7 +64,7 @@ impl EventAuditor {
             && differs(&session.health().await?)
         {
             let (here, next) = if wanted { ("off", "run") } else { ("on", "not run") };
-            warnings.push(Warning::new(
+            warnings.push(Condition::EventSchedulerDiffers.of(me).warning(
                 format!("`event_scheduler` was switched {here} on {me} only"),
                 format!("the next primary will {next} the scheduled events"),
                 "Set `event_scheduler` for all members with `sempre config edit`.",

@@ -1,6 +1,6 @@
 //! Warns of files that neither the server nor the agent removes.
 
-use sempre_model::{MemberId, observation::Warning};
+use sempre_model::{Condition, MemberId, Warning};
 use sempre_mysql::Layout;
 use std::{fs, path::Path, time::Duration};
 use tokio::{task::JoinSet, time::sleep};
@@ -50,7 +50,7 @@ fn foreign_logs(me: &MemberId, data_dir: &Path) -> Option<Warning> {
     let (bytes, (example, _)) =
         (logs.iter().map(|(_, bytes)| bytes).sum::<u64>(), logs.iter().max()?);
     (bytes >= REPORTED_BYTES).then(|| {
-        Warning::new(
+        Condition::OldLogsKept.of(me).warning(
             format!("{me} keeps {} MB of logs from before its adoption", bytes >> 20),
             "the server writes its binary logs and relay logs under other names now, so these never expire",
             format!("Delete {}.* and similar files when no backup needs them.", data_dir.join(example).display()),

@@ -3,7 +3,7 @@
 use super::Audited;
 use crate::standbys::{account_owners, counts_at};
 use anyhow::{Context, Result};
-use sempre_model::{MemberId, Topology, observation::Warning, rotation::Secret};
+use sempre_model::{Condition, MemberId, Topology, Warning, rotation::Secret};
 use sempre_mysql::{Definitions, Error, Session};
 use std::collections::BTreeSet;
 
@@ -89,7 +89,7 @@ impl Repairer {
     pub(crate) fn failure(&mut self, me: &MemberId, error: &anyhow::Error) -> Option<Warning> {
         self.failures += 1;
         (self.failures >= FAILED_AUDITS).then(|| {
-            Warning::new(
+            Condition::AccountRepairFailed.of(me).warning(
                 format!("the agent of {me} cannot check or restore its accounts and settings"),
                 format!("{error:#}"),
                 "Remove the cause. `SHOW PROCESSLIST` lists the sessions that may hold a lock.",

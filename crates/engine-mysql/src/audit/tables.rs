@@ -5,7 +5,7 @@ use crate::{
     lacks::{Lacks, names},
 };
 use anyhow::Result;
-use sempre_model::{MemberId, Topology, observation::Warning};
+use sempre_model::{Condition, MemberId, Topology, Warning};
 use sempre_mysql::{Flavour, History, Session, Table};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -158,7 +158,7 @@ impl Survey {
     fn warnings(&self, me: &MemberId) -> Vec<Warning> {
         let differing = self.members.iter().filter(|(_, found)| !found.confirmed.is_empty());
         let warning = |(member, found): (&MemberId, &Difference)| {
-            Warning::new(
+            Condition::TablesDiffer.of_part(member, me).warning(
                 format!("{member} lacks tables or rows that {me} has: {}", names(&found.confirmed)),
                 "they were written without the binary log, or their storage engine is not replicated or cloned",
                 format!(
@@ -173,7 +173,7 @@ impl Survey {
 /// Warns from nine tenths of the limit on, before a backup or a clone fails.
 fn open_files_warning(me: &MemberId, tablespaces: u64, limit: u64) -> Option<Warning> {
     (tablespaces > 0 && tablespaces * 10 >= limit * 9).then(|| {
-        Warning::new(
+        Condition::OpenFilesNearlyExhausted.of(me).warning(
             format!("{me} has nearly too many tables for a backup or a clone"),
             format!(
                 "`mariadb-backup` keeps a file open for each of {tablespaces} tables and partitions, and may open {limit} files"

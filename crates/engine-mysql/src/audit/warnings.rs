@@ -2,7 +2,7 @@
 
 use super::Audited;
 use anyhow::Result;
-use sempre_model::{MemberId, observation::Warning};
+use sempre_model::{Condition, MemberId, Warning};
 use sempre_mysql::{Health, Session};
 
 /// Connections count as nearly exhausted from this share of `max_connections`.
@@ -32,7 +32,7 @@ pub(crate) fn not_writable(health: &Health) -> Option<String> {
 pub(crate) fn connections(me: &MemberId, health: &Health) -> Option<Warning> {
     let limit = health.max_connections;
     (health.connections * 100 >= limit.saturating_mul(NEARLY_EXHAUSTED_PERCENT)).then(|| {
-        Warning::new(
+        Condition::ConnectionsNearlyExhausted.of(me).warning(
             format!("connections are nearly exhausted on {me}"),
             format!(
                 "at least {NEARLY_EXHAUSTED_PERCENT} % of `max_connections` ({limit}) are in use"
@@ -44,7 +44,7 @@ pub(crate) fn connections(me: &MemberId, health: &Health) -> Option<Warning> {
 
 pub(crate) fn delay(me: &MemberId, delay_s: u64) -> Option<Warning> {
     (delay_s > 0).then(|| {
-        Warning::new(
+        Condition::ReplicationDelaySet.of(me).warning(
             format!("{me} has a replication delay of {delay_s} s"),
             "a change of primary removes the delay, and waits until the backlog is applied",
             format!("Remove the delay with `sempre restart {me}`."),
@@ -64,14 +64,18 @@ pub(crate) async fn parameters(
     let mut warnings: Vec<_> = refused
         .map(|(name, why)| {
             let what = format!("the parameter `{name}` is not in effect on {me}");
-            Warning::new(what, why, "Correct or remove it with `sempre config edit`.")
+            Condition::ParameterRefused.of_part(me, name).warning(
+                what,
+                why,
+                "Correct or remove it with `sempre config edit`.",
+            )
         })
         .collect();
     // The agent raises the limit for a moment when it is reached.
     let is_full = audited.health.connections >= audited.health.max_connections;
     for (name, now) in session.overridden(&outcome, wanted).await? {
         if name != "max_connections" || !is_full {
-            warnings.push(Warning::new(
+            warnings.push(Condition::ParameterOverridden.of_part(me, &name).warning(
                 format!("the parameter `{name}` is overridden on {me}"),
                 format!(
                     "`SET GLOBAL` changed it to `{now}`; the configured value is `{}`",

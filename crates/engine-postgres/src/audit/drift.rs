@@ -1,7 +1,7 @@
 //! Tracks overrides of the settings that sempre manages, from their discovery to their removal.
 
 use sempre_engine::Audit;
-use sempre_model::{MemberId, observation::Warning};
+use sempre_model::{Condition, MemberId};
 use sempre_postgres::{APPLY_DELAY, SettingFacts};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -84,11 +84,13 @@ impl Drift {
                 (audit.rewrite, known.rewritten_at) = (true, now);
             }
             if now - known.found_at >= WARN_AFTER {
-                audit.findings.warnings.push(Warning::new(
-                    format!("on {me}, {name} was changed through {}", known.source),
-                    "replication or durability depends on it, and sempre could not set it back",
-                    "remove the setting there, and reload the server",
-                ));
+                audit.findings.warnings.push(
+                    Condition::ManagedParameterChanged.of_part(me, &name).warning(
+                        format!("on {me}, {name} was changed through {}", known.source),
+                        "replication or durability depends on it, and sempre could not set it back",
+                        "remove the setting there, and reload the server",
+                    ),
+                );
             }
         }
     }

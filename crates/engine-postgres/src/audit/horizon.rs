@@ -1,6 +1,6 @@
 //! Warns of old transaction IDs on the primary, and of what holds them.
 
-use sempre_model::{MemberId, observation::Warning};
+use sempre_model::{Condition, MemberId, Warning};
 use sempre_postgres::Horizon;
 
 /// An `xmin` is reported from `autovacuum_freeze_max_age` divided by this.
@@ -11,7 +11,7 @@ const AGE_MAX: i64 = 1_500_000_000;
 pub(super) fn warnings(me: &MemberId, horizon: &Horizon) -> Vec<Warning> {
     let limit = horizon.freeze_max_age / HELD_DIVISOR;
     let held = horizon.holder.as_ref().filter(|(_, age)| *age > limit).map(|(holder, age)| {
-        Warning::new(
+        Condition::VacuumBlocked.of(me).warning(
             format!("on {me}, {holder} keeps VACUUM from removing rows"),
             format!("its xmin is {age} transactions old, so tables grow and cannot be frozen"),
             "end the transaction; for a slot, start or remove its consumer, or look for an old query or slot on that standby",
@@ -19,7 +19,7 @@ pub(super) fn warnings(me: &MemberId, horizon: &Horizon) -> Vec<Warning> {
     });
     let (database, age) = &horizon.database;
     let old = (*age > AGE_MAX.min(2 * horizon.freeze_max_age)).then(|| {
-        Warning::new(
+        Condition::TransactionIdsOld.of(me).warning(
             format!("database {database} on {me} has old transaction IDs"),
             format!("their age is {age}, and the server refuses writes near 2.1 billion"),
             "remove what holds an old xmin, and run VACUUM in that database",

@@ -9,7 +9,7 @@ use super::{PRIMARY_TIMEOUT, warnings::list};
 use crate::PostgresServer;
 use anyhow::Result;
 use sempre_member::member_dir::{read_json, write_json};
-use sempre_model::{ClusterState, Generation, Lsn, Member, Phase, observation::Warning};
+use sempre_model::{ClusterState, Condition, Generation, Lsn, Member, Phase, Warning};
 use sempre_postgres::{Session, Slot};
 use std::collections::BTreeSet;
 use tokio::time::timeout;
@@ -48,7 +48,7 @@ impl PhysicalSlots {
             _ => return Vec::new(),
         };
         round.unwrap_or_else(|error| {
-            vec![Warning::new(
+            vec![Condition::PhysicalSlotsFailed.of(me).warning(
                 format!("{me} could not maintain the slots in physical_slots"),
                 format!("{error:#}"),
                 "remove the cause; until then, a consumer can miss WAL after a failover",
@@ -115,7 +115,7 @@ impl PhysicalSlots {
         copies.retain(|name| ours.iter().chain(&theirs).any(|slot| slot.name == *name));
         store_copies(server, &copies)?;
         let warning = |names| {
-            Warning::new(
+            Condition::PhysicalSlotCopyAhead.of(me).warning(
                 format!("{me} does not retain all WAL for the physical slot {names}"),
                 format!(
                     "its copy is newer than the consumer's position, so the consumer could miss WAL after a failover to {me}"
@@ -162,13 +162,13 @@ async fn on_primary(
         list(slots.iter().filter(|slot| has(slot)).map(|slot| slot.name.clone()))
     };
     let can_fail_over = record.data_members().any(|m| m.name != *me && m.can_lead());
-    let undeclared = names(&|slot| can_fail_over && !is_declared(slot)).map(|names| Warning::new(
+    let undeclared = names(&|slot| can_fail_over && !is_declared(slot)).map(|names| Condition::PhysicalSlotUndeclared.of(me).warning(
         format!("the physical slot {names} on {me} will not survive a failover"),
         "the policy key physical_slots does not name it, so the standbys have no copy",
         "add it with `sempre config set physical_slots=NAME,...`, or run pg_drop_replication_slot()",
     ));
     let lost = names(&|slot| is_declared(slot) && slot.lost).map(|names| {
-        Warning::new(
+        Condition::PhysicalSlotLost.of(me).warning(
             format!("the physical slot {names} on {me} has lost WAL"),
             "its consumer fell further behind than slot_max_wal_bytes",
             "run pg_drop_replication_slot(), and start the consumer again from a new base backup",
@@ -190,7 +190,7 @@ async fn horizon_warning(
         slot.has_horizon && slot.active_pid.is_none() && !declared.contains(&slot.name.as_str())
     });
     Ok(list(slots.into_iter().map(|slot| slot.name)).map(|names| {
-        Warning::new(
+        Condition::PhysicalSlotHoldsXmin.of(me).warning(
             format!("the unused physical slot {names} on the standby {me} has an xmin"),
             "with hot_standby_feedback, it keeps VACUUM on the primary from removing rows",
             format!("start its consumer, or run pg_drop_replication_slot() on {me}"),

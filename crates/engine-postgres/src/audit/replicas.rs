@@ -5,9 +5,7 @@
 
 use anyhow::Result;
 use sempre_engine::Audit;
-use sempre_model::{
-    ClusterState, MemberId, command::Change, incarnation::ReplicaNames, observation::Warning,
-};
+use sempre_model::{ClusterState, Condition, MemberId, command::Change, incarnation::ReplicaNames};
 use sempre_postgres::{ADMIN_ROLE, REPLICATION_ROLE, Replica, Session};
 
 /// The state that is kept between two audits.
@@ -51,16 +49,17 @@ impl OutsideReplicas {
                     why,
                 });
             }
+            let part = format!("{}@{address}", replica.name);
             let what = format!("{who} streams from {me}, but is not a member");
             if imitated.is_some() || replica.synchronous {
                 session.execute(&format!("SELECT pg_terminate_backend({})", replica.pid)).await?;
-                audit.findings.warnings.push(Warning::new(
+                audit.findings.warnings.push(Condition::ForeignReplicaStopped.of_part(me, part).warning(
                     what,
                     "it was disconnected, because its name lets it acknowledge commits that a failover could lose",
                     "give that client another application_name",
                 ));
             } else if !is_expected(replica, record) {
-                audit.findings.warnings.push(Warning::new(
+                audit.findings.warnings.push(Condition::ForeignReplica.of_part(me, part).warning(
                     what,
                     "it cannot acknowledge commits, and a failover disregards it",
                     "join it, stop it, or let it use a slot that the policy key physical_slots lists",

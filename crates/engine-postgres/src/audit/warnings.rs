@@ -1,7 +1,7 @@
 //! Derives warnings from the facts of an audit.
 
 use sempre_engine::member_settings::Parameters;
-use sempre_model::{ClusterState, MemberId, observation::Warning, policy::Durability};
+use sempre_model::{ClusterState, Condition, MemberId, Warning, policy::Durability};
 use sempre_postgres::{
     ArchiveBacklog, ArchiverFacts, Facts, RoleDefault, Setting, SettingFacts, Usage,
     waits_for_standbys,
@@ -58,6 +58,16 @@ pub(super) fn list(names: impl Iterator<Item = String>) -> Option<String> {
     }
 }
 
+/// A limited resource: its condition, its name, its parameter, and who needs it.
+type Resource = (Condition, &'static str, &'static str, &'static str);
+
+const CONNECTIONS: Resource =
+    (Condition::ConnectionsNearlyExhausted, "connections", "max_connections", "new clients");
+const WAL_SENDERS: Resource =
+    (Condition::WalSendersNearlyExhausted, "walsenders", "max_wal_senders", "standbys and backups");
+const SLOTS: Resource =
+    (Condition::SlotsNearlyExhausted, "replication slots", "max_replication_slots", "new standbys");
+
 impl Server<'_> {
     pub(crate) fn warnings(&self) -> Vec<Warning> {
         let Facts { connections, walsenders, slots, .. } = *self.facts;
@@ -65,9 +75,9 @@ impl Server<'_> {
             self.weak_commits(),
             self.file_error(),
             self.alter_system(),
-            self.usage(connections, "connections", "max_connections", "new clients"),
-            self.usage(walsenders, "walsenders", "max_wal_senders", "standbys and backups"),
-            self.usage(slots, "replication slots", "max_replication_slots", "new standbys"),
+            self.usage(connections, CONNECTIONS),
+            self.usage(walsenders, WAL_SENDERS),
+            self.usage(slots, SLOTS),
             self.archiver(),
             self.inactive_slots(),
             self.wal_disk(),
@@ -109,7 +119,7 @@ impl Server<'_> {
                 (None, Some(database)) => format!("{value} for database {database}"),
                 (None, None) => format!("{value} for all roles"),
             }))?;
-        Some(Warning::new(
+        Some(Condition::SynchronousCommitWeakened.of(self.me).warning(
             format!("on {}, synchronous_commit is {names}", self.me),
             "a failover or a crash can lose acknowledged commits of those sessions",
             "run ALTER ROLE or ALTER DATABASE with RESET synchronous_commit, and reconnect the sessions",
@@ -122,7 +132,7 @@ impl Server<'_> {
             (Some(file), Some(line)) => format!("{} line {line}: ", file.display()),
             _ => String::new(),
         };
-        Some(Warning::new(
+        Some(Condition::ConfigurationFileInvalid.of(self.me).warning(
             format!("{} cannot reload its configuration: {place}{}", self.me, error.error),
             "a failover needs a reload, and the server will not start with this file",
             "correct the file",
@@ -139,17 +149,21 @@ impl Server<'_> {
         };
         let own = self.settings.in_files.iter().filter(|setting| setting.is_from_alter_system());
         let names = list(own.filter(differs).map(|setting| setting.name.clone()))?;
-        Some(Warning::new(
+        Some(Condition::ParameterOverridden.of(self.me).warning(
             format!("on {}, ALTER SYSTEM overrides the cluster's value of {names}", self.me),
             "postgresql.auto.conf takes precedence over the cluster's parameters, on this member only",
             format!("on {}, run ALTER SYSTEM RESET for it, and SELECT pg_reload_conf()", self.me),
         ))
     }
 
-    fn usage(&self, usage: Usage, what: &str, parameter: &str, users: &str) -> Option<Warning> {
+    fn usage(
+        &self,
+        usage: Usage,
+        (condition, what, parameter, users): Resource,
+    ) -> Option<Warning> {
         let Usage { used, limit } = usage;
         is_nearly_full(used.into(), limit.into()).then(|| {
-            Warning::new(
+            condition.of(self.me).warning(
                 format!(
                     "{what} are nearly exhausted on {}: {used} in use, {limit} allowed",
                     self.me
@@ -168,7 +182,7 @@ impl Server<'_> {
             false if idle >= ARCHIVER_STUCK_AFTER => "is stuck",
             false => return None,
         };
-        Some(Warning::new(
+        Some(Condition::ArchiveCommandFailing.of(self.me).warning(
             format!("WAL archiving {state} on {}: {files} file(s) wait, from {first} on", self.me),
             "the server keeps all WAL until it is archived, which fills the disk",
             "check archive_command and its storage; the server's log has the command's output",
@@ -190,7 +204,7 @@ impl Server<'_> {
             .filter(|slot| slot.retained_bytes > limit && !is_copy(&slot.name));
         let names =
             list(large.map(|slot| format!("{} ({} MB)", slot.name, slot.retained_bytes >> 20)))?;
-        Some(Warning::new(
+        Some(Condition::InactiveSlot.of(self.me).warning(
             format!("on {}, WAL is retained by the inactive replication slot {names}", self.me),
             "the WAL grows until the disk is full, or the slot is invalidated at slot_max_wal_bytes",
             "start the slot's consumer, or run pg_drop_replication_slot()",
@@ -201,7 +215,7 @@ impl Server<'_> {
         let (available, total) = self.wal_disk?;
         let is_full = is_nearly_full(total.saturating_sub(available), total);
         (is_full && available < self.facts.max_wal_bytes).then(|| {
-            Warning::new(
+            Condition::WalDiskNearlyFull.of(self.me).warning(
                 format!(
                     "the WAL disk of {} is nearly full: {} MB are free",
                     self.me,

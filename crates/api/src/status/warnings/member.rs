@@ -1,6 +1,6 @@
 //! The warnings about a single member.
 
-use super::{WITHOUT_DATA, Warning, has_no_copy, unless_no_quorum, warning};
+use super::{WITHOUT_DATA, has_no_copy, unless_no_quorum};
 use crate::{
     codes::{self, Code},
     snapshot::Snapshot,
@@ -9,7 +9,7 @@ use crate::{
 };
 use sempre_decide::rollback::shortfalls;
 use sempre_model::{
-    MemberKind,
+    Condition, MemberKind, Warning,
     engine::Positions,
     observation::{DiskState, ProcessState, Role, Stopping},
     operation::Kind,
@@ -26,7 +26,7 @@ pub(super) fn members(
 ) {
     let name = &member.name;
     let Some(seen) = snapshot.seen.get(name) else {
-        found.push(warning(
+        found.push(Condition::MemberSilent.of(name).warning(
             format!("this member has received no heartbeat from {name}"),
             "its agent is not running, or is unreachable on every network path",
             format!(
@@ -36,7 +36,7 @@ pub(super) fn members(
         return;
     };
     if snapshot.is_silent(name) {
-        found.push(warning(
+        found.push(Condition::MemberSilent.of(name).warning(
             format!("{name} is silent: its last heartbeat arrived {} ago", show_ms(seen.age_ms)),
             match seen.observation.stopping {
                 Some(Stopping::Agent) => "its agent was stopped and left the database running",
@@ -55,7 +55,7 @@ pub(super) fn members(
         .map(|path| path.host.as_str())
         .collect();
     if !lost.is_empty() {
-        found.push(warning(
+        found.push(Condition::NetworkPathDown.of(name).warning(
             format!("network path {} to {name} is down", lost.join(", ")),
             match lost.len() < member.paths.len() {
                 true => "no heartbeats arrive on this path, but another path works",
@@ -65,7 +65,7 @@ pub(super) fn members(
         ));
     }
     if let Some(disk) = &member.disk {
-        found.push(warning(
+        found.push(Condition::DiskFailing.of(name).warning(
             format!("the disk of {name} failed its health check: {disk}"),
             "a test write and fsync in the data directory did not succeed",
             match snapshot.seen.get(name).map(|seen| &seen.observation.disk) {
@@ -90,13 +90,11 @@ pub(super) fn members(
             database_warnings(snapshot, status, member, database, found);
         }
     }
-    for reported in &seen.observation.warnings {
-        found.push(warning(&reported.what, &reported.why, &reported.what_to_do));
-    }
+    found.extend(seen.observation.warnings.iter().map(|it| it.reported_by(name)));
     for note in &member.notes {
         // Other notes only explain the warnings above. This one needs an action of its own.
         if let Some(code) = Code::named_in(note).filter(|code| *code == codes::BAD_HBA) {
-            found.push(warning(
+            found.push(Condition::HbaNotApplied.of(name).warning(
                 format!("pg_hba.conf of {name} has not taken effect"),
                 note.clone(),
                 code.entry().next,
@@ -104,14 +102,14 @@ pub(super) fn members(
         }
     }
     if member.restart_requested {
-        found.push(warning(
+        found.push(Condition::RestartPending.of(name).warning(
             format!("a restart of {name} is pending"),
             "an operator requested it",
             "wait",
         ));
     }
     if member.reinit_requested {
-        found.push(warning(
+        found.push(Condition::ReinitPending.of(name).warning(
             format!("a reinitialization of {name} is pending"),
             "an operator requested it",
             match status.operations.iter().find(|it| {
@@ -143,7 +141,7 @@ pub(super) fn scheduled_restart(
     } else {
         format!("a scheduled restart of {name} is pending")
     };
-    found.push(warning(
+    found.push(Condition::RestartScheduled.of(name).warning(
         what,
         "an operator requested it",
         format!("to cancel it, run `sempre restart {name} --cancel`"),
@@ -159,7 +157,7 @@ fn database_warnings(
 ) {
     let name = &member.name;
     match &database.process {
-        ProcessState::Failing(why) => found.push(warning(
+        ProcessState::Failing(why) => found.push(Condition::DatabaseDoesNotStart.of(name).warning(
             format!("the database of {name} does not start"),
             why.clone(),
             match Code::named_in(why).filter(|code| *code != codes::DATABASE_DOES_NOT_START) {
@@ -174,7 +172,7 @@ fn database_warnings(
             },
         )),
         ProcessState::Crashed | ProcessState::Stopped if member.busy.is_none() && has_no_copy(snapshot) => {
-            found.push(warning(
+            found.push(Condition::DataMissing.of(name).warning(
                 format!("the data directory of {name} is missing or empty"),
                 "no member has the data, so neither a restart nor a failover is possible",
                 WITHOUT_DATA,
@@ -190,7 +188,7 @@ fn database_warnings(
             } else {
                 unless_no_quorum(status, "wait for the automatic restart or failover").to_owned()
             };
-            found.push(warning(
+            found.push(Condition::DatabaseDown.of(name).warning(
                 format!("the database of {name}: {}", member.state),
                 member.notes.first().cloned().unwrap_or_else(|| "the cause is unknown".into()),
                 advice,
@@ -201,7 +199,7 @@ fn database_warnings(
     health::database(name, database, found);
     if !database.pending_restart.is_empty() {
         let mut all = snapshot.seen.values().filter_map(|seen| seen.observation.database.as_ref());
-        found.push(warning(
+        found.push(Condition::RestartNeeded.of(name).warning(
             format!("{name} waits for a restart"),
             format!(
                 "these parameters take effect only after a restart: {}",
@@ -214,7 +212,7 @@ fn database_warnings(
         ));
     }
     if member.role == MemberRole::FormerPrimary {
-        found.push(warning(
+        found.push(Condition::FormerPrimary.of(name).warning(
             format!("{name} is a former primary that has not rejoined yet"),
             format!("the primary is {}", status.primary.as_ref().map_or("none", |p| p.as_str())),
             "no action is needed; it receives no routed clients, cannot commit, and rejoins automatically",
@@ -245,7 +243,7 @@ fn standby(
     if let (None, Some(error), Some(refusal)) =
         (&database.streaming_from, &database.replication_error, refusal)
     {
-        found.push(warning(
+        found.push(Condition::NotReplicating.of(name).warning(
             format!("{name} is not replicating"),
             format!("{error}; {refusal}"),
             format!(
@@ -255,7 +253,7 @@ fn standby(
         return retained_log(snapshot, member, found);
     }
     if database.streaming_from.is_none() {
-        found.push(warning(
+        found.push(Condition::NotReplicating.of(name).warning(
             format!("{name} is not replicating"),
             database.replication_error.as_ref().or(member.notes.first()).cloned().unwrap_or_else(|| "it has no connection to its upstream server".into()),
             format!("wait for the agent to reconnect, rewind or clone it; if this persists, run `sempre reinit {name}`"),
@@ -267,7 +265,7 @@ fn standby(
     let lags = member.database.as_ref().map(|d| (d.receive_lag_bytes, d.replay_lag_bytes));
     match lags {
         Some((Some(receive), _)) if receive > policy.route_max_lag_bytes => {
-            found.push(warning(
+            found.push(Condition::ReceiveLag.of(name).warning(
                 format!("{name} is {} behind", show_distance(engine, receive)),
                 "it receives changes more slowly than the primary writes them",
                 "check its network and disk; it receives no read-only clients until it catches up",
@@ -275,7 +273,7 @@ fn standby(
             retained_log(snapshot, member, found);
         }
         _ if is_delayed => found.extend(health::beyond_delay(member, database)),
-        Some((_, Some(replay))) if replay > policy.route_max_lag_bytes => found.push(warning(
+        Some((_, Some(replay))) if replay > policy.route_max_lag_bytes => found.push(Condition::ReplayLag.of(name).warning(
             format!("replay on {name} is {} behind", show_distance(engine, replay)),
             "it replays changes more slowly than the primary writes them, or a query blocks replay",
             "check it for long-running queries; it receives no read-only clients until it catches up",
@@ -300,7 +298,11 @@ fn standby(
                 ),
             ),
         };
-        found.push(warning(format!("{name} is not replicating from {upstream}"), why, advice));
+        found.push(Condition::UpstreamUnused.of(name).warning(
+            format!("{name} is not replicating from {upstream}"),
+            why,
+            advice,
+        ));
     }
 }
 
@@ -319,12 +321,14 @@ fn retained_log(snapshot: &Snapshot, member: &MemberStatus, found: &mut Vec<Warn
     let (name, engine) = (&member.name, snapshot.record.engine());
     let is_over_limit = limit != 0 && kept > limit;
     let kept = show_distance(engine, kept);
-    let (what, why) = match engine.capabilities().positions {
+    let (condition, what, why) = match engine.capabilities().positions {
         Positions::Bytes if is_over_limit => (
+            Condition::LogBeyondLimit,
             format!("{name} lacks {kept} of WAL, which is more than its slot may retain"),
             "once that WAL is removed, it needs a repository or a new clone".to_owned(),
         ),
         Positions::Bytes => (
+            Condition::LogRetained,
             format!("the replication slot of {name} retains {kept} of WAL"),
             match limit {
                 0 => "slot_max_wal_bytes sets no limit, so the disk can fill up".to_owned(),
@@ -336,9 +340,14 @@ fn retained_log(snapshot: &Snapshot, member: &MemberStatus, found: &mut Vec<Warn
         ),
         Positions::Timestamps => return,
         Positions::Transactions => (
+            Condition::LogRetained,
             format!("{name} still needs {kept} from the primary's binary log"),
             format!("if the primary purges them, {name} needs a repository or a new clone"),
         ),
     };
-    found.push(warning(what, why, format!("repair {name}, or run `sempre remove {name}`")));
+    found.push(condition.of(name).warning(
+        what,
+        why,
+        format!("repair {name}, or run `sempre remove {name}`"),
+    ));
 }

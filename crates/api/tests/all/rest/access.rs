@@ -9,8 +9,8 @@ use sempre_api::{
     http::{Connection, ROUTES, serve_with_pages},
 };
 use sempre_model::{
+    Condition,
     access::{AccessToken, Role},
-    observation::Warning,
 };
 use serde_json::{Value, json};
 
@@ -122,7 +122,11 @@ async fn secrets_are_masked_and_survive_writing_the_document_back() {
     let rule = "host all a all ldap ldapbindpasswd=MadeUp1";
     let change = json!({"hba": [rule], "parameters": {"archive_command": "put -p MadeUp2 %p"}});
     assert_eq!(send(&rig, "admin", "PATCH", "/v1/config", &change.to_string()).await.0, 200);
-    let quoted = Warning::new("a failure", "the command put -p MadeUp2 pg_wal/1 failed", "");
+    let quoted = Condition::JobFailing.of("m1").warning(
+        "a failure",
+        "the command put -p MadeUp2 pg_wal/1 failed",
+        "",
+    );
     rig.agent.change(|it| change_seen(it, "m1", |seen| seen.warnings.push(quoted)));
     for path in ["/v1/config", "/config", "/v1/status", "/v1/audit"] {
         let (_, text) = send(&rig, "operator", "GET", path, "").await;

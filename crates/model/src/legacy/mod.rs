@@ -1,0 +1,7 @@
+//! Classifies the texts that older releases send or have stored.
+//!
+//! No other module reads one of sempre's own messages. A fact travels as a type, and a function
+//! here supplies it only where the sender or the stored format has none. The phrases are those of
+//! released versions, so they never change.
+
+pub mod warnings;
