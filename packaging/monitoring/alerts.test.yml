@@ -165,6 +165,37 @@ tests:
     alert_rule_test:
       - {alertname: SemprePrimaryChanged, eval_time: 1m}
       - {alertname: SemprePrimaryChanged, eval_time: 10m}
+  - name: SempreCriticalCondition fires
+    interval: 1m
+    input_series:
+      - {series: 'sempre_condition{scope="shop",name="db1",id="disk_failing",subject="db2",severity="critical"}', values: '1x20'}
+      - {series: 'sempre_raft_quorum{scope="shop",name="db1"}', values: '1x20'}
+    alert_rule_test:
+      - alertname: SempreCriticalCondition
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {scope: 'shop', id: 'disk_failing', subject: 'db2', severity: 'critical'}
+            exp_annotations: {summary: 'shop has disk_failing of db2. Run `sempre status`.'}
+  - name: the conditions of an isolated member raise only SempreWarnings
+    interval: 1m
+    input_series:
+      - {series: 'sempre_condition{scope="shop",name="db1",id="no_quorum",subject="db1",severity="critical"}', values: '1x20'}
+      - {series: 'sempre_raft_quorum{scope="shop",name="db1"}', values: '0x20'}
+    alert_rule_test:
+      - {alertname: SempreCriticalCondition, eval_time: 10m}
+      - alertname: SempreWarnings
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {scope: 'shop', severity: 'warning'}
+            exp_annotations: {summary: 'shop has warnings. Run `sempre status`.'}
+  - name: a condition of the severity info raises no alert
+    interval: 1m
+    input_series:
+      - {series: 'sempre_condition{scope="shop",name="db1",id="restart_scheduled",subject="db2",severity="info"}', values: '1x20'}
+      - {series: 'sempre_oddities{scope="shop",name="db1"}', values: '1x20'}
+    alert_rule_test:
+      - {alertname: SempreCriticalCondition, eval_time: 10m}
+      - {alertname: SempreWarnings, eval_time: 10m}
   - name: SempreWarnings fires
     interval: 1m
     input_series:

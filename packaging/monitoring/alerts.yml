@@ -56,8 +56,16 @@ groups:
         labels: {severity: info}
         annotations:
           summary: 'The primary of {{ $labels.scope }} has changed. Run `sempre history`.'
+      # A member without a quorum may be isolated. SempreNoQuorum reports the loss of the majority.
+      - alert: SempreCriticalCondition
+        expr: max by (scope, id, subject) (sempre_condition{severity="critical"} unless on (scope, name) sempre_raft_quorum == 0) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.scope }} has {{ $labels.id }} of {{ $labels.subject }}. Run `sempre status`.'
+      # Warnings of the severity info raise no alert. A member with 0.3.0 or older only counts them all.
       - alert: SempreWarnings
-        expr: max by (scope) (sempre_oddities) > 0
+        expr: max by (scope) (sempre_condition{severity!="info"} or (sempre_oddities unless on (scope, name) sempre_condition)) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -22,6 +22,7 @@ pub mod client;
 pub mod clients;
 pub mod codes;
 pub mod compare;
+pub mod conditions;
 pub mod http;
 pub mod metrics;
 pub mod ndb;

@@ -356,9 +356,9 @@ pub enum Task {
         #[arg(long, value_name = "TOKEN")]
         token: Option<String>,
     },
-    /// Explain an error code, or list all codes
+    /// Explain an error code or the ID of a warning, or list them all
     Explain {
-        /// The error code, such as `SEMPRE-0026` or `26`
+        /// The error code, such as `SEMPRE-0026` or `26`, or the ID, such as `member_silent`
         code: Option<String>,
     },
     /// Print the completion script for a shell

@@ -1,9 +1,10 @@
-//! The documentation in the binary: error pages, shell completions and man pages.
+//! The documentation in the binary: error pages, conditions, shell completions and man pages.
 
 use crate::{arguments::Arguments, connect::GlobalOptions, fail::Fail, show};
 use clap::CommandFactory;
 use clap_complete::Shell;
-use sempre_api::{Code, codes};
+use sempre_api::{Code, codes, conditions::describe};
+use sempre_model::Condition;
 use serde_json::json;
 use std::{fs, path::Path};
 
@@ -13,20 +14,31 @@ const PAGES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/error_pages.r
 /// `sempre explain`.
 pub fn explain(global: &GlobalOptions, code: Option<&str>) -> Result<(), Fail> {
     let Some(typed) = code else {
-        let all = codes::TABLE.iter();
+        let (all, conditions) = (codes::TABLE.iter(), Condition::ALL.iter());
         if global.json {
             let all: Vec<_> = all.map(|e| json!({"code": e.code, "title": e.title})).collect();
-            show::print_json(&json!({ "codes": all }));
+            let conditions: Vec<_> = conditions.map(|it| condition_json(*it)).collect();
+            show::print_json(&json!({"codes": all, "conditions": conditions}));
         } else {
-            show::print(&all.map(|e| format!("{}  {}\n", e.code, e.title)).collect::<String>());
+            let codes = all.map(|e| format!("{}  {}\n", e.code, e.title));
+            let conditions =
+                conditions.map(|it| format!("{:<11}  {}\n", it.severity().as_str(), it.id()));
+            show::print(&codes.chain(conditions).collect::<String>());
         }
         return Ok(());
     };
+    if let Some(condition) = Condition::parse(&typed.trim().to_ascii_lowercase()) {
+        match global.json {
+            true => show::print_json(&condition_json(condition)),
+            false => show::print(&format!("{}\n\n{}", condition.id(), describe(condition))),
+        }
+        return Ok(());
+    }
     let code = parse(typed).ok_or_else(|| {
         Fail::usage(
             format!("`{typed}` cannot be explained"),
-            "this version of sempre has no such error code",
-            "Run `sempre explain` to list the codes.",
+            "this version of sempre has no such error code or condition",
+            "Run `sempre explain` to list the codes and conditions.",
         )
     })?;
     let (entry, text) = (code.entry(), page(code));
@@ -37,6 +49,10 @@ pub fn explain(global: &GlobalOptions, code: Option<&str>) -> Result<(), Fail> {
         false => show::print(&text),
     }
     Ok(())
+}
+
+fn condition_json(condition: Condition) -> serde_json::Value {
+    json!({"id": condition.id(), "severity": condition.severity(), "text": describe(condition)})
 }
 
 /// Accepts `SEMPRE-0026`, `sempre-26` and `26`.

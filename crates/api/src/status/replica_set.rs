@@ -85,7 +85,13 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
             found.push(Condition::SecondaryNotReady.of(name).warning(
                 format!("the database of {name} is {state}"),
                 database.replication_error.as_deref().unwrap_or(usual),
-                format!("wait; if this persists, read its log or run `sempre reinit {name}`"),
+                match state {
+                    // In the other states, the cause can be the network or the primary.
+                    MemberState::Recovering | MemberState::RollingBack if status.writable => {
+                        format!("wait; if this persists, read its log or run `sempre reinit {name}`")
+                    }
+                    _ => "wait; if this persists, read its log, and check its connection to the primary".into(),
+                },
             ));
         } else if entry.is_some_and(|e| e.priority == 0 && !e.hidden) && member.can_sync() {
             found.push(Condition::NotElectable.of(name).warning(

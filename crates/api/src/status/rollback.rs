@@ -16,7 +16,10 @@ pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
         withdraw(found, |other| {
             may_advise(other, Remedy::Reinit) || may_advise(other, Remedy::Wait)
         });
-        let resume = if view.record.paused { "run `sempre resume`, " } else { "" };
+        let resume = match view.record.paused {
+            true => format!("run {}, ", super::warnings::advice::resume(view.record)),
+            false => String::new(),
+        };
         let site = match view.record.pair() {
             Some(_) => ", or run `sempre site failover` at the standby site if it has them",
             None => "",

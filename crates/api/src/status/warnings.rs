@@ -1,15 +1,21 @@
 //! Warnings in the cluster status, each with its cause and the recommended action.
 
+pub(super) mod advice;
 mod member;
 
-use super::{Status, group, health, replica_set, repositories};
+use super::{
+    MemberRole, MemberState, MemberStatus, Status, group, health, replica_set, repositories,
+};
 use crate::{
     render::cause_text,
     snapshot::Snapshot,
     units::{show_ms, show_time_short},
 };
+use advice::unless_no_quorum;
 use member::{members, scheduled_restart};
-use sempre_model::{Condition, Member, Phase, Warning, backup::Stage, policy::Durability};
+use sempre_model::{
+    Condition, Member, Phase, Topology, Warning, backup::Stage, policy::Durability,
+};
 
 /// A certificate that expires within this time (7 days) should already have been renewed.
 const CERTIFICATE_SOON_MS: u64 = 7 * 86_400_000;
@@ -46,6 +52,7 @@ fn of_databases(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) 
         snapshot.with_view(|view| super::ndb::warnings(view, ndb, found));
     }
     cluster(snapshot, status, found);
+    found.extend(unreachable_primary(snapshot, status));
     match snapshot.record.is_replica_set() {
         true => replica_set::warnings(snapshot, status, found),
         false => sync_set(snapshot, status, found),
@@ -119,7 +126,9 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
             "restore the unreachable members or their networks; if they are permanently lost, run `sempre recover`",
         ));
     }
+    let upgrade = upgrade(snapshot);
     match &record.phase {
+        _ if upgrade.is_some() => found.extend(upgrade),
         Phase::Forming if record.ndb_missing_members().is_some() => {}
         Phase::Forming => found.push(Condition::Forming.warning(
             "the cluster has no primary yet",
@@ -164,7 +173,7 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
         found.push(Condition::Paused.warning(
             "the cluster is paused: automatic failover and scheduled jobs are suspended",
             "an operator paused it",
-            "run `sempre resume` when the work is done",
+            unless_no_quorum(status, "run `sempre resume` when the work is done"),
         ));
     }
     if let Some(order) = &record.backups.in_place {
@@ -207,7 +216,7 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
             true => "the primary returns to its preferred place (failback_after_ms)",
             false => "an operator requested it",
         };
-        found.push(condition.warning(what, why, advice));
+        found.push(condition.warning(what, why, unless_no_quorum(status, advice)));
     }
 }
 
@@ -226,6 +235,8 @@ fn vacancy_advice(snapshot: &Snapshot, status: &Status) -> &'static str {
         "an election follows if a majority of the servers is connected over their first addresses, and one of them can be elected"
     } else if record.data_members().any(|member| is_silent(&member)) {
         "if this persists, only an unreachable member may have the newest commits: restore it, or run `sempre failover --to MEMBER --allow-data-loss`"
+    } else if record.upgrades.last.as_ref().is_some_and(|it| it.generation == record.generation) {
+        "wait; the major upgrade has ended, and the databases are being started"
     } else {
         "wait; a standby is promoted once enough members of the sync set are fenced"
     }
@@ -245,9 +256,51 @@ fn has_no_copy(snapshot: &Snapshot) -> bool {
         && record.data_members().all(is_empty)
 }
 
-/// The advice to wait, unless the cluster cannot act.
-fn unless_no_quorum(status: &Status, advice: &'static str) -> &'static str {
-    if status.raft.quorum { advice } else { "restore the Raft quorum first" }
+/// The warning for a change of primary that is part of a major upgrade, which promotes no standby.
+fn upgrade(snapshot: &Snapshot) -> Option<Warning> {
+    let record = &snapshot.record;
+    let upgrade = record.upgrades.last.as_ref().filter(|it| !snapshot.is_silent(&it.primary))?;
+    let is_own = record.generation == upgrade.generation;
+    let (began_unix_ms, is_part) = match &record.phase {
+        Phase::HandingOver { began_unix_ms, .. } => (began_unix_ms, upgrade.ended.is_none()),
+        Phase::Fencing { began_unix_ms, .. } => (began_unix_ms, is_own && upgrade.ended.is_none()),
+        _ => return None,
+    };
+    (is_part && snapshot.has_quorum()).then(|| {
+        Condition::UpgradeRunning.warning(
+            format!(
+                "writes are unavailable: the upgrade to version {} is in progress",
+                upgrade.major
+            ),
+            format!("the members convert their data, and {} stays the primary", upgrade.primary),
+            since(snapshot, *began_unix_ms, "wait; `sempre operations` shows its progress"),
+        )
+    })
+}
+
+/// The warning for a running primary from which several standbys cannot replicate, and none does.
+fn unreachable_primary(snapshot: &Snapshot, status: &Status) -> Option<Warning> {
+    let primary = status.members.iter().find(|it| it.role == MemberRole::Primary)?;
+    let (name, address) = (&primary.name, primary.address.as_ref()?);
+    let is_alone = snapshot.database(name)?.downstreams.is_empty()
+        && !advice::another_replicates(snapshot, name)
+        && snapshot.record.topology() == Topology::Standbys;
+    let fails = |it: &&MemberStatus| {
+        let Some(database) = snapshot.database(&it.name) else { return false };
+        it.name != *name
+            && matches!(it.state, MemberState::NotStreaming | MemberState::Stopped)
+            && it.disk.is_none()
+            && (database.replication_error.is_some() || !it.notes.is_empty())
+    };
+    let failing = Vec::from_iter(status.members.iter().filter(fails).map(|it| it.name.as_str()));
+    let serves = primary.state == MemberState::Running && snapshot.record.phase == Phase::Serving;
+    (serves && is_alone && failing.len() > 1).then(|| {
+        Condition::PrimaryUnreachable.of(name).warning(
+            format!("no standby replicates from the primary {name}"),
+            format!("{} fail at the same time, so the cause is probably on {name}", failing.join(", ")),
+            format!("check that the other members reach {address}: the firewall, the listen addresses and the access rules of {name}"),
+        )
+    })
 }
 
 fn former_primary(phase: &Phase) -> String {

@@ -5,6 +5,7 @@ mod common;
 #[path = "../common/generated.rs"]
 mod generated;
 
+mod conditions;
 mod console;
 mod encrypted;
 mod group;
@@ -13,6 +14,7 @@ mod images;
 mod metrics;
 mod metrics_reference;
 mod ndb;
+mod remedies;
 mod render;
 mod repositories;
 mod rest;

@@ -113,7 +113,8 @@ conditions! {
         /// The reachable members have older data than the cluster has acknowledged, as after a
         /// return to a snapshot. Writes are refused.
         DataWentBack = "data_went_back", Critical,
-            Run("resume"), Discard("site failover"), Discard("restore"), Discard("failover");
+            Run("maintenance off"), Run("resume"),
+            Discard("site failover"), Discard("restore"), Discard("failover");
         /// The member has commits that the primary has lost. It is not repaired, so that they can
         /// be copied from it.
         MemberAhead = "member_ahead", Critical;
@@ -206,7 +207,8 @@ conditions! {
     "Databases" {
         /// The member's database has crashed, hangs or is stopped. The agent restarts it unless the
         /// cluster is paused.
-        DatabaseDown = "database_down", Warning, Wait, Run("resume"), Run("restart");
+        DatabaseDown = "database_down", Warning,
+            Wait, Run("maintenance off"), Run("resume"), Run("restart");
         /// The member's database exits with an error when it is started.
         DatabaseDoesNotStart = "database_does_not_start", Warning, Run("restart"), Reinit;
         /// No member has a data directory, so neither a restart nor a failover is possible.

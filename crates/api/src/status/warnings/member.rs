@@ -1,6 +1,10 @@
 //! The warnings about a single member.
 
-use super::{WITHOUT_DATA, has_no_copy, unless_no_quorum};
+use super::{
+    WITHOUT_DATA,
+    advice::{self, another_replicates, unless_no_quorum},
+    has_no_copy,
+};
 use crate::{
     codes::{self, Code},
     snapshot::Snapshot,
@@ -163,11 +167,13 @@ fn database_warnings(
             match Code::named_in(why).filter(|code| *code != codes::DATABASE_DOES_NOT_START) {
                 Some(code) => code.entry().next.to_owned(),
                 None if !status.has_writable_source() => format!(
-                    "fix the error and run `sempre restart {name}`; keep its data, which may be the best copy"
+                    "fix the error and {}; keep its data, which may be the best copy",
+                    advice::restart(snapshot, name)
                 ),
                 None => format!(
-                    "fix the error that {} reports and run `sempre restart {name}`, or run `sempre reinit {name}`",
-                    snapshot.record.engine().name()
+                    "fix the error that {} reports and {}; if its data are damaged, run `sempre reinit {name}`",
+                    snapshot.record.engine().name(),
+                    advice::restart(snapshot, name)
                 ),
             },
         )),
@@ -183,15 +189,17 @@ fn database_warnings(
         // The warning of data that went backwards says why it is held back.
         ProcessState::Stopped if snapshot.with_view(|view| !shortfalls(view).is_empty()) => {}
         ProcessState::Crashed | ProcessState::Hung | ProcessState::Stopped if member.busy.is_none() => {
-            let advice = if status.paused {
-                format!("a paused cluster does not restart it; run `sempre resume` or `sempre restart {name}`")
-            } else {
-                unless_no_quorum(status, "wait for the automatic restart or failover").to_owned()
+            let resume = format!("a paused cluster does not restart it; run {}", advice::resume(&snapshot.record));
+            let advice = match status.paused {
+                // A requested restart waits for a server that hangs.
+                true if database.process == ProcessState::Hung => resume,
+                true => format!("{resume}, or {}", advice::restart(snapshot, name)),
+                false => "wait for the automatic restart or failover".into(),
             };
             found.push(Condition::DatabaseDown.of(name).warning(
                 format!("the database of {name}: {}", member.state),
                 member.notes.first().cloned().unwrap_or_else(|| "the cause is unknown".into()),
-                advice,
+                unless_no_quorum(status, advice),
             ));
         }
         _ => {}
@@ -207,7 +215,7 @@ fn database_warnings(
             ),
             match all.any(|database| database.configuration_error.is_some()) {
                 true => "correct the configuration first".to_owned(),
-                false => format!("run `sempre restart {name}`"),
+                false => unless_no_quorum(status, advice::restart(snapshot, name)),
             },
         ));
     }
@@ -238,6 +246,10 @@ fn standby(
     if is_delayed && database.replays_backlog {
         return retained_log(snapshot, member, found);
     }
+    let last_resort = |reinit: String| match another_replicates(snapshot, name) {
+        true => reinit,
+        false => format!("check that {name} reaches the database port of the primary"),
+    };
     // A failed rejoin explains why the agent does not repair the member.
     let refusal = member.notes.iter().find(|note| note.starts_with("rejoin: "));
     if let (None, Some(error), Some(refusal)) =
@@ -247,7 +259,8 @@ fn standby(
             format!("{name} is not replicating"),
             format!("{error}; {refusal}"),
             format!(
-                "remove the cause, or copy what only {name} has and run `sempre reinit {name}`"
+                "remove the cause, or {}",
+                last_resort(format!("copy what only {name} has and run `sempre reinit {name}`"))
             ),
         ));
         return retained_log(snapshot, member, found);
@@ -256,7 +269,10 @@ fn standby(
         found.push(Condition::NotReplicating.of(name).warning(
             format!("{name} is not replicating"),
             database.replication_error.as_ref().or(member.notes.first()).cloned().unwrap_or_else(|| "it has no connection to its upstream server".into()),
-            format!("wait for the agent to reconnect, rewind or clone it; if this persists, run `sempre reinit {name}`"),
+            format!(
+                "wait for the agent to reconnect, rewind or clone it; if this persists, {}",
+                last_resort(format!("check its connection to the primary, and only then run `sempre reinit {name}`"))
+            ),
         ));
         retained_log(snapshot, member, found);
         return;
@@ -345,9 +361,11 @@ fn retained_log(snapshot: &Snapshot, member: &MemberStatus, found: &mut Vec<Warn
             format!("if the primary purges them, {name} needs a repository or a new clone"),
         ),
     };
-    found.push(condition.of(name).warning(
-        what,
-        why,
-        format!("repair {name}, or run `sempre remove {name}`"),
-    ));
+    // One of two voters cannot be removed.
+    let may_remove = snapshot.raft.voters.len() > 2
+        && snapshot.has_quorum()
+        && (snapshot.is_silent(name) || another_replicates(snapshot, name));
+    let remove =
+        if may_remove { format!(", or run `sempre remove {name}`") } else { String::new() };
+    found.push(condition.of(name).warning(what, why, format!("repair {name}{remove}")));
 }

@@ -28,6 +28,23 @@ mod smoke {
     }
 
     #[test]
+    fn conditions_are_explained_and_their_remedies_are_commands() {
+        let (_, list, _) = run(&["explain"]);
+        let mut commands = std::collections::BTreeSet::new();
+        for condition in sempre_model::Condition::ALL {
+            assert!(list.contains(condition.id()), "{condition:?}");
+            commands.extend(condition.remedies().iter().filter_map(|remedy| remedy.command()));
+        }
+        for command in commands {
+            let words = Vec::from_iter(command.split(' ').chain(["--help"]));
+            assert_eq!(run(&words).0, 0, "{command}");
+        }
+        let (exit, page, _) = run(&["explain", "not_replicating"]);
+        assert!(exit == 0 && page.contains("can discard data: `sempre reinit`"), "{page}");
+        assert!(run(&["--json", "explain", "no_quorum"]).1.contains(r#""severity":"critical""#));
+    }
+
+    #[test]
     fn completions_complete_commands_in_bash() {
         let script = r#"eval "$("$0" completions bash)"; COMP_WORDS=(sempre swi); COMP_CWORD=1
         _sempre sempre swi sempre; echo "${COMPREPLY[@]}""#;

@@ -99,6 +99,10 @@ fn dashboard_and_alerts_work_with_a_real_cluster() {
     cluster.ok(&["backup", "images", "add", "disk", "--member", "w1", "--path", &image]);
     cluster.ok(&["backup", "run", "--images", "disk"]);
 
+    // The metric of the conditions has samples only while there is a warning.
+    cluster.ok(&["config", "set", "preferred_zone=none"]);
+    prometheus.until(r#"sempre_condition{id="preferred_zone_unusable",severity="warning"}"#);
+
     let both = read("alerts.yml") + &read("dashboard.json");
     let words = both.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     for metric in words.filter(|word| word.starts_with("sempre_") || word.starts_with("patroni_")) {

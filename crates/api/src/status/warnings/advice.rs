@@ -1,0 +1,44 @@
+//! Advice that depends on whether the cluster accepts a command, and whether the command helps.
+
+use crate::{snapshot::Snapshot, status::Status};
+use sempre_decide::restart::{restart_refusal, standbys_first};
+use sempre_model::{ClusterState, MemberId, operation::Kind};
+
+/// The advice, unless the cluster can neither act nor accept a command.
+pub(super) fn unless_no_quorum(status: &Status, advice: impl Into<String>) -> String {
+    if status.raft.quorum { advice.into() } else { "restore the Raft quorum first".into() }
+}
+
+/// The command that ends a pause. Maintenance mode refuses `resume`.
+pub(in crate::status) fn resume(state: &ClusterState) -> &'static str {
+    match state.maintenance {
+        None => "`sempre resume`",
+        Some(mode) if mode.was_paused => "`sempre maintenance off`, then `sempre resume`",
+        Some(_) => "`sempre maintenance off`",
+    }
+}
+
+/// How to restart the database of `member`, or what must happen first.
+pub(super) fn restart(snapshot: &Snapshot, member: &MemberId) -> String {
+    if let Some(operation) = snapshot.record.conflicting_operation(Kind::Restart) {
+        return format!("restart {member} later, because {operation}");
+    }
+    snapshot.with_view(|view| {
+        let mut order = standbys_first(view, member);
+        if let Some((why, _)) = restart_refusal(view, order.first().unwrap_or(member)) {
+            return format!("restart {member} later, because {why}");
+        }
+        order.push(member.clone());
+        let commands = order.iter().map(|name| format!("`sempre restart {name}`"));
+        format!("run {}", Vec::from_iter(commands).join(", then "))
+    })
+}
+
+/// Whether another member replicates from the primary. Only then is it known that the cause of a
+/// failed replication is on `member`, and that a clone has a source.
+pub(super) fn another_replicates(snapshot: &Snapshot, member: &MemberId) -> bool {
+    let state = &snapshot.record;
+    let others = state.members.keys().filter(|name| *name != member && !snapshot.is_silent(name));
+    let mut sources = others.filter_map(|name| snapshot.database(name)?.streaming_from.as_ref());
+    sources.any(|source| Some(source) == state.followed_primary())
+}
