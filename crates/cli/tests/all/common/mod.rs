@@ -2,6 +2,7 @@
 
 pub mod bucket;
 pub mod cluster;
+pub mod conditions;
 pub mod demo;
 pub mod doctor;
 pub mod plain_server;

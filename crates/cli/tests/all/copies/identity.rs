@@ -25,7 +25,3 @@ fn until_refused(cluster: &mut Cluster, label: &str, code: &str) {
     });
     cluster.kill_agent(label);
 }
-
-fn until_warning(cluster: &Cluster, text: &str) {
-    cluster.until(text, |c| c.status()?["oddities"].to_string().contains(text).then_some(()));
-}

@@ -13,10 +13,11 @@ use crate::{
         operations::wait_for_event,
         rig::{MARIADB, mysql},
     },
-    mongodb::rig::{primary, until_warning},
+    mongodb::rig::primary,
     scenario::database::Database,
 };
 use machines::{Machines, Volume};
+use sempre_model::Condition;
 use std::fs;
 
 const ALL: [&str; 3] = ["a", "b", "c"];
@@ -82,7 +83,9 @@ fn only_member(database: Database) {
         machines.write();
     }
     fs::rename(&away, &repository).unwrap();
-    until_warning(&machines.cluster, "repository main has another history");
+    machines
+        .cluster
+        .until_condition(Condition::RepositoryDiverged, "repository main has another history");
     let (code, _, error) = machines.cluster.at("a", &["backup", "run"]);
     assert!(code != 0 && error.contains("SEMPRE-0116"), "{error}");
     let rows = machines.rows();
@@ -145,7 +148,7 @@ fn old_copy_runs_by_hand(sql: &str) {
 
     machines.run(&ALL);
     assert_eq!(machines.rows(), rows);
-    until_warning(&machines.cluster, "an old copy that ran outside sempre");
+    machines.cluster.until_warning("an old copy that ran outside sempre");
     machines.cluster.ok(&["reinit", &lost, "--yes"]);
     machines.until_all_have(&rows);
 }

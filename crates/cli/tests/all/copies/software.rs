@@ -4,15 +4,10 @@ use crate::{
     common::cluster::{Cluster, data},
     mariadb::rig,
 };
+use sempre_model::Condition;
 use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
 const LACKS: &str = "m2 lacks extensions or plugins that another member has: ";
-
-fn until_warned(cluster: &Cluster, text: &str, expected: bool) {
-    cluster.until(&format!("the warning `{text}` is shown: {expected}"), |c| {
-        (c.status()?["oddities"].to_string().contains(text) == expected).then_some(())
-    });
-}
 
 #[test]
 fn missing_extension_is_named_until_it_is_installed() {
@@ -33,16 +28,16 @@ fn missing_extension_is_named_until_it_is_installed() {
     let control = format!("{root}{share}/extension/hstore.control");
     let contents = fs::read(&control).unwrap();
     fs::remove_file(&control).unwrap();
-    until_warned(&cluster, &format!("{LACKS}hstore"), true);
+    cluster.until_condition(Condition::ExtensionsMissing, &format!("{LACKS}hstore"));
     fs::write(control, contents).unwrap();
-    until_warned(&cluster, LACKS, false);
+    cluster.until_condition_ends(Condition::ExtensionsMissing);
 }
 
 #[test]
 fn missing_plugin_is_named_until_it_is_installed() {
     let cluster = rig::cluster(&rig::MARIADB, &["m1", "m2"]);
     rig::administer(&cluster, "m1", "INSTALL SONAME 'auth_ed25519'");
-    until_warned(&cluster, &format!("{LACKS}auth_ed25519.so"), true);
+    cluster.until_condition(Condition::ExtensionsMissing, &format!("{LACKS}auth_ed25519.so"));
     rig::administer(&cluster, "m2", "INSTALL SONAME 'auth_ed25519'");
-    until_warned(&cluster, LACKS, false);
+    cluster.until_condition_ends(Condition::ExtensionsMissing);
 }

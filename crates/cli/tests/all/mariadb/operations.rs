@@ -85,12 +85,6 @@ pub fn wait_for_event(cluster: &Cluster, member: &str, text: &str) {
     });
 }
 
-pub fn wait_for_warning(cluster: &Cluster, text: &str) {
-    until(&format!("status warns {text:?}"), || {
-        cluster.status()?["oddities"].to_string().contains(text).then_some(())
-    });
-}
-
 /// An administrator's session that holds a lock until it is disconnected or dropped.
 pub struct LockHolder(Child);
 

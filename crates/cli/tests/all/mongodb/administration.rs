@@ -2,10 +2,9 @@
 
 use crate::{
     common::cluster::{Cluster, data},
-    mongodb::rig::{
-        self, READ_WRITE, eval, on, primary, until_event, until_on, until_warning, uri,
-    },
+    mongodb::rig::{self, READ_WRITE, eval, on, primary, until_event, until_on, uri},
 };
+use sempre_model::Condition;
 use serde_json::json;
 use std::{io::Write, net::TcpStream};
 
@@ -80,7 +79,7 @@ fn manual_step_down_and_shutdown_are_followed(cluster: &Cluster) {
 
     cluster.ok(&["pause"]);
     eval(&uri(cluster, "m3", 0), "admin.command('shutdown')").unwrap_err();
-    until_warning(cluster, "a paused cluster does not restart it");
+    cluster.until_condition(Condition::DatabaseDown, "a paused cluster does not restart it");
     cluster.ok(&["resume"]);
     cluster.until_healthy();
     let refusal = cluster.refused(&["failover", "--to", "m3", "--yes"], "SEMPRE-0021");
@@ -127,7 +126,7 @@ fn parameters_are_checked_applied_and_survive_exhausted_connections() {
         "mongodb.net.maxIncomingConnections=40",
     ];
     cluster.ok(&[&["config", "set"], &settings[..]].concat());
-    let status = until_warning(&cluster, "waits for a restart");
+    let status = cluster.until_condition(Condition::RestartNeeded, "waits for a restart");
     let pending = &status["members"][0]["database"]["pending_restart"];
     assert_eq!(*pending, json!(["net.maxIncomingConnections"]));
     let encrypted = uri(&cluster, "m1", READ_WRITE) + &rig::tls(&cluster);
@@ -142,7 +141,10 @@ fn parameters_are_checked_applied_and_survive_exhausted_connections() {
     let clients: Vec<_> =
         (0..50).map(|_| TcpStream::connect(rig::host(&cluster, "m1")).unwrap()).collect();
     cluster.run("m1");
-    let status = until_warning(&cluster, "connections are nearly exhausted on m1");
+    let status = cluster.until_condition(
+        Condition::ConnectionsNearlyExhausted,
+        "connections are nearly exhausted on m1",
+    );
     assert_eq!(status["members"][0]["state"], "running");
     drop(clients);
     primary(&cluster);
@@ -155,7 +157,7 @@ fn cluster_is_not_writable_while_a_needed_member_is_locked() {
     let cluster = rig::start(vec![data("m1"), data("m2")]);
     for name in ["m1", "m2"] {
         rig::on(&cluster, name, "admin.command('fsync', lock=True)['ok']");
-        rig::until_warning(&cluster, "fsyncLock");
+        cluster.until_warning("fsyncLock");
         assert_eq!(cluster.status().unwrap()["writable"], false);
         rig::on(&cluster, name, "admin.command('fsyncUnlock')['ok']");
         cluster.until("it is writable", |c| c.status().filter(|status| status["writable"] == true));

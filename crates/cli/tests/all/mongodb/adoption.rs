@@ -5,7 +5,7 @@ use crate::{
         cluster::{Cluster, data},
         until,
     },
-    mongodb::rig::{self, READ_WRITE, eval, primary, until_on, until_warning},
+    mongodb::rig::{self, READ_WRITE, eval, primary, until_on},
 };
 use nix::unistd::{Uid, User};
 use serde_json::{Value, json};
@@ -93,10 +93,10 @@ fn stand_alone_server_is_adopted_and_foreign_data_is_left_alone() {
 
     // The initial sync would delete the database of the second server.
     cluster.join("m2");
-    until_warning(&cluster, "is used by a server outside the replica set test");
+    cluster.until_warning("is used by a server outside the replica set test");
     assert_eq!(eval(&anonymous(&cluster, "m2"), "app.rows.find_one()['_id']").unwrap(), "m2");
     eval(&anonymous(&cluster, "m2"), "admin.command('shutdown')").unwrap_err();
-    until_warning(&cluster, "holds a database from outside the replica set test");
+    cluster.until_warning("holds a database from outside the replica set test");
     let old = cluster.folder.path().join("m2-old");
     assert!(old.join("app").is_dir() && !old.join("sempre.json").exists());
 }
@@ -137,10 +137,10 @@ fn running_replica_set_is_adopted_one_server_at_a_time() {
     assert!(rig::init(&mut cluster).contains("stays in the replica set shop"));
     for (index, name) in names.into_iter().enumerate() {
         if index > 0 {
-            until_warning(
-                &cluster,
-                &format!("{} is in the replica set, but is not a member", hosts[index]),
-            );
+            cluster.until_warning(&format!(
+                "{} is in the replica set, but is not a member",
+                hosts[index]
+            ));
             cluster.join(name);
         }
         cluster.until(&format!("{name} is adopted"), |cluster| {

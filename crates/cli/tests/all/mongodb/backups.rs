@@ -419,7 +419,7 @@ fn oplog_that_has_rolled_past_the_archive_is_a_gap() {
     });
     cluster.run("m1");
     until_archived(&cluster, &primary);
-    rig::until_warning(&cluster, "missing");
+    cluster.until_warning("missing");
     let target = shared_dir(&cluster, "restores").join("data");
     // The gap starts another backup, from which a restore would succeed.
     let first = first["id"].as_str().unwrap();

@@ -9,6 +9,7 @@ use crate::{
     mongodb::rig::{self, Load, READ_ONLY, READ_WRITE, eval, on, primary, server, successor, uri},
 };
 use nix::sys::signal::Signal;
+use sempre_model::Condition;
 use serde_json::json;
 use std::{
     fs,
@@ -173,7 +174,10 @@ fn secondary_that_fails_with_unapplied_writes_loses_its_vote() {
 
     cluster.kill_members(&["m1"]);
     cluster.run("m2");
-    assert_eq!(rig::until_warning(&cluster, "bring back the last primary")["writable"], false);
+    assert_eq!(
+        cluster.until_condition(Condition::NotElectable, "bring back the last primary")["writable"],
+        false
+    );
     cluster.run("m1");
     cluster.until_healthy();
     cluster.switchover(&["--to", "m2"]);
@@ -194,7 +198,7 @@ fn with_a_witness_majority_writes_outlive_the_secondary_unless_strict() {
     });
     let load = Load::start(&uri(&cluster, "m1", READ_WRITE));
     cluster.kill_members(&["m2"]);
-    rig::until_warning(&cluster, "commits wait for 0 standbys");
+    cluster.until_condition(Condition::NoSynchronousStandby, "commits wait for 0 standbys");
     rig::until_event(&cluster, "priority 0: its vote is about to be removed");
     on(&cluster, "m1", "app.rows.insert_one({'_id': 'without m2'}).acknowledged");
     cluster.run("m2");
@@ -203,7 +207,7 @@ fn with_a_witness_majority_writes_outlive_the_secondary_unless_strict() {
 
     cluster.ok(&["config", "set", "strict=true"]);
     cluster.kill_members(&["m2"]);
-    assert_eq!(rig::until_warning(&cluster, "strict=false")["writable"], false);
+    assert_eq!(cluster.until_warning("strict=false")["writable"], false);
     let write = "app.rows.with_options(write_concern=pymongo.WriteConcern('majority', 4000)).insert_one({})";
     assert!(eval(&uri(&cluster, "m1", 0), write).unwrap_err().contains("WTimeoutError"));
     cluster.run("m2");
@@ -212,7 +216,10 @@ fn with_a_witness_majority_writes_outlive_the_secondary_unless_strict() {
     // The arbiter elects the secondary, which has no member to replicate to.
     cluster.ok(&["config", "set", "strict=false"]);
     cluster.kill_members(&["m1"]);
-    let status = rig::until_warning(&cluster, "before the new primary has replicated a write");
+    let status = cluster.until_condition(
+        Condition::MajorityWritesBlocked,
+        "before the new primary has replicated a write",
+    );
     assert_eq!((&status["primary"], &status["writable"]), (&json!("m2"), &json!(false)));
     cluster.kill_members(&["m2", "w"]);
     cluster.ok_at("m2", &["recover", "--yes"]);

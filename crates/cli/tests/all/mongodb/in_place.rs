@@ -149,7 +149,7 @@ fn cancelled_or_failed_restore_leaves_the_old_data_serving() {
     cluster.kill_members(&["m1"]);
     fs::remove_dir_all(cluster.data_dir("m1")).unwrap();
     cluster.run("m1");
-    rig::until_warning(&cluster, "m1 has no data");
+    cluster.until_warning("m1 has no data");
     in_place(&cluster, &["--to-latest"]);
     until_rows(&cluster, &json!([3, 4]));
 }

@@ -2,8 +2,9 @@
 
 use crate::{
     common::cluster::{Cluster, data},
-    mongodb::rig::{self, on, primary, standbys, successor, until_event, until_on, until_warning},
+    mongodb::rig::{self, on, primary, standbys, successor, until_event, until_on},
 };
+use sempre_model::Condition;
 use serde_json::json;
 use std::fs;
 
@@ -60,7 +61,10 @@ fn emptied_member_waits_for_a_primary(cluster: &mut Cluster) {
     fs::remove_dir_all(cluster.data_dir("m1")).unwrap();
     cluster.run("m1");
     cluster.run("m2");
-    until_warning(cluster, "m1 has no data, and there is no primary to clone");
+    cluster.until_condition(
+        Condition::NoCloneSource,
+        "m1 has no data, and there is no primary to clone",
+    );
     cluster.until("m2 runs", |c| (c.status()?["members"][1]["role"] == "standby").then_some(()));
     assert!(!cluster.data_dir("m1").exists());
     cluster.run("m3");

@@ -151,12 +151,6 @@ pub fn until_event(cluster: &Cluster, text: &str) -> String {
     })
 }
 
-pub fn until_warning(cluster: &Cluster, text: &str) -> Value {
-    cluster.until(&format!("a warning says `{text}`"), |cluster| {
-        cluster.status().filter(|status| status["oddities"].to_string().contains(text))
-    })
-}
-
 /// Waits until every load has written for a while. A driver retries only once, so the next fault
 /// must not meet an operation that is still recovering from the last one.
 pub fn until_loads_progress(uri: &str) {

@@ -1,11 +1,12 @@
 //! The loss of the arbitrator, and planned stops without it.
 
-use super::rig::{self, data_node, process, until_warned, writer};
+use super::rig::{self, data_node, process, writer};
 use crate::{
     common::cluster::{Cluster, Spec, signal},
     mariadb::rig::has_rows,
 };
 use nix::{sys::signal::Signal, unistd::Pid};
+use sempre_model::Condition;
 use std::fs;
 
 const MANAGER_STARTS: &str = "Node 49: Node 49 Connected";
@@ -35,7 +36,7 @@ fn pause_early_in_start(cluster: &Cluster) -> Pid {
     let new = process(cluster, "b", "/ndbmtd ");
     until_logged(cluster, "w", "Node 49 disconnecting node 2", || signal(new, Signal::SIGSTOP));
     signal(new, Signal::SIGCONT);
-    until_warned(cluster, "is not known to be connected");
+    cluster.until_condition(Condition::NdbArbitratorDown, "is not known to be connected");
     new
 }
 
@@ -49,7 +50,7 @@ fn arbitrator_returns_after_a_data_node_pauses_early_in_its_start() {
     assert_eq!(count(&cluster, "w", MANAGER_STARTS), starts + 1);
 
     signal(data_node(&cluster, "a"), Signal::SIGKILL);
-    until_warned(&cluster, "node group 0 has one copy");
+    cluster.until_condition(Condition::NdbDataNodeDown, "node group 0 has one copy");
     client.goes_on(20);
     assert_eq!(data_node(&cluster, "b"), survivor);
     has_rows(&cluster, "b", &client.stop());
@@ -86,7 +87,7 @@ fn witness_outlasts_a_data_node_that_is_shutting_down() {
     assert_eq!(data_node(&cluster, "a"), survivor);
     // NDB needs no majority of the agents.
     cluster.stop_agent("b");
-    until_warned(&cluster, "no confirmed lease");
+    cluster.until_condition(Condition::NoLease, "no confirmed lease");
     client.goes_on(20);
     cluster.until("the status shows that", |it| (it.status()?["writable"] == true).then_some(()));
     has_rows(&cluster, "a", &client.stop());

@@ -2,6 +2,7 @@
 
 use super::rig::{self, fails, writer};
 use crate::mariadb::rig::{administer, has_rows};
+use sempre_model::Condition;
 use std::{fs, os::unix::fs::PermissionsExt};
 
 const TABLES: &str = "USE t;
@@ -55,7 +56,7 @@ fn deleted_cluster_returns_from_a_backup_that_was_taken_under_writes() {
 
     // The data node of b writes its part, and no agent is there to send it.
     cluster.kill_agent("b");
-    rig::until_warned(&cluster, "b is silent");
+    cluster.until_condition(Condition::MemberSilent, "b is silent");
     fails(&cluster, "a", &["backup", "run", "--member", "a"], "the part of b is missing");
     assert!(cluster.ok(&["backup", "list"]).contains(" 1 backup"));
     drop(cluster);

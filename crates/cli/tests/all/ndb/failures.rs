@@ -1,11 +1,12 @@
 //! Failures of nodes, of members, and of a whole node group.
 
-use super::rig::{self, data_node, fails, process, until_event, until_warned, writer};
+use super::rig::{self, data_node, fails, process, until_event, writer};
 use crate::{
     common::cluster::signal,
     mariadb::rig::{administer, connect, has_rows, routed, trust},
 };
 use nix::sys::signal::Signal;
+use sempre_model::Condition;
 use std::{collections::BTreeSet, fs, time::Duration};
 
 #[test]
@@ -27,7 +28,7 @@ fn failed_nodes_restart_and_sessions_continue() {
     for (member, fault) in [("a", Signal::SIGKILL), ("b", Signal::SIGSTOP)] {
         let process = data_node(&cluster, member);
         signal(process, fault);
-        until_warned(&cluster, "node group 0 has one copy");
+        cluster.until_condition(Condition::NdbDataNodeDown, "node group 0 has one copy");
         clients[0].goes_on(20);
         cluster.until_healthy();
         assert_ne!(data_node(&cluster, member), process);
@@ -94,7 +95,7 @@ fn outdated_copy_starts_only_when_an_operator_accepts_the_loss() {
 
     cluster.kill_members(&["a"]);
     cluster.run("b");
-    until_warned(&cluster, "the newest commits may be only on a");
+    cluster.until_condition(Condition::NdbNodeGroupDown, "the newest commits may be only on a");
     cluster.until("the witness is heard", |it| {
         it.at("b", &["failover", "--to", "b", "--yes"])
             .2
@@ -137,7 +138,7 @@ fn lost_member_is_replaced_and_empty_volumes_start_no_empty_cluster() {
         fs::rename(mounted, unmounted).unwrap();
         cluster.run(member);
     }
-    until_warned(&cluster, "its directory is empty");
+    cluster.until_warning("its directory is empty");
     std::thread::sleep(Duration::from_secs(5));
     for (member, mounted, unmounted) in &volumes {
         assert!(!mounted.join("ndb").exists(), "{member} has started a node");
@@ -168,7 +169,7 @@ fn sql_nodes_do_not_differ_silently() {
 
     cluster.kill_agent("a");
     cluster.primary_is("b");
-    until_warned(&cluster, "events could run twice");
+    cluster.until_condition(Condition::NdbSchedulerOff, "events could run twice");
 
     assert_eq!(administer(&cluster, "b", "SELECT @@event_scheduler"), "OFF\n");
     cluster.kill_members(&["a"]);
@@ -230,7 +231,7 @@ fn new_primary_serves_and_warns_if_it_cannot_create_saved_triggers() {
         }
         cluster.until("automation resumes", |it| (it.at(new, &["resume"]).0 == 0).then_some(()));
         cluster.primary_is(new);
-        until_warned(&cluster, &format!("{new} may lack triggers"));
+        cluster.until_condition(Condition::NdbTriggersMissing, &format!("{new} may lack triggers"));
         let failures = saved.with_extension("missing-triggers");
         assert!(is_damaged || fs::read_to_string(&failures).unwrap().contains("2 * NEW.id"));
         fs::remove_file(failures).unwrap();
@@ -260,7 +261,10 @@ fn sql_nodes_are_compared_in_definers_parameters_and_logins() {
         );
     }
     administer(&cluster, "b", "UPDATE mysql.user SET account_locked = 'Y' WHERE User = 'locked'");
-    until_warned(&cluster, "on b: account 'locked'@'%', procedure t.p, view t.v\"");
+    cluster.until_condition(
+        Condition::NdbObjectsDiffer,
+        "on b: account 'locked'@'%', procedure t.p, view t.v\"",
+    );
 }
 
 #[test]

@@ -1,11 +1,12 @@
 //! Planned changes while clients write.
 
-use super::rig::{self, data_node, until_event, until_warned, writer};
+use super::rig::{self, data_node, until_event, writer};
 use crate::{
     common::http_get,
     mariadb::rig::{Written, administer, has_rows, mysql},
     mongodb::backups::shared_dir,
 };
+use sempre_model::Condition;
 use std::{
     io::{BufRead, BufReader, Write},
     os::unix::fs::symlink,
@@ -32,8 +33,11 @@ fn rolling_restart_applies_parameters_without_an_outage() {
         "a",
         "CREATE TABLE t.own (i INT PRIMARY KEY) ENGINE = InnoDB; CREATE VIEW t.v AS SELECT 1",
     );
-    until_warned(&cluster, "only the SQL node of a has these tables: t.own");
-    until_warned(&cluster, "missing or different on b: view t.v");
+    cluster.until_condition(
+        Condition::NdbLocalTables,
+        "only the SQL node of a has these tables: t.own",
+    );
+    cluster.until_condition(Condition::NdbObjectsDiffer, "missing or different on b: view t.v");
     administer(&cluster, "a", "ALTER TABLE t.own ENGINE = NDB");
     administer(&cluster, "b", "CREATE VIEW t.v AS SELECT 1");
 
@@ -106,7 +110,7 @@ fn second_node_group_is_added_while_clients_write() {
     administer(&cluster, "a", rig::TRIGGER);
     ["c", "d"].iter().for_each(|name| cluster.place(rig::member(name)));
     cluster.join("c");
-    until_warned(&cluster, "waits for one more data member");
+    cluster.until_condition(Condition::NdbMembersMissing, "waits for one more data member");
     cluster.join("d");
     cluster.primary_is("b");
     until_event(&cluster, "node group 1 was created");

@@ -5,6 +5,7 @@ use crate::{
     mariadb::rig::{PAUSE, USER, Writer, administer, mysql, routed, trust},
 };
 use nix::unistd::Pid;
+use sempre_model::Condition;
 
 pub const INIT: [&str; 5] = ["init", "--engine", "mysql", "--topology", "ndb"];
 
@@ -75,14 +76,10 @@ pub fn process(cluster: &Cluster, member: &str, text: &str) -> Pid {
     Pid::from_raw(found.split(' ').next().unwrap().parse().unwrap())
 }
 
-/// Waits for a warning with this text.
-pub fn until_warned(cluster: &Cluster, text: &str) {
-    cluster.until(text, |it| it.status()?["oddities"].to_string().contains(text).then_some(()));
-}
-
 /// Waits until a reinitialized member has set both of its directories aside, and removes them.
 pub fn remove_salvage(cluster: &Cluster, member: &str) {
-    until_warned(cluster, &format!("{member} keeps salvaged transactions"));
+    cluster
+        .until_condition(Condition::SalvageKept, &format!("{member} keeps salvaged transactions"));
     for entry in std::fs::read_dir(cluster.member(member).dir.join("salvage")).unwrap() {
         std::fs::remove_dir_all(entry.unwrap().path()).unwrap();
     }

@@ -1,10 +1,11 @@
 //! Tables and stored programs that NDB or its tools treat specially.
 
-use super::rig::{self, fails, until_warned};
+use super::rig::{self, fails};
 use crate::{
     common::cluster::Cluster,
     mariadb::rig::{administer, try_to_administer},
 };
+use sempre_model::Condition;
 use std::{
     fs,
     os::unix::fs::PermissionsExt,
@@ -102,7 +103,7 @@ fn sql_nodes_agree_in_trigger_order_and_grants_or_the_status_warns() {
         );
         administer(&cluster, member, &programs);
     }
-    until_warned(&cluster, "on b: event t.e");
+    cluster.until_condition(Condition::NdbObjectsDiffer, "on b: event t.e");
     administer(&cluster, "a", "GRANT SELECT ON t.v TO app; GRANT EXECUTE ON PROCEDURE t.p TO app");
     cluster.ok(&["reinit", "b", "--yes"]);
     rig::remove_salvage(&cluster, "b");
@@ -116,9 +117,15 @@ fn sql_nodes_agree_in_trigger_order_and_grants_or_the_status_warns() {
         "CREATE TABLE t.cache (id INT PRIMARY KEY, body BLOB) COMMENT 'NDB_TABLE=NOLOGGING=1';
          CREATE TABLE t.twice (id INT) ENGINE = InnoDB",
     );
-    until_warned(&cluster, "lose all rows when the data nodes stop: t.cache\"");
+    cluster.until_condition(
+        Condition::NdbTablesUnlogged,
+        "lose all rows when the data nodes stop: t.cache\"",
+    );
     administer(&cluster, "b", "CREATE TABLE t.twice (id INT)");
-    until_warned(&cluster, "local tables of a hide NDB tables of the same name: t.twice");
+    cluster.until_condition(
+        Condition::NdbTablesHidden,
+        "local tables of a hide NDB tables of the same name: t.twice",
+    );
     administer(
         &cluster,
         "a",

@@ -1,7 +1,8 @@
 //! Data nodes whose volumes return to a snapshot.
 
-use super::rig::{self, until_warned};
+use super::rig;
 use crate::{common::cluster::Cluster, mariadb::rig::administer};
+use sempre_model::Condition;
 use std::{fs, path::PathBuf, process::Command};
 
 const DATA_MEMBERS: [&str; 2] = ["a", "b"];
@@ -37,7 +38,7 @@ fn insert(cluster: &Cluster, id: u32) {
 
 /// Waits until the status and a failover say that the data went backwards.
 fn until_refused(cluster: &Cluster) {
-    until_warned(cluster, "SEMPRE-0115");
+    cluster.until_warning("SEMPRE-0115");
     assert_eq!(cluster.status().unwrap()["writable"], false);
     cluster.until("the failover names the checkpoint", |it| {
         let (code, _, error) = it.at("a", &["failover", "--to", "a", "--yes"]);
@@ -90,6 +91,7 @@ fn node_group_that_went_back_starts_only_with_a_newer_copy_or_an_operator() {
     cluster.kill_members(&["b"]);
     exchange(&cluster, "b", "second", "given-up");
     cluster.run("b");
-    until_warned(&cluster, "a history that an operator gave up");
+    cluster
+        .until_condition(Condition::NdbDataNodeDoesNotStart, "a history that an operator gave up");
     assert!(cluster.status().unwrap()["ndb"]["data_nodes"][1]["pid"].is_null());
 }

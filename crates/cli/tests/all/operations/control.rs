@@ -60,12 +60,6 @@ fn until_event(cluster: &Cluster, text: &str) {
     });
 }
 
-fn until_warning(cluster: &Cluster, text: &str) {
-    cluster.until(&format!("a warning says `{text}`"), |cluster| {
-        cluster.status()?["oddities"].to_string().contains(text).then_some(())
-    });
-}
-
 /// A client that runs in the background until it is dropped.
 struct Client(Child);
 

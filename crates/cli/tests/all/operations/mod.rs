@@ -13,6 +13,7 @@ mod outcomes;
 mod overload;
 pub mod package;
 mod patroni;
+mod remedies;
 mod rolling;
 mod routing;
 mod status;

@@ -4,15 +4,12 @@ use crate::common::{
     cluster::{Cluster, data, query},
     psql,
 };
+use sempre_model::Condition;
 use serde_json::Value;
 use std::process::Stdio;
 
 fn warnings(cluster: &Cluster) -> String {
     cluster.status().unwrap()["oddities"].to_string()
-}
-
-fn until_warned(cluster: &Cluster, words: &str) {
-    cluster.until(words, |cluster| warnings(cluster).contains(words).then_some(()));
 }
 
 #[test]
@@ -47,7 +44,7 @@ fn paused_replay_and_a_blocked_agent_are_reported_without_a_failover() {
     let cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
     let (primary, standby) = (cluster.member("m1"), cluster.member("m2"));
     query(&standby.direct(), "select pg_wal_replay_pause()").unwrap();
-    until_warned(&cluster, "replay is paused on m2");
+    cluster.until_condition(Condition::ReplayPaused, "replay is paused on m2");
     for _ in 0..6 {
         let port = query(&primary.read_only(), "show port").unwrap();
         assert_eq!(port, cluster.member("m3").port.to_string());
@@ -61,7 +58,10 @@ fn paused_replay_and_a_blocked_agent_are_reported_without_a_failover() {
     let mut locker = psql();
     locker.args([&primary.direct(), "-c", lock, "-f", "-"]);
     let mut locker = locker.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-    until_warned(&cluster, "the agent of m1 cannot log in to its database or query it");
+    cluster.until_condition(
+        Condition::DatabaseLoginFails,
+        "the agent of m1 cannot log in to its database or query it",
+    );
     assert!(locker.wait().unwrap().success());
     assert_eq!(cluster.until_healthy()["generation"], before["generation"]);
 }

@@ -1,16 +1,17 @@
 //! Failures in which a member must not win.
 
-use super::{SET, paired, stays_standby, until_paired, until_warned};
+use super::{SET, paired, stays_standby, until_paired};
 use crate::{
     common::cluster::{Cluster, query},
     upgrade::rolling::start_writer,
 };
+use sempre_model::Condition;
 use sempre_test_support::s3::Fault;
 use std::{fs, path::Path, process::Command, thread::sleep, time::Duration};
 
 /// Commits a row that only `a` has.
 fn commit_alone(cluster: &Cluster, row: i64) {
-    until_warned(cluster, "a is the only voter");
+    cluster.until_condition(Condition::OnlyVoter, "a is the only voter");
     cluster.primary_is("a");
     query(&cluster.member("a").direct(), &format!("insert into w values ({row})")).unwrap();
 }
@@ -38,7 +39,7 @@ fn loser_does_not_replace_a_dead_winner_even_if_the_claims_vanish() {
     stays_standby(&cluster, "b", "its claim failed");
     cluster.run("a");
     cluster.primary_is("a");
-    until_warned(&cluster, "lifecycle rule");
+    cluster.until_warning("lifecycle rule");
     cluster.ok(&SET);
     until_paired(&cluster);
     cluster.has_rows(&[1]);
@@ -55,7 +56,8 @@ fn expired_key_shows_and_stops_writes_only_with_a_lost_member() {
     });
 
     bucket.server.always(Some(Fault::Code(403)));
-    let status = until_warned(&cluster, "b cannot use the tie-breaker");
+    let status =
+        cluster.until_condition(Condition::TieBreakerFailing, "b cannot use the tie-breaker");
     assert_eq!(status["survives"]["any_member"], false);
     assert_ne!(cluster.at("a", &["tie-breaker", "check"]).0, 0);
     writer.goes_on();

@@ -45,15 +45,9 @@ fn until_paired(cluster: &Cluster) {
     }
 }
 
-fn until_warned(cluster: &Cluster, text: &str) -> Value {
-    cluster.until(text, |cluster| {
-        cluster.status().filter(|it| it["oddities"].to_string().contains(text))
-    })
-}
-
 /// Waits until the only running member says why it does not continue.
 fn stays_standby(cluster: &Cluster, member: &str, why: &str) {
-    let status = until_warned(cluster, why);
+    let status = cluster.until_warning(why);
     assert_eq!(
         (&status["raft"]["voters"], &status["tie_breaker"]["state"]),
         (&2.into(), &"waiting".into())

@@ -5,6 +5,7 @@ use crate::{
     common::{cluster::witness, demo::Demo},
     upgrade::rolling::start_writer,
 };
+use sempre_model::Condition;
 use std::{fs, process::Command};
 
 #[test]
@@ -103,7 +104,7 @@ fn clean_stops_in_quick_succession_need_no_repository() {
     };
     for (stopped, other) in [("b", "a"), ("a", "b")] {
         cluster.stop_agent(stopped);
-        super::until_warned(&cluster, &format!("{other} is the only voter"));
+        cluster.until_condition(Condition::OnlyVoter, &format!("{other} is the only voter"));
         cluster.primary_is(other);
         writer.goes_on();
         cluster.refused(
@@ -114,9 +115,9 @@ fn clean_stops_in_quick_succession_need_no_repository() {
         until_synchronous(&cluster);
     }
     // The winner does not come to depend on a repository that the standby cannot use.
-    super::until_warned(&cluster, "a cannot use the tie-breaker");
+    cluster.until_condition(Condition::TieBreakerFailing, "a cannot use the tie-breaker");
     cluster.kill_members(&["a"]);
-    super::until_warned(&cluster, "b is the only voter");
+    cluster.until_condition(Condition::OnlyVoter, "b is the only voter");
     writer.goes_on();
     cluster.has_rows(&writer.stop());
 }
@@ -125,7 +126,7 @@ fn clean_stops_in_quick_succession_need_no_repository() {
 fn recover_on_the_loser_stops_the_winner() {
     let (mut cluster, _bucket) = paired();
     cluster.kill_members(&["b"]);
-    super::until_warned(&cluster, "a is the only voter");
+    cluster.until_condition(Condition::OnlyVoter, "a is the only voter");
     cluster.kill_members(&["a"]);
     cluster.ok_at("b", &["recover", "--yes"]);
     cluster.run("a");

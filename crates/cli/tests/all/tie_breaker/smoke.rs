@@ -1,7 +1,8 @@
 //! The loss of each machine in turn.
 
-use super::{paired, until_paired, until_warned};
+use super::{paired, until_paired};
 use crate::{common::http_get, upgrade::rolling::start_writer};
+use sempre_model::Condition;
 use sempre_test_support::s3::Fault;
 
 #[test]
@@ -12,7 +13,7 @@ fn either_member_serves_alone_and_the_other_rejoins() {
     for _ in 0..2 {
         cluster.kill_members(&["a"]);
         cluster.primary_is("b");
-        let status = until_warned(&cluster, "b is the only voter");
+        let status = cluster.until_condition(Condition::OnlyVoter, "b is the only voter");
         assert_eq!(status["survives"]["any_member"], false);
         bucket.server.always(Some(Fault::Busy));
         writer.goes_on();

@@ -1,7 +1,8 @@
 //! Stores that become unsuitable after `set`.
 
-use super::{SET, paired, stays_standby, until_paired, until_warned};
+use super::{SET, paired, stays_standby, until_paired};
 use crate::common::cluster::{Cluster, data};
+use sempre_model::Condition;
 use sempre_test_support::s3::Behaviour;
 use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
@@ -11,7 +12,7 @@ fn no_member_wins_in_a_store_that_has_begun_to_ignore_conditions() {
     bucket.server.behave(Behaviour { ignores_conditions: true, ..Behaviour::default() });
     cluster.kill_members(&["a"]);
     stays_standby(&cluster, "b", "its claim failed");
-    until_warned(&cluster, "ignores the conditions");
+    cluster.until_warning("ignores the conditions");
 }
 
 #[test]
@@ -58,7 +59,7 @@ fn copy_of_a_directory_on_one_member_is_noticed() {
     cluster.until("the test fails", |cluster| {
         cluster.at("a", &["tie-breaker", "check"]).2.contains("different copies").then_some(())
     });
-    until_warned(&cluster, "different copies");
+    cluster.until_warning("different copies");
     cluster.refused(&SET, "the members have different stores");
     // At least one member can no longer claim, even after a restart.
     sh(&cluster, "test $(ls shared*/tie/*/anchor | wc -l) -lt 2");
@@ -70,7 +71,7 @@ fn second_winner_stops_when_it_meets_the_first() {
     cluster.kill_members(&["a", "b"]);
     sh(&cluster, "cp -a s3/bucket/here saved");
     cluster.run("a");
-    until_warned(&cluster, "a is the only voter");
+    cluster.until_condition(Condition::OnlyVoter, "a is the only voter");
     cluster.kill_members(&["a"]);
     sh(&cluster, "rm -r s3/bucket/here; mv saved s3/bucket/here");
     cluster.run("b");

@@ -1,6 +1,6 @@
 //! Copies of machines and removed machines stop, on every engine and topology.
 
-use super::{place_as, until_refused, until_warning};
+use super::{place_as, until_refused};
 use crate::{
     common::{
         cluster::{Cluster, data, witness},
@@ -9,6 +9,7 @@ use crate::{
     mariadb::rig::{MARIADB, mysql},
     scenario::database::Database,
 };
+use sempre_model::Condition;
 use std::{fs, process::Command};
 
 const REMOVED: &str = "SEMPRE-0110";
@@ -30,7 +31,8 @@ fn assert_copy_is_refused(cluster: &mut Cluster, name: &str) {
     let label = copy(cluster, name);
     cluster.run(&label);
     until_refused(cluster, &label, DUPLICATE);
-    until_warning(cluster, &format!("started as {name} and was refused"));
+    cluster
+        .until_condition(Condition::DuplicateMember, &format!("started as {name} and was refused"));
 }
 
 fn copies_and_removed_member_stop(database: &Database) {

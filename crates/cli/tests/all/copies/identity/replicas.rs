@@ -1,6 +1,6 @@
 //! A server that replicates under a member's name acknowledges nothing.
 
-use super::{place_as, until_refused, until_warning};
+use super::{place_as, until_refused};
 use crate::{
     common::cluster::{Cluster, data, query, witness},
     mariadb::rig::{MARIADB, mysql},
@@ -8,6 +8,7 @@ use crate::{
     scenario::database::Database,
     upgrade::released::{wait_for_level, wait_for_sync_set},
 };
+use sempre_model::Condition;
 use std::{
     fs,
     process::{Child, Command, Stdio},
@@ -89,7 +90,7 @@ fn outside_replica_with_the_name_of_a_member_is_named_and_not_waited_for() {
     until_senders(&cluster, "b quorum");
     let plain = Receiver::start(&cluster, "b", &[]);
     until_senders(&cluster, "b async, b.2 quorum");
-    until_warning(&cluster, "the replica `b` at");
+    cluster.until_warning("the replica `b` at");
     drop(plain);
 
     // With the slot too, only the member itself can tell that the replica is another.
@@ -97,6 +98,6 @@ fn outside_replica_with_the_name_of_a_member_is_named_and_not_waited_for() {
     let _with_slot = Receiver::start(&cluster, "b.2", &["--slot=sempre_b__2"]);
     until_senders(&cluster, "b.2 async");
     cluster.run("b");
-    until_warning(&cluster, "replicated as b");
+    cluster.until_condition(Condition::DuplicateReplica, "replicated as b");
     until_senders(&cluster, "b.3 quorum");
 }

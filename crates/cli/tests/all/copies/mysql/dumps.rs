@@ -4,11 +4,12 @@ use super::{fail_over, outside_server, protected_by};
 use crate::{
     common::{cluster::Cluster, told, until},
     mariadb::{
-        operations::{LockHolder, patient, wait_for_event, wait_for_value, wait_for_warning},
+        operations::{LockHolder, patient, wait_for_event, wait_for_value},
         rig::{EngineSetup, MARIADB, Writer, administer, cluster_of, mysql},
     },
     mongodb::backups::shared_dir,
 };
+use sempre_model::Condition;
 use std::{fs::File, process::Command};
 
 /// The statements with which `mysqldump` begins by default.
@@ -104,7 +105,7 @@ fn mysql_dump_with_gtids_is_cloned_after_its_load_and_survives_a_failover() {
         "a",
         &format!("{WITH_GTIDS}; INSERT INTO t.w VALUES (1)"),
     );
-    wait_for_warning(&cluster, "a dump is being loaded into a");
+    cluster.until_condition(Condition::DumpLoading, "a dump is being loaded into a");
     let (code, _, error) = cluster.at("a", &["switchover", "--to", "b", "--yes"]);
     assert!(code != 0 && error.contains("loaded"), "{error}");
     load.release(&cluster, "a");
@@ -117,7 +118,7 @@ fn mysql_dump_with_gtids_is_cloned_after_its_load_and_survives_a_failover() {
     let _load = LockHolder::start(&cluster, &mysql(), "a", &second);
     fail_over(&mut cluster, "a");
     cluster.run("a");
-    wait_for_warning(&cluster, "its data are kept");
+    cluster.until_warning("its data are kept");
     until("a has both rows", || {
         (administer(&cluster, "a", "SELECT id FROM t.w") == "1\n2\n").then_some(())
     });

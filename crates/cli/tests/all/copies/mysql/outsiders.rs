@@ -4,10 +4,11 @@ use super::{outside_server, protected_by};
 use crate::{
     common::until,
     mariadb::{
-        operations::{patient, spelled, wait_for_value, wait_for_warning},
+        operations::{patient, spelled, wait_for_value},
         rig::{EngineSetup, MARIADB, administer, mysql},
     },
 };
+use sempre_model::Condition;
 
 #[test]
 fn mariadb_outside_replica_is_stopped_only_if_it_acknowledges() {
@@ -39,7 +40,7 @@ fn outside_replica(make: &EngineSetup) {
         primary.address, primary.port
     ));
     run("SET GLOBAL rpl_semi_sync_slave_enabled = 1; START SLAVE");
-    wait_for_warning(&cluster, "a has stopped the replica report@");
+    cluster.until_condition(Condition::ForeignReplicaStopped, "a has stopped the replica report@");
     until("the replica is refused", || {
         ["Access denied", "same server_uuid"]
             .iter()
@@ -57,7 +58,7 @@ fn outside_replica(make: &EngineSetup) {
 
     run("STOP SLAVE; SET GLOBAL rpl_semi_sync_slave_enabled = 0; START SLAVE");
     if make.name == "mariadb" {
-        wait_for_warning(&cluster, "Then run `");
+        cluster.until_warning("Then run `");
         let warnings = cluster.status().unwrap()["oddities"].to_string();
         administer(
             &cluster,

@@ -4,12 +4,11 @@ use super::{fail_over, protected_by};
 use crate::{
     common::cluster::{Cluster, Spec, data},
     mariadb::{
-        operations::{
-            LockHolder, count_events, patient, wait_for_event, wait_for_value, wait_for_warning,
-        },
+        operations::{LockHolder, count_events, patient, wait_for_event, wait_for_value},
         rig::{EngineSetup, MARIADB, administer, cluster_of, mysql},
     },
 };
+use sempre_model::Condition;
 use std::fs;
 
 #[test]
@@ -34,13 +33,16 @@ fn unlogged_tables(make: &EngineSetup) {
     let (code, _, error) = cluster.at("a", &["switchover", "--to", "b", "--yes"]);
     assert!(code != 0 && error.contains("t.w") && error.contains("odd`name"), "{error}");
     cluster.primary_is("a");
-    wait_for_warning(&cluster, "b lacks tables or rows that a has: t.odd`name, t.w");
+    cluster.until_condition(
+        Condition::TablesDiffer,
+        "b lacks tables or rows that a has: t.odd`name, t.w",
+    );
 
     // The former primary cannot apply this row, and would be cloned.
     let primary = fail_over(&mut cluster, "a");
     administer(&cluster, &primary, "INSERT INTO t.w VALUES (1)");
     cluster.run("a");
-    wait_for_warning(&cluster, "its data are kept");
+    cluster.until_warning("its data are kept");
     assert_eq!(administer(&cluster, "a", "SHOW TABLES FROM t"), "odd`name\nw\n");
     cluster.ok(&["reinit", "a", "--yes"]);
     cluster.until_healthy();
@@ -66,19 +68,25 @@ fn unlogged_load(make: &EngineSetup) {
         "CREATE TABLE t.queue (id INT PRIMARY KEY); INSERT INTO t.queue VALUES (1); DELETE FROM t.queue; \
          SET sql_log_bin = 0; INSERT INTO t.queue VALUES (2); INSERT INTO t.w VALUES (1)",
     );
-    wait_for_warning(&cluster, "b lacks tables or rows that a has: t.w\"");
+    cluster.until_condition(Condition::TablesDiffer, "b lacks tables or rows that a has: t.w\"");
 
     // A table that cannot be read stays on the list that prevents a clone.
     let lock = LockHolder::start(&cluster, make, "a", "LOCK TABLES t.w WRITE");
     administer(&cluster, "a", "SET sql_log_bin = 0; CREATE TABLE t.later (id INT PRIMARY KEY)");
-    wait_for_warning(&cluster, "b lacks tables or rows that a has: t.later, t.w");
+    cluster.until_condition(
+        Condition::TablesDiffer,
+        "b lacks tables or rows that a has: t.later, t.w",
+    );
     lock.release(&cluster, "a");
 
     // The same holds if the other member cannot read it.
     let sql = "SET GLOBAL read_only = 0; LOCK TABLES t.w WRITE";
     let _lock = LockHolder::start(&cluster, make, "b", sql);
     administer(&cluster, "a", "SET sql_log_bin = 0; RENAME TABLE t.later TO t.renamed");
-    wait_for_warning(&cluster, "b lacks tables or rows that a has: t.renamed, t.w");
+    cluster.until_condition(
+        Condition::TablesDiffer,
+        "b lacks tables or rows that a has: t.renamed, t.w",
+    );
 }
 
 #[test]
@@ -92,7 +100,7 @@ fn mysql_clone_waits_until_myisam_tables_are_converted() {
     );
     cluster.place(Spec { more: mysql().config, ..data("b") });
     cluster.join("b");
-    wait_for_warning(&cluster, "would lack the rows of t.old");
+    cluster.until_warning("would lack the rows of t.old");
     administer(&cluster, "a", "ALTER TABLE t.old ENGINE = InnoDB");
     wait_for_value(&cluster, "b", "SELECT id FROM t.old", "1");
 }
@@ -144,7 +152,7 @@ fn mariadb_memory_table_causes_no_endless_clones() {
         cluster.until("b was cloned", |cluster| (clones(cluster) == round).then_some(()));
     }
     administer(&cluster, "a", "UPDATE t.m SET n = n + 1");
-    wait_for_warning(&cluster, "remove the cause of the repeated clones");
+    cluster.until_warning("remove the cause of the repeated clones");
     administer(&cluster, "a", "ALTER TABLE t.m ENGINE = InnoDB");
     cluster.ok(&["reinit", "b", "--yes"]);
     wait_for_value(&cluster, "b", "SELECT n FROM t.m", "3");

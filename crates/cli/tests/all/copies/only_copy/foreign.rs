@@ -1,13 +1,10 @@
 //! A server with other data than the cluster's gets no signal.
 
 use super::PATIENT;
-use crate::{
-    common::{
-        base_port,
-        cluster::{Cluster, data, dsn, query},
-        plain_server::{done, home, postgres, start},
-    },
-    mongodb::rig::until_warning,
+use crate::common::{
+    base_port,
+    cluster::{Cluster, data, dsn, query},
+    plain_server::{done, home, postgres, start},
 };
 use std::fs;
 
@@ -22,7 +19,7 @@ fn unrelated_server_survives_a_join_and_the_return_of_a_killed_member() {
     let other = dsn("127.0.0.1", port);
     query(&other, "create unlogged table other as select 'kept'").unwrap();
     let survives = |cluster: &Cluster| {
-        until_warning(cluster, "belongs to another cluster");
+        cluster.until_warning("belongs to another cluster");
         assert_eq!(query(&other, "select o.* from other o, pg_sleep(2)").unwrap(), "kept");
     };
     cluster.form(&PATIENT);

@@ -7,8 +7,9 @@ use crate::{
         cluster::{Cluster, data},
         told,
     },
-    mongodb::rig::{self, on, program, until_on, until_warning, uri},
+    mongodb::rig::{self, on, program, until_on, uri},
 };
+use sempre_model::Condition;
 use std::process::Command;
 
 #[test]
@@ -35,7 +36,7 @@ fn dump_with_users_loads_and_a_switchover_names_local_collections() {
     assert!(
         run("mongorestore", &["--drop", &routed]).unwrap_err().contains("requires authentication")
     );
-    until_warning(&cluster, "a mongorestore has not finished");
+    cluster.until_condition(Condition::MongorestoreUnfinished, "a mongorestore has not finished");
     until_on(&cluster, "m1", "admin.drop_collection('tempusers')['ok'] == 1", true);
     run("mongorestore", &["--drop", "--nsExclude=admin.*", &routed]).unwrap();
     until_on(&cluster, "m2", "len(app.rows.index_information())", 2);
@@ -45,5 +46,8 @@ fn dump_with_users_loads_and_a_switchover_names_local_collections() {
     on(&cluster, "m1", "client.local.command('insert', 'notes', documents=[{}])['n']");
     let switched = messages(&cluster, "m2", &["switchover", "--yes"]);
     assert!(switched.contains("contents: collection local.notes\n"), "{switched}");
-    until_warning(&cluster, "only m1 has the contents of collection local.notes");
+    cluster.until_condition(
+        Condition::UnreplicatedObjects,
+        "only m1 has the contents of collection local.notes",
+    );
 }

@@ -3,8 +3,9 @@
 use super::{PATIENT, sql};
 use crate::{
     common::cluster::{Cluster, data, query},
-    mongodb::rig::{until_event, until_warning},
+    mongodb::rig::until_event,
 };
+use sempre_model::Condition;
 use std::{fs, os::unix::fs::PermissionsExt};
 
 fn pair() -> (Cluster, Cluster) {
@@ -33,7 +34,7 @@ fn removed_standby_site_cannot_take_over() {
     west.refused(&["site", "failover", "--yes"], "the repository main shows");
 
     east.run_site();
-    until_warning(&west, "this site was removed");
+    west.until_condition(Condition::SiteRemoved, "this site was removed");
     west.refused(&["site", "failover", "--yes"], "this site was removed");
     west.until("b1 stops", |c| c.postmaster("b1").is_none().then_some(()));
     east.primary_is("a1");
@@ -58,6 +59,6 @@ fn removed_primary_site_accepts_no_write_even_after_a_rotation() {
     west.kill_site();
     east.kill_site();
     east.run_site();
-    until_warning(&east, "this site was removed");
+    east.until_condition(Condition::SiteRemoved, "this site was removed");
     east.refused(&["site", "failover", "--yes"], "this site was removed");
 }

@@ -3,7 +3,7 @@
 use super::{PATIENT, sql};
 use crate::{
     common::cluster::{Cluster, data, query},
-    mongodb::rig::{until_event, until_warning},
+    mongodb::rig::until_event,
 };
 use std::fs;
 
@@ -37,7 +37,7 @@ fn diverged_members_are_repaired_in_turn_and_only_if_their_wal_is_saved() {
     sql(&cluster, "m3", "select pg_switch_wal(); checkpoint");
     fs::remove_file(cluster.data_dir("m3").join("pg_wal").join(first)).unwrap();
     cluster.run("m3");
-    until_warning(&cluster, "m3 keeps its data");
+    cluster.until_warning("m3 keeps its data");
     assert!(table.exists());
     cluster.ok(&["reinit", "m3", "--yes"]);
     cluster.until_healthy();

@@ -1,14 +1,12 @@
 //! Unlogged tables and sequences are named before they are lost.
 
 use super::{PATIENT, messages, sql};
-use crate::{
-    common::{
-        base_port,
-        cluster::{Cluster, data, dsn, query},
-        plain_server::{done, home, postgres, start},
-    },
-    mongodb::rig::until_warning,
+use crate::common::{
+    base_port,
+    cluster::{Cluster, data, dsn, query},
+    plain_server::{done, home, postgres, start},
 };
+use sempre_model::Condition;
 
 #[test]
 fn join_status_and_switchover_name_unlogged_tables_and_a_rolling_restart_keeps_them() {
@@ -24,7 +22,10 @@ fn join_status_and_switchover_name_unlogged_tables_and_a_rolling_restart_keeps_t
     let joined = messages(&cluster, "m2", &["join", cluster.ok(&["token"]).trim()]);
     assert!(joined.contains(named), "{joined}");
     cluster.run("m2");
-    until_warning(&cluster, "only m1 has the contents of unlogged table shop");
+    cluster.until_condition(
+        Condition::UnreplicatedObjects,
+        "only m1 has the contents of unlogged table shop",
+    );
     cluster
         .until("m2 streams", |c| (c.status()?["members"][1]["state"] == "streaming").then_some(()));
 
@@ -67,7 +68,7 @@ fn adoption_and_migration_name_unlogged_tables() {
     assert!(paired.contains("postgres.public.carts"), "{paired}");
     site.run("m1");
     site.until("m1 streams", |c| (c.status()?["members"][0]["state"] == "streaming").then_some(()));
-    until_warning(&site, "only source has the contents of");
+    site.until_condition(Condition::UnreplicatedObjects, "only source has the contents of");
     done(postgres("pg_ctl").arg("-D").arg(&old).args(["stop", "-w", "-s", "-m", "fast"]));
     let moved = messages(&site, "m1", &["site", "failover", "--yes"]);
     assert!(moved.contains("postgres.public.carts"), "{moved}");

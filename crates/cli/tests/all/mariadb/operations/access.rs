@@ -1,10 +1,11 @@
 //! The agent's own access to its server.
 
-use super::{count_events, wait_for_event, wait_for_value, wait_for_warning};
+use super::{count_events, wait_for_event, wait_for_value};
 use crate::{
     common::{cluster::Cluster, until},
     mariadb::rig::{administer, connect, trust},
 };
+use sempre_model::Condition;
 use tokio::runtime::Runtime;
 
 pub fn accounts_are_repaired(cluster: &Cluster) {
@@ -52,7 +53,8 @@ pub fn exhausted_connections_cause_no_failover(cluster: &mut Cluster, primary: &
         });
     };
     fill();
-    wait_for_warning(cluster, "connections are nearly exhausted");
+    cluster
+        .until_condition(Condition::ConnectionsNearlyExhausted, "connections are nearly exhausted");
 
     cluster.kill_agent(primary);
     fill();

@@ -1,6 +1,6 @@
 //! Statements that interfere with replication. The primary is `b` after the first check.
 
-use super::{LockHolder, spelled, wait_for_event, wait_for_value, wait_for_warning};
+use super::{LockHolder, spelled, wait_for_event, wait_for_value};
 use crate::{
     common::{
         cluster::{Cluster, signal},
@@ -9,6 +9,7 @@ use crate::{
     mariadb::rig::{EngineSetup, Writer, administer, has_rows},
 };
 use nix::sys::signal::Signal;
+use sempre_model::Condition;
 
 fn reset(make: &EngineSetup) -> &'static str {
     if make.name == "mysql" { "RESET BINARY LOGS AND GTIDS" } else { "RESET MASTER" }
@@ -72,7 +73,7 @@ pub fn failover_removes_what_blocks_the_applier(cluster: &mut Cluster, make: &En
         _ => "STOP SLAVE; CHANGE MASTER TO MASTER_DELAY = 3600; START SLAVE",
     };
     administer(cluster, "a", delay);
-    wait_for_warning(cluster, "a has a replication delay");
+    cluster.until_condition(Condition::ReplicationDelaySet, "a has a replication delay");
     let _lock = LockHolder::start(cluster, make, "c", "FLUSH TABLES WITH READ LOCK");
     administer(cluster, "b", "INSERT INTO t.w VALUES (-2)");
 

@@ -1,10 +1,11 @@
 //! Settings, parameters and scheduled events. The primary is `a` until the switchover.
 
-use super::{spelled, wait_for_event, wait_for_value, wait_for_warning};
+use super::{spelled, wait_for_event, wait_for_value};
 use crate::{
     common::{cluster::Cluster, until},
     mariadb::rig::{EngineSetup, administer},
 };
+use sempre_model::Condition;
 
 pub fn changed_settings_are_set_back_or_reported(cluster: &Cluster, make: &EngineSetup) {
     let persist = if make.name == "mysql" { "PERSIST" } else { "GLOBAL" };
@@ -44,7 +45,7 @@ pub fn parameters_are_checked_and_reset(cluster: &Cluster) {
     let query = "SELECT @@global.net_retry_count";
     wait_for_value(cluster, "b", query, "7");
     administer(cluster, "b", "SET GLOBAL net_retry_count = 8");
-    wait_for_warning(cluster, "`net_retry_count` is overridden on b");
+    cluster.until_condition(Condition::ParameterOverridden, "`net_retry_count` is overridden on b");
     cluster.ok(&["config", "set", "postgresql.net_retry_count="]);
     wait_for_value(cluster, "b", query, "10");
     cluster.until_healthy();

@@ -1,12 +1,13 @@
 //! Nothing that blocks an ordinary login blocks the agent.
 
-use super::{Client, primary, sql, start, until_event, until_sql, until_warning};
+use super::{Client, primary, sql, start, until_event, until_sql};
 use crate::common::{
     cluster::{Cluster, query, witness},
     demo::Demo,
     sempre,
     writer::Writer,
 };
+use sempre_model::Condition;
 
 const END_SESSIONS: &str = "select count(pg_terminate_backend(pid)) from pg_stat_activity \
     where application_name = 'sempre' or usename = 'sempre_replication'";
@@ -85,9 +86,15 @@ fn switchover_succeeds_without_a_free_connection(cluster: &mut Cluster) {
     cluster.kill_agent("m1");
     let mut clients = fill(cluster, "m1");
     cluster.run("m1");
-    until_warning(cluster, "connections are nearly exhausted on m1");
+    cluster.until_condition(
+        Condition::ConnectionsNearlyExhausted,
+        "connections are nearly exhausted on m1",
+    );
     clients.extend(fill(cluster, "m2"));
-    until_warning(cluster, "connections are nearly exhausted on m2");
+    cluster.until_condition(
+        Condition::ConnectionsNearlyExhausted,
+        "connections are nearly exhausted on m2",
+    );
     cluster.until("the switchover succeeds", |cluster| {
         (cluster.at("m2", &["switchover", "--yes", "--to", "m1"]).0 == 0).then_some(())
     });

@@ -1,6 +1,6 @@
 //! PostgreSQL's log settings are honored, and the agent still finds the cause of a failed start.
 
-use super::{sql, start, until_sql, until_warning};
+use super::{sql, start, until_sql};
 use std::fs;
 
 #[test]
@@ -31,7 +31,7 @@ fn failed_start_is_explained_with_every_log_destination() {
         cluster.stop("m2");
         fs::rename(data.join(missing), data.join("moved")).unwrap();
         cluster.run("m2");
-        until_warning(&cluster, &format!("FATAL:  could not open directory \\\"{missing}"));
+        cluster.until_warning(&format!("FATAL:  could not open directory \\\"{missing}"));
         fs::rename(data.join("moved"), data.join(missing)).unwrap();
         // The agent has suspected the changed parameter. A reload tries it again.
         until_sql(&cluster, "m2", "select 1", "1");

@@ -1,7 +1,8 @@
 //! The `[parameters]` table overrides the cluster's parameters on one member.
 
-use super::{PATIENT, sql, until_sql, until_warning};
+use super::{PATIENT, sql, until_sql};
 use crate::common::cluster::{Cluster, data};
+use sempre_model::Condition;
 
 /// Writes the table, and reloads the member.
 fn reload(cluster: &mut Cluster, member: &str, lines: &str) -> (i32, String, String) {
@@ -60,7 +61,7 @@ fn member_parameters_are_checked_applied_shown_and_not_cloned() {
     assert_eq!(reload(&mut cluster, "m1", "").0, 0);
     until_sql(&cluster, "m1", "show work_mem", "5MB");
     assert_eq!(reload(&mut cluster, "m2", "shared_buffers = '24MB'").0, 0);
-    until_warning(&cluster, "m2 waits for a restart");
+    cluster.until_condition(Condition::RestartNeeded, "m2 waits for a restart");
     cluster.ok(&["restart", "m2"]);
     until_sql(&cluster, "m2", "show shared_buffers", "24MB");
     cluster.until_healthy();

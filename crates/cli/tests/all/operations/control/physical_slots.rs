@@ -1,10 +1,11 @@
 //! Users' physical replication slots survive a change of primary.
 
-use super::{Client, PATIENT, sql, until_sql, until_warning};
+use super::{Client, PATIENT, sql, until_sql};
 use crate::common::{
     cluster::{Cluster, data, witness},
     program, told,
 };
+use sempre_model::Condition;
 use std::{fs, path::Path, process::Command};
 
 const SLOTS: &str = "select string_agg(slot_name, ',' order by slot_name) \
@@ -18,7 +19,10 @@ fn pg_receivewal_has_no_gap_after_a_failover_and_a_switchover() {
     let (code, _, error) = cluster.at("m1", &["config", "set", "physical_slots=a-b"]);
     assert!(code == 2 && error.contains("not a slot name"), "{error}");
     sql(&cluster, "m1", "select pg_create_physical_replication_slot('archive', true)");
-    until_warning(&cluster, "slot archive on m1 will not survive a failover");
+    cluster.until_condition(
+        Condition::PhysicalSlotUndeclared,
+        "slot archive on m1 will not survive a failover",
+    );
     sql(&cluster, "m2", "select pg_create_physical_replication_slot('local')");
     cluster.ok(&["config", "set", "physical_slots=archive", "postgresql.wal_keep_size=0"]);
     until_sql(&cluster, "m2", SLOTS, "archive,local");
@@ -35,7 +39,7 @@ fn pg_receivewal_has_no_gap_after_a_failover_and_a_switchover() {
     assert_eq!(sql(&cluster, "m2", POSITION), position);
     cluster.kill_members(&["m1"]);
     cluster.primary_is("m2");
-    until_warning(&cluster, "slot local on m2 will not survive");
+    cluster.until_condition(Condition::PhysicalSlotUndeclared, "slot local on m2 will not survive");
     cluster.run("m1");
     receive(&cluster, "m2", &dir);
     until_sql(&cluster, "m1", POSITION, &sql(&cluster, "m2", POSITION));
@@ -73,7 +77,10 @@ fn pg_receivewal_has_no_gap_after_a_failover_and_a_switchover() {
     until_sql(&cluster, "m2", POSITION, &sql(&cluster, "m1", POSITION));
     cluster.ok(&["config", "set", "physical_slots="]);
     until_sql(&cluster, "m2", SLOTS, "local");
-    until_warning(&cluster, "slot archive on m1 will not survive a failover");
+    cluster.until_condition(
+        Condition::PhysicalSlotUndeclared,
+        "slot archive on m1 will not survive a failover",
+    );
 }
 
 /// Runs `pg_receivewal` until it has the primary's present WAL. Returns the end of that WAL.

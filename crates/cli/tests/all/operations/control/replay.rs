@@ -5,6 +5,7 @@ use crate::{
     backup::backups::{json, shared_folder},
     common::{cluster::Cluster, writer::Writer},
 };
+use sempre_model::Condition;
 
 pub(super) const REPLAY_WAIT: &str =
     "select wait_event from pg_stat_activity where backend_type = 'startup'";
@@ -61,7 +62,7 @@ fn switchover_avoids_a_standby_that_has_not_applied_its_wal() {
     sql(&cluster, "m2", "select pg_reload_conf()");
     until_sql(&cluster, "m2", "show recovery_min_apply_delay", "1h");
     sql(&cluster, "m1", "create table t ()");
-    super::until_warning(&cluster, "a setting delays it");
+    cluster.until_condition(Condition::ReplayLag, "a setting delays it");
     let refusal = cluster.refused(&["switchover", "--yes", "--to", "m2"], "SEMPRE-0023");
     assert!(refusal.contains("m2 has not applied the log"), "{refusal}");
     cluster.switchover(&[]);
@@ -129,7 +130,7 @@ fn standby_with_paused_replay_takes_no_backup_and_is_accepted_only_by_a_failover
     cluster.ok(&["backup", "init", "main", "--dir", folder.to_str().unwrap()]);
     sql(&cluster, "m2", "select pg_wal_replay_pause()");
     sql(&cluster, "m1", "create table t as select 7 as n");
-    super::until_warning(&cluster, "replay is paused on m2");
+    cluster.until_condition(Condition::ReplayPaused, "replay is paused on m2");
     let (exit, _, error) = cluster.at("m1", &["backup", "run", "--member", "m2"]);
     assert!(exit == 3 && error.contains("paused or far behind"), "{error}");
     cluster.ok(&["backup", "run"]);

@@ -1,6 +1,6 @@
 //! Settings that safety depends on are set back, and other risks are reported.
 
-use super::{sql, start, until_event, until_sql, until_warning};
+use super::{sql, start, until_event, until_sql};
 use crate::common::cluster::Cluster;
 use std::{fs::OpenOptions, io::Write, path::Path};
 
@@ -87,7 +87,7 @@ fn risks_are_warnings(cluster: &Cluster) {
         "inactive replication slot forgotten",
         "WAL archiving fails on m1",
     ] {
-        until_warning(cluster, warning);
+        cluster.until_warning(warning);
     }
     std::fs::write(&own, correct).unwrap();
     for statement in [

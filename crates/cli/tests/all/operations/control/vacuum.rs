@@ -1,6 +1,7 @@
 //! No change of role keeps VACUUM from removing rows, and the status names what does.
 
-use super::{sql, start, until_sql, until_warning};
+use super::{sql, start, until_sql};
+use sempre_model::Condition;
 
 #[test]
 fn former_primary_releases_its_horizons_and_keeps_the_wal() {
@@ -33,7 +34,10 @@ fn status_names_the_transaction_that_holds_the_horizon() {
     let consume =
         "do 'begin for n in 1..11000 loop perform txid_current(); rollback; end loop; end'";
     sql(&cluster, "m1", consume);
-    until_warning(&cluster, "prepared transaction 'forgotten' keeps VACUUM from removing rows");
+    cluster.until_condition(
+        Condition::VacuumBlocked,
+        "prepared transaction 'forgotten' keeps VACUUM from removing rows",
+    );
     sql(&cluster, "m1", "rollback prepared 'forgotten'");
     cluster.until_healthy();
 }
@@ -45,7 +49,8 @@ fn status_names_a_users_slot_that_holds_the_horizon_on_a_former_primary() {
     cluster.stop("m3");
     sql(&cluster, "m1", "select pg_copy_physical_replication_slot('sempre_m3', 'reports')");
     cluster.switchover(&["--to", "m2"]);
-    until_warning(&cluster, "reports on the standby m1 has an xmin");
+    cluster
+        .until_condition(Condition::PhysicalSlotHoldsXmin, "reports on the standby m1 has an xmin");
     sql(&cluster, "m1", "select pg_drop_replication_slot('reports')");
     cluster.until("the warning is gone", |cluster| {
         (!cluster.status()?["oddities"].to_string().contains("has an xmin")).then_some(())
