@@ -165,7 +165,7 @@ impl World {
             tie_breaker::next(&Claimant { view: &view, node, tail: &tail, outcomes, request });
         *self.stats.member_rules.entry(rule).or_insert(0) += 1;
         match step {
-            Step::Wait(_) => return,
+            Step::Wait(_) | Step::WouldLose(..) => return,
             Step::Claim(name) => {
                 self.log(|| format!("m{m}: claims {name}: {why}"));
                 self.carry(m, life, TieEvent::Put(name, node));

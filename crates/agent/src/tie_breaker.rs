@@ -19,7 +19,7 @@ use sempre_model::{
     ClusterState, Command, MemberId,
     backup::StoreAt,
     command::Change,
-    tie_breaker::{LogTail, Place, TieChange, TieReport},
+    tie_breaker::{LogTail, Loss, Place, TieChange, TieReport},
 };
 use sempre_net::Peers;
 use std::{
@@ -157,7 +157,7 @@ impl TieBreaker {
             let tail = if missed.is_some() { self.consensus.log_tail().await } else { None };
             let Some((why, tail)) = missed.zip(tail) else {
                 outcomes.clear();
-                self.set_obstacle(None);
+                self.set_obstacle(None, None);
                 sleep(TICK).await;
                 continue;
             };
@@ -174,9 +174,10 @@ impl TieBreaker {
                 });
                 (step, silence_ms(view).is_some_and(|ms| ms < RECENT_MS))
             });
+            let loss = if let Step::WouldLose(loss, _) = step { Some(loss) } else { None };
             match step {
-                Step::Wait(obstacle) => {
-                    self.set_obstacle(Some(obstacle));
+                Step::Wait(obstacle) | Step::WouldLose(_, obstacle) => {
+                    self.set_obstacle(Some(obstacle), loss);
                     sleep(if is_recent { TICK } else { SLOW_TICK }).await;
                 }
                 Step::Claim(name) => match self.claim(&tail, &name, is_recent).await {
@@ -226,17 +227,17 @@ impl TieBreaker {
                 took_ms = clock::now_ms() - began,
                 "claimed the tie-breaker"
             ),
-            Err(_) => self.set_obstacle(Some("its claim failed".into())),
+            Err(_) => self.set_obstacle(Some("its claim failed".into()), None),
         }
         claimed.ok()
     }
 
-    fn set_obstacle(&self, obstacle: Option<String>) {
+    fn set_obstacle(&self, obstacle: Option<String>, loss: Option<Loss>) {
         if self.report.borrow().obstacle != obstacle {
             if let Some(why) = &obstacle {
                 tracing::info!(why, "this member does not continue alone");
             }
-            self.report.send_modify(|report| report.obstacle = obstacle);
+            self.report.send_modify(|report| (report.obstacle, report.loss) = (obstacle, loss));
         }
     }
 

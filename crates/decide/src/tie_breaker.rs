@@ -10,16 +10,12 @@ use sempre_model::{
     ClusterState, Lsn, MemberId, NodeId, Observation,
     observation::{DiskState, ProcessState},
     policy::Durability,
-    tie_breaker::{LogTail, Pairing},
+    tie_breaker::{LogTail, Loss, Pairing},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A lease with less time is not being renewed, ms. The policy may be newer than the lease.
 const LEASE_LEFT_MS: u64 = 1_000;
-/// The reason of a member whose claim came second.
-pub const HAS_LOST: &str = "the other member has continued, and may have newer commits";
-/// The end of the reason of a member outside the sync set.
-pub const LACKS_COMMITS: &str = "may lack acknowledged commits";
 
 /// An operator's command that needs a majority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,6 +48,8 @@ pub struct Claimant<'a> {
 pub enum Step {
     /// None, for this reason.
     Wait(String),
+    /// None, because the member could lose commits.
+    WouldLose(Loss, String),
     /// Create the claim with this name, or learn who has.
     Claim(String),
     /// Become the only voter, unless the log has changed.
@@ -63,7 +61,7 @@ pub type Rule = fn(&Claimant) -> Option<Step>;
 
 /// The rule table. The first rule that fires determines the step.
 pub const RULES: [(&str, Rule); 5] = [
-    ("needs-pairing", |it| required_claims(it.tail, it.node).err().map(Step::Wait)),
+    ("needs-pairing", |it| required_claims(it.tail, it.node).err()),
     ("needs-database", |it| unfit(it.view, &it.tail.state, it.view.me).map(Step::Wait)),
     ("needs-commits", needs_commits),
     ("primary-goes-first", primary_goes_first),
@@ -120,12 +118,12 @@ pub fn missed_voter(view: &LeaderView) -> Option<String> {
 ///
 /// The newer of the two members' applied pairings is committed, so it is in both tails. At most one
 /// member can win it.
-pub fn required_claims(tail: &LogTail, node: NodeId) -> Result<Vec<String>, String> {
+pub fn required_claims(tail: &LogTail, node: NodeId) -> Result<Vec<String>, Step> {
     let voters: BTreeSet<_> = tail.voters.iter().flatten().collect();
     let is_in_every_majority =
         voters.len() <= 2 && tail.voters.iter().all(|set| set.contains(&node));
     if !is_in_every_majority || tail.state.member_of_node(node).is_none() {
-        return Err("the voters were being changed".into());
+        return Err(Step::Wait("the voters were being changed".into()));
     }
     let mut claims = Vec::new();
     for tie_breaker in &tail.tie_breakers {
@@ -134,11 +132,17 @@ pub fn required_claims(tail: &LogTail, node: NodeId) -> Result<Vec<String>, Stri
                 claims.extend(tie_breaker.claim_name())
             }
             Pairing::Won(winner) if *winner == node => {}
-            Pairing::Won(_) => return Err(HAS_LOST.into()),
-            _ => return Err("the two voters were not paired yet".into()),
+            Pairing::Won(_) => return Err(has_lost()),
+            _ => return Err(Step::Wait("the two voters were not paired yet".into())),
         }
     }
     Ok(claims)
+}
+
+/// The step of a member whose claim came second.
+fn has_lost() -> Step {
+    let why = "the other member has continued, and may have newer commits";
+    Step::WouldLose(Loss::OfWinner, why.into())
 }
 
 /// Why `member` could not run a primary, whatever commits it has.
@@ -182,7 +186,7 @@ fn needs_commits(claimant: &Claimant) -> Option<Step> {
         fences_needed(&state.sync).is_some_and(|needed| left.count() >= needed)
     };
     (!has_all && claimant.request != Request::AcceptLoss)
-        .then(|| Step::Wait(format!("{me} {LACKS_COMMITS}")))
+        .then(|| Step::WouldLose(Loss::NotReceived, format!("{me} may lack acknowledged commits")))
 }
 
 fn is_within_lag(view: &LeaderView, state: &ClusterState) -> Option<bool> {
@@ -226,7 +230,7 @@ fn claim_in_order(claimant: &Claimant) -> Option<Step> {
     let claims = required_claims(claimant.tail, claimant.node).ok()?;
     claims.into_iter().find_map(|name| match claimant.outcomes.get(&name) {
         None => Some(Step::Claim(name)),
-        Some(false) => Some(Step::Wait(HAS_LOST.into())),
+        Some(false) => Some(has_lost()),
         Some(true) => None,
     })
 }

@@ -85,6 +85,19 @@ pub struct TieReport {
     pub error: Option<String>,
     /// Why the member does not continue alone, although it misses the other.
     pub obstacle: Option<String>,
+    /// The commits that it could lose by continuing, if they are that obstacle. Only the local
+    /// agent reads it.
+    #[serde(skip)]
+    pub loss: Option<Loss>,
+}
+
+/// The commits that a member could lose if it continued alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// Those of the other member, which has won the tie-breaker.
+    OfWinner,
+    /// Those that the member did not have to acknowledge.
+    NotReceived,
 }
 
 /// A member's Raft log, from its last applied entry to its end.

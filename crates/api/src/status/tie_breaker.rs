@@ -5,10 +5,10 @@ use crate::{
     snapshot::Snapshot,
     tie_breaker::{TieBreakerState as State, TieBreakerStatus},
 };
-use sempre_decide::tie_breaker::{HAS_LOST, LACKS_COMMITS, missed_voter, pairing, unfit};
+use sempre_decide::tie_breaker::{missed_voter, pairing, unfit};
 use sempre_model::{
     Condition, Member, MemberId, Warning,
-    tie_breaker::{Pairing, TieReport},
+    tie_breaker::{Loss, Pairing, TieReport},
 };
 
 /// The reports of the reachable members.
@@ -54,18 +54,17 @@ pub(super) fn obstacle(snapshot: &Snapshot, member: &Member) -> Option<String> {
 }
 
 /// How an operator lets this member continue without the other.
-fn remedy(snapshot: &Snapshot, why: &str) -> String {
+fn remedy(snapshot: &Snapshot, loss: Option<Loss>) -> String {
     let (state, me) = (&snapshot.record, &snapshot.me);
-    match why {
-        HAS_LOST => "; `sempre recover` would discard those commits".into(),
+    match loss {
+        Some(Loss::OfWinner) => "; `sempre recover` would discard those commits".into(),
         _ if state.primary.as_ref() == Some(me) => String::new(),
-        _ if why.ends_with(LACKS_COMMITS) => {
+        Some(Loss::NotReceived) => {
             format!(", or run `sempre failover --to {me} --allow-data-loss` here")
         }
         _ if state.promotion_barrier().is_some() => {
             "; if its machine is down, run `sempre maintenance off --force` here".into()
         }
-
         _ if state.paused => ", or run `sempre resume` here".into(),
         _ => String::new(),
     }
@@ -76,21 +75,27 @@ pub(super) fn warnings(snapshot: &Snapshot, status: &Status, found: &mut Vec<War
         return;
     };
     let me = &snapshot.me;
-    let obstacle =
-        reports(snapshot).find(|(name, _)| *name == me).and_then(|(_, it)| it.obstacle.as_ref());
+    let own = reports(snapshot).find(|(name, _)| *name == me).map(|(_, report)| report);
+    let obstacle = own.and_then(|it| Some((it.obstacle.as_ref()?, it.loss)));
     match (state, winner, obstacle) {
         (State::Alone, Some(winner), _) if status.members.len() > 1 => found.push(Condition::OnlyVoter.of(winner).warning(
             format!("{winner} is the only voter: if it fails, no member takes over"),
             "it has won the tie-breaker, and the other member is down, cannot write, or does not accept its calls",
             "restore the other member, which rejoins by itself, or remove it and join a new one",
         )),
-        (State::Waiting, _, Some(why)) => found.push(Condition::TieBreakerWaiting.of(me).warning(
+        (State::Waiting, _, Some((why, loss))) => found.push(Condition::TieBreakerWaiting.of(me).warning(
             format!("{me} does not continue without the other member"),
             why,
-            format!("restore the other member or the network{}", remedy(snapshot, why)),
+            format!("restore the other member or the network{}", remedy(snapshot, loss)),
         )),
-        (State::Pairing, ..) if !snapshot.record.may_open_pairing() => found.push(Condition::TieBreakerUnused.warning("the tie-breaker is not in use, and two voters tolerate no failure", "a third member has joined, but does not vote yet", "start that member, or remove it")),
-_ => {}
+        (State::Pairing, ..) if !snapshot.record.may_open_pairing() => {
+            found.push(Condition::TieBreakerUnused.warning(
+                "the tie-breaker is not in use, and two voters tolerate no failure",
+                "a third member has joined, but does not vote yet",
+                "start that member, or remove it",
+            ));
+        }
+        _ => {}
     }
     let effect = |name| match state {
         State::Alone | State::Unused => "",

@@ -10,7 +10,6 @@ use crate::common::{
     bucket::Bucket,
     cluster::{Cluster, Spec, data, query},
 };
-use serde_json::Value;
 
 const SET: [&str; 3] = ["tie-breaker", "set", "main"];
 
