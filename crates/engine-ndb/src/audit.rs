@@ -207,12 +207,16 @@ async fn follow_role(member: &NdbMember, session: &mut Session, audit: &mut Audi
         session.query("SELECT @@event_scheduler AS scheduler, @@read_only AS closed").await?;
     if ![desired, "DISABLED"].contains(&found.get("scheduler")) {
         match unmanaged_sql_node(member, session).await?.filter(|_| desired == "ON") {
-None => session.run([format!("SET GLOBAL event_scheduler = {desired}")]).await?,
-Some(other) => audit.findings.warnings.push(Condition::NdbSchedulerOff.of(&member.config.name).warning(
-format!("the event scheduler of {} stays off", member.config.name),
-format!("the SQL node of {other} runs without a reachable agent, so events could run twice"),
-format!("start the agent of {other}, or stop its SQL node"))),
-}
+            None => session.run([format!("SET GLOBAL event_scheduler = {desired}")]).await?,
+            Some(other) => {
+                let me = &member.config.name;
+                audit.findings.warnings.push(Condition::NdbSchedulerOff.of(me).warning(
+                    format!("the event scheduler of {me} stays off"),
+                    format!("the SQL node of {other} runs without a reachable agent, so events could run twice"),
+                    format!("start the agent of {other}, or stop its SQL node"),
+                ));
+            }
+        }
     }
     audit.rewrite = (found.get("closed") == "1") == is_open;
     Ok(())

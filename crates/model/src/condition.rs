@@ -53,7 +53,7 @@ impl From<String> for Severity {
 /// A step that the advice of a warning can name, apart from repairs by hand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
-    /// The cluster ends the condition by itself.
+    /// The cluster ends the condition by itself, unless its data went backwards.
     Wait,
     /// This command of `sempre`, which keeps all data.
     Run(&'static str),

@@ -13,8 +13,11 @@ pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
     let mut first = Vec::new();
     let shortfalls = rollback::shortfalls(view);
     if !shortfalls.is_empty() {
-        withdraw(found, |other| {
-            may_advise(other, Remedy::Reinit) || may_advise(other, Remedy::Wait)
+        withdraw(found, |other| match other.condition() {
+            // Without a primary, this advice is already to keep the data.
+            Some(Condition::DatabaseDoesNotStart) => false,
+            Some(Condition::DatabaseDown) => !view.record.paused,
+            _ => may_advise(other, Remedy::Reinit) || may_advise(other, Remedy::Wait),
         });
         let resume = match view.record.paused {
             true => format!("run {}, ", super::warnings::advice::resume(view.record)),

@@ -111,7 +111,10 @@ fn major_upgrade_announces_no_promotion() {
     });
     ["m1", "m2", "m3"].into_iter().for_each(|name| stop(&mut snapshot, name));
     let down = ["m1", "m2", "m3"].map(|name| format!("  database_down {name}"));
-    assert_eq!(outline(&snapshot), [&["upgrade_running cluster".to_owned()], &down[..]].concat());
+    assert_eq!(
+        outline(&snapshot),
+        [vec!["upgrade_running cluster".to_owned()], down.into()].concat()
+    );
     let text = render_status(&status(&snapshot), false, 200);
     assert!(text.contains("m1 stays the primary") && !text.contains("promoted"), "{text}");
 }

@@ -197,7 +197,7 @@ conditions! {
         /// An operator has requested a restart of the member's database.
         RestartPending = "restart_pending", Info, Wait;
         /// An operator has requested a new clone of the member.
-        ReinitPending = "reinit_pending", Info, Wait, Run("operations");
+        ReinitPending = "reinit_pending", Info, Run("operations");
         /// The member keeps transactions that a failover discarded. They are old or large, or will
         /// soon be removed.
         SalvageKept = "salvage_kept", Warning;
@@ -277,7 +277,7 @@ conditions! {
     }
     "Virtual IPs" {
         /// No member is known to hold the virtual IP.
-        VirtualIpUnassigned = "virtual_ip_unassigned", Critical, Wait;
+        VirtualIpUnassigned = "virtual_ip_unassigned", Critical;
         /// Only the current holder can hold the virtual IP.
         VirtualIpWithoutStandby = "virtual_ip_without_standby", Warning;
         /// The member could not add the virtual IP to its interface.
@@ -501,7 +501,7 @@ conditions! {
         /// The member's server is cloning, recovering, rolling back or outside the replica set.
         SecondaryNotReady = "secondary_not_ready", Warning, Wait, Reinit;
         /// The member gets its vote and its priority after it has caught up.
-        NotElectable = "not_electable", Info, Wait, Discard("recover");
+        NotElectable = "not_electable", Info, Discard("recover");
         /// The member has no data, and there is no primary to clone.
         NoCloneSource = "no_clone_source", Critical;
         /// The server of a removed member is still in the replica set.
