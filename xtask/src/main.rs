@@ -33,7 +33,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run the tests of `make test` or `make test-full`; ends with `N passed, N failed, N skipped`
+    /// Run the units of `make test`, `make lint` or `make test-full`; ends with `N passed, N failed, N skipped`
     Test(tiers::Arguments),
     /// Inject faults into a real cluster in network namespaces (needs root)
     Lab(lab::Arguments),

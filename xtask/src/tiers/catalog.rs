@@ -5,7 +5,7 @@ use super::{
     lints,
     needs::{self, Need},
     nextest::{self, Workspace},
-    unit::{Unit, Work},
+    unit::{Tier, Unit, Work},
 };
 use crate::{fuzz, lab, project, sim};
 use anyhow::{Context, Result, ensure};
@@ -99,7 +99,7 @@ fn tests(workspace: Workspace) -> Result<Vec<Unit>> {
             };
             let (name, is_quick) = classify(&program.package_name, &binary, &test);
             let work = Work::Test { workspace, binary: binary.clone(), test, server };
-            units.push(Unit { name, is_quick, needs, stage, work });
+            units.push(Unit { name, tier: Tier::quick_if(is_quick), needs, stage, work });
         }
     }
     Ok(units)
@@ -133,7 +133,7 @@ fn versions(tests: &[Unit]) -> Result<Vec<Unit>> {
                 let (workspace, binary, test) = (*workspace, binary.clone(), test.clone());
                 units.push(Unit {
                     name: format!("versions::{engine}::{version}::{rest}"),
-                    is_quick: false,
+                    tier: Tier::Full,
                     needs: [&unit.needs[..], &[server]].concat(),
                     stage: server_stage(server),
                     work: Work::Test { workspace, binary, test, server: Some(server) },
@@ -148,7 +148,7 @@ fn versions(tests: &[Unit]) -> Result<Vec<Unit>> {
 fn faults() -> Result<Vec<Unit>> {
     let unit = |group: &str, options: &str, fault, needs: &[&'static Need]| Unit {
         name: format!("lab::{group}::{fault}"),
-        is_quick: false,
+        tier: Tier::Full,
         needs: [needs, &[&needs::SUDO]].concat(),
         stage: format!("lab::{group}"),
         work: Work::Fault { options: options.into(), fault },
@@ -159,8 +159,8 @@ fn faults() -> Result<Vec<Unit>> {
         let (name, quick) = (engine.name(), parse(quick)?);
         let options = format!("lab --engine {name}");
         for fault in parse(full)? {
-            let is_quick = quick.contains(&fault);
-            units.push(Unit { is_quick, ..unit(name, &options, fault.name(), needs) });
+            let tier = Tier::quick_if(quick.contains(&fault));
+            units.push(unit(name, &options, fault.name(), needs).tier(tier));
         }
         let (group, options) = (format!("zones::{name}"), options + " --members 5 --period-ms 100");
         for fault in Fault::all().filter(|fault| fault.needs_zones()) {
@@ -179,7 +179,7 @@ fn faults() -> Result<Vec<Unit>> {
 fn short_runs() -> impl Iterator<Item = Unit> {
     let sites = Unit {
         name: "soak::sites".into(),
-        is_quick: false,
+        tier: Tier::Full,
         needs: vec![&needs::SUDO],
         stage: "soak".into(),
         // The first round is a site failover while the other site still archives.
@@ -188,7 +188,7 @@ fn short_runs() -> impl Iterator<Item = Unit> {
     let of_engines = SHORT_RUNS.into_iter().flat_map(|(task, options)| {
         LAB.map(|(engine, _, _, needs)| Unit {
             name: format!("{task}::{}", engine.name()),
-            is_quick: false,
+            tier: Tier::Full,
             needs: [needs, &[&needs::SUDO]].concat(),
             stage: task.into(),
             work: Work::Lab(format!("{task} --engine {} {options}", engine.name())),
@@ -196,7 +196,7 @@ fn short_runs() -> impl Iterator<Item = Unit> {
     });
     let of_tie_breaker = TIE_BREAKER.map(|(name, line, needs)| Unit {
         name: format!("tie_breaker::lab::{name}"),
-        is_quick: false,
+        tier: Tier::Full,
         needs: [needs, &[&needs::SUDO, &needs::SEAWEEDFS]].concat(),
         stage: "tie_breaker::lab".into(),
         work: Work::Lab(line.into()),
@@ -214,9 +214,9 @@ fn seeds(first: u64) -> Vec<Unit> {
         Unit::command(&format!("sim::{name}"), move || sim::command(count, None, false, &options))
     };
     let mut units = vec![
-        batch("fixed_seeds::clusters", "", 0, 100).quick(),
-        batch("fixed_seeds::operations", "--operations", 0, 60).quick(),
-        batch("fixed_seeds::raft", "--raft", 0, 10).quick(),
+        batch("fixed_seeds::clusters", "", 0, 100).tier(Tier::Quick),
+        batch("fixed_seeds::operations", "--operations", 0, 60).tier(Tier::Quick),
+        batch("fixed_seeds::raft", "--raft", 0, 10).tier(Tier::Quick),
     ];
     for number in 0..BATCHES {
         for (name, option, count) in SIMULATIONS {
@@ -264,7 +264,7 @@ mod tests {
         };
         for (a, b) in seeds(1_000_000).iter().zip(&seeds(2_000_000)) {
             assert_eq!(a.name, b.name);
-            assert_eq!(command(a) == command(b), a.is_quick, "{}", a.name);
+            assert_eq!(command(a) == command(b), a.tier == Tier::Quick, "{}", a.name);
         }
     }
 }

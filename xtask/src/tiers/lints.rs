@@ -3,7 +3,7 @@
 use super::{
     needs::{self, CARGO_DENY, DRIVERS, LINTERS, SHELLCHECK},
     nextest::Workspace::{self, Main, Simulator},
-    unit::Unit,
+    unit::{Tier::Lint, Unit},
 };
 
 const SHELL: &str = "shellcheck .ci/run scripts/*.sh packaging/qemu-export.sh \
@@ -37,20 +37,21 @@ pub fn all() -> Vec<Unit> {
     let doc = "doc --keep-going --no-deps --lib --examples";
     let binaries = "--bin sempre --bin sempre-fetch-wal --bin xtask";
     vec![
-        cargo("format::workspace", Main, "fmt --all --check").quick(),
-        cargo("format::simulator", Simulator, "fmt --check").quick(),
-        cargo("format::fuzz", Main, &format!("fmt --check {FUZZ}")).quick(),
-        script("shell", SHELL).needs(&[&SHELLCHECK]).quick(),
-        script("python", PYTHON).needs(&[&LINTERS, &DRIVERS]).quick(),
-        script("javascript", JAVASCRIPT).needs(&[&LINTERS]).quick(),
+        cargo("format::workspace", Main, "fmt --all --check").tier(Lint),
+        cargo("format::simulator", Simulator, "fmt --check").tier(Lint),
+        cargo("format::fuzz", Main, &format!("fmt --check {FUZZ}")).tier(Lint),
+        script("shell", SHELL).needs(&[&SHELLCHECK]).tier(Lint),
+        script("python", PYTHON).needs(&[&LINTERS, &DRIVERS]).tier(Lint),
+        script("javascript", JAVASCRIPT).needs(&[&LINTERS]).tier(Lint),
         cargo("dependencies", Main, "deny --offline check bans licenses sources")
             .needs(&[&CARGO_DENY])
-            .quick(),
-        cargo("clippy::workspace", Main, "clippy --workspace --all-targets -- -D warnings").quick(),
+            .tier(Lint),
+        cargo("clippy::workspace", Main, "clippy --workspace --all-targets -- -D warnings")
+            .tier(Lint),
         // With `--release`, the macros of the simulator's build are reused.
         cargo("clippy::simulator", Simulator, "clippy --release --all-targets -- -D warnings")
-            .quick(),
-        cargo("fuzz_targets", Main, &format!("check --no-default-features {FUZZ}")).quick(),
+            .tier(Lint),
+        cargo("fuzz_targets", Main, &format!("check --no-default-features {FUZZ}")).tier(Lint),
         cargo("rustdoc::workspace", Main, &format!("{doc} --workspace {binaries}")),
         cargo("rustdoc::simulator", Simulator, &format!("{doc} --release")),
         cargo("rustdoc::examples", Main, "test --workspace --doc --no-fail-fast"),

@@ -1,7 +1,7 @@
-//! `cargo xtask test`: the runner of `make test` and `make test-full`.
+//! `cargo xtask test`: the runner of `make test`, `make lint` and `make test-full`.
 //!
 //! A tier is a list of units: tests, lab faults, batches of seeds, fuzz targets and lints. The full
-//! tier contains the quick one. Each result is appended to a journal, so that a run can be divided,
+//! tier contains the other two. Each result is appended to a journal, so that a run can be divided,
 //! interrupted and resumed.
 
 mod catalog;
@@ -22,13 +22,16 @@ use journal::Journal;
 use report::Report;
 use source::Source;
 use std::{env, time::Instant};
-use unit::{Selection, Shard};
+use unit::{Selection, Shard, Tier};
 
 #[derive(clap::Args)]
 pub struct Arguments {
     /// Run the full tier, as `make test-full` does
     #[arg(long)]
     full: bool,
+    /// Run only the lints, as `make lint` does
+    #[arg(long, conflicts_with = "full")]
+    lints: bool,
     /// Only this area, module or unit, such as `mariadb` or `lab::postgresql::hung`; may be repeated
     #[arg(long = "area", value_name = "NAME")]
     areas: Vec<String>,
@@ -72,9 +75,12 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
         true => source.accepted(arguments.since.as_deref())?,
         false => Vec::new(),
     };
-    let selection =
-        Selection { full: arguments.full, areas: &arguments.areas, shard: arguments.shard };
-    let units = selection.apply(catalog::all(source.first_seed())?)?;
+    let (tier, units) = match arguments.lints {
+        // Listing the other units would build all tests.
+        true => (Tier::Lint, lints::all()),
+        false => (Tier::quick_if(!arguments.full), catalog::all(source.first_seed())?),
+    };
+    let units = Selection { tier, areas: &arguments.areas, shard: arguments.shard }.apply(units)?;
     if arguments.list {
         let names: Vec<_> = units.iter().map(|unit| format!("{}\n", unit.name)).collect();
         // A closed pipe, as after `| head`, is no error.

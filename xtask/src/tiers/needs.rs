@@ -24,7 +24,7 @@ pub struct Need {
 }
 
 /// The variables by which tests find programs, with the places where the scripts install them.
-const LOCATIONS: [(&str, &str); 14] = [
+const LOCATIONS: [(&str, &str); 15] = [
     ("SEMPRE_NDB_BIN", "/var/tmp/sempre-ndb/bin"),
     ("SEMPRE_MYSQLD", "/var/tmp/sempre-mysql/usr/sbin/mysqld"),
     ("SEMPRE_MARIADB", "/var/tmp/sempre-mariadb-newest/usr/bin/mariadb"),
@@ -39,6 +39,7 @@ const LOCATIONS: [(&str, &str); 14] = [
     ("SEMPRE_CONTAINER", "/var/tmp/sempre-container"),
     ("SEMPRE_RELEASE_0_1_0", "/var/tmp/sempre-released-55e73b8/sempre"),
     ("SEMPRE_RELEASE_0_2_0", "/var/tmp/sempre-released-f1aa77d5/sempre"),
+    ("SEMPRE_RELEASE_0_3_0", "/var/tmp/sempre-released-ce985631/sempre"),
 ];
 
 const fn need(name: &'static str, probe: &'static str, remedy: &'static str) -> Need {
@@ -87,6 +88,15 @@ pub const MONGODB_7_0: Need = need("MongoDB 7.0", MONGODB_VERSION, "scripts/mong
 pub const MONGODB_8_3: Need = need("MongoDB 8.3", MONGODB_VERSION, "scripts/mongodb.sh 8.3")
     .selects("SEMPRE_MONGODB_BIN", "/var/tmp/sempre-mongodb-8.3/bin");
 
+const RELEASE_0_1_0: Need =
+    need("release 0.1.0", r#""$SEMPRE_RELEASE_0_1_0" --version"#, "scripts/released.sh 55e73b8");
+const RELEASE_0_2_0: Need =
+    need("release 0.2.0", r#""$SEMPRE_RELEASE_0_2_0" --version"#, "scripts/released.sh f1aa77d5");
+const RELEASE_0_3_0: Need =
+    need("release 0.3.0", r#""$SEMPRE_RELEASE_0_3_0" --version"#, "scripts/released.sh ce985631");
+/// The requirements that are built from source, which takes many minutes for each.
+pub const COMPILED: [&Need; 4] = [&NDB, &RELEASE_0_1_0, &RELEASE_0_2_0, &RELEASE_0_3_0];
+
 /// The requirements that a test can state by name.
 const OF_TESTS: &[Need] = &[
     MYSQL,
@@ -128,8 +138,9 @@ const OF_TESTS: &[Need] = &[
         "/var/tmp/sempre-mysql-8.4/bin/mysqld --no-defaults --version",
         "scripts/mysql.sh 8.4",
     ),
-    need("release 0.1.0", r#""$SEMPRE_RELEASE_0_1_0" --version"#, "scripts/released.sh 55e73b8"),
-    need("release 0.2.0", r#""$SEMPRE_RELEASE_0_2_0" --version"#, "scripts/released.sh f1aa77d5"),
+    RELEASE_0_1_0,
+    RELEASE_0_2_0,
+    RELEASE_0_3_0,
 ];
 
 impl Need {

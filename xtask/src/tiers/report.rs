@@ -91,8 +91,8 @@ impl Report<'_> {
         for unit in self.in_state(State::NotRun) {
             writeln!(f, "NOT RUN {}", unit.name)?;
         }
-        for Unit { name, is_quick, .. } in self.in_state(State::Failed) {
-            let target = if *is_quick { "test" } else { "test-full" };
+        for Unit { name, tier, .. } in self.in_state(State::Failed) {
+            let target = tier.make_target();
             writeln!(f, "FAILED {name}\n    replay: make {target} ARGS=\"--area {name}\"")?;
         }
         for need in &self.missing {

@@ -1,6 +1,9 @@
 //! The units of a tier, and their selection by tier, area and shard.
 
-use super::{needs::Need, nextest::Workspace};
+use super::{
+    needs::{COMPILED, Need},
+    nextest::Workspace,
+};
 use anyhow::{Result, bail, ensure};
 use std::{collections::BTreeSet, process::Command, str::FromStr};
 
@@ -8,12 +11,33 @@ use std::{collections::BTreeSet, process::Command, str::FromStr};
 pub struct Unit {
     /// A path such as `lab::postgresql::hung`. Its first segment is the area.
     pub name: String,
-    /// Whether `make test` runs it.
-    pub is_quick: bool,
+    pub tier: Tier,
     pub needs: Vec<&'static Need>,
     /// Units of one stage run together, and have the same kind of work and the same options.
     pub stage: String,
     pub work: Work,
+}
+
+/// The command that runs a unit. The full tier contains the other two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tier {
+    Quick,
+    Lint,
+    Full,
+}
+
+impl Tier {
+    pub fn quick_if(is_quick: bool) -> Self {
+        if is_quick { Tier::Quick } else { Tier::Full }
+    }
+
+    pub fn make_target(self) -> &'static str {
+        match self {
+            Tier::Quick => "test",
+            Tier::Lint => "lint",
+            Tier::Full => "test-full",
+        }
+    }
 }
 
 pub enum Work {
@@ -31,11 +55,11 @@ impl Unit {
     /// A unit of the full tier without requirements, whose stage is its area.
     pub fn command(name: &str, command: impl Fn() -> Command + Sync + 'static) -> Self {
         let (stage, work) = (area_of(name).into(), Work::Command(Box::new(command)));
-        Self { name: name.into(), is_quick: false, needs: Vec::new(), stage, work }
+        Self { name: name.into(), tier: Tier::Full, needs: Vec::new(), stage, work }
     }
 
-    pub fn quick(self) -> Self {
-        Self { is_quick: true, ..self }
+    pub fn tier(self, tier: Tier) -> Self {
+        Self { tier, ..self }
     }
 
     pub fn needs(self, needs: &[&'static Need]) -> Self {
@@ -55,7 +79,8 @@ fn area_of(name: &str) -> &str {
     name.split_once("::").map_or(name, |(area, _)| area)
 }
 
-/// One of several disjoint parts of a tier. A unit's part depends only on its name.
+/// One of several disjoint parts of a tier. A unit's part depends only on its name and its
+/// requirements.
 #[derive(Clone, Copy)]
 pub struct Shard {
     number: u32,
@@ -76,14 +101,20 @@ impl FromStr for Shard {
 }
 
 impl Shard {
-    fn contains(self, name: &str) -> bool {
-        let [a, b, c, d, ..] = *blake3::hash(name.as_bytes()).as_bytes();
-        u32::from_le_bytes([a, b, c, d]) % self.count + 1 == self.number
+    /// With a multiple of [`COMPILED`] parts, each part needs at most one of those programs.
+    fn contains(self, unit: &Unit) -> bool {
+        let [a, b, c, d, ..] = *blake3::hash(unit.name.as_bytes()).as_bytes();
+        let hash = u64::from(u32::from_le_bytes([a, b, c, d]));
+        let key = match (0..).zip(COMPILED).find(|(_, need)| unit.needs.contains(need)) {
+            Some((index, _)) => hash * COMPILED.len() as u64 + index,
+            None => hash,
+        };
+        key % u64::from(self.count) + 1 == u64::from(self.number)
     }
 }
 
 pub struct Selection<'a> {
-    pub full: bool,
+    pub tier: Tier,
     pub areas: &'a [String],
     pub shard: Option<Shard>,
 }
@@ -94,7 +125,7 @@ impl Selection<'_> {
         if let Some(unit) = units.iter().find(|unit| !names.insert(&unit.name)) {
             bail!("two units are named {}; rename one of the tests", unit.name);
         }
-        units.retain(|unit| self.full || unit.is_quick);
+        units.retain(|unit| self.tier == Tier::Full || unit.tier == self.tier);
         for area in self.areas {
             ensure!(
                 units.iter().any(|unit| unit.is_in(area)),
@@ -104,7 +135,7 @@ impl Selection<'_> {
         }
         units
             .retain(|unit| self.areas.is_empty() || self.areas.iter().any(|area| unit.is_in(area)));
-        units.retain(|unit| self.shard.is_none_or(|shard| shard.contains(&unit.name)));
+        units.retain(|unit| self.shard.is_none_or(|shard| shard.contains(unit)));
         Ok(units)
     }
 }
@@ -120,12 +151,28 @@ pub mod tests {
     #[test]
     fn each_unit_is_in_exactly_one_shard() {
         let shards = ["1/3", "2/3", "3/3"].map(|text| text.parse::<Shard>().unwrap());
-        let names: Vec<_> = (0..300).map(|n| format!("area::test_{n}")).collect();
-        for name in &names {
-            assert_eq!(shards.iter().filter(|shard| shard.contains(name)).count(), 1);
+        let units = units_of_all_requirements();
+        for unit in &units {
+            assert_eq!(shards.iter().filter(|shard| shard.contains(unit)).count(), 1);
         }
         for shard in shards {
-            assert!(names.iter().filter(|name| shard.contains(name)).count() > 70);
+            assert!(units.iter().filter(|unit| shard.contains(unit)).count() > 70);
+        }
+    }
+
+    /// Every second unit needs one of the programs that are compiled.
+    fn units_of_all_requirements() -> Vec<Unit> {
+        let needs = |n: usize| Vec::from_iter(COMPILED.get(n % (2 * COMPILED.len())).copied());
+        (0..300).map(|n| unit(&format!("area::test_{n}")).needs(&needs(n))).collect()
+    }
+
+    #[test]
+    fn shard_of_ci_needs_at_most_one_compiled_program() {
+        let units = units_of_all_requirements();
+        for number in 1..=32 {
+            let selected = units.iter().filter(|unit| Shard { number, count: 32 }.contains(unit));
+            let needs = selected.flat_map(|unit| &unit.needs).map(|need| need.name);
+            assert!(BTreeSet::from_iter(needs).len() <= 1);
         }
     }
 
@@ -138,14 +185,21 @@ pub mod tests {
 
     #[test]
     fn area_selects_whole_segments_of_its_tier() {
-        let select = |full, area: &str| {
-            let units = vec![unit("backup::a").quick(), unit("backup::b"), unit("backup-log::c")];
-            let selected = Selection { full, areas: &[area.into()], shard: None }.apply(units);
+        let select = |tier, area: &str| {
+            let units = vec![
+                unit("backup::a").tier(Tier::Quick),
+                unit("backup::b").tier(Tier::Lint),
+                unit("backup-log::c"),
+            ];
+            let selected = Selection { tier, areas: &[area.into()], shard: None }.apply(units);
             selected.map(|units| Vec::from_iter(units.into_iter().map(|unit| unit.name)))
         };
-        assert_eq!(select(true, "backup").unwrap(), ["backup::a", "backup::b"]);
-        assert_eq!(select(false, "backup").unwrap(), ["backup::a"]);
-        assert_eq!(select(true, "backup::b").unwrap(), ["backup::b"]);
-        assert!(select(true, "back").unwrap_err().to_string().ends_with("backup, backup-log"));
+        assert_eq!(select(Tier::Full, "backup").unwrap(), ["backup::a", "backup::b"]);
+        assert_eq!(select(Tier::Quick, "backup").unwrap(), ["backup::a"]);
+        assert_eq!(select(Tier::Lint, "backup").unwrap(), ["backup::b"]);
+        assert_eq!(select(Tier::Full, "backup::b").unwrap(), ["backup::b"]);
+        assert!(
+            select(Tier::Full, "back").unwrap_err().to_string().ends_with("backup, backup-log")
+        );
     }
 }
