@@ -410,16 +410,6 @@ pub enum BackupChange {
     InPlace(InPlaceChange),
 }
 
-/// The [`SourceId::key`] of a file set.
-pub fn files_scope(name: &str) -> String {
-    SourceId::Files(name.to_owned()).key()
-}
-
-/// The [`SourceId::key`] of an image.
-pub fn image_scope(name: &str) -> String {
-    SourceId::Image(name.to_owned()).key()
-}
-
 /// The name of a repository's archiver. It has a replication slot on each member, so that the next
 /// primary still has the WAL that is not archived yet.
 pub fn archiver_of(repository: &str) -> Result<MemberId, crate::ids::BadMemberId> {

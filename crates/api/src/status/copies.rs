@@ -10,9 +10,8 @@ use sempre_decide::schedule::{Schedule, check_zone};
 use sempre_model::{
     Condition, Warning,
     backup::{
-        BackupEnded,
-        copies::{DATABASE, RepositoryWork, job_scope},
-        files_scope, image_scope,
+        DATABASE,
+        copies::{RepositoryWork, job_scope},
     },
 };
 
@@ -41,28 +40,21 @@ pub(super) fn copies(snapshot: &Snapshot) -> Vec<CopyStatus> {
 
 pub(super) fn protected(snapshot: &Snapshot, status: &Status) -> Vec<Protected> {
     let mut all = std::collections::BTreeMap::<String, Vec<StoredCopy>>::new();
+    let has_database = status.engine.has_database() && !snapshot.record.is_standby_site();
     for it in &status.repositories {
-        let mut add = |name: String, newest: Option<u64>, ended: &Option<BackupEnded>| {
-            let is_doubtful =
-                it.damage.is_some() || ended.iter().any(|ended| ended.outcome.is_err());
-            all.entry(name).or_default().extend(newest.map(|newest_unix_ms| StoredCopy {
+        let archived = it.rpo_ms.filter(|_| it.archive.is_some_and(|log| log.gap.is_none()));
+        let archived = archived.map(|ms| status.at_unix_ms.saturating_sub(ms));
+        for source in it.sources().iter().filter(|it| has_database || !it.id.is_database()) {
+            let archived = archived.filter(|_| source.id.is_database());
+            let has_failed = source.ended.is_some_and(|ended| ended.outcome.is_err());
+            let stored = source.newest_unix_ms.map(|newest| StoredCopy {
                 repository: it.name.clone(),
                 place: it.place.clone(),
-                newest_unix_ms,
-                is_doubtful,
-            }));
-        };
-        if status.engine.has_database() && !snapshot.record.is_standby_site() {
-            let archived = it
-                .rpo_ms
-                .filter(|_| it.archive.is_some_and(|log| log.gap.is_none()))
-                .map(|ms| status.at_unix_ms.saturating_sub(ms));
-            add(DATABASE.into(), it.newest_unix_ms.and(it.newest_unix_ms.max(archived)), &it.ended);
+                newest_unix_ms: newest.max(archived.unwrap_or(0)),
+                is_doubtful: it.damage.is_some() || has_failed,
+            });
+            all.entry(source.id.key_in_repository()).or_default().extend(stored);
         }
-        it.files.iter().for_each(|set| add(files_scope(&set.name), set.newest_unix_ms, &set.ended));
-        it.images
-            .iter()
-            .for_each(|image| add(image_scope(&image.name), image.newest_unix_ms, &image.ended));
     }
     for (it, copy) in status.copies.iter().zip(snapshot.record.backups.copies.values()) {
         let is_doubtful =

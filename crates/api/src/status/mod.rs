@@ -5,10 +5,8 @@
 
 mod compare;
 mod copies;
-mod files;
 mod group;
 mod health;
-mod images;
 pub(crate) mod member;
 mod ndb;
 mod replica_set;
@@ -17,6 +15,7 @@ mod rollback;
 mod site;
 mod slots;
 mod software;
+mod sources;
 mod states;
 mod survival;
 mod tie_breaker;

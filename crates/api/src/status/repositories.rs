@@ -1,16 +1,12 @@
 //! Status and warnings of backup repositories.
 
-use super::{copies::overdue, files, images};
+use super::sources;
 use crate::{
     Snapshot,
     backup::{RepositoryStatus, gap_text},
-    units::{show_ms, show_time_short},
+    units::show_ms,
 };
-use sempre_decide::schedule::Schedule;
-use sempre_model::{
-    Condition, Warning,
-    repository_maintenance::{AlarmOf, BackupAlarm},
-};
+use sempre_model::{Condition, Warning, backup::SourceId};
 
 /// How long a new repository may be without an archiver before a warning is raised.
 const ARCHIVER_MISSED_MS: u64 = 5_000;
@@ -26,7 +22,8 @@ pub(super) fn repositories(snapshot: &Snapshot) -> Vec<RepositoryStatus> {
         });
         // The most recent report wins, because a silent archiver may have been replaced.
         let archive = archives.min_by_key(|(_, _, age_ms)| *age_ms);
-        let progress = snapshot.seen.values().find_map(|s| s.observation.backing_up.get(name));
+        let source = SourceId::Database(name.clone());
+        let (progress, alarms) = sources::progress_and_alarms(snapshot, source);
         let view = archive.map(|(_, view, _)| view);
         let primary_position = view.map(|v| logged.map_or(v.server, |lsn| lsn.max(v.server)));
         let lag_bytes = view.and_then(|view| snapshot.lag_bytes(primary_position?, view.flushed));
@@ -38,17 +35,17 @@ pub(super) fn repositories(snapshot: &Snapshot) -> Vec<RepositoryStatus> {
             lag_bytes,
             primary_position,
             order: backups.orders.get(name).cloned(),
-            progress: progress.copied(),
+            progress,
             ended: backups.ended.get(name).cloned(),
             newest_unix_ms: backups.newest_unix_ms.get(name).copied(),
             rpo_ms: archive.map(|(_, archive, age_ms)| archive.behind_ms.max(age_ms)),
             proved: backups.proved.get(name).cloned(),
-            alarms: backups.alarms.get(name).cloned().unwrap_or_default(),
+            alarms,
             damage: backups.damage.get(name).cloned(),
             key_is_replaced: backups.next_keys.contains_key(name),
             newest_backups: backups.newest_in(name),
-            files: files::files(snapshot, name),
-            images: images::images(snapshot, name),
+            files: sources::files(snapshot, name),
+            images: sources::images(snapshot, name),
         }
     };
     backups.repositories.iter().map(status).collect()
@@ -76,12 +73,9 @@ pub(super) fn warnings(
             ));
         }
         if record.is_standby_site() || !record.engine().has_database() {
-            if !record.is_standby_site() {
-                alarms_and_key(repository, found);
-            }
-            // The primary site archives the log and takes the database's backups.
-            files::warnings(snapshot, &repository.files, found);
-            images::warnings(snapshot, &repository.images, found);
+            // The primary site archives the log.
+            sources::warnings(snapshot, name, found);
+            found.extend(unfinished_rotation(repository).filter(|_| !record.is_standby_site()));
             continue;
         }
         let made = record.backups.repositories.get(name).map_or(now, |known| known.made_unix_ms);
@@ -115,45 +109,10 @@ pub(super) fn warnings(
                 format!("run `sempre backup run --full --repository {name}`, and forget the backups that `sempre backup list` names, or lengthen the bucket's retention"),
             ));
         }
-        if let Some(ended) = &repository.ended
-            && let Err(why) = &ended.outcome
-            && why != sempre_model::operation::BY_OPERATOR
-        {
-            found.push(Condition::BackupFailed.of(name).warning(
-                format!("the last backup in {name} failed"),
-                format!("{}, at {} UTC: {why}", ended.member, show_time_short(ended.at_unix_ms)),
-                format!("fix the cause, then run `sempre backup run --repository {name}`"),
-            ));
-        }
-        let newest = repository.newest_unix_ms.unwrap_or(made);
-        let age = now.saturating_sub(newest);
-        if let Some(when) = overdue(snapshot, Schedule::of_backups(policy, None), newest) {
-            found.push(Condition::BackupOverdue.of(name).warning(
-                format!("the newest backup in {name} is {} old", show_ms(age)),
-                format!("the policy requires one {when}"),
-                format!("run `sempre backup run --repository {name}`, which makes a backup or reports the error"),
-            ));
-        }
-        last_drill(policy.backup_rto_ms, repository, found);
-        // A standby site has no primary with which a drill could compare.
-        found.extend(inconclusive_drill(repository).filter(|_| !record.is_standby_site()));
-        let tried = record.backups.drilled_unix_ms.get(name).copied();
-        // No drill is due before the first backup exists.
-        let since = tried.or(repository.newest_unix_ms.map(|_| made)).unwrap_or(now);
-        let age = now.saturating_sub(since);
-        if let Some(when) = overdue(snapshot, Schedule::of_drills(policy), since) {
-            let never = if tried.is_some() { "" } else { ", since the repository was added" };
-            found.push(Condition::DrillOverdue.of(name).warning(
-                format!("no restore drill from {name} has run for {}{never}", show_ms(age)),
-                format!("the policy requires one {when}"),
-                format!(
-                    "check the members' logs, or run `sempre drill restore --repository {name}`"
-                ),
-            ));
-        }
-        alarms_and_key(repository, found);
-        files::warnings(snapshot, &repository.files, found);
-        images::warnings(snapshot, &repository.images, found);
+        sources::warnings(snapshot, name, found);
+        restore_time(policy.backup_rto_ms, repository, found);
+        found.extend(inconclusive_drill(repository));
+        found.extend(unfinished_rotation(repository));
     }
 }
 
@@ -169,48 +128,15 @@ fn old_report(snapshot: &Snapshot, repository: &RepositoryStatus) -> Option<Warn
     })
 }
 
-/// Adds a warning for each alarm. `name` is the repository or the image.
-pub(super) fn alarms(name: &str, subject: &str, alarms: &[BackupAlarm], found: &mut Vec<Warning>) {
-    for alarm in alarms {
-        let backup = &alarm.backup;
-        let accept = format!("`sempre backup accept {backup}`");
-        let (condition, what, next) = match alarm.of {
-            AlarmOf::Content => (
-                Condition::BackupAnomaly.of_part(subject, backup),
-                format!("backup {backup} in {name} has an anomaly"),
-                format!(
-                    "investigate it now; retention removes nothing meanwhile. If the change is expected, run {accept}"
-                ),
-            ),
-            AlarmOf::Retention => (
-                Condition::RetentionHeld.of(subject),
-                format!("retention in {name} is held back"),
-                format!(
-                    "check the retention rules (`sempre config show`) and the clocks. If they are correct, run `sempre backup prune` to apply retention now, or {accept} to apply it after the next backup"
-                ),
-            ),
-            AlarmOf::Gone => (
-                Condition::BackupsGone.of(subject),
-                format!("most of the backups in {name} are gone"),
-                format!(
-                    "run `sempre backup unforget ID` for each backup that still exists. If the removal was intended, run {accept}"
-                ),
-            ),
-        };
-        found.push(condition.warning(what, alarm.words.join("; "), next));
-    }
-}
-
-fn alarms_and_key(repository: &RepositoryStatus, found: &mut Vec<Warning>) {
+fn unfinished_rotation(repository: &RepositoryStatus) -> Option<Warning> {
     let name = &repository.name;
-    alarms(name, name, &repository.alarms, found);
-    if repository.key_is_replaced {
-        found.push(Condition::KeyRotationUnfinished.of(name).warning(
+    repository.key_is_replaced.then(|| {
+        Condition::KeyRotationUnfinished.of(name).warning(
             format!("the key rotation of repository {name} is incomplete"),
-            "the rotation was started and has not finished; either the old key or the new key opens the repository".to_owned(),
+            "the rotation was started and has not finished; either the old key or the new key opens the repository",
             format!("run `sempre backup key --rotate --repository {name}` to finish it"),
-        ));
-    }
+        )
+    })
 }
 
 fn inconclusive_drill(repository: &RepositoryStatus) -> Option<Warning> {
@@ -222,14 +148,9 @@ fn inconclusive_drill(repository: &RepositoryStatus) -> Option<Warning> {
     ))
 }
 
-fn last_drill(target_ms: u64, repository: &RepositoryStatus, found: &mut Vec<Warning>) {
+fn restore_time(target_ms: u64, repository: &RepositoryStatus, found: &mut Vec<Warning>) {
     let name = &repository.name;
     match &repository.proved {
-        Some(Err(why)) => found.push(Condition::DrillFailed.of(name).warning(
-            format!("the last drill could not restore from {name}"),
-            why.clone(),
-            format!("fix the cause, then run `sempre drill restore --repository {name}`"),
-        )),
         Some(Ok(proof)) if target_ms > 0 && proof.rto_ms > target_ms => found.push(Condition::RestoreTooSlow.of(name).warning(
             format!("a restore from {name} takes {}", show_ms(proof.rto_ms)),
             format!("the policy allows {} (backup_rto_ms)", show_ms(target_ms)),
