@@ -5,7 +5,7 @@
 mod zones;
 
 use crate::{Driver, RouteOption};
-use sempre_api::{Action, ActionError, apply_policy_changes, codes, policy_edit::policy_pairs};
+use sempre_api::{Action, ActionError, apply_policy_changes, codes};
 use sempre_member::config::Route;
 use sempre_model::{ClusterState, Engine, Policy, Topology, command::Change, policy::Durability};
 use std::collections::BTreeMap;
@@ -81,7 +81,7 @@ fn unsupported_settings(driver: &dyn Driver, policy: &Policy) -> impl Iterator<I
         (!engine.synchronous_archive && !no_backups && policy.recover_from_backup).then(|| {
             format!("`recover_from_backup`: a {name} repository may lack acknowledged commits, so only `sempre restore --in-place --to-latest` recovers from it")
         }),
-        (no_backups && changes_backup_keys(policy, &default)).then(|| {
+        (no_backups && changes_backup_keys(policy)).then(|| {
             format!("`backup_*`, `drill_interval_ms`, `recover_from_backup`: sempre does not back up {name}")
         }),
     ]
@@ -89,10 +89,8 @@ fn unsupported_settings(driver: &dyn Driver, policy: &Policy) -> impl Iterator<I
     .flatten()
 }
 
-fn changes_backup_keys(policy: &Policy, default: &Policy) -> bool {
-    let is_backup_key = |key: &str| key.contains("backup") || key.starts_with("drill");
-    let mut pairs = policy_pairs(policy).into_iter().zip(policy_pairs(default));
-    pairs.any(|(set, default)| is_backup_key(set.0) && set != default)
+fn changes_backup_keys(policy: &Policy) -> bool {
+    policy.changed_keys().any(|key| key.name.contains("backup") || key.name.starts_with("drill"))
 }
 
 /// Why the engine cannot run in this topology with this policy.
@@ -107,9 +105,7 @@ pub fn unsupported_topology(engine: Engine, topology: Topology, policy: &Policy)
     };
     if topology == Topology::Ndb || topology != Topology::Group && engine.capabilities().replica_set
     {
-        let changed = policy_pairs(policy).into_iter().zip(policy_pairs(&default));
-        let mut changed = changed.filter(|(set, default)| set != default).map(|(set, _)| set.0);
-        changed.find_map(|key| {
+        policy.changed_keys().map(|key| key.name).find_map(|key| {
             let (_, why) = ineffective.iter().find(|(keys, _)| keys.contains(&key))?;
             Some(format!("`{key}`: {why}"))
         })

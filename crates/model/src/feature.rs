@@ -11,7 +11,7 @@
 //! | 3 | the checks of each copy's identity, history and contents, the policy keys `backup_threads` and `backup_old_wal`, backups of large files in parts, concurrent uploads of the log, alarms and drills of file sets, the results of verifications, the trial before an in-place restore, the log of long operations, named tokens, the policy key `restrict_anonymous_reads`, notifications by e-mail, routers that present the database's certificate, schedules by time of day, retention by repository and set, copies of repositories, further stores, the tie-breaker, and NDB Cluster |
 
 use crate::{
-    ClusterState, Policy,
+    ClusterState,
     backup::{BackupChange, FilesChange, InPlaceChange, Repository, SourceId, StoreAt},
     command::{Change, Rejected},
     refusal::{refused, stale},
@@ -99,34 +99,6 @@ pub struct Features {
     pub supported: FeatureLevel,
     /// The level that its member directory is marked with. An older binary refuses the directory.
     pub prepared: FeatureLevel,
-}
-
-impl Policy {
-    /// The level that a member needs to read this policy.
-    pub fn feature_level(&self) -> FeatureLevel {
-        if self.compare_interval_ms != 0
-            || self.backup_threads != 0
-            || self.text_keys().iter().any(|(_, text)| !text.is_empty())
-            || self.restrict_anonymous_reads
-            || !self.backup_old_wal.is_auto()
-        {
-            return FeatureLevel::VERIFIED_COPIES;
-        }
-        let has_defaults = Self::is_default_agent_restart(&self.agent_restart_ms)
-            && Self::is_default_flush_interval(&self.archive_flush_interval_ms)
-            && !self.sync_across_zones
-            && self.preferred_zone.is_empty()
-            && self.preferred_member.is_empty()
-            && self.failback_after_ms == 0
-            && self.physical_slots.is_empty()
-            && self.virtual_ips.is_empty()
-            && !self.virtual_ip_follows_primary
-            && !self.route_tls;
-        match has_defaults {
-            true => FeatureLevel::FIRST,
-            false => FeatureLevel::LEASE_HOLD,
-        }
-    }
 }
 
 impl Change {
@@ -253,6 +225,7 @@ impl ClusterState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Policy;
 
     #[test]
     fn first_level_state_has_no_field_that_the_first_release_rejects() {

@@ -2,26 +2,11 @@
 //! extension can add a parameter that runs a command or names a file.
 
 use crate::{apply_policy_changes, policy_edit::policy_pairs};
-use sempre_model::{Policy, policy::Durability};
-
-const POLICY_KEYS: [&str; 15] = [
-    "agent_restart_ms",
-    "backup_max_bytes_per_s",
-    "backup_threads",
-    "compare_interval_ms",
-    "compare_schedule",
-    "detect_ms",
-    "drain_timeout_ms",
-    "failback_after_ms",
-    "hang_ms",
-    "on_crash",
-    "path_detect_ms",
-    "route_max_lag_bytes",
-    "route_read_only_fallback",
-    "route_stale_reads",
-    "virtual_ip_follows_primary",
-];
-const POLICY_PREFIXES: [&str; 3] = ["preferred_", "route_hold_", "switchover_"];
+use sempre_model::{
+    Policy,
+    access::Role,
+    policy::{Durability, KEYS},
+};
 
 const PARAMETERS: [&str; 21] = [
     "from_collapse_limit",
@@ -112,7 +97,7 @@ pub fn restricted_key(old: &Policy, changes: &[(String, String)]) -> Option<Stri
         "durability" => new.durability != Durability::Async,
         "strict" => new.strict,
         "sync_count" => new.sync_count > old.sync_count,
-        key => POLICY_KEYS.contains(&key) || POLICY_PREFIXES.iter().any(|it| key.starts_with(it)),
+        name => KEYS.iter().any(|key| key.name == name && key.role <= Role::Operator),
     })
 }
 

@@ -1,12 +1,11 @@
 //! Turns a `/config` request into actions, and lists what the request does not achieve.
 
 use super::{document, refused};
-use crate::{
-    Action, Backend, apply_policy_changes,
-    codes::ActionError,
-    policy_edit::{KEYS, patroni},
+use crate::{Action, Backend, apply_policy_changes, codes::ActionError, policy_edit::patroni};
+use sempre_model::{
+    ClusterState,
+    policy::{KEYS, nearest},
 };
-use sempre_model::{ClusterState, policy::nearest};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
