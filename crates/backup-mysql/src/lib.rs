@@ -12,7 +12,7 @@
 //! | `omissions`, `unreplayed` | the tables that a backup or a replay lacks |
 //! | `seed` | the restore of a member's data |
 //! | `undo` | finding a mistake, and restoring one table or database |
-//! | `private`, `process` | temporary servers and tools |
+//! | `private` | temporary servers |
 
 mod base;
 mod catch_up;
@@ -28,7 +28,6 @@ mod omissions;
 mod options;
 mod plugins;
 mod private;
-mod process;
 mod relocate;
 mod replay;
 mod restore;

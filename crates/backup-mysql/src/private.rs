@@ -4,17 +4,15 @@
 use crate::{
     keyring::Keyring,
     options::{Options, render},
-    process::Process,
     server::query,
 };
 use sempre_backup::WORK_PREFIX;
 use sempre_backup_jobs::{Error, Result};
-use sempre_mysql::{Flavour, Installation, Session, quoted};
+use sempre_mysql::{Flavour, Installation, Process, Session, quoted};
 use std::{
     fs::{self, DirBuilder},
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
-    time::Duration,
 };
 use tokio::process::Command;
 
@@ -26,8 +24,6 @@ const USER: &str = "sempre_restore";
 const SERVER_ID: u32 = u32::MAX;
 /// The longest path of a Unix-domain socket.
 const SOCKET_PATH_MAX: usize = 107;
-/// The interval between connection attempts.
-const POLL: Duration = Duration::from_millis(10);
 /// MariaDB names this option if the files have transactions whose commit was interrupted.
 const HEURISTIC: &str = "--tc-heuristic-recover";
 
@@ -141,27 +137,25 @@ impl PrivateServer {
                 .args(keyring.iter().map(|it| format!("--plugin-dir={}", it.plugin_dir.display())));
             Result::Ok(command)
         };
-        let mut process = Process::quiet(name, command()?, &log)?;
+        let launch = |command| Process::quiet(name, command, &log).map_err(process_error);
+        let mut process = launch(command()?)?;
         let session = loop {
-            match log_in(&socket(&work, &process), &password).await {
+            let socket = socket(&work, &process);
+            match process.log_in(&socket, USER, &password).await {
                 Ok(session) => break session,
-                Err(error @ sempre_mysql::Error::Server { .. }) => {
-                    return Err(Error::engine(error));
-                }
-                Err(_) => tokio::time::sleep(POLL).await,
-            }
-            match process.has_exited() {
-                Ok(false) => {}
-                Ok(true) => return Err(Error::Refused(format!("`{name}` exited at its start"))),
                 // These transactions were not in the binary log at the backup's position.
-                Err(_) if !is_recovered && process.log_tail().contains(HEURISTIC) => {
+                Err(_)
+                    if !is_recovered
+                        && process.has_exited().is_err()
+                        && process.log_tail().contains(HEURISTIC) =>
+                {
                     let mut rollback = command()?;
                     rollback.arg(format!("{HEURISTIC}=ROLLBACK"));
                     // The server exits with an error even if it succeeds.
-                    let _ = Process::quiet(name, rollback, &log)?.wait().await;
-                    (process, is_recovered) = (Process::quiet(name, command()?, &log)?, true);
+                    let _ = launch(rollback)?.wait().await;
+                    (process, is_recovered) = (launch(command()?)?, true);
                 }
-                Err(error) => return Err(error),
+                Err(error) => return Err(process_error(error)),
             }
         };
         let server = Self { session, process, password, work, _keyring: keyring };
@@ -196,21 +190,22 @@ impl PrivateServer {
 
     /// Opens another session with all privileges.
     pub async fn connect(&self) -> Result<Session> {
-        log_in(&self.socket(), &self.password).await.map_err(Error::engine)
+        let session = Session::connect(&self.socket(), USER, &self.password).await;
+        let mut session = session.map_err(Error::engine)?;
+        session.set_up().await.map_err(Error::engine)?;
+        Ok(session)
     }
 
     /// The reason for the server's exit, if that has caused `error`.
     pub fn explain(&mut self, error: Error) -> Error {
-        self.process.has_exited().err().unwrap_or(error)
+        self.process.has_exited().err().map_or(error, process_error)
     }
 
     /// Drops the temporary account, and shuts the server down cleanly.
     pub async fn stop(mut self) -> Result<()> {
         query(&mut self.session, &format!("DROP USER IF EXISTS {USER}@localhost")).await?;
-        let id = nix::unistd::Pid::from_raw(self.process.id() as i32);
         self.session.close().await;
-        nix::sys::signal::kill(id, nix::sys::signal::Signal::SIGTERM).map_err(Error::engine)?;
-        self.process.wait().await
+        self.process.terminate().await.map_err(process_error)
     }
 }
 
@@ -259,8 +254,11 @@ fn socket(work: &Work, server: &Process) -> PathBuf {
     }
 }
 
-async fn log_in(socket: &Path, password: &str) -> sempre_mysql::Result<Session> {
-    let mut session = Session::connect(socket, USER, password).await?;
-    session.set_up().await?;
-    Ok(session)
+/// Converts an error of a [`Process`]. An I/O error is the fault of this machine, not of a backup.
+pub(crate) fn process_error(error: sempre_mysql::Error) -> Error {
+    match error {
+        sempre_mysql::Error::Io { doing, path, source } => Error::Io { doing, path, source },
+        sempre_mysql::Error::InvalidState(why) => Error::Refused(why),
+        other => Error::engine(other),
+    }
 }

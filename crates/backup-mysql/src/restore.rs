@@ -4,8 +4,7 @@
 use crate::{
     omissions::{Uncopied, keys_note},
     options::{self, Description, OPTION_FILE},
-    private::{Keys, LOG, PrivateServer, Work},
-    process::Process,
+    private::{Keys, LOG, PrivateServer, Work, process_error},
     relocate::relocate,
     replay,
     server::{flavour_of, query},
@@ -16,7 +15,7 @@ use sempre_backup::{Progress, Restored, check_target};
 use sempre_backup_jobs::{Error, Recovered, RestoreRequest, Result, show_time};
 use sempre_backup_log::Plan;
 use sempre_model::backup::TargetPoint;
-use sempre_mysql::{Flavour, Installation, server_on};
+use sempre_mysql::{Flavour, Installation, Process, server_on};
 use std::{
     fs::{self, File},
     sync::Arc,
@@ -173,7 +172,8 @@ impl<'a> Restore<'a> {
             .arg(format!("--tmpdir=./{}/tmp", work.name))
             .arg(format!("--target-dir={}", target.display()))
             .current_dir(target);
-        Process::quiet("mariadb-backup", command, &work.path.join("prepare.log"))?.wait().await
+        let tool = Process::quiet("mariadb-backup", command, &work.path.join("prepare.log"));
+        tool.map_err(process_error)?.wait().await.map_err(process_error)
     }
 
     /// Shuts the server down, and makes the target a durable data directory. It then fails if tables

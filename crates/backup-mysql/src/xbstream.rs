@@ -6,7 +6,7 @@
 
 use crate::{
     base::{Files, Source},
-    process::Process,
+    private::process_error,
     server::query,
     state::State,
 };
@@ -14,7 +14,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 use sempre_backup::{FileSink, SourceContent, Writing};
 use sempre_backup_jobs::{Error, Result};
 use sempre_backup_log::list_files;
-use sempre_mysql::{ADMIN, quoted};
+use sempre_mysql::{ADMIN, Process, quoted};
 use std::{
     fs::{self, File},
     io::{self, Read, Write},
@@ -54,7 +54,8 @@ pub(crate) async fn copy(source: &mut Source<'_>, writing: &mut Writing) -> Resu
     let mut command = source.installation.command("mbstream").map_err(Error::engine)?;
     command.arg("-x").arg("-C").arg(&unpacked);
     let log = staging.join("mbstream.log");
-    let mut unpack = Process::spawn("mbstream", command, (input.into(), Stdio::null()), &log)?;
+    let mut unpack = Process::spawn("mbstream", command, (input.into(), Stdio::null()), &log)
+        .map_err(process_error)?;
     let mut command = source.installation.command(TOOL).map_err(Error::engine)?;
     command
         .arg(format!("--defaults-file={}", server.option_file().display()))
@@ -65,7 +66,8 @@ pub(crate) async fn copy(source: &mut Source<'_>, writing: &mut Writing) -> Resu
         .arg(format!("--target-dir={}", staging.display()))
         .arg(format!("--tmpdir={}", staging.display()));
     let log = server.layout.log_file.with_file_name("base-backup.log");
-    let mut tool = Process::spawn(TOOL, command, (Stdio::null(), output.into()), &log)?;
+    let mut tool = Process::spawn(TOOL, command, (Stdio::null(), output.into()), &log)
+        .map_err(process_error)?;
 
     let ((ended, has_ended), (staged, is_staged)) = (oneshot::channel(), oneshot::channel());
     let store = writing.copy_stream(move |files| {
@@ -82,7 +84,7 @@ pub(crate) async fn copy(source: &mut Source<'_>, writing: &mut Writing) -> Resu
             // The failure of either tool can be the cause of the other's.
             match (tool.wait().await, unpack.wait().await) {
                 (Err(one), Err(other)) => return Err(Error::Refused(format!("{one}; {other}"))),
-                (one, other) => one.and(other)?,
+                (one, other) => one.and(other).map_err(process_error)?,
             }
             let listed = list_files(&unpacked, &|path| path.ends_with(".isl"))?;
             let _ = staged.send(listed);

@@ -5,17 +5,14 @@ mod settings;
 pub(crate) use settings::{Mode, Plan, Target};
 
 use crate::{Error, Result, work::Work};
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
 use sempre_model::{Lsn, MemberId, Timeline};
-use sempre_postgres::{ADMIN_ROLE, Base, Installation, Instance, Layout, Session};
+use sempre_postgres::{ADMIN_ROLE, Base, Installation, Instance, Layout, PrivateServer, Session};
 use std::{
     collections::BTreeMap,
     fs::{self, File},
+    io,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Command, ExitStatus},
     time::Duration,
 };
 
@@ -50,7 +47,7 @@ impl Limits {
 /// A running server on a restored directory. Dropping the value kills it.
 pub(crate) struct Replay {
     pub instance: Instance,
-    process: Child,
+    process: PrivateServer,
 }
 
 impl Replay {
@@ -109,11 +106,24 @@ impl Replay {
         Ok(Self { instance, process })
     }
 
+    /// Starts the server on a directory whose recovery is complete, and waits until it is ready.
+    pub(crate) async fn open(
+        installation: &Installation,
+        data_dir: &Path,
+        work: &Work,
+    ) -> Result<Self> {
+        let limits = &Limits::read(installation, data_dir)?.values;
+        let plan = Plan { target: None, mode: Mode::Promote, limits };
+        let mut server = Self::start(installation, data_dir, work, &plan)?;
+        server.recovered().await?;
+        Ok(server)
+    }
+
     /// Waits until recovery has paused, and returns the position.
     pub(crate) async fn paused(&mut self) -> Result<(Timeline, Lsn)> {
         loop {
-            if let Ok(Some(status)) = self.process.try_wait() {
-                return Err(self.failed(format!("the server exited ({status})")));
+            if let Ok(Some(status)) = self.process.exit_status() {
+                return Err(self.failed(Ok(status)));
             }
             if let Ok(session) = self.instance.session("").await
                 && let Some(at) = session.replay_paused_at().await?
@@ -126,13 +136,8 @@ impl Replay {
 
     /// Waits until the server exits, which it does only on an error.
     pub(crate) async fn fails(&mut self) -> Error {
-        loop {
-            match self.process.try_wait() {
-                Ok(None) => tokio::time::sleep(POLL).await,
-                Ok(Some(status)) => return self.failed(format!("the server exited ({status})")),
-                Err(error) => return self.failed(error.to_string()),
-            }
-        }
+        let exit = self.process.wait().await;
+        self.failed(exit)
     }
 
     /// Leaves the server running for the user.
@@ -142,14 +147,14 @@ impl Replay {
 
     /// Whether the server has exited.
     pub(crate) fn ended(&mut self) -> bool {
-        !matches!(self.process.try_wait(), Ok(None))
+        !matches!(self.process.exit_status(), Ok(None))
     }
 
     /// Waits until recovery has ended and the server accepts writes.
     pub(crate) async fn recovered(&mut self) -> Result<Session> {
         loop {
-            if let Ok(Some(status)) = self.process.try_wait() {
-                return Err(self.failed(format!("the server exited ({status})")));
+            if let Ok(Some(status)) = self.process.exit_status() {
+                return Err(self.failed(Ok(status)));
             }
             if let Ok(session) = self.instance.session("").await
                 && session.is_primary().await.unwrap_or(false)
@@ -162,25 +167,22 @@ impl Replay {
 
     /// Shuts the server down cleanly.
     pub(crate) async fn stop(mut self) -> Result<()> {
-        signal(&self.process, Signal::SIGINT);
-        loop {
-            match self.process.try_wait() {
-                Ok(Some(status)) if status.success() => {
-                    // `pg_ctl restart` would use these options again.
-                    let _ = fs::remove_file(self.instance.layout.data_dir.join("postmaster.opts"));
-                    return Ok(());
-                }
-                Ok(Some(status)) => {
-                    return Err(self.failed(format!("the server exited ({status})")));
-                }
-                Ok(None) => tokio::time::sleep(POLL).await,
-                Err(error) => return Err(self.failed(error.to_string())),
+        match self.process.stop().await {
+            Ok(status) if status.success() => {
+                // `pg_ctl restart` would use these options again.
+                let _ = fs::remove_file(self.instance.layout.data_dir.join("postmaster.opts"));
+                Ok(())
             }
+            exit => Err(self.failed(exit)),
         }
     }
 
-    /// An error with the tail of the server's log.
-    fn failed(&self, why: String) -> Error {
+    /// The error for the server's exit, with the tail of its log.
+    fn failed(&self, exit: io::Result<ExitStatus>) -> Error {
+        let why = match exit {
+            Ok(status) => format!("the server exited ({status})"),
+            Err(error) => error.to_string(),
+        };
         let log = fs::read_to_string(&self.instance.layout.log_file).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
@@ -188,22 +190,7 @@ impl Replay {
     }
 }
 
-impl Drop for Replay {
-    fn drop(&mut self) {
-        if let Ok(None) = self.process.try_wait() {
-            signal(&self.process, Signal::SIGQUIT);
-            let _ = self.process.wait();
-        }
-    }
-}
-
-fn signal(process: &Child, signal: Signal) {
-    if let Ok(pid) = i32::try_from(process.id()) {
-        let _ = kill(Pid::from_raw(pid), signal);
-    }
-}
-
-fn spawn(instance: &Instance, settings: &[(&str, String)]) -> Result<Child> {
+fn spawn(instance: &Instance, settings: &[(&str, String)]) -> Result<PrivateServer> {
     let start = instance.start_command();
     let file = &instance.layout.log_file;
     let log = File::options().append(true).create(true).open(file);
@@ -213,6 +200,5 @@ fn spawn(instance: &Instance, settings: &[(&str, String)]) -> Result<Child> {
     for (name, value) in settings {
         command.arg("-c").arg(format!("{name}={value}"));
     }
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-    command.spawn().map_err(Error::io("start", &start.program))
+    PrivateServer::spawn(command, log).map_err(Error::io("start", &start.program))
 }

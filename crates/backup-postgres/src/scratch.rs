@@ -1,10 +1,6 @@
 //! The private server of a restore drill.
 
-use crate::{
-    Restore,
-    replay::{Limits, Mode, Plan, Replay},
-    work::Work,
-};
+use crate::{Restore, replay::Replay, work::Work};
 use async_trait::async_trait;
 use sempre_backup::Progress;
 use sempre_backup_jobs::{Recovered, Result, ScratchServer};
@@ -31,10 +27,7 @@ impl Restore<'_> {
     ) -> Result<(Recovered, Box<dyn ScratchServer>)> {
         let recovered = self.run(progress).await?;
         let work = Work::make(self.target)?;
-        let limits = &Limits::read(self.installation, self.target)?.values;
-        let plan = Plan { target: None, mode: Mode::Promote, limits };
-        let mut server = Replay::start(self.installation, self.target, &work, &plan)?;
-        server.recovered().await?;
+        let server = Replay::open(self.installation, self.target, &work).await?;
         Ok((recovered, Box::new(Scratch { server, _work: work })))
     }
 }

@@ -48,7 +48,7 @@
 //! | `adopt`, `running` | adoption of existing servers |
 //! | `restored` | a restored backup as the data directory |
 //! | `options`, `effective` | the settings of a server before adoption |
-//! | `private`, `resources`, `orphans` | temporary servers, their limits, and their cleanup after an agent crash |
+//! | `process`, `private`, `resources`, `orphans` | temporary servers and tools, their limits, and their cleanup after an agent crash |
 //! | `group`, `galera`, `group_replication` | the group topology |
 //! | `lineage` | the bootstraps of a group that the data have passed through |
 
@@ -95,6 +95,7 @@ mod outsiders;
 mod parameters;
 mod primary;
 mod private;
+mod process;
 mod public_socket;
 mod reconnect;
 mod relay;
@@ -148,6 +149,7 @@ pub use options::{Options, filters, outside, shared};
 pub use outside_run::RecordedLogs;
 pub use outsiders::ACCOUNTS_WITH_UNDO;
 pub use parameters::{Outcome, check_parameter};
+pub use process::Process;
 pub use reconnect::Receiver;
 pub use resources::{
     data_bytes, open_files_limit, open_files_option, prepare_options, tablespace_count,

@@ -4,7 +4,7 @@ use super::client::Client;
 use crate::{
     Restore,
     find::find,
-    replay::{Limits, Mode, Plan, Replay},
+    replay::{Mode, Replay},
     restore::Prepared,
     table_name::{identifier, literal},
     work::Work,
@@ -129,10 +129,7 @@ impl Private {
         let (server, _) = restore.recover(prepared, &work, Mode::Promote).await?;
         // Only now are the tables known for which `pg_dump` needs locks.
         server.stop().await?;
-        let limits = &Limits::read(restore.installation, restore.target)?.values;
-        let plan = Plan { target: None, mode: Mode::Promote, limits };
-        let mut server = Replay::start(restore.installation, restore.target, &work, &plan)?;
-        server.recovered().await?;
+        let server = Replay::open(restore.installation, restore.target, &work).await?;
         Ok((server, work))
     }
 

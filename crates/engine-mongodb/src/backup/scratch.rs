@@ -6,7 +6,6 @@ use crate::{
     settings::{self, Settings, pairs},
 };
 use anyhow::{Context, Result};
-use nix::sys::{prctl, signal::Signal};
 use std::{
     fs::{self, Permissions},
     ops::{Deref, DerefMut},
@@ -75,8 +74,7 @@ impl Files {
         fs::write(&file, settings::document(&settings)?.to_string())?;
         let mut command = Command::new(&self.program);
         command.arg("--config").arg(&file).current_dir(work.path());
-        // SAFETY: the closure makes one system call, and allocates nothing.
-        unsafe { command.pre_exec(|| Ok(prctl::set_pdeathsig(Signal::SIGKILL)?)) };
+        sempre_guard::die_with_parent(command.as_std_mut());
         let started = Private::spawn(command, &socket, &work.path().join(LOG)).await;
         let server = started.with_context(|| {
             format!("{} did not start on the restored files", self.program.display())

@@ -1,16 +1,9 @@
 //! The servers of an upgrade. They have the cluster's parameters, and only a private socket.
 
 use super::{LIMIT, Upgrade};
-use crate::{Error, Installation, Instance, Layout, Result, Settings, command};
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
-use std::{fs, path::Path, process::Stdio, time::Duration};
-use tokio::{
-    process::{Child, Command},
-    time::sleep,
-};
+use crate::{Error, Installation, Instance, Layout, PrivateServer, Result, Settings, command};
+use std::{fs, path::Path, time::Duration};
+use tokio::{process::Command, time::sleep};
 
 /// The interval at which a starting server is checked.
 const POLL: Duration = Duration::from_millis(10);
@@ -23,8 +16,8 @@ pub(super) struct Private {
     pub options: Vec<String>,
 }
 
-/// A running private server. It is killed when it is dropped.
-pub(super) struct Running(Child);
+/// A running private server. It ends when it is dropped.
+pub(super) struct Running(PrivateServer);
 
 impl Upgrade {
     pub(super) async fn private(
@@ -84,12 +77,14 @@ impl Private {
         let log = fs::File::create(log_file).map_err(Error::io("create", log_file))?;
         let mut server = command::command(&program);
         server.arg("-D").arg(data_dir).args(options).args(&self.options);
-        server.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        let mut child = server.spawn().map_err(Error::io("start", &program))?;
-        let pid = child.id();
+        let child = PrivateServer::spawn(server.into_std(), log);
+        let mut child = child.map_err(Error::io("start", &program))?;
+        let pid = Some(child.id());
         let started = async {
             while !self.instance.is_ready(pid) {
-                if let Some(status) = child.try_wait().map_err(Error::io("wait for", &program))? {
+                if let Some(status) =
+                    child.exit_status().map_err(Error::io("wait for", &program))?
+                {
                     let log = fs::read_to_string(log_file).unwrap_or_default();
                     let name = format!("PostgreSQL {}", self.instance.installation.major);
                     return Err(command::failed(name, &status, &log));
@@ -126,12 +121,8 @@ pub(super) fn client(server: &Instance, installation: &Installation, name: &str)
 impl Running {
     /// Shuts the server down cleanly.
     pub async fn stop(mut self) -> Result<()> {
-        if let Some(pid) = self.0.id().and_then(|pid| i32::try_from(pid).ok()) {
-            // The exit status shows whether it has failed before.
-            let _ = kill(Pid::from_raw(pid), Signal::SIGINT);
-        }
-        let pid = self.0.id();
-        let status = command::watch("the server's shutdown", pid, LIMIT, self.0.wait()).await?;
+        let pid = Some(self.0.id());
+        let status = command::watch("the server's shutdown", pid, LIMIT, self.0.stop()).await?;
         match status.map_err(Error::io("wait for", "postgres"))? {
             status if status.success() => Ok(()),
             status => Err(command::failed("postgres".into(), &status, "its shutdown failed")),
