@@ -106,9 +106,10 @@ impl Service {
 
     async fn commit(&self, change: Change, message: String) -> Result<Done, ActionError> {
         let configures = visibility::configures(&change);
-        let record = self.propose(change).await?;
+        let record = self.propose(change.clone()).await?;
         proposal::wait_until_visible(&self.snapshot, record.version, configures).await;
-        Ok(Done { message, version: record.version, data: serde_json::Value::Null })
+        let operation = record.operation_of(&change);
+        Ok(Done { version: record.version, operation, ..Done::said(message) })
     }
 
     fn routers(&self) -> MutexGuard<'_, Vec<Router>> {
@@ -139,8 +140,7 @@ impl Service {
                 )
             }
         };
-        let message = self.with_unreplicated(message, request.to.as_ref()).await;
-        self.commit(Change::RequestSwitchover(request), message).await
+        self.commit_switchover(request, message).await
     }
 
     async fn failover(&self, to: MemberId, allow_data_loss: bool) -> Result<Done, ActionError> {
@@ -181,8 +181,7 @@ impl Service {
             // The primary is reachable, so a switchover is possible and loses no data.
             let message =
                 format!("the primary is reachable, so a switchover to {to} was requested instead");
-            let message = self.with_unreplicated(message, request.to.as_ref()).await;
-            return self.commit(Change::RequestSwitchover(request), message).await;
+            return self.commit_switchover(request, message).await;
         }
         if record.is_replica_set() {
             let why = "a replica set elects its primary by a majority of its own votes";
@@ -301,6 +300,7 @@ impl Service {
             data: serde_json::json!({
                 "token": token.to_string(), "expires_unix_ms": expires_unix_ms
             }),
+            ..Done::default()
         })
     }
 }

@@ -119,6 +119,12 @@ pub struct Done {
     /// The version of the cluster state that contains the change, or 0 if the state did not change.
     #[serde(default)]
     pub version: u64,
+    /// The ID of the long operation that the request has begun. It is absent below feature level 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operation: Option<u64>,
+    /// What the change puts at risk. The message repeats them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Machine-readable details. For a join token, an object with `token` and `expires_unix_ms`.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub data: Value,

@@ -239,6 +239,7 @@ impl Client {
                 message: "the configuration was changed".into(),
                 version: config["record_version"].as_u64().unwrap_or(0),
                 data: config,
+                ..Done::default()
             });
         }
         read(&response)

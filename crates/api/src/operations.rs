@@ -63,10 +63,9 @@ impl OperationList {
         }
     }
 
-    /// The operation of this kind that was accepted last, up to a version of the cluster state.
-    pub fn accepted(&self, kind: Kind, version: u64) -> Option<&Operation> {
-        let found = self.operations.iter().rfind(|it| it.kind == kind && it.version <= version);
-        found.filter(|_| self.version >= version)
+    /// The operation with this ID.
+    pub fn find(&self, id: u64) -> Option<&Operation> {
+        self.operations.iter().find(|operation| operation.id == id)
     }
 
     /// The time from the request of an operation to its end, or to now.

@@ -6,12 +6,12 @@ use crate::{
     change,
     connect::GlobalOptions,
     fail::Fail,
-    operations, show,
+    show,
     terminal::{self, Progress},
-    wait::while_tracking,
+    wait::{Limit, Outcome, Request, Subject, Wait, too_long},
 };
 use sempre_api::{
-    Action, Client, Done, codes,
+    Action, Client, Done, Status, codes,
     progress::Tracker,
     status::{MemberState, MemberStatus},
     units,
@@ -27,8 +27,6 @@ use std::time::Duration;
 
 /// How long `sempre restart` and `sempre reinit` wait without progress.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
-/// Interval between status polls.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs the command.
 pub async fn run(global: &GlobalOptions, task: Task) -> Result<(), Fail> {
@@ -85,7 +83,7 @@ pub async fn run(global: &GlobalOptions, task: Task) -> Result<(), Fail> {
             // Scripts for 0.1.0 and 0.2.0 rely on an immediate return.
             let waits = wait || !yes;
             if waits {
-                wait_for_clone(&client, &member, done.version).await?;
+                wait_for_clone(&client, &member, &done).await?;
                 done.message = format!("{member} was cloned again");
             }
             say(global, &done);
@@ -191,50 +189,51 @@ pub fn moment(text: &str, option: &str) -> Result<u64, Fail> {
     })
 }
 
-/// Waits until the member runs with the clone that cluster state `version` requests.
-async fn wait_for_clone(client: &Client, member: &MemberId, version: u64) -> Result<(), Fail> {
+/// A wait that gives up when the work of `member` makes no progress.
+fn wait_for<'a>(client: &'a Client, member: &MemberId, progress: &'a Progress) -> Wait<'a> {
+    Wait::new(client, Limit::Stall(RESTART_TIMEOUT, Tracker::of([member.clone()]), Some(progress)))
+}
+
+/// Whether the database of a member in this state runs as it should.
+fn runs(state: MemberState) -> bool {
+    use MemberState::{Delayed, Running, Streaming, Voting};
+    matches!(state, Running | Streaming | Delayed | Voting)
+}
+
+/// The error for a cancelled restart or reinitialization, which in the status looks like its end.
+fn cancelled(kind: Kind, member: &MemberId, why: String) -> Fail {
+    Fail::coded(codes::REFUSED, format!("the {} of {member} was cancelled", kind.name()), why)
+}
+
+/// Waits until the member runs with the requested clone.
+async fn wait_for_clone(client: &Client, member: &MemberId, done: &Done) -> Result<(), Fail> {
+    let request = Request::new(done, Subject::Reinit(member));
     let progress = Progress::start(format!("cloning {member}"));
     let mut last: Option<MemberStatus> = None;
-    let cloned = async {
-        loop {
-            let status = client.status().await.ok().filter(|s| s.record_version >= version);
-            if let Some(status) = status {
-                let Some(seen) = status.members.into_iter().find(|m| m.name == *member) else {
-                    let why = "it was removed from the cluster";
-                    return Err(Fail::coded(
-                        codes::REFUSED,
-                        format!("{member} was not cloned"),
-                        why,
-                    ));
-                };
-                if !seen.reinit_requested {
-                    operations::check_not_cancelled(client, Kind::Reinit, member, version).await?;
-                }
-                match seen.state {
-                    _ if seen.reinit_requested || seen.busy.is_some() => {}
-                    MemberState::Running
-                    | MemberState::Streaming
-                    | MemberState::Delayed
-                    | MemberState::Voting => return Ok(()),
-                    _ => {}
-                }
-                progress.note(format!(
-                    "{member}: {}",
-                    seen.busy.clone().unwrap_or(seen.state.to_string())
-                ));
-                last = Some(seen);
+    let check = async |status: Status| {
+        let Some(seen) = status.members.iter().find(|m| m.name == *member) else {
+            let why = "it was removed from the cluster";
+            return Err(Fail::coded(codes::REFUSED, format!("{member} was not cloned"), why));
+        };
+        if !seen.reinit_requested {
+            if let Some(Outcome::Cancelled(why)) = request.outcome(client, &status).await {
+                return Err(cancelled(Kind::Reinit, member, why));
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            if seen.busy.is_none() && runs(seen.state) {
+                return Ok(Some(()));
+            }
         }
+        progress.note(format!("{member}: {}", seen.busy.clone().unwrap_or(seen.state.to_string())));
+        last = Some(seen.clone());
+        Ok(None)
     };
-    let tracker = Tracker::of([member.clone()]);
-    let cloned = while_tracking(client, tracker, RESTART_TIMEOUT, Some(&progress), cloned).await;
-    cloned.unwrap_or_else(|| {
+    let cloned = wait_for(client, member, &progress).until_status(done.version, check).await?;
+    cloned.ok_or_else(|| {
         let why = last
             .map(|seen| [vec![format!("its state is \"{}\"", seen.state)], seen.notes].concat());
         let what = format!("{member} has not been cloned yet");
         let late = Fail::coded(codes::TIMED_OUT, what, why.unwrap_or_default().join("; "));
-        Err(late.next("The member keeps trying. `sempre status` shows the cause."))
+        late.next("The member keeps trying. `sempre status` shows the cause.")
     })
 }
 
@@ -252,53 +251,31 @@ pub async fn restart(client: &Client, member: MemberId) -> Result<Done, Fail> {
     let last_event = client.events(u64::MAX, Duration::ZERO).await?.last;
     let done = client.act(&Action::Restart { member: member.clone() }).await?;
     let progress = Progress::start(format!("restarting the database of {member}"));
-    let restarted = async {
-        loop {
-            let status = client.status().await.ok().filter(|s| s.record_version >= done.version);
-            let data_node = status
-                .iter()
-                .flat_map(|it| &it.ndb)
-                .flat_map(|it| it.missing())
-                .find(|it| it.member == member)
-                .cloned();
-            let seen = status.and_then(|s| s.members.into_iter().find(|m| m.name == member));
-            if let Some(seen) = seen.filter(|seen| !seen.restart_requested) {
-                if let Some(why) = data_node.as_ref().and_then(|it| it.failure.clone()) {
-                    return Err(not_started(&member, &[why]));
-                }
-                operations::check_not_cancelled(client, Kind::Restart, &member, done.version)
-                    .await?;
-                // The reported state may predate the restart, so compare the process ids.
-                let is_new = before.is_none() || pid(&seen) != before;
-                match seen.state {
-                    MemberState::Running
-                    | MemberState::Streaming
-                    | MemberState::Delayed
-                    | MemberState::Voting
-                        if is_new && data_node.is_none() =>
-                    {
-                        return Ok(());
-                    }
-                    MemberState::NoData if seen.tags.spare => {
-                        let what = format!("{member} was not restarted");
-                        return Err(Fail::coded(
-                            codes::REFUSED,
-                            what,
-                            "it is a spare without data",
-                        ));
-                    }
-                    MemberState::DoesNotStart => return Err(not_started(&member, &seen.notes)),
-                    _ => {}
-                }
+    let request = Request::new(&done, Subject::Restart(&member));
+    let check = async |status: Status| {
+        let seen = status.members.iter().find(|m| m.name == member);
+        let Some(seen) = seen.filter(|seen| !seen.restart_requested) else { return Ok(None) };
+        let data_node =
+            status.ndb.iter().flat_map(|it| it.missing()).find(|it| it.member == member);
+        if let Some(why) = data_node.and_then(|it| it.failure.clone()) {
+            return Err(not_started(&member, &[why]));
+        }
+        if let Some(Outcome::Cancelled(why)) = request.outcome(client, &status).await {
+            return Err(cancelled(Kind::Restart, &member, why));
+        }
+        // The reported state may predate the restart, so compare the process ids.
+        let is_new = before.is_none() || pid(seen) != before;
+        match seen.state {
+            MemberState::NoData if seen.tags.spare => {
+                let what = format!("{member} was not restarted");
+                Err(Fail::coded(codes::REFUSED, what, "it is a spare without data"))
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            MemberState::DoesNotStart => Err(not_started(&member, &seen.notes)),
+            state => Ok((runs(state) && is_new && data_node.is_none()).then_some(())),
         }
     };
-    let late = || change::too_long(format!("the database of {member} has not restarted yet"));
-    let tracker = Tracker::of([member.clone()]);
-    let restarted =
-        while_tracking(client, tracker, RESTART_TIMEOUT, Some(&progress), restarted).await;
-    restarted.ok_or_else(late)??;
+    let restarted = wait_for(client, &member, &progress).until_status(done.version, check).await?;
+    restarted.ok_or_else(|| too_long(format!("the database of {member} has not restarted yet")))?;
     drop(progress);
     match client.events(last_event, Duration::ZERO).await {
         Ok(log) => (log.events.iter().filter(|event| event.rule == sempre_engine::FORCED_STOP))

@@ -1,8 +1,14 @@
 //! Requests a switchover or failover, waits for it, and reports the write stall.
 
-use crate::{connect::GlobalOptions, fail::Fail, show, terminal::Progress, wait::while_tracking};
+use crate::{
+    connect::GlobalOptions,
+    fail::Fail,
+    show,
+    terminal::Progress,
+    wait::{Before, Limit, Outcome, Request, Subject, Wait, too_long},
+};
 use sempre_api::{Action, Client, Status, codes, progress::Tracker, status::ClusterPhase, units};
-use sempre_model::{FeatureLevel, operation::Kind};
+use sempre_model::{legacy, unreplicated::missing_on};
 use serde_json::json;
 use std::time::Duration;
 
@@ -10,8 +16,6 @@ use std::time::Duration;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between status polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The rule of the event that reports an aborted switchover.
-const ABORTED: &str = "hand-over-aborted";
 
 /// Requests a change of primary and waits until the new primary is serving.
 pub async fn ask_and_wait(
@@ -32,38 +36,42 @@ pub async fn request(
     action: Action,
     title: &str,
 ) -> Result<Status, Fail> {
-    let seen = client.events(u64::MAX, Duration::ZERO).await.map_or(0, |events| events.last);
+    let subject = Subject::Switchover(Before::read(client, before).await);
     let done = client.act(&action).await?;
+    let request = Request::new(&done, subject);
+    let warnings = match done.warnings.is_empty() {
+        true => legacy::responses::warnings(&done.message),
+        false => done.warnings,
+    };
     // The member's list of unreplicated objects may be newer than the one that the caller has shown.
-    let shown = sempre_model::unreplicated::list(&before.unreplicated);
-    let warnings = done.message.lines().filter(|line| line.starts_with("warning: "));
-    for warning in warnings.filter(|line| !line.ends_with(&format!(": {shown}"))) {
-        eprintln!("{warning}");
+    let shown = missing_on("the new primary", &before.unreplicated);
+    for warning in warnings.iter().filter(|warning| shown.as_ref() != Some(*warning)) {
+        eprintln!("warning: {warning}");
     }
     let progress = Progress::start(title);
-    let changed = async {
-        loop {
-            if let Ok(status) = client.status().await {
-                progress.note(format!("{title}: {}", status.phase));
-                if status.generation > before.generation && status.has_serving_primary() {
-                    return check_primary(before, status, &action, title);
-                }
-                let unchanged = status.generation == before.generation
-                    && status.phase == ClusterPhase::Serving
-                    && status.record_version > done.version;
-                if unchanged && let Some(why) = aborted(client, before, done.version, seen).await {
-                    return Err(Fail::coded(codes::REFUSED, format!("{title} was aborted"), why));
-                }
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+    let check = async |status: Status| {
+        progress.note(format!("{title}: {}", status.phase));
+        if status.generation > before.generation && status.has_serving_primary() {
+            return check_primary(before, status, &action, title).map(Some);
         }
+        let unchanged = status.generation == before.generation
+            && status.phase == ClusterPhase::Serving
+            && status.record_version > request.version;
+        if unchanged
+            && let Some(Outcome::Failed(why) | Outcome::Cancelled(why)) =
+                request.outcome(client, &status).await
+        {
+            return Err(Fail::coded(codes::REFUSED, format!("{title} was aborted"), why));
+        }
+        Ok(None)
     };
     let tracker = match &action {
         Action::Switchover { to, .. } => Tracker::of_switchover(before, to.as_ref()),
         _ => Tracker::default(),
     };
-    let changed = while_tracking(client, tracker, CHANGE_TIMEOUT, Some(&progress), changed).await;
-    changed.ok_or_else(|| too_long(format!("{title} is not complete yet")))?
+    let wait = Wait::new(client, Limit::Stall(CHANGE_TIMEOUT, tracker, Some(&progress)));
+    let changed = wait.every(POLL_INTERVAL).until_status(request.version, check).await?;
+    changed.ok_or_else(|| too_long(format!("{title} is not complete yet")))
 }
 
 /// Returns the status after a change, if it has the primary that was requested.
@@ -91,25 +99,6 @@ fn check_primary(
     };
     let failed = Fail::coded(codes::REFUSED, what, why);
     Err(failed.next("`sempre status` shows the state of the standbys."))
-}
-
-/// The error for a wait that timed out. The operation may still complete.
-pub fn too_long(what: impl Into<String>) -> Fail {
-    Fail::coded(codes::TIMED_OUT, what, "the command timed out while waiting for progress")
-}
-
-/// Why the switchover that `version` has accepted ended without a change of primary.
-async fn aborted(client: &Client, before: &Status, version: u64, seen: u64) -> Option<String> {
-    if before.feature_level >= FeatureLevel::OPERATIONS {
-        let list = client.operations().await.ok()?;
-        // A failover is a switchover only if the primary is reachable.
-        let own = list
-            .accepted(Kind::Switchover, version)
-            .filter(|it| it.version > before.record_version)?;
-        return own.ended_unix_ms.and(own.why.clone());
-    }
-    let events = client.events(seen, Duration::ZERO).await.ok()?.events;
-    events.into_iter().rev().find(|event| event.rule == ABORTED).map(|event| event.text)
 }
 
 async fn print_result(

@@ -151,7 +151,7 @@ pub async fn run(global: &GlobalOptions, how: &FailoverArgs) -> Result<(), Fail>
     let measured =
         wait::while_advancing(&client, STALL_LIMIT, None, measure(&client, &before, how, &target));
     let report = tokio::select! {
-        report = measured => report.unwrap_or_else(|| Err(change::too_long("writes have not resumed"))),
+        report = measured => report.unwrap_or_else(|| Err(wait::too_long("writes have not resumed"))),
         () = daemon::signalled() => Err(Fail::new("the drill has no result", "it was interrupted", "")),
     };
     if let Err(error) = client.act(&end).await {
@@ -231,10 +231,10 @@ async fn crash(client: &Client, before: &Status) -> Result<(), Fail> {
     let request = ApplicationRequest::CrashPrimary { generation: before.generation };
     let _progress =
         terminal::Progress::start(client.act(&Action::Application(request)).await?.message);
-    while !client.status().await.is_ok_and(|now| now.writable && server(&now) != server(before)) {
-        sleep(10 * PAUSE).await;
-    }
-    Ok(())
+    let serves =
+        async |now: Status| Ok((now.writable && server(&now) != server(before)).then_some(()));
+    // The caller limits the whole drill.
+    wait::Wait::new(client, wait::Limit::None).until_status(0, serves).await.map(drop)
 }
 
 fn print(global: &GlobalOptions, report: &Report, drivers_reconnect: bool) -> Result<(), Fail> {

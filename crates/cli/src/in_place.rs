@@ -2,22 +2,22 @@
 
 use crate::{
     arguments::RestoreArgs,
-    change::too_long,
     connect::GlobalOptions,
     fail::Fail,
-    operations, show,
+    show,
     terminal::{self, Progress},
+    wait::{Before, Limit, Outcome, Request, SILENCE_TIMEOUT, Subject, Wait, too_long},
 };
 use sempre_api::{
     BackupRequest, Client, Status, codes,
-    status::{ClusterPhase, MemberState},
+    status::MemberState,
     units::{show_ms, show_time},
 };
 use sempre_model::{
-    FeatureLevel, Timeline,
-    backup::{InPlace, RecoveryTarget, TargetPoint},
+    Timeline,
+    backup::{RecoveryTarget, TargetPoint},
     engine::Positions,
-    operation::Kind,
+    legacy::events::is_skipped_trial,
 };
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -25,12 +25,6 @@ use tokio::time::Instant;
 
 /// The member checks the repository first, which takes a while.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval at which progress is polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The command gives up if no member answers for this long. The restore continues.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The rule of the events that report the outcome.
-const RULE: &str = "restore-in-place";
 
 /// Requests the restore, and waits until the cluster serves again.
 pub async fn run(
@@ -62,36 +56,31 @@ pub async fn run(
         describe_target(&moment)
     );
     terminal::confirm(how.yes, &question)?;
-    let seen = client.events(u64::MAX, Duration::ZERO).await.map_or(0, |events| events.last);
+    let since = Before::read(&client, &before).await;
     let (repository, member) = (how.repository.clone(), how.member.clone());
     let request = BackupRequest::RestoreInPlace { repository, member, moment };
     let accepted: Value = client.backups(&request, REQUEST_TIMEOUT).await?;
     let version = accepted["version"].as_u64().unwrap_or_default();
+    let request =
+        Request { id: accepted["operation"].as_u64(), version, subject: Subject::Restore(since) };
     let repository = accepted["repository"].as_str().unwrap_or_default();
-    wait(global, &client, &before, seen, (version, repository)).await
+    let (status, discarded) = wait(&client, &before, since, &request, repository).await?;
+    print_result(global, &client, &status, repository, discarded).await
 }
 
+/// Returns the status in which the restored member serves, and the timeline that was discarded.
 async fn wait(
-    global: &GlobalOptions,
     client: &Client,
     before: &Status,
-    seen: u64,
-    (version, repository): (u64, &str),
-) -> Result<(), Fail> {
+    since: Before,
+    request: &Request<'_>,
+    repository: &str,
+) -> Result<(Status, Option<Timeline>), Fail> {
     let progress = Progress::start("restoring the cluster in place");
-    let (mut last_seen, mut member_seen) = (Instant::now(), Instant::now());
+    let (version, mut member_seen) = (request.version, Instant::now());
     let mut discarded = archived_timeline(before, repository);
     let mut may_lack_trial = true;
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let Some(status) = client.status().await.ok().filter(|s| s.record_version >= version)
-        else {
-            if last_seen.elapsed() > SILENCE_TIMEOUT {
-                return Err(too_long("no member reports the progress of the restore"));
-            }
-            continue;
-        };
-        last_seen = Instant::now();
+    let check = async |status: Status| {
         if let Some(order) = status.in_place.as_ref().filter(|order| order.version <= version) {
             // The archiver begins the next timeline while the restored member is promoted.
             if status.has_serving_primary() {
@@ -108,7 +97,7 @@ async fn wait(
             }
             if !order.needs_trial
                 && std::mem::take(&mut may_lack_trial)
-                && let Some(text) = event_with(client, seen, InPlace::NO_TRIAL).await
+                && let Some(text) = since.event(client, is_skipped_trial).await
             {
                 eprintln!("warning: {text}");
             }
@@ -119,51 +108,30 @@ async fn wait(
                 order.member,
                 busy.unwrap_or(status.phase.to_string())
             ));
-            continue;
+            return Ok(None);
         }
-        let outcome = match before.feature_level >= FeatureLevel::OPERATIONS {
-            true => operations::outcome(client, Kind::Restore, version).await,
-            false => Some(inferred_outcome(client, &status, seen).await),
-        };
-        let Some(outcome) = outcome else { continue };
-        if let Err(why) = outcome {
-            drop(progress);
-            return Err(Fail::coded(codes::NOT_RESTORED, "the cluster was not restored", why));
+        match request.outcome(client, &status).await {
+            None => Ok(None),
+            Some(Outcome::Failed(why) | Outcome::Cancelled(why)) => {
+                Err(Fail::coded(codes::NOT_RESTORED, "the cluster was not restored", why))
+            }
+            Some(Outcome::Succeeded) => {
+                // Without a primary, the restored member is promoted in the current generation.
+                let is_replaced = status.generation > before.generation || before.primary.is_none();
+                Ok((is_replaced && status.has_serving_primary()).then_some(status))
+            }
         }
-        // Without a primary, the restored member is promoted in the current generation.
-        let is_replaced = status.generation > before.generation || before.primary.is_none();
-        if is_replaced && status.has_serving_primary() {
-            drop(progress);
-            return print_result(global, client, &status, repository, discarded).await;
-        }
-    }
-}
-
-/// The outcome of a restore that has ended, in a cluster that stores none.
-async fn inferred_outcome(client: &Client, status: &Status, seen: u64) -> Result<(), String> {
-    match event_with(client, seen, "is not restored in place").await {
-        Some(why) => Err(why),
-        None if status.phase == ClusterPhase::Following => {
-            Err("this site became the standby site".into())
-        }
-        None if status.in_place.is_some() => Err("a later request replaced it".into()),
-        None => Ok(()),
-    }
+    };
+    let status =
+        Wait::new(client, Limit::Silence(SILENCE_TIMEOUT)).until_status(version, check).await?;
+    let late = || too_long("no member reports the progress of the restore");
+    Ok((status.ok_or_else(late)?, discarded))
 }
 
 /// The timeline that a repository's archiver writes. Only for WAL is it that of the history.
 fn archived_timeline(status: &Status, repository: &str) -> Option<Timeline> {
     let known = status.repositories.iter().find(|known| known.name == repository)?;
     Some(known.archive.as_ref()?.timeline)
-}
-
-async fn event_with(client: &Client, seen: u64, text: &str) -> Option<String> {
-    let events = client.events(seen, Duration::ZERO).await.ok()?.events;
-    events
-        .into_iter()
-        .rev()
-        .find(|e| e.rule == RULE && e.text.contains(text))
-        .map(|event| event.text)
 }
 
 async fn print_result(

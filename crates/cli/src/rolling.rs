@@ -6,14 +6,20 @@
 mod plan;
 mod registration;
 
-use crate::{act, change, connect::GlobalOptions, fail::Fail, show, wait::while_advancing};
+use crate::{
+    act, change,
+    connect::GlobalOptions,
+    fail::Fail,
+    show,
+    wait::{Poll, Wait},
+};
 use plan::{Plan, Step};
 use registration::Registration;
 use sempre_api::{Action, Client, Status, codes};
 use sempre_model::MemberId;
 use serde_json::json;
 use std::{collections::BTreeSet, time::Duration};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 // Each of these limits is a time without progress.
 /// The wait at the start for the effects of an earlier command to end.
@@ -22,8 +28,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(15);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The wait for a standby to replay a lowered limit. A delayed standby takes longer.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Interval between status polls.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs the command.
 pub async fn run(global: &GlobalOptions, client: &Client, pending: bool) -> Result<(), Fail> {
@@ -77,7 +81,7 @@ async fn roll(
         match step {
             Step::Restart(member) => restart(client, plan, member).await?,
             Step::Switchover(from) => {
-                wait_for_target(client).await;
+                wait_for_target(client).await?;
                 crate::terminal::warn_before_promotion(&status);
                 if status.switchover.is_some() {
                     eprintln!("warning: this switchover replaces the scheduled one");
@@ -92,7 +96,7 @@ async fn roll(
                 restart(client, plan, primary).await?;
             }
             Step::ApplyLimits(standby) => {
-                if has_replayed(client, &status, &standby).await {
+                if has_replayed(client, &status, &standby).await? {
                     restart(client, plan, standby).await?;
                 }
             }
@@ -112,27 +116,23 @@ async fn restart(client: &Client, plan: &mut Plan, member: MemberId) -> Result<(
 
 /// Waits until a standby has applied enough of the log to take over. If none does, the switchover
 /// is refused with the reason.
-async fn wait_for_target(client: &Client) {
-    let ready = async {
-        while client.status().await.is_ok_and(|status| plan::all_targets_are_late(&status)) {
-            sleep(POLL_INTERVAL).await;
-        }
+async fn wait_for_target(client: &Client) -> Result<(), Fail> {
+    let poll = async || {
+        let is_late = client.status().await.is_ok_and(|status| plan::all_targets_are_late(&status));
+        Ok(if is_late { Poll::Pending } else { Poll::Ready(()) })
     };
-    while_advancing(client, SETTLE_TIMEOUT, None, ready).await;
+    Wait::advancing(client, SETTLE_TIMEOUT, None).until(poll).await.map(drop)
 }
 
 /// Waits until `standby` knows the primary's limits. Until then, it would start with the old ones.
-async fn has_replayed(client: &Client, status: &Status, standby: &MemberId) -> bool {
-    let replayed = async {
-        while !client.status().await.is_ok_and(|now| plan::has_replayed(status, &now, standby)) {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    let replayed = while_advancing(client, REPLAY_TIMEOUT, None, replayed).await.is_some();
+async fn has_replayed(client: &Client, status: &Status, standby: &MemberId) -> Result<bool, Fail> {
+    let check = async |now: Status| Ok(plan::has_replayed(status, &now, standby).then_some(()));
+    let wait = Wait::advancing(client, REPLAY_TIMEOUT, None);
+    let replayed = wait.until_status(0, check).await?.is_some();
     if !replayed {
         eprintln!("warning: {standby} keeps its higher limits, because its replay is behind");
     }
-    replayed
+    Ok(replayed)
 }
 
 /// Waits until the cluster has the primary and the redundancy of `expected`. A member that has
@@ -142,38 +142,37 @@ async fn settle(client: &Client, expected: &Status, limit: Duration) -> Result<S
     let max_lag_bytes = config["policy"]["switchover_max_lag_bytes"].as_u64().unwrap_or(u64::MAX);
     let mut reported = BTreeSet::new();
     let mut obstacle = "a member sends no heartbeats".to_owned();
-    let settled = async {
-        let mut ready_since: Option<Instant> = None;
-        loop {
-            let ready_for = ready_since.map(|since| since.elapsed());
-            let found = match client.status().await {
-                Ok(status) => {
-                    if let Some(why) = plan::failure(expected, &status) {
-                        return Err(why);
-                    }
-                    plan::obstacle(expected, &status, max_lag_bytes).map_or(Ok(status), Err)
-                }
-                Err(error) => Err(error.to_string()),
-            };
-            match found {
-                Ok(status) if ready_for.is_some_and(|t| plan::all_reported_within(&status, t)) => {
-                    return Ok(status);
-                }
-                Ok(_) => ready_since = ready_since.or(Some(Instant::now())),
-                Err(why) => {
-                    ready_since = None;
-                    if reported.insert(why.clone()) {
-                        eprintln!("waiting: {why}");
-                    }
-                    obstacle = why;
-                }
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    let settled = while_advancing(client, limit, None, settled).await;
-    settled.unwrap_or(Err(obstacle)).map_err(|why| {
+    let refused = |why| {
         Fail::coded(codes::REFUSED, "the cluster cannot spare a member", why)
             .next("`sempre status` shows the cause.")
-    })
+    };
+    let mut ready_since: Option<Instant> = None;
+    let poll = async || {
+        let ready_for = ready_since.map(|since| since.elapsed());
+        let found = match client.status().await {
+            Ok(status) => {
+                if let Some(why) = plan::failure(expected, &status) {
+                    return Err(refused(why));
+                }
+                plan::obstacle(expected, &status, max_lag_bytes).map_or(Ok(status), Err)
+            }
+            Err(error) => Err(error.to_string()),
+        };
+        match found {
+            Ok(status) if ready_for.is_some_and(|t| plan::all_reported_within(&status, t)) => {
+                return Ok(Poll::Ready(status));
+            }
+            Ok(_) => ready_since = ready_since.or(Some(Instant::now())),
+            Err(why) => {
+                ready_since = None;
+                if reported.insert(why.clone()) {
+                    eprintln!("waiting: {why}");
+                }
+                obstacle = why;
+            }
+        }
+        Ok(Poll::Pending)
+    };
+    let settled = Wait::advancing(client, limit, None).until(poll).await?;
+    settled.ok_or_else(|| refused(obstacle))
 }

@@ -5,6 +5,7 @@ use crate::{
     fail::Fail,
     show,
     terminal::{self, Progress},
+    wait::{Limit, Poll, Wait},
 };
 use clap::{Args, ValueEnum};
 use sempre_api::{
@@ -15,7 +16,6 @@ use sempre_api::{
 use sempre_member::MemberDir;
 use sempre_model::rotation::Secret;
 use std::{collections::BTreeSet, io::IsTerminal, time::Duration};
-use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -132,44 +132,44 @@ async fn request_and_wait(
     request: RotateBody,
     limit: Duration,
 ) -> Result<(RotationStatus, BTreeSet<Secret>), Fail> {
-    let done = global.client()?.act(&Action::Rotate(request)).await?;
-    let (began, started) = (done.data["began_unix_ms"].as_u64(), Instant::now());
+    let client = global.client()?;
+    let done = client.act(&Action::Rotate(request)).await?;
+    let began = done.data["began_unix_ms"].as_u64();
     let progress = Progress::start("rotating");
     let mut shown = String::from("no member has answered");
     let mut is_exposed = done.data["exposed"] == true;
-    loop {
+    let poll = async || {
         // The client is created each time, because the CA file changes.
         let status = global.client()?.get::<RotationStatus>("/v1/rotation", READ_TIMEOUT).await;
-        if let Some(status) = status.ok().filter(|status| status.record_version >= done.version) {
-            let ours = status.current.as_ref().filter(|now| Some(now.began_unix_ms) == began);
-            is_exposed |= ours.is_some_and(|ours| ours.exposed);
-            match ours {
-                Some(ours) if ours.is_prepared() => return Ok((status, BTreeSet::new())),
-                Some(ours) if ours.describe() != shown => {
-                    shown = ours.describe();
-                    progress.step(&shown);
+        let Some(status) = status.ok().filter(|status| status.record_version >= done.version)
+        else {
+            return Ok(Poll::Unanswered);
+        };
+        let ours = status.current.as_ref().filter(|now| Some(now.began_unix_ms) == began);
+        is_exposed |= ours.is_some_and(|ours| ours.exposed);
+        match ours {
+            Some(ours) if ours.is_prepared() => return Ok(Poll::Ready((status, BTreeSet::new()))),
+            Some(ours) if ours.describe() != shown => {
+                shown = ours.describe();
+                progress.step(&shown);
+            }
+            Some(_) => {}
+            None => {
+                if is_exposed {
+                    eprintln!(
+                        "warning: a member that was removed during this rotation may know its secrets; run `sempre rotate` again"
+                    );
                 }
-                Some(_) => {}
-                None => {
-                    if is_exposed {
-                        eprintln!(
-                            "warning: a member that was removed during this rotation may know its secrets; run `sempre rotate` again"
-                        );
-                    }
-                    let all = status.replaced_unix_ms.iter();
-                    let replaced =
-                        all.filter(|(_, at)| Some(**at) == began).map(|(s, _)| *s).collect();
-                    return Ok((RotationStatus { current: None, ..status }, replaced));
-                }
+                let all = status.replaced_unix_ms.iter();
+                let replaced = all.filter(|(_, at)| Some(**at) == began).map(|(s, _)| *s).collect();
+                return Ok(Poll::Ready((RotationStatus { current: None, ..status }, replaced)));
             }
         }
-        if started.elapsed() >= limit {
-            let next =
-                "The members continue when the cause is removed. Repeat the command to wait.";
-            return Err(
-                Fail::coded(codes::TIMED_OUT, "the rotation is not finished", shown).next(next)
-            );
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+        Ok(Poll::Pending)
+    };
+    let ended = Wait::new(&client, Limit::Total(limit)).every(POLL_INTERVAL).until(poll).await?;
+    ended.ok_or_else(|| {
+        let next = "The members continue when the cause is removed. Repeat the command to wait.";
+        Fail::coded(codes::TIMED_OUT, "the rotation is not finished", shown).next(next)
+    })
 }

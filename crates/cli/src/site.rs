@@ -3,13 +3,12 @@
 mod replica_set;
 
 use crate::{
-    change::too_long,
     connect::{self, GlobalOptions},
     engines,
     fail::Fail,
     member, privileges, show,
     terminal::{self, Progress},
-    wait::while_advancing,
+    wait::{Poll, Wait, too_long},
 };
 use sempre_agent::setup::standby_site;
 use sempre_api::{
@@ -380,18 +379,12 @@ async fn wait_for(
     otherwise: &str,
     ended: impl Fn(&SiteStatus) -> Option<Result<(), Fail>>,
 ) -> Result<SiteStatus, Fail> {
-    let ended = async {
-        loop {
-            if let Ok(status) = client.site_status().await
-                && let Some(result) = ended(&status)
-            {
-                return result.map(|()| status);
-            }
-            sleep(POLL_INTERVAL).await;
-        }
+    let poll = async || match client.site_status().await {
+        Ok(status) => Ok(ended(&status).transpose()?.map(|()| status).into()),
+        Err(_) => Ok(Poll::Unanswered),
     };
-    let ended = while_advancing(client, CHANGE_TIMEOUT, Some(progress), ended).await;
-    ended.ok_or_else(|| too_long(otherwise))?
+    let wait = Wait::advancing(client, CHANGE_TIMEOUT, Some(progress));
+    wait.every(POLL_INTERVAL).until(poll).await?.ok_or_else(|| too_long(otherwise))
 }
 
 /// The JSON result of a change of roles. `lost` describes what the change has lost.

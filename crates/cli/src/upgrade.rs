@@ -1,12 +1,11 @@
 //! `sempre upgrade`: upgrades PostgreSQL to a new major version.
 
 use crate::{
-    change::too_long,
     connect::GlobalOptions,
     fail::Fail,
     show,
     terminal::{self, Progress},
-    wait::while_advancing,
+    wait::{Limit, Poll, SILENCE_TIMEOUT, Wait, too_long},
 };
 use sempre_api::{
     Client, ClientError, Status, codes,
@@ -20,16 +19,11 @@ use std::{
     path::PathBuf,
     time::Duration,
 };
-use tokio::time::{Instant, sleep};
 
 /// The time limit for a request to check. An agent of release 0.2.0 answers only at the end.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(100);
 /// The time limit for a request to commit.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The command gives up if the cluster does not answer, or makes no progress, for this long.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The interval between two requests.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The arguments of `sempre upgrade`.
 #[derive(Debug, clap::Args)]
@@ -124,16 +118,16 @@ async fn poll(
 
 /// Commits the upgrade when the members are ready. Returns the reason if it was aborted.
 async fn commit(client: &Client, version: u64) -> Result<Option<String>, Fail> {
-    let mut answered = Instant::now();
-    while answered.elapsed() < SILENCE_TIMEOUT {
-        match client.upgrade(&UpgradeRequest::Commit { version }, COMMIT_TIMEOUT).await {
-            Ok(UpgradeState::Committed) => return Ok(None),
-            Ok(UpgradeState::Aborted { why }) => return Ok(Some(why)),
-            Ok(_) => answered = Instant::now(),
-            Err(_) => sleep(POLL_INTERVAL).await,
-        }
-    }
-    Err(too_long("no member reports the outcome of the upgrade"))
+    let poll = async || {
+        Ok(match client.upgrade(&UpgradeRequest::Commit { version }, COMMIT_TIMEOUT).await {
+            Ok(UpgradeState::Committed) => Poll::Ready(None),
+            Ok(UpgradeState::Aborted { why }) => Poll::Ready(Some(why)),
+            Ok(_) => Poll::Again,
+            Err(_) => Poll::Unanswered,
+        })
+    };
+    let ended = Wait::new(client, Limit::Silence(SILENCE_TIMEOUT)).until(poll).await?;
+    ended.ok_or_else(|| too_long("no member reports the outcome of the upgrade"))
 }
 
 /// Returns the time without a primary, ms.
@@ -142,14 +136,10 @@ async fn wait_until_serving(
     progress: &Progress,
     version: u64,
 ) -> Result<u64, Fail> {
-    let serves = |status: Status| status.record_version > version && status.has_serving_primary();
-    let serving = async {
-        while !client.status().await.is_ok_and(serves) {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    while_advancing(client, SILENCE_TIMEOUT, Some(progress), serving)
-        .await
+    let serves = async |status: Status| Ok(status.has_serving_primary().then_some(()));
+    Wait::advancing(client, SILENCE_TIMEOUT, Some(progress))
+        .until_status(version + 1, serves)
+        .await?
         .ok_or_else(|| too_long("the upgrade is committed, but the cluster has no primary yet"))?;
     Ok(client.history().await?.last().map_or(0, |entry| entry.stall_ms))
 }

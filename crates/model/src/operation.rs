@@ -173,7 +173,7 @@ impl Operations {
     }
 
     /// The operations that have no outcome yet.
-    pub fn running(&self) -> impl Iterator<Item = &Operation> {
+    pub fn running(&self) -> impl DoubleEndedIterator<Item = &Operation> {
         self.log.iter().filter(|operation| operation.state == State::Running)
     }
 
@@ -310,6 +310,21 @@ impl ClusterState {
         };
         operation.end(at, (State::Cancelled, Some(BY_OPERATOR.into())));
         Ok(next)
+    }
+
+    /// The ID of the operation that `change` has requested, in the state that contains the change.
+    pub fn operation_of(&self, change: &Change) -> Option<u64> {
+        let member = match change {
+            Change::Together(all) => return all.iter().find_map(|one| self.operation_of(one)),
+            Change::Operation(OperationChange::RequireReinit(member)) => {
+                return self.operation_of(&Change::RequestReinit(member.clone()));
+            }
+            Change::RequestRestart(member) | Change::RequestReinit(member) => Some(member),
+            _ => None,
+        };
+        let kind = self.requested_by(change)?;
+        let mut own = self.operations.running().filter(|it| it.kind == kind);
+        own.rfind(|it| member.is_none() || it.member.as_ref() == member).map(|it| it.id)
     }
 
     /// Whether a restart or a reinitialization lacks only the report that its database runs again.

@@ -49,8 +49,12 @@ impl Service {
         }
         let record = self.propose(Change::Operation(change)).await?;
         let id = id.or(record.operations.rolling_restart().map(|it| it.id));
-        let message = "the rolling restart was recorded".into();
-        Ok(Done { message, version: record.version, data: serde_json::json!({ "id": id }) })
+        Ok(Done {
+            version: record.version,
+            operation: id,
+            data: serde_json::json!({ "id": id }),
+            ..Done::said("the rolling restart was recorded")
+        })
     }
 
     /// Ends this member's restart or reinitialization when its database runs again, or fails to

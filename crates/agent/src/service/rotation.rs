@@ -10,6 +10,7 @@ use sempre_model::{
     ClusterState, Command,
     command::Change,
     observation::ProcessState,
+    operation::Kind,
     rotation::{Alternates, RotationChange, Secret},
 };
 use sempre_net::Authority;
@@ -166,7 +167,13 @@ fn rotation_done(record: &ClusterState, message: &str) -> Done {
     let began = record.rotations.current.as_ref().map(|rotation| rotation.began_unix_ms);
     let exposed = record.rotations.current.as_ref().is_some_and(|rotation| rotation.exposed);
     let data = serde_json::json!({ "began_unix_ms": began, "exposed": exposed });
-    Done { message: message.into(), version: record.version, data }
+    let operation = record.operations.running().find(|it| it.kind == Kind::Rotation);
+    Done {
+        version: record.version,
+        operation: operation.map(|it| it.id),
+        data,
+        ..Done::said(message)
+    }
 }
 
 /// Refuses a rotation that could not finish now.

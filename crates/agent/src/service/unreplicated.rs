@@ -3,10 +3,12 @@
 use super::Service;
 use crate::peer::UNREPLICATED;
 use bytes::Bytes;
+use sempre_api::{ActionError, Done};
 use sempre_decide::compare::switchover_objection;
 use sempre_engine::peer_call::read;
 use sempre_model::{
-    MemberId,
+    cluster_state::Switchover,
+    command::Change,
     unreplicated::{Unreplicated, missing_on, sample},
 };
 use std::time::Duration;
@@ -35,10 +37,16 @@ impl Service {
         timeout(TIMEOUT, self.instance.unreplicated()).await.ok()?.ok()?.map(sample)
     }
 
-    /// Adds what the target lacks to the message of a requested switchover, as further lines.
-    pub(super) async fn with_unreplicated(&self, message: String, to: Option<&MemberId>) -> String {
+    /// Requests a switchover. The result names what the target lacks.
+    pub(super) async fn commit_switchover(
+        &self,
+        request: Switchover,
+        message: String,
+    ) -> Result<Done, ActionError> {
         let missing = missing_on("the new primary", &self.unreplicated().await);
-        let differs = to.and_then(|to| switchover_objection(&self.record(), to));
-        missing.into_iter().chain(differs).fold(message, |text, w| format!("{text}\nwarning: {w}"))
+        let differs = request.to.as_ref().and_then(|to| switchover_objection(&self.record(), to));
+        let warnings = Vec::from_iter(missing.into_iter().chain(differs));
+        let message = warnings.iter().fold(message, |text, it| format!("{text}\nwarning: {it}"));
+        Ok(Done { warnings, ..self.commit(Change::RequestSwitchover(request), message).await? })
     }
 }

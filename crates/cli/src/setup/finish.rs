@@ -6,7 +6,6 @@ use super::{
 };
 use crate::{
     arguments::{SetupArgs, TieBreakerTask},
-    change,
     config::hba,
     connect::{self, GlobalOptions},
     fail::Fail,
@@ -150,7 +149,7 @@ async fn offer_tie_breaker(client: &Client, how: &SetupArgs) -> Result<(), Fail>
 async fn until_serving(global: &GlobalOptions, plan: &Plan) -> Result<(Client, Status), Fail> {
     let (me, progress) = (&plan.config.name, Progress::start("waiting for the member"));
     let stalled = |why: String| {
-        change::too_long(format!("{me} does not serve yet{why}"))
+        wait::too_long(format!("{me} does not serve yet{why}"))
             .next("Read `sempre status` and `journalctl -u sempre`. Repeat the command to finish.")
     };
     let until = async |is_ready: &dyn Fn(&Status) -> bool| loop {

@@ -100,15 +100,12 @@ pub enum InPlaceChange {
 }
 
 impl InPlace {
-    /// A part of the event for a trial restore that could not run.
-    pub const NO_TRIAL: &str = "replaces its data without a trial restore";
-
     /// Whether the member has begun to replace its data, or is allowed to.
     pub fn has_begun(&self) -> bool {
         self.stage != Stage::Ordered
     }
 
-    /// The event for a restore that ends without success. The command line recognizes its text.
+    /// The event for a restore that ends without success. [`crate::legacy`] reads its text.
     fn failure_text(&self, why: &str) -> String {
         format!("{} is not restored in place: {why}", self.member)
     }
@@ -186,7 +183,9 @@ impl ClusterState {
                 let order = order.ok_or_else(|| stale("the request was cancelled or replaced"))?;
                 order.needs_trial = false;
                 event(match omission {
-                    Some(why) => format!("{} {}: {why}", order.member, InPlace::NO_TRIAL),
+                    Some(why) => {
+                        format!("{} replaces its data without a trial restore: {why}", order.member)
+                    }
                     None => format!("the trial restore on {} succeeded", order.member),
                 })
             }

@@ -224,3 +224,15 @@ fn reinitialization_ends_with_a_cancellation_or_a_promotion_unless_a_site_change
         assert!(refusal.to_string().contains("must be cloned"), "{refusal}");
     }
 }
+
+#[test]
+fn request_has_the_id_of_its_own_operation() {
+    let mut state = serving();
+    let restart = |member| Change::RequestRestart(name(member));
+    for change in [restart("b"), restart("c"), switchover("b")] {
+        apply(&mut state, change).unwrap();
+    }
+    let ids = [restart("b"), restart("c"), switchover("b"), Change::CancelSwitchover]
+        .map(|change| state.operation_of(&change));
+    assert_eq!(ids, [Some(1), Some(2), Some(3), None]);
+}
