@@ -3,7 +3,9 @@
 
 use crate::{clock::Micros, database::Waiting, event::Process, scenario::Kind, world::World};
 use sempre_decide::sync::future_commits_safe;
-use sempre_model::{ClusterState, Generation, Phase, SyncSet, cluster_state::Cause};
+use sempre_model::{
+    ClusterState, Generation, Phase, SyncSet, cluster_state::Cause, legacy::stored::Evidence,
+};
 
 /// The longest wait of a routed write in a calm run. It allows for the timeout of a synchronous
 /// standby plus a Raft election.
@@ -291,15 +293,15 @@ impl World {
         if let Phase::Promoting { evidence, .. } = &after.phase
             && after.phase != before.phase
         {
-            let says = |word: &str| evidence.iter().any(|e| e.contains(word));
-            if says("fast_promotion") {
+            let evidence = Evidence::of(evidence);
+            if evidence.is_fast {
                 self.oracle.fast.push(after.generation);
             }
-            if says("was restored in place") {
+            if evidence.is_restored {
                 self.check_restored(before, after);
                 self.oracle.lossy.push(after.generation);
             }
-            if says("data loss accepted") {
+            if evidence.accepts_loss {
                 self.oracle.lossy.push(after.generation);
             }
         }

@@ -17,11 +17,11 @@ use sempre_backup_jobs::{
     BackupEngine, DrillTask, Error, Recovered, RestoreRequest, Result, ScratchServer,
     drill_data_dir, expect_room, run_drill, worker,
 };
-use sempre_decide::drill::NEW_BACKUP;
 use sempre_engine::Driver;
 use sempre_model::{
     Lsn,
     backup::{DrillReport, TargetPoint},
+    legacy::stored::NEW_BACKUP,
 };
 use std::{fs, path::Path, sync::Arc};
 

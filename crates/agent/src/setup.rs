@@ -6,7 +6,7 @@ pub mod standby_site;
 use crate::peer::{JoinAnswer, JoinRequest, certificate::certificate_addresses};
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use sempre_api::{Code, codes};
+use sempre_api::codes;
 use sempre_consensus::{
     CallKind, Consensus, ConsensusConfig, RaftConsensus, Transport, TransportError,
 };
@@ -21,8 +21,8 @@ use sempre_model::{
     command::Change,
 };
 use sempre_net::{
-    Authority, Identity, JoinToken, MEMBER_LIFETIME, METHOD_JOIN, call_unauthenticated,
-    create_request,
+    Authority, Identity, JoinToken, MEMBER_LIFETIME, METHOD_JOIN, UnauthenticatedCallError,
+    call_unauthenticated, create_request,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -227,34 +227,33 @@ async fn call_with_token(
     what: &str,
     issuer: &str,
 ) -> Result<Bytes> {
-    let mut tried = Vec::new();
+    let (mut tried, mut foreign) = (Vec::new(), false);
     for (host, port) in token.hosts() {
-        let body = Bytes::from(body.clone());
-        match call_unauthenticated((&host, port), &token.ca_fingerprint, method, body, JOIN_WITHIN)
-            .await
-        {
+        let (address, body) = ((host.as_str(), port), Bytes::from(body.clone()));
+        let called =
+            call_unauthenticated(address, &token.ca_fingerprint, method, body, JOIN_WITHIN);
+        let failure = match called.await {
             Ok(bytes) => return Ok(bytes),
-            Err(sempre_net::UnauthenticatedCallError::Answered {
-                error: sempre_net::RpcError::Refused(why),
-                ..
-            }) => {
-                // The refusal ends with the error code.
-                let code = Code::named_in(&why).unwrap_or(codes::REFUSED);
-                let error = code.error(what, why.trim_end_matches(&format!(" ({code})")));
-                return Err(match code {
-                    codes::REFUSED => error.next("Remove the cause, then repeat the command."),
-                    codes::TOKEN_UNKNOWN | codes::TOKEN_USED => error
-                        .next(format!("Create a new token with `sempre {issuer}` on a member.")),
-                    _ => error,
+            Err(failure) => failure,
+        };
+        if let UnauthenticatedCallError::Answered { error, .. } = &failure
+            && let Some((code, why)) = error.refusal()
+        {
+            let error = code.error(what, why);
+            return Err(match code {
+                codes::REFUSED => error.next("Remove the cause, then repeat the command."),
+                codes::TOKEN_UNKNOWN | codes::TOKEN_USED => {
+                    error.next(format!("Create a new token with `sempre {issuer}` on a member."))
                 }
-                .into());
+                _ => error,
             }
-            Err(error) => tried.push(error.to_string()),
+            .into());
         }
+        foreign |= matches!(failure, UnauthenticatedCallError::OtherCluster { .. });
+        tried.push(failure.to_string());
     }
     let what = format!("{what}: no address in the token answered");
     let next = "Check that `sempre run` is running on these members, and that their peer port is reachable.";
-    let foreign = tried.iter().any(|why| why.contains(sempre_net::FOREIGN_AUTHORITY));
     let error = match foreign {
         true => codes::PEER_REFUSED
             .error(what, tried.join("\n"))

@@ -5,7 +5,6 @@
 
 use crate::{
     base::{Files, Source},
-    omissions::ONLY_INNODB,
     private::PrivateServer,
     server::query,
     state::State,
@@ -14,6 +13,7 @@ use sempre_backup::{SourceContent, Writing};
 use sempre_backup_jobs::{Error, Result};
 use sempre_backup_log::list_files;
 use sempre_model::Topology;
+use sempre_model::legacy::stored::ONLY_INNODB;
 use sempre_mysql::{ADMIN, LoadWatch, Session, quoted};
 use std::time::{Duration, Instant};
 

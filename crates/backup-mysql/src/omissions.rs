@@ -6,10 +6,9 @@
 use crate::{options::Options, server::query};
 use sempre_backup::Backup;
 use sempre_backup_jobs::{Error, Result};
+use sempre_model::legacy::stored::lacks_durable_rows;
 use sempre_mysql::{Flavour, Session};
 
-/// The start of the alarm and the note about durable tables without their rows. Manifests store it.
-pub(crate) const ONLY_INNODB: &str = "MySQL backs up only the rows of InnoDB tables";
 /// The number of tables that a note names.
 const NAMED_MAX: usize = 20;
 
@@ -62,7 +61,7 @@ impl Uncopied {
 
 /// Refuses a backup as the data of a member, if it lacks rows that a restart would have kept.
 pub(crate) fn expect_durable_rows(backup: &Backup) -> Result<()> {
-    match backup.notes.iter().chain(&backup.alarms).find(|text| text.starts_with(ONLY_INNODB)) {
+    match backup.notes.iter().chain(&backup.alarms).find(|text| lacks_durable_rows(text)) {
         Some(text) => Err(Error::Refused(format!(
             "the member would lose rows: {text}. Restore with --target or --into instead"
         ))),

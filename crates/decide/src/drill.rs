@@ -1,15 +1,13 @@
 //! Chooses the member that runs a drill of the database, and reacts to a failed drill.
 
-use sempre_model::{ClusterState, MemberId, MemberKind};
+use sempre_model::{ClusterState, MemberId, MemberKind, legacy::stored::drill_needs_backup};
 use std::collections::BTreeMap;
 
-/// The end of the error of a drill whose backup and log do not reproduce the data.
-pub const NEW_BACKUP: &str = "A new base backup will be taken";
-
-/// Whether the last drill has failed in that way, and no base backup has ended since.
+/// Whether the backup and the log of the last drill did not reproduce the data, and no base backup
+/// has ended since.
 pub fn needs_backup(record: &ClusterState, repository: &str) -> bool {
     let backups = &record.backups;
-    matches!(backups.proved.get(repository), Some(Err(why)) if why.ends_with(NEW_BACKUP))
+    matches!(backups.proved.get(repository), Some(Err(why)) if drill_needs_backup(why))
         && backups.drilled_unix_ms.get(repository) > backups.newest_unix_ms.get(repository)
 }
 

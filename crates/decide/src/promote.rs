@@ -13,6 +13,7 @@ use crate::{LeaderView, in_place, major_upgrade, rollback, site, sync::fences_ne
 use sempre_model::{
     Lsn, Member, MemberId, SyncSet, Timeline,
     cluster_state::{Cause, ClusterState, Fenced, Phase},
+    legacy::stored::{FAST_PROMOTION, LOSS_ACCEPTED, RESTORED},
     observation::{DiskState, ProcessState, Role},
     policy::Durability,
 };
@@ -267,8 +268,8 @@ fn promote(view: &LeaderView, mut fenced: Vec<Fenced>, to: MemberId, grounds: Gr
             format!("{to} was the last primary and has every acknowledged commit")
         }
         Grounds::WithinLag => format!("{to} is within max_lag_bytes{position}"),
-        Grounds::LossAllowed => format!("{to} was chosen manually{position}, data loss accepted"),
-        Grounds::Restored => format!("{to} was restored in place{position}"),
+        Grounds::LossAllowed => format!("{to} was chosen manually{position}, {LOSS_ACCEPTED}"),
+        Grounds::Restored => format!("{to} {RESTORED}{position}"),
         Grounds::SiteTakeover => format!("{to} has the log of the other site{position}"),
     };
     // Standbys with errant transactions have diverged, so they cannot be in the initial sync set.
@@ -550,7 +551,7 @@ fn old_lease_over(view: &LeaderView, grounds: &Grounds) -> Result<String, String
         Some(_) => {}
     }
     if view.record.policy.fast_promotion && *grounds == Grounds::Quorum {
-        return Ok("fast_promotion: the old primary can no longer commit".into());
+        return Ok(format!("{FAST_PROMOTION}: the old primary can no longer commit"));
     }
     let mut left: Vec<u64> = view
         .voters

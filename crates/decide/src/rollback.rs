@@ -17,10 +17,12 @@ use evidence::{Seen, position_of, watermarks};
 use sempre_model::{
     ClusterState, FeatureLevel, Generation, Lsn, MemberId, Phase, Timeline, Topology,
     cluster_state::{Cause, Fenced},
+    codes,
     command::Change,
     engine::Positions,
+    legacy::stored::Evidence,
     observation::ProcessState,
-    rollback::{AcceptedRollback, HistoryReport, LogSample, WENT_BACK},
+    rollback::{AcceptedRollback, HistoryReport, LogSample},
     site::LogPosition,
 };
 use std::{collections::BTreeSet, ops::ControlFlow};
@@ -65,7 +67,7 @@ fn is_deliberate(view: &LeaderView) -> bool {
 /// Whether the failover in progress began because the primary went backwards.
 fn replaces_rolled_back(view: &LeaderView) -> bool {
     matches!(&view.record.phase, Phase::Fencing { cause: Cause::DataLost, evidence, .. }
-        if evidence.iter().any(|text| text.contains(WENT_BACK)))
+        if Evidence::of(evidence).went_back)
 }
 
 /// The highest timeline that the data of `member` can have got from the cluster, if it was the last
@@ -182,7 +184,7 @@ pub(crate) fn read_again(local: &Local) -> Option<Step> {
 pub(crate) fn reported_shortfall(view: &LeaderView, primary: &MemberId) -> Option<String> {
     view.observation(primary).filter(|o| o.generation == view.record.generation)?;
     let why = report(view, primary)?.shortfall.as_ref()?;
-    Some(format!("the data went backwards: {why} ({WENT_BACK})"))
+    Some(format!("the data went backwards: {why} ({})", codes::DATA_WENT_BACK))
 }
 
 /// Why the last primary must not be chosen again.

@@ -7,6 +7,7 @@
 //! * [`incarnation`] and [`claim`]: the machine that holds a member's name;
 //! * [`cluster_state`]: the state that Raft replicates;
 //! * [`command`] and [`restart`]: the commands that change that state;
+//! * [`codes`]: the table of error codes;
 //! * [`compare`]: the known differences between the members' data;
 //! * [`engine`]: the database engines and their capabilities;
 //! * [`failback`]: the preferred place of the primary, and its return there;
@@ -28,6 +29,7 @@ pub mod access;
 pub mod backup;
 pub mod claim;
 pub mod cluster_state;
+pub mod codes;
 pub mod command;
 pub mod compare;
 pub mod condition;

@@ -8,8 +8,6 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The error code in the evidence of a failover whose primary went backwards.
-pub const WENT_BACK: &str = "SEMPRE-0115";
 /// The error code of an archiver whose repository has another history than the database.
 pub const OTHER_HISTORY: &str = "SEMPRE-0116";
 

@@ -32,8 +32,12 @@ impl Status {
     /// Whether the applier runs without an error or a delay, on what a member has sent since the
     /// server started.
     pub(crate) fn is_sound(&self, flavour: Flavour) -> bool {
-        let is_broken =
-            matches!(self.link(), ReplicationState::Broken(_) | ReplicationState::Diverged(_));
+        let is_broken = matches!(
+            self.link(),
+            ReplicationState::Broken(_)
+                | ReplicationState::Diverged(_)
+                | ReplicationState::Purged(_)
+        );
         let is_recent = self.has_received || flavour == Flavour::Mariadb;
         self.applies
             && self.delay_s == 0

@@ -55,8 +55,10 @@ pub enum ReplicationState {
     Streams,
     /// The receiver is connecting, with its last error.
     Connects(String),
-    /// The source lacks this server's transactions, or those that follow them.
+    /// The source lacks this server's transactions.
     Diverged(String),
+    /// The source has purged the transactions that follow this server's.
+    Purged(String),
     /// A received transaction cannot be applied.
     Broken(String),
     /// The receiver is stopped or not configured.
@@ -230,6 +232,7 @@ impl Status {
             ReplicationState::Streams | ReplicationState::Off => None,
             ReplicationState::Connects(why)
             | ReplicationState::Diverged(why)
+            | ReplicationState::Purged(why)
             | ReplicationState::Broken(why) => Some(why).filter(|why| !why.is_empty()),
         }
     }
@@ -241,7 +244,10 @@ impl Status {
         let (number, why) = &self.receiving;
         match self.receives.as_str() {
             "Yes" => ReplicationState::Streams,
-            _ if NOT_IN_ITS_LOGS.contains(number) => ReplicationState::Diverged(why.clone()),
+            _ if NOT_IN_ITS_LOGS.contains(number) => match why.contains("purged") {
+                true => ReplicationState::Purged(why.clone()),
+                false => ReplicationState::Diverged(why.clone()),
+            },
             "No" if *number == 0 => ReplicationState::Off,
             _ => ReplicationState::Connects(why.clone()),
         }

@@ -7,7 +7,13 @@ use crate::{
 };
 use bytes::Bytes;
 use rustls::pki_types::ServerName;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 /// The TCP connect timeout. Joining is not urgent, and the node may be far away.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,7 +29,15 @@ pub enum UnauthenticatedCallError {
         /// The error in the response.
         error: RpcError,
     },
-    /// The member is unreachable, or belongs to another cluster than the token.
+    /// The member belongs to another cluster than the token.
+    #[error("cannot call {address}: {why}")]
+    OtherCluster {
+        /// The address that was called.
+        address: String,
+        /// The error of the handshake.
+        why: String,
+    },
+    /// The member is unreachable.
     #[error("cannot call {address}: {why}")]
     Unreachable {
         /// The address that was called.
@@ -42,7 +56,18 @@ pub async fn call_unauthenticated(
     body: Bytes,
     timeout: Duration,
 ) -> Result<Bytes, UnauthenticatedCallError> {
-    call(address, tls::join_config(expected_ca_fingerprint), method, body, timeout).await
+    let has_other_ca = Arc::new(AtomicBool::new(false));
+    let flag = has_other_ca.clone();
+    let tls =
+        tls::join_config(expected_ca_fingerprint, move || flag.store(true, Ordering::Relaxed));
+    call(address, tls, method, body, timeout).await.map_err(|error| match error {
+        UnauthenticatedCallError::Unreachable { address, why }
+            if has_other_ca.load(Ordering::Relaxed) =>
+        {
+            UnauthenticatedCallError::OtherCluster { address, why }
+        }
+        error => error,
+    })
 }
 
 /// Like [`call_unauthenticated`], to a member whose CA may have been replaced. Any server can read

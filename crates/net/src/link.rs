@@ -162,7 +162,7 @@ impl Link {
     async fn connect(&self) -> Result<LinkConnection, String> {
         let (name, tls) = match &self.ca_fingerprint {
             Some(fingerprint) => {
-                (server_name(&self.member, "other"), tls::join_config(fingerprint))
+                (server_name(&self.member, "other"), tls::join_config(fingerprint, || ()))
             }
             None => {
                 // Load the certificate for each connection, because it may have been renewed.

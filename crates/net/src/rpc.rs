@@ -6,7 +6,11 @@ use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
-use sempre_model::MemberId;
+use sempre_model::{
+    MemberId,
+    codes::{ActionError, Code},
+    legacy::codes::split_refusal,
+};
 use std::{io, net::SocketAddr, sync::Arc};
 
 /// The largest request or response body, in bytes. Raft snapshots, the largest, are far smaller.
@@ -101,6 +105,14 @@ pub enum RpcError {
     /// The caller is not authorized.
     #[error("refused: {0}")]
     Refused(String),
+    /// The peer has refused a valid request of an operator.
+    #[error("refused: {why} ({code})")]
+    Coded {
+        /// The error code.
+        code: Code,
+        /// The cause.
+        why: String,
+    },
     /// The request is invalid.
     #[error("bad request: {0}")]
     BadRequest(String),
@@ -115,12 +127,28 @@ pub enum RpcError {
     Failed(String),
 }
 
+impl From<ActionError> for RpcError {
+    fn from(error: ActionError) -> Self {
+        Self::Coded { code: error.code, why: error.why }
+    }
+}
+
 impl RpcError {
+    /// The code and the cause, if the error is a refusal.
+    pub fn refusal(&self) -> Option<(Code, &str)> {
+        match self {
+            RpcError::Refused(why) => Some((sempre_model::codes::REFUSED, why)),
+            RpcError::Coded { code, why } => Some((*code, why)),
+            _ => None,
+        }
+    }
+
     /// The HTTP status and the text of the error.
     pub(crate) fn into_parts(self) -> (StatusCode, String) {
         match self {
             RpcError::UnknownMethod(text) => (StatusCode::NOT_FOUND, text),
             RpcError::Refused(text) => (StatusCode::FORBIDDEN, text),
+            RpcError::Coded { code, why } => (StatusCode::FORBIDDEN, format!("{why} ({code})")),
             RpcError::BadRequest(text) => (StatusCode::BAD_REQUEST, text),
             RpcError::TooLarge(text) => (StatusCode::PAYLOAD_TOO_LARGE, text),
             RpcError::Busy(text) => (StatusCode::SERVICE_UNAVAILABLE, text),
@@ -131,7 +159,10 @@ impl RpcError {
     fn from_parts(status: StatusCode, text: String) -> Self {
         match status {
             StatusCode::NOT_FOUND => RpcError::UnknownMethod(text),
-            StatusCode::FORBIDDEN => RpcError::Refused(text),
+            StatusCode::FORBIDDEN => match split_refusal(&text) {
+                Some((why, code)) => RpcError::Coded { code, why: why.to_owned() },
+                None => RpcError::Refused(text),
+            },
             StatusCode::BAD_REQUEST => RpcError::BadRequest(text),
             StatusCode::PAYLOAD_TOO_LARGE => RpcError::TooLarge(text),
             StatusCode::SERVICE_UNAVAILABLE => RpcError::Busy(text),

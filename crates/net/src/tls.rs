@@ -103,17 +103,23 @@ pub fn client_config(identity: Arc<Identity>) -> Result<ClientConfig, Error> {
     Ok(config)
 }
 
-/// Part of the error message when a join reaches a member of another cluster than the token's.
-pub const FOREIGN_AUTHORITY: &str = "it belongs to another cluster than the token (CA fingerprint)";
-
 /// The configuration of a joining node, which knows only the CA's fingerprint. The server's name is
-/// not checked, because any member can admit the node.
-pub fn join_config(ca_fingerprint: &str) -> Result<ClientConfig, Error> {
+/// not checked, because any member can admit the node. `on_other_ca` is called if the server has
+/// another CA.
+pub fn join_config(
+    ca_fingerprint: &str,
+    on_other_ca: impl Fn() + Send + Sync + 'static,
+) -> Result<ClientConfig, Error> {
     let wanted = ca_fingerprint.to_ascii_lowercase();
     let mut config = config_of(
         CustomVerifier::new(move |end_entity, intermediates, _, now| {
             let ca = intermediates.iter().find(|ca| fingerprint(ca) == wanted);
-            let ca = ca.ok_or_else(|| Error::General(FOREIGN_AUTHORITY.into()))?;
+            let ca = ca.ok_or_else(|| {
+                on_other_ca();
+                Error::General(
+                    "it belongs to another cluster than the token (CA fingerprint)".into(),
+                )
+            })?;
             let mut roots = RootCertStore::empty();
             roots.add(ca.clone())?;
             signed_by(end_entity, &roots, now)

@@ -114,12 +114,19 @@ pub struct Relay {
     pub server: SocketAddr,
 }
 
-/// `None` if the member runs a release that does not report its rules. An error says why the member
-/// did not respond.
-pub type AccessReport = Result<Option<Access>, String>;
+/// `None` if the member runs a release that does not report its rules.
+pub type AccessReport = Result<Option<Access>, AccessError>;
 
-/// The error of a member that refuses the router's token.
-pub(crate) const TOKEN_REFUSED: &str = "the router needs a valid token in `--token-file`";
+/// Why a member has not reported its rules.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AccessError {
+    /// It refuses the router's token.
+    #[error("the router needs a valid token in `--token-file`")]
+    TokenRefused,
+    /// It did not respond, for this reason.
+    #[error("{0}")]
+    Unanswered(String),
+}
 
 type Key = (MemberId, Option<Login>);
 
@@ -170,12 +177,16 @@ impl Source {
 
     /// Like `current`, but falls back to the cached report, so that clients can log in while an
     /// agent restarts.
-    pub async fn latest(&self, member: &MemberId, login: Option<&Login>) -> AccessReport {
+    pub async fn latest(
+        &self,
+        member: &MemberId,
+        login: Option<&Login>,
+    ) -> Result<Option<Access>, String> {
         self.current(member, login).await.or_else(|why| {
             // A refusal is permanent, so the cached rules would never be updated.
-            if why == TOKEN_REFUSED {
+            if why == AccessError::TokenRefused {
                 tracing::warn!("cannot read pg_hba.conf of {member}: {why}");
-                return Err(why);
+                return Err(why.to_string());
             }
             let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
             let last = kept.get(&(member.clone(), login.cloned())).cloned();
@@ -210,7 +221,7 @@ mod tests {
     }
 
     /// Answers once, and then fails with this error.
-    struct Failing(AtomicU32, &'static str);
+    struct Failing(AtomicU32, AccessError);
 
     #[async_trait::async_trait]
     impl Verifier for Failing {
@@ -222,14 +233,15 @@ mod tests {
             if self.0.fetch_add(1, Relaxed) == 0 {
                 Ok(Some(Access::default()))
             } else {
-                Err(self.1.into())
+                Err(self.1.clone())
             }
         }
     }
 
     #[tokio::test]
     async fn cached_rules_are_not_used_with_a_refused_token() {
-        for (error, is_used) in [("no response", true), (TOKEN_REFUSED, false)] {
+        let silence = AccessError::Unanswered("no response".into());
+        for (error, is_used) in [(silence, true), (AccessError::TokenRefused, false)] {
             let source = Source::new(Arc::new(Failing(AtomicU32::new(0), error)));
             let member = MemberId::new("a").unwrap();
             source.latest(&member, None).await.unwrap();

@@ -51,7 +51,7 @@ mod verify;
 mod write_batch;
 pub mod yield_budget;
 
-pub use access::{Access, AccessReport, Login, Relay, Rule};
+pub use access::{Access, AccessError, AccessReport, Login, Relay, Rule};
 pub use clients::{RoutedBackend, RoutedClient};
 pub use frontend::{Frontend, Handler, Port};
 pub use listener::Listen;

@@ -6,9 +6,9 @@
 //! has confirmed its role. A stale table therefore causes delay, but never a wrong route.
 
 use crate::{
-    ACCESS_PATH, AccessAnswer, AccessReport, COMMITTED_PATH, COMMITTED_TIMEOUT, CommittedAnswer,
-    Login, LostCommit, TABLE_PATH, Table, TableAnswer, VERIFY_PATH, VERIFY_TIMEOUT, Verifier,
-    VerifyAnswer, WAITING_PATH, WAITING_TIMEOUT, WaitingAnswer,
+    ACCESS_PATH, AccessAnswer, AccessError, AccessReport, COMMITTED_PATH, COMMITTED_TIMEOUT,
+    CommittedAnswer, Login, LostCommit, TABLE_PATH, Table, TableAnswer, VERIFY_PATH,
+    VERIFY_TIMEOUT, Verifier, VerifyAnswer, WAITING_PATH, WAITING_TIMEOUT, WaitingAnswer,
     http::{Client, Pool},
     probe::{Endpoint, LANES, PathMonitor, probe},
 };
@@ -210,9 +210,7 @@ impl Verifier for ClusterWatcher {
         while let Some(answer) = answers.next().await {
             match answer.map(|(status, body)| (status, serde_json::from_slice(&body))) {
                 Some((StatusCode::NOT_FOUND, _)) => return Ok(None),
-                Some((StatusCode::UNAUTHORIZED, _)) => {
-                    return Err(crate::access::TOKEN_REFUSED.into());
-                }
+                Some((StatusCode::UNAUTHORIZED, _)) => return Err(AccessError::TokenRefused),
                 Some((_, Ok(AccessAnswer { member: from, access: access @ Some(_) })))
                     if from == *member =>
                 {
@@ -221,7 +219,7 @@ impl Verifier for ClusterWatcher {
                 _ => {}
             }
         }
-        Err("its agent or database did not respond".into())
+        Err(AccessError::Unanswered("its agent or database did not respond".into()))
     }
 
     fn warmed(&self, warmed: watch::Receiver<Option<MemberId>>) {

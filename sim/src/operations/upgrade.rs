@@ -72,8 +72,8 @@ impl World {
         let upgrade = |site| self.newest_of(site).upgrades.last.as_ref();
         let was_interrupted = |site| {
             upgrade(site)
-                .and_then(|it| it.failure.as_ref())
-                .is_some_and(|why| why.contains("failover"))
+                .and_then(|it| it.failure.as_deref())
+                .is_some_and(sempre_model::legacy::stored::is_interrupted_upgrade)
         };
         major(0) != major(1) && (was_interrupted(0) || was_interrupted(1))
     }

@@ -57,6 +57,7 @@ fn transport_error(to: NodeId, error: &CallError) -> TransportError {
             // Rejected before the peer's Raft node saw the call.
             RpcError::Busy(_)
             | RpcError::Refused(_)
+            | RpcError::Coded { .. }
             | RpcError::UnknownMethod(_)
             | RpcError::BadRequest(_) => false,
             // `TooLarge` may refer to the answer.

@@ -8,7 +8,9 @@ use bytes::Bytes;
 use sempre_engine::{AgentSnapshot, Instance};
 use sempre_model::{Generation, MemberId};
 use sempre_net::Peers;
-use sempre_route::{AccessReport, COMMITTED_TIMEOUT, Login, LostCommit, Verifier, WAITING_TIMEOUT};
+use sempre_route::{
+    AccessError, AccessReport, COMMITTED_TIMEOUT, Login, LostCommit, Verifier, WAITING_TIMEOUT,
+};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
@@ -63,7 +65,8 @@ impl Verifier for PeerVerifier {
     }
 
     async fn access(&self, member: &MemberId, login: Option<&Login>) -> AccessReport {
-        self.instance.access(member, login).await.map(Some).map_err(|error| format!("{error:#}"))
+        let access = self.instance.access(member, login).await;
+        access.map(Some).map_err(|error| AccessError::Unanswered(format!("{error:#}")))
     }
 
     async fn has_committed(&self, member: &MemberId, lost: &LostCommit) -> Option<bool> {

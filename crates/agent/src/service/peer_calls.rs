@@ -213,11 +213,7 @@ impl PeerHandler {
 
     async fn join(&self, consensus: &dyn Consensus, join: JoinRequest) -> Result<Bytes, RpcError> {
         let refused = |e: ProposeError| match e {
-            // The joining node extracts the error code from this text.
-            ProposeError::Rejected(why) => {
-                let error = sempre_api::ActionError::from(why);
-                RpcError::Refused(format!("{} ({})", error.why, error.code))
-            }
+            ProposeError::Rejected(why) => RpcError::from(sempre_api::ActionError::from(why)),
             other => RpcError::Failed(other.to_string()),
         };
         let record = consensus.read_barrier().await.map_err(refused)?;
@@ -234,7 +230,7 @@ impl PeerHandler {
         if join.from_backup.is_some()
             && let Err(error) = validate::check_seeding(self.driver)
         {
-            return Err(RpcError::Refused(format!("{} ({})", error.why, error.code)));
+            return Err(error.into());
         }
         sempre_engine::member_settings::check(self.driver, &join.member.tags, &join.parameters)
             .and_then(|_| self.driver.check_member(&join.member))
@@ -242,9 +238,7 @@ impl PeerHandler {
                 join.memory_bytes
                     .map_or(Ok(()), |bytes| self.driver.check_memory(&record.parameters, bytes))
             })
-            .map_err(|why| {
-                RpcError::Refused(format!("{why} ({})", sempre_api::codes::CONFIG_FILE))
-            })?;
+            .map_err(|why| RpcError::Coded { code: sempre_api::codes::CONFIG_FILE, why })?;
         let mut member = join.member;
         member.node = record.next_node();
         let certificate = sign(&record, &member, &join.request)?;

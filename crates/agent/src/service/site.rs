@@ -3,7 +3,7 @@
 use super::{Service, maintenance};
 use crate::peer::{PairAnswer, PairRequest, PrimarySite, SITE_SWITCHOVER};
 use sempre_api::{
-    ActionError, Backend, Code,
+    ActionError, Backend,
     action::TOKEN_TTL_MAX_SECONDS,
     codes,
     site::{FailoverPoint, SiteAnswer, SiteRequest, replica_set, site_status},
@@ -50,10 +50,8 @@ fn paired<'a>(record: &'a ClusterState, what: &str) -> Result<&'a Pair, ActionEr
     })
 }
 
-/// The caller finds the error code at the end of the text.
 fn refusal(error: impl Into<ActionError>) -> RpcError {
-    let error = error.into();
-    RpcError::Refused(format!("{} ({})", error.why, error.code))
+    RpcError::from(error.into())
 }
 
 impl Service {
@@ -199,12 +197,10 @@ impl Service {
             match self.host.peers.call(&primary, SITE_SWITCHOVER, body, CALL_TIMEOUT).await {
                 Ok(answer) => read(&answer).map_err(|error| unreachable(error.to_string()))?,
                 Err(error) => {
-                    let Some(RpcError::Refused(why)) = error.answered() else {
+                    let Some((code, why)) = error.answered().and_then(RpcError::refusal) else {
                         let what = "the outcome of the request is not known";
                         return Err(codes::TIMED_OUT.error(what, error.to_string()));
                     };
-                    let code = Code::named_in(why).unwrap_or(codes::REFUSED);
-                    let why = why.trim_end_matches(&format!(" ({code})"));
                     return Err(code.error(NO_SWITCHOVER, why));
                 }
             };

@@ -47,7 +47,7 @@ pub fn render(view: &View, listings: &ByRepository) -> Markup {
 /// The failed backups in the event log, including those that a later backup has followed.
 fn failures(view: &View) -> Markup {
     let mut all = view.snapshot.record.events.clone();
-    all.retain(|event| event.text.starts_with("backup ") && event.text.contains(" failed on "));
+    all.retain(sempre_model::legacy::events::is_failed_backup);
     html! {
         @if !all.is_empty() {
             section #failures .card {

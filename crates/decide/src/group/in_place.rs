@@ -19,6 +19,7 @@ use sempre_model::{
     backup::{BackupChange, InPlace, InPlaceChange, Stage},
     cluster_state::{Cause, Fenced},
     command::Change,
+    legacy::stored::RESTORED,
 };
 
 /// The limit on the time without a primary, ms. If the old group has not stopped by then, it is
@@ -87,7 +88,7 @@ pub(super) fn promote(view: &LeaderView, order: &InPlace) -> Result<Change, Stri
             "in-place restore: waiting for {member} to stop its database; if it is lost for good, run `sempre remove {member}`"
         ));
     }
-    let evidence = vec![format!("{to} was restored in place, and the old group has stopped")];
+    let evidence = vec![format!("{to} {RESTORED}, and the old group has stopped")];
     Ok(Change::Promote { generation, to, fenced: Vec::new(), sync: SyncSet::default(), evidence })
 }
 

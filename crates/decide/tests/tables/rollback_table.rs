@@ -10,9 +10,10 @@ use sempre_decide::{
 use sempre_model::{
     Command, Generation, Lsn, Phase, Timeline,
     cluster_state::Cause,
+    codes::DATA_WENT_BACK,
     command::Change,
     observation::Database,
-    rollback::{ArchivedEnd, HistoryReport, Start, StoppedEnd, WENT_BACK, Watermark},
+    rollback::{ArchivedEnd, HistoryReport, Start, StoppedEnd, Watermark},
     site::LogPosition,
 };
 
@@ -133,7 +134,7 @@ fn longer_archive_stops_only_the_failover_from_a_primary_that_went_back() {
     archive(&mut all, G, LATER);
     assert!(chosen(&all).is_some());
     let Phase::Fencing { cause, evidence, .. } = &mut all.record.phase else { unreachable!() };
-    (*cause, *evidence, all.since) = (Cause::DataLost, vec![WENT_BACK.into()], 0);
+    (*cause, *evidence, all.since) = (Cause::DataLost, vec![DATA_WENT_BACK.to_string()], 0);
     assert_eq!(chosen(&all), None);
 }
 

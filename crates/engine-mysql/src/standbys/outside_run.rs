@@ -5,18 +5,17 @@ use crate::{MysqlJob, MysqlServer, only_copy::DISCARD};
 use anyhow::{Context, Result, ensure};
 use sempre_backup_mysql::{has_transactions, stopped_history};
 use sempre_decide::member::DataDir;
+use sempre_model::legacy::stored::{RAN_OUTSIDE, ran_outside};
 use sempre_mysql::History;
 use tokio::task::spawn_blocking;
 
-/// The beginning of the fault of such data.
-const RAN_OUTSIDE: &str = "its server ran outside sempre";
 /// The rule in the events.
 const RULE: &str = "outside-run";
 
 impl MysqlServer {
     /// The transactions of the stopped server that are known to be the cluster's.
     pub(crate) async fn trusted_history(&self) -> Result<History> {
-        if self.instance.fault().is_some_and(|fault| fault.starts_with(RAN_OUTSIDE)) {
+        if self.instance.fault().is_some_and(|fault| ran_outside(&fault)) {
             return Ok(History::default());
         }
         let instance = self.instance.clone();

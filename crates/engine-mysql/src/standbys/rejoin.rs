@@ -10,13 +10,29 @@ use sempre_model::{MemberId, command::Change};
 use sempre_mysql::{Flavour, History, Recovery, ReplicationState, Session, gtid, is_disk_full};
 use std::{path::PathBuf, time::Duration};
 
-/// The reason for cloning a standby whose data are inconsistent.
-const NOT_APPLIED: &str = "cannot apply replicated transactions";
-/// The reason for cloning a standby whose upstream has purged transactions that it lacks.
-const LOGS_PURGED: &str = "needs binary logs that its upstream no longer has";
-
 /// The time in which a nearby source refuses a position. A later refusal causes another rejoin.
 const REFUSAL_DELAY: Duration = Duration::from_millis(100);
+
+/// Why a standby must be cloned again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    NotApplied,
+    NotRolledBack,
+    LogsPurged,
+    Errant,
+}
+
+impl Cause {
+    /// The words that follow the member's name in an event.
+    fn text(self) -> &'static str {
+        match self {
+            Self::NotApplied => "cannot apply replicated transactions",
+            Self::NotRolledBack => "cannot roll back its unacknowledged transactions",
+            Self::LogsPurged => "needs binary logs that its upstream no longer has",
+            Self::Errant => "has errant transactions",
+        }
+    }
+}
 
 /// Whether the error says that a standby could not apply a transaction.
 pub(crate) fn is_not_applied(error: &anyhow::Error) -> bool {
@@ -40,13 +56,13 @@ impl MysqlJob {
             let started = match self.start_to_follow(None, recovery).await {
                 Err(error) if is_not_applied(&error) => {
                     let saved = saved.unwrap_or_else(|| format!("{error:#}"));
-                    return self.clone_instead(upstream, NOT_APPLIED, saved).await;
+                    return self.clone_instead(upstream, Cause::NotApplied, saved).await;
                 }
                 started => started?,
             };
             if started.is_none() && self.server.instance.could_not_roll_back() {
-                let why = "cannot roll back its unacknowledged transactions";
-                return self.clone_instead(upstream, why, saved.unwrap_or_default()).await;
+                let saved = saved.unwrap_or_default();
+                return self.clone_instead(upstream, Cause::NotRolledBack, saved).await;
             }
             started.context("the server exited during start-up")?;
         }
@@ -54,22 +70,22 @@ impl MysqlJob {
         let (mut link, mut supplier) =
             (self.follow_and_confirm(&mut session, upstream).await?, None);
         // The upstream may purge more while the standby applies the archive.
-        while matches!(&link, ReplicationState::Diverged(why) if why.contains("purged"))
+        while matches!(link, ReplicationState::Purged(_))
             && let Some(repository) = self.take_archived_log(upstream).await
         {
             (link, supplier) =
                 (self.follow_and_confirm(&mut session, upstream).await?, Some(repository));
         }
-        let (why, kind) = match link {
-            ReplicationState::Diverged(why) if why.contains("purged") => (why, LOGS_PURGED),
-            ReplicationState::Diverged(why) => (why, "has errant transactions"),
-            ReplicationState::Broken(why) => (why, NOT_APPLIED),
+        let (why, cause) = match link {
+            ReplicationState::Purged(why) => (why, Cause::LogsPurged),
+            ReplicationState::Diverged(why) => (why, Cause::Errant),
+            ReplicationState::Broken(why) => (why, Cause::NotApplied),
             ReplicationState::Streams => {
                 tracing::info!(%upstream, "the history is compatible with the upstream's; rejoining without a clone");
                 let mut done = self.finish_rejoin(saved).await?;
                 let me = &self.server.instance.me;
-                let text =
-                    |name| format!("{me} {LOGS_PURGED}; it took them from the repository {name}");
+                let cause = Cause::LogsPurged.text();
+                let text = |name| format!("{me} {cause}; it took them from the repository {name}");
                 done.propose.extend(supplier.map(text).map(note));
                 return Ok(done);
             }
@@ -79,12 +95,12 @@ impl MysqlJob {
         let own = session.history().await?;
         self.keep_unique_tables(upstream).await?;
         drop(session);
-        if kind == LOGS_PURGED
+        if cause == Cause::LogsPurged
             && let Some(done) = self.catch_up_from_repository(upstream, &own).await?
         {
             return Ok(done);
         }
-        self.clone_instead(upstream, kind, saved.unwrap_or(why)).await
+        self.clone_instead(upstream, cause, saved.unwrap_or(why)).await
     }
 
     /// Follows `upstream`. A receiver counts as running before its source has refused its position,
@@ -100,7 +116,7 @@ impl MysqlJob {
         }
         tokio::time::sleep(REFUSAL_DELAY).await;
         Ok(match session.link().await? {
-            refused @ ReplicationState::Diverged(_) => refused,
+            refused @ (ReplicationState::Diverged(_) | ReplicationState::Purged(_)) => refused,
             _ => link,
         })
     }
@@ -109,14 +125,16 @@ impl MysqlJob {
     async fn clone_instead(
         &mut self,
         upstream: &MemberId,
-        kind: &str,
+        cause: Cause,
         saved: String,
     ) -> Result<Outcome> {
         // A member that must keep its data takes no turn from the others.
         let before = self.own_history().await;
         // A marked fault has a known cause.
         let is_explained = is_disk_full(&saved) || self.server.instance.fault().is_some();
-        let copy = self.plan_saved_copy(kind == NOT_APPLIED && !is_explained, before.as_ref())?;
+        let kind = cause.text();
+        let copy =
+            self.plan_saved_copy(cause == Cause::NotApplied && !is_explained, before.as_ref())?;
         let mut files = self.prepare_clone(upstream).await?;
         tracing::warn!(%upstream, kind, saved, files, "this member must be cloned again");
         self.wait_for_repair_turn().await;

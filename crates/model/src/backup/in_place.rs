@@ -9,6 +9,7 @@ use crate::{
     cluster_state::{Cause, ClusterState, HistoryEntry, Phase},
     command::{Change, Refusal, Rejected},
     ids::{Lsn, MemberId, Timeline},
+    legacy::events::{NO_TRIAL, NOT_RESTORED},
     refusal::{refused, refused_as, stale},
 };
 use serde::{Deserialize, Serialize};
@@ -105,9 +106,9 @@ impl InPlace {
         self.stage != Stage::Ordered
     }
 
-    /// The event for a restore that ends without success. [`crate::legacy`] reads its text.
+    /// The event for a restore that ends without success.
     fn failure_text(&self, why: &str) -> String {
-        format!("{} is not restored in place: {why}", self.member)
+        format!("{} {NOT_RESTORED}: {why}", self.member)
     }
 }
 
@@ -184,7 +185,7 @@ impl ClusterState {
                 order.needs_trial = false;
                 event(match omission {
                     Some(why) => {
-                        format!("{} replaces its data without a trial restore: {why}", order.member)
+                        format!("{} {NO_TRIAL}: {why}", order.member)
                     }
                     None => format!("the trial restore on {} succeeded", order.member),
                 })

@@ -4,6 +4,8 @@
 //! here supplies it only where the sender or the stored format has none. The phrases are those of
 //! released versions, so they never change.
 
+pub mod codes;
 pub mod events;
 pub mod responses;
+pub mod stored;
 pub mod warnings;

@@ -99,8 +99,7 @@ impl Import {
         let (parameters, notes, private, ident, outside_includes) = Default::default();
         let hba = rules::parse(hba);
         let mut import = Self { files, parameters, hba, notes, private, ident, outside_includes };
-        import.add(values);
-        import.notes.retain(|note| !note.starts_with("kept in"));
+        import.add(values, false);
         let secrets =
             import.private.keys().map(|name| format!("not imported: {name} (it may be a secret)"));
         import.notes.extend(secrets);
@@ -115,7 +114,8 @@ impl Import {
     }
 
     /// Sorts the server's values into those that the cluster takes over and those that it does not.
-    fn add(&mut self, values: &BTreeMap<String, String>) {
+    /// Only a server on this machine keeps the values that may be secrets.
+    fn add(&mut self, values: &BTreeMap<String, String>, is_local: bool) {
         let value = |name: &str| values.get(name).map(|value| canonical(name, value));
         let encrypts = value("ssl").as_deref() == Some("on");
         let is_logical = value("wal_level").as_deref() == Some("logical");
@@ -151,7 +151,7 @@ impl Import {
                 Ok(_) if is_private => {
                     self.private.insert(name.clone(), value.clone());
                     let note = format!("kept in postgresql.auto.conf: {name} (it may be a secret)");
-                    self.notes.push(note);
+                    self.notes.extend(is_local.then_some(note));
                 }
                 Ok(stored) => {
                     self.parameters.extend(stored.value.map(|value| (name.clone(), value)));
@@ -264,7 +264,7 @@ impl Instance {
             import.notes.push(format!("changed: {file} no longer includes {target}"));
             import.outside_includes.push((include.file, include.line));
         }
-        import.add(&values);
+        import.add(&values, true);
         Ok(import)
     }
 

@@ -60,7 +60,10 @@ fn parse(pieces: mpsc::Receiver<Scanned>, search: &Search) -> SearchResult {
         let read = transaction.read(&mut body);
         match body.finish() {
             (End::Log, _) => return findings.finish(),
-            (End::Gap(why), _) => findings.note(format!("a part of the log is missing: {why}")),
+            // A gap is never omitted: it matters more than a remark, and gaps are few.
+            (End::Gap(why), _) => {
+                findings.notes.push(format!("a part of the log is missing: {why}"))
+            }
             (End::Commit(commit), _) if Some(commit.unix_ms) < search.since_unix_ms => {}
             (End::Commit(commit), bytes) => {
                 if let Err(why) = read {
@@ -121,8 +124,7 @@ impl Findings {
     }
 
     fn note(&mut self, note: String) {
-        // A gap matters more than a remark, and gaps are few.
-        match self.notes.len() < NOTES_MAX || !note.starts_with("transaction") {
+        match self.notes.len() < NOTES_MAX {
             true => self.notes.push(note),
             false => self.omitted_notes += 1,
         }

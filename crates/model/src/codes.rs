@@ -3,7 +3,7 @@
 //! Each code has a page in `docs/errors/`. A number is never reused: a code that is no longer
 //! returned stays in the table.
 
-use sempre_model::{Rejected, command::Refusal, policy::PolicyError};
+use crate::{Rejected, command::Refusal, policy::PolicyError};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -181,13 +181,6 @@ impl Code {
         TABLE.iter().map(|entry| entry.code).find(|code| code.0 == number)
     }
 
-    /// The first code in a text such as `... (SEMPRE-0042)`. Member notes and peer errors are
-    /// transmitted as text.
-    pub fn named_in(text: &str) -> Option<Self> {
-        text.match_indices("SEMPRE-")
-            .find_map(|(at, _)| text.get(at..at + 11).and_then(Self::parse))
-    }
-
     /// An error with this code and its default advice.
     pub fn error(self, what: impl Into<String>, why: impl Into<String>) -> ActionError {
         ActionError {
@@ -288,7 +281,7 @@ fn refusal(kind: Refusal) -> Code {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use sempre_model::command::Change;
+    use crate::command::Change;
     use std::{collections::BTreeSet, fs, path::PathBuf};
 
     fn pages() -> PathBuf {
@@ -332,10 +325,10 @@ mod tests {
     /// A member can have any name, so the code must not be derived from the message text.
     #[test]
     fn refusal_code_is_independent_of_message_text() {
-        let cancel = sempre_model::MemberId::new("cancel").unwrap();
+        let cancel = crate::MemberId::new("cancel").unwrap();
         let code = |change| {
-            let command = sempre_model::Command { at_unix_ms: 1, change };
-            let refused = sempre_model::ClusterState::default().apply(&command).unwrap_err();
+            let command = crate::Command { at_unix_ms: 1, change };
+            let refused = crate::ClusterState::default().apply(&command).unwrap_err();
             ActionError::from(refused).code
         };
         assert_eq!(code(Change::CancelSwitchover), NOTHING_TO_CANCEL);
@@ -348,9 +341,6 @@ mod tests {
             assert_eq!(Code::parse(&entry.code.to_string()), Some(entry.code));
             assert_eq!(entry.code.entry(), entry);
         }
-        let named = |text| Code::named_in(text).map(|code| code.to_string());
-        assert_eq!(named("no SEMPRE-9999 but (SEMPRE-0051)").as_deref(), Some("SEMPRE-0051"));
-        assert_eq!(named("SEMPRE-é0051 SEMPRE-"), None);
         for bad in ["", "SEMPRE-", "SEMPRE-1", "SEMPRE-9999", "SEMPRE-00001", "SEMPRE-+001"] {
             assert_eq!(Code::parse(bad), None, "{bad}");
         }
