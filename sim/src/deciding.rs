@@ -182,7 +182,7 @@ impl World {
             let leader =
                 members.find(|m| self.members[*m].agent.up && self.members[*m].raft.may_decide());
             let Some(m) = leader else { return vec!["no Raft leader may decide".into()] };
-            leader::decide(&self.view(m, &self.voters(m))).why_not
+            leader::decide(&self.view(m, &self.voters(m))).why_not.to_vec()
         };
         (0..self.committed.len()).flat_map(of_site).collect::<Vec<_>>().join("; ")
     }

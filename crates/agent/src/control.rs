@@ -529,7 +529,7 @@ impl ControlLoop {
     /// Runs the Raft leader's rules and membership changes.
     fn lead(&mut self, now: Millis) {
         if !self.state.leads() || self.state.record.cluster.is_none() {
-            self.state.notes.clear();
+            self.state.why_not = Default::default();
             return;
         }
         let voters = self.state.voters();
@@ -538,7 +538,7 @@ impl ControlLoop {
         let caught_up = standing.applied_index >= standing.last_log_index;
         if !self.proposing && caught_up {
             let decision = leader::decide(&self.state.view(now, &voters));
-            self.state.notes = decision.why_not;
+            self.state.why_not = decision.why_not;
             let is_due =
                 |proposal: &leader::Proposal| self.state.rejected.allows(proposal.rule, now);
             if let Some(proposal) = decision.proposal.filter(is_due) {

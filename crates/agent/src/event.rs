@@ -9,6 +9,7 @@ use sempre_decide::Millis;
 use sempre_engine::{Findings, Job, Outcome};
 use sempre_model::{
     FeatureLevel, Generation, MemberId, Warning,
+    codes::Failure,
     observation::{DiskState, Stopping},
 };
 use tokio::sync::oneshot;
@@ -50,7 +51,7 @@ pub enum Event {
     /// The result of the disk probe.
     Disk(DiskState),
     /// A job ended.
-    Done { job: Job, result: Result<Box<Outcome>, String> },
+    Done { job: Job, result: Result<Box<Outcome>, Failure> },
     /// A job was aborted and has stopped.
     Aborted(Job),
     /// A proposal ended.

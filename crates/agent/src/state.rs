@@ -24,18 +24,19 @@ use heartbeat::{Answer, Heartbeat, Renewal};
 use replay_delay::ReplayDelay;
 use sempre_consensus::RaftStatus;
 use sempre_decide::{
-    LastHeartbeat, Millis,
+    LastHeartbeat, Millis, Reasons,
     lease::{Holder, Voter},
     member::DataDir,
     replica_set::member::Timers,
 };
-use sempre_engine::Findings;
+use sempre_engine::{Findings, Job};
 use sempre_guard::GuardStatus;
 use sempre_member::{Applied, MemberIdentity, clock};
 use sempre_model::{
     ClusterState, FeatureLevel, Generation, Lsn, MemberId, NodeId, Observation, PathTimeout,
     Timeline, Topology, Warning,
     cluster_state::{Fenced, Phase},
+    codes::Failure,
     feature::Features,
     observation::{Database, DiskState, LeaseView, ProcessState, Role, Stopping},
 };
@@ -84,9 +85,13 @@ pub struct State {
     pub incarnation: u64,
     pub seq: u64,
     pub busy: Option<String>,
+    /// The job that was started last.
+    pub last_job: Option<Job>,
     pub retry_at: Millis,
     pub failures: u32,
-    pub last_failure: Option<String>,
+    pub last_failure: Option<Failure>,
+    /// The job of `last_failure`. It is absent if the database has exited by itself.
+    failed_job: Option<Job>,
     pub crashed_at: Option<Millis>,
     /// The guard killed the database at `crashed_at` because the lease expired.
     pub ended_by_lease: bool,
@@ -142,7 +147,8 @@ pub struct State {
     /// Proposals that failed.
     pub rejected: Backoff,
     replay_delay: ReplayDelay,
-    pub notes: Vec<String>,
+    /// Raft leader: why its rules did not fire.
+    pub why_not: Reasons,
     /// This member's backup status.
     pub backups: BackupView,
     /// The times that the rules of a replica set need.
@@ -195,9 +201,11 @@ impl State {
             incarnation: rand::random(),
             seq: 0,
             busy: None,
+            last_job: None,
             retry_at: 0,
             failures: 0,
             last_failure: None,
+            failed_job: None,
             crashed_at: None,
             ended_by_lease: false,
             not_streaming_since: None,
@@ -231,7 +239,7 @@ impl State {
             backoff: Backoff::default(),
             rejected: Backoff::default(),
             replay_delay: ReplayDelay::default(),
-            notes: Vec::new(),
+            why_not: Reasons::default(),
             backups: BackupView::default(),
             timers: Timers::default(),
             newest_elected: Generation(0),
@@ -460,7 +468,7 @@ impl State {
     pub fn process(&self) -> ProcessState {
         if let (None, DataDir::Unusable(why)) = (&self.guard.postmaster, &self.data) {
             // A start would fail until an operator repairs the data directory.
-            return ProcessState::Failing(why.clone());
+            return ProcessState::Failing(why.text.clone());
         }
         match &self.guard.postmaster {
             Some(p) if p.dying || !self.guard.connected => ProcessState::Crashed,
@@ -469,7 +477,7 @@ impl State {
             Some(_) if self.report.answers => ProcessState::Running,
             Some(_) => ProcessState::Starting,
             None if self.failures > START_FAILURES_MAX => {
-                ProcessState::Failing(self.last_failure.clone().unwrap_or_default())
+                ProcessState::Failing(self.last_failure.clone().unwrap_or_default().text)
             }
             None if self.crashed_at().is_some() => ProcessState::Crashed,
             None => ProcessState::Stopped,
@@ -544,6 +552,7 @@ impl State {
             conversion: self.applied.conversion.clone(),
             busy: self.busy.clone(),
             notes: self.all_notes(),
+            diagnostics: Some(Box::new(self.diagnostics())),
             warnings: self.warnings(now),
             tie_breaker: None,
             ndb: self.ndb.clone().map(Box::new),
@@ -555,12 +564,12 @@ impl State {
     }
 
     /// Records a failed start or rejoin, and delays the next attempt.
-    pub fn failed(&mut self, what: String) {
+    pub fn failed(&mut self, job: Option<Job>, failure: Failure) {
         let now = clock::now_ms();
         let pause = RETRY_FIRST_MS << self.failures.min(6);
         self.failures += 1;
         self.retry_at = now + pause.min(RETRY_MAX_MS);
-        self.last_failure = Some(what);
+        (self.failed_job, self.last_failure) = (job, Some(failure));
     }
 
     /// Clears the failures after the database has responded.

@@ -27,7 +27,7 @@ pub async fn start(
     output.read_line(&mut line).await.map_err(died)?;
     match serde_json::from_str(&line) {
         Ok(WorkerMessage::Done(JobResult::Entries(entries))) => Ok((entries, join(output, input))),
-        Ok(WorkerMessage::Failed(why)) => Err(Error::JobFailed(why)),
+        Ok(WorkerMessage::Failed(why)) => Err(Error::JobFailed(why.text)),
         _ => Err(Error::WorkerDied("the worker process exited".into())),
     }
 }

@@ -1,5 +1,6 @@
 //! Errors of backup jobs.
 
+use sempre_model::codes::{self, Failure};
 use sempre_model::{Lsn, Timeline};
 use std::{io, path::PathBuf};
 
@@ -52,7 +53,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The repository has log that the database has lost. The text says how they differ.
-    #[error("the repository has another history than the database: {0} ({code})", code = sempre_model::rollback::OTHER_HISTORY)]
+    #[error("the repository has another history than the database: {0} ({code})", code = codes::OTHER_HISTORY)]
     OtherHistory(String),
     /// The archive has a gap.
     #[error("the log from {from} to {to} is missing in the repository")]
@@ -99,6 +100,12 @@ pub enum Error {
 }
 
 impl Error {
+    /// The error as a worker reports it.
+    pub fn failure(&self) -> Failure {
+        let code = matches!(self, Error::OtherHistory(_)).then_some(codes::OTHER_HISTORY);
+        Failure { code, text: self.to_string() }
+    }
+
     /// For `map_err` on an error of an engine.
     pub fn engine(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
         Error::Engine(error.into())

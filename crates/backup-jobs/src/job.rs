@@ -191,7 +191,7 @@ pub enum WorkerMessage {
     /// The job succeeded.
     Done(JobResult),
     /// The job failed.
-    Failed(String),
+    Failed(sempre_model::codes::Failure),
 }
 
 /// The result of a successful job.

@@ -5,6 +5,7 @@
 //! outlives the agent.
 
 use crate::{Error, Job, JobResult, Result, WorkerMessage};
+use sempre_model::codes::Failure;
 use std::process::Stdio;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
@@ -22,7 +23,7 @@ pub enum Report {
     /// The worker sent a message.
     Message(WorkerMessage),
     /// The process exited or could not be started. This is always the last report.
-    Exited(String),
+    Exited(Failure),
 }
 
 /// Runs a job and sends its reports, tagged with `key`. Each value of `commits_wait` is passed to
@@ -33,11 +34,11 @@ pub async fn run<K: Clone>(
     commits_wait: watch::Receiver<bool>,
     reports: mpsc::Sender<(K, Report)>,
 ) {
-    let why = match spawn_and_relay(&key, &job, commits_wait, &reports).await {
+    let text = match spawn_and_relay(&key, &job, commits_wait, &reports).await {
         Ok(()) => "the worker process exited".to_owned(),
         Err(error) => format!("could not run the worker process: {error}"),
     };
-    let _ = reports.send((key, Report::Exited(why))).await;
+    let _ = reports.send((key, Report::Exited(Failure { code: None, text }))).await;
 }
 
 /// Runs a job and returns its result. `on_progress` receives all other messages. Dropping the
@@ -51,10 +52,10 @@ pub async fn run_to_completion(job: Job, on_progress: impl Fn(WorkerMessage)) ->
             match report {
                 Report::Message(WorkerMessage::Done(result)) => outcome = Some(Ok(result)),
                 Report::Message(WorkerMessage::Failed(why)) => {
-                    outcome = Some(Err(Error::JobFailed(why)));
+                    outcome = Some(Err(Error::JobFailed(why.text)));
                 }
                 Report::Message(message) => on_progress(message),
-                Report::Exited(why) => outcome = outcome.or(Some(Err(Error::WorkerDied(why)))),
+                Report::Exited(why) => outcome = outcome.or(Some(Err(Error::WorkerDied(why.text)))),
             }
         }
         outcome

@@ -102,6 +102,9 @@ pub enum Error {
         /// The position up to which it is needed.
         end: sempre_model::Lsn,
     },
+    /// The repository's history is not the server's. The text says how they differ.
+    #[error("{}", sempre_backup_jobs::Error::OtherHistory(.0.clone()))]
+    OtherHistory(String),
     /// The recovery target cannot be reached.
     #[error("{0}")]
     Unreachable(String),
@@ -119,17 +122,13 @@ impl From<Error> for sempre_backup_jobs::Error {
     fn from(error: Error) -> Self {
         match error {
             Error::Replay { .. } => Self::engine(error).in_replay(),
+            Error::OtherHistory(how) => Self::OtherHistory(how),
             _ => Self::engine(error),
         }
     }
 }
 
 impl Error {
-    /// The error for a repository whose history is not the server's.
-    pub(crate) fn other_history(how: String) -> Error {
-        Error::Unreachable(sempre_backup_jobs::Error::OtherHistory(how).to_string())
-    }
-
     /// For `map_err` on a file operation.
     pub(crate) fn io(
         doing: &'static str,

@@ -45,7 +45,7 @@ pub fn run() -> Result<(), Fail> {
             async |task: &DrillTask| sempre_agent::drill::run_scheduled(driver, engine, task).await;
         send(match task.execute(engine, commits_wait, send, drill).await {
             Ok(result) => WorkerMessage::Done(result),
-            Err(error) => WorkerMessage::Failed(error.to_string()),
+            Err(error) => WorkerMessage::Failed(error.failure()),
         });
         Ok(())
     };

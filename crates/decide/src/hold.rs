@@ -2,7 +2,7 @@
 //!
 //! [`sempre_model::hold`] has the rules that make a hold safe.
 
-use crate::LeaderView;
+use crate::{LeaderView, Reasons};
 use sempre_model::{
     FeatureLevel, MemberId, Phase, Topology,
     command::Change,
@@ -101,7 +101,7 @@ pub fn next(view: &LeaderView, guard: Guard, renewed: bool) -> Option<Step> {
 }
 
 /// The Raft leader ends a hold whose limit has passed. It counts from when it first saw the hold.
-pub(crate) fn end_expired(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+pub(crate) fn end_expired(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let hold = view.record.hold?;
     let limit_ms = view.record.policy.lease_as_voter_ms(hold.limit_ms?);
     (view.now.saturating_sub(view.since) >= limit_ms).then(|| Change::EndHold {

@@ -8,7 +8,7 @@
 //! promoted, because this one may have had the only copy of the newest commits.
 
 use crate::{
-    LeaderView,
+    LeaderView, Reasons,
     member::{DataDir, Local, Step},
     promote, rollback,
 };
@@ -17,6 +17,7 @@ use sempre_model::{
     backup::{BackupChange, InPlace, InPlaceChange, Restored, Stage},
     cluster_state::{Cause, Fenced, Phase},
     command::Change,
+    operation::Kind,
 };
 
 /// The limit on the time without a primary, ms. A restored member that has not taken over by then
@@ -25,7 +26,7 @@ use sempre_model::{
 const TAKE_OVER_MS: u64 = 10_000;
 
 /// The leader's rule, which advances the restore by one stage.
-pub(crate) fn advance(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+pub(crate) fn advance(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     let order = view.record.backups.in_place.as_ref().filter(|order| !order.needs_trial)?;
     match (&view.record.phase, order.stage) {
         (Phase::Serving, Stage::Ordered) => match view.record.primary.as_ref() {
@@ -34,8 +35,8 @@ pub(crate) fn advance(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Ch
                 Some(take_over(view, order, format!("{primary} is to be restored in place")))
             }
             _ if relied_on(view, &order.member) => {
-                why_not.push(format!(
-                    "in-place restore: commits still wait for {}; the restore starts when it has left the sync set",
+                why_not.delays(Kind::Restore, format!(
+                    "commits still wait for {}; the restore starts when it has left the sync set",
                     order.member
                 ));
                 None

@@ -6,7 +6,7 @@
 mod sync_set;
 
 use crate::{
-    LeaderView, archive, detect, group, hold, in_place, major_upgrade,
+    LeaderView, Reasons, archive, detect, group, hold, in_place, major_upgrade,
     promote::{self, Choice, Grounds},
     replica_set, restart, site, unreplicated, upgrade, zones,
 };
@@ -15,6 +15,7 @@ use sempre_model::{
     cluster_state::{Cause, Fenced, Phase, Switchover},
     command::Change,
     observation::{Database, DiskState, ProcessState, Role},
+    operation::Kind,
 };
 use std::collections::BTreeSet;
 use sync_set::{keep_sync_set, trim};
@@ -51,11 +52,11 @@ pub struct Decision {
     /// The proposal, if any.
     pub proposal: Option<Proposal>,
     /// The reasons why rules did not fire, for `sempre status`.
-    pub why_not: Vec<String>,
+    pub why_not: Reasons,
 }
 
 /// A rule. It may add reasons why it did not fire.
-pub type Rule = fn(&LeaderView, &mut Vec<String>) -> Option<Change>;
+pub type Rule = fn(&LeaderView, &mut Reasons) -> Option<Change>;
 
 /// The rule table. The order matters: safety of the current phase, then requests, then maintenance.
 pub const RULES: [(&str, Rule); 11] = [
@@ -99,13 +100,13 @@ pub fn decide(view: &LeaderView) -> Decision {
         decision.proposal = None;
         decision.why_not.push(format!("the primary is not replaced: {why}"));
     }
-    decision.why_not.extend(between_sites.why_not);
+    decision.why_not.merge(between_sites.why_not);
     decision.proposal = decision.proposal.or_else(|| first_proposal(view, &COMMON_RULES).proposal);
     decision
 }
 
 fn first_proposal(view: &LeaderView, rules: &[(&'static str, Rule)]) -> Decision {
-    let mut why_not = Vec::new();
+    let mut why_not = Reasons::default();
     for (rule, fires) in rules {
         if let Some(change) = fires(view, &mut why_not) {
             return Decision { proposal: Some(Proposal { rule, change }), why_not };
@@ -114,7 +115,7 @@ fn first_proposal(view: &LeaderView, rules: &[(&'static str, Rule)]) -> Decision
     Decision { proposal: None, why_not }
 }
 
-fn elect_primary(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+fn elect_primary(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     if !matches!(view.record.phase, Phase::Fencing { .. }) {
         return None;
     }
@@ -126,7 +127,7 @@ fn elect_primary(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change>
     }
     match choice {
         Choice::Wait(why) => {
-            why_not.extend(why);
+            why_not.merge(why);
             None
         }
         // The other members have diverged. They follow after they are rewound.
@@ -187,7 +188,7 @@ fn promoted<'a>(view: &'a LeaderView) -> Option<(&'a MemberId, &'a Database, &'a
     is.then_some((primary, database, sync))
 }
 
-fn confirm_serving(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+fn confirm_serving(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     let (primary, database, sync) = promoted(view)?;
     let in_force = database.sync_since_lsn != Lsn(u64::MAX) && !outdated(view, primary);
     if database.sync.as_ref() != Some(sync) || !in_force {
@@ -256,7 +257,7 @@ fn flushed(database: &Database, sync: &SyncSet, lsn: Lsn) -> usize {
 
 /// Removes a standby that failed before it confirmed the new primary. If k must not fall
 /// (`strict`), other standbys replace it, because otherwise the promotion could never be confirmed.
-fn shrink_while_promoting(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn shrink_while_promoting(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let (primary, database, sync) = promoted(view)?;
     // A standby that has diverged never streams, even if it is running.
     let limit = major_upgrade::first_stream_ms(view).unwrap_or(FIRST_STREAM_MS);
@@ -306,7 +307,7 @@ fn may_be_alive(view: &LeaderView, member: &MemberId) -> bool {
     alive(view, member) || by_plan || is_new && view.age(member).is_none()
 }
 
-fn complete_hand_over(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn complete_hand_over(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let Phase::HandingOver { to, .. } = &view.record.phase else { return None };
     let primary = view.record.primary.as_ref()?;
     let observation = view.observation(primary).filter(|_| !view.record.is_remote(to))?;
@@ -334,7 +335,7 @@ fn served_until_hand_over(view: &LeaderView) -> u64 {
     }
 }
 
-fn replace_lost_primary(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+fn replace_lost_primary(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     if matches!(view.record.phase, Phase::Forming | Phase::Fencing { .. }) {
         return None;
     }
@@ -390,7 +391,7 @@ fn note_loss_in_pause(
     })
 }
 
-pub(crate) fn abort_hand_over(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+pub(crate) fn abort_hand_over(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let Phase::HandingOver { to, .. } = &view.record.phase else { return None };
     let waited = view.now.saturating_sub(view.since);
     let is_available = match view.record.is_remote(to) {
@@ -415,7 +416,7 @@ pub(crate) fn abort_hand_over(view: &LeaderView, _: &mut Vec<String>) -> Option<
 }
 
 /// Switches over from a primary whose disk is full, while it still responds.
-pub(crate) fn leave_full_disk(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+pub(crate) fn leave_full_disk(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     if view.record.phase != Phase::Serving || view.record.paused {
         return None;
     }
@@ -433,7 +434,7 @@ pub(crate) fn leave_full_disk(view: &LeaderView, why_not: &mut Vec<String>) -> O
     }
 }
 
-pub(crate) fn begin_hand_over(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+pub(crate) fn begin_hand_over(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     let wish = view.record.switchover.as_ref()?;
     if view.record.phase != Phase::Serving
         || wish.at_unix_ms.is_some_and(|at| at > view.now_unix_ms)
@@ -457,19 +458,19 @@ pub(crate) fn begin_hand_over(view: &LeaderView, why_not: &mut Vec<String>) -> O
     });
     match chosen {
         Err(why) => {
-            why_not.push(format!("switchover: {why}"));
+            why_not.delays(Kind::Switchover, why);
             None
         }
         Ok(_) if !warming(view).is_empty() => {
             let names: Vec<_> = warming(view).iter().map(|m| m.as_str()).collect();
-            why_not.push(format!(
-                "switchover: waiting for the connection warm-up on {}",
-                names.join(", ")
-            ));
+            why_not.delays(
+                Kind::Switchover,
+                format!("waiting for the connection warm-up on {}", names.join(", ")),
+            );
             None
         }
         Ok(_) if !view.observation(primary)?.hand_over_ready => {
-            why_not.push(format!("switchover: {primary} is still running its checkpoint"));
+            why_not.delays(Kind::Switchover, format!("{primary} is still running its checkpoint"));
             None
         }
         Ok(to) => Some(Change::BeginHandOver { expect: view.record.generation, to }),

@@ -44,6 +44,7 @@ pub mod member;
 pub mod ndb;
 pub mod operations;
 pub mod promote;
+mod reasons;
 pub mod removal;
 pub mod repair;
 pub mod replica_set;
@@ -60,6 +61,7 @@ pub mod view;
 pub mod virtual_ip;
 mod zones;
 
+pub use reasons::Reasons;
 pub use view::{LastHeartbeat, LeaderView};
 
 /// Milliseconds of one member's monotonic clock, which includes time spent suspended.

@@ -1,7 +1,7 @@
 //! The rules of a major upgrade of the database (ADR 68).
 
 use crate::{
-    LeaderView, leader,
+    LeaderView, Reasons, leader,
     member::{Local, Step},
     promote, site,
 };
@@ -132,7 +132,7 @@ pub(crate) fn site_failure(view: &LeaderView, upgrade: &MajorUpgrade) -> Option<
 
 /// The leader's rule, which aborts an upgrade after any failure. A standby site only reports its
 /// failures, because the primary site may have committed.
-pub(crate) fn abort(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+pub(crate) fn abort(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let upgrade = view.record.upgrades.running().filter(|_| !view.record.is_standby_site())?;
     let limit = conversion_limit_ms(&view.record.policy);
     let is_late = view.now.saturating_sub(view.since) > limit;

@@ -16,6 +16,7 @@ use sempre_model::{
     ClusterState, Generation, Lsn, MemberId, MemberKind, SyncSet, Timeline, Topology,
     backup::{InPlace, Restored},
     cluster_state::{Fenced, Phase},
+    codes::Failure,
     observation::{Database, DiskState, ProcessState, Role},
 };
 
@@ -35,7 +36,7 @@ pub enum DataDir {
     /// The directory is empty or absent.
     Missing,
     /// Data that sempre must not touch, with the reason.
-    Unusable(String),
+    Unusable(Failure),
     /// A usable database.
     Present {
         /// It last ran as a primary.

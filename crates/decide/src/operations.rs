@@ -1,6 +1,6 @@
 //! Decisions about long operations that depend on what the members report.
 
-use crate::LeaderView;
+use crate::{LeaderView, Reasons};
 use sempre_model::{
     FeatureLevel, MemberId,
     backup::BackupChange,
@@ -24,7 +24,7 @@ pub fn abandoned_backup(view: &LeaderView) -> Option<Change> {
 }
 
 /// The leader's rule that fails the restart of a spare without data, which starts no database.
-pub(crate) fn fail_restart_of_spare(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+pub(crate) fn fail_restart_of_spare(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let record = view.record;
     let mut restarts = record.operations.running().filter(|it| it.kind == Kind::Restart);
     restarts.find_map(|operation| {

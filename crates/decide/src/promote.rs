@@ -9,12 +9,15 @@
 //! * Rule 2: the old primary confirms that its database is fenced, or a majority has promised the
 //!   new generation and has no older lease outstanding, or `fast_promotion` is on.
 
-use crate::{LeaderView, in_place, major_upgrade, rollback, site, sync::fences_needed, zones};
+use crate::{
+    LeaderView, Reasons, in_place, major_upgrade, rollback, site, sync::fences_needed, zones,
+};
 use sempre_model::{
     Lsn, Member, MemberId, SyncSet, Timeline,
     cluster_state::{Cause, ClusterState, Fenced, Phase},
     legacy::stored::{FAST_PROMOTION, LOSS_ACCEPTED, RESTORED},
     observation::{DiskState, ProcessState, Role},
+    operation::Kind,
     policy::Durability,
 };
 use std::cmp::Reverse;
@@ -62,7 +65,7 @@ pub enum Choice {
         evidence: Vec<String>,
     },
     /// No member can be promoted now, for these reasons.
-    Wait(Vec<String>),
+    Wait(Reasons),
 }
 
 /// The members that are fenced for the current generation, most advanced first.
@@ -162,25 +165,25 @@ pub(crate) fn has_left(state: &ClusterState, standby: &Fenced, archived: &Fenced
 /// Picks the new primary, if one may be picked now.
 pub fn choose(view: &LeaderView) -> Choice {
     let Phase::Fencing { target, allow_data_loss, .. } = &view.record.phase else {
-        return Choice::Wait(vec![format!("the cluster is {}", view.record.phase.name())]);
+        return Choice::Wait(format!("the cluster is {}", view.record.phase.name()).into());
     };
     let fenced = fenced(view);
-    let mut why_not = Vec::new();
+    let mut why_not = Reasons::default();
     if view.record.decisive_restore().is_some() {
         return match in_place::restored_and_fenced(view, &fenced) {
             Ok(to) => promote(view, fenced, to, Grounds::Restored),
-            Err(why) => Choice::Wait(vec![why]),
+            Err(why) => Choice::Wait(why.into()),
         };
     }
     if let Some(accepted) = view.record.pending_rollback() {
         return match loss_allowed(view, &fenced, Some(&accepted.member)) {
             Some(to) => promote(view, fenced, to, Grounds::LossAllowed),
-            None => Choice::Wait(vec![format!("waiting for {} to be fenced", accepted.member)]),
+            None => Choice::Wait(format!("waiting for {} to be fenced", accepted.member).into()),
         };
     }
     match major_upgrade::resume(view, &fenced) {
         Some(Ok(to)) => return promote(view, fenced, to, Grounds::LastServing),
-        Some(Err(why)) => return Choice::Wait(vec![why]),
+        Some(Err(why)) => return Choice::Wait(why.into()),
         None => {}
     }
     if let Some(takeover) = view.record.pair().and_then(|pair| pair.takeover.as_ref()) {
@@ -188,7 +191,7 @@ pub fn choose(view: &LeaderView) -> Choice {
         return match (site::takeover::choose(view, takeover, &fenced, target.as_ref()), forced) {
             (_, Some(to)) => promote(view, fenced, to, Grounds::LossAllowed),
             (Ok(to), None) => promote(view, fenced, to, Grounds::SiteTakeover),
-            (Err(why), None) => Choice::Wait(vec![why]),
+            (Err(why), None) => Choice::Wait(why.into()),
         };
     }
     let grounds = clean_hand_over(view, &fenced, target.as_ref())
@@ -220,7 +223,7 @@ fn leaves_log_behind(
     view: &LeaderView,
     fenced: &[Fenced],
     (to, grounds): (&MemberId, &Grounds),
-    why_not: &mut Vec<String>,
+    why_not: &mut Reasons,
 ) -> bool {
     let record = view.record;
     let is_planned = matches!(record.phase, Phase::Fencing { cause: Cause::Switchover, .. });
@@ -235,7 +238,10 @@ fn leaves_log_behind(
     let has_end = fenced.iter().any(|f| f.member == *to && f.lsn >= end);
     let lacks = !has_end || *grounds == Grounds::WithinLag;
     if lacks {
-        why_not.push(format!("switchover: {to} is not known to have the old primary's whole log"));
+        why_not.delays(
+            Kind::Switchover,
+            format!("{to} is not known to have the old primary's whole log"),
+        );
     }
     lacks
 }
@@ -244,7 +250,7 @@ fn leaves_log_behind(
 fn promote(view: &LeaderView, mut fenced: Vec<Fenced>, to: MemberId, grounds: Grounds) -> Choice {
     let over = match old_lease_over(view, &grounds) {
         Ok(over) => over,
-        Err(why) => return Choice::Wait(vec![why]),
+        Err(why) => return Choice::Wait(why.into()),
     };
     let position = fenced.iter().find(|f| f.member == to).map_or(String::new(), |f| {
         format!(" (at {})", view.record.position_text(f.timeline, f.lsn))
@@ -296,7 +302,7 @@ fn by_quorum(
     view: &LeaderView,
     fenced: &[Fenced],
     target: Option<&MemberId>,
-    why_not: &mut Vec<String>,
+    why_not: &mut Reasons,
 ) -> Option<MemberId> {
     let sync = &view.record.sync;
     let archives = fenced_archives(view);
@@ -391,7 +397,7 @@ fn in_better_zone(
     view: &LeaderView,
     fenced: &[Fenced],
     safe: &Fenced,
-    why_not: &mut Vec<String>,
+    why_not: &mut Reasons,
 ) -> Option<MemberId> {
     let record = view.record;
     let rank = |member: &MemberId| zones::rank(record, member);
@@ -450,7 +456,7 @@ fn position(fenced: &Fenced) -> (Timeline, Lsn) {
     (fenced.timeline, fenced.lsn)
 }
 
-fn last_serving(view: &LeaderView, why_not: &mut Vec<String>) -> Option<MemberId> {
+fn last_serving(view: &LeaderView, why_not: &mut Reasons) -> Option<MemberId> {
     let last = view.record.last_serving()?;
     let member = view.record.member(last)?;
     let Some(observation) = view.observation(last) else {
@@ -482,7 +488,7 @@ fn last_serving(view: &LeaderView, why_not: &mut Vec<String>) -> Option<MemberId
 
 /// With asynchronous durability: the most advanced fenced standby, if it is close enough to the
 /// last reported position of the old primary.
-fn within_lag(view: &LeaderView, fenced: &[Fenced], why_not: &mut Vec<String>) -> Option<MemberId> {
+fn within_lag(view: &LeaderView, fenced: &[Fenced], why_not: &mut Reasons) -> Option<MemberId> {
     if view.record.policy.durability != Durability::Async {
         return None;
     }

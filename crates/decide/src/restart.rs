@@ -1,6 +1,6 @@
 //! The order of database restarts, and the handling of scheduled restarts that are due.
 
-use crate::{LeaderView, leader::alive};
+use crate::{LeaderView, Reasons, leader::alive};
 use sempre_model::{MemberId, command::Change, observation::Database, restart::ScheduledRestart};
 
 /// A standby refuses to follow a primary on which one of these is larger than its own. So a larger
@@ -108,7 +108,7 @@ enum Verdict {
 }
 
 /// Starts scheduled restarts one at a time, standbys first, so that the others keep serving.
-pub(crate) fn on_schedule(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+pub(crate) fn on_schedule(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     let record = view.record;
     let scheduled = record.scheduled_restarts.iter();
     let mut due: Vec<_> = scheduled.filter(|(_, w)| w.at_unix_ms <= view.now_unix_ms).collect();

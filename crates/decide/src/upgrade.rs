@@ -4,7 +4,7 @@
 //! member first marks its member directory, once it sees that all members support the level. The
 //! Raft leader raises the level when all members report the mark.
 
-use crate::LeaderView;
+use crate::{LeaderView, Reasons};
 use sempre_model::{FeatureLevel, MemberId, command::Change, feature::Features};
 
 /// The lowest level of all members. An unreachable member may have been downgraded.
@@ -19,7 +19,7 @@ pub fn level_to_prepare(view: &LeaderView) -> FeatureLevel {
 }
 
 /// Raises the level when every member has prepared for it.
-pub(crate) fn raise_level(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+pub(crate) fn raise_level(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let level = lowest(view, |features| features.prepared);
     (level > view.record.feature_level)
         .then_some(Change::RaiseFeatureLevel { level, expect_version: view.record.version })

@@ -1,6 +1,6 @@
 //! Ranks members by their zone, and returns the primary to its preferred place.
 
-use crate::{LeaderView, leader};
+use crate::{LeaderView, Reasons, leader};
 use sempre_model::{
     ClusterState, MemberId, Phase,
     cluster_state::Switchover,
@@ -21,7 +21,7 @@ pub(crate) fn rank(record: &ClusterState, member: &MemberId) -> (bool, bool, Pre
 
 /// Tracks how long the preferred members have been healthy, and requests a switchover to the best
 /// one that has been for long enough.
-pub(crate) fn fail_back(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+pub(crate) fn fail_back(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let (record, now) = (view.record, view.now_unix_ms);
     let primary = record.primary.as_ref()?;
     if record.policy.failback_after_ms == 0 || record.phase != Phase::Serving {

@@ -47,7 +47,7 @@ fn running_process(data: &Path) -> Option<i32> {
 }
 
 fn unsupported(data: &Path, why: &str) -> anyhow::Error {
-    anyhow!("the server in {} {why} ({})", data.display(), codes::ENGINE_CANNOT)
+    anyhow!(codes::ENGINE_CANNOT.failure(format!("the server in {} {why}", data.display())))
 }
 
 fn check_host(data: &Path, member: &Member, hosts: &[&str]) -> Result<()> {
@@ -59,7 +59,7 @@ fn check_host(data: &Path, member: &Member, hosts: &[&str]) -> Result<()> {
         "is listed in its replica set as {}, not as {own}; correct `addresses` and `[ports] database`",
         hosts.join(" or ")
     );
-    bail!("the server in {} {why} ({})", data.display(), codes::CONFIG_FILE)
+    bail!(codes::CONFIG_FILE.failure(format!("the server in {} {why}", data.display())))
 }
 
 /// Checks what can be known without stopping the server. Returns the name of its set, if it has
@@ -156,7 +156,7 @@ impl Server {
     }
 
     /// Why the data directory was not adopted, if it has not changed since.
-    pub fn refusal(&self) -> Option<String> {
+    pub fn refusal(&self) -> Option<codes::Failure> {
         let refusal = self.memory().refusal.clone();
         refusal.filter(|(stamp, _)| *stamp == self.data_stamp()).map(|(_, why)| why)
     }
@@ -177,7 +177,7 @@ impl Server {
         let _private = self.private.lock().await;
         let examined = self.examine(&own, &mut marker, identifier).await;
         if let Err(error) = &examined {
-            self.memory().refusal = Some((self.data_stamp(), format!("{error:#}")));
+            self.memory().refusal = Some((self.data_stamp(), sempre_engine::failure_of(error)));
         }
         examined.map(|()| marker)
     }
@@ -206,7 +206,10 @@ impl Server {
             let (major, minor, _) = self.installation.version;
             let is_version = error.to_string().to_lowercase().contains("version");
             let code = if is_version { codes::WRONG_VERSION } else { codes::FOREIGN_DATA };
-            anyhow!("MongoDB {major}.{minor} cannot open {}: {error:#} ({code})", data.display())
+            code.failure(format!(
+                "MongoDB {major}.{minor} cannot open {}: {error:#}",
+                data.display()
+            ))
         })?;
         let connection = &mut server.connection;
         let config = connection.find_one("local", "system.replset", doc! {}).await?;

@@ -58,9 +58,9 @@ pub fn has_database(data: &Path) -> bool {
         && !sempre_fs_util::is_vacant(data).unwrap_or(false)
 }
 
-/// The message for data that the member must not use.
-pub fn foreign(data: &Path, why: &str) -> String {
-    format!("{} {why}; nothing was changed ({})", data.display(), codes::FOREIGN_DATA)
+/// The error for data that the member must not use.
+pub fn foreign(data: &Path, why: &str) -> codes::Failure {
+    codes::FOREIGN_DATA.failure(format!("{} {why}; nothing was changed", data.display()))
 }
 
 /// Classifies the directory. A database without a marker is examined before its first start.
@@ -71,11 +71,9 @@ pub fn inspect(data: &Path, cluster_id: &str) -> DataDir {
         Err(error) => Err(error.into()),
     };
     match marker {
-        Err(error) => DataDir::Unusable(format!(
-            "cannot read {}: {error:#} ({})",
-            data.display(),
-            codes::WRONG_OWNER
-        )),
+        Err(error) => DataDir::Unusable(
+            codes::WRONG_OWNER.failure(format!("cannot read {}: {error:#}", data.display())),
+        ),
         Ok(Some(marker)) if marker.cluster_id != cluster_id => DataDir::Unusable(foreign(
             data,
             &format!("belongs to another cluster, with the replica set {}", marker.set_name),

@@ -44,7 +44,7 @@ impl Instance for Server {
         let data = match (self.refusal(), self.cluster_id()) {
             (Some(why), _) => DataDir::Unusable(why),
             (None, Ok(id)) => data_dir::inspect(&self.dir.data(), &id),
-            (None, Err(error)) => DataDir::Unusable(format!("{error:#}")),
+            (None, Err(error)) => DataDir::Unusable(sempre_engine::failure_of(&error)),
         };
         (data, None, None)
     }

@@ -71,7 +71,7 @@ pub struct Memory {
     /// Why the guard could not close the server's connections.
     pub disconnect_error: Option<String>,
     /// Why the data directory cannot be adopted, and its modification time at that point.
-    pub refusal: Option<(Option<SystemTime>, String)>,
+    pub refusal: Option<(Option<SystemTime>, sempre_api::codes::Failure)>,
     /// The settings have changed for a reason that the cluster state does not show.
     pub must_reload: bool,
 }

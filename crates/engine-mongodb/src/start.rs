@@ -66,7 +66,7 @@ impl MongoJob {
         let restore = self.context.record.replica_set.restores.current;
         let mut marker = Marker::new(server.cluster_id()?, set_name, restore);
         match (server.inspect().await.0, Marker::read(&data)?) {
-            (DataDir::Unusable(why), _) => bail!("{why}"),
+            (DataDir::Unusable(why), _) => bail!(why),
             (DataDir::Present { .. }, Some(marker)) if marker.restore == restore => {
                 return Ok(marker);
             }
@@ -155,7 +155,9 @@ impl MongoJob {
         if working.is_some_and(|working| working != parameters) {
             server.memory().configuration_error = Some((parameters, why.clone()));
         }
-        bail!("MongoDB exited during startup: {why} ({})", codes::DATABASE_DOES_NOT_START)
+        bail!(
+            codes::DATABASE_DOES_NOT_START.failure(format!("MongoDB exited during startup: {why}"))
+        )
     }
 
     /// Applies the settings that can change at run time, and reports the others.

@@ -121,8 +121,9 @@ impl MysqlJob {
         }
         let dir = instance.layout.data_dir.display();
         let foreign = |why: String| {
-            let code = codes::FOREIGN_DATA;
-            format!("the data directory {dir} cannot be used: {why}. It is left untouched ({code})")
+            let why =
+                format!("the data directory {dir} cannot be used: {why}. It is left untouched");
+            codes::FOREIGN_DATA.failure(why)
         };
         // MariaDB's GTIDs are not unique across clusters, so the source must be a member.
         if instance.flavour() == Flavour::Mariadb {

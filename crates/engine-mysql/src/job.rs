@@ -148,7 +148,7 @@ impl MysqlJob {
         let instance = self.server.instance.clone();
         let (data, marked, _) = self.server.inspect_data();
         let (timeline, parameters): (Timeline, _) = match data {
-            DataDir::Unusable(why) => bail!("{why}"),
+            DataDir::Unusable(why) => bail!(why),
             DataDir::Missing => {
                 instance.init_db_with(&password, &self.record.parameters).await?;
                 Default::default()

@@ -134,7 +134,9 @@ impl MysqlServer {
         let known = record.cluster.as_ref().and_then(|cluster| cluster.system_identifier);
         let dir = self.instance.layout.data_dir.display();
         let unusable = |why: String, code: Code| {
-            DataDir::Unusable(format!("the data directory {dir} cannot be used: {why} ({code})"))
+            DataDir::Unusable(
+                code.failure(format!("the data directory {dir} cannot be used: {why}")),
+            )
         };
         let foreign = |why: String| unusable(why, codes::FOREIGN_DATA);
         let marks = match self.instance.inspect() {

@@ -107,7 +107,7 @@ impl MysqlJob {
                 self.take_end_of_archives().await
             }
             Step::TakeArchived { .. } | Step::Recover { .. } | Step::Upgrade(_) => {
-                bail!("the step does not apply to this engine ({})", codes::REFUSED)
+                bail!(codes::REFUSED.failure("the step does not apply to this engine"))
             }
         }
     }

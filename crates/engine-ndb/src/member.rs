@@ -209,7 +209,7 @@ impl NdbMember {
     pub fn inspect_data(&self) -> DataState {
         let state = self.record();
         let Some(cluster) = &state.cluster else { return (DataDir::Missing, None, None) };
-        let unusable = |why: String| DataDir::Unusable(format!("{why} ({})", codes::FOREIGN_DATA));
+        let unusable = |why: String| DataDir::Unusable(codes::FOREIGN_DATA.failure(why));
         let dir = self.sql.layout.data_dir.display();
         let data = match (foreign_content(&self.dir.data(), &cluster.id), self.sql.inspect()) {
             (Some(why), _) => unusable(why),

@@ -156,18 +156,18 @@ impl PostgresServer {
                     _ => codes::DATABASE_DOES_NOT_START,
                 };
                 let dir = self.instance.layout.data_dir.display();
-                let why = format!("the data directory {dir} cannot be used: {why} ({code})");
+                let why = code.failure(format!("the data directory {dir} cannot be used: {why}"));
                 (DataDir::Unusable(why), None, None)
             }
             postgres::DataDir::Present(control) => {
                 let identifier = control.system_identifier;
                 if cluster.is_some_and(|known| known != identifier) {
                     let why = format!(
-                        "the data directory {} belongs to another cluster: its system identifier is {identifier}, and this cluster's is {}; it is left untouched ({})",
+                        "the data directory {} belongs to another cluster: its system identifier is {identifier}, and this cluster's is {}; it is left untouched",
                         self.instance.layout.data_dir.display(),
                         cluster.unwrap_or_default(),
-                        codes::FOREIGN_DATA
                     );
+                    let why = codes::FOREIGN_DATA.failure(why);
                     return (DataDir::Unusable(why), Some(identifier), None);
                 }
                 // A read-only former primary looks like a standby, but has a primary's WAL.

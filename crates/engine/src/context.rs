@@ -5,7 +5,7 @@ mod stop;
 
 use crate::{GUARD_TIMEOUT, Host, Instance, Job, Outcome};
 use anyhow::{Context, Result, bail};
-use sempre_api::{Code, codes};
+use sempre_api::codes;
 use sempre_decide::member::{DataDir, Step};
 use sempre_guard::{Lease, StartRequest, StopMode};
 use sempre_member::Applied;
@@ -240,10 +240,8 @@ impl JobContext {
     /// damaged data.
     pub async fn refuse_foreign(&self) -> Result<()> {
         match self.instance.inspect().await {
-            (DataDir::Unusable(why), ..)
-                if Code::named_in(&why) != Some(codes::DATABASE_DOES_NOT_START) =>
-            {
-                bail!("{why}")
+            (DataDir::Unusable(why), ..) if why.code != Some(codes::DATABASE_DOES_NOT_START) => {
+                bail!(why)
             }
             _ => Ok(()),
         }

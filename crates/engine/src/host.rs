@@ -175,8 +175,8 @@ impl Host {
             socket.set_reuseaddr(true)?;
             match socket.bind(SocketAddr::new(ip, port)) {
                 Err(e) if e.kind() == std::io::ErrorKind::AddrInUse => {
-                    let code = codes::PORT_IN_USE;
-                    bail!("the database cannot listen on {ip}:{port}: {e} ({code})");
+                    let why = format!("the database cannot listen on {ip}:{port}: {e}");
+                    bail!(codes::PORT_IN_USE.failure(why));
                 }
                 // An address that does not exist yet may appear while the server runs.
                 _ => {}

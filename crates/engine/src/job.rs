@@ -153,7 +153,7 @@ impl Job {
             Job::Step(Step::Recover { .. }) => Some("restoring from backup"),
             Job::Step(Step::RestoreInPlace(_)) => Some("restoring to a point in time"),
             Job::Step(Step::Upgrade(_)) => Some("upgrading"),
-            Job::Step(Step::Restart) => Some(crate::RESTARTING),
+            Job::Step(Step::Restart) => Some("restarting"),
             Job::Step(Step::Ndb(NdbStep::Prepare)) => Some("loading the SQL node"),
             Job::Step(Step::Ndb(NdbStep::Discard)) => Some("discarding the data"),
             Job::Bootstrap => Some("initializing the database"),

@@ -15,6 +15,7 @@ mod context;
 pub mod demo;
 pub mod disk;
 mod driver;
+mod failure;
 mod host;
 mod instance;
 mod job;
@@ -32,6 +33,7 @@ pub use context::{
     DRAIN_QUIET_FOR, DRAIN_USUAL_ACK_TIME, JobContext, JobInputs, Program, Progress, execute,
 };
 pub use driver::{Driver, Registry, RestoredCluster, StoredParameter};
+pub use failure::failure_of;
 pub use host::{GUARD_TIMEOUT, Host};
 pub use instance::{
     Audit, Auditor, Candidate, ClusterHandle, Findings, Hint, Instance, LOG_LINES, Observer,
@@ -41,7 +43,5 @@ pub use route_options::{Reader, RouteOption, RouteOptions, RouteTls};
 pub use sempre_backup_jobs::{BackupEngine, ScratchServer};
 pub use snapshot::AgentSnapshot;
 
-/// The activity that a member reports while it stops its database for a requested restart.
-pub const RESTARTING: &str = "restarting";
 /// The rule of the event for a clean shutdown that was cut short.
 pub const FORCED_STOP: &str = "forced-stop";

@@ -181,6 +181,11 @@ impl Code {
         TABLE.iter().map(|entry| entry.code).find(|code| code.0 == number)
     }
 
+    /// A failure whose text ends with this code.
+    pub fn failure(self, why: impl fmt::Display) -> Failure {
+        Failure { code: Some(self), text: format!("{why} ({self})") }
+    }
+
     /// An error with this code and its default advice.
     pub fn error(self, what: impl Into<String>, why: impl Into<String>) -> ActionError {
         ActionError {
@@ -216,6 +221,16 @@ impl<'de> Deserialize<'de> for Code {
         Code::parse(&text)
             .ok_or_else(|| serde::de::Error::custom(format!("`{text}` is not a known error code")))
     }
+}
+
+/// The failure of a job that no operator waits for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[error("{text}")]
+pub struct Failure {
+    /// The error code, if the cause has one.
+    pub code: Option<Code>,
+    /// The message.
+    pub text: String,
 }
 
 /// The failure of a requested action.

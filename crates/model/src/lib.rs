@@ -16,7 +16,7 @@
 //! * [`replica_set`]: the replica set topology (MongoDB);
 //! * [`rollback`]: the evidence of data that went backwards;
 //! * [`site`]: a second cluster at another site;
-//! * [`observation`]: the contents of a heartbeat;
+//! * [`observation`] and [`diagnostics`]: the contents of a heartbeat;
 //! * [`condition`]: the table of conditions, and the warnings that report them;
 //! * [`legacy`]: the classification of texts that older releases send or store;
 //! * [`backup`]: repositories, backup jobs and their results;
@@ -33,6 +33,7 @@ pub mod codes;
 pub mod command;
 pub mod compare;
 pub mod condition;
+pub mod diagnostics;
 pub mod engine;
 pub mod failback;
 pub mod feature;

@@ -376,6 +376,9 @@ pub struct Observation {
     pub busy: Option<String>,
     /// Problems of the database or the agent, for `sempre status`.
     pub notes: Vec<String>,
+    /// Releases up to 0.3.0 do not send it, so read it with [`Observation::diagnostics()`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diagnostics: Option<Box<crate::diagnostics::Diagnostics>>,
     /// Problems that need an operator.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Warning>,
@@ -439,6 +442,7 @@ impl Observation {
             conversion: None,
             busy: None,
             notes: Vec::new(),
+            diagnostics: None,
             warnings: Vec::new(),
             at_unix_ms: 0,
             virtual_ips: BTreeMap::new(),

@@ -8,9 +8,6 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The error code of an archiver whose repository has another history than the database.
-pub const OTHER_HISTORY: &str = "SEMPRE-0116";
-
 /// How far the log had come. The primary samples it, and every member stores a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -4,13 +4,14 @@ use super::{BackupSupervisor, jobs::JobKey};
 use crate::state::history::RepositoryEnd;
 use sempre_backup_jobs::Task;
 use sempre_engine::AgentSnapshot;
-use sempre_model::rollback::OTHER_HISTORY;
+use sempre_model::codes::OTHER_HISTORY;
 
 impl BackupSupervisor {
     /// The end is needed from the agent's start until a primary serves, and for a new history.
     fn needs_end(&self, snapshot: &AgentSnapshot, name: &str) -> bool {
         let known = snapshot.record.backups.repositories.get(name);
-        let is_forked = self.view.errors.get(name).is_some_and(|why| why.contains(OTHER_HISTORY));
+        let is_forked =
+            self.view.errors.get(name).is_some_and(|why| why.code == Some(OTHER_HISTORY));
         known.is_some_and(|known| known.is_reached_by(&snapshot.me))
             && (!self.has_seen_service || is_forked)
     }

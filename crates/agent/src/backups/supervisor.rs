@@ -26,8 +26,8 @@ use sempre_model::{
         BackupChange, InPlaceChange, SourceId,
         copies::{CopyChange, RepositoryReport},
     },
+    codes::OTHER_HISTORY,
     command::Change,
-    rollback::OTHER_HISTORY,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -359,7 +359,7 @@ impl BackupSupervisor {
                 }
                 self.running.remove(&key);
                 let pause = match key {
-                    JobKey::Archive(_) if why.contains(OTHER_HISTORY) => COMPARE_AGAIN_AFTER,
+                    JobKey::Archive(_) if why.code == Some(OTHER_HISTORY) => COMPARE_AGAIN_AFTER,
                     JobKey::End(_) => COMPARE_AGAIN_AFTER,
                     JobKey::Fence(..) | JobKey::Archive(_) => URGENT_RETRY_AFTER,
                     _ => RETRY_AFTER,
@@ -380,7 +380,7 @@ impl BackupSupervisor {
                         self.failing.entry(name.clone()).or_insert_with(Instant::now);
                         self.view.errors.insert(name.clone(), why);
                     }
-                    _ => self.finish(key, Err(why)).await,
+                    _ => self.finish(key, Err(why.text)).await,
                 }
             }
             _ => {}

@@ -48,7 +48,8 @@ impl ControlLoop {
             let (job, events) = (job.clone(), self.events.clone());
             async move {
                 let result = execute(host, instance, &job, inputs).await;
-                let result = result.map(Box::new).map_err(|error| format!("{error:#}"));
+                let result =
+                    result.map(Box::new).map_err(|error| sempre_engine::failure_of(&error));
                 let _ = events.send(Event::Done { job, result }).await;
             }
         };
@@ -68,6 +69,7 @@ impl ControlLoop {
             self.state.history.starts_primary(*generation);
         }
         self.state.busy = job.busy().map(str::to_owned);
+        self.state.last_job = Some(job.clone());
         let running = tokio::spawn(task);
         if !is_fence(&job) {
             self.job_began = now;

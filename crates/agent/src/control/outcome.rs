@@ -65,7 +65,7 @@ impl ControlLoop {
     pub(super) fn handle_outcome(
         &mut self,
         job: Job,
-        result: Result<Box<Outcome>, String>,
+        result: Result<Box<Outcome>, codes::Failure>,
         now: Millis,
     ) {
         if is_fence(&job) {
@@ -81,7 +81,7 @@ impl ControlLoop {
         let has_own_delay =
             job.is_attempt() && !matches!(job, Job::Step(member::Step::Promote { .. }));
         let error = result.as_ref().err().filter(|_| !has_own_delay);
-        self.state.backoff.note(job.name(), error.map(String::as_str), began, now);
+        self.state.backoff.note(job.name(), error.map(|it| it.text.as_str()), began, now);
         if matches!(job, Job::Housekeeping { .. }) {
             self.state.configuring &= self.state.settings_differ;
         }
@@ -140,7 +140,7 @@ impl ControlLoop {
                 if let Some((data, identifier, clean_end)) = done.data {
                     if let DataDir::Unusable(why) = &data {
                         if self.state.data != data {
-                            tracing::error!(why, "the database cannot be started");
+                            tracing::error!(why = why.text, "the database cannot be started");
                         }
                         self.state.retry_at = now + REINSPECT_MS;
                     }
@@ -189,7 +189,7 @@ impl ControlLoop {
                     self.state.pending_restart = pending;
                 }
                 if let Some(error) = done.hba_error {
-                    self.state.hba_error = error.map(|why| format!("{why} ({})", codes::BAD_HBA));
+                    self.state.hba_error = error.map(|why| codes::BAD_HBA.failure(why).text);
                 }
                 self.state.hand_over_ready |= done.hand_over_ready;
                 if done.checked {
@@ -209,7 +209,8 @@ impl ControlLoop {
                     self.reload_applied(&job);
                 }
                 if job.is_attempt() {
-                    self.state.failed(format!("{}: {error}", job.name()));
+                    let text = format!("{}: {error}", job.name());
+                    self.state.failed(Some(job), codes::Failure { text, ..error });
                 }
             }
         }

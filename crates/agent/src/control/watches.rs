@@ -99,10 +99,8 @@ impl ControlLoop {
                 let answered = self.state.report.answers || self.state.report.hung;
                 if !answered {
                     let log = self.instance.log_tail();
-                    self.state.failed(format!(
-                        "the database exited during startup ({why}): {log} ({})",
-                        codes::DATABASE_DOES_NOT_START
-                    ));
+                    let why = format!("the database exited during startup ({why}): {log}");
+                    self.state.failed(None, codes::DATABASE_DOES_NOT_START.failure(why));
                 } else {
                     let (instance, events) = (self.instance.clone(), self.events.clone());
                     tokio::task::spawn_blocking(move || {

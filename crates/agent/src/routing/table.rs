@@ -63,8 +63,8 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
             if database.admitted && database.generation == record.generation =>
         {
             // The request alone must not hold clients, because it may never be carried out.
-            let busy = state.heard.get(&primary.name).and_then(|h| h.observation.busy.as_deref());
-            table.draining = busy == Some(sempre_engine::RESTARTING);
+            let heard = state.heard.get(&primary.name);
+            table.draining = heard.is_some_and(|it| it.observation.diagnostics().is_restarting);
             match table.draining {
                 true => table.why_no_primary = format!("{} is restarting", primary.name),
                 false => table.primary = Some(target(primary)),

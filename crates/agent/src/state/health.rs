@@ -1,8 +1,18 @@
 //! The parts of a heartbeat that describe the member's health.
 
 use super::{Report, State, replay_delay::ends_in_next_record};
-use sempre_decide::Millis;
-use sempre_model::{Condition, Topology, Warning, engine::Positions, observation::Role};
+use sempre_decide::{
+    Millis,
+    member::{DataDir, Step},
+};
+use sempre_engine::Job;
+use sempre_model::{
+    Condition, Topology, Warning,
+    codes::Failure,
+    diagnostics::Diagnostics,
+    engine::Positions,
+    observation::{ProcessState, Role},
+};
 
 /// The result of a check of the sessions, the sockets and the database's certificate.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -17,10 +27,32 @@ impl State {
     /// Explanations for `status`. The first is shown as the cause when the database is down.
     pub(super) fn all_notes(&self) -> Vec<String> {
         let crash = self.crash_log.iter().filter(|_| self.crashed_at.is_some());
-        let own = self.last_failure.iter().chain(crash).chain(&self.notes).chain(&self.hba_error);
+        let failure = self.last_failure.iter().map(|failure| &failure.text);
+        let own = failure.chain(crash).chain(self.why_not.iter()).chain(&self.hba_error);
         own.cloned()
             .chain(self.backups.notes(self.record.engine().capabilities().log_name))
             .collect()
+    }
+
+    /// The facts behind the notes, the activity and the state of the process.
+    pub(super) fn diagnostics(&self) -> Diagnostics {
+        let failure = match &self.data {
+            DataDir::Unusable(why) => Some(why),
+            _ => self.last_failure.as_ref(),
+        };
+        let is_failing = matches!(self.process(), ProcessState::Failing(_));
+        let error_if =
+            |is_it: bool| self.last_failure.as_ref().filter(|_| is_it).map(Failure::to_string);
+        Diagnostics {
+            is_restarting: self.busy.is_some() && self.last_job == Some(Job::Step(Step::Restart)),
+            failure_code: failure.filter(|_| is_failing).and_then(|failure| failure.code),
+            clone_error: error_if(matches!(self.failed_job, Some(Job::Step(Step::Clone { .. })))),
+            rejoin_error: error_if(matches!(self.failed_job, Some(Job::Step(Step::Rejoin { .. })))),
+            hba_error: self.hba_error.clone(),
+            failing_archivers: self.backups.errors.keys().cloned().collect(),
+            switchover_waits_for: self.why_not.switchover.clone(),
+            restore_waits_for: self.why_not.restore.clone(),
+        }
     }
 
     pub(super) fn warnings(&self, now: Millis) -> Vec<Warning> {

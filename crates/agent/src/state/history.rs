@@ -8,10 +8,9 @@ use sempre_decide::{
 };
 use sempre_model::{
     Generation, Topology,
+    codes::OTHER_HISTORY,
     observation::Role,
-    rollback::{
-        ArchivedEnd, HistoryReport, LogSample, OTHER_HISTORY, Start, StoppedEnd, Watermark,
-    },
+    rollback::{ArchivedEnd, HistoryReport, LogSample, Start, StoppedEnd, Watermark},
     site::LogPosition,
 };
 
@@ -94,7 +93,7 @@ impl State {
             RepositoryEnd::Read(end) => Some((name.clone(), *end)),
             _ => None,
         });
-        let forked = self.backups.errors.iter().filter(|(_, why)| why.contains(OTHER_HISTORY));
+        let forked = self.backups.errors.iter().filter(|(_, why)| why.code == Some(OTHER_HISTORY));
         let stopped = |(position, at)| StoppedEnd { position, age_ms: now.saturating_sub(at) };
         let mut report = HistoryReport {
             watermark: self.history.watermark.clone(),

@@ -5,6 +5,7 @@ use sempre_model::{
     MemberId,
     backup::{ArchiveView, BackupProgress},
     cluster_state::Fenced,
+    codes::Failure,
     observation::Database,
 };
 use std::collections::BTreeMap;
@@ -45,21 +46,16 @@ pub struct BackupView {
     /// The progress of running backups, by repository or file set.
     pub backing_up: BTreeMap<String, BackupProgress>,
     /// The last error of each failing archiver, by repository.
-    pub errors: BTreeMap<String, String>,
+    pub errors: BTreeMap<String, Failure>,
     /// The end of each repository, while the database may have to be compared with it.
     pub ends: BTreeMap<String, super::history::RepositoryEnd>,
 }
 
 impl BackupView {
-    /// The words by which a note names the repository of a failing archiver.
-    pub fn failure_text(repository: &str) -> String {
-        format!("is not being archived in repository {repository}:")
-    }
-
     /// A warning for each failing archiver.
     pub fn notes(&self, log: &str) -> impl Iterator<Item = String> {
-        let note = move |(name, why): (&String, &String)| {
-            format!("{log} {} {why}", Self::failure_text(name))
+        let note = move |(name, why): (&String, &Failure)| {
+            format!("{log} is not being archived in repository {name}: {why}")
         };
         self.errors.iter().map(note)
     }

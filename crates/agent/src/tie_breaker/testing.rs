@@ -1,7 +1,6 @@
 //! Tests the tie-breaker, so that an expired key shows before a failure does.
 
 use super::{Claims, SEES_OBJECT, TieBreaker};
-use crate::state::BackupView;
 use anyhow::{Result, ensure};
 use sempre_decide::LeaderView;
 use sempre_member::clock;
@@ -32,7 +31,7 @@ fn is_in_doubt(view: &LeaderView) -> bool {
     let late_ms = view.record.policy.archive_flush_interval_ms + FAILING_MS;
     view.record.members.keys().filter_map(|member| view.observation(member)).any(|seen| {
         seen.archives.get(name).is_some_and(|archive| archive.behind_ms > late_ms)
-            || seen.notes.iter().any(|note| note.contains(&BackupView::failure_text(name)))
+            || seen.diagnostics().failing_archivers.contains(name)
             || seen.member != *view.me
                 && seen.tie_breaker.as_ref().is_some_and(|it| it.error.is_some())
     })

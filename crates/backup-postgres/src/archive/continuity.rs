@@ -27,14 +27,14 @@ impl Archive<'_> {
     ) -> Result<()> {
         let newest = coverage.generation();
         if newest > self.generation.max(history.timeline.0.into()) {
-            return Err(Error::other_history(format!("it has the WAL of generation {newest}")));
+            return Err(Error::OtherHistory(format!("it has the WAL of generation {newest}")));
         }
         let history = attached(&coverage.list, history.clone());
         let Some(other) = self.differing_timeline(coverage, &history, flushed).await? else {
             return Ok(());
         };
         if other == history.timeline {
-            return Err(Error::other_history(format!("the WAL of timeline {other} differs")));
+            return Err(Error::OtherHistory(format!("the WAL of timeline {other} differs")));
         }
         tracing::warn!(%other, "the archived timeline differs from the server's; a new history begins");
         self.repository.put_detached(history.timeline).await?;

@@ -10,7 +10,7 @@ use super::{
     member::Step as GroupStep,
 };
 use crate::{
-    LeaderView,
+    LeaderView, Reasons,
     in_place::{begin, restored, take_over},
     member::{Local, Step},
 };
@@ -20,6 +20,7 @@ use sempre_model::{
     cluster_state::{Cause, Fenced},
     command::Change,
     legacy::stored::RESTORED,
+    operation::Kind,
 };
 
 /// The limit on the time without a primary, ms. If the old group has not stopped by then, it is
@@ -27,7 +28,7 @@ use sempre_model::{
 const TAKE_OVER_MS: u64 = 30_000;
 
 /// The leader's rule, which advances the restore by one stage.
-pub(super) fn advance(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+pub(super) fn advance(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     let record = view.record;
     let order = record.backups.in_place.as_ref().filter(|order| !order.needs_trial)?;
     let member = &order.member;
@@ -40,7 +41,7 @@ pub(super) fn advance(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Ch
             })
         }
         (Phase::Serving, Stage::Ordered) if record.sync.members.contains(member) => {
-            why_not.push(format!("in-place restore: it starts when {member} has left the group"));
+            why_not.delays(Kind::Restore, format!("it starts when {member} has left the group"));
             None
         }
         (Phase::Serving, Stage::Ordered) => Some(begin(order, Stage::Beside)),
@@ -54,9 +55,10 @@ pub(super) fn advance(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Ch
             let end = record.engine().position_text(restored(view, order)?.lsn);
             // Without this member, neither the new group nor the old one could be formed.
             if let Some(away) = expected(view).into_iter().find(|m| !view.fresh(m)) {
-                why_not.push(format!(
-                    "in-place restore: {away} is unreachable, and may still be in the group"
-                ));
+                why_not.delays(
+                    Kind::Restore,
+                    format!("{away} is unreachable, and may still be in the group"),
+                );
                 return None;
             }
             Some(take_over(view, order, format!("{member} is restored in place up to {end}")))
@@ -74,22 +76,24 @@ fn give_up(order: &InPlace, why: String) -> Change {
 }
 
 /// Lets the restored member form a group, once no member of the old group can accept writes.
-pub(super) fn promote(view: &LeaderView, order: &InPlace) -> Result<Change, String> {
+pub(super) fn promote(view: &LeaderView, order: &InPlace, why_not: &mut Reasons) -> Option<Change> {
     let to = order.member.clone();
     if !order.has_begun() || restored(view, order).is_none() {
-        return Err(format!("{to} is being restored in place"));
+        why_not.push(format!("{to} is being restored in place"));
+        return None;
     }
     let generation = view.record.generation;
     let has_stopped = |m: &MemberId| {
         is_stopped(view, m) && view.observation(m).is_some_and(|o| o.generation >= generation)
     };
     if let Some(member) = expected(view).into_iter().find(|m| !has_stopped(m)) {
-        return Err(format!(
-            "in-place restore: waiting for {member} to stop its database; if it is lost for good, run `sempre remove {member}`"
+        why_not.delays(Kind::Restore, format!(
+            "waiting for {member} to stop its database; if it is lost for good, run `sempre remove {member}`"
         ));
+        return None;
     }
     let evidence = vec![format!("{to} {RESTORED}, and the old group has stopped")];
-    Ok(Change::Promote { generation, to, fenced: Vec::new(), sync: SyncSet::default(), evidence })
+    Some(Change::Promote { generation, to, fenced: Vec::new(), sync: SyncSet::default(), evidence })
 }
 
 fn is_stopped(view: &LeaderView, member: &MemberId) -> bool {

@@ -2,7 +2,7 @@
 
 use super::{REMERGE_MS, able, in_place, is_out, part};
 use crate::{
-    LeaderView, detect,
+    LeaderView, Reasons, detect,
     leader::{self, Decision, Proposal},
     restart,
 };
@@ -22,7 +22,7 @@ const AGENT_BACK_MS: u64 = 5_000;
 /// which the member reports.
 const FORM_MS: u64 = 60_000;
 
-type Rule = fn(&LeaderView, &mut Vec<String>) -> Option<Change>;
+type Rule = fn(&LeaderView, &mut Reasons) -> Option<Change>;
 
 /// The rule table. The first rule that fires determines the proposal.
 pub const RULES: [(&str, Rule); 11] = [
@@ -41,7 +41,7 @@ pub const RULES: [(&str, Rule); 11] = [
 
 /// Decides what to propose now.
 pub fn decide(view: &LeaderView) -> Decision {
-    let mut why_not = Vec::new();
+    let mut why_not = Reasons::default();
     for (rule, fires) in RULES {
         if let Some(change) = fires(view, &mut why_not) {
             return Decision { proposal: Some(Proposal { rule, change }), why_not };
@@ -52,10 +52,10 @@ pub fn decide(view: &LeaderView) -> Decision {
 
 /// Chooses a primary among the members of the group. Without a group, chooses the member that
 /// bootstraps one.
-fn choose(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+fn choose(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     let Phase::Fencing { target, allow_data_loss, .. } = &view.record.phase else { return None };
     if let Some(order) = view.record.decisive_restore() {
-        return in_place::promote(view, order).map_err(|why| why_not.push(why)).ok();
+        return in_place::promote(view, order, why_not);
     }
     if matches!(view.record.phase, Phase::Fencing { cause: Cause::RestoredInPlace, .. }) {
         // The restore was cancelled. The next primary must not be recorded as its result.
@@ -136,7 +136,7 @@ pub(super) fn expected<'a>(view: &LeaderView<'a>) -> BTreeSet<&'a MemberId> {
     all.filter(|m| record.member(m).is_some_and(|m| !m.database_less())).collect()
 }
 
-fn confirm(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+fn confirm(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     if !matches!(view.record.phase, Phase::Promoting { .. }) {
         return None;
     }
@@ -151,7 +151,7 @@ fn confirm(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
 
 /// Starts over after a failed bootstrap. The permission is used up, and all members report their
 /// positions again.
-fn form_again(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn form_again(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     if !matches!(view.record.phase, Phase::Promoting { .. }) {
         return None;
     }
@@ -193,7 +193,7 @@ pub(crate) fn replace(
 }
 
 /// Completes a switchover once the old primary refuses writes and has none in flight.
-fn complete_hand_over(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn complete_hand_over(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let Phase::HandingOver { to, .. } = &view.record.phase else { return None };
     let primary = view.record.primary.as_ref()?;
     let observation = view.observation(primary)?;
@@ -205,7 +205,7 @@ fn complete_hand_over(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> 
 }
 
 /// Replaces a failed primary if another member of the group can accept writes.
-fn replace_primary(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+fn replace_primary(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     if !matches!(view.record.phase, Phase::Serving | Phase::HandingOver { .. }) {
         return None;
     }
@@ -291,7 +291,7 @@ fn may_be_back_unseen(view: &LeaderView) -> bool {
 
 /// Begins a new bootstrap when the group no longer exists, after a power failure or the loss of its
 /// majority.
-fn gone(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+fn gone(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     if !matches!(view.record.phase, Phase::Serving | Phase::HandingOver { .. })
         || view.record.paused
     {
@@ -332,7 +332,7 @@ fn gone(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
 
 /// Maintains the list of possible group members, for which a later bootstrap waits. A member is
 /// added before it joins. An absent member is removed once the others have applied everything.
-fn keep_group(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn keep_group(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     if view.record.phase != Phase::Serving {
         return None;
     }

@@ -2,7 +2,7 @@
 
 use super::{alive, flushed, may_be_alive, outdated};
 use crate::{
-    LeaderView, archive,
+    LeaderView, Reasons, archive,
     sync::{future_commits_safe, hull, past_commits_safe},
 };
 use sempre_model::{
@@ -26,7 +26,7 @@ const IDLE_REPLY_MS: u64 = 1_500;
 /// How long the standbys of a new or restarted primary may take to stream from it, ms.
 pub const FIRST_STREAM_MS: u64 = 3_000;
 
-pub(super) fn keep_sync_set(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+pub(super) fn keep_sync_set(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     let record = view.record;
     if record.phase != Phase::Serving {
         return None;

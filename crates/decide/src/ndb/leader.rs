@@ -5,7 +5,7 @@ use super::{
     stop_refusal,
 };
 use crate::{
-    LeaderView, detect,
+    LeaderView, Reasons, detect,
     leader::{self, Rule},
     restart, zones,
 };
@@ -57,13 +57,13 @@ fn has_disk(view: &LeaderView, member: &MemberId) -> bool {
     view.observation(member).is_some_and(|it| it.disk == DiskState::Healthy)
 }
 
-fn bootstrap(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn bootstrap(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let primary = (*candidates(view).first()?).clone();
     (view.record.phase == Phase::Forming)
         .then_some(Change::Bootstrap { primary, timeline: Timeline(1) })
 }
 
-fn choose(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+fn choose(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     let Phase::Fencing { target, .. } = &view.record.phase else { return None };
     let (all, generation) = (candidates(view), view.record.generation);
     let Some(to) = target.as_ref().filter(|to| all.contains(to)).or(all.first().copied()) else {
@@ -77,7 +77,7 @@ fn choose(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
     ]))
 }
 
-fn complete_hand_over(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn complete_hand_over(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let Phase::HandingOver { to, .. } = &view.record.phase else { return None };
     let primary = view.record.primary.as_ref()?;
     let is_closed = view.observation(primary)?.record_version >= view.record.version
@@ -87,7 +87,7 @@ fn complete_hand_over(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> 
         .then(|| crate::group::leader::replace(view, Cause::Switchover, Some(to.clone()), why))
 }
 
-fn replace_primary(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+fn replace_primary(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     let primary = view.record.primary.as_ref()?;
     let other = candidates(view).into_iter().find(|member| *member != primary)?;
     let (cause, why) = match view.database(primary).map(|it| &it.process) {
@@ -131,12 +131,12 @@ pub(super) fn planned_target(view: &LeaderView) -> Option<MemberId> {
     leader::target(view, primary, &Switchover::now(None)).ok().filter(|_| may_move)
 }
 
-fn hand_over_first(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn hand_over_first(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     Some(Change::BeginHandOver { expect: view.record.generation, to: planned_target(view)? })
 }
 
 /// Records that all data nodes have stopped, which loses commits, and that they serve again.
-fn note_outage(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn note_outage(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let ndb = &view.record.ndb;
     if ndb.is_down {
         return is_up(view).then_some(Change::Ndb(NdbChange::SetDown(false)));
@@ -158,7 +158,7 @@ fn note_outage(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
 
 /// Excludes a node while its partner serves alone, or has to start alone. It is included again before it
 /// may start.
-fn exclude(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn exclude(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let ndb = &view.record.ndb;
     let is_silent = |id| {
         let age = ndb.member_of(id).and_then(|member| view.age(member));
@@ -185,7 +185,7 @@ fn exclude(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
 }
 
 /// Restarts the members one at a time, because a node learns of further nodes only when it starts.
-fn add_group(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn add_group(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let (state, waiting) = (view.record, view.record.ndb_waiting());
     let serves =
         |id| is_started(view, id) && state.ndb.member_of(id).is_some_and(|it| can_write(view, it));

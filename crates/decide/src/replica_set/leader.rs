@@ -2,7 +2,7 @@
 
 use super::{Verdict, config::acknowledges, is_unanswered, judge, primary_view, running};
 use crate::{
-    LeaderView,
+    LeaderView, Reasons,
     detect::Failure,
     leader::{self, Rule},
     restart,
@@ -32,7 +32,7 @@ fn unix_ms(view: &LeaderView, ago_ms: u64) -> u64 {
     view.now_unix_ms.saturating_sub(ago_ms)
 }
 
-fn follow_election(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn follow_election(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let record = view.record;
     let Verdict::Serving(primary, generation) = judge(view) else { return None };
     let resumes = record.primary.is_none() && record.last_serving() == Some(primary);
@@ -103,7 +103,7 @@ fn hung_for_ms(view: &LeaderView, member: &MemberId) -> Option<u64> {
     database.replica_set.as_ref().filter(|_| is_hung).map(|set| set.age_ms)
 }
 
-fn note_vacancy(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn note_vacancy(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let record = view.record;
     let from = record.primary.as_ref()?;
     let Failure { cause, evidence, served_until } = match judge(view) {
@@ -137,12 +137,12 @@ pub(super) fn planned_target(view: &LeaderView) -> Option<MemberId> {
     leader::target(view, &primary.name, &Switchover::now(None)).ok()
 }
 
-fn hand_over_first(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn hand_over_first(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     Some(Change::BeginHandOver { expect: view.record.generation, to: planned_target(view)? })
 }
 
 /// Shows the secondaries on which majority writes can count, and how many of them must answer.
-fn keep_sync_set(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn keep_sync_set(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let record = view.record;
     let (primary, set) = primary_view(view)?;
     if record.phase != Phase::Serving || record.primary.as_ref() != Some(primary) {

@@ -7,7 +7,7 @@
 
 use super::{member::Step, primary_view, reports};
 use crate::{
-    LeaderView, in_place,
+    LeaderView, Reasons, in_place,
     member::{self, Local, Next},
 };
 use sempre_model::{
@@ -15,6 +15,7 @@ use sempre_model::{
     backup::{BackupChange, InPlace, InPlaceChange, Stage},
     command::Change,
     observation::{Database, DiskState},
+    operation::Kind,
     replica_set::{SetChange, SetData},
 };
 
@@ -44,7 +45,7 @@ pub fn is_current(record: &ClusterState, database: &Database) -> bool {
 }
 
 /// The leader's rule, which advances the restore by one stage.
-pub(super) fn advance(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+pub(super) fn advance(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     let record = view.record;
     let order = record.backups.in_place.as_ref().filter(|order| order.stage != Stage::Alone)?;
     if record.fencing_restore().is_some() {
@@ -58,7 +59,7 @@ pub(super) fn advance(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Ch
     }
     restored_term(view, order)?;
     if record.paused {
-        why_not.push("in-place restore: it continues after `sempre resume`".into());
+        why_not.delays(Kind::Restore, "it continues after `sempre resume`".into());
         return None;
     }
     Some(Change::ReplicaSet(SetChange::Fence(order.version)))
@@ -88,7 +89,7 @@ fn restored_term(view: &LeaderView, order: &InPlace) -> Option<Generation> {
     Some(Generation(restored.timeline.0.into()))
 }
 
-fn commit(view: &LeaderView, order: &InPlace, why_not: &mut Vec<String>) -> Option<Change> {
+fn commit(view: &LeaderView, order: &InPlace, why_not: &mut Reasons) -> Option<Change> {
     let record = view.record;
     let is_ready = record.member(&order.member).is_some_and(|m| fenced(view, m).is_some());
     let why = match (restored_term(view, order).filter(|_| is_ready), unfenced(view)) {
@@ -102,7 +103,7 @@ fn commit(view: &LeaderView, order: &InPlace, why_not: &mut Vec<String>) -> Opti
         }
     };
     let Phase::Fencing { began_unix_ms, .. } = record.phase else { return None };
-    why_not.push(format!("in-place restore: {why}"));
+    why_not.delays(Kind::Restore, why.clone());
     (view.now_unix_ms.saturating_sub(began_unix_ms) >= FENCE_MS).then(|| give_up(order, why))
 }
 

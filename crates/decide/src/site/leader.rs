@@ -4,11 +4,12 @@ use super::{
     REACHABLE_MS, contact, current_report, has_followed, source_serves, streams_from_source,
     takeover,
 };
-use crate::{LeaderView, leader::Rule, promote};
+use crate::{LeaderView, Reasons, leader::Rule, promote};
 use sempre_model::{
     FeatureLevel, Member, Phase,
     command::Change,
     observation::{DiskState, ProcessState},
+    operation::Kind,
     site::{LogPosition, SiteChange, Takeover},
 };
 use std::cmp::Reverse;
@@ -28,7 +29,7 @@ pub const RULES: [(&str, Rule); 7] = [
 ];
 
 /// The other site has begun an epoch of its own, by a site failover or by removing this site.
-fn yield_to_site(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn yield_to_site(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let other = contact(view)?.report;
     let is_later = other.epoch > view.record.sites.epoch && !view.record.pair()?.owns(other.epoch);
     let is_unmarked = view.record.is_standby_site() && !view.record.pair()?.removed;
@@ -42,7 +43,7 @@ fn yield_to_site(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
 }
 
 /// The other site has released the next epoch to this site.
-fn take_over(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn take_over(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let (contact, expect) = (contact(view)?, view.record.sites.epoch);
     if !view.record.is_standby_site() || contact.report.epoch != expect + 1 {
         return None;
@@ -58,7 +59,7 @@ fn take_over(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
 }
 
 /// The primary has stopped for a site switchover, and the other site has its whole log.
-fn release(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
+fn release(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     let record = view.record;
     if !matches!(&record.phase, Phase::HandingOver { to, .. } if record.is_remote(to)) {
         return None;
@@ -70,7 +71,8 @@ fn release(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
     }
     let other = current_report(view)?;
     if other.follows != record.generation || !other.hears_majority || other.secured < Some(lsn) {
-        why_not.push("site switchover: the other site has not received the whole log".into());
+        why_not
+            .delays(Kind::SiteSwitchover, "the other site has not received the whole log".into());
         return None;
     }
     let end = LogPosition { timeline: record.history.last()?.timeline, lsn };
@@ -78,7 +80,7 @@ fn release(view: &LeaderView, why_not: &mut Vec<String>) -> Option<Change> {
 }
 
 /// A request that cannot be carried out soon must not surprise the operator later.
-fn drop_switchover(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn drop_switchover(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let record = view.record;
     record.switchover.as_ref()?.to.as_ref().filter(|to| record.is_remote(to))?;
     let requested = record.events.iter().rev().find(|event| event.rule == "switchover");
@@ -91,7 +93,7 @@ fn drop_switchover(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
 }
 
 /// The other site has a primary that this site does not follow yet.
-fn follow(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn follow(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let record = view.record;
     let pair = record.pair().filter(|_| record.is_standby_site())?;
     if record.upgrades.running().is_some() || super::upgrade::differing_versions(view).is_some() {
@@ -103,7 +105,7 @@ fn follow(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
 }
 
 /// Names a standby leader if there is none, or if another member is in a better condition.
-fn choose_leader(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn choose_leader(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let record = view.record;
     let pair = record.pair().filter(|_| record.is_standby_site())?;
     let has_started = view.now.saturating_sub(view.started) >= record.policy.detect_ms;
@@ -152,7 +154,7 @@ fn is_able(view: &LeaderView, member: &Member) -> bool {
 }
 
 /// The members observe their databases more often while a site switchover is near.
-fn expect_switchover(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+fn expect_switchover(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let pair = view.record.pair().filter(|_| view.record.is_standby_site())?;
     let expects = current_report(view).is_some_and(|other| other.switchover_to.is_some());
     (expects != pair.expects_switchover).then(|| SiteChange::ExpectSwitchover(expects).into())

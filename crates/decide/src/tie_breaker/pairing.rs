@@ -1,7 +1,7 @@
 //! Decides when two voters are paired, and when the voters may change.
 
 use super::cannot_store_log;
-use crate::{LeaderView, Millis};
+use crate::{LeaderView, Millis, Reasons};
 use sempre_model::{
     NodeId, Observation, Phase,
     command::Change,
@@ -80,7 +80,7 @@ fn is_better_unpaired(
 }
 
 /// The Raft leader's rule.
-pub(crate) fn keep_pairing(view: &LeaderView, _: &mut Vec<String>) -> Option<Change> {
+pub(crate) fn keep_pairing(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let known = Some(&view.record.tie_breaker).filter(|it| it.is_active())?;
     let own = view.observation(view.me)?;
     let has_third = view

@@ -111,7 +111,8 @@ fn switchover_waits_for_routers_that_report_a_warm_up() {
     all.observation("m2").warming = true;
     let decision = sempre_decide::leader::decide(&all.view());
     assert_eq!(decision.proposal, None);
-    assert_eq!(decision.why_not, ["switchover: waiting for the connection warm-up on m2"]);
+    assert_eq!(*decision.why_not, ["switchover: waiting for the connection warm-up on m2"]);
+    assert_eq!(decision.why_not.switchover.unwrap(), "waiting for the connection warm-up on m2");
     // An unreachable member is not waited for, because only that member knows its time limit.
     all.silent_for("m2", 600);
     all.record.switchover = Some(Switchover::now(Some(name("m1"))));

@@ -14,7 +14,7 @@ impl PostgresJob {
         let cluster = self.record.cluster.clone().context("the cluster is not initialized")?;
         let (data, _, _) = self.server.inspect_data().await;
         match data {
-            DataDir::Unusable(why) => bail!("{why}"),
+            DataDir::Unusable(why) => bail!(why),
             DataDir::Missing => {
                 self.instance()
                     .init_db_with(&cluster.secrets, &self.server.inherited.initdb)

@@ -47,7 +47,7 @@ impl PostgresJob {
     pub(crate) async fn recover(&mut self, name: &str, timeline: Timeline) -> Result<Outcome> {
         match self.server.inspect_data().await {
             (DataDir::Missing, ..) => {}
-            (DataDir::Unusable(why), ..) => bail!("{why}"),
+            (DataDir::Unusable(why), ..) => bail!(why),
             _ => bail!("the data directory is not empty"),
         }
         let history = archived_history(&self.repository(name).await?, timeline).await?;

@@ -6,6 +6,7 @@
 
 pub mod codes;
 pub mod events;
+pub(crate) mod heartbeat;
 pub mod responses;
 pub mod stored;
 pub mod warnings;

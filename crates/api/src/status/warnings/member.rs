@@ -6,7 +6,7 @@ use super::{
     has_no_copy,
 };
 use crate::{
-    codes::{self, Code},
+    codes,
     snapshot::Snapshot,
     status::{MemberRole, MemberStatus, PathState, Status, health},
     units::{show_bytes, show_distance, show_ms, show_time_short},
@@ -95,15 +95,13 @@ pub(super) fn members(
         }
     }
     found.extend(seen.observation.warnings.iter().map(|it| it.reported_by(name)));
-    for note in &member.notes {
-        // Other notes only explain the warnings above. This one needs an action of its own.
-        if let Some(code) = Code::named_in(note).filter(|code| *code == codes::BAD_HBA) {
-            found.push(Condition::HbaNotApplied.of(name).warning(
-                format!("pg_hba.conf of {name} has not taken effect"),
-                note.clone(),
-                code.entry().next,
-            ));
-        }
+    let diagnostics = seen.observation.diagnostics();
+    if let Some(error) = &diagnostics.hba_error {
+        found.push(Condition::HbaNotApplied.of(name).warning(
+            format!("pg_hba.conf of {name} has not taken effect"),
+            error.clone(),
+            codes::BAD_HBA.entry().next,
+        ));
     }
     if member.restart_requested {
         found.push(Condition::RestartPending.of(name).warning(
@@ -123,7 +121,7 @@ pub(super) fn members(
                     "there is no primary to clone; if the data of {name} are good, run `sempre operations --cancel {id}`, so that it can be promoted",
                     id = operation.id
                 ),
-                _ => match member.notes.iter().find(|note| note.starts_with("clone: ")) {
+                _ => match &diagnostics.clone_error {
                     Some(error) => format!("remove the cause of its last failure ({error}), or cancel it; see `sempre operations`"),
                     None => "wait".into(),
                 },
@@ -164,7 +162,7 @@ fn database_warnings(
         ProcessState::Failing(why) => found.push(Condition::DatabaseDoesNotStart.of(name).warning(
             format!("the database of {name} does not start"),
             why.clone(),
-            match Code::named_in(why).filter(|code| *code != codes::DATABASE_DOES_NOT_START) {
+            match snapshot.observation(name).and_then(|seen| seen.diagnostics().failure_code).filter(|code| *code != codes::DATABASE_DOES_NOT_START) {
                 Some(code) => code.entry().next.to_owned(),
                 None if !status.has_writable_source() => format!(
                     "fix the error and {}; keep its data, which may be the best copy",
@@ -251,7 +249,8 @@ fn standby(
         false => format!("check that {name} reaches the database port of the primary"),
     };
     // A failed rejoin explains why the agent does not repair the member.
-    let refusal = member.notes.iter().find(|note| note.starts_with("rejoin: "));
+    let refusal =
+        snapshot.observation(name).and_then(|seen| seen.diagnostics().rejoin_error.clone());
     if let (None, Some(error), Some(refusal)) =
         (&database.streaming_from, &database.replication_error, refusal)
     {

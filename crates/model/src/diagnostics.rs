@@ -1,0 +1,76 @@
+//! The facts that a heartbeat's `busy`, `notes` and failing process state describe in words.
+
+use crate::{Observation, codes::Code, legacy};
+use serde::{Deserialize, Deserializer, Serialize};
+use std::{borrow::Cow, collections::BTreeSet};
+
+/// The facts behind the texts of an [`Observation`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Diagnostics {
+    /// The member stops its database for a requested restart.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_restarting: bool,
+    /// The error code of a database that cannot be started.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "known_code")]
+    pub failure_code: Option<Code>,
+    /// The error of the last attempt, if that was a clone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clone_error: Option<String>,
+    /// The error of the last attempt, if that was a rejoin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rejoin_error: Option<String>,
+    /// Why `pg_hba.conf` has not taken effect.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hba_error: Option<String>,
+    /// The repositories whose archivers fail.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub failing_archivers: BTreeSet<String>,
+    /// Raft leader: what a switchover waits for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub switchover_waits_for: Option<String>,
+    /// Raft leader: what an in-place restore waits for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore_waits_for: Option<String>,
+}
+
+/// A code of a newer release must not make its heartbeat unreadable.
+fn known_code<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Code>, D::Error> {
+    Ok(Option::<String>::deserialize(deserializer)?.as_deref().and_then(Code::parse))
+}
+
+impl Observation {
+    /// The facts behind its texts, from a member of any release.
+    pub fn diagnostics(&self) -> Cow<'_, Diagnostics> {
+        match &self.diagnostics {
+            Some(sent) => Cow::Borrowed(&**sent),
+            None => Cow::Owned(legacy::heartbeat::diagnostics(self)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{MemberId, codes::PORT_IN_USE};
+    use serde_json::json;
+
+    #[test]
+    fn unknown_codes_and_fields_are_ignored() {
+        let code = |text: &str| {
+            let sent = json!({"failure_code": text, "is_new": true});
+            serde_json::from_value::<Diagnostics>(sent).unwrap().failure_code
+        };
+        assert_eq!((code("SEMPRE-0050"), code("SEMPRE-9999")), (Some(PORT_IN_USE), None));
+    }
+
+    #[test]
+    fn texts_count_only_if_the_member_sends_no_diagnostics() {
+        let mut seen = Observation::empty(MemberId::new("a").unwrap(), 1);
+        seen.busy = Some("restarting".into());
+        assert!(seen.diagnostics().is_restarting);
+        seen.diagnostics = Some(Box::default());
+        let received: Observation = serde_json::from_value(json!(seen)).unwrap();
+        assert!(!received.diagnostics().is_restarting);
+    }
+}
