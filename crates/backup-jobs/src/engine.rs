@@ -359,15 +359,16 @@ pub struct Recovered {
     pub settings: Option<ClusterSettings>,
     /// What the user must know about the restored copy, one fact each.
     pub notes: Vec<String>,
+    /// The note on values that the replay could not reproduce.
+    pub inexact_note: Option<String>,
+    /// The note on settings that keep the copy from reaching other systems.
+    pub isolation_note: Option<String>,
 }
 
 impl Recovered {
-    /// The start of a note on data that the replay could not reproduce.
-    pub const INEXACT: &str = "the replay generates other values than the primary had";
-
-    /// Fails if there is such a note, so that the copy does not replace the original values.
+    /// Fails if the replay was inexact, so that the copy does not replace the original values.
     pub fn expect_exact(&self) -> Result<()> {
-        let note = self.notes.iter().find(|note| note.starts_with(Self::INEXACT));
+        let note = self.inexact_note.as_ref();
         let refuse = |note| format!("{note}. A restore with --target or --into accepts that");
         note.map_or(Ok(()), |note| Err(crate::Error::Refused(refuse(note))))
     }

@@ -28,6 +28,8 @@ pub struct Plan {
     pub configuration: Option<Configuration>,
     /// What the user must know about the result, one fact each.
     pub notes: Vec<String>,
+    /// The note on values that the replay could not reproduce.
+    pub inexact_note: Option<String>,
     log: Log,
     offset: Lsn,
 }
@@ -67,6 +69,7 @@ impl Plan {
             bytes: 0,
             configuration: None,
             notes,
+            inexact_note: None,
             backup,
             label,
             log,
@@ -111,6 +114,8 @@ impl Plan {
             end: self.end.lsn,
             settings: self.configuration.map(|saved| saved.cluster),
             notes: self.notes,
+            inexact_note: self.inexact_note,
+            isolation_note: None,
             backup: self.backup,
             files,
             files_took,

@@ -4,7 +4,6 @@ use crate::{
     state::State,
     undo::{Definition, STATEMENT_MAX, definition_in},
 };
-use sempre_backup_jobs::Recovered;
 use sempre_backup_log::{Commit, Piece};
 use std::collections::BTreeSet;
 
@@ -84,7 +83,7 @@ impl Definitions {
     pub fn note(&self) -> Option<String> {
         let tables = Vec::from_iter(self.volatile.iter().cloned()).join(", ");
         (!tables.is_empty()).then(|| format!(
-            "{}: a column with a default such as UUID() was added to {tables} after the backup, and the log lacks the values of the rows that existed then. Only a later backup of the primary has them", Recovered::INEXACT
+            "the replay generates other values than the primary had: a column with a default such as UUID() was added to {tables} after the backup, and the log lacks the values of the rows that existed then. Only a later backup of the primary has them"
         ))
     }
 }

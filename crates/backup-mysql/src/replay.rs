@@ -103,7 +103,15 @@ pub(crate) async fn apply(
             ],
         };
         session.run(&start).await.map_err(Error::engine)?;
-        while let Err(error) = wait_for(session, on, &end, &work).await {
+        loop {
+            let (error, cause) = match wait_for(session, on, &end, &work).await {
+                Ok(None) => break,
+                Ok(Some(cause)) => (Error::Refused(format!("{cause}{ADVICE}")), cause),
+                Err(error) => {
+                    let cause = error.to_string();
+                    (error, cause)
+                }
+            };
             let (Some(unreplayed), Ok(now)) = (&mut unreplayed, applied(session).await) else {
                 return Err(error);
             };
@@ -113,7 +121,7 @@ pub(crate) async fn apply(
                 if error.is_shortage() {
                     return Err(error);
                 }
-                let failed = unreplayed.omit_statement(session, &now, &error).await?;
+                let failed = unreplayed.omit_statement(session, &now, cause).await?;
                 skip(session, &name, &failed.ok_or(error)?).await?;
             }
             query(session, &start[1]).await?;
@@ -151,18 +159,19 @@ pub(crate) async fn applied(session: &mut Session) -> Result<State> {
     State::parse(query(session, statement).await?.value())
 }
 
+/// Waits until the applier has reached `end`. Returns the reason if it has stopped earlier.
 async fn wait_for(
     session: &mut Session,
     channel: &str,
     end: &State,
     work: &RelayDir<'_>,
-) -> Result<()> {
+) -> Result<Option<String>> {
     let (flavour, mut idle) = (session.flavour(), 0);
     let status = &(flavour.translate("SHOW SLAVE STATUS") + channel);
     loop {
         let (status, now) = (query(session, status).await?, applied(session).await?);
         if now.contains(end) {
-            return Ok(());
+            return Ok(None);
         }
         let get = |column| status.get(&flavour.translate(column));
         let is_idle = get("Slave_SQL_Running_State").contains("has read all relay log")
@@ -171,8 +180,8 @@ async fn wait_for(
         idle = if is_idle { idle + 1 } else { 0 };
         if get("Slave_SQL_Running") != "Yes" || idle > IDLE_POLLS {
             let logged = work.private.and_then(|_| worker_error(&work.path.join(LOG)));
-            return Err(Error::Refused(format!(
-                "the transaction after {now} could not be applied: {}{ADVICE}",
+            return Ok(Some(format!(
+                "the transaction after {now} could not be applied: {}",
                 Some(without_password(logged.as_deref().unwrap_or(get("Last_SQL_Error"))))
                     .filter(|why| !why.is_empty())
                     .unwrap_or("it was skipped")

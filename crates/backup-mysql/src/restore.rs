@@ -135,7 +135,8 @@ impl<'a> Restore<'a> {
         let (session, log) = (&mut server.session, self.plan.replay());
         let replayed = async {
             replay::apply(session, dir, log, &backup, Some(&mut unreplayed)).await?;
-            self.plan.notes.extend(unreplayed.definitions.note());
+            self.plan.inexact_note = unreplayed.definitions.note();
+            self.plan.notes.extend(self.plan.inexact_note.clone());
             unreplayed.conclude(session, (&backup, self.plan.replay()), &uncopied.0).await
         };
         self.incomplete = replayed.await.map_err(|error| server.explain(error).in_replay())?;

@@ -92,10 +92,10 @@ impl Unreplayed {
         &mut self,
         session: &mut Session,
         applied: &State,
-        error: &Error,
+        cause: String,
     ) -> Result<Option<Statement>> {
         let Some(statement) = self.definitions.take_next(applied) else { return Ok(None) };
-        self.first_error.get_or_insert(error.to_string().trim_end_matches(ADVICE).to_owned());
+        self.first_error.get_or_insert(cause);
         let objects = BTreeSet::from_iter(statement.definition.objects.clone());
         if statement.definition.are_tables {
             return Ok(self.ignore(session, objects, applied).await?.then_some(statement));

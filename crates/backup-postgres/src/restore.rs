@@ -49,6 +49,7 @@ pub(crate) struct Prepared {
     pub options: RestoreOptions,
     configuration: Option<Configuration>,
     pub notes: Vec<String>,
+    isolation_note: Option<String>,
 }
 
 /// The binaries for the major version of the backup that leads to the recovery target.
@@ -109,6 +110,8 @@ impl<'a> Restore<'a> {
             end: history.ancestors.last().map(|(_, end)| *end).unwrap_or_default(),
             settings: prepared.configuration.map(|saved| saved.cluster),
             notes: prepared.notes,
+            inexact_note: None,
+            isolation_note: prepared.isolation_note,
         })
     }
 
@@ -135,7 +138,7 @@ impl<'a> Restore<'a> {
         } else if newest.as_ref().map(rules) != configuration.as_ref().map(rules) {
             notes.push("pg_hba.conf and pg_ident.conf are those of the target; the cluster's rules were changed later".to_owned());
         }
-        Ok(Prepared { plan, tablespaces, options, configuration, notes })
+        Ok(Prepared { plan, tablespaces, options, configuration, notes, isolation_note: None })
     }
 
     /// Makes the restored files safe to start, and ready for recovery.
@@ -203,10 +206,11 @@ impl<'a> Restore<'a> {
         saved.write(self.target, &isolation)?;
         if !isolation.is_empty() {
             let settings: Vec<_> = isolation.iter().map(|(n, v)| format!("{n}='{v}'")).collect();
-            prepared.notes.push(format!(
+            prepared.isolation_note = Some(format!(
                 "archiving, subscriptions and background jobs are off in the copy: {ISOLATION_FILE} sets {}",
                 settings.join(", ")
             ));
+            prepared.notes.extend(prepared.isolation_note.clone());
         }
         Ok((server, session))
     }

@@ -79,7 +79,8 @@ pub fn init(
         };
         let mut restored = restore_first(&place, &request, &config, unused).await?;
         if how.take_over {
-            restored.notes.retain(|note| !note.contains(ISOLATION_FILE));
+            let isolation = restored.isolation_note.take();
+            restored.notes.retain(|note| Some(note) != isolation.as_ref());
             if target.join(ISOLATION_FILE).exists() {
                 std::fs::remove_file(target.join(ISOLATION_FILE)).map_err(not_made)?;
             }

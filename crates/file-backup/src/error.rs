@@ -67,6 +67,8 @@ pub enum Error {
     Incomplete {
         /// Each entry with its cause.
         failures: Vec<String>,
+        /// The first of them that is damaged or missing in the repository.
+        damage: Option<String>,
     },
     /// A restore stopped before all files were written.
     #[error("{0}. The files in the target are complete, but others and all metadata are missing")]
@@ -92,8 +94,8 @@ pub(crate) const LOST: &str = "damaged or missing in the repository";
 impl Error {
     /// The first entry that a restore could not bring back because the repository is damaged.
     pub fn damage(&self) -> Option<&String> {
-        let Error::Incomplete { failures } = self else { return None };
-        failures.iter().find(|failure| failure.contains(LOST))
+        let Error::Incomplete { damage, .. } = self else { return None };
+        damage.as_ref()
     }
 
     /// For `map_err` on a file operation.

@@ -50,7 +50,7 @@ const AGENT_LAYERS: &[&str] = &[
     "daemon",
 ];
 
-fn root() -> PathBuf {
+pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
@@ -76,7 +76,7 @@ fn dependencies() -> BTreeMap<String, Vec<String>> {
     crates.collect()
 }
 
-fn sources(path: &Path) -> Vec<(PathBuf, String)> {
+pub fn sources(path: &Path) -> Vec<(PathBuf, String)> {
     match fs::read_dir(path) {
         Ok(entries) => entries.flat_map(|entry| sources(&entry.unwrap().path())).collect(),
         Err(_) => fs::read_to_string(path).map(|text| (path.into(), text)).into_iter().collect(),

@@ -121,9 +121,11 @@ pub fn ports(config: &Config, engine: Engine, agent_runs: bool, report: &mut Rep
                 Ok(_) => {}
                 Err(e) if e.kind() == ErrorKind::AddrInUse && key == "database" && has_data => {
                     let fix = "no action is needed if that is the server of this member's data directory";
-                    report.add(Level::Warning, "ports", format!("{shown} is in use"), fix);
+                    report.add_about(key, Level::Warning, "ports", format!("{shown} is in use"), fix);
                 }
-                Err(error) => report.problem(
+                Err(error) => report.add_about(
+                    key,
+                    Level::Problem,
                     "ports",
                     format!("{shown} cannot be opened: {error}"),
                     &format!("stop the program that `ss -ltnp sport = {port}` shows, or change `{key}` in `[ports]`"),
@@ -203,7 +205,13 @@ pub async fn services(config: &Config, engine: Engine, report: &mut Report) {
     let level = if collides { Level::Problem } else { Level::Warning };
     for unit in competing(&String::from_utf8_lossy(&output.stdout), engine) {
         let what = format!("{unit} starts at boot, and may take the member's port or data");
-        report.add(level, "services", what, &format!("run `systemctl disable --now {unit}`"));
+        report.add_about(
+            unit,
+            level,
+            "services",
+            what,
+            &format!("run `systemctl disable --now {unit}`"),
+        );
     }
     report.otherwise_ok("services", format!("no other service starts {}", engine.name()));
 }

@@ -35,6 +35,9 @@ struct Finding {
     level: Level,
     what: String,
     fix: Option<String>,
+    /// The key of the port, or the name of the service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    object: Option<String>,
     /// The ID, the subject and the severity, for a warning of the status.
     #[serde(flatten)]
     condition: Option<ConditionRef>,
@@ -44,7 +47,15 @@ struct Finding {
 
 impl Finding {
     fn new(level: Level, check: &'static str, what: String, fix: Option<&str>) -> Self {
-        Self { check, level, what, fix: fix.map(Into::into), condition: None, caused_by: None }
+        Self {
+            check,
+            level,
+            what,
+            fix: fix.map(Into::into),
+            object: None,
+            condition: None,
+            caused_by: None,
+        }
     }
 }
 
@@ -59,6 +70,18 @@ impl Report {
 
     fn add(&mut self, level: Level, check: &'static str, what: impl Into<String>, fix: &str) {
         self.0.push(Finding::new(level, check, what.into(), Some(fix)));
+    }
+
+    fn add_about(
+        &mut self,
+        object: &str,
+        level: Level,
+        check: &'static str,
+        what: String,
+        fix: &str,
+    ) {
+        let object = Some(object.to_owned());
+        self.0.push(Finding { object, ..Finding::new(level, check, what, Some(fix)) });
     }
 
     fn problem(&mut self, check: &'static str, what: impl Into<String>, fix: &str) {
@@ -83,7 +106,7 @@ impl Report {
     }
 
     fn text(&self, colours: bool) -> String {
-        let line = |Finding { check, level, what, fix, condition, caused_by }: &Finding| {
+        let line = |Finding { check, level, what, fix, condition, caused_by, .. }: &Finding| {
             let (label, style) = match level {
                 Level::Ok => ("ok", Style::new().green()),
                 Level::Skipped => ("skipped", Style::new().dim()),

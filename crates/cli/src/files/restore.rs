@@ -100,7 +100,7 @@ pub fn restore(global: &GlobalOptions, how: &RestoreArgs, name: &str) -> Result<
 
 fn incomplete(error: FilesError) -> Fail {
     let next = match &error {
-        FilesError::Incomplete { failures } => {
+        FilesError::Incomplete { failures, .. } => {
             failures.iter().for_each(|failure| eprintln!("not restored exactly: {failure}"));
             "After damage, `sempre backup verify` shows which snapshots have these files intact."
         }

@@ -192,15 +192,15 @@ fn check_machine(how: &SetupArgs, plan: &Plan, uses_unit: bool) -> Result<(), Fa
     arguments.extend(how.join.iter().flat_map(|token| ["--token", token]));
     let (report, mut problems) = (commands::query(&plan.text, &arguments)?, Vec::new());
     for finding in report["findings"].as_array().into_iter().flatten() {
-        let [check, level, what, fix] =
-            ["check", "level", "what", "fix"].map(|key| finding[key].as_str().unwrap_or_default());
+        let [check, level, object, what, fix] = ["check", "level", "object", "what", "fix"]
+            .map(|key| finding[key].as_str().unwrap_or_default());
         let mut units = plan.servers.iter().filter_map(|it| it.unit.as_ref()?.split('@').next());
         let is_removed = match check {
             "services" => {
-                uses_unit && units.any(|unit| what.starts_with(&format!("{unit}.service")))
+                uses_unit && units.any(|unit| object.strip_suffix(".service") == Some(unit))
             }
             "ports" => {
-                what.contains("(`database`)")
+                object == "database"
                     && (level == "warning" || uses_unit && plan.displaced().is_some())
             }
             "limits" => uses_unit,

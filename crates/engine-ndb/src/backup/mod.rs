@@ -151,6 +151,8 @@ async fn fetch(
         end: backup.stop,
         settings: Some(serde_json::from_str(&backup.label)?),
         notes: note.into_iter().chain(backup.notes.clone()).collect(),
+        inexact_note: None,
+        isolation_note: None,
         backup,
     })
 }

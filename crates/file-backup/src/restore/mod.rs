@@ -80,8 +80,9 @@ impl Files {
                 paths.iter().map(|path| path.iter().skip(1).collect()).collect(),
                 Target::take(&target)?,
             );
-            let (items, inodes, failures) = Default::default();
-            Task { index, snapshot, paths, target, how, items, inodes, failures }.run(&progress)
+            let (items, inodes, failures, damage) = Default::default();
+            Task { index, snapshot, paths, target, how, items, inodes, failures, damage }
+                .run(&progress)
         })
         .await
     }
@@ -113,6 +114,8 @@ struct Task<'a> {
     /// The first item of each device and inode that has several names.
     inodes: HashMap<(u64, u64), usize>,
     failures: Vec<String>,
+    /// The first failure that damage in the repository has caused.
+    damage: Option<String>,
 }
 
 impl Task<'_> {
@@ -126,7 +129,7 @@ impl Task<'_> {
         let omitted = self.complete(&items);
         rustix::fs::syncfs(&directory).map_err(|error| Error::io("sync", name)(error.into()))?;
         if !self.failures.is_empty() {
-            return Err(Error::Incomplete { failures: self.failures });
+            return Err(Error::Incomplete { failures: self.failures, damage: self.damage });
         }
         let note = omitted.describe("this user or this file system cannot set some attributes");
         Ok(Restored { entries: items.len(), bytes, note })
@@ -137,10 +140,16 @@ impl Task<'_> {
         self.failures.push(printable(&format!("{}: {why}", shown.display())));
     }
 
+    /// Like [`Self::fail`], for an entry that is damaged or missing in the repository.
+    fn lose(&mut self, path: &Path, why: String) {
+        self.fail(path, why);
+        self.damage = self.damage.take().or_else(|| self.failures.last().cloned());
+    }
+
     /// Adds the entries of a directory. Returns false if its tree is lost.
     fn add_directory(&mut self, directory: &Path, tree: Id) -> Result<bool> {
         let Some(tree) = self.index.tree(tree)? else {
-            self.fail(directory, format!("the list of its files is {LOST}"));
+            self.lose(directory, format!("the list of its files is {LOST}"));
             return Ok(false);
         };
         // Releases before 0.3.0 stored a link above a path of the set beside its directory.
@@ -241,7 +250,7 @@ impl Task<'_> {
         let (target, mut restored) = (self.target.path(), Vec::new());
         for item in items {
             match &item.state {
-                State::File(file) if !file.is_complete() => self.fail(&item.path, file.salvage()),
+                State::File(file) if !file.is_complete() => self.lose(&item.path, file.salvage()),
                 State::Link(first) => {
                     let first = &items[*first].path;
                     if let Err(error) = fs::hard_link(target.join(first), target.join(&item.path)) {

@@ -82,7 +82,8 @@ async fn restore_names_the_damaged_file_and_brings_back_the_others() {
     flip(&largest_pack(&fixture));
     (0..50).for_each(|n| fixture.write(&format!("other/{n}"), n.to_string()));
     let snapshot = fixture.back_up(false).await;
-    let (copy, Err(Error::Incomplete { failures })) = fixture.restore(&snapshot.id).await else {
+    let (copy, Err(Error::Incomplete { failures, .. })) = fixture.restore(&snapshot.id).await
+    else {
         panic!("the restore must fail")
     };
     assert!(failures.len() == 1 && failures[0].contains("data/large: "), "{failures:?}");
