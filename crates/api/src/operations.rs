@@ -1,9 +1,13 @@
 //! The long operations, as `/v1/operations` shows them.
 
+mod jobs;
+
+pub use jobs::RunningJob;
+
 use crate::{
     Snapshot,
     status::{MemberState, member_status, status},
-    units::{show_bytes, show_ms, show_time_short},
+    units::{show_ms, show_time_short},
 };
 use sempre_model::{
     FeatureLevel, MemberId, Observation,
@@ -24,6 +28,9 @@ pub struct OperationList {
     pub at_unix_ms: u64,
     /// The operations, oldest first.
     pub operations: Vec<Operation>,
+    /// The running backup jobs that are not among them, oldest first.
+    #[serde(default)]
+    pub jobs: Vec<RunningJob>,
 }
 
 /// A request about an operation.
@@ -60,6 +67,7 @@ impl OperationList {
             version: record.version,
             at_unix_ms: snapshot.now_unix_ms,
             operations: record.operations.log.iter().map(|it| explained(snapshot, it)).collect(),
+            jobs: jobs::running(snapshot),
         }
     }
 
@@ -127,10 +135,7 @@ fn activity(snapshot: &Snapshot, operation: &Operation) -> String {
 }
 
 fn backup_progress(snapshot: &Snapshot, operation: &Operation) -> Option<String> {
-    let member = operation.member.as_ref().filter(|member| !snapshot.is_silent(member))?;
-    let progress = snapshot.observation(member)?.backing_up.get(operation.repository.as_ref()?)?;
-    let (done, total) = (show_bytes(progress.done_bytes), show_bytes(progress.total_bytes));
-    Some(format!("{member} has read {done} of {total}"))
+    jobs::progress(snapshot, operation.member.as_ref()?, operation.repository.as_ref()?)
 }
 
 fn member_activity(snapshot: &Snapshot, name: &MemberId) -> Option<String> {

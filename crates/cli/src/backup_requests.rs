@@ -1,8 +1,14 @@
 //! Sends backup requests to the cluster, and waits for backups.
 
-use crate::{connect::GlobalOptions, fail::Fail, show, terminal::Bar};
+use crate::{
+    connect::GlobalOptions,
+    fail::Fail,
+    show,
+    terminal::Bar,
+    wait::{Limit, Wait},
+};
 use sempre_api::{
-    BackupRequest, Client,
+    BackupRequest, Client, Status,
     backup::{FilesRequest, ImagesRequest, responses::JobStarted},
     codes,
     units::{show_bytes, show_ms},
@@ -15,7 +21,7 @@ use std::time::Duration;
 /// The request timeout. Listing a repository with many objects takes a while.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval at which the progress of a backup is polled.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Sends a request. With `--json` it prints the response as it came, so that the keys of a later
 /// release are not lost. Otherwise it prints `message`.
@@ -94,25 +100,22 @@ pub async fn follow(
         SourceId::Files(name) => format!("{name} of {member}"),
         SourceId::Image(_) => source.to_string(),
     });
-    let (outcome, notes) = loop {
-        // Keep polling if a member is briefly busy or was replaced.
-        if let Ok(status) = client.status().await
-            && status.record_version >= version
-        {
-            let known = status.source(source).ok_or_else(|| match source.is_database() {
-                true => failed(codes::UNKNOWN_REPOSITORY, format!("{source} was detached")),
-                false => {
-                    let why = format!("the {} was removed during the backup", source.noun());
-                    failed(codes::NOT_BACKED_UP, why)
-                }
-            })?;
-            if known.request != Some(version) {
-                break (known.ended.map(|ended| ended.outcome.clone()), known.notes.to_vec());
+    let check = async |status: Status| {
+        let known = status.source(source).ok_or_else(|| match source.is_database() {
+            true => failed(codes::UNKNOWN_REPOSITORY, format!("{source} was detached")),
+            false => {
+                let why = format!("the {} was removed during the backup", source.noun());
+                failed(codes::NOT_BACKED_UP, why)
             }
-            known.progress.into_iter().for_each(|it| bar.at(it.done_bytes, it.total_bytes));
+        })?;
+        if known.request != Some(version) {
+            return Ok(Some((known.ended.map(|it| it.outcome.clone()), known.notes.to_vec())));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        known.progress.into_iter().for_each(|it| bar.at(it.done_bytes, it.total_bytes));
+        Ok(None)
     };
+    let wait = Wait::new(client, Limit::None).every(POLL_INTERVAL);
+    let (outcome, notes) = wait.until_status(version, check).await?.unwrap_or_default();
     drop(bar);
     let lost = || Err("the request no longer exists, and no outcome was recorded".to_owned());
     let made = outcome.unwrap_or_else(lost).map_err(|why| failed(codes::NOT_BACKED_UP, why))?;

@@ -7,9 +7,10 @@ use crate::{
     fail::Fail,
     show,
     terminal::Bar,
+    wait::{Limit, Wait},
 };
 use sempre_api::{
-    BackupRequest, Client,
+    BackupRequest, Client, Status,
     backup::{copies::CopyRequest, responses::CopyStarted},
     codes,
     units::show_bytes,
@@ -75,22 +76,17 @@ async fn follow(global: &GlobalOptions, client: &Client, request: CopyRequest) -
         .next("Read `sempre status`.")
     };
     let bar = Bar::start(name);
-    let ended = loop {
-        if let Ok(status) = client.status().await
-            && status.record_version >= version
-        {
-            let copy = status.copies.into_iter().find(|it| it.name == name).ok_or_else(lost)?;
-            if copy.jobs.running.is_none_or(|it| it.version != version) {
-                break copy
-                    .jobs
-                    .transfer
-                    .filter(|it| it.job.version == version)
-                    .ok_or_else(lost)?;
-            }
-            copy.progress.into_iter().for_each(|it| bar.at(it.done_bytes, it.total_bytes));
+    let check = async |status: Status| {
+        let copy = status.copies.into_iter().find(|it| it.name == name).ok_or_else(lost)?;
+        if copy.jobs.running.is_none_or(|it| it.version != version) {
+            let own = copy.jobs.transfer.filter(|it| it.job.version == version);
+            return own.map(Some).ok_or_else(lost);
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        copy.progress.into_iter().for_each(|it| bar.at(it.done_bytes, it.total_bytes));
+        Ok(None)
     };
+    let wait = Wait::new(client, Limit::None).every(POLL_INTERVAL);
+    let ended = wait.until_status(version, check).await?.ok_or_else(lost)?;
     drop(bar);
     let (work, report) = (ended.job.work.describe(name), ended.report);
     if let Some(why) = report.error.as_ref().or(report.damage.as_ref()) {

@@ -9,7 +9,9 @@ use crate::{
     wait::{Before, Limit, Outcome, Request, SILENCE_TIMEOUT, Subject, Wait, too_long},
 };
 use sempre_api::{
-    BackupRequest, Client, Status, codes,
+    BackupRequest, Client, Status,
+    backup::responses::JobStarted,
+    codes,
     status::MemberState,
     units::{show_ms, show_time},
 };
@@ -59,13 +61,11 @@ pub async fn run(
     let since = Before::read(&client, &before).await;
     let (repository, member) = (how.repository.clone(), how.member.clone());
     let request = BackupRequest::RestoreInPlace { repository, member, moment };
-    let accepted: Value = client.backups(&request, REQUEST_TIMEOUT).await?;
-    let version = accepted["version"].as_u64().unwrap_or_default();
-    let request =
-        Request { id: accepted["operation"].as_u64(), version, subject: Subject::Restore(since) };
-    let repository = accepted["repository"].as_str().unwrap_or_default();
-    let (status, discarded) = wait(&client, &before, since, &request, repository).await?;
-    print_result(global, &client, &status, repository, discarded).await
+    let JobStarted { repository, version, operation, .. } =
+        client.backups(&request, REQUEST_TIMEOUT).await?;
+    let request = Request { id: operation, version, subject: Subject::Restore(since) };
+    let (status, discarded) = wait(&client, &before, since, &request, &repository).await?;
+    print_result(global, &client, &status, &repository, discarded).await
 }
 
 /// Returns the status in which the restored member serves, and the timeline that was discarded.

@@ -21,7 +21,6 @@
 //! * [`legacy`]: the classification of texts that older releases send or store;
 //! * [`backup`]: repositories, backup jobs and their results;
 //! * [`operation`]: long operations, their conflicts and their outcomes;
-//! * [`legacy`]: the classification of texts that older releases send or have stored;
 //! * [`webhook`]: webhooks and their queue of notifications;
 //! * [`path_timeout`]: the adaptive timeout for declaring a network path down.
 

@@ -314,17 +314,25 @@ impl ClusterState {
 
     /// The ID of the operation that `change` has requested, in the state that contains the change.
     pub fn operation_of(&self, change: &Change) -> Option<u64> {
-        let member = match change {
+        let (member, repository) = match change {
             Change::Together(all) => return all.iter().find_map(|one| self.operation_of(one)),
             Change::Operation(OperationChange::RequireReinit(member)) => {
                 return self.operation_of(&Change::RequestReinit(member.clone()));
             }
-            Change::RequestRestart(member) | Change::RequestReinit(member) => Some(member),
-            _ => None,
+            Change::RequestRestart(member) | Change::RequestReinit(member) => (Some(member), None),
+            Change::Backup(change) => match &**change {
+                BackupChange::Order { repository, .. } => (None, Some(repository)),
+                _ => (None, None),
+            },
+            _ => (None, None),
         };
         let kind = self.requested_by(change)?;
-        let mut own = self.operations.running().filter(|it| it.kind == kind);
-        own.rfind(|it| member.is_none() || it.member.as_ref() == member).map(|it| it.id)
+        let is_own = |it: &&Operation| {
+            it.kind == kind
+                && (member.is_none() || it.member.as_ref() == member)
+                && (repository.is_none() || it.repository.as_ref() == repository)
+        };
+        self.operations.running().rfind(is_own).map(|it| it.id)
     }
 
     /// Whether a restart or a reinitialization lacks only the report that its database runs again.

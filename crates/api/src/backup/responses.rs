@@ -38,6 +38,9 @@ pub struct JobStarted {
     pub member: MemberId,
     /// The state version, which identifies the job.
     pub version: u64,
+    /// The ID of its long operation, for the database from feature level 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operation: Option<u64>,
 }
 
 /// The response to `add` and `run` of a file set.

@@ -149,7 +149,7 @@ pub fn render_history(
 
 /// Renders the long operations, oldest first.
 pub fn render_operations(list: &OperationList, colours: bool, width: u16) -> String {
-    if list.operations.is_empty() {
+    if list.operations.is_empty() && list.jobs.is_empty() {
         return "No operation has been requested.\n".into();
     }
     let mut table = new_table(colours, width.max(WIDTH_MIN));
@@ -162,6 +162,17 @@ pub fn render_operations(list: &OperationList, colours: bool, width: u16) -> Str
             operation.state.name().to_owned(),
             list.duration_text(operation),
             clean(operation.why.as_deref().unwrap_or_default()),
+        ]);
+    }
+    for job in &list.jobs {
+        let took = |began| show_ms(list.at_unix_ms.saturating_sub(began));
+        table.add_row([
+            "-".to_owned(),
+            job.began_unix_ms.map(show_time_zoned).unwrap_or_default(),
+            clean(&job.title),
+            "running".to_owned(),
+            job.began_unix_ms.map(took).unwrap_or_default(),
+            clean(&job.why),
         ]);
     }
     format!("{}\n", table.trim_fmt())

@@ -14,6 +14,7 @@ mod images;
 mod metrics;
 mod metrics_reference;
 mod ndb;
+mod operations;
 mod remedies;
 mod render;
 mod repositories;

@@ -62,9 +62,18 @@ fn operations(list: &OperationList) -> Markup {
             html! { (list.duration_text(operation)) },
         ]
     };
-    let rows = list.operations.iter().rev().map(row);
+    let jobs = list.jobs.iter().rev().map(|job| {
+        let took = |began| show_ms(list.at_unix_ms.saturating_sub(began));
+        [
+            html! { (capitalized(&job.title)) p.note { (prose(&job.why)) } },
+            html! { "Running" },
+            html! { (job.began_unix_ms.map(show_time_short).unwrap_or_default()) },
+            html! { (job.began_unix_ms.map(took).unwrap_or_default()) },
+        ]
+    });
+    let rows = jobs.chain(list.operations.iter().rev().map(row));
     html! {
-        @if !list.operations.is_empty() {
+        @if !list.operations.is_empty() || !list.jobs.is_empty() {
             section.card {
                 h2 { "Operations" }
                 (parts::table(["Operation", "State", "Requested", "#Duration"], rows))

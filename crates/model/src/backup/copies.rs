@@ -212,11 +212,16 @@ impl Backups {
 impl RepositoryWork {
     /// The work on this repository, as a noun phrase.
     pub fn describe(&self, name: &str) -> String {
+        format!("the {}", self.title(name))
+    }
+
+    /// The same without an article.
+    pub fn title(&self, name: &str) -> String {
         match self {
-            Self::Prune => format!("the pruning of {name}"),
-            Self::Copy | Self::Recopy => format!("the copy to {name}"),
-            Self::Repair => format!("the repair from {name}"),
-            Self::Verify => format!("the verification of {name}"),
+            Self::Prune => format!("pruning of {name}"),
+            Self::Copy | Self::Recopy => format!("copy to {name}"),
+            Self::Repair => format!("repair from {name}"),
+            Self::Verify => format!("verification of {name}"),
         }
     }
 }

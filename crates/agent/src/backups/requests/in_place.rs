@@ -1,7 +1,7 @@
 //! Handles requests to restore the cluster in place to an earlier point in time.
 
-use super::{Answer, BackupRequestHandler, resolve_name, respond};
-use sempre_api::{backup::responses::JobStarted, codes};
+use super::{Answer, BackupRequestHandler, resolve_name};
+use sempre_api::codes;
 use sempre_decide::archive::SILENT;
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
@@ -50,8 +50,7 @@ impl BackupRequestHandler {
             moment,
             needs_trial,
         };
-        let version = self.propose(BackupChange::InPlace(request)).await?;
-        respond(JobStarted { repository: name, member, version })
+        self.start(BackupChange::InPlace(request), name, member).await
     }
 
     pub(super) async fn cancel_restore(&self) -> Answer {

@@ -125,8 +125,7 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
                     member: member.clone(),
                     full,
                 };
-                let version = self.propose(change).await?;
-                respond(JobStarted { repository, member, version })
+                self.start(change, repository, member).await
             }
             BackupRequest::List { repository } => {
                 let names: Vec<&str> = match repository.as_deref() {
@@ -299,6 +298,15 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
         let version = proposal::propose(&*self.consensus, &self.snapshot, change).await?.version;
         proposal::wait_until_visible(&self.snapshot, version, false).await;
         Ok(version)
+    }
+
+    /// Proposes a change that begins a long operation.
+    async fn start(&self, change: BackupChange, repository: String, member: MemberId) -> Answer {
+        let change = Change::Backup(Box::new(change));
+        let state = proposal::propose(&*self.consensus, &self.snapshot, change.clone()).await?;
+        proposal::wait_until_visible(&self.snapshot, state.version, false).await;
+        let (version, operation) = (state.version, state.operation_of(&change));
+        respond(JobStarted { repository, member, version, operation })
     }
 }
 
