@@ -269,7 +269,7 @@ pub async fn run(
     let how = *stop.borrow();
     let stops_database = refusal.is_some() || matches!(how, Some(Stop::Member | Stop::Cluster));
     if stops_database {
-        if driver.engine().capabilities().ndb {
+        if driver.engine().default_topology().has_separate_nodes() {
             host.stop_database(SHUTDOWN_TIMEOUT).await;
             service.instance.stop_nodes().await;
         }
@@ -433,7 +433,9 @@ fn start_tasks(
         tasks.spawn(database_log::rotate_periodically(instance.log_file().to_owned()));
         tasks.spawn(Watcher::new(host.clone(), instance.clone(), hang, events.clone()).run());
     }
-    if host.runs_server(service.driver.engine()) || service.driver.engine().capabilities().ndb {
+    if host.runs_server(service.driver.engine())
+        || service.driver.engine().default_topology().has_separate_nodes()
+    {
         let cluster = ClusterHandle { consensus: consensus.clone(), snapshot: snapshot.clone() };
         tasks.spawn(instance.clone().run_background(cluster));
     }

@@ -55,7 +55,7 @@ use sempre_engine::{
 };
 use sempre_member::clock;
 use sempre_model::{
-    ClusterState, Generation, MemberId, Phase, Topology,
+    ClusterState, Generation, MemberId, Phase,
     cluster_state::{Cause, JoinToken as TokenRecord, Switchover},
     command::Change,
     restart::ScheduledRestart,
@@ -154,7 +154,7 @@ impl Service {
             return Err(codes::NOT_ELIGIBLE
                 .error(what, format!("{to} is not eligible to become the primary")));
         }
-        if record.is_ndb() {
+        if record.topology().shares_data() {
             let (change, message) =
                 snapshot.with_view(|view| ndb::failover(view, &to, allow_data_loss))?;
             return self.commit(change, message).await;
@@ -165,7 +165,7 @@ impl Service {
                 .await;
         }
         // The primary of a lost group may be the member that bootstraps it again.
-        let forms = record.topology() == Topology::Group && allow_data_loss;
+        let forms = record.topology().can_be_formed_again() && allow_data_loss;
         if record.primary.as_ref() == Some(&to) && !forms {
             return Err(codes::ALREADY_PRIMARY.error(what, format!("{to} is the primary")));
         }
@@ -177,13 +177,13 @@ impl Service {
             && record.primary.as_ref().is_some_and(|primary| {
                 snapshot.with_view(|view| leader::target(view, primary, &request)).is_ok()
             });
-        if orderly && (!allow_data_loss || record.is_replica_set()) {
+        if orderly && (!allow_data_loss || record.topology().elects_primary()) {
             // The primary is reachable, so a switchover is possible and loses no data.
             let message =
                 format!("the primary is reachable, so a switchover to {to} was requested instead");
             return self.commit_switchover(request, message).await;
         }
-        if record.is_replica_set() {
+        if record.topology().elects_primary() {
             let why = "a replica set elects its primary by a majority of its own votes";
             let next = "`sempre status` shows why it has none. If a majority is permanently lost, \
                         run `sempre recover`.";
@@ -492,7 +492,7 @@ impl Backend for Service {
     ) -> Result<sempre_api::compare::CompareReport, ActionError> {
         self.check_feature_level(sempre_model::FeatureLevel::VERIFIED_COPIES)?;
         expect_database(self.driver.engine())?;
-        if self.record().is_ndb() {
+        if self.record().topology().shares_data() {
             let why = "all SQL nodes read the same data nodes; `sempre status` warns of objects that only one of them has";
             return Err(validate::refused(why.into()));
         }

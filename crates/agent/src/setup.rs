@@ -95,8 +95,7 @@ pub async fn init_with(
         )
         .await?;
     let engine = driver.engine();
-    let topology = if engine.capabilities().replica_set { Topology::ReplicaSet } else { topology };
-    let cluster = new_cluster((cluster, id), engine, topology)?;
+    let cluster = new_cluster((cluster, id), engine, engine.topology_for(topology))?;
     let secrets = cluster.secrets.clone();
     create(config, cluster, policy, changes).await?;
     Ok(secrets)

@@ -524,7 +524,8 @@ impl State {
             guard_outdated: self.guard.connected && !self.guard.can_hold,
             generation,
             raft_leader: self.standing.leader,
-            database: (!witness || self.record.is_replica_set()).then(|| self.database(now)),
+            database: (!witness || self.record.topology().has_arbiter())
+                .then(|| self.database(now)),
             disk: self.disk.clone(),
             fenced: fenced.clone().filter(|_| !self.has_errant_transactions),
             fenced_other_domains: fenced.as_ref().and(self.other_domains),
@@ -536,7 +537,7 @@ impl State {
             old_grant_ms: self.voter.old_grant_ms(now),
             grant_ms: self.voter.grant_ms(generation, now),
             // Only a primary with standbys needs a preparation for a demotion.
-            hand_over_ready: self.hand_over_ready || self.record.topology() != Topology::Standbys,
+            hand_over_ready: self.hand_over_ready || !self.record.topology().has_standbys(),
             warming: self.warming.in_progress,
             lease: self
                 .serves_until(now)

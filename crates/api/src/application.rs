@@ -106,7 +106,7 @@ impl ConnectionStrings {
             read_write: url(|ports| ports.read_write, options),
             read_only: url(|ports| ports.read_only, options),
         };
-        match state.is_replica_set() {
+        match state.topology().clients_find_primary() {
             false => routed(""),
             true if virtual_ip.is_some() => routed("?directConnection=true"),
             // A direct connection can name only one host, whose loss would stop the application.

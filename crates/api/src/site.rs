@@ -161,7 +161,7 @@ impl SiteStatus {
         let at_least = if is_cut_off && self.role == SiteRole::Standby { "at least " } else { "" };
         match (self.lag_bytes.map(|bytes| show_distance(self.engine, bytes)), time) {
             (Some(size), Some(time)) => format!("{at_least}{size}, {time}"),
-            (None, Some(time)) if self.engine.capabilities().replica_set => time,
+            (None, Some(time)) if self.engine.default_topology().measures_lag_in_time() => time,
             (None, Some(time)) => format!("an unknown size, {time}"),
             _ => "unknown".into(),
         }

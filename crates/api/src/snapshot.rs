@@ -184,7 +184,7 @@ impl Snapshot {
     /// Whether `member` is entitled to serve: it holds the lease of the current generation, or a
     /// replica set has elected it. A standby's report stands in for an agent that is down.
     pub fn is_entitled(&self, member: &MemberId) -> bool {
-        if !self.record.is_replica_set() {
+        if self.record.topology().has_lease() {
             return self.lease_remaining_ms(member).is_some();
         }
         self.database(member).is_some_and(|database| database.admitted)
@@ -214,7 +214,7 @@ impl Snapshot {
                     && database.role == Role::Primary
                     && database.admitted
                     && (database.generation == self.record.generation
-                        || self.record.is_replica_set())
+                        || self.record.topology().elects_primary())
             })
     }
 

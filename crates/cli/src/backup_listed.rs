@@ -135,7 +135,7 @@ fn of_database(place: &Listing, backup: &ListedBackup) -> Details {
         ("timeline", backup.timeline.to_string()),
         match &backup.position {
             Some(position) => ("position", position.clone()),
-            None if place.engine.capabilities().ndb => ("log", "not archived".into()),
+            None if !place.engine.default_topology().has_log() => ("log", "not archived".into()),
             None => (
                 "WAL",
                 format!("{} to {}, archived up to {}", backup.start, backup.stop, backup.reach),

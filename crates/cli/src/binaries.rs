@@ -16,7 +16,7 @@ pub struct Binaries(Vec<PathBuf>);
 impl Binaries {
     /// The member's user can change the second, so root must not run what it finds there.
     pub fn of(config: Option<&Config>, engine: Engine) -> Self {
-        if engine.capabilities().ndb {
+        if engine.default_topology().has_separate_nodes() {
             return Self(
                 config.iter().map(|config| MemberDir::new(config).ndb_programs()).collect(),
             );

@@ -159,7 +159,7 @@ pub async fn run(global: &GlobalOptions, how: &FailoverArgs) -> Result<(), Fail>
             "warning: {DRILL} remains; run `sempre drill failover --clean-up` later: {error}"
         );
     }
-    print(global, &report?, before.engine.capabilities().replica_set)
+    print(global, &report?, before.engine.default_topology().clients_find_primary())
 }
 
 fn address(global: &GlobalOptions, how: &FailoverArgs) -> Result<SocketAddr, Fail> {

@@ -119,7 +119,7 @@ pub fn init(
         }
         let engine = (driver, new.settings.topology);
         setup::init_with(&config, (&name, id), engine, policy, first).await.map_err(failed)?;
-        if driver.engine().capabilities().ndb {
+        if driver.engine().default_topology().loads_backups() {
             eprintln!(
                 "the backup is loaded when the other data members and a witness have joined; `sempre status` names them"
             );
@@ -148,7 +148,7 @@ fn is_parameter(setting: &str) -> bool {
 /// The database parameters among `set`. Only an NDB Cluster loads its backup after they apply.
 fn changed_parameters(engine: Engine, set: &[String]) -> Result<Vec<(String, String)>, Fail> {
     let named = Vec::from_iter(set.iter().filter(|text| is_parameter(text)).cloned());
-    if !engine.capabilities().ndb {
+    if !engine.default_topology().loads_backups() {
         return member::policy(engine, &named).map(|_| Vec::new());
     }
     Ok(match member::settings(engine, &named)?.1 {

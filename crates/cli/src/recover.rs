@@ -31,7 +31,7 @@ pub fn run(global: &GlobalOptions, yes: bool) -> Result<(), Fail> {
             config.name
         ));
     }
-    let others = match seen.record.is_ndb() {
+    let others = match seen.record.topology().has_separate_nodes() {
         true => {
             "join a witness and the data members at their old addresses, as docs/engines/ndb.md describes"
         }

@@ -111,7 +111,7 @@ pub fn run(global: &GlobalOptions, how: &RestoreArgs) -> Result<(), Fail> {
         }
         let restored = restore(&place, &request, &report).await?;
         print_result(global, &request, &restored);
-        if !global.json && engine.capabilities().ndb {
+        if !global.json && engine.default_topology().loads_backups() {
             eprintln!(
                 "next: load every `node-*` directory with `ndb_restore`, or let `sempre init --from-backup` create a cluster from the repository"
             );

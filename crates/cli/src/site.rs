@@ -223,7 +223,7 @@ async fn switchover(
         yes,
         &format!("Switch over from the site {} to {}?", clean(old), clean(new)),
     )?;
-    if before.engine.capabilities().replica_set {
+    if before.engine.default_topology().spans_sites() {
         replica_set::switch(client, &before, new).await?;
         let after = SiteStatus { lag_seconds: Some(0.0), ..client.site_status().await? };
         print(
@@ -401,7 +401,7 @@ fn outcome(site: &str, after: &SiteStatus, lost: &SiteStatus) -> Value {
 
 fn status_text(status: &SiteStatus) -> String {
     let name = clean(&status.name);
-    let is_one_set = status.engine.capabilities().replica_set;
+    let is_one_set = status.engine.default_topology().spans_sites();
     let Some(other) = &status.other else {
         if is_one_set {
             return format!("{name} has no second site. {HOW_TO_ADD}");

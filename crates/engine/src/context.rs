@@ -209,8 +209,7 @@ impl JobContext {
             program: server.program,
             args: server.args,
             env: server.env.into_iter().collect(),
-            // The other servers change to their data directory themselves.
-            cwd: self.record.is_replica_set().then(|| self.host.dir.data()),
+            cwd: (!self.record.capabilities().enters_data_dir).then(|| self.host.dir.data()),
             log_file: self.instance.log_file().to_owned(),
             data_dir: self.host.dir.data(),
             lease,

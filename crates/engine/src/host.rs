@@ -87,7 +87,7 @@ impl Host {
 
     /// Whether the member runs a server. The witness of a replica set runs an arbiter.
     pub fn runs_server(&self, engine: Engine) -> bool {
-        self.has_database() || engine.capabilities().replica_set
+        self.has_database() || engine.default_topology().has_arbiter()
     }
 
     /// The latest cluster state.

@@ -16,7 +16,9 @@ pub fn check(driver: &dyn Driver, tags: &Tags, table: &Parameters) -> Result<Par
             engine.name
         ));
     }
-    if engine.ndb && (tags.spare || tags.no_sync || tags.replicate_from.is_some()) {
+    if driver.engine().default_topology().shares_data()
+        && (tags.spare || tags.no_sync || tags.replicate_from.is_some())
+    {
         return Err("`spare`, `no_sync`, `replicate_from`: each data member of an NDB Cluster holds a synchronous copy; remove the tag".into());
     }
     let mut all = Parameters::new();

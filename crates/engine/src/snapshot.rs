@@ -60,7 +60,7 @@ impl AgentSnapshot {
 
     /// Whether this member is the primary of `generation`, holds the lease and accepts clients.
     pub fn serves(&self, generation: Generation) -> bool {
-        if self.record.is_replica_set() {
+        if self.record.topology().elects_primary() {
             return self.sees_elected(&self.me, generation);
         }
         let Some(me) = self.heard.get(&self.me) else { return false };
@@ -72,7 +72,7 @@ impl AgentSnapshot {
 
     /// Whether the observations show `member` as the replica set's primary of `generation`.
     pub fn sees_elected(&self, member: &MemberId, generation: Generation) -> bool {
-        self.record.is_replica_set()
+        self.record.topology().elects_primary()
             && self
                 .with_view(|view| replica_set::judge(view) == Verdict::Serving(member, generation))
     }

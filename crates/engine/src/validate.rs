@@ -2,55 +2,19 @@
 //!
 //! A setting that would have no effect is an error. `docs/engines/README.md` lists the differences.
 
+mod topology;
 mod zones;
+
+pub use topology::unsupported_topology;
 
 use crate::{Driver, RouteOption};
 use sempre_api::{Action, ActionError, apply_policy_changes, codes};
 use sempre_member::config::Route;
-use sempre_model::{ClusterState, Engine, Policy, Topology, command::Change, policy::Durability};
+use sempre_model::{ClusterState, Policy, command::Change, policy::Durability};
 use std::collections::BTreeMap;
 
 /// The summary of an error that refuses a change of the configuration.
 pub const UNCHANGED: &str = "the configuration was not changed";
-
-/// The policy keys that have no effect on a replica set, with the reason.
-const NOT_IN_REPLICA_SET: [(&[&str], &str); 5] = [
-    (
-        &["durability", "sync_count", "sync_spares", "sync_across_zones"],
-        "a write waits for a majority of the replica set, unless its client asks for less",
-    ),
-    (
-        &["fast_promotion", "on_crash", "write_anywhere", "agent_restart_ms"],
-        "a replica set elects its one primary by its own votes, without a lease",
-    ),
-    (
-        &["max_lag_bytes", "switchover_max_lag_bytes", "route_max_lag_bytes"],
-        "the lag of a replica set is measured in time, and its limit is 10 s",
-    ),
-    (&["slot_max_wal_bytes"], "the size of the oplog is a parameter of the database"),
-    (&["client_tls", "route_tls"], "the servers always offer TLS, and routing passes it through"),
-];
-
-/// The same for an NDB Cluster.
-const NOT_IN_NDB: [(&[&str], &str); 5] = [
-    (
-        &["durability", "strict", "sync_count", "sync_spares", "sync_across_zones"],
-        "an NDB commit waits for the running data nodes of its node groups",
-    ),
-    (
-        &["fast_promotion", "on_crash", "agent_restart_ms"],
-        "every SQL node has all commits, so clients move to another one without a promotion",
-    ),
-    (&["compare_interval_ms", "compare_schedule"], "all SQL nodes read the same data nodes"),
-    (
-        &["max_lag_bytes", "switchover_max_lag_bytes", "route_max_lag_bytes", "slot_max_wal_bytes"],
-        "the SQL nodes have no replication log, and no lag",
-    ),
-    (
-        &["backup_rpo_ms", "archive_flush_interval_ms", "recover_from_backup"],
-        "the log of an NDB Cluster is not archived",
-    ),
-];
 
 /// The first setting of a policy that the engine does not support.
 pub fn unsupported_policy(driver: &dyn Driver, policy: &Policy) -> Option<String> {
@@ -93,37 +57,6 @@ fn changes_backup_keys(policy: &Policy) -> bool {
     policy.changed_keys().any(|key| key.name.contains("backup") || key.name.starts_with("drill"))
 }
 
-/// Why the engine cannot run in this topology with this policy.
-pub fn unsupported_topology(engine: Engine, topology: Topology, policy: &Policy) -> Option<String> {
-    let default = Policy::default();
-    let ineffective = match topology {
-        Topology::Ndb if !engine.capabilities().ndb => {
-            return Some("`--topology ndb` needs `--engine mysql`".into());
-        }
-        Topology::Ndb => &NOT_IN_NDB[..],
-        _ => &NOT_IN_REPLICA_SET[..],
-    };
-    if topology == Topology::Ndb || topology != Topology::Group && engine.capabilities().replica_set
-    {
-        policy.changed_keys().map(|key| key.name).find_map(|key| {
-            let (_, why) = ineffective.iter().find(|(keys, _)| keys.contains(&key))?;
-            Some(format!("`{key}`: {why}"))
-        })
-    } else if topology == Topology::Standbys {
-        let why = "`write_anywhere`: only the members of a group can all accept writes";
-        policy.write_anywhere.then(|| why.into())
-    } else if !engine.capabilities().group {
-        Some(format!("`--topology group`: {} has no group replication", engine.name()))
-    } else if policy.durability != default.durability || policy.strict || policy.fast_promotion {
-        Some("`durability`, `strict`, `fast_promotion`: all members of a group receive a commit before it is acknowledged".into())
-    } else if policy.sync_across_zones {
-        Some("`sync_across_zones`: a commit in a group waits for the group, in all zones".into())
-    } else {
-        let why = "`on_crash`: a group always continues without a member that crashed";
-        (policy.on_crash != default.on_crash).then(|| why.into())
-    }
-}
-
 /// The first key of a `[route]` table that the engine does not support, with the reason.
 pub fn unsupported_route(driver: &dyn Driver, route: &Route) -> Option<String> {
     RouteOption::used_by(route).find_map(|(option, key)| {
@@ -151,7 +84,7 @@ pub fn check_action(driver: &dyn Driver, action: &Action) -> Result<(), ActionEr
 
 /// Refuses to seed a member from a repository if the engine cannot do that.
 pub fn check_seeding(driver: &dyn Driver) -> Result<(), ActionError> {
-    match driver.engine().capabilities().ndb {
+    match driver.engine().default_topology().has_separate_nodes() {
         true => Err(refused(
             "a data node copies its data from the other node of its group; remove --from-backup"
                 .into(),

@@ -4,7 +4,6 @@ use crate::{
     backup::Backups,
     engine::{Capabilities, Engine},
     feature::FeatureLevel,
-    group::Topology,
     hold::{Hold, Maintenance},
     ids::{Generation, Lsn, MemberId, NodeId, Timeline},
     major_upgrade::MajorUpgrades,
@@ -12,6 +11,7 @@ use crate::{
     policy::Policy,
     replica_set::ReplicaSet,
     restart::ScheduledRestart,
+    topology::Topology,
     webhook::Webhooks,
 };
 use serde::{Deserialize, Serialize};

@@ -44,6 +44,8 @@ pub struct Capabilities {
     pub apply_threads_parameter: Option<&'static str>,
     /// The names of the server's processes. The guard finds orphaned servers by them.
     pub process_names: &'static [&'static str],
+    /// The server makes the data directory its working directory by itself.
+    pub enters_data_dir: bool,
     /// A file that every data directory has.
     pub data_file: &'static str,
     /// `sempre upgrade` converts the data to a new major version.
@@ -132,6 +134,7 @@ const POSTGRESQL: Capabilities = Capabilities {
     replication_user: Some("sempre_replication"),
     apply_threads_parameter: None,
     process_names: &["postgres", "postmaster", "edb-postgres"],
+    enters_data_dir: true,
     data_file: "PG_VERSION",
     major_upgrade: true,
     log_name: "WAL",
@@ -168,6 +171,7 @@ const MYSQL: Capabilities = Capabilities {
     replication_user: None,
     apply_threads_parameter: Some("replica_parallel_workers"),
     process_names: &["mysqld"],
+    enters_data_dir: true,
     data_file: "ibdata1",
     major_upgrade: false,
     log_name: "binary log",
@@ -232,6 +236,7 @@ const MONGODB: Capabilities = Capabilities {
     replication_user: None,
     apply_threads_parameter: None,
     process_names: &["mongod"],
+    enters_data_dir: false,
     data_file: "WiredTiger",
     major_upgrade: false,
     log_name: "oplog",

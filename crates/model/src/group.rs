@@ -6,23 +6,6 @@
 use crate::{ClusterState, Generation, Phase};
 use serde::{Deserialize, Serialize};
 
-/// The replication topology of a cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Topology {
-    /// One primary, and standbys that replicate from it.
-    #[default]
-    Standbys,
-    /// A replication group. The primary is the member that clients write to.
-    Group,
-    /// A replica set, whose databases elect the primary.
-    #[serde(rename = "replica_set")]
-    ReplicaSet,
-    /// An NDB Cluster, whose data nodes share the data. The primary is the member that clients
-    /// write to.
-    Ndb,
-}
-
 /// The state of a group, as one of its databases reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct GroupView {
@@ -53,11 +36,6 @@ pub struct GroupView {
 }
 
 impl ClusterState {
-    /// The cluster's replication topology.
-    pub fn topology(&self) -> Topology {
-        self.cluster.as_ref().map(|cluster| cluster.topology).unwrap_or_default()
-    }
-
     /// The generation in which the current group was formed. A member of an older group must leave
     /// it.
     pub fn group_of(&self) -> Generation {

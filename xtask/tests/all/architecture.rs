@@ -83,6 +83,44 @@ pub fn sources(path: &Path) -> Vec<(PathBuf, String)> {
     }
 }
 
+/// The source files of these crates without their tests, with paths relative to `crates`.
+fn product_code(names: &[&str]) -> Vec<(String, String)> {
+    let crates = root().join("crates");
+    let files = names.iter().flat_map(|name| sources(&crates.join(name).join("src")));
+    let product = files.filter_map(|(path, text)| {
+        let path = path.strip_prefix(&crates).unwrap();
+        let is_test = path.iter().any(|part| part == "tests" || part == "tests.rs");
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        (!is_test).then(|| (path.display().to_string(), code.to_owned()))
+    });
+    product.collect()
+}
+
+/// Whether code singles out a topology. A `match` that names every topology does not.
+fn compares_topologies(code: &str) -> bool {
+    const TESTS: [&str; 8] = [
+        "is_ndb()",
+        "is_replica_set()",
+        "capabilities().ndb",
+        "capabilities().replica_set",
+        ".ndb.is_some()",
+        ".ndb.is_none()",
+        "==Topology::",
+        "!=Topology::",
+    ];
+    let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
+    let code =
+        lines.flat_map(str::split_whitespace).collect::<String>().replace("sempre_model::", "");
+    let in_patterns = ["Standbys", "Group", "ReplicaSet", "Ndb"].map(|name| {
+        let is_pattern = |end: &&str| code.contains(&format!("Topology::{name}{end}"));
+        ["=>", "|", "if"].iter().any(is_pattern)
+    });
+    let mut macros = code.split("matches!(").skip(1).filter_map(|rest| rest.split_once(','));
+    TESTS.iter().any(|test| code.contains(test))
+        || macros.any(|(_, pattern)| pattern.starts_with("Topology::"))
+        || in_patterns.contains(&true) && in_patterns.contains(&false)
+}
+
 /// The first segments of all `crate::` paths, including those in `crate::{a::B, c}`.
 fn imported_modules(source: &str) -> BTreeSet<&str> {
     fn word(text: &str) -> &str {
@@ -132,18 +170,47 @@ fn only_the_registry_names_a_driver_crate() {
 #[test]
 fn only_the_registry_and_the_patroni_import_name_an_engine() {
     let variants = ["Postgresql", "Mariadb", "Mysql", "Mongodb", "Ndb", "{", "*"];
-    let (crates, mut naming) = (root().join("crates"), BTreeSet::new());
-    for name in ["agent", "api", "cli", "decide"] {
-        for (path, text) in sources(&crates.join(name).join("src")) {
-            let path = path.strip_prefix(&crates).unwrap();
-            let is_test = path.iter().any(|part| part == "tests" || part == "tests.rs");
-            let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-            if !is_test && variants.iter().any(|name| code.contains(&format!("Engine::{name}"))) {
-                naming.insert(path.display().to_string());
-            }
+    let mut naming = BTreeSet::new();
+    for (path, code) in product_code(&["agent", "api", "cli", "decide"]) {
+        if variants.iter().any(|name| code.contains(&format!("Engine::{name}"))) {
+            naming.insert(path);
         }
     }
     assert_eq!(Vec::from_iter(naming), ["cli/src/engines.rs", "cli/src/import/translate.rs"]);
+}
+
+#[test]
+fn comparison_of_topologies_is_recognized() {
+    for code in [
+        "state.is_ndb()",
+        "engine\n    .capabilities()\n    .replica_set",
+        "topology != sempre_model::Topology::Group",
+        "matches!(state.topology(), Topology::Ndb)",
+        "match topology { Topology::Group => 1, _ => 2 }",
+    ] {
+        assert!(compares_topologies(code), "{code}");
+    }
+    for code in [
+        "state.topology().has_lease()",
+        "init(Topology::Standbys)",
+        "Topology::Standbys | Topology::Group => 1, Topology::ReplicaSet | Topology::Ndb => 2",
+    ] {
+        assert!(!compares_topologies(code), "{code}");
+    }
+}
+
+/// Other modules read a fact of `model/src/topology.rs`.
+#[test]
+fn only_the_module_of_a_topology_tests_for_it() {
+    let is_own_module = |path: &str| {
+        let mut modules = path.trim_end_matches(".rs").split('/');
+        modules.any(|module| ["group", "ndb", "replica_set"].contains(&module))
+    };
+    let files = product_code(&["agent", "api", "cli", "console", "engine"]);
+    let comparing =
+        files.iter().filter(|(path, code)| !is_own_module(path) && compares_topologies(code));
+    let paths: Vec<_> = comparing.map(|(path, _)| path).collect();
+    assert!(paths.is_empty(), "{paths:?} should read a fact of `Topology`");
 }
 
 #[test]

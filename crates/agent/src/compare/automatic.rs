@@ -49,7 +49,7 @@ fn is_ready(view: &LeaderView) -> bool {
     });
     replicates
         && state.is_settled()
-        && !state.is_ndb()
+        && !state.topology().shares_data()
         && state.feature_level >= FeatureLevel::VERIFIED_COPIES
         && view.observation(view.me).is_some_and(|own| own.busy.is_none())
 }

@@ -10,7 +10,7 @@ use sempre_decide::{
 use sempre_engine::Job;
 use sempre_member::clock;
 use sempre_model::{
-    Member, MemberId, Topology, backup::archiver_of, cluster_state::Phase, observation::Role,
+    Member, MemberId, backup::archiver_of, cluster_state::Phase, observation::Role,
 };
 use std::collections::BTreeMap;
 
@@ -28,15 +28,14 @@ impl ControlLoop {
         if state.record.phase == Phase::Forming {
             let first = state.member_identity.first
                 && state.record.engine().has_database()
-                && state
-                    .record
-                    .cluster
-                    .as_ref()
-                    .is_some_and(|it| !state.record.is_ndb() || it.system_identifier.is_none())
+                && state.record.cluster.as_ref().is_some_and(|it| {
+                    !state.record.topology().forms_with_all_members()
+                        || it.system_identifier.is_none()
+                })
                 && state.record.replica_set.name.is_empty();
             return (first && now >= state.retry_at).then_some(Job::Bootstrap);
         }
-        if !answers || state.record.topology() != Topology::Standbys {
+        if !answers || !state.record.topology().has_standbys() {
             return None;
         }
         if state.applied.resting && state.report.database.role == Role::Standby {
@@ -118,7 +117,7 @@ impl ControlLoop {
     /// the networks. The members of a group all use one network.
     fn preferred_path(&self, upstream: &Member) -> Option<usize> {
         let record = &self.state.record;
-        if record.topology() == Topology::Group {
+        if record.topology().chooses_one_network() {
             return Some(self.state.best_network(clock::now_ms()));
         }
         if !record.capabilities().spread_standbys_over_networks || record.is_standby_site() {

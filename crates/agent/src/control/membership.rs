@@ -89,7 +89,8 @@ fn next(state: &State, now: Millis) -> Option<Next> {
     // The primary counts grants among the voters that it knows. It must know the last change before
     // the next one starts, or its majority might not overlap with the leader's. A replica set has
     // no lease.
-    if let Some(primary) = state.record.primary.as_ref().filter(|_| !state.record.is_replica_set())
+    if let Some(primary) =
+        state.record.primary.as_ref().filter(|_| state.record.topology().has_lease())
     {
         let heard = state.heard.get(primary)?;
         let fresh = now.saturating_sub(heard.at) < state.record.policy.detect_ms;

@@ -6,7 +6,7 @@
 use crate::state::State;
 use sempre_engine::{AgentSnapshot, Instance};
 use sempre_member::{MemberDir, member_dir::read_json};
-use sempre_model::{Topology, rollback::Watermark};
+use sempre_model::rollback::Watermark;
 use std::{
     fs::File,
     io,
@@ -67,7 +67,7 @@ pub async fn keep(dir: MemberDir, mut snapshot: watch::Receiver<Arc<AgentSnapsho
 /// Stores the end of a primary that was shut down. The last sample precedes its last commits.
 pub async fn store_final(dir: &MemberDir, state: &State, instance: &dyn Instance) {
     let record = &state.record;
-    let is_own = record.topology() == Topology::Standbys && record.may_hold_lease(&state.me);
+    let is_own = record.topology().has_standbys() && record.may_hold_lease(&state.me);
     let Some(mut mark) = state.history.watermark.clone().filter(|_| is_own) else { return };
     let work = async {
         let end = instance.log_end().await.ok().filter(|end| end.timeline == mark.timeline)?;

@@ -5,7 +5,7 @@ use crate::event::Event;
 use sempre_decide::{Millis, identity::replica_in_my_place};
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
-use sempre_model::{Command, Condition, Topology, Warning, command::Change};
+use sempre_model::{Command, Condition, Warning, command::Change};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::{mpsc, watch};
 
@@ -31,7 +31,7 @@ pub async fn watch_other_machines(
 
         let snapshot = snapshot.borrow().clone();
         let (record, me) = (&snapshot.record, &snapshot.me);
-        let applies = record.has_incarnations() && record.topology() == Topology::Standbys;
+        let applies = record.has_incarnations() && record.topology().has_standbys();
         let replica = snapshot.with_view(replica_in_my_place).filter(|_| applies);
         seen = if replica.is_some() { seen % CHECKS + 1 } else { 0 };
         if let Some(address) = replica.filter(|_| seen == CHECKS) {

@@ -41,7 +41,7 @@ impl CommitStatus {
 /// so a missing transaction never arrives. A group fences no member, and may still commit a
 /// transaction that was sent to its former primary.
 fn certain(topology: Topology, found: Option<bool>) -> Option<bool> {
-    found.filter(|committed| *committed || topology != Topology::Group)
+    found.filter(|committed| *committed || !topology.may_commit_after_failover())
 }
 
 #[cfg(test)]

@@ -26,6 +26,11 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
         rest_port: Some(member.ports.rest),
     };
     let zones = record.members.values().filter_map(|m| Some((m.name.clone(), m.zone.clone()?)));
+    let (group, ndb) = match record.topology() {
+        Topology::Standbys | Topology::ReplicaSet => (false, false),
+        Topology::Group => (true, false),
+        Topology::Ndb => (false, true),
+    };
     let mut table = Table {
         generation: record.generation,
         cut_below: record.generation,
@@ -35,8 +40,8 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
             .filter(|m| !m.database_less() && record.unmanaged_source().is_none())
             .map(target)
             .collect(),
-        group: record.topology() == Topology::Group,
-        ndb: record.is_ndb(),
+        group,
+        ndb,
         zones: zones.collect(),
         own_zone: record.zone(&state.me).map(str::to_owned),
         limits: Limits {
@@ -49,7 +54,7 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
         },
         ..Table::default()
     };
-    if record.is_replica_set() {
+    if record.topology().elects_primary() {
         super::replica_set::fill(&mut table, &state.view(now, &state.voters()), target);
         return table;
     }
@@ -122,7 +127,9 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
         // A database returns errors before it joins its group, and while the group has no majority.
         let is_out = |d: &Database| {
             d.group.as_ref().is_some_and(|group| !group.ready)
-                || record.is_ndb() && d.role == Role::Standby && d.streaming_from.is_none()
+                || record.topology().has_separate_nodes()
+                    && d.role == Role::Standby
+                    && d.streaming_from.is_none()
         };
         match heard {
             Some(d) if d.process == ProcessState::Starting || is_out(d) => {}

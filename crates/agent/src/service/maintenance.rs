@@ -3,7 +3,7 @@
 use super::Service;
 use sempre_api::{ActionError, action::Done, codes};
 use sempre_decide::{LeaderView, hold, upgrade};
-use sempre_model::{ClusterState, FeatureLevel, Topology, command::Change};
+use sempre_model::{ClusterState, FeatureLevel, command::Change};
 use std::time::Duration;
 
 /// The longest wait for the primary's agent to begin or end the hold of its lease.
@@ -50,8 +50,8 @@ impl Service {
         let what = "maintenance mode was not started";
         self.check_feature_level(FeatureLevel::LEASE_HOLD)?;
         let snapshot = self.snapshot.borrow().clone();
-        let has_lease = snapshot.record.topology() == Topology::Standbys;
-        if let Some(primary) = snapshot.record.primary.as_ref().filter(|_| has_lease)
+        let is_guarded = snapshot.record.topology().lease_fences_primary();
+        if let Some(primary) = snapshot.record.primary.as_ref().filter(|_| is_guarded)
             && snapshot
                 .with_view(|view| view.observation(primary).is_some_and(|o| o.guard_outdated))
         {
@@ -68,7 +68,7 @@ impl Service {
             hold.zip(primary)
                 .is_some_and(|(hold, o)| o.lease_held && o.record_version >= hold.version)
         };
-        if !has_lease || self.wait_until(HOLD_TIMEOUT, is_held).await {
+        if !is_guarded || self.wait_until(HOLD_TIMEOUT, is_held).await {
             return Ok(done);
         }
         if snapshot.record.maintenance.is_none() {

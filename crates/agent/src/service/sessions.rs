@@ -149,7 +149,7 @@ impl SessionMonitor {
     /// replica set follow a switchover by themselves.
     fn direct_connections(&self) -> usize {
         let (state, config) = (self.service.record(), &self.service.host.config);
-        if state.primary.as_ref() != Some(&config.name) || state.is_replica_set() {
+        if state.primary.as_ref() != Some(&config.name) || state.topology().clients_find_primary() {
             return 0;
         }
         let paths = state.members.values().chain(state.remote_members()).flat_map(|it| &it.paths);

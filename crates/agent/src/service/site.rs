@@ -59,7 +59,7 @@ impl Service {
         &self,
         request: SiteRequest,
     ) -> Result<SiteAnswer, ActionError> {
-        if self.record().is_replica_set() {
+        if self.record().topology().spans_sites() {
             return Err(replica_set::refusal(&request, &site_status(&Backend::snapshot(self))));
         }
         let (mut token, mut point, mut unreplayed) = (None, None, Vec::new());

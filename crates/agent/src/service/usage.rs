@@ -61,10 +61,11 @@ impl Service {
         let snapshot = Backend::snapshot(self);
         let members = status(&snapshot).members.into_iter();
         let members = members.filter(|it| !it.tags.is_delayed() && !snapshot.is_silent(&it.name));
-        let lags = members.filter_map(|member| match snapshot.record.is_replica_set() {
-            true => member.database?.lag_ms,
-            false => member.database?.replay_lag_bytes,
-        });
+        let lags =
+            members.filter_map(|member| match snapshot.record.topology().measures_lag_in_time() {
+                true => member.database?.lag_ms,
+                false => member.database?.replay_lag_bytes,
+            });
         lags.max()
     }
 

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use sempre_consensus::{Consensus, ConsensusConfig, RaftConsensus, StoreSummary};
 use sempre_member::{Config, MemberDir, MemberIdentity, clock};
 use sempre_model::{
-    ClusterState, Command, Generation, MemberId, MemberKind, NodeId,
+    ClusterState, Command, Generation, MemberId, MemberKind, NodeId, Topology,
     cluster_state::{Cause, Phase},
     command::Change,
     replica_set::SetChange,
@@ -54,20 +54,21 @@ pub async fn preview(config: &Config) -> Result<RecoveryPreview> {
         ));
     }
     ensure!(
-        config.kind == MemberKind::Data || !(record.is_replica_set() || record.is_ndb()),
+        config.kind == MemberKind::Data || !record.topology().keeps_own_membership(),
         "a witness has no data; run `sempre recover` on a member with a database"
     );
-    if record.is_ndb() {
-        warnings.truncate(1);
-        warnings.extend([
-"the removed NDB nodes keep serving without their agents: shut their machines down first".into(),
-"the data directory of a removed member may have the only copy of a node group: do not delete it".into(),
-]);
-    }
-    if record.is_replica_set() {
-        warnings.push(
+    match record.topology() {
+        Topology::Standbys | Topology::Group => {}
+        Topology::Ndb => {
+            warnings.truncate(1);
+            warnings.extend([
+                "the removed NDB nodes keep serving without their agents: shut their machines down first".into(),
+                "the data directory of a removed member may have the only copy of a node group: do not delete it".into(),
+            ]);
+        }
+        Topology::ReplicaSet => warnings.push(
             "the removed servers can still elect a second primary among themselves, even without agents: stop them first".into(),
-        );
+        ),
     }
     Ok(RecoveryPreview { record, dropped, warnings, may_have_lost })
 }
@@ -172,7 +173,7 @@ pub async fn recover(config: &Config, preview: &RecoveryPreview) -> Result<Gener
         propose(Change::SetPaused(false)).await?;
     }
     let mut generation = before.generation;
-    if before.is_replica_set() && !before.replica_set.name.is_empty() {
+    if before.topology().elects_primary() && !before.replica_set.name.is_empty() {
         // The agent forces the configuration once its server runs.
         propose(Change::ReplicaSet(SetChange::Reform(member_identity.name.clone()))).await?;
     } else if before.phase != Phase::Forming && !before.is_standby_site() {

@@ -7,7 +7,7 @@ use sempre_decide::{
 };
 use sempre_engine::Job;
 use sempre_model::{
-    Condition, Topology, Warning,
+    Condition, Warning,
     codes::Failure,
     diagnostics::Diagnostics,
     engine::Positions,
@@ -77,7 +77,7 @@ impl State {
     /// Whether the running database has yet to load the configuration, or its effect is not known
     /// yet.
     pub(super) fn is_configuring(&self) -> bool {
-        let is_late = self.configuring && self.record.topology() == Topology::Standbys;
+        let is_late = self.configuring && self.record.topology().has_standbys();
         self.report.answers && (self.settings_differ || is_late)
     }
 
@@ -92,7 +92,10 @@ impl State {
     fn replay_delay_ms(&mut self, report: &Report, now: Millis) -> u64 {
         let own = &report.database;
         let is_current = report.answers && !report.is_old;
-        if !is_current || own.role != Role::Standby || self.record.topology() == Topology::Group {
+        if !is_current
+            || own.role != Role::Standby
+            || !self.record.topology().measures_replay_delay()
+        {
             self.replay_delay = Default::default();
             return 0;
         }

@@ -7,7 +7,7 @@ use sempre_decide::{
     rollback::{self, watermark},
 };
 use sempre_model::{
-    Generation, Topology,
+    Generation,
     codes::OTHER_HISTORY,
     observation::Role,
     rollback::{ArchivedEnd, HistoryReport, LogSample, Start, StoppedEnd, Watermark},
@@ -121,7 +121,7 @@ impl State {
 
     /// Whether this member's log is known to be a prefix of the primary's.
     fn is_checked_standby(&self) -> bool {
-        self.record.topology() == Topology::Standbys
+        self.record.topology().has_standbys()
             && self.data == DataDir::Present { was_primary: false }
             && self.applied.checked_for == self.record.generation
             && self.record.primary.as_ref() != Some(&self.me)

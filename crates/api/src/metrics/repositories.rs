@@ -20,7 +20,10 @@ pub(super) fn write(status: &Status, page: &mut Page) {
         "sempre_archive_running",
         "1 if a member is archiving the log to the repository. Absent for NDB Cluster.",
         &|n| {
-            (!status.engine.capabilities().ndb)
+            status
+                .engine
+                .default_topology()
+                .has_log()
                 .then(|| f64::from(u8::from(all[n].archive.is_some())))
         },
     );

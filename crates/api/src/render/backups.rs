@@ -105,7 +105,9 @@ fn table(listing: &Listing, width: u16) -> String {
             note(backup, listing.engine.capabilities().log_name),
         ]);
     }
-    if let Some(position) = table.column_mut(6).filter(|_| listing.engine.capabilities().ndb) {
+    if let Some(position) =
+        table.column_mut(6).filter(|_| !listing.engine.default_topology().has_log())
+    {
         position.set_constraint(comfy_table::ColumnConstraint::Hidden);
     }
     table.trim_fmt()

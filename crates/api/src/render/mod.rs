@@ -110,7 +110,7 @@ fn headline(status: &Status, paint: Paint, width: u16) -> Vec<String> {
             show_ms(lease.remaining_ms),
             show_ms(lease.ttl_ms)
         ),
-        (Some(primary), None) if status.engine.capabilities().replica_set => {
+        (Some(primary), None) if !status.engine.default_topology().has_lease() => {
             format!("primary {primary}")
         }
         (Some(primary), None) => format!("primary {primary}, no confirmed lease"),
@@ -162,7 +162,9 @@ pub fn waits_for(status: &Status) -> String {
     use sempre_model::policy::Durability;
     let names: Vec<_> = status.sync.record.members.iter().map(|name| name.as_str()).collect();
     match (status.sync.durability, names.is_empty()) {
-        _ if status.ndb.is_some() => "commits are acknowledged from memory".into(),
+        _ if status.engine.default_topology().commits_in_memory() => {
+            "commits are acknowledged from memory".into()
+        }
         (Durability::Async, _) => "asynchronous replication".into(),
         (_, true) if status.sync.record.k == 0 => "no synchronous standby".into(),
         (_, true) => "commits wait for a standby".into(),

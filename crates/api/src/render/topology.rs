@@ -29,7 +29,7 @@ const MIDDLE: u16 = 80;
 pub(super) fn table(status: &Status, colours: bool, width: u16) -> Vec<String> {
     let mut table = new_table(colours, width);
     let mut header = vec!["member", "role", "state"];
-    header.push(if status.engine.capabilities().replica_set { "term" } else { "TL" });
+    header.push(if status.engine.default_topology().elects_primary() { "term" } else { "TL" });
     if width >= WIDE {
         header.push("position");
     }
@@ -46,7 +46,7 @@ pub(super) fn table(status: &Status, colours: bool, width: u16) -> Vec<String> {
     for index in if width >= WIDE { 3..6 } else { 3..5 } {
         if let Some(column) = table.column_mut(index) {
             column.set_cell_alignment(CellAlignment::Right);
-            if status.ndb.is_some() {
+            if !status.engine.default_topology().has_log() {
                 // SQL nodes have no log positions.
                 column.set_constraint(ColumnConstraint::Hidden);
             }

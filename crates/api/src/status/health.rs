@@ -28,10 +28,10 @@ pub(super) fn cluster(snapshot: &Snapshot, found: &mut Vec<Warning>) {
         ));
     }
     if record.members.len() == 2
-        && !record.is_ndb()
+        && !record.topology().forms_with_all_members()
         && (record.tie_breaker.place.is_none() || record.is_standby_site())
     {
-        let has_standbys = record.topology() == sempre_model::Topology::Standbys;
+        let has_standbys = !record.topology().counts_own_votes();
         let (condition, advice) = match has_standbys && !record.is_standby_site() {
             true => (
                 Condition::TieBreakerMissing,

@@ -286,7 +286,9 @@ fn state(snapshot: &Snapshot, member: &Member, database: Option<&Database>) -> M
         ProcessState::Running if snapshot.is_left_out(&member.name) => MemberState::OutOfTheGroup,
         ProcessState::Running => match (database.role, &snapshot.record.phase) {
             (Role::Standby, _) if database.streaming_from.is_some() => MemberState::Streaming,
-            (Role::Standby, Phase::Fencing { .. }) if !snapshot.record.is_replica_set() => {
+            (Role::Standby, Phase::Fencing { .. })
+                if !snapshot.record.topology().elects_primary() =>
+            {
                 MemberState::Fenced
             }
             (Role::Standby, _) if database.replays_backlog && member.tags.is_delayed() => {
@@ -332,7 +334,7 @@ fn database_status(snapshot: &Snapshot, name: &MemberId, database: &Database) ->
         receive_lag_bytes: ahead.and_then(|lsn| snapshot.lag_bytes(lsn, database.lsn)),
         replay_lag_bytes: ahead.and_then(|lsn| snapshot.lag_bytes(lsn, database.replay_lsn)),
         lag_ms: ahead
-            .filter(|_| snapshot.record.is_replica_set())
+            .filter(|_| snapshot.record.topology().measures_lag_in_time())
             .map(|_| database.replay.delay_ms),
         streaming_from: database.streaming_from.clone(),
         sender_host: database.sender_host.clone(),

@@ -39,7 +39,7 @@ use crate::{
     snapshot::{AgentView, Snapshot},
 };
 use sempre_model::{
-    Engine, FeatureLevel, Member, MemberId, Phase, SyncSet, Topology, backup::InPlace,
+    Engine, FeatureLevel, Member, MemberId, Phase, SyncSet, backup::InPlace,
     cluster_state::Switchover, observation::DiskState, policy::Durability,
 };
 use serde::{Deserialize, Serialize};
@@ -164,7 +164,7 @@ impl Status {
     pub fn has_serving_primary(&self) -> bool {
         let primary = self.members.iter().find(|m| Some(&m.name) == self.primary.as_ref());
         let admitted = primary.and_then(|m| m.database.as_ref()).is_some_and(|d| d.admitted);
-        let is_entitled = self.lease.is_some() || self.engine.capabilities().replica_set;
+        let is_entitled = self.lease.is_some() || !self.engine.default_topology().has_lease();
         self.phase == ClusterPhase::Serving && (self.writable || (is_entitled && admitted))
     }
 }
@@ -249,7 +249,7 @@ pub fn status(snapshot: &Snapshot) -> Status {
             wanted: record.sync_wanted.clone(),
             database: primary_database.and_then(|database| database.sync.clone()),
             wished: desired_sync_size(snapshot),
-            wished_k: if policy.durability == Durability::Async || record.is_ndb() {
+            wished_k: if policy.durability == Durability::Async || record.topology().shares_data() {
                 0
             } else {
                 policy.sync_count
@@ -295,20 +295,19 @@ pub(crate) fn is_writable(snapshot: &Snapshot) -> bool {
     let record = &snapshot.record;
     let database = record.primary.as_ref().and_then(|primary| snapshot.database(primary));
     let disk = record.primary.as_ref().and_then(|name| Some(&snapshot.observation(name)?.disk));
-    // A replication group and NDB enforce their own quorum and need no lease.
-    (snapshot.has_leader() || record.is_ndb() || record.topology() == Topology::Group)
+    (snapshot.has_leader() || record.topology().writes_without_lease())
         && matches!(record.phase, Phase::Serving | Phase::HandingOver { .. })
         && database.is_some_and(member::accepts_writes)
         && disk.is_some_and(|disk| *disk == DiskState::Healthy)
         && !lacks_acknowledgements(snapshot)
-        && (!record.is_ndb() || snapshot.with_view(sempre_decide::ndb::is_up))
+        && !ndb::is_down(snapshot)
         && !replica_set::waits_for_locked_member(snapshot)
 }
 
 /// Whether commits wait for standbys that are gone. Without `strict`, they soon stop waiting.
 fn lacks_acknowledgements(snapshot: &Snapshot) -> bool {
     let record = &snapshot.record;
-    let applies = record.policy.strict && record.topology() == Topology::Standbys;
+    let applies = record.policy.strict && record.topology().has_standbys();
     let primary = record.primary.as_ref().and_then(|primary| snapshot.database(primary));
     let Some((primary, sync)) =
         primary.filter(|_| applies).and_then(|d| Some((d, d.sync.as_ref()?)))
@@ -329,7 +328,9 @@ fn lacks_acknowledgements(snapshot: &Snapshot) -> bool {
 /// The size of the sync set that the policy requires, limited to the number of eligible standbys.
 fn desired_sync_size(snapshot: &Snapshot) -> usize {
     let record = &snapshot.record;
-    if record.policy.durability == Durability::Async || record.is_standby_site() || record.is_ndb()
+    if record.policy.durability == Durability::Async
+        || record.is_standby_site()
+        || record.topology().shares_data()
     {
         return 0;
     }

@@ -11,6 +11,11 @@ use sempre_model::{
 /// NDB refuses inserts at 95 %.
 const MEMORY_WARNING_PERCENT: u64 = 80;
 
+/// Whether the cluster is an NDB Cluster whose data nodes do not serve.
+pub(super) fn is_down(snapshot: &crate::Snapshot) -> bool {
+    snapshot.record.is_ndb() && !snapshot.with_view(ndb::is_up)
+}
+
 pub(super) fn warnings(view: &LeaderView, status: &NdbStatus, found: &mut Vec<Warning>) {
     let state = view.record;
     if let Some(missing) = state.ndb_missing_members() {

@@ -27,12 +27,14 @@ pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
             Some(_) => ", or run `sempre site failover` at the standby site if it has them",
             None => "",
         };
-        let restore = match view.record.backups.repositories.is_empty() || view.record.is_ndb() {
+        let restore = match view.record.backups.repositories.is_empty()
+            || !view.record.topology().has_log()
+        {
             true => "",
             false => ", or run `sempre restore --in-place --to-latest`",
         };
         // The oplog of a stopped secondary does not show whether it ever had the later commits.
-        let or_behind = match view.record.is_replica_set() {
+        let or_behind = match view.record.topology().has_oplog() {
             true => ", or no running server has the newest commits",
             false => "",
         };

@@ -61,7 +61,7 @@ pub(super) fn survival(snapshot: &Snapshot, members: &[MemberStatus]) -> Option<
     if snapshot.is_silent(primary) || snapshot.database(primary)?.process != ProcessState::Running {
         return None;
     }
-    if record.is_ndb() && !snapshot.with_view(sempre_decide::ndb::is_up) {
+    if super::ndb::is_down(snapshot) {
         return None;
     }
     let why_fatal = |lost: Names| Loss { snapshot, primary, lost }.why_fatal();
@@ -82,20 +82,8 @@ pub(super) fn survival(snapshot: &Snapshot, members: &[MemberStatus]) -> Option<
             members.iter().filter(|m| depends_on(m, network)).map(|m| &m.name).collect();
         let why = if members.iter().all(|m| m.paths.len() == 1) {
             Some("there is no other network".into())
-        } else if network == 0 && record.is_ndb() {
-            Some("the NDB nodes use only the first network".into())
-        } else if network == 0 && record.is_replica_set() {
-            Some("a replica set replicates only over the first network".into())
-        } else if record.paused
-            && record.topology() == Topology::Group
-            && !record.capabilities().group_changes_network
-        {
-            Some("a paused group is not formed again on another network".into())
-        } else if record.paused
-            && record.topology() == Topology::Standbys
-            && record.capabilities().may_hang_at_reconnect
-        {
-            Some("the primary can hang when its standbys reconnect, and a paused cluster does not fail over".into())
+        } else if let Some(why) = why_network_is_needed(record, network) {
+            Some(why.into())
         } else {
             let names = list(lost.iter().copied());
             why_fatal(lost).map(|why| match names.is_empty() {
@@ -134,6 +122,29 @@ struct Loss<'a> {
     snapshot: &'a Snapshot,
     primary: &'a MemberId,
     lost: Names<'a>,
+}
+
+/// Why the database does not survive the loss of a network, although its members have another.
+fn why_network_is_needed(
+    record: &sempre_model::ClusterState,
+    network: usize,
+) -> Option<&'static str> {
+    let engine = record.capabilities();
+    let (is_needed, why) = match record.topology() {
+        Topology::Ndb => (network == 0, "the NDB nodes use only the first network"),
+        Topology::ReplicaSet => {
+            (network == 0, "a replica set replicates only over the first network")
+        }
+        Topology::Group => (
+            record.paused && !engine.group_changes_network,
+            "a paused group is not formed again on another network",
+        ),
+        Topology::Standbys => (
+            record.paused && engine.may_hang_at_reconnect,
+            "the primary can hang when its standbys reconnect, and a paused cluster does not fail over",
+        ),
+    };
+    is_needed.then_some(why)
 }
 
 impl Loss<'_> {

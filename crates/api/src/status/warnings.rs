@@ -13,9 +13,7 @@ use crate::{
 };
 use advice::unless_no_quorum;
 use member::{members, scheduled_restart};
-use sempre_model::{
-    Condition, Member, Phase, Topology, Warning, backup::Stage, policy::Durability,
-};
+use sempre_model::{Condition, Member, Phase, Warning, backup::Stage, policy::Durability};
 
 /// A certificate that expires within this time (7 days) should already have been renewed.
 const CERTIFICATE_SOON_MS: u64 = 7 * 86_400_000;
@@ -53,7 +51,7 @@ fn of_databases(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) 
     }
     cluster(snapshot, status, found);
     found.extend(unreachable_primary(snapshot, status));
-    match snapshot.record.is_replica_set() {
+    match snapshot.record.topology().elects_primary() {
         true => replica_set::warnings(snapshot, status, found),
         false => sync_set(snapshot, status, found),
     }
@@ -150,12 +148,12 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
             "an operator requested it",
             since(snapshot, *began_unix_ms, "wait; new transactions are held until it ends"),
         )),
-        Phase::Serving if record.is_replica_set() && !snapshot.has_leader() => found.push(Condition::PrimaryNotServing.warning(
+        Phase::Serving if record.topology().elects_primary() && !snapshot.has_leader() => found.push(Condition::PrimaryNotServing.warning(
             "the primary is not known to serve",
             "it is unreachable, has stepped down, or does not hear a majority of the replica set",
             unless_no_quorum(status, "wait for an election; if this persists, check the warnings about each member"),
         )),
-        Phase::Serving if record.is_replica_set() => {}
+        Phase::Serving if record.topology().elects_primary() => {}
         Phase::Serving if status.lease.is_none() && record.hold.is_none() => found.push(Condition::NoLease.warning(
             "the primary has no confirmed lease",
             match &record.primary {
@@ -225,13 +223,13 @@ fn vacancy_advice(snapshot: &Snapshot, status: &Status) -> &'static str {
     let record = &snapshot.record;
     let is_silent = |member: &&Member| snapshot.is_silent(&member.name);
     let candidates = || record.data_members().filter(|member| member.can_lead());
-    if record.is_ndb() {
+    if record.topology().shares_data() {
         "wait for an SQL node that can write; the warnings about the nodes show the cause"
     } else if has_no_copy(snapshot) {
         WITHOUT_DATA
     } else if !status.raft.quorum || candidates().all(|member| is_silent(&member)) {
         "restore the unreachable members, because too few are left to choose a primary"
-    } else if record.is_replica_set() {
+    } else if record.topology().elects_primary() {
         "an election follows if a majority of the servers is connected over their first addresses, and one of them can be elected"
     } else if record.data_members().any(|member| is_silent(&member)) {
         "if this persists, only an unreachable member may have the newest commits: restore it, or run `sempre failover --to MEMBER --allow-data-loss`"
@@ -252,7 +250,7 @@ fn has_no_copy(snapshot: &Snapshot) -> bool {
     };
     !matches!(record.phase, Phase::Forming | Phase::Following)
         && record.backups.in_place.is_none()
-        && !record.is_ndb()
+        && !record.topology().shares_data()
         && record.data_members().all(is_empty)
 }
 
@@ -284,7 +282,7 @@ fn unreachable_primary(snapshot: &Snapshot, status: &Status) -> Option<Warning> 
     let (name, address) = (&primary.name, primary.address.as_ref()?);
     let is_alone = snapshot.database(name)?.downstreams.is_empty()
         && !advice::another_replicates(snapshot, name)
-        && snapshot.record.topology() == Topology::Standbys;
+        && snapshot.record.topology().has_standbys();
     let fails = |it: &&MemberStatus| {
         let Some(database) = snapshot.database(&it.name) else { return false };
         it.name != *name

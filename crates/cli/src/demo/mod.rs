@@ -91,7 +91,7 @@ pub fn run(global: &GlobalOptions, how: &DemoArgs) -> Result<(), Fail> {
 fn plan(directory: &Directory, how: &DemoArgs) -> Result<Plan, Fail> {
     let plan = Plan::new(directory.path(), how.base_port, how.members * how.sites, &how.route)?;
     let mut plan = plan.in_sites(how.sites);
-    if how.engine.capabilities().ndb {
+    if how.engine.default_topology().forms_with_all_members() {
         plan.make_last_a_witness();
     }
     plan.check_ports()?;
@@ -136,7 +136,7 @@ async fn run_cluster(
     .await
     .map_err(|error| Fail::agent("cannot create the first member", &error))?;
     agents.start(first)?;
-    if how.engine.capabilities().ndb {
+    if how.engine.default_topology().forms_with_all_members() {
         progress.step("starting the NDB nodes");
         ndb::form(plan, agents).await?;
         others = &[];
@@ -216,7 +216,8 @@ fn is_ready(status: &Status, standbys: usize) -> bool {
         && streaming == standbys
         && status.raft.voters == standbys + 1
         && status.sync.record.members.len() >= status.sync.wished.min(standbys)
-        && (!status.engine.capabilities().replica_set || status.oddities.iter().all(is_expected))
+        && (!status.engine.default_topology().elects_primary()
+            || status.oddities.iter().all(is_expected))
         && status.sync.database.as_ref() == Some(&status.sync.record)
 }
 

@@ -10,7 +10,7 @@ use super::{
 use crate::{arguments::DemoArgs, engines, fail::Fail, member, terminal::Progress};
 use sempre_agent::setup::standby_site;
 use sempre_api::{Status, codes, site::SiteRequest, status::MemberState};
-use sempre_model::{FeatureLevel, Topology};
+use sempre_model::FeatureLevel;
 use sempre_net::SiteToken;
 
 /// The lifetime of the site token, which is used immediately.
@@ -20,11 +20,11 @@ const TOKEN_TTL_SECONDS: u64 = 600;
 pub fn check(how: &DemoArgs) -> Result<(), Fail> {
     let (why, next) = match how.topology {
         _ if how.sites == 1 => return Ok(()),
-        _ if how.engine.capabilities().replica_set => (
+        _ if how.engine.default_topology().spans_sites() => (
             format!("a {} replica set cannot have a standby site", how.engine.name()),
             "Omit --sites, or choose `--engine postgresql`, `mariadb` or `mysql`.",
         ),
-        Topology::Standbys => return Ok(()),
+        topology if topology.has_standbys() => return Ok(()),
         _ => (
             "only a cluster of one primary with standbys can have a standby site".into(),
             "Omit --sites or --topology.",

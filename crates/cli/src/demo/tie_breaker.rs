@@ -6,12 +6,12 @@ use crate::{
     fail::Fail,
 };
 use sempre_api::BackupRequest;
-use sempre_model::{Topology, backup::StoreAt};
+use sempre_model::backup::StoreAt;
 
 /// Refuses options that cannot have a tie-breaker, before anything is created.
 pub fn check(how: &DemoArgs) -> Result<(), Fail> {
     let (why, next) = match how.tie_breaker {
-        true if how.topology != Topology::Standbys || how.engine.capabilities().replica_set => (
+        true if how.engine.topology_for(how.topology).counts_own_votes() => (
             "this database counts its own votes",
             "Use PostgreSQL, MariaDB or MySQL with standbys.",
         ),

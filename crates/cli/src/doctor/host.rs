@@ -25,8 +25,8 @@ const LOCAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn has_server(config: &Config, engine: Engine) -> bool {
     config.kind == MemberKind::Data
-        || engine.capabilities().replica_set
-        || engine.capabilities().ndb
+        || engine.default_topology().has_arbiter()
+        || engine.default_topology().has_separate_nodes()
 }
 
 /// The path itself if it exists, or else its nearest ancestor that does.
@@ -61,7 +61,7 @@ pub fn directories(config: &Config, user: &User, is_root: bool, report: &mut Rep
 
 /// Checks that the database is installed in a version that the cluster can use.
 pub fn database(config: &Config, engine: Engine, major: Option<u32>, report: &mut Report) {
-    if !has_server(config, engine) && !engine.capabilities().ndb {
+    if !has_server(config, engine) {
         return report.ok("database", "a witness needs no database");
     }
     let error = match engines::driver(engine).installation(config, major) {

@@ -180,7 +180,7 @@ pub fn obstacle(expected: &Status, status: &Status, max_lag_bytes: u64) -> Optio
     let is_missed =
         |m: &&MemberStatus| m.role == MemberRole::Witness && m.state != MemberState::Voting;
     let arbiter = status.members.iter().find(is_missed);
-    if let Some(witness) = arbiter.filter(|_| status.engine.capabilities().replica_set) {
+    if let Some(witness) = arbiter.filter(|_| status.engine.default_topology().has_arbiter()) {
         return Some(format!("the state of {} is `{}`", witness.name, witness.state));
     }
     for member in servers(status) {

@@ -105,7 +105,7 @@ pub async fn run(
         text += "Within an hour, run one of these commands on each other machine:\n\n";
         let is_shared = how.has_repository() && (how.backup_dir.is_none() || how.backup_shared);
         let has_standbys = how.topology.iter().all(|it| it == "standbys")
-            && !plan.engine.capabilities().replica_set;
+            && !plan.engine.default_topology().elects_primary();
         let option =
             if how.members == 2 && is_shared && has_standbys { " --tie-breaker main" } else { "" };
         text.extend(

@@ -76,7 +76,7 @@ impl Plan {
         let base = existing.clone().map_or_else(|| parse(&file), Ok)?;
         let cluster = token.as_ref().and_then(|token| cluster_of(token, &base));
         let known = identity.as_ref().map(|it| it.engine).or(cluster.map(|(engine, _)| engine));
-        if known.is_some_and(|it| it.capabilities().ndb) {
+        if known.is_some_and(|it| it.default_topology().forms_with_all_members()) {
             return Err(unusable(
                 "the members of an NDB Cluster are set up by hand".to_owned(),
                 "Write the config file, and run `sempre join TOKEN`.",
@@ -87,7 +87,8 @@ impl Plan {
         }
         let known = known.or(how.engine).or(existing.as_ref().map(Config::implied_engine));
         let engine = known.map_or_else(|| installed_engine(how, &file), Ok)?;
-        let has_server = engine.has_database() && !how.witness || engine.capabilities().replica_set;
+        let has_server =
+            engine.has_database() && !how.witness || engine.default_topology().has_arbiter();
         file.insert("user".into(), system_user(how, engine, has_server).into());
         let mut servers = Vec::new();
         if has_server {

@@ -215,7 +215,7 @@ pub(super) fn windows(view: &View, status: &RepositoryStatus, listing: &Listing)
             }
             (axis(from))
             p.legend { span.dot.good { "restorable" } span.dot.planned { "base backup" } }
-        } @else if listing.engine.capabilities().ndb && !listing.backups.is_empty() {
+        } @else if !listing.engine.default_topology().has_log() && !listing.backups.is_empty() {
             p { "Each backup restores the data as they were at its end." }
         } @else {
             (problem(Tone::Bad, "Nothing can be restored",

@@ -74,7 +74,7 @@ pub fn confirmation(view: &View, action: &str, subject: &str) -> Option<Markup> 
                     }
                     ". Scheduled restarts, backups and drills wait."
                 }
-                @if status.engine.capabilities().replica_set {
+                @if status.engine.default_topology().elects_primary() {
                     p {
                         "The replica set still elects a primary by itself, but no crashed server is restarted."
                     }

@@ -15,12 +15,12 @@ const HEIGHT: f64 = 100.0;
 const DAY_MS: u64 = 86_400_000;
 
 pub fn render(view: &View, samples: &[Sample]) -> Markup {
-    let is_set = view.snapshot.record.is_replica_set();
-    let lag = |value: f64| match is_set {
+    let topology = view.snapshot.record.topology();
+    let lag = |value: f64| match topology.measures_lag_in_time() {
         true => show_ms(value as u64),
         false => show_distance(view.status.engine, value as u64),
     };
-    let commits = if is_set { "Writes per second" } else { "Commits per second" };
+    let commits = if topology.has_oplog() { "Writes per second" } else { "Commits per second" };
     let graphs = [
         graph(view, samples, commits, 1.0, |it| it.commits_per_s, |value| format!("{value:.1}")),
         graph(view, samples, "Largest replication lag", 1.0, |it| Some(it.lag? as f64), lag),

@@ -21,7 +21,7 @@ impl JobContext {
     /// set retry on their own.
     pub async fn drain_for_restart(&self) {
         let until = Instant::now() + Duration::from_millis(self.record.policy.drain_timeout_ms);
-        while !self.record.is_replica_set()
+        while !self.record.topology().clients_find_primary()
             && Instant::now() < until
             && self.host.record().phase == Phase::Serving
             && !self.host.guard.status().borrow().nothing_runs()

@@ -40,9 +40,8 @@ impl BackupRequestHandler {
             })?,
         };
         let state = &snapshot.record;
-        // A replica set always restores next to its data.
         let needs_trial = state.primary.as_ref() == Some(&member)
-            && !state.is_replica_set()
+            && !state.topology().restores_beside_data()
             && state.feature_level >= FeatureLevel::BACKUP_SAFEGUARDS;
         let request = InPlaceChange::Order {
             member: member.clone(),
@@ -65,7 +64,8 @@ impl BackupRequestHandler {
 /// Whether the primary must keep serving, because another member can take its place.
 fn needs_standby(state: &ClusterState) -> bool {
     let Some(primary) = &state.primary else { return false };
-    !state.is_replica_set() && state.data_members().any(|m| m.name != *primary && m.can_lead())
+    !state.topology().restores_beside_data()
+        && state.data_members().any(|m| m.name != *primary && m.can_lead())
 }
 
 /// The default member for a restore in place: an asynchronous standby, otherwise a synchronous one,

@@ -78,7 +78,9 @@ pub(super) fn members(
                         Positions::Bytes => {
                             "WAL retained for an unreachable member is the usual cause"
                         }
-                        _ if status.ndb.is_some() => "checkpoints and backups need space",
+                        _ if !snapshot.record.topology().has_log() => {
+                            "checkpoints and backups need space"
+                        }
                         Positions::Transactions => "check the size of the binary logs",
                         Positions::Timestamps => "check the size of the oplog",
                     };
@@ -90,7 +92,7 @@ pub(super) fn members(
     }
     if let Some(database) = snapshot.database(name) {
         let kind = snapshot.record.member(name).map(|m| m.kind);
-        if kind == Some(MemberKind::Data) || snapshot.record.is_replica_set() {
+        if kind == Some(MemberKind::Data) || snapshot.record.topology().has_arbiter() {
             database_warnings(snapshot, status, member, database, found);
         }
     }
@@ -183,7 +185,7 @@ fn database_warnings(
             ));
         }
         // An SQL node waits for the data nodes, which have their own warnings.
-        ProcessState::Stopped if status.ndb.is_some() && !database.has_data && member.notes.is_empty() => {}
+        ProcessState::Stopped if snapshot.record.topology().has_separate_nodes() && !database.has_data && member.notes.is_empty() => {}
         // The warning of data that went backwards says why it is held back.
         ProcessState::Stopped if snapshot.with_view(|view| !shortfalls(view).is_empty()) => {}
         ProcessState::Crashed | ProcessState::Hung | ProcessState::Stopped if member.busy.is_none() => {
@@ -228,7 +230,7 @@ fn database_warnings(
         && database.process == ProcessState::Running
         && status.has_writable_source()
         && member.busy.is_none()
-        && status.ndb.is_none()
+        && snapshot.record.topology().has_log()
     {
         standby(snapshot, member, database, found);
     }
