@@ -69,7 +69,7 @@ pub struct Comparer {
 impl Comparer {
     pub fn new(
         host: Arc<Host>,
-        instance: Arc<dyn Instance>,
+        instance: Option<Arc<dyn Instance>>,
         consensus: Arc<dyn Consensus>,
         snapshot: Snapshots,
     ) -> Arc<Self> {

@@ -79,7 +79,7 @@ const STEP_DONE: &str = "step-done";
 pub struct Parts {
     pub consensus: Arc<dyn Consensus>,
     pub host: Arc<Host>,
-    pub instance: Arc<dyn Instance>,
+    pub instance: Option<Arc<dyn Instance>>,
     pub events: mpsc::Sender<Event>,
     pub snapshot: watch::Sender<Arc<AgentSnapshot>>,
     pub table: watch::Sender<Arc<Table>>,
@@ -94,7 +94,7 @@ pub struct ControlLoop {
     peers: Arc<Peers>,
     guard: GuardClient,
     host: Arc<Host>,
-    instance: Arc<dyn Instance>,
+    instance: Option<Arc<dyn Instance>>,
     drain_acks: Arc<DrainAcks>,
     events: mpsc::Sender<Event>,
     snapshot: watch::Sender<Arc<AgentSnapshot>>,
@@ -228,7 +228,7 @@ impl ControlLoop {
 
     /// Passes a hint to the engine, without waiting for it.
     fn notify(&self, hint: Hint) {
-        let instance = self.instance.clone();
+        let Some(instance) = self.instance.clone() else { return };
         tokio::spawn(async move { instance.notify(hint).await });
     }
 
@@ -366,8 +366,9 @@ impl ControlLoop {
     fn act(&mut self) {
         let now = clock::now_ms();
         self.acted = now;
-        self.state.configuration_error = self.instance.configuration_error();
-        self.state.ndb = self.instance.ndb_report();
+        self.state.configuration_error =
+            self.instance.as_ref().and_then(|it| it.configuration_error());
+        self.state.ndb = self.instance.as_ref().and_then(|it| it.ndb_report());
         self.liveness_log.update(&self.state, now);
         self.advance_repair_turn(now);
         self.warm_up(now);

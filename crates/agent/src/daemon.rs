@@ -34,7 +34,7 @@ use notify::Manager;
 use sempre_api::codes;
 use sempre_backup::serve::Server;
 use sempre_consensus::Consensus;
-use sempre_engine::{ClusterHandle, Driver, Host, Instance, Registry, member_settings};
+use sempre_engine::{ClusterHandle, Host, Instance, OptionalDriver, Registry, member_settings};
 use sempre_guard::{GuardClient, SpawnBinary};
 use sempre_member::{Config, MemberDir, MemberIdentity, clock};
 use sempre_model::{Member, MemberId};
@@ -145,8 +145,9 @@ pub async fn run(
         return refusal.map_or(Ok(()), |refusal| Err(refusal.store(&dir, &me)));
     }
     host.set_member_parameters(parameters);
-    let instance = driver.open(host.clone())?;
-    let mut state = initial_state(driver, &host, &*instance, &*consensus, member_identity).await;
+    let instance = driver.0.map(|driver| driver.open(host.clone())).transpose()?;
+    let mut state =
+        initial_state(driver, &host, instance.as_deref(), &*consensus, member_identity).await;
     let (snapshot_in, snapshot) = watch::channel(Arc::new(state.snapshot(clock::now_ms())));
 
     let standalone_routers = StandaloneRouters::default();
@@ -258,7 +259,7 @@ pub async fn run(
     if how == Some(Stop::Member) {
         // The loop renews the lease meanwhile, so a long shutdown is not cut short.
         host.stop_database(SHUTDOWN_TIMEOUT).await;
-        service.instance.stop_nodes().await;
+        stop_nodes(&service).await;
     }
     stop_loop.send_replace(true);
     tasks.shutdown().await;
@@ -271,16 +272,22 @@ pub async fn run(
     if stops_database {
         if driver.engine().default_topology().has_separate_nodes() {
             host.stop_database(SHUTDOWN_TIMEOUT).await;
-            service.instance.stop_nodes().await;
+            stop_nodes(&service).await;
         }
         host.shut_down().await;
-        if let Ok(state) = &last_state {
-            watermark::store_final(&dir, state, &*service.instance).await;
+        if let (Ok(state), Some(instance)) = (&last_state, &service.instance) {
+            watermark::store_final(&dir, state, &**instance).await;
         }
     }
     consensus.shutdown().await;
     hook_task.finish(stops_database).await;
     refusal.map_or(Ok(()), |refusal| Err(refusal.store(&dir, &me)))
+}
+
+async fn stop_nodes(service: &Service) {
+    if let Some(instance) = &service.instance {
+        instance.stop_nodes().await;
+    }
 }
 
 /// Reads the member's identity, which must match the config file.
@@ -323,14 +330,15 @@ async fn serve_peers(
 }
 
 async fn initial_state(
-    driver: &'static dyn Driver,
+    driver: OptionalDriver,
     host: &Host,
-    instance: &dyn Instance,
+    instance: Option<&dyn Instance>,
     consensus: &dyn Consensus,
     member_identity: MemberIdentity,
 ) -> State {
     let voter = (consensus.promised(), consensus.longest_grant_ms());
-    let position = Box::new(|standby: &_, timeline| driver.standby_position(standby, timeline));
+    let position =
+        Box::new(move |standby: &_, timeline| driver.0?.standby_position(standby, timeline));
     let mut state = State::new(member_identity, host.record(), voter, host.dir.applied(), position);
     // An older agent may have configured the running server.
     state.settings_differ = true;
@@ -340,7 +348,7 @@ async fn initial_state(
     for warning in &state.config_warnings {
         tracing::warn!(warning.why, "{}", warning.what);
     }
-    if host.runs_server(driver.engine()) {
+    if let Some(instance) = instance.filter(|_| host.runs_server(driver.engine())) {
         instance.initialize().await;
         (state.data, state.system_identifier, state.clean_end) = instance.inspect().await;
     }
@@ -350,12 +358,13 @@ async fn initial_state(
 /// Opens the read-write port and the read-only port.
 fn start_routers(service: &Arc<Service>, threads: &Threads) -> Result<Vec<Router>> {
     let Host { config, peers, table, .. } = &*service.host;
+    let instance = service.instance.clone().context(sempre_engine::NO_DATABASE)?;
     let verifier = Arc::new(PeerVerifier {
         peers: peers.clone(),
         snapshot: service.snapshot.clone(),
         agent: tokio::runtime::Handle::current(),
         commits: service.commits.clone(),
-        instance: service.instance.clone(),
+        instance: instance.clone(),
     });
     let reloader = Arc::new(Reloader(Arc::downgrade(service)));
     let certificates = options::Certificates {
@@ -364,8 +373,7 @@ fn start_routers(service: &Arc<Service>, threads: &Threads) -> Result<Vec<Router
         snapshot: service.snapshot.clone(),
     };
     let options = options::load(service.driver, &config.route, certificates, reloader);
-    let frontend =
-        service.instance.clone().frontend(options.context("invalid `[route]` in the config file")?);
+    let frontend = instance.frontend(options.context("invalid `[route]` in the config file")?);
     let start = |port, mode| {
         let listen = Listen {
             addresses: addresses(config, port)?,
@@ -412,9 +420,20 @@ fn start_tasks(
     if host.config.repository.iter().any(|it| it.machines) {
         tasks.spawn(crate::monitor::served::run(host.config.repository.clone(), events.clone()));
     }
-    let own_certificate = instance.has_own_certificate();
+    let own_certificate = instance.as_ref().is_some_and(|it| it.has_own_certificate());
     let configured = Member { own_certificate, ..host.config.member(host.node) };
     tasks.spawn(announce::run(configured, consensus.clone(), host.peers.clone()));
+    let supervisor = BackupSupervisor::new(
+        service.driver.backup(),
+        host.clone(),
+        instance.clone(),
+        consensus.clone(),
+        snapshot.clone(),
+        events.clone(),
+        service.repositories.clone(),
+    );
+    tasks.spawn(supervisor.run());
+    let Some(instance) = instance else { return tasks };
     if host.runs_server(service.driver.engine()) {
         let (hang_in, hang) = watch::channel(host.record().policy.hang_ms);
         tasks.spawn(store::track_hang_ms(consensus.record(), hang_in));
@@ -439,19 +458,7 @@ fn start_tasks(
         let cluster = ClusterHandle { consensus: consensus.clone(), snapshot: snapshot.clone() };
         tasks.spawn(instance.clone().run_background(cluster));
     }
-    if let Some(engine) = service.driver.backup() {
-        let supervisor = BackupSupervisor::new(
-            engine,
-            host.clone(),
-            instance.clone(),
-            consensus.clone(),
-            snapshot.clone(),
-            events.clone(),
-            service.repositories.clone(),
-        );
-        tasks.spawn(supervisor.run());
-        tasks.spawn(service.comparer.clone().serve_drills());
-        tasks.spawn(serve_spec(host.dir.clone(), instance.clone(), snapshot.clone()));
-    }
+    tasks.spawn(service.comparer.clone().serve_drills());
+    tasks.spawn(serve_spec(host.dir.clone(), instance.clone(), snapshot.clone()));
     tasks
 }

@@ -17,7 +17,7 @@ use sempre_backup_jobs::{
     BackupEngine, DrillTask, Error, Recovered, RestoreRequest, Result, ScratchServer,
     drill_data_dir, expect_room, run_drill, worker,
 };
-use sempre_engine::Driver;
+use sempre_engine::{Driver, NO_DATABASE, OptionalDriver};
 use sempre_model::{
     Lsn,
     backup::{DrillReport, TargetPoint},
@@ -46,11 +46,9 @@ pub struct Drill<'a> {
 }
 
 /// Runs a scheduled drill, if the disk has enough free space.
-pub async fn run_scheduled(
-    driver: &dyn Driver,
-    engine: &dyn BackupEngine,
-    task: &DrillTask,
-) -> Result<DrillReport> {
+pub async fn run_scheduled(driver: OptionalDriver, task: &DrillTask) -> Result<DrillReport> {
+    let driver = driver.0.ok_or_else(|| Error::Refused(NO_DATABASE.into()))?;
+    let engine = driver.backup();
     let repository = task.location.open().await?;
     expect_room(&repository, &task.directory).await?;
     let bin_dir = engine.bin_dir(&task.server)?;

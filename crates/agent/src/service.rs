@@ -49,8 +49,7 @@ use sempre_api::{
 use sempre_consensus::Consensus;
 use sempre_decide::{detect, leader, operations::reinit_request};
 use sempre_engine::{
-    AgentSnapshot, Driver, Host, Instance,
-    no_database::expect_database,
+    AgentSnapshot, Host, Instance, OptionalDriver,
     validate::{self, configuration},
 };
 use sempre_member::clock;
@@ -79,9 +78,9 @@ pub struct Service {
     pub events: mpsc::Sender<Event>,
     pub routers: Arc<Mutex<Vec<Router>>>,
     pub standalone_routers: StandaloneRouters,
-    pub driver: &'static dyn Driver,
+    pub driver: OptionalDriver,
     pub host: Arc<Host>,
-    pub instance: Arc<dyn Instance>,
+    pub instance: Option<Arc<dyn Instance>>,
     /// This member's access to backup repositories.
     pub repositories: RepositoryAccess,
     /// Commit status lookups for routers.
@@ -462,7 +461,7 @@ impl Backend for Service {
     }
 
     async fn backups(&self, request: BackupRequest) -> Result<serde_json::Value, ActionError> {
-        let engine = validate::backup_engine(self.driver)?;
+        let engine = self.driver.backup();
         if let BackupRequest::Credentials { store, .. } = &request {
             self.tie_breaker.claim_with(store).await;
         }
@@ -482,7 +481,7 @@ impl Backend for Service {
         &self,
         request: sempre_api::upgrade::UpgradeRequest,
     ) -> Result<sempre_api::upgrade::UpgradeState, ActionError> {
-        expect_database(self.driver.engine())?;
+        self.driver.required()?;
         self.upgrade_step(request).await
     }
 
@@ -491,7 +490,7 @@ impl Backend for Service {
         request: sempre_api::compare::CompareRequest,
     ) -> Result<sempre_api::compare::CompareReport, ActionError> {
         self.check_feature_level(sempre_model::FeatureLevel::VERIFIED_COPIES)?;
-        expect_database(self.driver.engine())?;
+        self.driver.required()?;
         if self.record().topology().shares_data() {
             let why = "all SQL nodes read the same data nodes; `sempre status` warns of objects that only one of them has";
             return Err(validate::refused(why.into()));
@@ -503,7 +502,7 @@ impl Backend for Service {
         &self,
         request: sempre_api::site::SiteRequest,
     ) -> Result<sempre_api::site::SiteAnswer, ActionError> {
-        expect_database(self.driver.engine())?;
+        self.driver.required()?;
         self.site_request(request).await
     }
 
@@ -569,7 +568,8 @@ impl Backend for Service {
             replication,
         });
         let member = self.snapshot.borrow().me.clone();
-        let access = self.instance.access(&member, login.as_ref()).await.ok();
+        let access =
+            async { self.instance.as_ref()?.access(&member, login.as_ref()).await.ok() }.await;
         serde_json::json!(sempre_route::AccessAnswer { member, access })
     }
 

@@ -11,7 +11,7 @@ use sempre_consensus::{
     CallKind, Consensus, ConsensusConfig, RaftConsensus, Transport, TransportError,
 };
 use sempre_engine::{
-    Driver, member_settings,
+    OptionalDriver, member_settings,
     validate::{unsupported_policy, unsupported_topology},
 };
 use sempre_member::{Config, MemberDir, MemberIdentity, clock};
@@ -29,17 +29,21 @@ use std::{sync::Arc, time::Duration};
 /// The timeout for each address in a join token.
 const JOIN_WITHIN: Duration = Duration::from_secs(10);
 
-/// Checks the server that `init` would adopt; see [`Driver::preview_adoption`].
-pub async fn preview_adoption(config: &Config, driver: &dyn Driver) -> Result<Vec<String>> {
+/// Checks the server that `init` would adopt; see [`sempre_engine::Driver::preview_adoption`].
+pub async fn preview_adoption(config: &Config, driver: OptionalDriver) -> Result<Vec<String>> {
     refuse_existing_member(&MemberDir::new(config))?;
+    let Some(driver) = driver.0 else { return Ok(Vec::new()) };
     driver.preview_adoption(config).await
 }
 
 /// The settings that a member keeps of the server in its data directory, if there is one.
-pub async fn inherited(config: &Config, driver: &dyn Driver) -> Option<sempre_member::Inherited> {
+pub async fn inherited(
+    config: &Config,
+    driver: OptionalDriver,
+) -> Option<sempre_member::Inherited> {
     config.data_dir()?;
     // The adoption reports a server whose configuration cannot be read.
-    Some(driver.applications().existing_server(config).await.ok()??.inherited)
+    Some(driver.0?.applications().existing_server(config).await.ok()??.inherited)
 }
 
 /// Creates a cluster with this member as the first. The daemon creates or adopts the database.
@@ -48,7 +52,7 @@ pub async fn inherited(config: &Config, driver: &dyn Driver) -> Option<sempre_me
 pub async fn init(
     config: &Config,
     cluster: &str,
-    driver: &dyn Driver,
+    driver: OptionalDriver,
     topology: Topology,
     policy: Policy,
 ) -> Result<Secrets> {
@@ -79,7 +83,7 @@ pub fn check_first(config: &Config) -> Result<()> {
 pub async fn init_with(
     config: &Config,
     (cluster, id): (&str, String),
-    (driver, topology): (&dyn Driver, Topology),
+    (driver, topology): (OptionalDriver, Topology),
     policy: Policy,
     changes: Vec<Change>,
 ) -> Result<Secrets> {
@@ -88,12 +92,10 @@ pub async fn init_with(
         Change::SetParameters { parameters } => Some(parameters.clone()),
         _ => None,
     });
-    driver
-        .check_first_parameters(
-            config,
-            &set.flatten().filter_map(|(name, value)| Some((name, value?))).collect(),
-        )
-        .await?;
+    if let Some(driver) = driver.0 {
+        let set = set.flatten().filter_map(|(name, value)| Some((name, value?))).collect();
+        driver.check_first_parameters(config, &set).await?;
+    }
     let engine = driver.engine();
     let cluster = new_cluster((cluster, id), engine, engine.topology_for(topology))?;
     let secrets = cluster.secrets.clone();
@@ -120,7 +122,7 @@ fn new_cluster((name, id): (&str, String), engine: Engine, topology: Topology) -
 /// Refuses a first member or a policy with which the cluster could not work.
 fn check_new_cluster(
     config: &Config,
-    (driver, topology): (&dyn Driver, Topology),
+    (driver, topology): (OptionalDriver, Topology),
     policy: &Policy,
 ) -> Result<()> {
     match driver.engine().has_database() {
@@ -140,7 +142,7 @@ fn check_new_cluster(
         return Err(codes::ENGINE_CANNOT.error("no cluster was created", why).into());
     }
     member_settings::check(driver, &config.tags, &config.parameters)
-        .and_then(|_| driver.check_member(&config.member(1)))
+        .and_then(|_| driver.0.map_or(Ok(()), |it| it.check_member(&config.member(1))))
         .map_err(|why| codes::CONFIG_FILE.error("no cluster was created", why))?;
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The job that copies a repository, applies the copy's retention, and lists what it can restore.
 
 use crate::{
-    BackupEngine, MassDeletion, Prune, Pruned, RepositoryLocation, Result, SourcePlan,
+    MassDeletion, OptionalEngine, Prune, Pruned, RepositoryLocation, Result, SourcePlan,
     database_verdicts,
     expected::{Expected, newest_of_database, newest_of_sources},
     files::FileBackups,
@@ -42,7 +42,7 @@ pub struct CopyTask {
 }
 
 struct Run<'a> {
-    engine: &'a dyn BackupEngine,
+    engine: OptionalEngine,
     task: &'a CopyTask,
     transfer: Arc<Transfer>,
 }
@@ -52,7 +52,7 @@ fn keeps(plan: &[Verdict], id: &str) -> bool {
 }
 
 pub(crate) async fn run(
-    engine: &dyn BackupEngine,
+    engine: OptionalEngine,
     task: &CopyTask,
     progress: Arc<Progress>,
 ) -> Result<RepositoryReport> {

@@ -1,8 +1,8 @@
 //! Executes a task inside the worker process.
 
 use crate::{
-    ArchiveTask, BackupEngine, BaseBackupTask, FenceTask, JobResult, Result, SourcePlan, Task,
-    WorkerMessage, audit::audit, files, images, safeguards::conclude, trial,
+    ArchiveTask, BackupEngine, BaseBackupTask, FenceTask, JobResult, OptionalEngine, Result,
+    SourcePlan, Task, WorkerMessage, audit::audit, files, images, safeguards::conclude, trial,
 };
 use sempre_backup::Progress;
 use sempre_model::{
@@ -29,21 +29,30 @@ impl Task {
     /// the drill of a database, which needs the agent for its comparison.
     pub async fn execute(
         self,
-        engine: &'static dyn BackupEngine,
+        engine: OptionalEngine,
         commits_wait: watch::Receiver<bool>,
         send: Reporter,
         drill: impl AsyncFnOnce(&crate::DrillTask) -> Result<sempre_model::backup::DrillReport>,
     ) -> Result<JobResult> {
         Ok(match self {
-            Task::Archive(task) => match archive(engine, &task, commits_wait, send).await? {},
-            Task::Fence(task) => JobResult::Fenced(fence(engine, &task).await?),
+            Task::Archive(task) => {
+                match archive(engine.required()?, &task, commits_wait, send).await? {}
+            }
+            Task::Fence(task) => JobResult::Fenced(fence(engine.required()?, &task).await?),
             Task::ReadEnd(location) => JobResult::End(read_end(engine, &location, send).await?),
-            Task::BaseBackup(task) => JobResult::Backup(base_backup(engine, &task, send).await?),
-            Task::Seed(request) => JobResult::Seeded(
-                with_progress(send, |progress| engine.seed(&request, progress)).await?,
-            ),
+            Task::BaseBackup(task) => {
+                JobResult::Backup(base_backup(engine.required()?, &task, send).await?)
+            }
+            Task::Seed(request) => {
+                let engine = engine.required()?;
+                JobResult::Seeded(
+                    with_progress(send, |progress| engine.seed(&request, progress)).await?,
+                )
+            }
             Task::Drill(task) => JobResult::Drill(drill(&task).await?),
-            Task::Trial(task, target) => JobResult::Trial(trial::run(engine, &task, target).await?),
+            Task::Trial(task, target) => {
+                JobResult::Trial(trial::run(engine.required()?, &task, target).await?)
+            }
             Task::Files(task) => {
                 JobResult::Backup(with_progress(send, |p| files::back_up(&task, p)).await?)
             }
@@ -94,7 +103,7 @@ async fn archive(
 
 /// Reports progress as soon as the repository has answered, so that a start waits for the result.
 async fn read_end(
-    engine: &dyn BackupEngine,
+    engine: OptionalEngine,
     location: &crate::RepositoryLocation,
     send: Reporter,
 ) -> Result<ArchivedEnd> {
@@ -118,7 +127,7 @@ async fn fence(engine: &dyn BackupEngine, task: &FenceTask) -> Result<Lsn> {
 }
 
 async fn base_backup(
-    engine: &dyn BackupEngine,
+    engine: &'static dyn BackupEngine,
     task: &BaseBackupTask,
     send: Reporter,
 ) -> Result<BackupResult> {
@@ -130,7 +139,14 @@ async fn base_backup(
         with_progress(send, |progress| engine.base_backup(task, repository, progress)).await?;
     let (name, rules, timeline) = (&task.location.name, &task.retention, Some(made.timeline));
     let prune = async |mass_deletion| {
-        let plan = SourcePlan::of_database(engine, name, repository, rules, timeline, timeline);
+        let plan = SourcePlan::of_database(
+            OptionalEngine(Some(engine)),
+            name,
+            repository,
+            rules,
+            timeline,
+            timeline,
+        );
         plan.await?.execute(mass_deletion).await
     };
     Ok(conclude(repository, made, task.previous_count, task.mass_deletion_confirmed, prune).await)

@@ -1,6 +1,6 @@
 //! Finds backups that have disappeared as a whole, which the objects that remain do not show.
 
-use crate::{BackupEngine, RepositoryLocation, Result, files::FileBackups, newest};
+use crate::{OptionalEngine, RepositoryLocation, Result, files::FileBackups, newest};
 use sempre_backup::Repository;
 use sempre_model::backup::{DATABASE, NewestBackup, SourceId};
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,7 @@ impl Expected {
     /// Names each of these backups that the repository does not have.
     pub async fn lost(
         &self,
-        engine: &dyn BackupEngine,
+        engine: OptionalEngine,
         repository: &Repository,
         place: &RepositoryLocation,
     ) -> Result<Vec<String>> {
@@ -91,7 +91,7 @@ pub(crate) async fn newest_of_sources(
 
 /// The newest time to which the database can be restored, Unix ms, and whether a gap limits it.
 pub(crate) async fn newest_of_database(
-    engine: &dyn BackupEngine,
+    engine: OptionalEngine,
     target: &Repository,
 ) -> Result<(Option<u64>, bool)> {
     let backups = target.backups().await?;

@@ -17,7 +17,7 @@ pub mod files;
 pub mod images;
 mod job;
 mod location;
-mod no_database;
+mod optional;
 mod prune;
 mod safeguards;
 mod source_drill;
@@ -38,7 +38,7 @@ pub use job::{
     WorkerMessage, threads,
 };
 pub use location::{PeerEndpoint, RepositoryKey, RepositoryLocation, new_store};
-pub use no_database::NoDatabase;
+pub use optional::{NoLog, OptionalEngine};
 pub use prune::{
     MassDeletion, Prune, PrunePlan, PruneReport, Pruned, SourcePlan, database_verdicts, retention,
     retention_of_copy,

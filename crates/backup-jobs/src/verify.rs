@@ -1,7 +1,7 @@
 //! The verification of a repository or of one backup, both scheduled and by command.
 
 use crate::{
-    BackupEngine, RepositoryLocation, Result,
+    OptionalEngine, RepositoryLocation, Result,
     expected::Expected,
     files::{Checked, FileBackups},
     unix_ms,
@@ -29,7 +29,7 @@ pub struct Verification {
 impl Verification {
     /// Reads everything in a repository. It writes nothing.
     pub async fn of_repository(
-        engine: &dyn BackupEngine,
+        engine: OptionalEngine,
         repository: &Repository,
         location: &RepositoryLocation,
         expected: &Expected,
@@ -68,7 +68,7 @@ impl Verification {
 
     /// Reads one backup of the database or of an image. It writes nothing.
     pub async fn of_backup(
-        engine: &dyn BackupEngine,
+        engine: OptionalEngine,
         repository: &Repository,
         wanted: &str,
         progress: Arc<Progress>,
@@ -119,7 +119,7 @@ pub async fn is_damage(location: &RepositoryLocation, error: &sempre_backup::Err
 
 /// Verifies a repository, and stores the findings in it.
 pub(crate) async fn scheduled(
-    engine: &dyn BackupEngine,
+    engine: OptionalEngine,
     location: &RepositoryLocation,
     expected: &Expected,
     progress: Arc<Progress>,

@@ -211,7 +211,7 @@ mod tests {
     use sempre_backup::{
         DirStore, Identity, Retention, Secret, Verdict, WalWriter, Writer, Writing,
     };
-    use sempre_backup_jobs::database_verdicts;
+    use sempre_backup_jobs::{OptionalEngine, database_verdicts};
 
     /// Publishes the `n`th backup, without files.
     async fn publish(repository: &Repository, n: u64) -> String {
@@ -231,8 +231,14 @@ mod tests {
         let (before, discarded) = (publish(&repository, 1).await, publish(&repository, 4).await);
         let rules = Retention { last: 1, ..Retention::default() };
         let kept = async |served| {
-            let plan =
-                database_verdicts(&PostgresBackup, &repository, &rules, served).await.unwrap();
+            let plan = database_verdicts(
+                OptionalEngine(Some(&PostgresBackup)),
+                &repository,
+                &rules,
+                served,
+            )
+            .await
+            .unwrap();
             plan.into_iter().filter(Verdict::is_kept).map(|v| v.id).collect::<Vec<_>>()
         };
         assert_eq!(kept(None).await, [discarded.as_str()]);

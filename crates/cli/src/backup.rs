@@ -231,7 +231,7 @@ async fn listings(
     match location.read(global)? {
         Some(place) => {
             let repository = sempre_agent::backups::open(&place).await;
-            let engine = location::engine(&repository.map_err(ClientError::Refused)?)?;
+            let engine = location::optional_engine(&repository.map_err(ClientError::Refused)?);
             let listing = sempre_agent::backups::listing(engine, &place, false).await;
             Ok(vec![listing.map_err(ClientError::Refused)?])
         }

@@ -97,7 +97,7 @@ pub fn run(global: &GlobalOptions, task: DrillTask) -> Result<(), Fail> {
         let primary = known.and_then(|k| Some((k.archive?.server, k.rpo_ms.unwrap_or_default())));
         let what = format!("{} → {}", place.name, target.display());
         let drill = Drill {
-            driver: crate::engines::driver(engine),
+            driver: crate::engines::driver(engine).required()?,
             engine: backups,
             request: &request,
             repository: &place.name,

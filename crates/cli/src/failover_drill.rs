@@ -147,7 +147,11 @@ pub async fn run(global: &GlobalOptions, how: &FailoverArgs) -> Result<(), Fail>
         let next = "If no other drill is running, run `sempre drill failover --clean-up`.";
         return Err(refused(&format!("the user {DRILL} exists")).next(next));
     }
-    let target = Target { engine: engines::driver(before.engine).applications(), address, account };
+    let target = Target {
+        engine: engines::driver(before.engine).required()?.applications(),
+        address,
+        account,
+    };
     let measured =
         wait::while_advancing(&client, STALL_LIMIT, None, measure(&client, &before, how, &target));
     let report = tokio::select! {

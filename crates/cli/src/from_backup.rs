@@ -104,7 +104,7 @@ pub fn init(
             settings: saved.cloned().unwrap_or_default(),
         };
         new.settings.parameters.extend(parameters);
-        let mut first = driver.prepare_restored(&config, &new).await.map_err(failed)?;
+        let mut first = driver.required()?.prepare_restored(&config, &new).await.map_err(failed)?;
         setup::preview_adoption(&config, driver).await.map_err(failed)?;
         let id = setup::new_cluster_id();
         let lines = saved.map(|saved| saved.hba.clone()).filter(|lines| !lines.is_empty());

@@ -7,7 +7,7 @@ use crate::{
 };
 use sempre_api::{BackupRequest, ClientError};
 use sempre_backup::{Repository, Secret, StaticKey};
-use sempre_backup_jobs::{BackupEngine, RepositoryLocation};
+use sempre_backup_jobs::{BackupEngine, OptionalEngine, RepositoryLocation};
 use sempre_member::member_dir::MemberDir;
 use sempre_model::{
     Engine,
@@ -22,14 +22,17 @@ fn usage(why: &str, next: &str) -> Fail {
     Fail::usage("the command line cannot be used", why, next)
 }
 
-/// The backup support of an engine.
+/// The backup support of an engine, for a command that needs a database.
 pub fn backup_engine(engine: Engine) -> Result<&'static dyn BackupEngine, Fail> {
-    crate::engines::driver(engine).backup().ok_or_else(|| {
-        Fail::usage("backups are not supported", format!("the engine is {}", engine.name()), "")
-    })
+    crate::engines::driver(engine).backup().required().map_err(crate::restore::failed)
 }
 
-/// The backup support of the engine whose backups are in a repository.
+/// The backup support of the engine whose backups are in a repository, if it has a database.
+pub fn optional_engine(repository: &Repository) -> OptionalEngine {
+    crate::engines::driver(repository.identity().engine).backup()
+}
+
+/// The same, for a command that needs a database.
 pub fn engine(repository: &Repository) -> Result<&'static dyn BackupEngine, Fail> {
     backup_engine(repository.identity().engine)
 }

@@ -97,7 +97,8 @@ pub fn verify(
     };
     connect::block_on_threads(async {
         let repository = open_or_report(&place, client.as_ref()).await?;
-        let (engine, progress) = (location::engine(&repository)?, Arc::new(Progress::default()));
+        let (engine, progress) =
+            (location::optional_engine(&repository), Arc::new(Progress::default()));
         let expected = match (&client, backup) {
             (Some(client), None) => expected(client.status().await?, &place.name),
             _ => Expected::default(),
@@ -249,7 +250,7 @@ pub fn prune(
         let status = client.status().await?;
         let is_copy = status.copies.iter().any(|it| it.name == place.name);
         let mut prune = Prune {
-            engine: location::engine(&repository)?,
+            engine: location::optional_engine(&repository),
             repository: &repository,
             location: &place,
             rules: &|source| match is_copy {

@@ -42,7 +42,8 @@ pub fn policy_error(error: &PolicyError) -> Fail {
 pub fn policy(engine: Engine, set: &[String]) -> Result<Policy, Fail> {
     let changes = set.iter().map(|text| pair(text)).collect::<Result<Vec<_>, _>>()?;
     let names_tls = changes.iter().any(|(key, _)| key == "client_tls");
-    apply_policy_changes(&engines::driver(engine).initial_policy(names_tls), &changes)
+    let initial = engines::driver(engine).0.map(|it| it.initial_policy(names_tls));
+    apply_policy_changes(&initial.unwrap_or_default(), &changes)
         .map_err(|error| policy_error(&error))
 }
 
@@ -117,13 +118,15 @@ pub fn init(
                 (setup::inherited(&config, driver).await.unwrap_or_default(), Default::default())
             }
             Some(options) => {
-                driver.applications().init_settings(&config, options).await.map_err(|why| {
-                    Fail::usage(
-                        "no cluster was created",
-                        format!("{why:#}"),
-                        "Correct the options.",
-                    )
-                })?
+                driver.required()?.applications().init_settings(&config, options).await.map_err(
+                    |why| {
+                        Fail::usage(
+                            "no cluster was created",
+                            format!("{why:#}"),
+                            "Correct the options.",
+                        )
+                    },
+                )?
             }
         };
         adoption.extend(describe(&inherited, config.ports.read_write));
@@ -153,7 +156,7 @@ pub fn init(
         );
         adoption.iter().for_each(|line| eprintln!("  {line}"));
     }
-    if let Some(advice) = driver.login_advice(&config) {
+    if let Some(advice) = driver.required()?.login_advice(&config) {
         eprintln!("{advice}");
     }
     eprintln!(

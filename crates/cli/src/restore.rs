@@ -116,7 +116,10 @@ pub fn run(global: &GlobalOptions, how: &RestoreArgs) -> Result<(), Fail> {
                 "next: load every `node-*` directory with `ndb_restore`, or let `sempre init --from-backup` create a cluster from the repository"
             );
         } else if !global.json {
-            let inspect = engines::driver(engine).tools().start_command(&show::shell_word(&target));
+            let inspect = engines::driver(engine)
+                .required()?
+                .tools()
+                .start_command(&show::shell_word(&target));
             let init = match engine == Engine::default() {
                 true => String::new(),
                 false => format!(" --engine {}", engine.capabilities().key),
@@ -172,7 +175,7 @@ fn check_options(how: &RestoreArgs, moment: &RecoveryTarget, engine: Engine) -> 
 
 /// The system user that the engine's packages create.
 pub fn default_user(engine: Engine) -> &'static str {
-    engines::driver(engine).tools().system_user()
+    engines::driver(engine).0.map_or(sempre_member::config::OWN_USER, |it| it.tools().system_user())
 }
 
 /// The repository that the options select.

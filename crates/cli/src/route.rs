@@ -56,7 +56,7 @@ impl Routing {
             follow_token(file, verifier.clone())?;
         }
         let reader = reader.map(|(user, password)| Reader { user, password, table: table.clone() });
-        let frontend = engines::driver(engine).frontend(options, reader);
+        let frontend = engines::driver(engine).required()?.frontend(options, reader);
         let threads = Threads::start()
             .map_err(|error| Fail::new("could not start the router", error.to_string(), ""))?;
         let start = |address, mode| {

@@ -1,6 +1,6 @@
 //! `sempre worker`: the process that runs one backup job for the agent.
 
-use crate::{connect, fail::Fail, location::backup_engine, logs, privileges};
+use crate::{connect, fail::Fail, logs, privileges};
 use sempre_backup_jobs::{DrillTask, Job, Task, WorkerMessage};
 use std::{
     io::{BufRead, Write},
@@ -19,7 +19,7 @@ pub fn run() -> Result<(), Fail> {
     logs::start_with(crate::arguments::LogFormat::Text, logs::QUIET);
     let Job { engine, task } =
         read_job().map_err(|error| Fail::usage("could not read the job", error.to_string(), ""))?;
-    let (driver, engine) = (crate::engines::driver(engine), backup_engine(engine)?);
+    let driver = crate::engines::driver(engine);
     let nice = match &task {
         Task::Archive(_) | Task::Fence(_) | Task::ReadEnd(_) => ARCHIVE_NICE,
         Task::BaseBackup(_) | Task::Seed(_) | Task::Drill(_) | Task::Files(_) => BACKUP_NICE,
@@ -41,9 +41,8 @@ pub fn run() -> Result<(), Fail> {
     });
     let is_archiver = matches!(task, Task::Archive(_));
     let work = async {
-        let drill =
-            async |task: &DrillTask| sempre_agent::drill::run_scheduled(driver, engine, task).await;
-        send(match task.execute(engine, commits_wait, send, drill).await {
+        let drill = async |task: &DrillTask| sempre_agent::drill::run_scheduled(driver, task).await;
+        send(match task.execute(driver.backup(), commits_wait, send, drill).await {
             Ok(result) => WorkerMessage::Done(result),
             Err(error) => WorkerMessage::Failed(error.failure()),
         });

@@ -119,8 +119,8 @@ impl Driver for MongoDriver {
         Box::new(crate::compare::Reader::restored(server.socket()))
     }
 
-    fn backup(&self) -> Option<&'static dyn BackupEngine> {
-        Some(&crate::backup::MongoBackup)
+    fn backup(&self) -> &'static dyn BackupEngine {
+        &crate::backup::MongoBackup
     }
 
     fn applications(&self) -> &dyn sempre_engine::applications::Applications {

@@ -167,8 +167,8 @@ impl Driver for MysqlDriver {
         Box::new(crate::compare::Reader::restored(server, self.engine()))
     }
 
-    fn backup(&self) -> Option<&'static dyn BackupEngine> {
-        Some(&sempre_backup_mysql::MysqlBackup)
+    fn backup(&self) -> &'static dyn BackupEngine {
+        &sempre_backup_mysql::MysqlBackup
     }
 
     fn applications(&self) -> &dyn sempre_engine::applications::Applications {

@@ -190,8 +190,8 @@ impl Driver for NdbDriver {
         MYSQL.frontend(options, reader)
     }
 
-    fn backup(&self) -> Option<&'static dyn BackupEngine> {
-        Some(&backup::NdbBackup)
+    fn backup(&self) -> &'static dyn BackupEngine {
+        &backup::NdbBackup
     }
 
     fn restored_reader(&self, server: &dyn ScratchServer, version_num: u32) -> Box<dyn DataReader> {

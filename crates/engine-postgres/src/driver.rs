@@ -122,8 +122,8 @@ impl Driver for PostgresDriver {
         Box::new(crate::compare::Reader::restored(server.socket(), version_num / 10_000))
     }
 
-    fn backup(&self) -> Option<&'static dyn BackupEngine> {
-        Some(&sempre_backup_postgres::PostgresBackup)
+    fn backup(&self) -> &'static dyn BackupEngine {
+        &sempre_backup_postgres::PostgresBackup
     }
 
     fn applications(&self) -> &dyn sempre_engine::applications::Applications {

@@ -89,16 +89,17 @@ pub struct Program {
 /// Executes a job. The engine gets every job except those that are the same for all engines.
 pub async fn execute(
     host: Arc<Host>,
-    instance: Arc<dyn Instance>,
+    instance: Option<Arc<dyn Instance>>,
     job: &Job,
     inputs: JobInputs,
 ) -> Result<Outcome> {
+    if let Job::Step(Step::Fence { below }) = job {
+        let fenced = host.guard.fence(*below, GUARD_TIMEOUT).await;
+        host.replace_silent_guard(fenced).await?;
+        return Ok(Outcome::default());
+    }
+    let instance = instance.ok_or_else(|| anyhow::anyhow!(crate::NO_DATABASE))?;
     match job {
-        Job::Step(Step::Fence { below }) => {
-            let fenced = host.guard.fence(*below, GUARD_TIMEOUT).await;
-            host.replace_silent_guard(fenced).await?;
-            Ok(Outcome::default())
-        }
         Job::Step(Step::ReadLogEnd) => {
             // If the files are damaged, the start fails and gives the better explanation.
             let log_end = instance.common_log_end(inputs.log_sample).await.inspect_err(|error| {

@@ -18,7 +18,7 @@ use sempre_route::Frontend;
 use std::sync::Arc;
 
 /// Returns the driver of an engine. The binary supplies this function.
-pub type Registry = fn(Engine) -> &'static dyn Driver;
+pub type Registry = fn(Engine) -> crate::OptionalDriver;
 
 /// The form in which the cluster state holds a database parameter.
 #[derive(Debug)]
@@ -173,8 +173,8 @@ pub trait Driver: Send + Sync {
     /// The protocol handler of a standalone router.
     fn frontend(&self, options: RouteOptions, reader: Option<Reader>) -> Arc<dyn Frontend>;
 
-    /// The backup implementation, if the engine has one.
-    fn backup(&self) -> Option<&'static dyn BackupEngine>;
+    /// The backup implementation.
+    fn backup(&self) -> &'static dyn BackupEngine;
 
     /// Reads the private server of a drill. `version_num` is that of its backup. The reader need not
     /// know positions.

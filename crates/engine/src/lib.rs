@@ -20,7 +20,7 @@ mod host;
 mod instance;
 mod job;
 pub mod member_settings;
-pub mod no_database;
+mod optional;
 pub mod peer_call;
 mod route_options;
 mod snapshot;
@@ -39,6 +39,7 @@ pub use instance::{
     Audit, Auditor, Candidate, ClusterHandle, Findings, Hint, Instance, LOG_LINES, Observer,
 };
 pub use job::{DataState, Job, Outcome};
+pub use optional::{NO_DATABASE, OptionalDriver, expect_database};
 pub use route_options::{Reader, RouteOption, RouteOptions, RouteTls};
 pub use sempre_backup_jobs::{BackupEngine, ScratchServer};
 pub use snapshot::AgentSnapshot;

@@ -1,6 +1,6 @@
 //! The settings of a member's config file whose validity depends on the engine.
 
-use crate::Driver;
+use crate::{NO_DATABASE, OptionalDriver};
 use sempre_model::Tags;
 use std::collections::BTreeMap;
 
@@ -8,7 +8,11 @@ use std::collections::BTreeMap;
 pub type Parameters = BTreeMap<String, String>;
 
 /// Checks a member's tags and its `[parameters]`. Returns the parameters in their stored form.
-pub fn check(driver: &dyn Driver, tags: &Tags, table: &Parameters) -> Result<Parameters, String> {
+pub fn check(
+    driver: OptionalDriver,
+    tags: &Tags,
+    table: &Parameters,
+) -> Result<Parameters, String> {
     let engine = driver.engine().capabilities();
     if tags.is_delayed() && !engine.delayed_standby {
         return Err(format!(
@@ -23,6 +27,7 @@ pub fn check(driver: &dyn Driver, tags: &Tags, table: &Parameters) -> Result<Par
     }
     let mut all = Parameters::new();
     for (name, value) in table {
+        let driver = driver.0.ok_or_else(|| format!("`[parameters]`: {NO_DATABASE}"))?;
         let name = driver.parameter_name(name);
         let stored = driver.member_parameter(&name, value);
         let stored = stored.map_err(|why| format!("`[parameters]`: {why}"))?;

@@ -7,7 +7,7 @@ mod zones;
 
 pub use topology::unsupported_topology;
 
-use crate::{Driver, RouteOption};
+use crate::{NO_DATABASE, OptionalDriver, RouteOption};
 use sempre_api::{Action, ActionError, apply_policy_changes, codes};
 use sempre_member::config::Route;
 use sempre_model::{ClusterState, Policy, command::Change, policy::Durability};
@@ -17,19 +17,19 @@ use std::collections::BTreeMap;
 pub const UNCHANGED: &str = "the configuration was not changed";
 
 /// The first setting of a policy that the engine does not support.
-pub fn unsupported_policy(driver: &dyn Driver, policy: &Policy) -> Option<String> {
+pub fn unsupported_policy(driver: OptionalDriver, policy: &Policy) -> Option<String> {
     unsupported_settings(driver, policy).next()
 }
 
 /// The same for a change. A setting that the cluster already has does not prevent other changes.
-pub fn unsupported_change(driver: &dyn Driver, old: &Policy, new: &Policy) -> Option<String> {
+pub fn unsupported_change(driver: OptionalDriver, old: &Policy, new: &Policy) -> Option<String> {
     let known: Vec<_> = unsupported_settings(driver, old).collect();
     unsupported_settings(driver, new).find(|why| !known.contains(why))
 }
 
-fn unsupported_settings(driver: &dyn Driver, policy: &Policy) -> impl Iterator<Item = String> {
+fn unsupported_settings(driver: OptionalDriver, policy: &Policy) -> impl Iterator<Item = String> {
     let (engine, default) = (driver.engine().capabilities(), Policy::default());
-    let (name, no_backups) = (engine.name, driver.backup().is_none());
+    let name = engine.name;
     let too_many = engine.max_sync_count.filter(|max| policy.sync_count > *max);
     [
         (!engine.sync_by_priority && policy.durability == Durability::Sync).then(|| {
@@ -42,32 +42,41 @@ fn unsupported_settings(driver: &dyn Driver, policy: &Policy) -> impl Iterator<I
             .then(|| format!("`physical_slots`: {name} has no replication slots")),
         (!engine.synchronous_archive && policy.archive_in_sync_set)
             .then(|| format!("`archive_in_sync_set`: a {name} commit cannot wait for a repository")),
-        (!engine.synchronous_archive && !no_backups && policy.recover_from_backup).then(|| {
+        (!engine.synchronous_archive && policy.recover_from_backup).then(|| {
             format!("`recover_from_backup`: a {name} repository may lack acknowledged commits, so only `sempre restore --in-place --to-latest` recovers from it")
-        }),
-        (no_backups && changes_backup_keys(policy)).then(|| {
-            format!("`backup_*`, `drill_interval_ms`, `recover_from_backup`: sempre does not back up {name}")
         }),
     ]
     .into_iter()
     .flatten()
 }
 
-fn changes_backup_keys(policy: &Policy) -> bool {
-    policy.changed_keys().any(|key| key.name.contains("backup") || key.name.starts_with("drill"))
-}
-
 /// The first key of a `[route]` table that the engine does not support, with the reason.
-pub fn unsupported_route(driver: &dyn Driver, route: &Route) -> Option<String> {
+pub fn unsupported_route(driver: OptionalDriver, route: &Route) -> Option<String> {
     RouteOption::used_by(route).find_map(|(option, key)| {
         driver.unsupported_route_option(option).map(|why| format!("`{key}`: {why}"))
     })
 }
 
+/// Whether an action concerns a database, or further members.
+fn needs_database(action: &Action) -> bool {
+    !matches!(
+        action,
+        Action::Pause
+            | Action::Resume
+            | Action::Reload
+            | Action::SetPolicy(_)
+            | Action::Together(_)
+            | Action::Webhook(_)
+            | Action::Access(_)
+            | Action::Rotate(_)
+            | Action::Operation(sempre_api::operations::OperationRequest::Cancel { .. })
+    )
+}
+
 /// Refuses an action that the engine does not support.
-pub fn check_action(driver: &dyn Driver, action: &Action) -> Result<(), ActionError> {
-    if crate::no_database::needs_database(action) {
-        crate::no_database::expect_database(driver.engine())?;
+pub fn check_action(driver: OptionalDriver, action: &Action) -> Result<(), ActionError> {
+    if needs_database(action) {
+        driver.required()?;
     }
     let engine = driver.engine().capabilities();
     match action {
@@ -83,24 +92,14 @@ pub fn check_action(driver: &dyn Driver, action: &Action) -> Result<(), ActionEr
 }
 
 /// Refuses to seed a member from a repository if the engine cannot do that.
-pub fn check_seeding(driver: &dyn Driver) -> Result<(), ActionError> {
+pub fn check_seeding(driver: OptionalDriver) -> Result<(), ActionError> {
     match driver.engine().default_topology().has_separate_nodes() {
         true => Err(refused(
             "a data node copies its data from the other node of its group; remove --from-backup"
                 .into(),
         )),
-        false => backup_engine(driver).map(drop),
+        false => Ok(()),
     }
-}
-
-/// The backup implementation of an engine, or the error for a request that needs one.
-pub fn backup_engine(
-    driver: &dyn Driver,
-) -> Result<&'static dyn sempre_backup_jobs::BackupEngine, ActionError> {
-    let name = driver.engine().name();
-    driver.backup().ok_or_else(|| {
-        refused(format!("sempre does not back up {name}; use the backup tools of {name}"))
-    })
 }
 
 /// The error for a request that the engine does not support.
@@ -116,7 +115,7 @@ pub fn unchecked(error: impl std::fmt::Display) -> ActionError {
 /// Validates a configuration action. Returns the change to the cluster state, and a message for the
 /// user.
 pub fn configuration(
-    driver: &dyn Driver,
+    driver: OptionalDriver,
     record: &ClusterState,
     action: Action,
 ) -> Result<(Change, String), ActionError> {
@@ -148,7 +147,7 @@ pub fn configuration(
         Action::SetParameters(parameters) => set_parameters(driver, record, &parameters)?,
         Action::SetHba(lines) => {
             for line in &lines {
-                driver.check_hba_line(line).map_err(|why| {
+                driver.required()?.check_hba_line(line).map_err(|why| {
                     codes::BAD_HBA.error("the pg_hba lines were not changed", why)
                 })?;
             }
@@ -169,10 +168,14 @@ pub fn configuration(
 
 /// The change that sets and resets parameters, with its message.
 fn set_parameters(
-    driver: &dyn Driver,
+    driver: OptionalDriver,
     record: &ClusterState,
     requested: &BTreeMap<String, Option<String>>,
 ) -> Result<(Change, String), ActionError> {
+    let Some(driver) = driver.0 else {
+        let name = requested.keys().next().map_or("", String::as_str);
+        return Err(codes::ENGINE_CANNOT.error(format!("`{name}` was not changed"), NO_DATABASE));
+    };
     let engine = driver.engine();
     let mut message = format!("{} {} parameters changed", requested.len(), engine.name());
     let mut parameters: BTreeMap<String, Option<String>> = BTreeMap::new();

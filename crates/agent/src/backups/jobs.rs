@@ -107,7 +107,7 @@ impl BackupSupervisor {
             return None;
         }
         let remote = Some(primary).filter(|name| **name != snapshot.me);
-        let server = self.server.backup_spec(record, remote, remote.is_none())?;
+        let server = self.server.as_ref()?.backup_spec(record, remote, remote.is_none())?;
         let archiver = archiver_of(name).ok()?;
         let location = self.access.location(record, name)?;
         // Only an archiver that checks for fences gets a name that commits may wait for. No
@@ -143,7 +143,7 @@ impl BackupSupervisor {
             |heard: &sempre_decide::LastHeartbeat| heard.observation.archives.get(name).copied();
         let archive = snapshot.heard.values().filter_map(archives).max_by_key(|a| a.server);
         Some(DrillTask {
-            server: self.server.backup_spec(&snapshot.record, None, false)?,
+            server: self.server.as_ref()?.backup_spec(&snapshot.record, None, false)?,
             directory: drill_dir(&self.host.dir.data()),
             location: self.access.location(&snapshot.record, name)?,
             run_dir: self.host.dir.run(),
@@ -201,7 +201,9 @@ impl BackupSupervisor {
             let primary = record.primary.as_ref().filter(|primary| **primary != snapshot.me);
             let repository = record.backups.repositories.get(&backup.location.name);
             let has_access = primary.zip(repository).is_some_and(|(p, r)| r.is_reached_by(p));
-            if let Some(server) = self.server.backup_spec(record, primary, true) {
+            if let Some(server) =
+                self.server.as_ref().and_then(|it| it.backup_spec(record, primary, true))
+            {
                 backup.server = server;
             }
             backup.settings = ClusterSettings::of(record);

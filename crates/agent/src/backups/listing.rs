@@ -9,7 +9,7 @@ use sempre_api::{
     backup::{ListedBackup, ListedImageBackup, ListedSnapshot, Listing, ObjectLock, Window},
 };
 use sempre_backup_jobs::{
-    BackupEngine, FilesSnapshot, RepositoryLocation, files::FileBackups, images,
+    FilesSnapshot, OptionalEngine, RepositoryLocation, files::FileBackups, images,
 };
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
@@ -33,7 +33,7 @@ pub(super) fn is_archived(snapshot: &AgentSnapshot, repository: &str) -> bool {
 /// Lists a repository. If `is_archived`, an archiver keeps it up to date, so the last recovery
 /// window extends to the present.
 pub async fn listing(
-    engine: &dyn BackupEngine,
+    engine: OptionalEngine,
     location: &RepositoryLocation,
     is_archived: bool,
 ) -> Result<Listing, ActionError> {
@@ -50,7 +50,7 @@ pub async fn listing(
 }
 
 async fn contents(
-    engine: &dyn BackupEngine,
+    engine: OptionalEngine,
     location: &RepositoryLocation,
     opened: sempre_backup::Repository,
     is_archived: bool,

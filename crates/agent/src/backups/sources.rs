@@ -42,7 +42,7 @@ impl BackupSupervisor {
         let retention = retention(&state.policy, &source.id, &source.repository);
         Some(match &source.id {
             SourceId::Database(_) => Task::BaseBackup(BaseBackupTask {
-                server: self.server.backup_spec(state, None, true)?,
+                server: self.server.as_ref()?.backup_spec(state, None, true)?,
                 location,
                 owner: format!("{}/{}", state.cluster.as_ref()?.id, self.access.me),
                 full: request.full,

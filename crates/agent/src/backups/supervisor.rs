@@ -13,7 +13,7 @@ use crate::{
     state::{BackupView, history::RepositoryEnd},
 };
 use sempre_backup_jobs::{
-    BackupEngine, Job, JobResult, WorkerMessage,
+    Job, JobResult, OptionalEngine, WorkerMessage,
     worker::{self, Report},
 };
 use sempre_consensus::Consensus;
@@ -57,9 +57,9 @@ const SCHEDULE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Starts and supervises this member's backup workers.
 pub struct BackupSupervisor {
-    engine: &'static dyn BackupEngine,
+    engine: OptionalEngine,
     pub(super) host: Arc<Host>,
-    pub(super) server: Arc<dyn Instance>,
+    pub(super) server: Option<Arc<dyn Instance>>,
     consensus: Arc<dyn Consensus>,
     snapshot: watch::Receiver<Arc<AgentSnapshot>>,
     events: mpsc::Sender<Event>,
@@ -97,9 +97,9 @@ impl Drop for Running {
 impl BackupSupervisor {
     /// `snapshot` is the control loop's snapshot. Status changes are sent to `events`.
     pub fn new(
-        engine: &'static dyn BackupEngine,
+        engine: OptionalEngine,
         host: Arc<Host>,
-        server: Arc<dyn Instance>,
+        server: Option<Arc<dyn Instance>>,
         consensus: Arc<dyn Consensus>,
         snapshot: watch::Receiver<Arc<AgentSnapshot>>,
         events: mpsc::Sender<Event>,
@@ -132,12 +132,14 @@ impl BackupSupervisor {
         let mut ticks = interval(RECONCILE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut saver = JoinSet::new();
-        saver.spawn(configuration::save_changes(
-            self.engine,
-            self.server.clone(),
-            self.snapshot.clone(),
-            self.access.clone(),
-        ));
+        if let (Some(engine), Some(server)) = (self.engine.0, &self.server) {
+            saver.spawn(configuration::save_changes(
+                engine,
+                server.clone(),
+                self.snapshot.clone(),
+                self.access.clone(),
+            ));
+        }
         loop {
             let before = self.view.clone();
             tokio::select! {

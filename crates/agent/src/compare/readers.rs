@@ -40,28 +40,28 @@ type Channels = (watch::Sender<Call>, watch::Receiver<Replies>);
 
 /// The readers of this member, one for each comparison.
 pub struct Readers {
-    instance: Arc<dyn Instance>,
+    instance: Option<Arc<dyn Instance>>,
     snapshot: Snapshots,
     sessions: Mutex<BTreeMap<u32, Channels>>,
 }
 
 impl Readers {
-    pub(super) fn new(instance: Arc<dyn Instance>, snapshot: Snapshots) -> Self {
+    pub(super) fn new(instance: Option<Arc<dyn Instance>>, snapshot: Snapshots) -> Self {
         Self { instance, snapshot, sessions: Mutex::default() }
     }
 
     /// Starts the request if it is new, and returns its result if that is ready soon.
     pub async fn call(&self, call: Call) -> Option<Reply> {
-        let number = call.number;
+        let (number, instance) = (call.number, self.instance.as_ref()?);
         let mut sessions = self.sessions.lock().await;
         sessions.retain(|_, (calls, _)| !calls.is_closed());
         if sessions.len() >= SESSIONS_MAX && !sessions.contains_key(&call.run) {
             return None;
         }
         let channels = sessions.entry(call.run).or_insert_with(|| {
-            let reader = self.instance.clone().data_reader();
+            let reader = instance.clone().data_reader();
             let (calls, replies) = (watch::channel(call.clone()), watch::channel(None));
-            let session = Session { instance: self.instance.clone(), reader, is_pinned: false };
+            let session = Session { instance: instance.clone(), reader, is_pinned: false };
             tokio::spawn(session.serve(calls.1, replies.0, self.snapshot.clone(), call.generation));
             (calls.0, replies.1)
         });

@@ -97,14 +97,16 @@ impl ControlLoop {
                 self.state.crashed_at = Some(clock::now_ms());
                 self.state.ended_by_lease = by_lease;
                 let answered = self.state.report.answers || self.state.report.hung;
+                let instance = self.instance.clone();
+                let log_tail = move || instance.map(|it| it.log_tail()).unwrap_or_default();
                 if !answered {
-                    let log = self.instance.log_tail();
+                    let log = log_tail();
                     let why = format!("the database exited during startup ({why}): {log}");
                     self.state.failed(None, codes::DATABASE_DOES_NOT_START.failure(why));
                 } else {
-                    let (instance, events) = (self.instance.clone(), self.events.clone());
+                    let events = self.events.clone();
                     tokio::task::spawn_blocking(move || {
-                        let why = format!("the database exited ({why}): {}", instance.log_tail());
+                        let why = format!("the database exited ({why}): {}", log_tail());
                         let _ = events.blocking_send(Event::Crashed(why));
                     });
                 }

@@ -10,14 +10,14 @@ use tokio::{sync::watch, time::timeout};
 /// Answers the questions of routers about commits on this member's database.
 #[derive(Clone)]
 pub struct CommitStatus {
-    pub instance: Arc<dyn Instance>,
+    pub instance: Option<Arc<dyn Instance>>,
     pub snapshot: watch::Receiver<Arc<AgentSnapshot>>,
 }
 
 impl CommitStatus {
     /// Whether a server process waits for the standbys. `None` if that is unknown.
     pub async fn waits_for_standbys(&self, process: u32) -> Option<bool> {
-        timeout(WAITING_TIMEOUT, self.instance.waits_for_standbys(process)).await.ok()?
+        timeout(WAITING_TIMEOUT, self.instance.as_ref()?.waits_for_standbys(process)).await.ok()?
     }
 
     /// Whether a transaction has committed. `None` if that is unknown, or if another member is the
@@ -27,7 +27,8 @@ impl CommitStatus {
         if lost.generation > generation || !self.snapshot.borrow().serves(generation) {
             return None;
         }
-        let found = self.instance.has_committed(lost, lost.generation == generation).await;
+        let found =
+            self.instance.as_ref()?.has_committed(lost, lost.generation == generation).await;
         let found = found.unwrap_or_else(|error| {
             let error = format!("{error:#}");
             tracing::warn!(error, "could not determine the outcome of an in-flight COMMIT");

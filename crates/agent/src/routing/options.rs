@@ -1,7 +1,7 @@
 //! The routing options of a member, from its config file.
 
 use anyhow::{Context, Result};
-use sempre_engine::{AgentSnapshot, Driver, RouteOptions, RouteTls, validate};
+use sempre_engine::{AgentSnapshot, OptionalDriver, RouteOptions, RouteTls, validate};
 use sempre_member::config::{Route, RouteStyle};
 use sempre_net::{DatabaseCertificate, Identity, database_client, https_server, server_for};
 use sempre_route::Reload;
@@ -17,7 +17,7 @@ pub struct Certificates<'a> {
 
 /// Checks the `[route]` table against the engine, and loads the certificates that it names.
 pub fn load(
-    driver: &dyn Driver,
+    driver: OptionalDriver,
     route: &Route,
     certificates: Certificates<'_>,
     reload: Arc<dyn Reload>,

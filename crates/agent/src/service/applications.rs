@@ -47,6 +47,8 @@ impl Service {
     async fn perform(&self, request: ApplicationRequest) -> Result<Done> {
         let (current, me) = (self.record().generation.0, &self.host.config.name);
         ensure!(self.verify_route(current), "{me} is not the serving primary");
+        let instance =
+            || self.instance.as_ref().ok_or_else(|| anyhow::anyhow!(sempre_engine::NO_DATABASE));
         match request {
             ApplicationRequest::Create(account) => {
                 account.check().map_err(anyhow::Error::msg)?;
@@ -56,13 +58,13 @@ impl Service {
                     "an account of {} cannot be limited to networks",
                     engine.name
                 );
-                let created = self.instance.create_account(&account).await?;
+                let created = instance()?.create_account(&account).await?;
                 let result = if created { "was created" } else { "exists, and keeps its password" };
                 let data = serde_json::json!({ "created": created });
                 Ok(Done { data, ..Done::said(format!("user {} {result}", account.user)) })
             }
             ApplicationRequest::EndDrill {} => {
-                self.instance.drop_drill_account().await?;
+                instance()?.drop_drill_account().await?;
                 Ok(Done::said("the user and the database of the drill were removed"))
             }
             ApplicationRequest::CrashPrimary { generation } => {

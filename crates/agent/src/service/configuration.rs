@@ -33,8 +33,8 @@ impl Service {
         {
             let note = "no member could check the change; each member tests it before applying it";
             notes.push(note.into());
-        } else if self.host.has_database() {
-            notes.extend(self.instance.override_notes(action));
+        } else if let Some(instance) = self.instance.as_ref().filter(|_| self.host.has_database()) {
+            notes.extend(instance.override_notes(action));
         }
         notes.extend(self.member_notes(&candidate.changed_parameters(&current)));
         Ok(notes)
@@ -73,8 +73,10 @@ impl Service {
     ) -> Result<bool, ActionError> {
         let current = ClusterState { parameters: self.host.parameters(record), ..record.clone() };
         let candidate = Candidate { parameters, hba };
-        Ok(self.host.has_database()
-            && self.instance.check_configuration(&current, &candidate).await?)
+        match self.instance.as_ref().filter(|_| self.host.has_database()) {
+            Some(instance) => instance.check_configuration(&current, &candidate).await,
+            None => Ok(false),
+        }
     }
 
     /// Checks with this member's server binary. Returns false if the member has no binary or no

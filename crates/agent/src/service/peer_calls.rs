@@ -22,7 +22,7 @@ use bytes::Bytes;
 use sempre_backup::serve::Server;
 use sempre_consensus::{CallKind, Consensus, ProposeError, ServeError};
 use sempre_engine::{
-    Driver,
+    OptionalDriver,
     peer_call::{read, write},
     upgrade::POLL_CHECK,
     validate,
@@ -39,7 +39,7 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Answers other members' calls.
 pub struct PeerHandler {
-    pub driver: &'static dyn Driver,
+    pub driver: OptionalDriver,
     pub events: mpsc::Sender<Event>,
     pub consensus: Arc<dyn Consensus>,
     pub admission: Arc<Admission>,
@@ -117,7 +117,11 @@ impl Handler for PeerHandler {
             }
             _ if is_remote
                 && ![VERIFY, COMMITTED, WAITING, POLL_CHECK].contains(&method)
-                && !self.service()?.instance.allows_other_site(method) =>
+                && !self
+                    .service()?
+                    .instance
+                    .as_ref()
+                    .is_some_and(|it| it.allows_other_site(method)) =>
             {
                 Err(RpcError::Refused("members of the other site may not call this method".into()))
             }
@@ -176,7 +180,8 @@ impl Handler for PeerHandler {
             (method, Caller::Member(from)) => {
                 let unknown = || RpcError::UnknownMethod(method.to_owned());
                 let Some(kind) = method.strip_prefix(RAFT) else {
-                    let answer = self.service()?.instance.peer_call(method, &from, &body).await;
+                    let instance = self.service()?.instance.clone().ok_or_else(unknown)?;
+                    let answer = instance.peer_call(method, &from, &body).await;
                     return answer.ok_or_else(unknown)?;
                 };
                 let kind = kind.parse::<CallKind>().map_err(|_| unknown())?;
@@ -233,10 +238,11 @@ impl PeerHandler {
             return Err(error.into());
         }
         sempre_engine::member_settings::check(self.driver, &join.member.tags, &join.parameters)
-            .and_then(|_| self.driver.check_member(&join.member))
+            .and_then(|_| self.driver.0.map_or(Ok(()), |it| it.check_member(&join.member)))
             .and_then(|()| {
-                join.memory_bytes
-                    .map_or(Ok(()), |bytes| self.driver.check_memory(&record.parameters, bytes))
+                join.memory_bytes.zip(self.driver.0).map_or(Ok(()), |(bytes, driver)| {
+                    driver.check_memory(&record.parameters, bytes)
+                })
             })
             .map_err(|why| RpcError::Coded { code: sempre_api::codes::CONFIG_FILE, why })?;
         let mut member = join.member;

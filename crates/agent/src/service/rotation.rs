@@ -66,7 +66,10 @@ impl Service {
         if secrets.is_empty() {
             secrets.extend(Secret::ALL);
         }
-        let why_not = |secret: &Secret| self.driver.cannot_rotate(*secret, record.topology());
+        let why_not = |secret: &Secret| match self.driver.0 {
+            Some(driver) => driver.cannot_rotate(*secret, record.topology()),
+            None => (*secret != Secret::Token).then_some("the engine does not support it"),
+        };
         if let Some(why) = secrets.iter().find_map(why_not) {
             let refused = Secret::list(secrets.iter().filter(|s| why_not(s).is_some()));
             let possible = Secret::ALL.into_iter().filter(|s| why_not(s).is_none());
@@ -150,11 +153,10 @@ impl Service {
         let only_token =
             record.rotations.current.iter().flat_map(|r| &r.secrets).eq([&Secret::Token]);
         let is_idle_spare = host.config.tags.spare && !host.is_running();
-        if only_token || !host.runs_server(self.driver.engine()) || is_idle_spare {
-            return Ok(());
-        }
+        let applies = !only_token && host.runs_server(self.driver.engine()) && !is_idle_spare;
+        let Some(instance) = self.instance.as_ref().filter(|_| applies) else { return Ok(()) };
         ensure!(host.is_running(), "its database is not running");
-        self.instance.apply_rotation(record).await?;
+        instance.apply_rotation(record).await?;
         let is_configured = self.snapshot.borrow().with_view(|view| {
             view.observation(view.me).is_some_and(|o| o.record_version >= version && !o.configuring)
         });

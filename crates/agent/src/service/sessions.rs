@@ -97,7 +97,8 @@ impl SessionMonitor {
 
     /// Whether the database has a certificate of its own, or why the router cannot present it.
     fn follow_certificate(&mut self) -> Result<bool, MigrationBlocker> {
-        let Some(own) = self.service.instance.certificate_for_router() else {
+        let Some(own) = self.service.instance.as_ref().and_then(|it| it.certificate_for_router())
+        else {
             self.service.database_certificate.clear();
             return Ok(false);
         };

@@ -114,7 +114,7 @@ impl Service {
         let snapshot = self.snapshot.borrow().clone();
         let running =
             snapshot.with_view(|view| view.database(record.primary.as_ref()?)?.version_num);
-        let major_version = running.and_then(|version| self.driver.major_version(version));
+        let major_version = running.and_then(|version| self.driver.0?.major_version(version));
         let major_version = major_version.or(cluster.major_version);
         let (name, engine) = (cluster.name, cluster.engine);
         Ok(PrimarySite { name, engine, major_version })

@@ -2,7 +2,6 @@
 
 use super::Service;
 use sempre_api::site::UnreplayedLog;
-use sempre_engine::validate;
 use sempre_model::{Lsn, Timeline, engine::Positions, site::LogPosition};
 use std::time::Duration;
 use tokio::{task::JoinSet, time::timeout};
@@ -16,7 +15,7 @@ type ArchiveEnd = (String, Result<(Timeline, Lsn), String>);
 impl Service {
     pub(super) async fn archive_ends(&self) -> Vec<ArchiveEnd> {
         let (record, mut reads) = (self.record(), JoinSet::new());
-        let Ok(engine) = validate::backup_engine(self.driver) else { return Vec::new() };
+        let Some(engine) = self.driver.backup().0 else { return Vec::new() };
         for name in record.backups.repositories.keys().cloned() {
             let location = self.repositories.location(&record, &name);
             let read = async move {

@@ -34,7 +34,7 @@ impl Service {
     }
 
     pub(super) async fn own_unreplicated(&self) -> Option<Vec<Unreplicated>> {
-        timeout(TIMEOUT, self.instance.unreplicated()).await.ok()?.ok()?.map(sample)
+        timeout(TIMEOUT, self.instance.as_ref()?.unreplicated()).await.ok()?.ok()?.map(sample)
     }
 
     /// Requests a switchover. The result names what the target lacks.

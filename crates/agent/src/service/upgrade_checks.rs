@@ -26,12 +26,12 @@ type Run = (watch::Receiver<Option<Result<Checked, String>>>, Arc<Notify>);
 /// This member's checks.
 pub struct UpgradeChecks {
     host: Arc<Host>,
-    instance: Arc<dyn Instance>,
+    instance: Option<Arc<dyn Instance>>,
     runs: Mutex<BTreeMap<(u64, u64), Run>>,
 }
 
 impl UpgradeChecks {
-    pub fn new(host: Arc<Host>, instance: Arc<dyn Instance>) -> Arc<Self> {
+    pub fn new(host: Arc<Host>, instance: Option<Arc<dyn Instance>>) -> Arc<Self> {
         Arc::new(Self { host, instance, runs: Mutex::default() })
     }
 
@@ -78,7 +78,9 @@ impl UpgradeChecks {
     /// Runs a check to its end.
     pub async fn check(&self, request: &CheckRequest) -> Result<Result<Checked, String>, RpcError> {
         let body = write(request)?;
-        let answer = self.instance.peer_call(CHECK, &self.host.config.name, &body).await;
-        read(&answer.ok_or_else(|| RpcError::UnknownMethod(CHECK.into()))??)
+        let unknown = || RpcError::UnknownMethod(CHECK.into());
+        let instance = self.instance.as_ref().ok_or_else(unknown)?;
+        let answer = instance.peer_call(CHECK, &self.host.config.name, &body).await;
+        read(&answer.ok_or_else(unknown)??)
     }
 }

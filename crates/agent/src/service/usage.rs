@@ -32,10 +32,11 @@ impl Service {
     pub(super) async fn own_reading(&self) -> Reading {
         let database = Backend::snapshot(self).database(&self.host.config.name).cloned();
         let mut counters = None;
-        if let Some(database) = database.filter(|it| it.process == ProcessState::Running) {
+        if let Some(database) = database.filter(|it| it.process == ProcessState::Running)
+            && let Some(instance) = &self.instance
+        {
             let counted = self.record().engine().transactions(database.lsn.0);
-            let read =
-                timeout(TIMEOUT / 2, self.instance.counters()).await.ok().and_then(Result::ok);
+            let read = timeout(TIMEOUT / 2, instance.counters()).await.ok().and_then(Result::ok);
             counters = read.map(|it| Counters { commits: it.commits.or(counted), ..it });
         }
         let volume = sempre_fs_util::run_blocking(|| rustix::fs::statvfs(self.host.dir.data()));

@@ -4,7 +4,7 @@ use super::{call_with_token, check_first, check_new_cluster, create, new_cluster
 use crate::peer::{PairAnswer, PairRequest, PrimarySite, SITE_DESCRIBE, SITE_PAIR};
 use anyhow::{Context, Result};
 use sempre_api::codes;
-use sempre_engine::Driver;
+use sempre_engine::OptionalDriver;
 use sempre_member::{Config, MemberDir};
 use sempre_model::{
     FeatureLevel, Member, MemberId, MemberKind, Path, Policy, Tags, Topology,
@@ -47,12 +47,12 @@ pub async fn init(
     config: &Config,
     (name, token): (&str, &SiteToken),
     primary: &PrimarySite,
-    (driver, policy): (&dyn Driver, Policy),
+    (driver, policy): (OptionalDriver, Policy),
 ) -> Result<()> {
     check_new_cluster(config, (driver, Topology::Standbys), &policy)?;
     Authority::new(name, &new_cluster_id())?;
     if let Some(major) = primary.major_version {
-        driver.check_major_version(config, major).map_err(|error| {
+        driver.required()?.check_major_version(config, major).map_err(|error| {
             let why = format!("this member lacks the major version of {}: {error:#}", primary.name);
             let next = "Install the primary site's version, and set `bin_dir` to its binaries.";
             codes::WRONG_VERSION.error(WHAT, why).next(next)
@@ -72,7 +72,7 @@ pub async fn init(
 pub async fn init_unmanaged(
     config: &Config,
     (name, uri): (&str, &str),
-    (driver, policy): (&dyn Driver, Policy),
+    (driver, policy): (OptionalDriver, Policy),
 ) -> Result<Vec<String>> {
     check_new_cluster(config, (driver, Topology::Standbys), &policy)?;
     let source_name = MemberId::new(SOURCE)?;
@@ -82,7 +82,7 @@ pub async fn init_unmanaged(
     }
     let cluster = new_cluster((name, new_cluster_id()), driver.engine(), Topology::Standbys)?;
     prepare_directory(config)?;
-    let source = driver.prepare_source(config, uri, &cluster.secrets).await?;
+    let source = driver.required()?.prepare_source(config, uri, &cluster.secrets).await?;
     let member = Member {
         name: source_name.clone(),
         node: 0,

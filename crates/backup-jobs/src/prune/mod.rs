@@ -6,7 +6,7 @@ mod repository;
 
 pub use repository::{Prune, PrunePlan, PruneReport};
 
-use crate::{BackupEngine, Error, Result, engine::newest, unix_ms};
+use crate::{Error, OptionalEngine, Result, engine::newest, unix_ms};
 use sempre_backup::{
     Backup, Repository, Retention, Verdict, mass_expiry_refusal, mass_trim_refusal,
     oldest_needed_wal,
@@ -91,7 +91,7 @@ pub enum MassDeletion {
 /// The verdict of retention on each backup of the database. `current` is the timeline to which the
 /// kept backups must lead. The default is the repository's newest.
 pub async fn database_verdicts(
-    engine: &dyn BackupEngine,
+    engine: OptionalEngine,
     repository: &Repository,
     rules: &Retention,
     current: Option<Timeline>,
@@ -170,7 +170,7 @@ impl SourcePlan {
     /// The plan of the database in the repository `name`. It fails if backups would expire while the
     /// history of the `primary`'s timeline is unknown. `current` is for [`database_verdicts`].
     pub(crate) async fn of_database(
-        engine: &dyn BackupEngine,
+        engine: OptionalEngine,
         name: &str,
         repository: &Repository,
         rules: &Retention,

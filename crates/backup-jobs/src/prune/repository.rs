@@ -1,14 +1,14 @@
 //! The plan of a prune of all sources in a repository.
 
 use super::{MassDeletion, Pruned, SourcePlan};
-use crate::{BackupEngine, Error, RepositoryLocation, Result, files::FileBackups};
+use crate::{Error, OptionalEngine, RepositoryLocation, Result, files::FileBackups};
 use sempre_backup::{Repository, Retention, Verdict};
 use sempre_model::{Timeline, backup::SourceId};
 
 /// The parameters of a prune of a whole repository.
 pub struct Prune<'a> {
     /// The engine whose backups the repository has.
-    pub engine: &'a dyn BackupEngine,
+    pub engine: OptionalEngine,
     /// The repository.
     pub repository: &'a Repository,
     /// Its location.

@@ -2,7 +2,7 @@
 
 use crate::{engines, fail::Fail, member::policy_error};
 use sempre_api::{codes, policy_edit::patroni};
-use sempre_engine::Driver;
+use sempre_engine::OptionalDriver;
 use sempre_model::Engine;
 use std::collections::BTreeMap;
 
@@ -69,7 +69,7 @@ impl Changes {
         key: &str,
         path: &str,
         value: String,
-        driver: &dyn Driver,
+        driver: OptionalDriver,
         stored: &BTreeMap<String, String>,
     ) {
         let value = Some(value).filter(|value| !value.is_empty());

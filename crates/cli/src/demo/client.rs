@@ -31,7 +31,7 @@ pub struct Login {
 impl Login {
     /// Generates random passwords for the cluster of this member.
     pub fn new(engine: Engine, first: &Config) -> Result<Self, Fail> {
-        let demo = engines::driver(engine).demo();
+        let demo = engines::driver(engine).required()?.demo();
         let tls = demo.needs_tls().then(|| tls(first)).transpose().map_err(|error| {
             Fail::new("could not load the first member's certificate", format!("{error:#}"), "")
         })?;

@@ -21,15 +21,15 @@ pub struct Programs {
 
 impl Programs {
     /// Finds this binary, and the client beside the server or else in `PATH`.
-    pub fn find(engine: Engine) -> Self {
-        let client = engines::driver(engine).demo().client();
+    pub fn find(engine: Engine) -> Result<Self, sempre_api::ActionError> {
+        let client = engines::driver(engine).required()?.demo().client();
         let dirs = env::var_os("PATH").unwrap_or_default();
         let found =
             env::split_paths(&dirs).map(|dir| dir.join(&client)).find(|file| file.is_file());
-        Self {
+        Ok(Self {
             sempre: env::current_exe().unwrap_or_else(|_| "sempre".into()),
             client: found.and_then(|file| path::absolute(file).ok()).unwrap_or(client),
-        }
+        })
     }
 }
 

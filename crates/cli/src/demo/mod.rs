@@ -54,7 +54,7 @@ pub fn run(global: &GlobalOptions, how: &DemoArgs) -> Result<(), Fail> {
     tie_breaker::check(how)?;
     ndb::check(how)?;
     // The members' user may have no access to the directories of these programs.
-    let programs = Programs::find(how.engine);
+    let programs = Programs::find(how.engine)?;
     let directory = Directory::prepare(how.dir.as_deref())?;
     let plan = match plan(&directory, how) {
         Ok(plan) => plan,
@@ -103,7 +103,7 @@ fn plan(directory: &Directory, how: &DemoArgs) -> Result<Plan, Fail> {
 /// Checks that the members' user can run the database server.
 fn check_server(how: &DemoArgs, member: &DemoMember) -> Result<(), Fail> {
     let name = how.engine.name();
-    let found = crate::engines::driver(how.engine).installation(&member.config, None);
+    let found = crate::engines::driver(how.engine).required()?.installation(&member.config, None);
     found.map(drop).map_err(|error| {
         let what = format!("the demo cannot run {name}");
         let next = format!("Install {name}. In the source tree, `make demo` fetches it.");

@@ -1,10 +1,7 @@
 //! The checks that involve the other members.
 
 use super::{Level, Report};
-use crate::{
-    connect::{self, authority},
-    engines,
-};
+use crate::connect::{self, authority};
 use sempre_api::{
     Client, Status,
     status::DIFFERENT_VERSIONS,
@@ -208,10 +205,6 @@ fn versions(status: &Status, report: &mut Report) {
 
 /// Failed and overdue backups are warnings of the status, and are not repeated here.
 fn backups(status: &Status, report: &mut Report) {
-    if engines::driver(status.engine).backup().is_none() {
-        let what = format!("sempre does not back up {}", status.engine.name());
-        return report.add(Level::Skipped, "backups", what, "use the database's own backup tools");
-    }
     if status.repositories.is_empty() {
         let fix = "run `sempre backup init NAME --dir PATH`, unless another tool makes the backups";
         report.add(Level::Warning, "backups", "the cluster has no backup repository", fix);

@@ -64,7 +64,10 @@ pub fn database(config: &Config, engine: Engine, major: Option<u32>, report: &mu
     if !has_server(config, engine) {
         return report.ok("database", "a witness needs no database");
     }
-    let error = match engines::driver(engine).installation(config, major) {
+    let Some(driver) = engines::driver(engine).0 else {
+        return report.ok("database", sempre_engine::NO_DATABASE);
+    };
+    let error = match driver.installation(config, major) {
         Ok(found) => return report.ok("database", found),
         Err(error) => error,
     };

@@ -88,7 +88,10 @@ fn parameters_are_set_and_reset_in_any_spelling() {
         configuration(driver(Engine::Postgresql), &record, twice).unwrap_err().code,
         codes::BAD_PARAMETER
     );
-    assert_eq!(driver(Engine::Mysql).parameter_name("Max-Connections"), "max_connections");
+    assert_eq!(
+        driver(Engine::Mysql).0.unwrap().parameter_name("Max-Connections"),
+        "max_connections"
+    );
 }
 
 /// A bad `pg_hba` line leaves the policy and the parameters of the same request as they were.

@@ -52,7 +52,9 @@ impl Database {
             command.env_remove(name);
         }
         command.env("SEMPRE_DB_HOST", &self.host).env("SEMPRE_DB_PORT", &port);
-        engines::driver(self.engine).tools().set_environment(command.as_std_mut(), self.endpoint());
+        if let Some(driver) = engines::driver(self.engine).0 {
+            driver.tools().set_environment(command.as_std_mut(), self.endpoint());
+        }
     }
 
     fn endpoint(&self) -> Endpoint<'_> {
@@ -60,7 +62,8 @@ impl Database {
     }
 
     fn query_client(&self) -> Result<&'static dyn QueryClient, Failure> {
-        engines::driver(self.engine).tools().query_client().map_err(|advice| {
+        let driver = engines::driver(self.engine).0.ok_or(sempre_engine::NO_DATABASE);
+        driver.and_then(|it| it.tools().query_client()).map_err(|advice| {
             Failure(format!("`wait-query` does not support {}; {advice}", self.engine.name()))
         })
     }

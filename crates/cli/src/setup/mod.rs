@@ -36,7 +36,8 @@ pub fn inspect_server(global: &GlobalOptions, engine: Engine) -> Result<(), Fail
         privileges::become_user(&privileges::find(&config.user)?)?;
     }
     connect::block_on(async {
-        let found = engines::driver(engine).applications().existing_server(&config).await;
+        let found =
+            engines::driver(engine).required()?.applications().existing_server(&config).await;
         show::print_json(
             &found.map_err(|it| Fail::agent("the existing server was not examined", &it))?,
         );
@@ -103,7 +104,7 @@ fn check_options(how: &SetupArgs, plan: &Plan) -> Result<Option<Account>, Fail> 
     member::settings(plan.engine, &how.set)?;
     how.server_token.as_deref().map(crate::stores::read_server_token).transpose()?;
     if how.app_user.is_some() || !how.allow.is_empty() {
-        sempre_engine::no_database::expect_database(plan.engine)?;
+        sempre_engine::expect_database(plan.engine)?;
     }
     if let Some(path) = how.files.iter().find(|it| {
         !it.exists()

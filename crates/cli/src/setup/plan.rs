@@ -94,8 +94,9 @@ impl Plan {
         if has_server {
             let bin_dir = how.bin_dir.as_deref().or(base.bin_dir(engine));
             set(&mut file, engine.capabilities().key, "bin_dir", bin_dir.map(path));
-            let installed =
-                engines::driver(engine).installation(&parse(&file)?, cluster.and_then(|it| it.1));
+            let installed = engines::driver(engine)
+                .required()?
+                .installation(&parse(&file)?, cluster.and_then(|it| it.1));
             installed.map_err(|error| Fail::agent("nothing was done", &error))?;
             servers = find_servers(how, engine, &file)?;
             if existing.is_none() {
@@ -250,7 +251,7 @@ fn installed_engine(how: &SetupArgs, file: &Table) -> Result<Engine, Fail> {
     }
     let (mut installed, mut errors) = (Vec::new(), Vec::new());
     for engine in Engine::ALL {
-        let (mut file, driver) = (file.clone(), engines::driver(engine));
+        let (mut file, driver) = (file.clone(), engines::driver(engine).required()?);
         set(&mut file, engine.capabilities().key, "bin_dir", how.bin_dir.as_deref().map(path));
         match driver.installation(&parse(&file)?, None) {
             Ok(_) => installed.push(engine),
@@ -268,7 +269,7 @@ fn installed_engine(how: &SetupArgs, file: &Table) -> Result<Engine, Fail> {
 }
 
 fn system_user(how: &SetupArgs, engine: Engine, has_server: bool) -> String {
-    let packaged = engines::driver(engine).tools().system_user();
+    let packaged = crate::restore::default_user(engine);
     let own = User::from_uid(Uid::effective()).ok().flatten().filter(|it| !it.uid.is_root());
     let exists = User::from_name(packaged).is_ok_and(|user| user.is_some());
     let default = if exists || has_server { packaged } else { OWN_USER };
@@ -287,7 +288,7 @@ fn find_servers(how: &SetupArgs, engine: Engine, base: &Table) -> Result<Vec<Fou
         Ok::<_, Fail>(found.ok().map(|server| Found { server, config_file, unit }))
     };
     let (mut all, is_named) = (Vec::new(), how.config_file.is_some() || how.data_dir.is_some());
-    for (file, unit) in engines::driver(engine).applications().packaging().servers {
+    for (file, unit) in engines::driver(engine).required()?.applications().packaging().servers {
         match inspect(Some(file), None, Some(unit)) {
             // The user has chosen another server. A conflict of ports shows in the checks.
             Err(_) if is_named || how.new || how.join.is_some() => {}
@@ -313,7 +314,7 @@ fn choose_server(
     file: &mut Table,
 ) -> Result<(), Fail> {
     let (key, packaging) =
-        (engine.capabilities().key, engines::driver(engine).applications().packaging());
+        (engine.capabilities().key, engines::driver(engine).required()?.applications().packaging());
     let is_named = how.data_dir.is_some() || how.config_file.is_some();
     let adopts = is_named || !how.new && how.join.is_none() && how.database.options().is_none();
     let candidates: Vec<_> = servers.iter().filter(|it| adopts && is_chosen(how, it)).collect();

@@ -22,7 +22,7 @@ use sempre_api::units::show_bytes;
 use sempre_backup::{Backup, Progress, Repository};
 use sempre_backup_jobs::{
     ArchiveTask, BackupEngine, BaseBackupTask, ClusterSettings, EngineData, Error, LogCoverage,
-    NoDatabase, Recovered, RestoreRequest, Result, ScratchServer, Seeded, ServerSpec,
+    NoLog, Recovered, RestoreRequest, Result, ScratchServer, Seeded, ServerSpec,
 };
 use sempre_engine::RestoredCluster;
 use sempre_member::{Config, MemberDir};
@@ -200,12 +200,8 @@ impl BackupEngine for NdbBackup {
         no_log()
     }
 
-    async fn coverage(
-        &self,
-        repository: &Repository,
-        backups: &[Backup],
-    ) -> Result<Box<dyn LogCoverage>> {
-        NoDatabase.coverage(repository, backups).await
+    async fn coverage(&self, _: &Repository, _: &[Backup]) -> Result<Box<dyn LogCoverage>> {
+        Ok(Box::new(NoLog))
     }
 
     async fn check_recovery_target(

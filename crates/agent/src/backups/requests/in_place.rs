@@ -22,7 +22,8 @@ impl BackupRequestHandler {
         let what = "nothing was restored";
         let name = resolve_name(&snapshot.record, repository)?.to_owned();
         let opened = self.open(&snapshot.record, Some(&name)).await?;
-        self.engine.check_in_place_target(&opened, &moment).await.map_err(|error| {
+        let check = async { self.engine.required()?.check_in_place_target(&opened, &moment).await };
+        check.await.map_err(|error| {
             codes::NOT_RESTORED
                 .error(what, error.to_string())
                 .next("Choose a recovery target that `sempre backup list` shows as restorable.")

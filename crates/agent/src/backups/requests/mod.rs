@@ -28,7 +28,7 @@ use sempre_api::{
     codes,
 };
 use sempre_backup::{Repository, mass_deletion_alarm};
-use sempre_backup_jobs::{BackupEngine, RepositoryKey, RepositoryLocation};
+use sempre_backup_jobs::{OptionalEngine, RepositoryKey, RepositoryLocation};
 use sempre_consensus::Consensus;
 use sempre_engine::AgentSnapshot;
 use sempre_model::{
@@ -43,7 +43,7 @@ use tokio::sync::watch;
 /// The handler of backup requests.
 pub struct BackupRequestHandler {
     /// The backup support of the cluster's engine.
-    pub engine: &'static dyn BackupEngine,
+    pub engine: OptionalEngine,
     /// The replicated cluster state.
     pub consensus: Arc<dyn Consensus>,
     /// The control loop's snapshot.
@@ -68,7 +68,7 @@ impl BackupRequestHandler {
         let snapshot = self.snapshot.borrow().clone();
         let record = &snapshot.record;
         if let BackupRequest::Run { .. } | BackupRequest::RestoreInPlace { .. } = request {
-            sempre_engine::no_database::expect_database(record.engine())?;
+            sempre_engine::expect_database(record.engine())?;
         }
         if let BackupRequest::Run { repository: Some(name), .. }
         | BackupRequest::RestoreInPlace { repository: Some(name), .. }
