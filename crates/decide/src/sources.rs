@@ -27,7 +27,10 @@ pub fn backups_due(state: &ClusterState, now_unix_ms: u64) -> Vec<SourceId> {
 
 /// The sources whose drill is due.
 pub fn drills_due(state: &ClusterState, now_unix_ms: u64) -> Vec<SourceId> {
-    let lost_ms = state.policy.drill_interval_ms.max(LOST_MS);
+    let lost_ms = match Schedule::of_drills(&state.policy) {
+        Some(Schedule::Every(interval_ms)) => interval_ms.max(LOST_MS),
+        Some(Schedule::At(..)) | None => LOST_MS,
+    };
     // Only the drill of the database can move to another member.
     let is_running = |source: &SourceState| {
         let is_lost = |at_unix_ms| source.id.is_database() && now_unix_ms >= at_unix_ms + lost_ms;
