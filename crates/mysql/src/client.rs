@@ -7,7 +7,7 @@ mod stream;
 pub use packets::Packets;
 pub use stream::RowStream;
 
-use crate::{Error, Flavour, Repairs, Result, access::session_settings};
+use crate::{Error, Flavour, Repairs, Result, server::access::session_settings};
 use nix::unistd::Pid;
 use std::{
     pin::Pin,

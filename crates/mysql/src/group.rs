@@ -2,6 +2,9 @@
 //!
 //! All traffic between members is encrypted, and requires a certificate from the cluster's CA.
 
+pub(crate) mod galera;
+pub(crate) mod group_replication;
+pub(crate) mod lineage;
 mod watch;
 
 pub(crate) use watch::GroupStatus;

@@ -339,7 +339,7 @@ mod tests {
         // The second member was still in recovery.
         assert!(stand("1-102") > stand("1-100:102"));
         assert!(stand("9000") > stand("1-8999"));
-        let marked = format!("1-100,{}", crate::gtid_set::marker(2, 50));
+        let marked = format!("1-100,{}", crate::replication::gtid_set::marker(2, 50));
         assert_eq!(stand(&marked), stand("1-100"));
         assert_eq!(History::default().stand(), Lsn(0));
     }
@@ -372,7 +372,10 @@ mod tests {
     }
 
     fn word() -> impl Strategy<Value = String> {
-        let marks = [crate::gtid_set::marker(0, 1), crate::gtid_set::marker(3, 7)];
+        let marks = [
+            crate::replication::gtid_set::marker(0, 1),
+            crate::replication::gtid_set::marker(3, 7),
+        ];
         let words = [
             "0-",
             "1-",

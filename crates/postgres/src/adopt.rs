@@ -9,8 +9,10 @@ pub use import::{Import, ServerFiles};
 use crate::{
     DataDir, Encryption, Error, Instance, Result, Settings, command, files,
     parameters::{Configuration, FLOORED},
-    roles::{DATABASE, statements},
-    settings::quote,
+    server::{
+        roles::{DATABASE, statements},
+        settings::quote,
+    },
 };
 use sempre_model::cluster_state::Secrets;
 use std::{
@@ -43,7 +45,7 @@ impl Instance {
         configuration: &Configuration,
         encryption: Encryption,
     ) -> Result<()> {
-        crate::init::refuse_root()?;
+        crate::server::init::refuse_root()?;
         let control = match self.inspect() {
             DataDir::Present(control) => control,
             DataDir::Foreign(foreign) => return Err(self.cannot_adopt(foreign.to_string())),

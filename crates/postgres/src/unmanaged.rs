@@ -3,7 +3,7 @@
 use crate::{
     ADMIN_ROLE, Error, Instance, REPLICATION_ROLE, Result, Session,
     adopt::{Import, ServerFiles},
-    roles::{DATABASE, statements},
+    server::roles::{DATABASE, statements},
 };
 use sempre_model::cluster_state::Secrets;
 use serde::Deserialize;

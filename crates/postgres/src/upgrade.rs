@@ -16,8 +16,8 @@ pub use check::Facts;
 pub use package::Package;
 
 use crate::{
-    ControlState, Error, Installation, Instance, Result, Settings, command, control, files,
-    timeline::history_file,
+    ControlState, Error, Installation, Instance, Result, Settings, command, files,
+    replication::timeline::history_file, server::control,
 };
 use private::Private;
 use sempre_model::{Lsn, Timeline};

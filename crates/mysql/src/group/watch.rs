@@ -1,7 +1,9 @@
 //! Monitors a group member by polling over one connection.
 
 use crate::{
-    Flavour, Instance, Result, Session, galera, group_replication, observe::version, tables::Tables,
+    Flavour, Instance, Result, Session,
+    group::{galera, group_replication},
+    server::{observe::version, tables::Tables},
 };
 use sempre_model::{
     GroupView, Lsn, MemberId, Topology,

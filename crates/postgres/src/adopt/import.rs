@@ -7,7 +7,7 @@ use crate::{
         BadParameter, ConfigFile, FEEDBACK, Stored, canonical, has_secret, parse_boolean,
         parse_integer, stored,
     },
-    settings::{DEFAULTS, least_senders},
+    server::settings::{DEFAULTS, least_senders},
 };
 use std::{
     collections::BTreeMap,

@@ -4,7 +4,7 @@ use super::{
     BadParameter, Configuration, Rejection, canonical, check_parameter, fatal_message, is_managed,
     parse_boolean, parse_integer, parse_line, split_literal,
 };
-use crate::{Encryption, Error, Instance, Result, command, files, settings::least_senders};
+use crate::{Encryption, Error, Instance, Result, command, files, server::settings::least_senders};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,

@@ -163,7 +163,7 @@ pub(crate) fn split_literal(text: &str) -> Option<(String, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::quote;
+    use crate::server::settings::quote;
     use proptest::prelude::*;
 
     #[test]

@@ -6,7 +6,9 @@
 //! connection, recovers or archives. The member's own server and data are not touched.
 
 use super::{ConfigFile, canonical, has_secret, parse_line};
-use crate::{Encryption, Error, Instance, Result, Settings, command, files, roles::DATABASE};
+use crate::{
+    Encryption, Error, Instance, Result, Settings, command, files, server::roles::DATABASE,
+};
 use nix::libc;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -263,7 +265,8 @@ impl Trial {
         single.args(LITTLE_MEMORY).args(["--exit_on_error=on", "--fsync=off"]);
         single.args(["--archive_mode=off", "--log_min_error_statement=panic", DATABASE]);
         let load = archive_library.filter(|library| !library.is_empty());
-        let input = load.map(|library| format!("LOAD E{};\n", crate::settings::quote(library)));
+        let input =
+            load.map(|library| format!("LOAD E{};\n", crate::server::settings::quote(library)));
         match command::run(single, &input.unwrap_or_default(), TRIAL_LIMIT).await {
             Ok(_) => Ok(None),
             Err(Error::Tool { output, status, .. }) => {

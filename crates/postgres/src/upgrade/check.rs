@@ -180,7 +180,7 @@ impl Upgrade {
             }
             for library in libraries {
                 let mut psql = new.psql();
-                psql.arg("-c").arg(format!("LOAD E{}", crate::settings::quote(&library)));
+                psql.arg("-c").arg(format!("LOAD E{}", crate::server::settings::quote(&library)));
                 output(psql, "").await?;
             }
         }

@@ -5,9 +5,8 @@
 
 use super::{Upgrade, WORK, package};
 use crate::{
-    Error, Result,
-    external_dirs::{is_of_wal, names},
-    files,
+    Error, Result, files,
+    server::external_dirs::{is_of_wal, names},
 };
 use sempre_fs_util::{LOST_AND_FOUND, beside, is_fixed};
 use std::{

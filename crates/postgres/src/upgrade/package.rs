@@ -3,7 +3,7 @@
 //!
 //! The package is a line of JSON, followed by the contents of the copied files.
 
-use crate::external_dirs::is_of;
+use crate::server::external_dirs::is_of;
 use sempre_model::Lsn;
 use serde::{Deserialize, Serialize};
 use std::{

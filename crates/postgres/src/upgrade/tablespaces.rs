@@ -2,9 +2,8 @@
 
 use super::Upgrade;
 use crate::{
-    Error, Result,
-    external_dirs::{ExternalDirs, is_of, names},
-    files,
+    Error, Result, files,
+    server::external_dirs::{ExternalDirs, is_of, names},
 };
 use std::fs;
 

@@ -1,0 +1,86 @@
+//! The bootstraps of a group that a server's data have passed through.
+//!
+//! A group that is bootstrapped from older data gives the numbers of lost transactions to new
+//! ones. Positions alone then suggest that a member with the lost transactions merely lags.
+
+use crate::{Error, Instance, Result, server::disk::write_durably};
+use sempre_model::Lsn;
+use serde::{Deserialize, Serialize};
+use std::{fs, io::ErrorKind};
+
+/// The file is in the data directory, so that it returns to a snapshot with the data. A state
+/// transfer of Galera keeps the files whose names end like this.
+pub(crate) const FILE: &str = "lineage.sempre.json";
+
+/// One bootstrap of the group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bootstrap {
+    /// A random number. Two bootstraps from one snapshot have the same position and generation.
+    pub id: u64,
+    /// The position of the data from which the group began.
+    pub from: Lsn,
+    /// Positions begin again at zero.
+    pub renumbers: bool,
+}
+
+/// The bootstraps, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage(pub Vec<Bootstrap>);
+
+impl Lineage {
+    /// Whether data with this lineage, which end at `position`, continue past the point at which
+    /// the group took another course.
+    pub fn has_left(&self, position: Lsn, group: &Lineage) -> bool {
+        let common = self.0.iter().zip(&group.0).take_while(|(own, theirs)| own == theirs).count();
+        let (own, theirs) = (&self.0[common..], &group.0[common..]);
+        // The positions after a renumbering are not comparable.
+        let comparable = theirs.split_inclusive(|bootstrap| bootstrap.renumbers).take(1).flatten();
+        own.iter().chain(comparable).any(|bootstrap| bootstrap.from < position)
+    }
+}
+
+impl Instance {
+    /// The lineage of the data. `None` for restored data, and for those of an earlier release.
+    pub fn lineage(&self) -> Result<Option<Lineage>> {
+        let path = self.layout.data_dir.join(FILE);
+        let bytes = match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            bytes => bytes.map_err(Error::io("read", &path))?,
+        };
+        let damaged =
+            |error| Error::InvalidState(format!("{} is damaged: {error}", path.display()));
+        serde_json::from_slice(&bytes).map_err(damaged)
+    }
+
+    /// Stores [`Instance::lineage`].
+    pub fn set_lineage(&self, lineage: &Lineage) -> Result<()> {
+        let bytes = serde_json::to_vec(lineage).map_err(|e| Error::InvalidState(e.to_string()))?;
+        write_durably(&self.layout.data_dir.join(FILE), &bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_have_left_the_group_only_beyond_a_bootstrap_that_one_side_lacks() {
+        let of = |bootstraps: &[(u64, u64)]| {
+            let bootstrap = |&(id, from)| Bootstrap { id, from: Lsn(from), renumbers: id == 9 };
+            Lineage(bootstraps.iter().map(bootstrap).collect())
+        };
+        for (own, group, last_common) in [
+            (of(&[(1, 0)]), of(&[(1, 0), (2, 50)]), 50),
+            // Both began at one snapshot.
+            (of(&[(1, 0), (2, 50)]), of(&[(1, 0), (3, 50)]), 50),
+            (of(&[(1, 0), (2, 40)]), of(&[(1, 0), (3, 50)]), 40),
+            // A member that had not caught up bootstrapped the group again.
+            (of(&[]), of(&[(2, 50), (3, 30)]), 30),
+            (of(&[]), of(&[(9, 50), (3, 5)]), 50),
+        ] {
+            assert!(!own.has_left(Lsn(last_common), &group), "{own:?} {group:?}");
+            assert!(own.has_left(Lsn(last_common + 1), &group), "{own:?} {group:?}");
+            assert!(!group.has_left(Lsn(1_000), &group));
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! One server: its installation, configuration, accounts, adoption and monitoring.
+
+pub(crate) mod access;
+pub(crate) mod accounts;
+pub(crate) mod addresses;
+pub(crate) mod adopt;
+pub(crate) mod busy;
+pub(crate) mod certificates;
+pub(crate) mod disk;
+pub(crate) mod effective;
+pub(crate) mod enforced;
+pub(crate) mod health;
+pub(crate) mod init;
+pub(crate) mod installation;
+pub(crate) mod instance;
+pub(crate) mod observe;
+pub(crate) mod options;
+pub(crate) mod orphans;
+pub(crate) mod parameters;
+pub(crate) mod private;
+pub(crate) mod process;
+pub(crate) mod public_socket;
+pub(crate) mod resources;
+pub(crate) mod restore_account;
+pub(crate) mod running;
+pub(crate) mod schedule;
+pub(crate) mod settings;
+pub(crate) mod tables;
+pub(crate) mod validate;

@@ -1,0 +1,120 @@
+//! The server state that the agent's periodic audit reads.
+
+use crate::{
+    ADMIN, ARCHIVER, Flavour, Result, Session, member_of,
+    server::{enforced, parameters::is_same, settings::CLOSED},
+};
+use sempre_model::software::Software;
+
+/// Writes that have waited this long for a global read lock count as blocked, seconds.
+const BLOCKED_S: u32 = 3;
+
+/// A snapshot of the settings and resources that decide whether clients can write.
+#[derive(Clone, Debug, Default)]
+pub struct Health {
+    /// The number of open connections.
+    pub connections: u64,
+    /// `max_connections`.
+    pub max_connections: u64,
+    /// `read_only` is on; in MySQL, `super_read_only` as well.
+    pub is_locked: bool,
+    /// A setting that keeps clients from writing.
+    pub read_only_by: Option<&'static str>,
+    /// `init_connect` has the value with which the agent keeps clients out.
+    pub is_closed: bool,
+    /// Writes wait for `FLUSH TABLES WITH READ LOCK` or a backup lock.
+    pub writes_are_blocked: bool,
+    /// A commit has waited for an acknowledgement for a second or longer.
+    pub commits_wait: bool,
+    /// The number of connections that receive the binary log, without those of archivers.
+    pub receivers: usize,
+    /// Whether the event scheduler is on. None if it was disabled at server start.
+    pub scheduler: Option<bool>,
+}
+
+/// The state of replication on a standby.
+#[derive(Clone, Debug, Default)]
+pub struct StandbyHealth {
+    /// The configured replication delay, seconds.
+    pub delay_s: u64,
+    /// The value that semi-synchronous replication must be set to, if it has the other one.
+    pub acknowledgements_due: Option<bool>,
+}
+
+impl Session {
+    /// Reads the server's [`Health`].
+    pub async fn health(&mut self) -> Result<Health> {
+        let (lock, switches): (_, &[&'static str]) = match self.flavour {
+            Flavour::Mariadb => ("read_only", &["read_only", "tx_read_only"]),
+            Flavour::Mysql => (
+                "super_read_only",
+                &["super_read_only", "read_only", "transaction_read_only", "offline_mode"],
+            ),
+        };
+        let names = switches.iter().chain(&["max_connections", "init_connect", "event_scheduler"]);
+        let columns: Vec<_> = names.map(|name| format!("@@global.{name} AS {name}")).collect();
+        let now = self.query(&format!("SELECT {}", columns.join(", "))).await?;
+        let threads = self
+            .query(&format!(
+                "SELECT SUM(COMMAND LIKE 'Binlog Dump%' AND USER NOT IN ('{ADMIN}', '{ARCHIVER}')) \
+                 AS receivers, SUM(TIME >= {BLOCKED_S} AND \
+                 STATE IN ('Waiting for backup lock', 'Waiting for global read lock', \
+                 'Waiting for commit lock')) AS blocked, SUM(TIME >= 1 AND \
+                 STATE LIKE 'Waiting for semi-sync ACK%') AS waiting \
+                 FROM information_schema.PROCESSLIST"
+            ))
+            .await?;
+        let is_on = |name: &str| !is_same(now.get(name), "OFF");
+        Ok(Health {
+            connections: self.connections().await?,
+            max_connections: now.get("max_connections").parse().unwrap_or(u64::MAX),
+            is_locked: is_on(lock),
+            read_only_by: switches.iter().copied().find(|name| is_on(name)),
+            is_closed: now.get("init_connect") == CLOSED,
+            writes_are_blocked: threads.get("blocked").parse::<u64>().is_ok_and(|n| n > 0),
+            commits_wait: threads.get("waiting").parse::<u64>().is_ok_and(|n| n > 0),
+            receivers: threads.get("receivers").parse().unwrap_or_default(),
+            scheduler: (now.get("event_scheduler") != "DISABLED").then(|| is_on("event_scheduler")),
+        })
+    }
+
+    /// Lists the libraries of the active plugins. `INSTALL PLUGIN` is not replicated. The plugin
+    /// that a server of the first release gets with its next restart is left out.
+    pub async fn software(&mut self) -> Result<Software> {
+        let sql = "SELECT DISTINCT PLUGIN_LIBRARY FROM information_schema.PLUGINS \
+            WHERE PLUGIN_STATUS = 'ACTIVE' AND PLUGIN_NAME <> 'METADATA_LOCK_INFO' ORDER BY 1";
+        let names: Vec<_> = self.query(sql).await?.rows.into_iter().flatten().flatten().collect();
+        Ok(Software { extensions: Some(names.join(",")), ..Software::default() })
+    }
+
+    /// Reads the [`StandbyHealth`].
+    pub async fn standby_health(&mut self) -> Result<StandbyHealth> {
+        let Some(status) = self.status().await? else { return Ok(StandbyHealth::default()) };
+        let is_on = self.acknowledges().await?;
+        let due = member_of(&status.user).map(|me| status.user == crate::account(&me, true));
+        Ok(StandbyHealth {
+            delay_s: status.delay_s,
+            acknowledgements_due: due.filter(|due| *due != is_on),
+        })
+    }
+
+    /// Sets back the switch of semi-synchronous replication on a standby. The receiver reads it
+    /// when it connects.
+    pub async fn set_back_acknowledgements(&mut self, due: bool) -> Result<()> {
+        self.restore_setting("rpl_semi_sync_slave_enabled", if due { "1" } else { "0" }).await
+    }
+
+    /// Makes a standby read-only again.
+    pub async fn set_back_read_only(&mut self) -> Result<()> {
+        match self.flavour {
+            Flavour::Mariadb => self.restore_setting("read_only", "1").await,
+            Flavour::Mysql => self.restore_setting("super_read_only", "1").await,
+        }
+    }
+
+    /// The number of standbys that commits wait for.
+    pub async fn waits_for(&mut self) -> Result<usize> {
+        let now = self.query(&format!("SELECT {}", enforced::columns(self.flavour))).await?;
+        Ok(enforced::waits_for(&now))
+    }
+}
