@@ -4,6 +4,7 @@
 #[cfg(test)]
 mod advice;
 mod backup;
+pub mod cluster;
 pub mod copies;
 pub mod files;
 mod images;
@@ -15,6 +16,7 @@ mod restore;
 mod route;
 pub mod setup;
 mod tie_breaker;
+mod time;
 mod undo;
 mod webhook;
 
@@ -27,6 +29,7 @@ pub use restore::{FromBackup, RestoreArgs, TargetArgs};
 pub use route::{RouteArgs, RoutePool, RouteSplit, RouteStyle, RouteTask};
 pub use setup::{NewDatabase, SetupArgs};
 pub use tie_breaker::TieBreakerTask;
+pub use time::parse_time;
 pub use undo::{ExtractArgs, FindArgs};
 pub use webhook::WebhookTask;
 
@@ -83,7 +86,7 @@ pub enum Task {
     Access {
         /// The subcommand.
         #[command(subcommand)]
-        task: crate::access::AccessTask,
+        task: cluster::AccessTask,
     },
     /// List changes, reads of secrets and refused requests, with their callers
     Audit,
@@ -132,7 +135,7 @@ pub enum Task {
     Import {
         /// The subcommand.
         #[command(subcommand)]
-        from: crate::import::Source,
+        from: setup::Source,
     },
     /// Run the daemon of this member
     Run(RunArgs),
@@ -245,12 +248,12 @@ pub enum Task {
     ///
     /// The members first accept the new secrets besides the old ones. The command then says what
     /// clients need, and asks before the old secrets are dropped. Repeat it to resume a rotation.
-    Rotate(crate::rotate::RotateArgs),
+    Rotate(cluster::RotateArgs),
     /// Check that the members hold the same rows, definitions and accounts
     ///
     /// The application can keep writing. The exit code is 0 if the members agree, and 1 if they
     /// differ or something is undecided. Nothing is repaired.
-    Compare(crate::compare::CompareArgs),
+    Compare(cluster::CompareArgs),
     /// Show or change the cluster-wide configuration: policy, database parameters and access rules
     Config {
         /// The subcommand.
@@ -268,7 +271,7 @@ pub enum Task {
     /// List past switchovers and failovers, with the measured write stall
     History,
     /// List long operations and their outcomes, wait for one, or cancel one
-    Operations(crate::operations::OperationsArgs),
+    Operations(cluster::OperationsArgs),
     /// List cluster events, with the rule that caused each
     Events {
         /// Keep running and print new events
@@ -288,13 +291,13 @@ pub enum Task {
     Site {
         /// The subcommand.
         #[command(subcommand)]
-        task: crate::site::SiteTask,
+        task: cluster::SiteTask,
     },
     /// Upgrade PostgreSQL to a new major version
     ///
     /// Checks every member first, and holds routed clients while pg_upgrade runs. Any failure or
     /// interruption before all members are converted returns to the old version.
-    Upgrade(crate::upgrade::UpgradeArgs),
+    Upgrade(cluster::UpgradeArgs),
     /// Manage backup repositories and backups
     Backup {
         /// The subcommand.
@@ -391,7 +394,7 @@ pub enum ConfigTask {
     Hba {
         /// The subcommand.
         #[command(subcommand)]
-        task: Option<crate::config::HbaTask>,
+        task: Option<cluster::HbaTask>,
     },
     /// Edit the configuration in $VISUAL or $EDITOR
     Edit,
@@ -405,7 +408,7 @@ pub enum DrillTask {
     /// The drill has its own user and database, `sempre_drill`, and removes them afterwards. It
     /// reports the longest stall, the rows lost and the sessions ended. Applications are affected as
     /// by any switchover or crash. The exit code is 1 if a row was lost.
-    Failover(crate::failover_drill::FailoverArgs),
+    Failover(cluster::FailoverArgs),
     /// Restore and check the latest backup, and record how long it took
     ///
     /// Restores the latest backup and all archived WAL into a scratch directory, starts the

@@ -1,6 +1,6 @@
 //! Connects commands to the cluster: config file, member addresses, REST token, TLS and runtimes.
 
-use crate::fail::Fail;
+use crate::terminal::fail::Fail;
 use rustls::ClientConfig;
 use sempre_api::{ActionError, Client, ClientError, codes};
 use sempre_fs_util::{read_input, read_input_no_follow};
@@ -86,7 +86,7 @@ fn remote_client(urls: &str) -> Result<Client, Fail> {
     let next = "Set SEMPRE_CA_FILE to a copy of `tls/ca.pem` from a member directory.";
     let unusable = |why| Fail::usage(format!("{URL_VARIABLE} cannot be used"), why, next);
     let file = variable("SEMPRE_CA_FILE").ok_or_else(|| unusable("no CA is named".into()))?;
-    let pem = crate::fail::read_option_file("SEMPRE_CA_FILE", file.as_ref(), next)?;
+    let pem = crate::terminal::fail::read_option_file("SEMPRE_CA_FILE", file.as_ref(), next)?;
     let tls =
         sempre_net::https_client_by(file.as_ref(), &pem).map_err(|it| unusable(it.to_string()))?;
     let urls = urls.split(',').map(|url| url.trim().trim_start_matches("http://"));

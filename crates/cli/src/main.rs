@@ -1,67 +1,33 @@
 //! `sempre`: the member daemon and the operator's commands.
 //!
-//! ```text
-//! arguments ─▶ guard (before anything else) ─▶ member: init, join, run (as the system user)
-//!                                            ▶ show, act, config: asks the members over REST
-//!                                            ▶ route, demo
-//! ```
+//! A module imports only those of lower layers. From the bottom, they are: `terminal`; `engines`
+//! and `arguments`; `logs`, `subprocess`, `privileges` and `connect`; and the commands in `manual`,
+//! `member`, `route`, `cluster`, `backup`, `setup`, `plan` and `demo`.
 
-mod access;
-mod act;
 mod arguments;
 mod backup;
-mod backup_listed;
-mod backup_requests;
-mod binaries;
-mod change;
-mod compare;
-mod config;
+mod cluster;
 mod connect;
-mod copies;
-mod daemon;
-mod damage;
 mod demo;
-mod device_helper;
-mod doctor;
-mod drill;
 mod engines;
-mod fail;
-mod failover_drill;
-mod files;
-mod from_backup;
-mod images;
-mod import;
-mod in_place;
-mod location;
 mod logs;
-mod machines;
-mod maintenance;
 mod manual;
 mod member;
-mod operations;
 mod plan;
 mod privileges;
-mod recover;
-mod restore;
-mod retention;
-mod rolling;
-mod rotate;
 mod route;
-mod route_options;
 mod setup;
-mod show;
-mod site;
-mod stores;
+mod subprocess;
 mod terminal;
-mod undo;
-mod upgrade;
-mod wait;
-mod worker;
 
+use backup::{drill, from_backup, machines, maintenance, restore, undo, worker};
 use clap::Parser;
-use fail::Fail;
+use cluster::{access, act, compare, config, operations, rotate, show, site, upgrade};
+use member::{daemon, recover};
 use sempre_image_backup::helper;
+use setup::{doctor, import};
 use std::{path::Path, process::ExitCode};
+use terminal::fail::{self, Fail};
 
 fn main() -> ExitCode {
     // Started through /proc/self/exe, a guard would be listed as `exe`.
@@ -184,7 +150,7 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
                 Task::Operations(how) => operations::run(&global, how).await,
                 Task::History => show::history(&global).await,
                 Task::Events { follow } => show::events(&global, follow).await,
-                Task::Backup { task } => backup::run(&global, task).await,
+                Task::Backup { task } => backup::commands::run(&global, task).await,
                 Task::Config { task } => config::run(&global, task).await,
                 Task::Site { task } => site::run(&global, task).await,
                 Task::Upgrade(how) => upgrade::run(&global, how).await,

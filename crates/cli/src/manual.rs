@@ -1,6 +1,10 @@
 //! The documentation in the binary: error pages, conditions, shell completions and man pages.
 
-use crate::{arguments::Arguments, connect::GlobalOptions, fail::Fail, show};
+use crate::{
+    arguments::Arguments,
+    connect::GlobalOptions,
+    terminal::{fail::Fail, output},
+};
 use clap::CommandFactory;
 use clap_complete::Shell;
 use sempre_api::{Code, codes, conditions::describe};
@@ -18,19 +22,19 @@ pub fn explain(global: &GlobalOptions, code: Option<&str>) -> Result<(), Fail> {
         if global.json {
             let all: Vec<_> = all.map(|e| json!({"code": e.code, "title": e.title})).collect();
             let conditions: Vec<_> = conditions.map(|it| condition_json(*it)).collect();
-            show::print_json(&json!({"codes": all, "conditions": conditions}));
+            output::print_json(&json!({"codes": all, "conditions": conditions}));
         } else {
             let codes = all.map(|e| format!("{}  {}\n", e.code, e.title));
             let conditions =
                 conditions.map(|it| format!("{:<11}  {}\n", it.severity().as_str(), it.id()));
-            show::print(&codes.chain(conditions).collect::<String>());
+            output::print(&codes.chain(conditions).collect::<String>());
         }
         return Ok(());
     };
     if let Some(condition) = Condition::parse(&typed.trim().to_ascii_lowercase()) {
         match global.json {
-            true => show::print_json(&condition_json(condition)),
-            false => show::print(&format!("{}\n\n{}", condition.id(), describe(condition))),
+            true => output::print_json(&condition_json(condition)),
+            false => output::print(&format!("{}\n\n{}", condition.id(), describe(condition))),
         }
         return Ok(());
     }
@@ -43,10 +47,10 @@ pub fn explain(global: &GlobalOptions, code: Option<&str>) -> Result<(), Fail> {
     })?;
     let (entry, text) = (code.entry(), page(code));
     match global.json {
-        true => show::print_json(
+        true => output::print_json(
             &json!({"code": code, "title": entry.title, "next": entry.next, "text": text}),
         ),
-        false => show::print(&text),
+        false => output::print(&text),
     }
     Ok(())
 }
@@ -76,7 +80,7 @@ pub fn completions(shell: Shell) {
     // The generator panics if it cannot write, as to a closed pipe.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Arguments::command(), "sempre", &mut script);
-    show::print(&String::from_utf8_lossy(&script));
+    output::print(&String::from_utf8_lossy(&script));
 }
 
 /// `sempre man-pages`.

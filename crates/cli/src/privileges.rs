@@ -1,10 +1,10 @@
 //! Privilege dropping and process priority. A member started as root runs as a system user, because
 //! database servers refuse to run as root and sempre does not need root.
 
-use crate::fail::Fail;
+use crate::{subprocess::system, terminal::fail::Fail};
 use nix::unistd::{self, Uid, User};
 use sempre_fs_util::Held;
-use sempre_member::Config;
+use sempre_member::{Config, config::OWN_USER};
 use sempre_virtual_ip::HelperProcess;
 use std::{
     ffi::CString,
@@ -183,6 +183,19 @@ pub fn become_user(user: &User) -> Result<(), Fail> {
         std::env::set_var("HOME", &user.dir);
         std::env::set_var("USER", &user.name);
         std::env::set_var("LOGNAME", &user.name);
+    }
+    Ok(())
+}
+
+/// Whether `create_own_user` would create a user.
+pub fn needs_user(config: &Config) -> bool {
+    Uid::effective().is_root() && config.user == OWN_USER && find(OWN_USER).is_err()
+}
+
+/// Creates the system user of a member that has no database package.
+pub fn create_own_user(config: &Config) -> Result<(), Fail> {
+    if needs_user(config) {
+        system("useradd", &["--system", "--user-group", "--shell", "/usr/sbin/nologin", OWN_USER])?;
     }
     Ok(())
 }

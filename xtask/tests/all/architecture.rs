@@ -50,6 +50,26 @@ const AGENT_LAYERS: &[&str] = &[
     "daemon",
 ];
 
+/// The modules of `cli`, in the same manner.
+const CLI_LAYERS: &[&str] = &[
+    "terminal",
+    "engines",
+    "arguments",
+    "logs",
+    "subprocess",
+    "privileges",
+    "connect",
+    "manual",
+    "member",
+    "route",
+    "cluster",
+    "backup",
+    "setup",
+    "plan",
+    "demo",
+    "main",
+];
+
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
@@ -176,7 +196,7 @@ fn only_the_registry_and_the_patroni_import_name_an_engine() {
             naming.insert(path);
         }
     }
-    assert_eq!(Vec::from_iter(naming), ["cli/src/engines.rs", "cli/src/import/translate.rs"]);
+    assert_eq!(Vec::from_iter(naming), ["cli/src/engines.rs", "cli/src/setup/import/translate.rs"]);
 }
 
 #[test]
@@ -214,13 +234,17 @@ fn only_the_module_of_a_topology_tests_for_it() {
 }
 
 #[test]
-fn agent_modules_import_only_lower_layers() {
+fn modules_of_agent_and_cli_import_only_lower_layers() {
     assert_eq!(imported_modules("use crate::{a::{B, C}, d,}; crate::e()"), ["a", "d", "e"].into());
-    let src = root().join("crates/agent/src");
-    for (path, text) in sources(&src).iter().filter(|(path, _)| !path.ends_with("lib.rs")) {
-        let top = Path::new(path.strip_prefix(&src).unwrap().iter().next().unwrap());
-        let layer = AGENT_LAYERS.iter().position(|name| top.file_stem().unwrap() == *name);
-        let allowed = &AGENT_LAYERS[..=layer.expect("a new module needs a layer")];
+    assert_layers(&root().join("crates/agent/src"), AGENT_LAYERS);
+    assert_layers(&root().join("crates/cli/src"), CLI_LAYERS);
+}
+
+fn assert_layers(src: &Path, layers: &[&str]) {
+    for (path, text) in sources(src).iter().filter(|(path, _)| !path.ends_with("lib.rs")) {
+        let top = Path::new(path.strip_prefix(src).unwrap().iter().next().unwrap());
+        let layer = layers.iter().position(|name| top.file_stem().unwrap() == *name);
+        let allowed = &layers[..=layer.expect("a new module needs a layer")];
         for module in imported_modules(text) {
             assert!(allowed.contains(&module), "{} imports `{module}`", path.display());
         }

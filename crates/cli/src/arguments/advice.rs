@@ -68,12 +68,13 @@ impl Code {
 
     fn parse(&self, words: &[&str]) -> Result<(), String> {
         // `main` starts the helpers before it parses the command line.
-        if [sempre_virtual_ip::SUBCOMMAND, crate::helper::SUBCOMMAND].contains(&words[0]) {
+        if [sempre_virtual_ip::SUBCOMMAND, sempre_image_backup::helper::SUBCOMMAND]
+            .contains(&words[0])
+        {
             return Ok(());
         }
         for pair in words.windows(2).filter(|pair| TIME_OPTIONS.contains(&pair[0])) {
-            crate::act::moment(pair[1], pair[0])
-                .map_err(|_| format!("bad time for {}", pair[0]))?;
+            super::parse_time(pair[1], pair[0]).map_err(|_| format!("bad time for {}", pair[0]))?;
         }
         let Err(error) = Arguments::try_parse_from(["sempre"].iter().chain(words)) else {
             return Ok(());

@@ -178,3 +178,28 @@ impl SetupArgs {
         self.backup_dir.is_some() || self.backup_s3.is_some() || self.server_token.is_some()
     }
 }
+
+/// `sempre import ...`.
+#[derive(Debug, clap::Subcommand)]
+pub enum Source {
+    /// Write the config file for this Patroni member, and print the steps of the migration
+    ///
+    /// Patroni must be running. The command creates the file that --config names, and saves its
+    /// report in the same directory. It overwrites no file. See docs/migrate/patroni.md.
+    Patroni {
+        /// Patroni's configuration file on this machine
+        file: PathBuf,
+        /// The member directory to write into the config file
+        #[arg(long, default_value = "/var/lib/sempre", value_name = "DIR")]
+        dir: PathBuf,
+        /// Patroni's REST API on this machine [default: from `restapi` in the file]
+        #[arg(long, value_name = "URL")]
+        url: Option<String>,
+        /// The CA (PEM) of Patroni's REST API [default: `ctl.cacert` or `restapi.cafile`]
+        #[arg(long, value_name = "FILE")]
+        ca: Option<PathBuf>,
+        /// Print the config file and the report, and write nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
+}

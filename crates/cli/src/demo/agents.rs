@@ -4,7 +4,7 @@ use super::{
     hangup::notice,
     plan::{DemoMember, Plan},
 };
-use crate::fail::Fail;
+use crate::terminal::fail::Fail;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,

@@ -1,6 +1,6 @@
 //! The demo's database user, and its connections through the router.
 
-use crate::{engines, fail::Fail, route::Sessions};
+use crate::{engines, route::Sessions, terminal::fail::Fail};
 use rand::RngExt;
 use sempre_engine::{
     RouteOptions, RouteTls,

@@ -4,7 +4,7 @@
 //! primary up when they run, and have no comments, which an interactive zsh takes for arguments.
 
 use super::{client::Login, plan::Plan};
-use crate::{connect::TOKEN_FILE, engines, show::shell_word};
+use crate::{connect::TOKEN_FILE, engines, terminal::output::shell_word};
 use sempre_model::Engine;
 use serde::Serialize;
 use std::{

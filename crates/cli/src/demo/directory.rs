@@ -1,6 +1,6 @@
 //! The directory of the demo and the system user that owns it.
 
-use crate::{fail::Fail, privileges};
+use crate::{privileges, terminal::fail::Fail};
 use nix::unistd::{Uid, User};
 use std::{
     fs,

@@ -19,12 +19,10 @@ mod tie_breaker;
 use crate::{
     arguments::DemoArgs,
     connect::{self, GlobalOptions},
-    daemon,
-    fail::Fail,
     logs,
+    member::daemon,
     route::Routing,
-    show,
-    terminal::Progress,
+    terminal::{Progress, fail::Fail, output},
 };
 use agents::Agents;
 use client::Login;
@@ -183,9 +181,9 @@ async fn run_cluster(
     drop(progress);
     let commands = commands::suggested(plan, programs, &login, how.tie_breaker);
     if global.json {
-        show::print_json(&story::ready(plan, agents, &login, &commands).await);
+        output::print_json(&story::ready(plan, agents, &login, &commands).await);
     } else {
-        show::print(&story::instructions(plan, &status, programs, &commands));
+        output::print(&story::instructions(plan, &status, programs, &commands));
     }
     // Agents are restarted by their own tasks.
     std::future::pending().await

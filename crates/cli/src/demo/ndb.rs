@@ -1,7 +1,7 @@
 //! The demo of an NDB Cluster, which serves only when all members have joined.
 
 use super::{agents::Agents, join, plan::Plan, wait};
-use crate::{arguments::DemoArgs, fail::Fail};
+use crate::{arguments::DemoArgs, terminal::fail::Fail};
 use sempre_api::{Status, status::MemberState};
 
 /// Refuses a number of members that is no NDB Cluster, before anything is created.

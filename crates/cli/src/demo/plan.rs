@@ -1,6 +1,6 @@
 //! Layout of the demo cluster: names, directories, addresses and ports.
 
-use crate::fail::Fail;
+use crate::terminal::fail::Fail;
 use sempre_api::codes;
 use sempre_member::Config;
 use sempre_model::member::Ports;

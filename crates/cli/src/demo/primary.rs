@@ -1,7 +1,11 @@
 //! `sempre demo --primary`: finds the current primary of a running demo, at either site.
 
 use super::{POLL_INTERVAL, agents};
-use crate::{arguments::PrimaryFact, connect::GlobalOptions, fail::Fail, show};
+use crate::{
+    arguments::PrimaryFact,
+    connect::GlobalOptions,
+    terminal::{fail::Fail, output},
+};
 use serde_json::json;
 use std::{
     path::{Path, PathBuf},
@@ -33,8 +37,8 @@ pub async fn print(global: &GlobalOptions, dir: &Path, fact: PrimaryFact) -> Res
                 PrimaryFact::Config => json!(file.to_string_lossy()),
             };
             match value.as_str() {
-                Some(text) if !global.json => show::print(&format!("{text}\n")),
-                _ => show::print_json(&value),
+                Some(text) if !global.json => output::print(&format!("{text}\n")),
+                _ => output::print_json(&value),
             }
             return Ok(());
         }

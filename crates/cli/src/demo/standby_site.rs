@@ -7,7 +7,11 @@ use super::{
     plan::{Plan, Site},
     wait,
 };
-use crate::{arguments::DemoArgs, engines, fail::Fail, member, terminal::Progress};
+use crate::{
+    arguments::DemoArgs,
+    engines, member,
+    terminal::{Progress, fail::Fail},
+};
 use sempre_agent::setup::standby_site;
 use sempre_api::{Status, codes, site::SiteRequest, status::MemberState};
 use sempre_model::FeatureLevel;

@@ -3,7 +3,7 @@
 use super::{STEP_TIMEOUT, client, plan::Plan};
 use crate::{
     arguments::{DemoArgs, TieBreakerTask},
-    fail::Fail,
+    terminal::fail::Fail,
 };
 use sempre_api::BackupRequest;
 use sempre_model::backup::StoreAt;

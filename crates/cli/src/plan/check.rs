@@ -1,7 +1,7 @@
 //! Checks that the clusters, backups, targets and programs of a plan exist. It changes nothing.
 
 use super::{child::options, clients, cluster::Site, resolved, restore, unusable};
-use crate::{connect::GlobalOptions, fail::Fail, location};
+use crate::{backup::location, connect::GlobalOptions, terminal::fail::Fail};
 use sempre_engine::tools::Query;
 use sempre_model::backup::TargetPoint;
 use sempre_plan::{Action, Change, Failure, Plan, Restore, RestoreKind, Source, Step};

@@ -1,6 +1,6 @@
 //! Runs sempre's own commands as child processes.
 
-use crate::{connect::GlobalOptions, fail::Fail};
+use crate::{connect::GlobalOptions, terminal::fail::Fail};
 use sempre_plan::{Attempt, Failure, Source, process, say};
 use serde_json::Value;
 use std::{

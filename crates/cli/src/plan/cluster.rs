@@ -4,7 +4,7 @@
 //! without `to` notes its starting point, so that a second attempt does not switch back.
 
 use super::child::{self, options, sempre};
-use crate::wait::while_advancing;
+use crate::cluster::wait::while_advancing;
 use sempre_api::{Client, Status, status::ClusterPhase};
 use sempre_model::{MemberId, cluster_state::Cause, policy::Durability};
 use sempre_plan::{Attempt, Change, Failure, Outcome, wait};

@@ -6,12 +6,14 @@
 use super::{child, clients::Database, relay, restore::place};
 use crate::{
     arguments::CopyArgs,
-    binaries::Binaries,
+    backup::{
+        binaries::Binaries,
+        location,
+        restore::{self, failed},
+    },
     connect::{self, GlobalOptions},
-    fail::Fail,
-    location, privileges,
-    restore::{self, failed},
-    show,
+    privileges,
+    terminal::{fail::Fail, output},
 };
 use nix::{
     sys::signal::{Signal, killpg},
@@ -154,7 +156,7 @@ pub fn serve(global: &GlobalOptions, how: CopyArgs) -> Result<(), Fail> {
         let (host, port) = (address.ip().to_string(), address.port());
         let result = DrillResult { recovered, rto: Duration::ZERO, checks: Vec::new() };
         let summary = result.summary(engine, primary);
-        show::print_json(&Ready {
+        output::print_json(&Ready {
             database: Database { engine, host, port, user, password },
             backup: summary.backup,
             bytes: summary.bytes,

@@ -15,9 +15,8 @@ mod workspace;
 use crate::{
     arguments::{PlanFile, PlanTask},
     connect::{self, GlobalOptions},
-    daemon,
-    fail::Fail,
-    show,
+    member::daemon,
+    terminal::{fail::Fail, output},
 };
 use check::Purpose;
 use sempre_api::{
@@ -105,14 +104,14 @@ async fn check(global: &GlobalOptions, file: &Path) -> Result<(), Fail> {
     if global.json {
         let steps = plan.steps.iter().map(|step| json!({"name": step.name, "do": step.kind}));
         let steps: Vec<_> = steps.collect();
-        show::print_json(&json!({"plan": plan.name, "steps": steps, "warnings": warnings}));
+        output::print_json(&json!({"plan": plan.name, "steps": steps, "warnings": warnings}));
         return Ok(());
     }
     for (step, number) in plan.steps.iter().zip(1..) {
-        show::print(&format!("{number:>3}. {}\n", step.name));
+        output::print(&format!("{number:>3}. {}\n", step.name));
     }
     warn(&warnings);
-    show::print(&format!("plan {} is valid\n", plan.name));
+    output::print(&format!("plan {} is valid\n", plan.name));
     Ok(())
 }
 
@@ -201,8 +200,8 @@ fn show_reports(global: &GlobalOptions, how: &PlanFile, all: bool) -> Result<(),
             return Err(Fail::new(what, format!("{} has none", dir.display()), next));
         }
         Some(latest) if !all => report::print(global, latest),
-        Some(_) if global.json => show::print_json(&json!({"reports": reports})),
-        Some(_) => show::print(&Vec::from_iter(reports.iter().map(report::text)).join("\n")),
+        Some(_) if global.json => output::print_json(&json!({"reports": reports})),
+        Some(_) => output::print(&Vec::from_iter(reports.iter().map(report::text)).join("\n")),
     }
     Ok(())
 }

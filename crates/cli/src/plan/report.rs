@@ -3,8 +3,7 @@
 use super::child::options;
 use crate::{
     connect::{self, GlobalOptions},
-    fail::Fail,
-    show,
+    terminal::{fail::Fail, output},
 };
 use sempre_api::{
     plan::{PlanReport, PlanState},
@@ -16,7 +15,7 @@ use std::collections::BTreeSet;
 use tokio::task::JoinSet;
 
 pub fn print(global: &GlobalOptions, report: &PlanReport) {
-    if global.json { show::print_json(report) } else { show::print(&text(report)) }
+    if global.json { output::print_json(report) } else { output::print(&text(report)) }
 }
 
 pub fn text(report: &PlanReport) -> String {

@@ -4,7 +4,7 @@
 //! its staging path, and the next attempt never has to delete something at the target.
 
 use super::child::{self, options, sempre};
-use crate::{arguments::Location, fail::Fail, location};
+use crate::{arguments::Location, backup::location, terminal::fail::Fail};
 use sempre_api::units::{show_bytes, show_time};
 use sempre_backup_jobs::RepositoryLocation;
 use sempre_fs_util::LOST_AND_FOUND;

@@ -1,17 +1,12 @@
 //! The steps of `sempre setup` that need the running member.
 
-use super::{
-    commands::{self, option},
-    plan::Plan,
-};
+use super::plan::Plan;
 use crate::{
     arguments::{SetupArgs, TieBreakerTask},
-    config::hba,
+    cluster::{config::hba, wait},
     connect::{self, GlobalOptions},
-    fail::Fail,
-    show,
-    terminal::Progress,
-    wait,
+    subprocess::{self, option},
+    terminal::{Progress, fail::Fail, output},
 };
 use sempre_api::{
     Action, Client, Status,
@@ -50,12 +45,12 @@ pub async fn run(
         let words = ["backup", "files", "add", "system", "--member", plan.config.name.as_str()]
             .map(String::from);
         let paths = how.files.iter().flat_map(|path| option("path", Some(path.display())));
-        commands::sempre(&global.config, &Vec::from_iter(words.into_iter().chain(paths)))?;
+        subprocess::sempre(&global.config, &Vec::from_iter(words.into_iter().chain(paths)))?;
     }
     if !plan.engine.has_database() {
         match global.json {
-            true => show::print_json(&serde_json::json!({"member": plan.config.name})),
-            false => show::print("The machine is set up. `sempre status` shows its backups.\n"),
+            true => output::print_json(&serde_json::json!({"member": plan.config.name})),
+            false => output::print("The machine is set up. `sempre status` shows its backups.\n"),
         }
         return Ok(());
     }
@@ -94,7 +89,7 @@ pub async fn run(
     }
     if global.json {
         let member = &plan.config.name;
-        show::print_json(
+        output::print_json(
             &serde_json::json!({"member": member, "join_tokens": tokens, "connection_string": url}),
         );
         return Ok(());
@@ -113,7 +108,7 @@ pub async fn run(
         );
         text += "\nThe last of them prints the connection string with all addresses.\n";
     }
-    show::print(&format!("{text}Applications connect with:\n\n    {url}\n"));
+    output::print(&format!("{text}Applications connect with:\n\n    {url}\n"));
     Ok(())
 }
 
@@ -278,7 +273,7 @@ async fn create_repository(
     // A repeated run skips this function once the repository exists.
     client.act(&Action::SetPolicy(super::schedule(how))).await?;
     let words = ["backup", "init", "main"].map(String::from).into_iter();
-    commands::sempre(
+    subprocess::sempre(
         &global.config,
         &words.chain(options.into_iter().flatten()).collect::<Vec<_>>(),
     )?;

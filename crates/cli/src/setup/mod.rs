@@ -1,7 +1,8 @@
 //! `sempre setup`: writes the config file, and runs the commands that create and start a member.
 
-mod commands;
+pub mod doctor;
 mod finish;
+pub mod import;
 mod machine;
 mod plan;
 mod questions;
@@ -10,24 +11,24 @@ use crate::{
     arguments::SetupArgs,
     connect::{self, GlobalOptions},
     engines,
-    fail::{Fail, read_option_file},
-    member, privileges, show, terminal,
+    member::{self, random_password},
+    privileges,
+    subprocess::{self, option, system},
+    terminal::{
+        self,
+        fail::{Fail, read_option_file},
+        output,
+    },
 };
-use commands::{option, system};
 use nix::unistd::Uid;
 use plan::{Plan, unusable};
 use sempre_api::{Client, application::Account, apply_policy_changes};
-use sempre_member::{Config, config::OWN_USER};
+use sempre_member::config::OWN_USER;
 use sempre_model::{Engine, Policy};
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 /// The config file that the packaged unit names.
 const UNIT_CONFIG: &str = "/etc/sempre/sempre.toml";
-
-/// A password that needs no escaping, and that has each class of character for password policies.
-pub fn random_password() -> String {
-    format!("Pw-1{:032x}", rand::random::<u128>())
-}
 
 /// `sempre inspect-server`. It runs the server's programs, so it gives up root first.
 pub fn inspect_server(global: &GlobalOptions, engine: Engine) -> Result<(), Fail> {
@@ -38,7 +39,7 @@ pub fn inspect_server(global: &GlobalOptions, engine: Engine) -> Result<(), Fail
     connect::block_on(async {
         let found =
             engines::driver(engine).required()?.applications().existing_server(&config).await;
-        show::print_json(
+        output::print_json(
             &found.map_err(|it| Fail::agent("the existing server was not examined", &it))?,
         );
         Ok(())
@@ -74,8 +75,8 @@ pub fn run(global: &GlobalOptions, mut how: SetupArgs) -> Result<(), Fail> {
     let text: String = steps.iter().map(|step| format!("  - {step}\n")).collect();
     if how.dry_run {
         match global.json {
-            true => show::print_json(&serde_json::json!({"steps": steps, "config": plan.text})),
-            false => show::print(&format!("Without --dry-run, the command would:\n{text}")),
+            true => output::print_json(&serde_json::json!({"steps": steps, "config": plan.text})),
+            false => output::print(&format!("Without --dry-run, the command would:\n{text}")),
         }
         return Ok(());
     }
@@ -83,7 +84,7 @@ pub fn run(global: &GlobalOptions, mut how: SetupArgs) -> Result<(), Fail> {
     terminal::confirm(how.yes, "Continue?")?;
     create_member(global, &how, &plan)?;
     if !runs && !uses_unit {
-        let config = show::shell_word(&global.config);
+        let config = output::shell_word(&global.config);
         eprintln!("next: start `sempre --config {config} run`, and repeat this command to finish");
         return Ok(());
     }
@@ -102,7 +103,7 @@ fn schedule(how: &SetupArgs) -> Vec<(String, String)> {
 fn check_options(how: &SetupArgs, plan: &Plan) -> Result<Option<Account>, Fail> {
     let engine = plan.engine.capabilities();
     member::settings(plan.engine, &how.set)?;
-    how.server_token.as_deref().map(crate::stores::read_server_token).transpose()?;
+    how.server_token.as_deref().map(crate::backup::stores::read_server_token).transpose()?;
     if how.app_user.is_some() || !how.allow.is_empty() {
         sempre_engine::expect_database(plan.engine)?;
     }
@@ -191,7 +192,7 @@ fn check_options(how: &SetupArgs, plan: &Plan) -> Result<Option<Account>, Fail> 
 fn check_machine(how: &SetupArgs, plan: &Plan, uses_unit: bool) -> Result<(), Fail> {
     let mut arguments = vec!["doctor", "--engine", plan.engine.capabilities().key];
     arguments.extend(how.join.iter().flat_map(|token| ["--token", token]));
-    let (report, mut problems) = (commands::query(&plan.text, &arguments)?, Vec::new());
+    let (report, mut problems) = (subprocess::query(&plan.text, &arguments)?, Vec::new());
     for finding in report["findings"].as_array().into_iter().flatten() {
         let [check, level, object, what, fix] = ["check", "level", "object", "what", "fix"]
             .map(|key| finding[key].as_str().unwrap_or_default());
@@ -237,7 +238,9 @@ fn steps(global: &GlobalOptions, how: &SetupArgs, plan: &Plan, starts: bool) -> 
             plan.text.lines().filter(|it| !it.is_empty()).map(|it| format!("\n        {it}"));
         all.push(format!("write {}:{}", global.config.display(), lines.collect::<String>()));
     }
-    all.extend(needs_user(&plan.config).then(|| format!("create the system user {OWN_USER}")));
+    all.extend(
+        privileges::needs_user(&plan.config).then(|| format!("create the system user {OWN_USER}")),
+    );
     if !plan.is_member {
         all.push(match &how.cluster {
             _ if !plan.engine.has_database() => "create a member without a database".into(),
@@ -295,20 +298,8 @@ fn steps(global: &GlobalOptions, how: &SetupArgs, plan: &Plan, starts: bool) -> 
     all
 }
 
-fn needs_user(config: &Config) -> bool {
-    Uid::effective().is_root() && config.user == OWN_USER && privileges::find(OWN_USER).is_err()
-}
-
-/// Creates the system user of a member that has no database package.
-pub fn create_own_user(config: &Config) -> Result<(), Fail> {
-    if needs_user(config) {
-        system("useradd", &["--system", "--user-group", "--shell", "/usr/sbin/nologin", OWN_USER])?;
-    }
-    Ok(())
-}
-
 fn create_member(global: &GlobalOptions, how: &SetupArgs, plan: &Plan) -> Result<(), Fail> {
-    create_own_user(&plan.config)?;
+    privileges::create_own_user(&plan.config)?;
     for dir in how.backup_dir.iter().chain(&how.serve).filter(|_| Uid::effective().is_root()) {
         privileges::make(
             &std::path::absolute(dir).unwrap_or(dir.into()),
@@ -327,7 +318,7 @@ fn create_member(global: &GlobalOptions, how: &SetupArgs, plan: &Plan) -> Result
         Some(token) => vec!["join".into(), token.clone()],
         None => init_arguments(how, plan.engine),
     };
-    commands::sempre(file, &arguments).inspect_err(|_| {
+    subprocess::sempre(file, &arguments).inspect_err(|_| {
         if is_new {
             // The next attempt may have other answers. If the file stays, that attempt says so.
             let _ = fs::remove_file(file);

@@ -1,15 +1,14 @@
 //! Chooses the engine, the server and the config file of a member. It changes nothing.
 
 use super::{
-    commands, machine,
+    machine,
     questions::{ask, fill, offer},
 };
 use crate::{
     arguments::SetupArgs,
     connect::{self, GlobalOptions},
-    engines,
-    fail::Fail,
-    member,
+    engines, member, subprocess,
+    terminal::fail::Fail,
 };
 use nix::unistd::{Uid, User};
 use sempre_api::{Client, codes};
@@ -269,7 +268,7 @@ fn installed_engine(how: &SetupArgs, file: &Table) -> Result<Engine, Fail> {
 }
 
 fn system_user(how: &SetupArgs, engine: Engine, has_server: bool) -> String {
-    let packaged = crate::restore::default_user(engine);
+    let packaged = crate::backup::restore::default_user(engine);
     let own = User::from_uid(Uid::effective()).ok().flatten().filter(|it| !it.uid.is_root());
     let exists = User::from_name(packaged).is_ok_and(|user| user.is_some());
     let default = if exists || has_server { packaged } else { OWN_USER };
@@ -284,7 +283,7 @@ fn find_servers(how: &SetupArgs, engine: Engine, base: &Table) -> Result<Vec<Fou
         set(&mut file, key, "config_file", config_file.as_deref().map(path));
         set(&mut file, key, "data_dir", data_dir.map(path));
         let found =
-            serde_json::from_value(commands::query(&file.to_string(), &["inspect-server", key])?);
+            serde_json::from_value(subprocess::query(&file.to_string(), &["inspect-server", key])?);
         Ok::<_, Fail>(found.ok().map(|server| Found { server, config_file, unit }))
     };
     let (mut all, is_named) = (Vec::new(), how.config_file.is_some() || how.data_dir.is_some());

@@ -3,7 +3,7 @@
 use super::machine;
 use crate::{
     arguments::{SetupArgs, setup::Network},
-    fail::Fail,
+    terminal::fail::Fail,
 };
 use sempre_model::Engine;
 use std::{

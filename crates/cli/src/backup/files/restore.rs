@@ -1,0 +1,112 @@
+//! `sempre restore --files`. Root keeps its privileges, so that file ownership is restored.
+
+use crate::{
+    arguments::RestoreArgs,
+    backup::{
+        damage::DamageReport,
+        images::cancel_on_signal,
+        location,
+        requests::short_id,
+        restore::{failed, with_progress_bar},
+    },
+    connect::{self, GlobalOptions},
+    terminal::{fail::Fail, output},
+};
+use nix::unistd::Uid;
+use sempre_api::{
+    codes,
+    units::{show_bytes, show_time},
+};
+use sempre_backup::Progress;
+use sempre_backup_jobs::{
+    FilesError,
+    files::{FileBackups, RestoreSettings},
+};
+use sempre_model::backup::{SourceId, TargetPoint};
+use serde_json::json;
+use std::sync::Arc;
+
+/// `sempre restore --files NAME`.
+pub fn restore(global: &GlobalOptions, how: &RestoreArgs, name: &str) -> Result<(), Fail> {
+    let time = match crate::backup::restore::goal(&how.target_point)? {
+        TargetPoint::Time(at) => Some(at),
+        TargetPoint::Latest => None,
+        other => {
+            return Err(Fail::usage(
+                "nothing was restored",
+                format!("{} cannot be used with --files", other.option().0),
+                "Use --to-time or --snapshot.",
+            ));
+        }
+    };
+    connect::block_on_threads(async {
+        let (repository, source) = (how.repository.clone(), SourceId::Files(name.to_owned()));
+        let place = location::of_source(global, &how.location, repository, source).await?;
+        let (files, snapshots) = match FileBackups::open(&place).await {
+            Ok(backups) => (backups.files, backups.snapshots),
+            // The directory `files/` alone is enough.
+            Err(error) => {
+                let files = place.files().map_err(failed)?;
+                let snapshots = files.snapshots().await.ok().filter(|all| !all.readable.is_empty());
+                (files, snapshots.ok_or_else(|| failed(error))?)
+            }
+        };
+        let snapshot = time
+            .map_or_else(
+                || snapshots.select(name, how.snapshot.as_deref()),
+                |at| snapshots.as_of(name, at),
+            )
+            .map_err(failed)?;
+        snapshot
+            .alarms
+            .iter()
+            .for_each(|text| eprintln!("note: the snapshot had an alarm: {text}"));
+        snapshot.notes.iter().for_each(|note| eprintln!("note: {note}"));
+        let (target, progress) = (how.target(), Arc::new(Progress::default()));
+        cancel_on_signal(&progress);
+        let settings = RestoreSettings { threads: how.threads(), contents_only: false };
+        let work =
+            files.restore_paths(snapshot, how.paths.clone(), target, settings, progress.clone());
+        let what = format!("{name} → {}", target.display());
+        let restored = with_progress_bar(what, &progress, work).await;
+        if let Some(damage) = restored.as_ref().err().and_then(FilesError::damage) {
+            DamageReport::new(global, how, &place.name).send(&damage).await;
+        }
+        let restored = restored.map_err(incomplete)?;
+        match global.json {
+            true => output::print_json(&json!({
+                "target": target.to_string_lossy(),
+                "snapshot": snapshot,
+                "entries": restored.entries,
+                "bytes": restored.bytes,
+            })),
+            false => output::print(&format!(
+                "restored snapshot {} of {}: {} files and directories, {}, under {}\n",
+                short_id(&snapshot.id),
+                show_time(snapshot.at_unix_ms),
+                restored.entries,
+                show_bytes(restored.bytes),
+                target.display()
+            )),
+        }
+        restored.note.iter().for_each(|note| eprintln!("note: {note}"));
+        if !Uid::effective().is_root() {
+            eprintln!(
+                "the files belong to the current user, because only root can restore ownership"
+            );
+        }
+        Ok(())
+    })
+}
+
+fn incomplete(error: FilesError) -> Fail {
+    let next = match &error {
+        FilesError::Incomplete { failures, .. } => {
+            failures.iter().for_each(|failure| eprintln!("not restored exactly: {failure}"));
+            "After damage, `sempre backup verify` shows which snapshots have these files intact."
+        }
+        FilesError::Interrupted(_) => "Fix the cause, empty the target, and repeat the restore.",
+        _ => return failed(error),
+    };
+    Fail::coded(codes::NOT_RESTORED, "the restore is incomplete", error.to_string()).next(next)
+}

@@ -1,0 +1,133 @@
+//! Requests a switchover or failover, waits for it, and reports the write stall.
+
+use crate::{
+    cluster::wait::{Before, Limit, Outcome, Request, Subject, Wait, too_long},
+    connect::GlobalOptions,
+    terminal::{Progress, fail::Fail, output},
+};
+use sempre_api::{Action, Client, Status, codes, progress::Tracker, status::ClusterPhase, units};
+use sempre_model::{legacy, unreplicated::missing_on};
+use serde_json::json;
+use std::time::Duration;
+
+/// How long the command waits for the new primary without progress.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between status polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Requests a change of primary and waits until the new primary is serving.
+pub async fn ask_and_wait(
+    global: &GlobalOptions,
+    client: &Client,
+    before: &Status,
+    action: Action,
+    title: &str,
+) -> Result<(), Fail> {
+    let status = request(client, before, action, title).await?;
+    print_result(global, client, &status).await
+}
+
+/// Like [`ask_and_wait`], but returns the status with the new primary instead of printing it.
+pub async fn request(
+    client: &Client,
+    before: &Status,
+    action: Action,
+    title: &str,
+) -> Result<Status, Fail> {
+    let subject = Subject::Switchover(Before::read(client, before).await);
+    let done = client.act(&action).await?;
+    let request = Request::new(&done, subject);
+    let warnings = match done.warnings.is_empty() {
+        true => legacy::responses::warnings(&done.message),
+        false => done.warnings,
+    };
+    // The member's list of unreplicated objects may be newer than the one that the caller has shown.
+    let shown = missing_on("the new primary", &before.unreplicated);
+    for warning in warnings.iter().filter(|warning| shown.as_ref() != Some(*warning)) {
+        eprintln!("warning: {warning}");
+    }
+    let progress = Progress::start(title);
+    let check = async |status: Status| {
+        progress.note(format!("{title}: {}", status.phase));
+        if status.generation > before.generation && status.has_serving_primary() {
+            return check_primary(before, status, &action, title).map(Some);
+        }
+        let unchanged = status.generation == before.generation
+            && status.phase == ClusterPhase::Serving
+            && status.record_version > request.version;
+        if unchanged
+            && let Some(Outcome::Failed(why) | Outcome::Cancelled(why)) =
+                request.outcome(client, &status).await
+        {
+            return Err(Fail::coded(codes::REFUSED, format!("{title} was aborted"), why));
+        }
+        Ok(None)
+    };
+    let tracker = match &action {
+        Action::Switchover { to, .. } => Tracker::of_switchover(before, to.as_ref()),
+        _ => Tracker::default(),
+    };
+    let wait = Wait::new(client, Limit::Stall(CHANGE_TIMEOUT, tracker, Some(&progress)));
+    let changed = wait.every(POLL_INTERVAL).until_status(request.version, check).await?;
+    changed.ok_or_else(|| too_long(format!("{title} is not complete yet")))
+}
+
+/// Returns the status after a change, if it has the primary that was requested.
+fn check_primary(
+    before: &Status,
+    after: Status,
+    action: &Action,
+    title: &str,
+) -> Result<Status, Fail> {
+    let (is_switchover, to) = match action {
+        Action::Switchover { to, .. } => (true, to.as_ref()),
+        // After a rollback, a group or a replica set continues with the best copy.
+        Action::Failover { to, allow_data_loss } => (false, Some(to).filter(|_| !allow_data_loss)),
+        _ => (false, None),
+    };
+    let (what, why) = match to.zip(after.primary.as_ref()) {
+        _ if is_switchover && after.primary == before.primary => (
+            format!("{title} was undone"),
+            "no standby was ready with all data, so the old primary serves again".to_owned(),
+        ),
+        Some((to, primary)) if to != primary => {
+            (format!("{title} failed"), format!("{primary} became the primary instead of {to}"))
+        }
+        _ => return Ok(after),
+    };
+    let failed = Fail::coded(codes::REFUSED, what, why);
+    Err(failed.next("`sempre status` shows the state of the standbys."))
+}
+
+async fn print_result(
+    global: &GlobalOptions,
+    client: &Client,
+    status: &Status,
+) -> Result<(), Fail> {
+    let entry = client.history().await.ok().and_then(|history| {
+        history.into_iter().rev().find(|e| e.generation.0 == status.generation)
+    });
+    let primary = status.primary.as_ref().map_or("(no primary)", |member| member.as_str());
+    let stall_ms = entry.as_ref().map(|entry| entry.stall_ms);
+    if global.json {
+        output::print_json(&json!({
+            "primary": status.primary,
+            "generation": status.generation,
+            "stall_ms": stall_ms,
+            "writable": status.writable,
+        }));
+        return Ok(());
+    }
+    let stall = stall_ms.map(|ms| format!("; writes stalled for {}", units::show_ms(ms)));
+    output::print(&format!(
+        "{primary} is the primary of generation {}{}\n",
+        status.generation,
+        stall.unwrap_or_default()
+    ));
+    if !status.writable {
+        output::print(&format!(
+            "clients cannot write to {primary}; `sempre status` shows the reason\n"
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,15 @@
+//! The commands that show and operate a running cluster through its REST API.
+
+pub mod access;
+pub mod act;
+pub mod change;
+pub mod compare;
+pub mod config;
+pub mod failover_drill;
+pub mod operations;
+pub mod rolling;
+pub mod rotate;
+pub mod show;
+pub mod site;
+pub mod upgrade;
+pub mod wait;

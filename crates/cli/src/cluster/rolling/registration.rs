@@ -1,0 +1,66 @@
+//! Makes a rolling restart known to the cluster, so that no conflicting operation begins.
+
+use crate::terminal::fail::Fail;
+use sempre_api::{Action, Client, ClientError, Status, codes, operations::OperationRequest};
+use sempre_model::{FeatureLevel, operation::RENEW_WITHIN_MS};
+use std::time::Duration;
+use tokio::time::sleep;
+
+const RENEW_INTERVAL: Duration = Duration::from_millis(RENEW_WITHIN_MS / 6);
+
+/// A registered rolling restart.
+pub struct Registration<'a> {
+    client: &'a Client,
+    /// `None` in a cluster that records no operations.
+    id: Option<u64>,
+}
+
+impl<'a> Registration<'a> {
+    /// Registers the rolling restart. An earlier one stops before its next step.
+    pub async fn begin(client: &'a Client, status: &Status) -> Result<Self, Fail> {
+        let mut id = None;
+        if status.feature_level >= FeatureLevel::OPERATIONS {
+            let request = Action::Operation(OperationRequest::BeginRollingRestart {});
+            id = client.act(&request).await?.data["id"].as_u64();
+        }
+        Ok(Self { client, id })
+    }
+
+    /// Fails if the rolling restart has been cancelled, or has expired.
+    pub async fn renew(&self) -> Result<(), Fail> {
+        let Some(id) = self.id else { return Ok(()) };
+        match self
+            .client
+            .act(&Action::Operation(OperationRequest::RenewRollingRestart { id }))
+            .await
+        {
+            Err(ClientError::Refused(error)) if error.code == codes::NOTHING_TO_CANCEL => {
+                Err(Fail::coded(codes::REFUSED, "it may not continue", error.why))
+            }
+            // A cluster that accepts no change accepts no further step either.
+            _ => Ok(()),
+        }
+    }
+
+    /// Renews the registration while `work` runs, and stores its outcome.
+    pub async fn run<T>(&self, work: impl Future<Output = Result<T, Fail>>) -> Result<T, Fail> {
+        let renewals = async {
+            loop {
+                sleep(RENEW_INTERVAL).await;
+                self.renew().await?;
+            }
+        };
+        let result = tokio::select! {
+            result = work => result,
+            ended = renewals => ended,
+        };
+        if let Some(id) = self.id {
+            let failure = result.as_ref().err().map(Fail::summary);
+            let request = Action::Operation(OperationRequest::EndRollingRestart { id, failure });
+            if let (Err(error), Ok(_)) = (self.client.act(&request).await, &result) {
+                eprintln!("warning: the success of the rolling restart was not recorded: {error}");
+            }
+        }
+        result
+    }
+}
