@@ -243,6 +243,12 @@ impl Guard {
             return;
         };
         db.reaped = true;
+        // The supervisor kills the database if the guard is late.
+        if signal == Some(Signal::SIGKILL as i32)
+            && db.deadline().is_some_and(|at| boot_now() >= at)
+        {
+            db.kill = Some(KillReason::Lease);
+        }
         let exit = LastExit {
             pid: pid.as_raw(),
             at: boot_now(),

@@ -21,7 +21,7 @@
 //! - *Killing the guard kills the database.* The kernel kills the server (`PR_SET_PDEATHSIG`), and
 //!   the supervisor kills the backends. If the supervisor was killed too, the next guard finds the
 //!   orphans ([`orphaned_processes`]) and kills them before it starts a server or confirms a fence.
-//! - *A stopped guard does not extend the lease.* The supervisor watches the same deadline.
+//! - *A stopped or late guard does not extend the lease.* The supervisor watches the same deadline.
 //! - *A fence survives restarts.* It is written to disk before it is confirmed.
 //!
 //! Known limits:

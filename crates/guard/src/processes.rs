@@ -15,9 +15,15 @@ use std::{collections::HashMap, fs, path::PathBuf};
 /// A process that is forked meanwhile is found by the next call, so repeat until no child is left.
 /// (The children of a dead process are adopted by the nearest subreaper, which is this process.)
 pub(crate) fn kill_descendants() -> usize {
+    kill_descendants_of(std::process::id() as i32, || true)
+}
+
+/// Like [`kill_descendants`], for a subreaper that is this process or an unreaped child of it. A
+/// process of the child is killed only if `is_due` holds after that process was found.
+pub(crate) fn kill_descendants_of(root: i32, is_due: impl Fn() -> bool) -> usize {
     let own = std::process::id() as i32;
     let mut found = 0;
-    let mut parents = vec![own];
+    let mut parents = vec![root];
     let mut fallback: Option<HashMap<i32, Vec<i32>>> = None;
     while let Some(parent) = parents.pop() {
         let children = children(parent)
@@ -28,7 +34,7 @@ pub(crate) fn kill_descendants() -> usize {
                 // The pid of a direct child is not reused until it is reaped.
                 let _ = kill(Pid::from_raw(child), Signal::SIGKILL);
             } else {
-                kill_if(child, |stat| stat.parent == parent || stat.parent == own);
+                kill_if(child, |stat| [parent, root, own].contains(&stat.parent) && is_due());
             }
             parents.push(child);
         }
@@ -101,6 +107,8 @@ pub(crate) struct Stat {
     pub parent: i32,
     /// Whether the process is a zombie.
     pub dead: bool,
+    /// Whether a signal such as SIGSTOP has stopped the process.
+    pub stopped: bool,
 }
 
 pub(crate) fn stat(pid: i32) -> Option<Stat> {
@@ -113,8 +121,9 @@ fn parse_stat(text: &str) -> Option<Stat> {
     let (head, tail) = text.rsplit_once(')')?;
     let name = head.split_once('(')?.1.to_owned();
     let mut words = tail.split_whitespace();
-    let dead = matches!(words.next()?, "Z" | "X" | "x");
-    Some(Stat { name, parent: words.next()?.parse().ok()?, dead })
+    let state = words.next()?;
+    let dead = matches!(state, "Z" | "X" | "x");
+    Some(Stat { name, parent: words.next()?.parse().ok()?, dead, stopped: state == "T" })
 }
 
 /// The working directory of a process, if it is accessible.

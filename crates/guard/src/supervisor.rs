@@ -3,9 +3,10 @@
 //!
 //! - When the guard is killed, the kernel kills the main server process. The backends become
 //!   children of the supervisor, which kills them immediately.
-//! - When the guard is stopped (SIGSTOP) and the deadline passes, the supervisor kills the guard
-//!   and all its descendants. It reads the deadline from shared memory, so no message can be
-//!   blocked or stale.
+//! - When the guard misses the deadline, the supervisor kills the database. It reads the deadline
+//!   from shared memory, so no message can be blocked or stale.
+//! - A guard that is only late, as on a busy machine, survives and reports why the database exited.
+//!   The supervisor also kills a guard that is stopped (SIGSTOP) or hung.
 //!
 //! The supervisor exits with its guard. If the supervisor is killed, the guard continues without
 //! it.
@@ -14,7 +15,7 @@ use crate::{
     boot::{BootTime, boot_now},
     disk::log_now,
     error::ServeError,
-    processes::kill_descendants,
+    processes::{kill_descendants, kill_descendants_of, stat},
 };
 use nix::{
     errno::Errno,
@@ -39,9 +40,12 @@ use std::{
     time::Duration,
 };
 
-/// How long after the deadline the supervisor acts. The guard goes first, because it survives and
-/// can report why the database exited. The delay is within the default `lease_margin_ms`.
+/// How long after the deadline the supervisor kills the database, unless the guard has done so. The
+/// delay is within the default `lease_margin_ms`.
 const GRACE: Duration = Duration::from_millis(50);
+/// How long after the deadline a guard that has not reacted counts as hung. The agent waits as long
+/// for an answer.
+const HUNG_AFTER: Duration = Duration::from_secs(5);
 /// Interval between kill passes.
 const KILL_INTERVAL: Duration = Duration::from_millis(2);
 /// No deadline.
@@ -125,15 +129,23 @@ impl Supervisor {
         let flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
         let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, flags)?;
         loop {
-            let due = self.deadline.get().map(|at| at.after(GRACE));
-            if due.is_some_and(|due| boot_now() >= due) {
-                let _ = kill(self.guard, Signal::SIGKILL);
-                self.kill_all();
-                log_now(
-                    dir,
-                    "the lease expired and the guard did not react: killed the guard and the database",
-                );
-                return Ok(());
+            let deadline = self.deadline.get();
+            let mut due = deadline.map(|at| at.after(GRACE));
+            if let Some(missed) = deadline.filter(|at| boot_now() >= at.after(GRACE)) {
+                // The guard changes the deadline before it starts another database.
+                let is_still_missed = || self.deadline.get() == Some(missed);
+                kill_descendants_of(self.guard.as_raw(), is_still_missed);
+                let is_stopped = stat(self.guard.as_raw()).is_some_and(|stat| stat.stopped);
+                if (is_stopped || boot_now() >= missed.after(HUNG_AFTER)) && is_still_missed() {
+                    let _ = kill(self.guard, Signal::SIGKILL);
+                    self.kill_all();
+                    log_now(
+                        dir,
+                        "the lease expired and the guard did not react: killed the guard and the database",
+                    );
+                    return Ok(());
+                }
+                due = Some(boot_now().after(KILL_INTERVAL));
             }
             while let Ok(Some(_)) = signals.read_signal() {}
             let _ = self.deadline.set.read();
