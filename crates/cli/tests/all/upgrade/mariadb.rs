@@ -4,7 +4,8 @@ use crate::{
     common::cluster::{Cluster, data},
     mariadb::rig::{self, EngineSetup, MARIADB, Writer},
     upgrade::released::{
-        POLICY, Release, V0_1_0, V0_2_0, upgrade, wait_for_level, wait_for_sync_set,
+        CURRENT_LEVEL, POLICY, Release, V0_1_0, V0_2_0, V0_3_0, upgrade, wait_for_level,
+        wait_for_sync_set,
     },
 };
 use std::{fs, os::unix::fs::PermissionsExt};
@@ -22,9 +23,21 @@ fn upgrade_from_0_2_0_with_mixed_failover_loses_no_row() {
 }
 
 #[test]
+#[ignore = "needs release 0.3.0"]
+fn upgrade_from_0_3_0_with_mixed_failover_loses_no_row() {
+    upgrade_with_mixed_failover(&MARIADB, V0_3_0);
+}
+
+#[test]
 #[ignore = "needs release 0.2.0 and MySQL"]
 fn mysql_upgrade_from_0_2_0_with_mixed_failover_loses_no_row() {
     upgrade_with_mixed_failover(&rig::mysql(), V0_2_0);
+}
+
+#[test]
+#[ignore = "needs release 0.3.0 and MySQL"]
+fn mysql_upgrade_from_0_3_0_with_mixed_failover_loses_no_row() {
+    upgrade_with_mixed_failover(&rig::mysql(), V0_3_0);
 }
 
 fn upgrade_with_mixed_failover(engine: &EngineSetup, release: Release) {
@@ -44,7 +57,7 @@ fn upgrade_with_mixed_failover(engine: &EngineSetup, release: Release) {
     cluster.run("m1");
     cluster.until_healthy();
     upgrade(&mut cluster, "m1");
-    wait_for_level(&cluster, 3);
+    wait_for_level(&cluster, CURRENT_LEVEL);
 
     // The accounts that the old release created get the password of a new incarnation.
     cluster.stop("m1");
@@ -69,7 +82,7 @@ fn galera_group_of_0_1_0_is_backed_up_after_a_restart() {
     for name in members {
         upgrade(&mut cluster, name);
     }
-    wait_for_level(&cluster, 3);
+    wait_for_level(&cluster, CURRENT_LEVEL);
     create_repository(&cluster);
     // The servers still run without a binary log.
     let (code, _, error) = cluster.at("m1", &["backup", "run"]);
@@ -88,8 +101,18 @@ fn galera_group_of_0_1_0_is_backed_up_after_a_restart() {
 #[test]
 #[ignore = "needs release 0.2.0"]
 fn galera_upgrade_from_0_2_0_continues_the_log_archive() {
+    upgrade_galera_while_it_archives(V0_2_0);
+}
+
+#[test]
+#[ignore = "needs release 0.3.0"]
+fn galera_upgrade_from_0_3_0_continues_the_log_archive() {
+    upgrade_galera_while_it_archives(V0_3_0);
+}
+
+fn upgrade_galera_while_it_archives(release: Release) {
     let members = ["m1", "m2", "m3"];
-    let mut cluster = rig::cluster_with(&MARIADB, "group", V0_2_0.members(members.map(data)));
+    let mut cluster = rig::cluster_with(&MARIADB, "group", release.members(members.map(data)));
     cluster.ok(&["config", "set", POLICY[0], POLICY[1]]);
     create_repository(&cluster);
     cluster.ok(&["backup", "run"]);

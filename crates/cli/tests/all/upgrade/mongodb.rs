@@ -3,13 +3,23 @@
 use crate::{
     common::cluster::data,
     mongodb::rig::{self, Load, READ_WRITE, until_loads_progress, uri},
-    upgrade::released::{V0_2_0, upgrade},
+    upgrade::released::{Release, V0_2_0, V0_3_0, upgrade},
 };
 
 #[test]
 #[ignore = "needs release 0.2.0 and MongoDB"]
 fn upgrade_from_0_2_0_with_mixed_failover_causes_no_client_error() {
-    let mut cluster = rig::start(V0_2_0.members(["m1", "m2", "m3"].map(data)));
+    upgrade_with_mixed_failover(V0_2_0);
+}
+
+#[test]
+#[ignore = "needs release 0.3.0 and MongoDB"]
+fn upgrade_from_0_3_0_with_mixed_failover_causes_no_client_error() {
+    upgrade_with_mixed_failover(V0_3_0);
+}
+
+fn upgrade_with_mixed_failover(release: Release) {
+    let mut cluster = rig::start(release.members(["m1", "m2", "m3"].map(data)));
     let old_primary = rig::primary(&cluster);
     let [first, second] = &rig::standbys(&cluster)[..] else { panic!("two standbys") };
 

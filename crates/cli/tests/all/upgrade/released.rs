@@ -1,25 +1,35 @@
 //! Members that run a released binary, and their upgrade.
 
 use crate::common::cluster::{Cluster, Spec};
+use sempre_model::FeatureLevel;
 use serde_json::Value;
 use std::path::PathBuf;
 
 /// The lease must outlast the restart of an agent on a busy machine.
 pub const POLICY: [&str; 2] = ["lease_ttl_ms=8s", "detect_ms=2s"];
 
-/// A released version. Both binaries report the version 0.1.0.
+/// The feature level of the binary under test.
+pub const CURRENT_LEVEL: u16 = FeatureLevel::SUPPORTED.0;
+
+/// A released version. The binary of 0.2.0 reports the version 0.1.0.
 #[derive(Clone, Copy)]
 pub struct Release {
     pub commit: &'static str,
+    /// The highest feature level that it supports.
+    pub level: u16,
     variable: &'static str,
 }
 
-pub const V0_1_0: Release = Release { commit: "55e73b8", variable: "SEMPRE_RELEASE_0_1_0" };
-pub const V0_2_0: Release = Release { commit: "f1aa77d5", variable: "SEMPRE_RELEASE_0_2_0" };
+pub const V0_1_0: Release =
+    Release { commit: "55e73b8", level: 1, variable: "SEMPRE_RELEASE_0_1_0" };
+pub const V0_2_0: Release =
+    Release { commit: "f1aa77d5", level: 2, variable: "SEMPRE_RELEASE_0_2_0" };
+pub const V0_3_0: Release =
+    Release { commit: "ce985631", level: 3, variable: "SEMPRE_RELEASE_0_3_0" };
 
 impl Release {
     pub fn binary(self) -> PathBuf {
-        let Self { commit, variable } = self;
+        let Self { commit, variable, .. } = self;
         let path = std::env::var(variable)
             .unwrap_or_else(|_| format!("/var/tmp/sempre-released-{commit}/sempre"));
         std::fs::canonicalize(&path)
@@ -69,7 +79,7 @@ pub fn replace_binary(
 }
 
 /// Waits until every member reports this feature level.
-pub fn wait_for_level(cluster: &Cluster, level: u64) {
+pub fn wait_for_level(cluster: &Cluster, level: u16) {
     for member in &cluster.members {
         cluster.until("the feature level rises", |cluster| {
             (cluster.status_at(&member.spec.name)?["feature_level"] == level).then_some(())

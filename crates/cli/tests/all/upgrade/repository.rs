@@ -6,7 +6,7 @@ use crate::{
         writer::Writer,
     },
     mongodb::backups::{shared_dir, text},
-    upgrade::released::{Release, V0_1_0, V0_2_0},
+    upgrade::released::{Release, V0_1_0, V0_2_0, V0_3_0},
 };
 use serde_json::Value;
 use std::{
@@ -52,6 +52,12 @@ fn repository_of_0_2_0_restores_and_takes_incremental_backups() {
     restore_and_back_up(V0_2_0);
 }
 
+#[test]
+#[ignore = "needs release 0.3.0"]
+fn repository_of_0_3_0_restores_and_takes_incremental_backups() {
+    restore_and_back_up(V0_3_0);
+}
+
 fn restore_and_back_up(release: Release) {
     let mut cluster = single_member(release.member(data("m1")));
     let shared = cluster.folder.path().join("shared");
@@ -86,7 +92,17 @@ fn restore_and_back_up(release: Release) {
 #[test]
 #[ignore = "needs release 0.2.0"]
 fn release_0_2_0_rotates_and_restores_the_file_backups_of_a_newer_member() {
-    let cluster = Cluster::start(vec![V0_2_0.member(data("m1")), data("m2")], &[]);
+    rotate_and_restore_newer_file_backups(V0_2_0);
+}
+
+#[test]
+#[ignore = "needs release 0.3.0"]
+fn release_0_3_0_rotates_and_restores_the_file_backups_of_a_newer_member() {
+    rotate_and_restore_newer_file_backups(V0_3_0);
+}
+
+fn rotate_and_restore_newer_file_backups(release: Release) {
+    let cluster = Cluster::start(vec![release.member(data("m1")), data("m2")], &[]);
     let [repository, source, target] =
         ["repository", "source", "target"].map(|name| shared_dir(&cluster, name));
     fs::write(source.join("file"), "content").unwrap();

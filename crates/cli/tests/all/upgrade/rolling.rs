@@ -6,7 +6,8 @@ use crate::{
         writer::Writer,
     },
     upgrade::released::{
-        POLICY, Release, V0_1_0, V0_2_0, replace_binary, upgrade, wait_for_level, wait_for_sync_set,
+        CURRENT_LEVEL, POLICY, Release, V0_1_0, V0_2_0, V0_3_0, replace_binary, upgrade,
+        wait_for_level, wait_for_sync_set,
     },
 };
 use std::{
@@ -110,7 +111,7 @@ fn upgrade_from_0_1_0_with_failovers_between_versions_loses_no_row() {
     });
 
     upgrade(&mut cluster, &last_old);
-    wait_for_level(&cluster, 3);
+    wait_for_level(&cluster, CURRENT_LEVEL);
     assert_downgrade_is_refused(&mut cluster, &last_old);
     writer.goes_on();
     cluster.has_rows(&writer.stop());
@@ -120,8 +121,18 @@ fn upgrade_from_0_1_0_with_failovers_between_versions_loses_no_row() {
 #[test]
 #[ignore = "needs release 0.2.0"]
 fn upgrade_from_0_2_0_with_failovers_and_a_downgrade_loses_no_row() {
-    let mut cluster = Cluster::start(V0_2_0.members(["m1", "m2", "m3"].map(data)), &POLICY);
-    wait_for_level(&cluster, 2);
+    upgrade_with_failovers_and_a_downgrade(V0_2_0);
+}
+
+#[test]
+#[ignore = "needs release 0.3.0"]
+fn upgrade_from_0_3_0_with_failovers_and_a_downgrade_loses_no_row() {
+    upgrade_with_failovers_and_a_downgrade(V0_3_0);
+}
+
+fn upgrade_with_failovers_and_a_downgrade(release: Release) {
+    let mut cluster = Cluster::start(release.members(["m1", "m2", "m3"].map(data)), &POLICY);
+    wait_for_level(&cluster, release.level);
     let writer = start_writer(&cluster);
 
     // The old agent holds the lease, and the new one takes it over.
@@ -135,8 +146,8 @@ fn upgrade_from_0_2_0_with_failovers_and_a_downgrade_loses_no_row() {
     let primary = fail_over(&mut cluster, &last_old, &writer);
 
     // The feature level has not risen yet, so the old binary can return and can join.
-    replace_binary(&mut cluster, &primary, Some(V0_2_0), Cluster::until_healthy);
-    cluster.place(V0_2_0.member(data("m4")));
+    replace_binary(&mut cluster, &primary, Some(release), Cluster::until_healthy);
+    cluster.place(release.member(data("m4")));
     cluster.join("m4");
     cluster.until("m4 streams", |cluster| {
         (cluster.until_healthy()["members"].as_array()?.len() == 4).then_some(())
@@ -146,7 +157,7 @@ fn upgrade_from_0_2_0_with_failovers_and_a_downgrade_loses_no_row() {
     for name in [&last_old, &primary, "m4"] {
         upgrade(&mut cluster, name);
     }
-    wait_for_level(&cluster, 3);
+    wait_for_level(&cluster, CURRENT_LEVEL);
     let migrated = "select count(*) from pg_stat_replication join pg_replication_slots \
         on active_pid = pid where 'sempre_' || application_name = slot_name";
     cluster.until("every standby streams as its first incarnation", |cluster| {
@@ -174,7 +185,7 @@ fn promote_through_old_guard(release: Release) -> (Cluster, Writer) {
     for name in ["w1", "m2", "m1"] {
         upgrade(&mut cluster, name);
     }
-    wait_for_level(&cluster, 3);
+    wait_for_level(&cluster, CURRENT_LEVEL);
     cluster.primary_is("m1");
     assert_eq!(guard_binary(&cluster, "m1"), old);
 
@@ -193,10 +204,20 @@ fn promote_through_old_guard(release: Release) -> (Cluster, Writer) {
 #[test]
 #[ignore = "needs release 0.2.0"]
 fn new_agent_renews_fences_promotes_and_holds_through_guard_of_0_2_0() {
-    let (cluster, writer) = promote_through_old_guard(V0_2_0);
+    promote_and_hold_through_old_guard(V0_2_0);
+}
+
+#[test]
+#[ignore = "needs release 0.3.0"]
+fn new_agent_renews_fences_promotes_and_holds_through_guard_of_0_3_0() {
+    promote_and_hold_through_old_guard(V0_3_0);
+}
+
+fn promote_and_hold_through_old_guard(release: Release) {
+    let (cluster, writer) = promote_through_old_guard(release);
     cluster.ok(&["maintenance", "on"]);
     cluster.ok(&["maintenance", "off"]);
-    assert_eq!(guard_binary(&cluster, "m2"), Some(V0_2_0.binary()));
+    assert_eq!(guard_binary(&cluster, "m2"), Some(release.binary()));
     writer.goes_on();
     cluster.has_rows(&writer.stop());
 }
