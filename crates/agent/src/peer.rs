@@ -134,3 +134,20 @@ pub struct ReenterAnswer {
     /// The member's new Raft node ID.
     pub node: NodeId,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn join_messages_of_release_0_3_0_keep_every_field() {
+        sempre_test_support::released::assert_state_file::<Vec<JoinRequest>>(
+            "ce985631",
+            "join-requests",
+        );
+        sempre_test_support::released::assert_state_file::<Vec<JoinAnswer>>(
+            "ce985631",
+            "join-answers",
+        );
+    }
+}

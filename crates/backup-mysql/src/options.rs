@@ -103,7 +103,7 @@ pub(crate) fn configuration(
 #[cfg(test)]
 mod tests {
     #[test]
-    fn description_of_release_0_2_0_keeps_every_field() {
+    fn description_of_each_release_keeps_every_field() {
         sempre_test_support::released::assert_state_file::<super::Description>(
             "f1aa77d5",
             "mysql-description",

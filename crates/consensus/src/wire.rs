@@ -117,3 +117,24 @@ pub(crate) fn decode<T: DeserializeOwned>(kind: CallKind, bytes: &[u8]) -> Resul
     }
     format::decode(kind.as_str(), &[], bytes).map_err(|why| ServeError::BadBody { why })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn calls_of_release_0_3_0_keep_every_field() {
+        sempre_test_support::released::assert_state_file::<Vec<Call<Append>>>(
+            "ce985631",
+            "raft-appends",
+        );
+        sempre_test_support::released::assert_state_file::<Vec<Call<AskVote>>>(
+            "ce985631",
+            "raft-votes",
+        );
+        sempre_test_support::released::assert_state_file::<Vec<Call<Propose>>>(
+            "ce985631",
+            "raft-proposals",
+        );
+    }
+}

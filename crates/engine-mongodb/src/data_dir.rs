@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn marker_of_release_0_2_0_keeps_every_field() {
+    fn marker_of_each_release_keeps_every_field() {
         sempre_test_support::released::assert_state_file::<Marker>("f1aa77d5", "mongodb-marker");
     }
 }

@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn saved_state_of_release_0_2_0_keeps_every_field() {
+    fn saved_state_of_each_release_keeps_every_field() {
         sempre_test_support::released::assert_state_file::<Saved>("f1aa77d5", "mariadb-parameters");
     }
 }

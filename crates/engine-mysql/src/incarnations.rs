@@ -93,3 +93,13 @@ impl MysqlServer {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_of_release_0_3_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<Granted>("ce985631", "incarnations");
+    }
+}

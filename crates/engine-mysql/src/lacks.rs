@@ -184,3 +184,13 @@ impl MysqlServer {
         Ok(load.sessions())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_of_release_0_3_0_keep_every_field() {
+        sempre_test_support::released::assert_state_file::<Vec<Lacks>>("ce985631", "mysql-lacks");
+    }
+}

@@ -27,9 +27,16 @@ pub fn assert_round_trip<T: Serialize + DeserializeOwned>(old: &Value) {
     assert_preserved(T::deserialize(old).unwrap_or_else(|error| panic!("{error}: {old}")), old);
 }
 
-/// Asserts that `T` reads every field of the fixture `state/NAME.json`.
+/// Asserts that `T` reads every field of the fixture `state/NAME.json` of this commit, and of each
+/// other release that has such a fixture.
 pub fn assert_state_file<T: Serialize + DeserializeOwned>(commit: &str, name: &str) {
-    assert_round_trip::<T>(&read_json(&fixture(commit, &format!("state/{name}.json"))));
+    let name = format!("state/{name}.json");
+    let required = fixture(commit, &name);
+    let releases = std::fs::read_dir(fixture("", "")).expect("the fixtures exist").flatten();
+    let others = releases.map(|release| release.path().join(&name));
+    for file in others.filter(|file| file.exists() && *file != required).chain([required.clone()]) {
+        assert_round_trip::<T>(&read_json(&file));
+    }
 }
 
 fn assert_contains(new: &Value, old: &Value, path: &str) {

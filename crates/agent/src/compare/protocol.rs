@@ -66,3 +66,13 @@ pub enum Cause {
     /// The member cannot be reached, or does not apply the log.
     Unavailable,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn calls_of_release_0_3_0_keep_every_field() {
+        sempre_test_support::released::assert_state_file::<Vec<Call>>("ce985631", "compare-calls");
+    }
+}

@@ -80,3 +80,13 @@ impl Refusal {
         .into()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn note_of_release_0_3_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<Note>("ce985631", "refused");
+    }
+}

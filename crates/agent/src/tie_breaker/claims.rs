@@ -204,3 +204,33 @@ impl Claims {
         Ok(winner == node)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sempre_model::backup::{BackupKey, Repository};
+    use sempre_test_support::released::{fixture, read_json};
+
+    #[tokio::test]
+    async fn claim_of_release_0_3_0_names_its_winner() {
+        let at = StoreAt::Folder(fixture("ce985631", "state/tie-breaker"));
+        let stored = read_json(&fixture("ce985631", "state/tie-breaker.json"));
+        let tie_breaker = serde_json::from_value(stored).unwrap();
+        let mut state = ClusterState { tie_breaker, ..ClusterState::default() };
+        let repository = Repository {
+            store: at,
+            members: Default::default(),
+            key: BackupKey(String::new()),
+            made_unix_ms: 0,
+        };
+        state.backups.repositories.insert("main".into(), repository);
+
+        let claims = Claims::of(&state).unwrap();
+        assert!(claims.has_anchor().await.unwrap());
+        assert_eq!(
+            claims.creator(&state.tie_breaker.claim_name().unwrap()).await.unwrap(),
+            Some(2)
+        );
+        assert!(claims.newest_pairing().await.unwrap() > state.tie_breaker.number);
+    }
+}

@@ -110,3 +110,16 @@ fn judge(state: &ClusterState, at: &StoreAt, results: &[Raced]) -> Result<Option
     ensure!(is_trial, "{at} is on the machine of {}, and would be lost with it", holder.name);
     Ok(Some("both members and the repository are on one machine"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn races_of_release_0_3_0_keep_every_field() {
+        sempre_test_support::released::assert_state_file::<Vec<Race>>(
+            "ce985631",
+            "tie-breaker-races",
+        );
+    }
+}

@@ -142,4 +142,16 @@ mod tests {
         settle(&mut state, &[warning(Condition::ReceiveLag, "m2 is 2 GB behind")]);
         assert_eq!(Vec::from_iter(state.webhooks.warnings.keys()), ["m2 is behind"]);
     }
+
+    #[test]
+    fn warnings_that_release_0_3_0_reported_are_not_repeated() {
+        use sempre_test_support::released::{fixture, read_json};
+        let stored = read_json(&fixture("ce985631", "state/reported-warnings.json"));
+        let appeared: Vec<(String, Warning)> = serde_json::from_value(stored).unwrap();
+        let current = Vec::from_iter(appeared.iter().map(|(_, warning)| warning.clone()));
+        let mut state = with_webhook();
+        apply(&mut state, WebhookChange::Warnings { appeared, cleared: vec![] });
+        assert_eq!(state.webhooks.warnings.len(), current.len());
+        assert_eq!(settle(&mut state, &current), []);
+    }
 }

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn state_of_release_0_2_0_keeps_every_field() {
+    fn state_of_each_release_keeps_every_field() {
         sempre_test_support::released::assert_state_file::<ClockState>("f1aa77d5", "served-clock");
     }
 }

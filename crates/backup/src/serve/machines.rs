@@ -64,3 +64,31 @@ impl Server {
             .clone())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sempre_model::backup::ServerLocation;
+    use sempre_test_support::released::{assert_round_trip, fixture, read_json};
+
+    #[tokio::test]
+    async fn token_file_of_release_0_3_0_admits_its_machine() {
+        let (dir, notes) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        fs::copy(fixture("ce985631", "state/machines/web1.token"), dir.path().join("web1.token"))
+            .unwrap();
+        let rule = Rule {
+            folder: dir.path().into(),
+            window_days: None,
+            quota_bytes: None,
+            confirm_clock: None,
+            machines: true,
+        };
+        let server = Server::new("server", vec![rule], notes.path());
+
+        let token = read_json(&fixture("ce985631", "state/machine-token.json"));
+        assert_round_trip::<ServerLocation>(&token);
+        let secret = serde_json::from_value::<ServerLocation>(token).unwrap().secret;
+        let ask = Ask { folder: dir.path().join("web1"), secret: Some(secret), ..Ask::default() };
+        assert!(server.of_machine(&ask).await.is_ok());
+    }
+}

@@ -132,4 +132,9 @@ mod tests {
         }
         assert!(check_prefix("a").is_err() && check_prefix("/").is_err());
     }
+
+    #[test]
+    fn requests_of_release_0_3_0_keep_every_field() {
+        sempre_test_support::released::assert_state_file::<Vec<Ask>>("ce985631", "served-requests");
+    }
 }

@@ -178,3 +178,15 @@ impl CredentialOptions {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_token_of_release_0_3_0_keeps_every_field() {
+        let file = sempre_test_support::released::fixture("ce985631", "machine-token");
+        let Ok(StoreAt::Server(at)) = read_server_token(&file) else { panic!("not a token") };
+        assert_eq!(server_token(&at), std::fs::read_to_string(file).unwrap().trim());
+    }
+}

@@ -60,7 +60,7 @@ impl SlotNote {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn file_of_release_0_2_0_keeps_every_field() {
+    fn file_of_each_release_keeps_every_field() {
         sempre_test_support::released::assert_state_file::<super::SlotNotes>(
             "f1aa77d5",
             "logical-slots",

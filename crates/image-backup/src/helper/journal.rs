@@ -260,7 +260,7 @@ pub(super) fn run(key: &str, command: &str, timeout: Duration) -> Result<()> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn journal_of_release_0_2_0_keeps_every_field() {
+    fn journal_of_each_release_keeps_every_field() {
         sempre_test_support::released::assert_state_file::<super::Entries>(
             "f1aa77d5",
             "device-journal",

@@ -135,7 +135,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn state_of_release_0_2_0_keeps_every_field() {
+    fn state_of_each_release_keeps_every_field() {
         sempre_test_support::released::assert_state_file::<super::State>("f1aa77d5", "bitmap");
     }
 }

@@ -267,7 +267,7 @@ impl Session {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn baseline_of_release_0_2_0_keeps_every_field() {
+    fn baseline_of_each_release_keeps_every_field() {
         sempre_test_support::released::assert_state_file::<super::Baseline>(
             "f1aa77d5",
             "binlog-baseline",

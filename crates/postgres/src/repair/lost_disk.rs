@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn note_of_release_0_2_0_keeps_every_field() {
+    fn note_of_each_release_keeps_every_field() {
         sempre_test_support::released::assert_state_file::<Note>("f1aa77d5", "outside");
     }
 }

@@ -211,7 +211,7 @@ fn may_lack(file: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn manifest_of_release_0_2_0_keeps_every_field() {
+    fn manifest_of_each_release_keeps_every_field() {
         sempre_test_support::released::assert_state_file::<super::Manifest>(
             "f1aa77d5",
             "upgrade-package",

@@ -1,32 +1,34 @@
 //! Member directories, with the Raft store and the guard's state.
 
-use crate::upgrade::released::{V0_1_0, V0_2_0};
+use super::json_lines;
+use crate::upgrade::released::{Release, V0_1_0, V0_2_0, V0_3_0};
+use sempre_api::{audit::AuditEntry, usage::Sample};
 use sempre_guard::{GuardClient, SpawnBinary};
-use sempre_member::{Config, member_dir::MemberDir};
-use sempre_model::{ClusterState, Generation};
+use sempre_member::{Config, Inherited, member_dir::MemberDir};
+use sempre_model::{ClusterState, Generation, rollback::Watermark};
 use sempre_mysql::MarkerFile;
 use sempre_net::{Identity, JoinToken, SiteToken};
 use sempre_postgres::parameters::LastGood;
 use sempre_test_support::released::{assert_preserved, assert_round_trip, read_json};
-use std::{fs, path::Path, time::Duration};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+use tempfile::TempDir;
 
-/// The data members of 0.2.0.
-const MEMBERS: [&str; 14] = [
-    "postgresql",
-    "upgrading",
-    "failover",
-    "east",
-    "west",
-    "mariadb",
-    "galera",
-    "mysql",
-    "mongodb",
-    "cancelled",
-    "yielded",
-    "group-replication",
-    "mongodb-vacant",
-    "mongodb-reformed",
-];
+/// Each release, with the number of its member directories that have a `snapshot.json`.
+const RELEASES: [(Release, usize); 2] = [(V0_2_0, 14), (V0_3_0, 14)];
+
+/// Unpacks all member directories of a release. Returns those that have a `snapshot.json`.
+fn unpack_members((release, count): (Release, usize)) -> (TempDir, Vec<PathBuf>) {
+    let unpacked = release.unpack(&["members", "more-members"]);
+    let all = fs::read_dir(unpacked.path().join("members")).unwrap();
+    let mut roots = Vec::from_iter(all.map(|entry| entry.unwrap().path()));
+    roots.retain(|root| root.join("snapshot.json").exists());
+    assert_eq!(roots.len(), count, "{roots:?}");
+    (unpacked, roots)
+}
 
 fn open_with_every_field(root: &Path, config: &str) -> MemberDir {
     let config = Config { dir: root.to_owned(), ..Config::parse(config).unwrap() };
@@ -58,28 +60,53 @@ fn member_directory_of_0_1_0_opens_with_every_field() {
 }
 
 #[test]
-fn member_directories_of_0_2_0_open_with_every_field() {
-    let unpacked = V0_2_0.unpack(&["members", "more-members"]);
-    let members = unpacked.path().join("members");
-    for root in MEMBERS.map(|name| members.join(name)) {
-        let config = fs::read_to_string(root.join("sempre.toml")).unwrap();
-        assert!(open_data_member(&root, &config).has_tokens_of(&replay(&root)), "{root:?}");
-    }
-    assert_round_trip::<LastGood>(&read_json(&members.join("postgresql/postgres/last-good.json")));
-    for name in ["mariadb", "galera", "mysql", "group-replication"] {
-        assert_round_trip::<MarkerFile>(&read_json(&members.join(name).join("data/sempre.json")));
+fn member_directories_open_with_every_field() {
+    for (unpacked, roots) in RELEASES.map(unpack_members) {
+        for root in roots {
+            let config = fs::read_to_string(root.join("sempre.toml")).unwrap();
+            // A machine without a database has applied no settings.
+            let open =
+                if root.ends_with("machine") { open_with_every_field } else { open_data_member };
+            assert!(open(&root, &config).has_tokens_of(&replay(&root)), "{root:?}");
+        }
+        let file =
+            |member, name| read_json(&unpacked.path().join("members").join(member).join(name));
+        assert_round_trip::<LastGood>(&file("postgresql", "postgres/last-good.json"));
+        for member in ["mariadb", "galera", "mysql", "group-replication"] {
+            assert_round_trip::<MarkerFile>(&file(member, "data/sempre.json"));
+        }
     }
 }
 
 #[test]
-fn witness_of_0_2_0_opens_with_the_state_of_its_cluster() {
-    let unpacked = V0_2_0.unpack(&["members"]);
-    let root = unpacked.path().join("members/witness");
-    let config = fs::read_to_string(root.join("sempre.toml")).unwrap();
-    let state = replay(&root);
-    assert!(open_with_every_field(&root, &config).has_tokens_of(&state));
-    let snapshot = read_json(&unpacked.path().join("members/postgresql/snapshot.json"));
-    assert_preserved(state, &snapshot["record"]);
+fn files_that_0_3_0_added_to_the_member_directory_keep_every_field() {
+    let unpacked = V0_3_0.unpack(&["members", "more-members"]);
+    let path = |name: &str| unpacked.path().join("members").join(name);
+    for member in ["postgresql", "witness", "rollback", "mariadb", "mysql", "mongodb"] {
+        assert_round_trip::<Watermark>(&read_json(&path(member).join("watermark.json")));
+        json_lines(&path(member).join("usage.jsonl")).iter().for_each(assert_round_trip::<Sample>);
+    }
+    json_lines(&path("postgresql/audit.jsonl")).iter().for_each(assert_round_trip::<AuditEntry>);
+    assert_round_trip::<Inherited>(&read_json(&path("postgresql-first/inherited.json")));
+    for member in ["galera", "group-replication"] {
+        let lineage = read_json(&path(member).join("data/lineage.sempre.json"));
+        assert_round_trip::<sempre_mysql::Lineage>(&lineage);
+    }
+    let tables = read_json(&path("mariadb-standby/data/sempre-unreplicated.json"));
+    assert_round_trip::<Vec<sempre_mysql::Table>>(&tables);
+}
+
+#[test]
+fn witness_opens_with_the_state_of_its_cluster() {
+    for release in [V0_2_0, V0_3_0] {
+        let unpacked = release.unpack(&["members"]);
+        let root = unpacked.path().join("members/witness");
+        let config = fs::read_to_string(root.join("sempre.toml")).unwrap();
+        let state = replay(&root);
+        assert!(open_with_every_field(&root, &config).has_tokens_of(&state));
+        let snapshot = read_json(&unpacked.path().join("members/postgresql/snapshot.json"));
+        assert_preserved(state, &snapshot["record"]);
+    }
 }
 
 #[test]
@@ -115,15 +142,28 @@ fn raft_snapshot_of_0_1_0_opens() {
 }
 
 #[test]
-fn raft_logs_of_0_2_0_replay_to_the_state_that_the_release_computed() {
-    let unpacked = V0_2_0.unpack(&["members", "more-members"]);
-    for name in MEMBERS {
-        println!("{name}");
-        let root = unpacked.path().join("members").join(name);
-        let expected = &read_json(&root.join("snapshot.json"))["record"];
-        assert_eq!(expected["feature_level"], 2);
-        assert_preserved(replay(&root), expected);
-        assert_round_trip::<ClusterState>(expected);
+fn raft_snapshot_of_0_3_0_opens() {
+    let unpacked = V0_3_0.unpack(&["members", "reformed"]);
+    let store = sempre_consensus::inspect(&unpacked.path().join("reformed")).unwrap();
+    let snapshot = read_json(&unpacked.path().join("members/postgresql/snapshot.json"));
+    assert_eq!(store.snapshot_index, snapshot["last"]["index"].as_u64());
+    let state = store.record_with_log;
+    assert_eq!(state.members.len(), 1);
+    assert_preserved(state.access, &snapshot["record"]["access"]);
+    assert_preserved(state.policy, &snapshot["record"]["policy"]);
+}
+
+#[test]
+fn raft_logs_replay_to_the_state_that_the_release_computed() {
+    for (release, count) in RELEASES {
+        let (_unpacked, roots) = unpack_members((release, count));
+        for root in roots {
+            println!("{}: {root:?}", release.commit);
+            let expected = &read_json(&root.join("snapshot.json"))["record"];
+            assert_eq!(expected["feature_level"], release.level);
+            assert_preserved(replay(&root), expected);
+            assert_round_trip::<ClusterState>(expected);
+        }
     }
 }
 
@@ -145,23 +185,35 @@ fn compacted_raft_store_of_0_2_0_applies_its_log_to_its_snapshot() {
 }
 
 #[test]
-fn tokens_of_0_2_0_name_their_cluster() {
-    let unpacked = V0_2_0.unpack(&["members"]);
-    let state = replay(&unpacked.path().join("members/east"));
-    let join: JoinToken = V0_2_0.text("join-token").parse().unwrap();
-    assert_eq!(join.hosts(), [("192.0.2.5".to_owned(), 5054)]);
-    assert!(state.tokens.iter().any(|issued| issued.hash == join.secret_hash()));
+fn join_and_site_tokens_name_their_cluster() {
+    for release in [V0_2_0, V0_3_0] {
+        let unpacked = release.unpack(&["members", "more-members"]);
+        let state = replay(&unpacked.path().join("members/east"));
+        let join: JoinToken = release.text("join-token").parse().unwrap();
+        assert_eq!(join.hosts(), [("192.0.2.5".to_owned(), 5054)]);
+        assert!(state.tokens.iter().any(|issued| issued.hash == join.secret_hash()));
 
-    let site: SiteToken = V0_2_0.text("site-token").parse().unwrap();
-    assert_eq!(site.to_string(), V0_2_0.text("site-token").trim());
-    assert_eq!((site.0.hosts(), site.0.ca_fingerprint), (join.hosts(), join.ca_fingerprint));
+        let site: SiteToken = release.text("site-token").parse().unwrap();
+        assert_eq!(site.to_string(), release.text("site-token").trim());
+        assert_eq!((site.0.hosts(), site.0.ca_fingerprint), (join.hosts(), join.ca_fingerprint));
+    }
+}
+
+#[test]
+fn access_token_of_0_3_0_has_the_hash_that_its_cluster_stored() {
+    let unpacked = V0_3_0.unpack(&["members"]);
+    let state = replay(&unpacked.path().join("members/postgresql"));
+    let hash = sempre_api::access::hash(V0_3_0.text("access-token").trim());
+    assert_eq!(state.access["alice"].hash, hash);
 }
 
 #[tokio::test]
 async fn guard_keeps_the_fence_of_its_state_file() {
-    for (release, archive, path, fence) in
-        [(V0_1_0, "member", "member/run", 3), (V0_2_0, "members", "members/west/run", 105)]
-    {
+    for (release, archive, path, fence) in [
+        (V0_1_0, "member", "member/run", 3),
+        (V0_2_0, "members", "members/west/run", 105),
+        (V0_3_0, "members", "members/postgresql/run", 4),
+    ] {
         let unpacked = release.unpack(&[archive]);
         let directory = unpacked.path().join(path);
         let program = env!("CARGO_BIN_EXE_sempre").into();

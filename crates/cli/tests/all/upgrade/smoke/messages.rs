@@ -1,17 +1,23 @@
-//! Messages between members, between sites, and between an agent and its guard.
+//! Messages between members, between sites, and between an agent and its guard or a command.
 
 #[path = "../../../../../agent/src/state/heartbeat.rs"]
 #[allow(dead_code)]
 mod heartbeat;
 
-use crate::upgrade::released::{V0_1_0, V0_2_0};
+use crate::upgrade::released::{V0_1_0, V0_2_0, V0_3_0};
+use sempre_api::{Status, operations::OperationList};
 use sempre_guard::{GuardStatus, Request};
-use sempre_model::site::{SiteDescription, SiteReport};
+use sempre_model::{
+    claim::{Claim, Inquiry},
+    site::{SiteDescription, SiteReport},
+};
 use sempre_test_support::released::assert_round_trip;
 
 #[test]
 fn heartbeats_keep_every_field() {
-    for line in [V0_1_0, V0_2_0].iter().flat_map(|release| release.json_lines("heartbeats.jsonl")) {
+    for line in
+        [V0_1_0, V0_2_0, V0_3_0].iter().flat_map(|release| release.json_lines("heartbeats.jsonl"))
+    {
         match line.get("granted") {
             None => assert_round_trip::<heartbeat::Heartbeat>(&line),
             Some(_) => assert_round_trip::<heartbeat::Answer>(&line),
@@ -21,15 +27,32 @@ fn heartbeats_keep_every_field() {
 
 #[test]
 fn site_reports_keep_every_field() {
-    for line in V0_2_0.json_lines("site-reports.jsonl") {
+    for line in [V0_2_0, V0_3_0].iter().flat_map(|release| release.json_lines("site-reports.jsonl"))
+    {
         assert_round_trip::<SiteReport>(&line["report"]);
-        assert_round_trip::<SiteDescription>(&line["description"]);
+        assert_round_trip::<Option<SiteDescription>>(&line["description"]);
     }
 }
 
 #[test]
+fn identity_claims_keep_every_field() {
+    for line in V0_3_0.json_lines("identity-claims.jsonl") {
+        match line.get("claim") {
+            None => assert_round_trip::<Claim>(&line),
+            Some(_) => assert_round_trip::<Inquiry>(&line),
+        }
+    }
+}
+
+#[test]
+fn statuses_and_operation_lists_keep_every_field() {
+    V0_3_0.json_lines("statuses.jsonl").iter().for_each(assert_round_trip::<Status>);
+    V0_3_0.json_lines("operations.jsonl").iter().for_each(assert_round_trip::<OperationList>);
+}
+
+#[test]
 fn guard_messages_keep_every_field() {
-    for release in [V0_1_0, V0_2_0] {
+    for release in [V0_1_0, V0_2_0, V0_3_0] {
         let requests = release.json_lines("guard-requests.jsonl");
         assert_eq!(requests[0]["hello"]["protocol"], sempre_guard::PROTOCOL);
         for line in &requests[1..] {

@@ -10,8 +10,14 @@ mod served;
 use super::released::Release;
 use sempre_test_support::released::fixture;
 use serde_json::Value;
-use std::{fs, process::Command};
+use std::{fs, path::Path, process::Command};
 use tempfile::TempDir;
+
+fn json_lines(path: &Path) -> Vec<Value> {
+    let text = fs::read_to_string(path).unwrap();
+    assert!(!text.is_empty(), "{path:?}");
+    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
 
 impl Release {
     fn text(self, name: &str) -> String {
@@ -19,7 +25,7 @@ impl Release {
     }
 
     fn json_lines(self, name: &str) -> Vec<Value> {
-        self.text(name).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+        json_lines(&fixture(self.commit, name))
     }
 
     /// Unpacks archives into a new directory. /tmp may not support extended attributes.

@@ -1,14 +1,18 @@
 //! A recovery plan, its journal and its reports.
 
-use crate::upgrade::released::V0_2_0;
+use crate::upgrade::released::{Release, V0_2_0, V0_3_0};
 use sempre_api::plan::{PlanReports, PlanState};
 use sempre_plan::{Journal, Plan, resume};
 use sempre_test_support::released::{assert_preserved, assert_round_trip, read_json};
 use std::{fs, path::Path};
 
 #[test]
-fn failed_run_of_0_2_0_resumes_after_its_completed_steps() {
-    let unpacked = V0_2_0.unpack(&["plan"]);
+fn failed_run_resumes_after_its_completed_steps() {
+    [V0_2_0, V0_3_0].into_iter().for_each(assert_resumes);
+}
+
+fn assert_resumes(release: Release) {
+    let unpacked = release.unpack(&["plan"]);
     let root = unpacked.path().join("plan");
     let records = Journal::read_all(&root.join("journal")).unwrap();
     let [run, test] = &records[..] else { panic!("{records:?}") };
@@ -26,8 +30,10 @@ fn failed_run_of_0_2_0_resumes_after_its_completed_steps() {
 }
 
 #[test]
-fn reports_of_0_2_0_keep_every_field() {
-    let unpacked = V0_2_0.unpack(&["members"]);
-    let reports = read_json(&unpacked.path().join("members/east/plan-reports.json"));
-    assert_round_trip::<PlanReports>(&reports);
+fn reports_keep_every_field() {
+    for (release, member) in [(V0_2_0, "east"), (V0_3_0, "backups")] {
+        let unpacked = release.unpack(&["members"]);
+        let root = unpacked.path().join("members").join(member);
+        assert_round_trip::<PlanReports>(&read_json(&root.join("plan-reports.json")));
+    }
 }
