@@ -3,9 +3,9 @@
 //! report back with events.
 
 mod hold;
+mod hosts;
 mod jobs;
 mod liveness_log;
-mod maintenance;
 mod membership;
 mod outcome;
 mod receive_heartbeats;
@@ -18,19 +18,16 @@ mod watches;
 use crate::{
     event::Event,
     routing::{self, drain_acks::DrainAcks, warm_up::WarmUpTracker},
-    state::State,
+    state::{self, Notices, State},
 };
 use liveness_log::LivenessLog;
 use membership::MembershipReconciler;
 use sempre_consensus::Consensus;
-use sempre_decide::{
-    Millis, leader,
-    member::{self, DataDir},
-};
+use sempre_decide::{Millis, leader, member};
 use sempre_engine::{AgentSnapshot, Hint, Host, Instance, Job};
 use sempre_guard::GuardClient;
-use sempre_member::clock;
-use sempre_model::{Command, Generation, MemberId, command::Change, observation::ProcessState};
+use sempre_member::{MemberIdentity, clock};
+use sempre_model::{Command, MemberId, command::Change};
 use sempre_net::Peers;
 use sempre_route::Table;
 use std::{
@@ -57,26 +54,14 @@ const CHANGE_PAUSE_MS: u64 = 2;
 const ROUTINE_MS: u64 = 50;
 /// The timeout of a heartbeat, as a multiple of the heartbeat interval.
 const HEARTBEAT_TIMEOUT_FACTOR: u32 = 3;
-/// The delay between a change of the sync set and the sampling of the position that the change
-/// waits for, ms. WAL senders need this time to reload the configuration.
-const SYNC_SETTLE_MS: u64 = 300;
 /// The timeout of a lease renewal at the guard. A guard that exceeds it is replaced, because it
 /// would kill the database without renewals.
 const RENEW_WITHIN: Duration = Duration::from_secs(3);
-/// The interval between housekeeping jobs, ms.
-const HOUSEKEEPING_MS: u64 = 10_000;
-/// The time that a server is given to load a configuration, ms. If it takes longer, the next
-/// housekeeping job finds the settings that need a restart.
-const SETTINGS_SETTLE_MS: u64 = 500;
-/// The time for a completed reinit to appear in the cluster state before it is repeated, ms.
-const REINIT_VISIBLE_MS: u64 = 10_000;
-/// The interval between inspections of an unusable data directory, ms.
-const REINSPECT_MS: u64 = 2_000;
-/// The rule name under which the results of a step are proposed.
-const STEP_DONE: &str = "step-done";
 
 /// The parts of the daemon with which the control loop works.
 pub struct Parts {
+    pub member_identity: MemberIdentity,
+    pub notices: Notices,
     pub consensus: Arc<dyn Consensus>,
     pub host: Arc<Host>,
     pub instance: Option<Arc<dyn Instance>>,
@@ -90,6 +75,8 @@ pub struct Parts {
 /// The control loop.
 pub struct ControlLoop {
     state: State,
+    member_identity: MemberIdentity,
+    notices: Notices,
     consensus: Arc<dyn Consensus>,
     peers: Arc<Peers>,
     guard: GuardClient,
@@ -100,28 +87,17 @@ pub struct ControlLoop {
     snapshot: watch::Sender<Arc<AgentSnapshot>>,
     table: watch::Sender<Arc<Table>>,
     job: Option<(Job, AbortHandle)>,
-    fencing: Option<Generation>,
     promising: bool,
     writing_longest: bool,
     proposing: bool,
     changing_hold: bool,
     preparing: bool,
-    /// When the running job began.
-    job_began: Millis,
     membership: MembershipReconciler,
     in_flight: BTreeMap<(MemberId, usize), u32>,
     /// The members that missed the last state change because too many heartbeats were in flight.
     missed: BTreeSet<MemberId>,
     last_heartbeat: Millis,
     acted: Millis,
-    state_changed: bool,
-    /// Reports requested before this time are ignored: a job or the guard has newer information.
-    reports_from: Millis,
-    sync_written_at: Millis,
-    housekeeping_at: Millis,
-    inspect_due: bool,
-    /// Counts the configuration changes in the cluster state.
-    settings_change: u64,
     reconnecting: bool,
     table_key: Option<Table>,
     warm_up: WarmUpTracker,
@@ -131,10 +107,22 @@ pub struct ControlLoop {
 
 impl ControlLoop {
     pub fn new(state: State, parts: Parts) -> Self {
-        let Parts { consensus, host, instance, events, snapshot, table, drain_acks, warm_up } =
-            parts;
+        let Parts {
+            member_identity,
+            notices,
+            consensus,
+            host,
+            instance,
+            events,
+            snapshot,
+            table,
+            drain_acks,
+            warm_up,
+        } = parts;
         Self {
             state,
+            member_identity,
+            notices,
             consensus,
             peers: host.peers.clone(),
             guard: host.guard.clone(),
@@ -145,24 +133,16 @@ impl ControlLoop {
             snapshot,
             table,
             job: None,
-            fencing: None,
             promising: false,
             writing_longest: false,
             proposing: false,
             changing_hold: false,
             preparing: false,
-            job_began: 0,
             membership: MembershipReconciler::default(),
             in_flight: BTreeMap::new(),
             missed: BTreeSet::new(),
             last_heartbeat: 0,
             acted: 0,
-            state_changed: false,
-            reports_from: 0,
-            sync_written_at: 0,
-            housekeeping_at: 0,
-            inspect_due: false,
-            settings_change: 0,
             reconnecting: false,
             table_key: None,
             warm_up,
@@ -195,7 +175,7 @@ impl ControlLoop {
                         self.handle(event);
                         // Routine events are frequent, so they are processed in batches.
                         let is_early = clock::now_ms() < self.acted + ROUTINE_MS;
-                        if routine && !self.state_changed && is_early {
+                        if routine && !self.state.changed && is_early {
                             continue;
                         }
                     }
@@ -203,7 +183,7 @@ impl ControlLoop {
                 },
                 _ = tick.tick() => self.send_heartbeats(),
                 // A state change that came too soon after a heartbeat is sent after the pause.
-                () = tokio::time::sleep(self.change_pause()), if self.state_changed => {}
+                () = tokio::time::sleep(self.change_pause()), if self.state.changed => {}
                 Ok(()) = record.changed() => {
                     let next = record.borrow_and_update().clone();
                     self.handle_record(next);
@@ -214,7 +194,7 @@ impl ControlLoop {
                 }
                 Ok(()) = standing.changed() => {
                     let status = standing.borrow_and_update().clone();
-                    self.handle_raft_status(status);
+                    self.state.set_raft_status(status);
                 }
                 Ok(()) = guard.changed() => {
                     let status = guard.borrow_and_update().clone();
@@ -249,23 +229,10 @@ impl ControlLoop {
                     *count = count.saturating_sub(1);
                 }
                 // Only after an answer. Otherwise a dead member would cause endless resends to all.
-                self.state_changed |= answer.is_some() && self.missed.remove(&from);
+                self.state.changed |= answer.is_some() && self.missed.remove(&from);
                 let Some(answer) = answer else { return };
-                // A removed machine may run at the address of its replacement.
-                if answer.node.is_some_and(|node| self.state.record.was_removed(&from, node)) {
-                    return;
-                }
-                self.state.unanswered_since.remove(&(from.clone(), path));
-                self.state.mark_path_alive(&from, path, now);
-                let count = self.state.record.member(&from).map_or(1, |m| m.paths.len());
-                let rtt = self.state.rtt_us.entry(from.clone()).or_default();
-                rtt.resize(count, None);
-                if let Some(slot) = rtt.get_mut(path) {
-                    *slot = Some(rtt_us);
-                }
                 let held = self.state.lease_until(now).is_some();
-                if let Some(until) = answer.granted.and_then(|id| self.state.count_grant(id, &from))
-                {
+                if let Some(until) = self.state.receive_answer(&from, path, rtt_us, &answer, now) {
                     self.extend_lease(until);
                     if !held {
                         // A promotion may be waiting only for this lease, so act immediately.
@@ -274,32 +241,31 @@ impl ControlLoop {
                 }
             }
             Event::Site { from, message } => {
-                self.state_changed |= self.state.receive_site_message(from, *message, now);
+                self.state.changed |= self.state.receive_site_message(from, *message, now);
             }
-            Event::Report(report) if report.asked_at < self.reports_from => {}
-            Event::Report(report) => self.handle_report(*report, now),
+            Event::Report(report) => self.state.receive_report(*report, now),
             Event::Audited(findings) => {
-                self.state_changed |= findings != self.state.findings;
+                self.state.changed |= findings != self.state.findings;
                 self.state.findings = findings;
             }
             Event::Unreplicated(objects) => self.state.unreplicated = objects,
-            Event::HookFailures(warnings) => self.state.hook_warnings = warnings,
-            Event::Served(warnings) => self.state.served_warnings = warnings,
-            Event::Sessions(found) => self.state.sessions = *found,
-            Event::OtherMachines(warnings) => self.state.identity_warnings = warnings,
+            Event::HookFailures(warnings) => self.notices.hook_warnings = warnings,
+            Event::Served(warnings) => self.notices.served_warnings = warnings,
+            Event::Sessions(found) => self.notices.sessions = *found,
+            Event::OtherMachines(warnings) => self.notices.identity_warnings = warnings,
             Event::Disk(disk) => {
-                self.state_changed |= disk != self.state.disk;
+                self.state.changed |= disk != self.state.disk;
                 self.state.disk = disk;
             }
             Event::Done { job, result } => self.handle_outcome(job, result, now),
             Event::Aborted(job) => self.handle_aborted(&job),
             Event::Stopping(stopping) => {
                 self.state.stopping = Some(stopping);
-                self.state_changed = true;
+                self.state.changed = true;
             }
             Event::HoldChanged { began, error } => {
                 self.changing_hold = false;
-                self.state_changed = true;
+                self.state.changed = true;
                 if let Some(error) = &error {
                     tracing::warn!(%error, "could not begin or end the lease hold");
                 }
@@ -312,29 +278,24 @@ impl ControlLoop {
             }
             Event::Prepared(marked) => {
                 self.preparing = false;
-                self.state_changed = true;
+                self.state.changed = true;
                 let error = marked.as_ref().err().map(String::as_str);
                 self.state.backoff.note(side_tasks::PREPARE, error, now, now);
-                self.state.member_identity.format =
-                    marked.unwrap_or(self.state.member_identity.format);
+                self.state.prepared = marked.unwrap_or(self.state.prepared);
             }
             Event::Unmanaged(pid) => self.handle_unmanaged(pid),
             Event::Crashed(why) => self.state.crash_log = Some(why),
             Event::Proposed { rule, began, error } => {
                 self.proposing = false;
-                self.state.rejected.note(rule, error.as_deref(), began, now);
+                self.state.proposal_ended(rule, error.as_deref(), began, now);
                 if let Some(error) = error {
                     tracing::warn!(rule, %error, "the proposal was not accepted");
-                    if rule == STEP_DONE {
-                        // A restart whose completion was not committed is carried out again.
-                        self.state.restarted_for = None;
-                    }
                 }
             }
             Event::Promised(generation) => {
                 self.promising = false;
                 self.state.voter.promise(generation);
-                self.state_changed = true;
+                self.state.changed = true;
             }
             Event::LongestWritten(longest_ms) => {
                 self.writing_longest = false;
@@ -342,21 +303,21 @@ impl ControlLoop {
             }
             Event::Backups(view) => {
                 // A failover may be waiting for the fence of a repository.
-                self.state_changed |= view.fenced != self.state.backups.fenced;
+                self.state.changed |= view.fenced != self.state.backups.fenced;
                 self.state.backups = *view;
             }
             Event::TieBreaker(report) => {
                 self.state.tie_breaker.report = *report;
-                self.state_changed = true;
+                self.state.changed = true;
             }
             Event::Busy(busy) => self.state.busy = busy,
             Event::VirtualIps(reports) => {
                 self.state.virtual_ips = reports;
-                self.state_changed = true;
+                self.state.changed = true;
             }
             Event::Rewrite => {
                 self.state.member_parameters = self.host.member_parameters().into_keys().collect();
-                self.settings_change += 1;
+                self.state.settings_change += 1;
                 self.state.settings_differ = true;
             }
         }
@@ -366,17 +327,18 @@ impl ControlLoop {
     fn act(&mut self) {
         let now = clock::now_ms();
         self.acted = now;
+        self.state.now_unix_ms = clock::now_unix_ms();
         self.state.configuration_error =
             self.instance.as_ref().and_then(|it| it.configuration_error());
         self.state.ndb = self.instance.as_ref().and_then(|it| it.ndb_report());
         self.liveness_log.update(&self.state, now);
         self.advance_repair_turn(now);
         self.warm_up(now);
-        if self.state_changed && now >= self.last_heartbeat + CHANGE_PAUSE_MS {
+        if self.state.changed && now >= self.last_heartbeat + CHANGE_PAUSE_MS {
             self.send_heartbeats();
         }
-        self.state_changed |= self.state.track_history(now, self.job.is_none());
-        self.state_changed |= self.state.track_vacancy(now);
+        self.state.changed |= self.state.track_history(now, self.job.is_none());
+        self.state.changed |= self.state.track_vacancy(now);
         self.store_promise();
         self.store_longest_grant(now);
         self.reconnect_guard();
@@ -396,7 +358,7 @@ impl ControlLoop {
         let warming = self.warm_up.update(&self.state, &voters, now);
         self.state.checkpoint_ahead &= self.state.record.switchover.is_some();
         if warming != self.state.warming {
-            self.state_changed = true;
+            self.state.changed = true;
             let begins = warming.in_progress && !self.state.warming.in_progress;
             let leads = self.state.record.primary.as_ref() == Some(&self.state.me);
             if begins && leads && !std::mem::replace(&mut self.state.checkpoint_ahead, true) {
@@ -469,24 +431,25 @@ impl ControlLoop {
     }
 
     fn step(&mut self, now: Millis) {
-        let mut next = self.next_step(now);
+        let mut next = self.state.next_step(now);
         // A fence runs concurrently with other jobs, and neither waits for the other.
         if let Some(member::Next { rule, step: member::Step::Fence { below } }) = next {
-            if self.fencing.is_none()
-                && self.may_start(&Job::Step(member::Step::Fence { below }), now)
+            if self.state.fencing.is_none()
+                && self.state.may_start(&Job::Step(member::Step::Fence { below }), now)
             {
                 tracing::info!(rule, %below, "fence");
-                self.fencing = Some(below);
                 self.start(Job::Step(member::Step::Fence { below }));
             }
-            next =
-                self.next_step(now).filter(|next| !matches!(next.step, member::Step::Fence { .. }));
+            next = self
+                .state
+                .next_step(now)
+                .filter(|next| !matches!(next.step, member::Step::Fence { .. }));
         }
         if let Some(next) = next {
             let job = Job::Step(next.step.clone());
-            if self.job.is_some() || self.inspect_due {
+            if self.job.is_some() || self.state.inspect_due {
                 self.abort_obsolete_step(&next.step, now);
-            } else if self.may_start(&job, now) {
+            } else if self.state.may_start(&job, now) {
                 let step = self.state.record.engine().debug_text(&next.step);
                 tracing::info!(rule = next.rule, %step, "step");
                 self.start(job);
@@ -496,33 +459,17 @@ impl ControlLoop {
         }
         self.inspect(now);
         if self.job.is_none()
-            && let Some(job) = self.maintenance_job(now).filter(|job| self.may_start(job, now))
+            && let Some(job) = self
+                .state
+                .maintenance_job(self.host.upstream_host(), now)
+                .filter(|job| self.state.may_start(job, now))
         {
             self.start(job);
         }
     }
 
-    fn next_step(&self, now: Millis) -> Option<member::Next> {
-        let voters = self.state.voters();
-        let database = self.state.database(now);
-        let mut local = self.state.local(now, &voters, &database);
-        // A fence in progress counts as done: either it completes, or the guard is replaced.
-        local.fenced_below = local.fenced_below.max(self.fencing.unwrap_or_default());
-        if self.sync_was_changed() {
-            // Forces the rules to set the sync set again.
-            local.sync.k = usize::MAX;
-        }
-        member::next(&local)
-    }
-
     fn inspect(&mut self, now: Millis) {
-        // An operator may have repaired an unusable data directory.
-        self.inspect_due |= matches!(self.state.data, DataDir::Unusable(_))
-            && self.state.guard.postmaster.is_none()
-            && now >= self.state.retry_at;
-        self.inspect_due &= self.state.record.engine().has_database();
-        if self.inspect_due && self.job.is_none() {
-            self.inspect_due = false;
+        if self.state.takes_inspection(self.job.is_none(), now) {
             self.start(Job::Inspect);
         }
     }
@@ -563,23 +510,16 @@ impl ControlLoop {
     }
 
     fn publish(&mut self, now: Millis) {
-        self.snapshot.send_replace(Arc::new(self.state.snapshot(now)));
-        let mut table = routing::table::table(&self.state, &self.hosts(), now);
+        self.snapshot.send_replace(Arc::new(state::snapshot(&self.state, now)));
+        let presents_certificate = self.notices.sessions.presents_certificate;
+        let mut table =
+            routing::table::table(&self.state, presents_certificate, &self.hosts(), now);
         table.dead_hosts = self.dead_hosts(now);
         if self.table_key.as_ref() != Some(&table) {
             self.table_key = Some(table.clone());
             let version = self.table.borrow().version + 1;
             self.table.send_replace(Arc::new(Table { version, ..table }));
         }
-    }
-}
-
-impl State {
-    /// Whether the database responds and is not shutting down.
-    fn process_answers(&self) -> bool {
-        self.report.answers
-            && self.guard.postmaster.as_ref().is_some_and(|p| p.stopping.is_none() && !p.dying)
-            && self.process() == ProcessState::Running
     }
 }
 

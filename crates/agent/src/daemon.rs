@@ -24,7 +24,7 @@ use crate::{
         verifier::PeerVerifier, warm_up::WarmUpTracker,
     },
     service::{ConfigFile, PeerHandler, Reloader, Service},
-    state::State,
+    state::{self, Notices, State},
     tie_breaker::TieBreaker,
     webhooks::Notifier,
 };
@@ -146,9 +146,10 @@ pub async fn run(
     }
     host.set_member_parameters(parameters);
     let instance = driver.0.map(|driver| driver.open(host.clone())).transpose()?;
-    let mut state =
+    let (state, mut notices) =
         initial_state(driver, &host, instance.as_deref(), &*consensus, member_identity).await;
-    let (snapshot_in, snapshot) = watch::channel(Arc::new(state.snapshot(clock::now_ms())));
+    let (snapshot_in, snapshot) =
+        watch::channel(Arc::new(state::snapshot(&state, clock::now_ms())));
 
     let standalone_routers = StandaloneRouters::default();
     let routers = Arc::new(Mutex::default());
@@ -185,7 +186,7 @@ pub async fn run(
         database_certificate: Default::default(),
     });
     let mut sessions = crate::service::SessionMonitor::new(service.clone());
-    state.sessions = sessions.check();
+    notices.sessions = sessions.check();
     let _ = handler.service.set(Arc::downgrade(&service));
     let rest_transport = rest_tls::transport(&config.rest, identity)?;
     let listen = addresses(&config, config.ports.rest)?;
@@ -200,7 +201,7 @@ pub async fn run(
     *service.routers.lock().unwrap_or_else(|e| e.into_inner()) = routers;
 
     let mut tasks = start_tasks(&service, transport, reload);
-    tasks.spawn(sessions.run(state.sessions.clone()));
+    tasks.spawn(sessions.run(notices.sessions.clone()));
     tasks.spawn(watch_other_machines(admission, snapshot.clone(), events_in.clone()));
     tracing::info!(member = %config.name, node = host.node, "running");
     let hook_task = HookRunner {
@@ -216,6 +217,8 @@ pub async fn run(
         events: events_in.clone(),
     };
     let parts = Parts {
+        member_identity: me.clone(),
+        notices,
         consensus: consensus.clone(),
         host: host.clone(),
         instance,
@@ -335,24 +338,33 @@ async fn initial_state(
     instance: Option<&dyn Instance>,
     consensus: &dyn Consensus,
     member_identity: MemberIdentity,
-) -> State {
+) -> (State, Notices) {
     let voter = (consensus.promised(), consensus.longest_grant_ms());
     let position =
         Box::new(move |standby: &_, timeline| driver.0?.standby_position(standby, timeline));
-    let mut state = State::new(member_identity, host.record(), voter, host.dir.applied(), position);
+    let MemberIdentity { name, node, format: prepared, first: is_first, .. } = member_identity;
+    let identity = sempre_decide::agent::Identity {
+        name,
+        node,
+        incarnation: rand::random(),
+        prepared,
+        is_first,
+    };
+    let (record, applied) = (host.record(), host.dir.applied());
+    let mut state = State::new(identity, record, voter, applied, position, clock::now_ms());
     // An older agent may have configured the running server.
     state.settings_differ = true;
     state.history.watermark = watermark::load(&host.dir);
     state.member_parameters = host.member_parameters().into_keys().collect();
-    state.config_warnings = loopback_warnings(&host.config);
-    for warning in &state.config_warnings {
+    let config_warnings = loopback_warnings(&host.config);
+    for warning in &config_warnings {
         tracing::warn!(warning.why, "{}", warning.what);
     }
     if let Some(instance) = instance.filter(|_| host.runs_server(driver.engine())) {
         instance.initialize().await;
         (state.data, state.system_identifier, state.clean_end) = instance.inspect().await;
     }
-    state
+    (state, Notices { config_warnings, ..Notices::default() })
 }
 
 /// Opens the read-write port and the read-only port.

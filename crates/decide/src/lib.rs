@@ -4,6 +4,7 @@
 //! accept writes at the same time. Rule 3: a new primary shows clients only data that k standbys
 //! have flushed.
 //!
+//! * [`agent`]: the state of an agent's control loop, and its transitions;
 //! * [`lease`]: the primary's right to serve, granted by a majority of voters (rule 2);
 //! * [`sync`]: the safe order of changes to the sync set (rule 1);
 //! * [`detect`]: failure detection for the primary;
@@ -25,6 +26,7 @@
 //!
 //! Times are [`Millis`] of the deciding member's monotonic clock.
 
+pub mod agent;
 pub mod archive;
 pub mod compare;
 pub mod copies;

@@ -1,15 +1,13 @@
 //! The database on one member, as the agent sees it.
 
-use crate::{AgentSnapshot, DataState, Job, JobContext, Outcome, RouteOptions};
+use crate::{AgentSnapshot, DataState, Findings, Job, JobContext, Outcome, RouteOptions};
 use anyhow::{Result, bail};
 use async_trait::async_trait;
 use bytes::Bytes;
 use sempre_api::{Action, ActionError};
 use sempre_backup_jobs::ServerSpec;
 use sempre_consensus::Consensus;
-use sempre_model::{
-    ClusterState, MemberId, Warning, observation::Database, unreplicated::Unreplicated,
-};
+use sempre_model::{ClusterState, MemberId, observation::Database, unreplicated::Unreplicated};
 use sempre_net::RpcError;
 use sempre_route::{Access, Frontend, Login, LostCommit};
 use serde::{Deserialize, Serialize};
@@ -234,19 +232,6 @@ pub trait Observer: Send {
 pub trait Auditor: Send {
     /// Checks the server, and repairs what the agent can repair.
     async fn audit(&mut self) -> Result<Audit>;
-}
-
-/// The findings of an audit. They hold until the next audit succeeds or the database stops.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Findings {
-    /// See [`sempre_model::observation::Database::failover_slots`].
-    pub failover_slots: Option<Vec<String>>,
-    /// The software that the status compares between the members.
-    pub software: Option<sempre_model::software::Software>,
-    /// Shown by `sempre status`.
-    pub warnings: Vec<Warning>,
-    /// Why a new client cannot log in and write on the primary.
-    pub not_writable: Option<String>,
 }
 
 /// The result of one audit.

@@ -18,7 +18,6 @@ mod driver;
 mod failure;
 mod host;
 mod instance;
-mod job;
 pub mod member_settings;
 mod optional;
 pub mod peer_call;
@@ -35,13 +34,11 @@ pub use context::{
 pub use driver::{Driver, Registry, RestoredCluster, StoredParameter};
 pub use failure::failure_of;
 pub use host::{GUARD_TIMEOUT, Host};
-pub use instance::{
-    Audit, Auditor, Candidate, ClusterHandle, Findings, Hint, Instance, LOG_LINES, Observer,
-};
-pub use job::{DataState, Job, Outcome};
+pub use instance::{Audit, Auditor, Candidate, ClusterHandle, Hint, Instance, LOG_LINES, Observer};
 pub use optional::{NO_DATABASE, OptionalDriver, expect_database};
 pub use route_options::{Reader, RouteOption, RouteOptions, RouteTls};
 pub use sempre_backup_jobs::{BackupEngine, ScratchServer};
+pub use sempre_decide::agent::{DataState, Findings, Job, Outcome};
 pub use snapshot::AgentSnapshot;
 
 /// The rule of the event for a clean shutdown that was cut short.

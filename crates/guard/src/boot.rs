@@ -3,27 +3,7 @@
 //! `CLOCK_MONOTONIC` stops while a physical or virtual machine is suspended, so a primary that was
 //! suspended past its deadline would consider its lease valid. `CLOCK_BOOTTIME` keeps counting.
 
-use serde::{Deserialize, Serialize};
-use std::time::Duration;
-
-/// A point in time, in nanoseconds since boot. Values are comparable only on the same host and
-/// within one boot.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct BootTime(pub u64);
-
-impl BootTime {
-    /// This time plus `duration`.
-    pub fn after(self, duration: Duration) -> Self {
-        Self(self.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
-    }
-
-    /// The time elapsed since `earlier`, or zero if `earlier` is later.
-    pub fn since(self, earlier: BootTime) -> Duration {
-        Duration::from_nanos(self.0.saturating_sub(earlier.0))
-    }
-}
+pub use sempre_model::guard::BootTime;
 
 /// The current time.
 pub fn boot_now() -> BootTime {
@@ -36,6 +16,7 @@ pub fn boot_now() -> BootTime {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[test]
     fn boot_time_is_monotonic_and_saturates() {

@@ -6,6 +6,7 @@
 
 use crate::boot::BootTime;
 use sempre_model::Generation;
+pub use sempre_model::guard::{GuardStatus, Hold, LastExit, ServerProcess, StopMode};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -27,31 +28,6 @@ pub struct Lease {
     pub generation: Generation,
     /// When the database is killed, on this host's [`BootTime`] clock.
     pub deadline: BootTime,
-}
-
-/// A lease that is valid without renewals, so that the database can run without an agent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Hold {
-    /// Valid until it is released.
-    Unlimited,
-    /// Valid until it is released or expires.
-    Limited {
-        /// A clean shutdown begins at this time, unless the lease is being renewed.
-        stop_at: BootTime,
-        /// The database is killed at this time, unless the lease is being renewed.
-        deadline: BootTime,
-    },
-}
-
-impl Hold {
-    /// The end of the hold.
-    pub fn deadline(self) -> Option<BootTime> {
-        match self {
-            Hold::Unlimited => None,
-            Hold::Limited { deadline, .. } => Some(deadline),
-        }
-    }
 }
 
 /// The server process to start.
@@ -78,20 +54,6 @@ pub struct StartRequest {
     /// signals.
     #[serde(default)]
     pub stop_signal: Option<i32>,
-}
-
-/// How to stop the database.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum StopMode {
-    /// SIGTERM, whatever the server's stop signal is. PostgreSQL waits for its clients to disconnect.
-    Smart,
-    /// Disconnect clients and shut down cleanly (SIGINT).
-    Fast,
-    /// No clean shutdown (SIGQUIT).
-    Immediate,
-    /// Send SIGKILL to all processes immediately.
-    Kill,
 }
 
 /// A request.
@@ -156,92 +118,6 @@ impl Request {
             Request::Status => "status",
             Request::Quit { .. } => "quit",
         }
-    }
-}
-
-/// The status of the database server. It is reported until the last of its processes is gone.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServerProcess {
-    /// The id of the main server process.
-    pub pid: i32,
-    /// The data directory.
-    pub data_dir: PathBuf,
-    /// When the guard started it.
-    pub started_at: BootTime,
-    /// The generation, on a primary.
-    #[serde(default)]
-    pub generation: Option<Generation>,
-    /// The lease deadline, on a primary.
-    #[serde(default)]
-    pub deadline: Option<BootTime>,
-    /// The hold that keeps a primary's lease valid without renewals.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hold: Option<Hold>,
-    /// The requested shutdown, if any.
-    #[serde(default)]
-    pub stopping: Option<StopMode>,
-    /// The server was killed or has exited, and some of its processes remain.
-    #[serde(default)]
-    pub dying: bool,
-}
-
-/// How the previous server process exited.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastExit {
-    /// The process id.
-    pub pid: i32,
-    /// When the guard observed the exit.
-    pub at: BootTime,
-    /// The exit code, after a normal exit.
-    #[serde(default)]
-    pub code: Option<i32>,
-    /// The signal that terminated the process.
-    #[serde(default)]
-    pub signal: Option<i32>,
-    /// Whether a request (stop, fence or quit) caused the exit.
-    #[serde(default)]
-    pub asked_for: bool,
-    /// Whether the lease expired.
-    #[serde(default)]
-    pub by_lease: bool,
-}
-
-/// The state of a guard.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GuardStatus {
-    /// Whether the client is connected. If not, the other fields are the last known values.
-    #[serde(default)]
-    pub connected: bool,
-    /// The guard's process id.
-    #[serde(default)]
-    pub guard_pid: i32,
-    /// The guard's release.
-    #[serde(default)]
-    pub version: String,
-    /// Whether the guard supports [`Request::Hold`]. A guard of the first release does not.
-    #[serde(default)]
-    pub can_hold: bool,
-    /// The database server, or `None` once all of its processes are gone.
-    #[serde(default)]
-    pub postmaster: Option<ServerProcess>,
-    /// Orphans of a previous guard that have been killed but are not gone yet.
-    #[serde(default)]
-    pub strays: Vec<i32>,
-    /// How the previous server process exited.
-    #[serde(default)]
-    pub last_exit: Option<LastExit>,
-    /// Lower generations may not serve on this member.
-    #[serde(default)]
-    pub fenced_below: Generation,
-    /// `fenced_below` is on disk.
-    #[serde(default)]
-    pub fence_saved: bool,
-}
-
-impl GuardStatus {
-    /// Whether the client is connected and no database process remains.
-    pub fn nothing_runs(&self) -> bool {
-        self.connected && self.postmaster.is_none() && self.strays.is_empty()
     }
 }
 

@@ -8,5 +8,6 @@ mod nesting;
 
 pub use config::Config;
 pub use inherited::Inherited;
-pub use member_dir::{Applied, MemberDir, MemberIdentity};
+pub use member_dir::{MemberDir, MemberIdentity};
 pub use nesting::check_nesting;
+pub use sempre_model::applied::Applied;

@@ -17,6 +17,7 @@
 //! * [`rollback`]: the evidence of data that went backwards;
 //! * [`topology`]: the replication topologies and their facts;
 //! * [`site`]: a second cluster at another site;
+//! * [`applied`], [`guard`] and [`raft`]: the local state of a member's database, guard and Raft node;
 //! * [`observation`] and [`diagnostics`]: the contents of a heartbeat;
 //! * [`condition`]: the table of conditions, and the warnings that report them;
 //! * [`legacy`]: the classification of texts that older releases send or store;
@@ -26,6 +27,7 @@
 //! * [`path_timeout`]: the adaptive timeout for declaring a network path down.
 
 pub mod access;
+pub mod applied;
 pub mod backup;
 pub mod claim;
 pub mod cluster_state;
@@ -38,6 +40,7 @@ pub mod engine;
 pub mod failback;
 pub mod feature;
 pub mod group;
+pub mod guard;
 pub mod hold;
 pub mod ids;
 pub mod incarnation;
@@ -51,6 +54,7 @@ pub mod operation;
 pub mod path_timeout;
 mod physical_slots;
 pub mod policy;
+pub mod raft;
 mod refusal;
 pub mod replica_set;
 pub mod repository_maintenance;

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use sempre_consensus::Consensus;
 use sempre_decide::{
     Millis,
-    hold::{self, Guard, SHUTDOWN_MS, Step},
+    hold::{SHUTDOWN_MS, Step},
 };
 use sempre_guard::{GuardClient, Hold, Lease, Request};
 use sempre_member::clock;
@@ -23,19 +23,7 @@ impl ControlLoop {
             return;
         }
         let (generation, policy) = (state.record.generation, &state.record.policy);
-        let guard = match &state.guard.postmaster {
-            Some(server) if server.hold.is_some() => Guard::Holding,
-            Some(server) if server.dying || server.stopping.is_some() => Guard::Unable,
-            Some(server) if server.generation == Some(generation) && state.guard.can_hold => {
-                Guard::Ready
-            }
-            _ => Guard::Unable,
-        };
-        let until = state.lease_until(now).filter(|until| *until >= now + policy.lease_ttl_ms / 2);
-        let voters = state.voters();
-        let Some(step) = hold::next(&state.view(now, &voters), guard, until.is_some()) else {
-            return;
-        };
+        let Some((step, until)) = state.hold_step(now) else { return };
         let task = Task {
             consensus: self.consensus.clone(),
             guard: self.guard.clone(),

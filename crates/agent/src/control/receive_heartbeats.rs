@@ -7,7 +7,7 @@ use crate::state::{
 };
 use sempre_decide::Millis;
 use sempre_engine::Hint;
-use sempre_model::{MemberId, cluster_state::Phase, observation::ProcessState};
+use sempre_model::{MemberId, observation::ProcessState};
 
 impl ControlLoop {
     pub(super) fn receive_heartbeat(
@@ -16,12 +16,7 @@ impl ControlLoop {
         heartbeat: Heartbeat,
         now: Millis,
     ) -> Answer {
-        // A MariaDB primary's heartbeat includes the positions that its standbys report.
-        self.state_changed |= heartbeat.state_changed
-            && self.state.record.capabilities().standbys_report_position
-            && matches!(self.state.record.phase, Phase::Promoting { .. })
-            && self.state.record.primary.as_ref() == Some(&self.state.me);
-        let (answer, ended) = self.state.receive_and_detect_crash(from, heartbeat, now);
+        let (answer, ended) = receive_and_detect_crash(&mut self.state, from, heartbeat, now);
         if ended {
             self.notify(Hint::PeerDatabaseEnded);
         }
@@ -29,24 +24,22 @@ impl ControlLoop {
     }
 }
 
-impl State {
-    /// Applies a heartbeat. The flag is true if the sender's database has just crashed.
-    fn receive_and_detect_crash(
-        &mut self,
-        from: &MemberId,
-        heartbeat: Heartbeat,
-        now: Millis,
-    ) -> (Answer, bool) {
-        let ran = self.last_reported_as(from, &ProcessState::Running);
-        let answer = self.receive_heartbeat(from, heartbeat, now);
-        (answer, ran && self.last_reported_as(from, &ProcessState::Crashed))
-    }
+/// Applies a heartbeat. The flag is true if the sender's database has just crashed.
+fn receive_and_detect_crash(
+    state: &mut State,
+    from: &MemberId,
+    heartbeat: Heartbeat,
+    now: Millis,
+) -> (Answer, bool) {
+    let ran = last_reported_as(state, from, &ProcessState::Running);
+    let answer = state.receive_heartbeat(from, heartbeat, now);
+    (answer, ran && last_reported_as(state, from, &ProcessState::Crashed))
+}
 
-    fn last_reported_as(&self, member: &MemberId, process: &ProcessState) -> bool {
-        let heard = self.heard.get(member);
-        let database = heard.and_then(|heard| heard.observation.database.as_ref());
-        database.is_some_and(|database| database.process == *process)
-    }
+fn last_reported_as(state: &State, member: &MemberId, process: &ProcessState) -> bool {
+    let heard = state.heard.get(member);
+    let database = heard.and_then(|heard| heard.observation.database.as_ref());
+    database.is_some_and(|database| database.process == *process)
 }
 
 #[cfg(test)]
@@ -64,7 +57,7 @@ mod tests {
                 Box::new(Observation { database, ..Observation::empty(name("b"), 2) })
             });
             let heartbeat = Heartbeat { path: 0, observation, state_changed: false, renewal: None };
-            state.receive_and_detect_crash(&name("b"), heartbeat, 1_000).1
+            receive_and_detect_crash(&mut state, &name("b"), heartbeat, 1_000).1
         };
         assert!(!ends(Some(ProcessState::Crashed)), "the database was not running before");
         assert!(!ends(Some(ProcessState::Running)));

@@ -14,6 +14,6 @@ impl ControlLoop {
             turn.claim() != before.claim() || turn.behind != before.behind
         });
         let claim = self.host.repair_turn.borrow().claim();
-        self.state_changed |= std::mem::replace(&mut self.state.repair, claim) != claim;
+        self.state.changed |= std::mem::replace(&mut self.state.repair, claim) != claim;
     }
 }

@@ -1,12 +1,15 @@
 //! Sends heartbeats, which also renew the primary's lease.
 
 use super::{ControlLoop, Event, HEARTBEAT_TIMEOUT_FACTOR, HEARTBEATS_IN_FLIGHT_MAX, RENEW_WITHIN};
-use crate::state::heartbeat::{HEARTBEAT, Heartbeat};
+use crate::state::{
+    State,
+    heartbeat::{HEARTBEAT, Heartbeat},
+};
 use bytes::Bytes;
 use sempre_decide::Millis;
 use sempre_guard::Lease;
 use sempre_member::clock;
-use sempre_model::{Generation, MemberId};
+use sempre_model::{Generation, MemberId, Observation};
 use std::{collections::BTreeMap, time::Duration};
 
 impl ControlLoop {
@@ -38,17 +41,12 @@ impl ControlLoop {
     pub(super) fn send_heartbeats(&mut self) {
         let now = clock::now_ms();
         self.last_heartbeat = now;
-        let state_changed = std::mem::take(&mut self.state_changed);
-        let renewal = self.state.begin_renewal(now);
-        if let Some((_, Some(until))) = renewal {
+        self.state.now_unix_ms = clock::now_unix_ms();
+        let complete = |state: &State, own: &mut Observation| self.notices.add_to(own, state, now);
+        let (whole, until) = self.state.next_heartbeat(now, self.consensus.promised(), complete);
+        if let Some(until) = until {
             self.extend_lease(until);
         }
-        let mut observation = self.state.observe(now, self.consensus.promised());
-        observation.tie_breaker = self.state.tie_report(&observation, now);
-        self.state.heard.insert(
-            self.state.me.clone(),
-            sempre_decide::LastHeartbeat { at: now, observation: observation.clone() },
-        );
         let interval = Duration::from_millis(self.state.record.policy.heartbeat_ms);
         let others: Vec<(MemberId, usize)> = self
             .state
@@ -58,19 +56,16 @@ impl ControlLoop {
             .filter(|m| m.name != self.state.me)
             .map(|m| (m.name.clone(), m.paths.len()))
             .collect();
-        let renewal = renewal.map(|(r, _)| r);
-        let light = Heartbeat { path: 0, observation: None, state_changed, renewal };
-        let whole = Heartbeat { observation: Some(Box::new(observation)), ..light };
+        let state_changed = whole.state_changed;
+        let light = Heartbeat { observation: None, ..whole };
         let mut heartbeats = [light, whole];
         // Bodies are shared by all recipients. Usually only the first path carries the observation.
         let mut bodies: BTreeMap<(usize, bool), Option<Bytes>> = BTreeMap::new();
         for (to, count) in others {
-            let best = (0..count).find(|path| !self.state.path_lost(&to, *path, now)).unwrap_or(0);
-            // While a path is in doubt, the observation is sent on all paths.
-            let doubt = (0..count).any(|path| self.state.path_doubtful(&to, path, now));
+            let only = self.state.observation_path(&to, count, now);
             let mut sent_whole = false;
             for path in 0..count {
-                let is_whole = path == best || state_changed || doubt;
+                let is_whole = state_changed || only.is_none_or(|only| only == path);
                 let body = bodies.entry((path, is_whole)).or_insert_with(|| {
                     let heartbeat = &mut heartbeats[usize::from(is_whole)];
                     heartbeat.path = path;

@@ -14,16 +14,16 @@ impl ControlLoop {
     /// Marks the member directory with the level that the cluster is about to have.
     pub(super) fn prepare_level(&mut self, now: Millis) {
         let state = &self.state;
-        let is_due = state.member_identity.format < FeatureLevel::SUPPORTED && !self.preparing;
+        let is_due = state.prepared < FeatureLevel::SUPPORTED && !self.preparing;
         if !is_due || !state.backoff.allows(PREPARE, now) {
             return;
         }
         let level = upgrade::level_to_prepare(&state.view(now, &state.voters()));
-        if level <= state.member_identity.format {
+        if level <= state.prepared {
             return;
         }
         self.preparing = true;
-        let member_identity = MemberIdentity { format: level, ..state.member_identity.clone() };
+        let member_identity = MemberIdentity { format: level, ..self.member_identity.clone() };
         let (dir, events) = (self.host.dir.clone(), self.events.clone());
         tokio::task::spawn_blocking(move || {
             let marked = dir
@@ -56,7 +56,7 @@ impl ControlLoop {
     /// Handles the kill of a server that the guard did not start.
     pub(super) fn handle_unmanaged(&mut self, pid: i32) {
         // The server may have written to the data directory, and may have made a start fail.
-        self.inspect_due = true;
+        self.state.inspect_due = true;
         self.state.clean_end = None;
         self.state.retry_at = 0;
         let text = format!(

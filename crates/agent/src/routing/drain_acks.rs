@@ -56,7 +56,7 @@ mod tests {
     /// The snapshot of `a`, which started long ago and has had no heartbeat from `b` or `c`.
     fn snapshot() -> AgentSnapshot {
         let state = state(ClusterState::default(), &["a", "b", "c"], &[]);
-        AgentSnapshot { started: 0, ..state.snapshot(0) }
+        AgentSnapshot { started: 0, ..crate::state::snapshot(&state, 0) }
     }
 
     fn report(snapshot: &mut AgentSnapshot, member: &str, record_version: u64, at: Millis) {

@@ -16,8 +16,14 @@ const PRIMARY_GRACE_MS: u64 = 5_000;
 /// Lag is rounded down to this step, so that the table does not change with every byte.
 const LAG_STEP_BYTES: u64 = 1 << 20;
 
-/// Builds the table. The caller sets its version.
-pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis) -> Table {
+/// Builds the table. The caller sets its version. `presents_certificate` is true if the router ends
+/// TLS with the database's certificate.
+pub fn table(
+    state: &State,
+    presents_certificate: bool,
+    hosts: &BTreeMap<MemberId, Vec<String>>,
+    now: Millis,
+) -> Table {
     let record = &state.record;
     let target = |member: &Member| Target {
         member: member.name.clone(),
@@ -48,8 +54,8 @@ pub fn table(state: &State, hosts: &BTreeMap<MemberId, Vec<String>>, now: Millis
             // An administrator who gave the databases a certificate wants clients to use it.
             client_tls: record.policy.client_tls
                 || own_certificates(record)
-                || state.sessions.presents_certificate,
-            database_tls: own_certificates(record) && !state.sessions.presents_certificate,
+                || presents_certificate,
+            database_tls: own_certificates(record) && !presents_certificate,
             ..Limits::from(&record.policy)
         },
         ..Table::default()
@@ -213,7 +219,7 @@ mod tests {
     fn standby_follows_only_if_it_streams_the_primarys_timeline() {
         let mut state = state();
         let follows = |state: &State| -> Vec<(String, bool)> {
-            let standbys = table(state, &BTreeMap::new(), NOW).standbys;
+            let standbys = table(state, false, &BTreeMap::new(), NOW).standbys;
             standbys.iter().map(|s| (s.target.member.to_string(), s.follows)).collect()
         };
         let expected = |b| vec![("b".into(), b), ("c".into(), false), ("d".into(), false)];
@@ -233,7 +239,7 @@ mod tests {
             let b = state.heard.get_mut(&name("b")).unwrap();
             let group = Some(GroupView { ready, ..GroupView::default() });
             b.observation.database.as_mut().unwrap().group = group;
-            let Table { standbys, lost, .. } = table(&state, &BTreeMap::new(), NOW);
+            let Table { standbys, lost, .. } = table(&state, false, &BTreeMap::new(), NOW);
             assert!(lost.is_empty(), "{lost:?}");
             standbys.iter().any(|standby| standby.target.member.as_str() == "b")
         };
@@ -257,7 +263,7 @@ mod tests {
             };
             let record = ClusterState { cluster: Some(cluster), ..ClusterState::default() };
             let state = example::state(record, &["a"], &["host"]);
-            let is_group = table(&state, &BTreeMap::new(), NOW).group;
+            let is_group = table(&state, false, &BTreeMap::new(), NOW).group;
             assert_eq!(is_group, topology == Topology::Group);
         }
     }

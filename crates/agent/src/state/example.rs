@@ -1,7 +1,8 @@
 //! An example state for tests.
 
 use super::State;
-use sempre_member::{Applied, MemberIdentity};
+use sempre_decide::agent::Identity;
+use sempre_member::{Applied, clock};
 use sempre_model::{
     ClusterState, Generation, Member, MemberId, MemberKind, Path,
     member::{Ports, Tags},
@@ -28,12 +29,12 @@ pub fn state(mut record: ClusterState, members: &[&str], hosts: &[&str]) -> Stat
         };
         record.members.insert(member.name.clone(), member);
     }
-    let member_identity = MemberIdentity::new(name(members[0]), 1, "test".into(), true);
     State::new(
-        member_identity,
+        Identity::new(name(members[0]), 1, 0),
         Arc::new(record),
         (Generation(3), 2_000),
         Applied::default(),
         Box::new(|_, _| None),
+        clock::now_ms(),
     )
 }

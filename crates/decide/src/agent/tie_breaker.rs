@@ -1,7 +1,7 @@
 //! The tie-breaker's part of this member's heartbeats.
 
 use super::State;
-use sempre_decide::{Millis, tie_breaker::pairing::Settling};
+use crate::{Millis, tie_breaker::pairing::Settling};
 use sempre_model::{Observation, tie_breaker::TieReport};
 
 /// The state from which the [`TieReport`] is made.
@@ -14,7 +14,7 @@ pub struct TieState {
 
 impl State {
     /// The report that belongs to the observation `own`.
-    pub fn tie_report(&mut self, own: &Observation, now: Millis) -> Option<Box<TieReport>> {
+    pub(super) fn tie_report(&mut self, own: &Observation, now: Millis) -> Option<Box<TieReport>> {
         if !self.record.tie_breaker.is_active() {
             return None;
         }

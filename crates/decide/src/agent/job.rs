@@ -1,15 +1,15 @@
 //! The jobs that the control loop gives to the executor, and their outcomes.
 
-use sempre_decide::{
+use crate::{
     group::member as group,
     major_upgrade::UpgradeStep,
     member::{DataDir, Step},
     ndb::member::Step as NdbStep,
     replica_set::member as set,
 };
-use sempre_member::Applied;
 use sempre_model::{
-    ClusterState, Lsn, MemberId, cluster_state::Fenced, command::Change, observation::Database,
+    ClusterState, Generation, Lsn, MemberId, applied::Applied, cluster_state::Fenced,
+    command::Change, observation::Database,
 };
 use std::collections::BTreeMap;
 
@@ -159,6 +159,18 @@ impl Job {
             Job::Bootstrap => Some("initializing the database"),
             _ => None,
         }
+    }
+
+    /// Whether the job is a fence. A fence runs alongside other jobs and does not change their
+    /// inputs.
+    pub fn is_fence(&self) -> bool {
+        matches!(self, Job::Step(Step::Fence { .. }))
+    }
+
+    /// Whether the job must be aborted now that `record` has replaced a cluster state of the
+    /// generation `earlier`.
+    pub fn is_obsolete(&self, earlier: Generation, record: &ClusterState) -> bool {
+        earlier != record.generation && self.ends_with_generation() || self.is_cancelled(record)
     }
 
     /// Whether the job is cancelled when the generation changes.

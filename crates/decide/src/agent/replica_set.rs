@@ -1,7 +1,7 @@
 //! Completes the observation of a database in a replica set, and tracks the set's vacancies.
 
 use super::{Report, State};
-use sempre_decide::{Millis, replica_set};
+use crate::{Millis, replica_set};
 use sempre_model::{
     Generation,
     observation::{Database, ProcessState, Role},
@@ -57,7 +57,7 @@ impl State {
     }
 
     /// Whether the other members' elections or routing may be waiting for this report.
-    pub fn is_urgent_for_set(&self, report: &Report) -> bool {
+    pub(super) fn is_urgent_for_set(&self, report: &Report) -> bool {
         let detect_ms = self.record.policy.detect_ms;
         let summary = |report: &Report| {
             let set = report.database.replica_set.as_ref()?;

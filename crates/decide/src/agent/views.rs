@@ -1,9 +1,7 @@
-//! The views of the state that the rule tables and other tasks read.
+//! The views of the state that the rule tables read.
 
 use super::State;
-use sempre_decide::{LeaderView, Millis, member::Local};
-use sempre_engine::AgentSnapshot;
-use sempre_member::clock;
+use crate::{LeaderView, Millis, member::Local};
 use sempre_model::{MemberId, observation::Database};
 use std::collections::BTreeSet;
 
@@ -14,29 +12,12 @@ impl State {
             record: &self.record,
             me: &self.me,
             now,
-            now_unix_ms: clock::now_unix_ms(),
+            now_unix_ms: self.now_unix_ms,
             started: self.started,
             since: self.since,
             since_before_start: self.since_before_start,
             voters,
             heard: &self.heard,
-        }
-    }
-
-    /// A copy of the state for other tasks.
-    pub fn snapshot(&self, now: Millis) -> AgentSnapshot {
-        let others = self.record.members.keys().filter(|m| **m != self.me);
-        AgentSnapshot {
-            me: self.me.clone(),
-            record: self.record.clone(),
-            standing: self.standing.clone(),
-            heard: self.heard.clone(),
-            paths: others.map(|m| (m.clone(), self.path_views(m, now))).collect(),
-            guard: self.guard.clone(),
-            lease_until: self.serves_until(now),
-            since: self.since,
-            since_before_start: self.since_before_start,
-            started: self.started,
         }
     }
 

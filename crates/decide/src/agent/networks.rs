@@ -1,7 +1,7 @@
 //! Tracks the health of the network paths to other members, and ranks the networks.
 
 use super::State;
-use sempre_decide::Millis;
+use crate::Millis;
 use sempre_model::observation::PathView;
 use sempre_model::{MemberId, PathTimeout};
 
@@ -96,14 +96,33 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use crate::state::example::{self, name};
-    use sempre_model::ClusterState;
+    use crate::{
+        agent::{Identity, State},
+        fixtures::{name, record},
+    };
+    use sempre_model::{MemberKind, Path};
+
+    /// The state of `a`. Each member has two networks.
+    fn state(members: &[&str]) -> State {
+        let mut record = record(&Vec::from_iter(members.iter().map(|it| (*it, MemberKind::Data))));
+        for member in record.members.values_mut() {
+            member.paths = ["10.0.0.1", "10.1.0.1"].map(|host| Path { host: host.into() }).into();
+        }
+        let (voter, applied) = Default::default();
+        State::new(
+            Identity::new(name("a"), 1, 0),
+            record.into(),
+            voter,
+            applied,
+            Box::new(|_, _| None),
+            1_000,
+        )
+    }
 
     /// A group that is bootstrapped on a dead network cannot accept writes.
     #[test]
     fn dead_network_is_not_chosen_while_the_other_is_briefly_silent() {
-        let hosts = ["10.0.0.1", "10.1.0.1"];
-        let mut state = example::state(ClusterState::default(), &["a", "b", "c"], &hosts);
+        let mut state = state(&["a", "b", "c"]);
         for now in (1_000..3_000).step_by(100) {
             for (member, path) in [("b", 0), ("b", 1), ("c", 0), ("c", 1)] {
                 state.mark_path_alive(&name(member), path, now);
@@ -120,9 +139,7 @@ mod tests {
 
     #[test]
     fn sessions_wait_for_a_path_that_recovers_late_from_an_outage_of_all() {
-        let hosts = ["10.0.0.1", "10.1.0.1"];
-        let (mut state, b) =
-            (example::state(ClusterState::default(), &["a", "b"], &hosts), name("b"));
+        let (mut state, b) = (state(&["a", "b"]), name("b"));
         for now in (1_000..5_000).step_by(100) {
             (0..2).for_each(|path| state.mark_path_alive(&b, path, now));
         }

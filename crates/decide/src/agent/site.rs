@@ -1,16 +1,19 @@
-//! The reports that this member has received from the other site.
+//! The reports that this member exchanges with the other site.
 
 use super::{State, replay_delay::ReplayDelay};
-use sempre_decide::{Millis, site};
+use crate::{Millis, site};
 use sempre_model::{
     MemberId,
-    site::{SiteContact, SiteDescription, SiteReport},
+    command::Change,
+    site::{SiteChange, SiteContact, SiteDescription, SiteReport},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The name of the peer call that carries a [`SiteMessage`].
 pub const SITE_REPORT: &str = "site/report";
+/// The interval between routine reports, ms.
+const INTERVAL_MS: u64 = 250;
 
 /// A member's message to the members of the other site.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -19,7 +22,9 @@ pub struct SiteMessage {
     pub incarnation: u64,
     /// The sender's clock, which orders the messages of one incarnation.
     pub sent: Millis,
+    /// The state of the sender's site.
     pub report: SiteReport,
+    /// The members and settings of the sender's site.
     pub description: SiteDescription,
 }
 
@@ -30,6 +35,9 @@ pub struct SiteMessages {
     writable_at: Option<Millis>,
     lag: ReplayDelay,
     lag_ms: u64,
+    sent_at: Millis,
+    /// The urgent parts of this member's last report.
+    sent: Option<SiteReport>,
 }
 
 impl SiteMessages {
@@ -53,7 +61,7 @@ impl SiteMessages {
 
 /// The parts of a report whose change is passed on immediately. Positions matter only while
 /// clients wait for a site switchover.
-pub fn urgent_parts(report: &SiteReport, is_switching: bool) -> SiteReport {
+fn urgent_parts(report: &SiteReport, is_switching: bool) -> SiteReport {
     let secured = report.secured.filter(|_| is_switching);
     SiteReport { positions: BTreeMap::new(), end: None, secured, ..report.clone() }
 }
@@ -86,8 +94,41 @@ impl State {
         before != urgent(&self.site)
     }
 
+    /// The message to the other site, if one is due or this site's state has changed.
+    pub fn next_site_message(&mut self, now: Millis) -> Option<SiteMessage> {
+        self.record.pair()?;
+        let voters = self.voters();
+        let report = site::report::report(&self.view(now, &voters))?;
+        let urgent = Some(urgent_parts(&report, !self.record.is_settled()));
+        if urgent == self.site.sent && now < self.site.sent_at + INTERVAL_MS {
+            return None;
+        }
+        self.sample_site_lag(now);
+        (self.site.sent, self.site.sent_at) = (urgent, now);
+        let (incarnation, description) = (self.incarnation, self.record.site_description());
+        Some(SiteMessage { incarnation, sent: now, report, description })
+    }
+
+    /// The change that stores the other site's new members and settings, if this member must
+    /// propose it.
+    pub fn other_site_change(&self, now: Millis) -> Option<Change> {
+        let (age_ms, message) = self.site.best(now)?;
+        let hears_site = |name: &MemberId| {
+            let contact = self.heard.get(name).and_then(|heard| heard.observation.site.as_ref());
+            contact.is_some_and(|contact| contact.age_ms < site::REACHABLE_MS)
+        };
+        let mut members = self.record.members.values();
+        let leader = members.find(|member| Some(member.node) == self.standing.leader);
+        let is_responsible = self.leads() || leader.is_some_and(|m| !hears_site(&m.name));
+        let is_due = is_responsible
+            && age_ms < site::REACHABLE_MS
+            && self.record.pair().is_some_and(|pair| pair.id == message.report.pair)
+            && self.record.is_changed_by(&message.description);
+        is_due.then(|| SiteChange::Describe(message.description.clone()).into())
+    }
+
     /// Measures the age of the oldest log record that the standby site lacks.
-    pub fn sample_site_lag(&mut self, now: Millis) {
+    fn sample_site_lag(&mut self, now: Millis) {
         if let Some((end, received)) = site::report::progress(&self.view(now, &self.voters())) {
             self.site.lag_ms = self.site.lag.sample(end, received, now);
         }

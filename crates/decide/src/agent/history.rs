@@ -1,7 +1,7 @@
 //! This member's evidence against data that went backwards, as its heartbeats report it.
 
 use super::State;
-use sempre_decide::{
+use crate::{
     Millis,
     member::DataDir,
     rollback::{self, watermark},
@@ -28,6 +28,7 @@ const GATHER_MAX_MS: u64 = 10_000;
 pub enum RepositoryEnd {
     /// The repository has answered.
     Reading,
+    /// The end is known.
     Read(ArchivedEnd),
     /// The last attempt failed, or none is needed.
     Unknown,
@@ -36,11 +37,13 @@ pub enum RepositoryEnd {
 /// The state from which the [`HistoryReport`] is made.
 #[derive(Default)]
 pub struct History {
+    /// How far the primary's log is known to have come.
     pub watermark: Option<Watermark>,
     /// The end of the stopped server's log, and when it was read.
     pub end: Option<(Option<LogPosition>, Millis)>,
     /// The sample with which the last reading of the end compared the log.
     pub compared_with: Option<LogSample>,
+    /// The report of the next heartbeat.
     pub report: HistoryReport,
     start: Option<(Generation, Start)>,
     /// The files did not show the end, so the running primary is compared until it accepts clients.
@@ -53,10 +56,10 @@ pub struct History {
 
 impl History {
     /// Notes that the server starts as the primary, from the end that was read.
-    pub fn starts_primary(&mut self, generation: Generation) {
+    pub(super) fn starts_primary(&mut self, generation: Generation, id: u64) {
         let end = self.end.and_then(|(position, _)| position);
         self.is_unread = end.is_none();
-        self.start = end.map(|end| (generation, Start { id: rand::random(), lsn: end.lsn }));
+        self.start = end.map(|end| (generation, Start { id, lsn: end.lsn }));
     }
 }
 

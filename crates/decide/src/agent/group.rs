@@ -1,7 +1,7 @@
 //! Completes the observation of a database in the group topology.
 
 use super::State;
-use sempre_decide::Millis;
+use crate::Millis;
 use sempre_model::{
     Timeline,
     observation::{Database, Downstream, ProcessState, Role},

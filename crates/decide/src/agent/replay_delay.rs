@@ -3,7 +3,7 @@
 //! The commit time of the last replayed transaction cannot tell: it is also old when the primary
 //! is idle, and it depends on two wall clocks.
 
-use sempre_decide::Millis;
+use crate::Millis;
 use sempre_model::Lsn;
 use std::collections::VecDeque;
 

@@ -1,27 +1,16 @@
 //! The parts of a heartbeat that describe the member's health.
 
-use super::{Report, State, replay_delay::ends_in_next_record};
-use sempre_decide::{
+use super::{Job, Report, State, replay_delay::ends_in_next_record};
+use crate::{
     Millis,
     member::{DataDir, Step},
 };
-use sempre_engine::Job;
 use sempre_model::{
-    Condition, Warning,
     codes::Failure,
     diagnostics::Diagnostics,
     engine::Positions,
     observation::{ProcessState, Role},
 };
-
-/// The result of a check of the sessions, the sockets and the database's certificate.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct SessionFindings {
-    pub report: sempre_model::sessions::SessionReport,
-    /// The router ends TLS with the database's certificate.
-    pub presents_certificate: bool,
-    pub warnings: Vec<Warning>,
-}
 
 impl State {
     /// Explanations for `status`. The first is shown as the cause when the database is down.
@@ -55,25 +44,6 @@ impl State {
         }
     }
 
-    pub(super) fn warnings(&self, now: Millis) -> Vec<Warning> {
-        let failing = self.backoff.persistent(now).map(|(job, error)| {
-            let what = format!("{} repeatedly fails at: {job}", self.me);
-            Condition::JobFailing.of_part(&self.me, job).warning(
-                what,
-                error,
-                "remove the cause; the agent keeps trying",
-            )
-        });
-        let own =
-            self.config_warnings.iter().chain(&self.hook_warnings).chain(&self.identity_warnings);
-        own.chain(&self.sessions.warnings)
-            .chain(&self.served_warnings)
-            .chain(&self.findings.warnings)
-            .cloned()
-            .chain(failing)
-            .collect()
-    }
-
     /// Whether the running database has yet to load the configuration, or its effect is not known
     /// yet.
     pub(super) fn is_configuring(&self) -> bool {
@@ -82,7 +52,7 @@ impl State {
     }
 
     /// Adds the replay delay of a standby to its report.
-    pub fn measure_replay(&mut self, report: &mut Report, now: Millis) {
+    pub(super) fn measure_replay(&mut self, report: &mut Report, now: Millis) {
         report.database.replay.delay_ms = self.replay_delay_ms(report, now);
         report.database.has_initial_backlog =
             report.database.syncs_after_replay && self.replay_delay.has_initial_backlog();

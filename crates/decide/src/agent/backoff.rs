@@ -1,6 +1,6 @@
 //! Delays the retry of a job or a proposal that keeps failing.
 
-use sempre_decide::Millis;
+use crate::Millis;
 use std::collections::BTreeMap;
 
 /// The first retry is immediate. This is the delay before the second, ms; it doubles each time.
