@@ -249,14 +249,15 @@ pub fn prune(
         let repository = repository.with_threads(sempre_backup_jobs::threads(&policy));
         let status = client.status().await?;
         let is_copy = status.copies.iter().any(|it| it.name == place.name);
-        let mut prune = Prune {
+        let rules = |policy: &Policy, source: &SourceId| match is_copy {
+            true => retention_of_copy(policy, &place.name),
+            false => retention(policy, source, &place.name),
+        };
+        let prune = Prune {
             engine: location::optional_engine(&repository),
             repository: &repository,
             location: &place,
-            rules: &|source| match is_copy {
-                true => retention_of_copy(&policy, &place.name),
-                false => retention(&policy, source, &place.name),
-            },
+            rules: &|source| rules(&policy, source),
             primary: primary_timeline(&status),
         };
         // A dry run is refused too, because an operator could act on its wrong list.
@@ -271,8 +272,11 @@ pub fn prune(
         eprint!("{}", plan_text(&listed));
         let going = listed.verdicts().filter(|verdict| !verdict.is_kept()).count();
         terminal::confirm(yes, &format!("Remove {going} backups and all unreferenced objects?"))?;
+        // The rules may have changed meanwhile, and the job that prunes a copy uses the current ones.
+        let policy: Policy = requests::policy(&client).await?;
         let status = client.status().await?;
-        prune.primary = primary_timeline(&status).or(prune.primary);
+        let primary = primary_timeline(&status).or(prune.primary);
+        let prune = Prune { rules: &|source| rules(&policy, source), primary, ..prune };
         let plan = prune.plan_within(&listed).await.map_err(failed)?;
         // A collection must not run beside the job that writes to a copy.
         if is_copy {

@@ -180,6 +180,21 @@ fn retention_differs_by_set_and_by_repository() {
 }
 
 #[test]
+fn prune_of_a_copy_is_refused_if_its_retention_is_shortened_before_the_confirmation() {
+    copied().sh(&format!(
+        r#"for n in 1 2; do fill 100K; sempre backup run; done; {COPY}
+        sempre backup retention off last=2
+        answer() {{
+            timeout 60 sh -c 'until grep -qs y/N shown; do sleep 0.1; done'
+            sempre backup retention off last=1 >&2; echo y
+        }}
+        answer | script -qefc '"$SEMPRE" --config "$CONFIG" backup prune --repository off' shown && exit 1
+        grep 'nothing was removed' shown
+        test $(ls b/files/snapshots | wc -l) = 3"#
+    ));
+}
+
+#[test]
 #[ignore = "needs root: mounts a small file system"]
 fn wrong_or_full_target_is_refused_and_the_rate_is_limited() {
     let (machine, other) = (Machine::protected(""), copied());
