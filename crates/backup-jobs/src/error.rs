@@ -68,8 +68,8 @@ pub enum Error {
         "the repository does not have the history of timeline {0}, so it is unknown which backups lead to the current data"
     )]
     UnknownTimeline(Timeline),
-    /// A prune would remove this backup, which the confirmed plan keeps.
-    #[error("the repository has changed, and backup {0} would now be removed")]
+    /// A prune would remove what the text names, although the confirmed plan keeps it.
+    #[error("the repository has changed, and {0} would now be removed")]
     PlanChanged(String),
     /// The disk has too little free space for a drill.
     #[error("the drill needs {} MB in {}, but only {} MB are free", .needed >> 20, .path.display(), .free >> 20)]

@@ -1,7 +1,7 @@
 //! The verification of a repository or of one backup, both scheduled and by command.
 
 use crate::{
-    OptionalEngine, RepositoryLocation, Result,
+    FilesError, OptionalEngine, RepositoryLocation, Result,
     expected::Expected,
     files::{Checked, FileBackups},
     unix_ms,
@@ -48,10 +48,14 @@ impl Verification {
         };
         let Checked { snapshots, damages: damaged_files, mut known } = match files.await {
             Ok(checked) => checked,
+            // A failure of the store is no damage, but must not hide what was found.
+            Err(
+                crate::Error::Repository(error @ sempre_backup::Error::Store { .. })
+                | crate::Error::Files(FilesError::Store(error @ sempre_backup::Error::Store { .. })),
+            ) if objects.damages.is_empty() => return Err(error.into()),
             Err(error) => Checked {
                 snapshots: 0,
                 damages: vec![format!("the file backups are not usable: {error}")],
-                // This fails too if the store is unavailable, which is no damage.
                 known: repository.known_damage().await?,
             },
         };

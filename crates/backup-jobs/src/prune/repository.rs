@@ -57,17 +57,20 @@ impl Prune<'_> {
         Ok(PrunePlan { sources, files })
     }
 
-    /// Makes the plan again after an operator has confirmed `listed`, which may have taken long. The
-    /// new plan removes no backup and no log that `listed` keeps.
+    /// Makes the plan again after an operator has confirmed `listed`, which may have taken long. It
+    /// fails if the new plan removes a backup or a part of the log that `listed` keeps.
     pub async fn plan_within(&self, listed: &PrunePlan) -> Result<PrunePlan> {
-        let mut plan = self.plan().await?;
-        for source in &mut plan.sources {
+        let plan = self.plan().await?;
+        for source in &plan.sources {
             let listed = listed.sources.iter().find(|it| it.source == source.source);
             expect_listed(&source.verdicts, listed.map_or(&[], |it| &it.verdicts))?;
             // A backup that was listed as expired needs no log at all.
-            source.without_window.retain(|id| {
+            let is_listed = |id: &String| {
                 listed.is_some_and(|it| it.without_window.contains(id) || it.removes(id))
-            });
+            };
+            if let Some(id) = source.without_window.iter().find(|id| !is_listed(id)) {
+                return Err(Error::PlanChanged(format!("the log after backup {id}")));
+            }
         }
         Ok(plan)
     }
@@ -77,7 +80,7 @@ impl Prune<'_> {
 fn expect_listed(verdicts: &[Verdict], listed: &[Verdict]) -> Result<()> {
     let is_listed = |id: &str| listed.iter().any(|it| it.id == id && !it.is_kept());
     match verdicts.iter().find(|it| !it.is_kept() && !is_listed(&it.id)) {
-        Some(other) => Err(Error::PlanChanged(other.id.clone())),
+        Some(other) => Err(Error::PlanChanged(format!("backup {}", other.id))),
         None => Ok(()),
     }
 }
