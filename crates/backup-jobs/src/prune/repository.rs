@@ -85,6 +85,11 @@ fn expect_listed(verdicts: &[Verdict], listed: &[Verdict]) -> Result<()> {
     }
 }
 
+/// A backup that the verdicts keep, but that is not `stored`. The expired ones may then be needed.
+fn missing_kept_backup<'a>(verdicts: &'a [Verdict], stored: &[String]) -> Option<&'a str> {
+    verdicts.iter().find(|it| it.is_kept() && !stored.contains(&it.id)).map(|it| it.id.as_str())
+}
+
 impl PrunePlan {
     /// The verdict on each backup.
     pub fn verdicts(&self) -> impl Iterator<Item = &Verdict> {
@@ -100,6 +105,19 @@ impl PrunePlan {
     ) -> Result<PruneReport> {
         let mut report = PruneReport::default();
         for plan in &self.sources {
+            // The earlier sources may have taken long, and an operator may have forgotten a backup.
+            if plan.verdicts.iter().any(|it| !it.is_kept()) {
+                let stored =
+                    Vec::from_iter(plan.backups.backups().await?.into_iter().map(|it| it.id));
+                if let Some(id) = missing_kept_backup(&plan.verdicts, &stored) {
+                    let source = &plan.source;
+                    let why = format!(
+                        "{source} was not pruned, because backup {id} was removed meanwhile"
+                    );
+                    report.objects.blocked.push(why);
+                    continue;
+                }
+            }
             let (source, pruned) = (&plan.source, plan.execute(mass_deletion).await?);
             on_count(source, pruned.remaining).await;
             report.forgotten.extend(pruned.backups.into_iter().map(|id| (source.clone(), id)));
@@ -136,6 +154,8 @@ mod tests {
         assert!(expect_listed(&plan(""), &plan("a")).is_ok());
         assert!(expect_listed(&plan("b"), &plan("a")).is_err());
         assert!(expect_listed(&plan("a"), &[]).is_err(), "the source is new");
+        assert_eq!(missing_kept_backup(&plan("a"), &["a".into()]), Some("b"));
+        assert_eq!(missing_kept_backup(&plan("a"), &["b".into()]), None);
         assert!(expect_known(&plan("a"), None).is_ok());
         assert!(expect_known(&plan(""), Some(Timeline(2))).is_ok());
         assert!(expect_known(&plan("a"), Some(Timeline(2))).is_err());
