@@ -131,10 +131,9 @@ async fn list(
     let answer = answer.await.map_err(|_| {
         codes::REPOSITORY.error(what, format!("it did not respond within {} s", limit.as_secs()))
     })??;
-    let invalid = |why: String| codes::INTERNAL.error(what, why);
-    let list: BackupList =
-        serde_json::from_value(answer).map_err(|why| invalid(why.to_string()))?;
-    list.repositories.into_iter().next().ok_or_else(|| invalid("the list is empty".into()))
+    let list: BackupList = serde_json::from_value(answer)
+        .map_err(|why| codes::INTERNAL.error(what, why.to_string()))?;
+    Ok(list.repositories.into_iter().next())
 }
 
 #[cfg(test)]
