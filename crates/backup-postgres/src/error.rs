@@ -138,3 +138,16 @@ impl Error {
         move |source| Error::Io { doing, path, source }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_history_reaches_the_agent_with_its_code() {
+        let error = Error::OtherHistory("the WAL differs".into());
+        let text = error.to_string();
+        let failure = sempre_backup_jobs::Error::from(error).failure();
+        assert_eq!((failure.code, failure.text), (Some(sempre_model::codes::OTHER_HISTORY), text));
+    }
+}

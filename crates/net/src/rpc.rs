@@ -248,3 +248,17 @@ pub(crate) fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     }
     text
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sempre_model::codes::TOKEN_USED;
+
+    #[test]
+    fn refusal_with_a_code_has_the_wire_format_of_earlier_releases() {
+        let error = RpcError::from(TOKEN_USED.error("no member was added", "b has used it"));
+        let (status, text) = error.clone().into_parts();
+        assert_eq!((status, &*text), (StatusCode::FORBIDDEN, "b has used it (SEMPRE-0041)"));
+        assert_eq!(RpcError::from_parts(status, text), error);
+    }
+}

@@ -50,7 +50,9 @@ async fn unauthenticated_client_may_only_join() {
     let other = Authority::new("other", "other").unwrap();
     let wrong =
         call_unauthenticated(address, other.fingerprint(), "join", "secret".into(), PATIENCE);
-    let error = text(wrong.await.unwrap_err());
+    let error = wrong.await.unwrap_err();
+    assert!(matches!(error, UnauthenticatedCallError::OtherCluster { .. }), "{error}");
+    let error = text(error);
     assert!(error.contains("another cluster"), "{error}");
     assert_eq!(a.answers.calls.load(Ordering::SeqCst), calls, "and the secret was not sent");
 }
