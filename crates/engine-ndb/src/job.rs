@@ -278,3 +278,13 @@ async fn set_access(session: &mut Session, is_open: bool) -> Result<()> {
         .run([format!("SET GLOBAL super_read_only = 0, GLOBAL read_only = {}", u8::from(!is_open))])
         .await?)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_start_of_release_0_3_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<Started>("ce985631", "ndb-sql-node");
+    }
+}

@@ -334,3 +334,13 @@ impl NdbMember {
         self.kill_node().await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_start_of_release_0_3_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<Started>("ce985631", "ndb-node");
+    }
+}

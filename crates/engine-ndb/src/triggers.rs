@@ -182,4 +182,9 @@ mod tests {
             assert_eq!(Vec::from_iter(found.iter().map(|it| &*it.name)).join(" "), expected);
         }
     }
+
+    #[test]
+    fn saved_triggers_of_release_0_3_0_keep_every_field() {
+        sempre_test_support::released::assert_state_file::<Saved>("ce985631", "ndb-triggers");
+    }
 }

@@ -124,4 +124,9 @@ mod tests {
         fs::remove_dir_all(dir.join("node-1")).unwrap();
         assert!(error().contains("data node 1 is incomplete"));
     }
+
+    #[test]
+    fn manifest_of_release_0_3_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<Manifest>("ce985631", "ndb-manifest");
+    }
 }

@@ -18,7 +18,7 @@ use std::{
 use tempfile::TempDir;
 
 /// Each release, with the number of its member directories that have a `snapshot.json`.
-const RELEASES: [(Release, usize); 2] = [(V0_2_0, 14), (V0_3_0, 14)];
+const RELEASES: [(Release, usize); 2] = [(V0_2_0, 14), (V0_3_0, 16)];
 
 /// Unpacks all member directories of a release. Returns those that have a `snapshot.json`.
 fn unpack_members((release, count): (Release, usize)) -> (TempDir, Vec<PathBuf>) {
@@ -82,7 +82,7 @@ fn member_directories_open_with_every_field() {
 fn files_that_0_3_0_added_to_the_member_directory_keep_every_field() {
     let unpacked = V0_3_0.unpack(&["members", "more-members"]);
     let path = |name: &str| unpacked.path().join("members").join(name);
-    for member in ["postgresql", "witness", "rollback", "mariadb", "mysql", "mongodb"] {
+    for member in ["postgresql", "witness", "rollback", "mariadb", "mysql", "mongodb", "ndb"] {
         assert_round_trip::<Watermark>(&read_json(&path(member).join("watermark.json")));
         json_lines(&path(member).join("usage.jsonl")).iter().for_each(assert_round_trip::<Sample>);
     }

@@ -131,7 +131,7 @@ async fn interrupted_instant_restores_resume() {
 fn repositories_list_what_their_release_listed() {
     let engines = ["postgresql", "mariadb", "mysql", "mongodb"];
     let both = engines.into_iter().flat_map(|name| [(V0_2_0, name), (V0_3_0, name)]);
-    for (release, name) in both.chain(["copy", "machine"].map(|name| (V0_3_0, name))) {
+    for (release, name) in both.chain(["copy", "machine", "ndb"].map(|name| (V0_3_0, name))) {
         println!("{}: {name}", release.commit);
         let unpacked = release.unpack(&[&format!("repository-{name}")]);
         let mut old = read_json(&unpacked.path().join("list.json"));
@@ -215,6 +215,22 @@ fn images_restore_across_a_key_rotation() {
             assert!(restored == *expected, "{image}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ndb_backup_of_0_3_0_restores_the_parts_of_its_manifest() {
+    let unpacked = V0_3_0.unpack(&["repository-ndb"]);
+    let data = verify_and_restore(&open(&unpacked).await, 1, &unpacked).await;
+    let manifest = read_json(&data.join("sempre-ndb.json"));
+    let mut all = Vec::new();
+    for node in ["1", "2"] {
+        for (name, size) in manifest["parts"][node].as_object().unwrap() {
+            let bytes = fs::read(data.join(format!("node-{node}/{name}"))).unwrap();
+            assert_eq!(*size, bytes.len());
+            all.extend(bytes);
+        }
+    }
+    assert!(contains(&all, "committed before the backup"));
 }
 
 /// One row is in the base backup. The archive has one row of each of two primaries.
