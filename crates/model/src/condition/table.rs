@@ -130,7 +130,7 @@ conditions! {
         /// The sync set lacks a spare. Another failure can stall writes briefly.
         SyncSetIncomplete = "sync_set_incomplete", Warning;
         /// The primary has not yet applied the sync set of the cluster state.
-        SyncSetChanging = "sync_set_changing", Info;
+        SyncSetChanging = "sync_set_changing", Warning;
         /// `sync_across_zones` is set, but standbys in the primary's zone can acknowledge a commit
         /// alone.
         SyncSetInOneZone = "sync_set_in_one_zone", Warning;
@@ -248,7 +248,7 @@ conditions! {
         NotReplicating = "not_replicating", Warning, Wait, Reinit;
         /// The member was the primary and has not rejoined yet. It receives no routed clients and
         /// cannot commit.
-        FormerPrimary = "former_primary", Info;
+        FormerPrimary = "former_primary", Warning;
         /// The standby receives changes more slowly than the primary writes them.
         ReceiveLag = "receive_lag", Warning;
         /// The standby replays changes too slowly, or a query blocks its replay.
@@ -333,7 +333,7 @@ conditions! {
         /// No member archives the log to the repository. Newer commits cannot be restored.
         ArchiveStopped = "archive_stopped", Critical;
         /// The member that archives the log is silent, and no other member has taken over.
-        ArchiverSilent = "archiver_silent", Warning;
+        ArchiverSilent = "archiver_silent", Critical;
         /// The archive is further behind than `backup_rpo_ms` allows.
         ArchiveLag = "archive_lag", Warning;
         /// A part of the log is missing in the repository. Later commits cannot be restored until a
