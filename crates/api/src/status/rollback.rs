@@ -17,6 +17,8 @@ pub(super) fn warnings(view: &LeaderView, found: &mut Vec<Warning>) {
             // Without a primary, this advice is already to keep the data.
             Some(Condition::DatabaseDoesNotStart) => false,
             Some(Condition::DatabaseDown) => !view.record.paused,
+            // The remedy of an object can be a new clone of the other members.
+            Some(Condition::UnreplicatedObjects) => true,
             _ => may_advise(other, Remedy::Reinit) || may_advise(other, Remedy::Wait),
         });
         let resume = match view.record.paused {
