@@ -1,11 +1,8 @@
 //! Messages between members, between sites, and between an agent and its guard or a command.
 
-#[path = "../../../../../agent/src/state/heartbeat.rs"]
-#[allow(dead_code)]
-mod heartbeat;
-
 use crate::upgrade::released::{V0_1_0, V0_2_0, V0_3_0};
 use sempre_api::{Status, operations::OperationList};
+use sempre_decide::agent::heartbeat;
 use sempre_guard::{GuardStatus, Request};
 use sempre_model::{
     claim::{Claim, Inquiry},
