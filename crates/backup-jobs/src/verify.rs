@@ -48,11 +48,10 @@ impl Verification {
         };
         let Checked { snapshots, damages: damaged_files, mut known } = match files.await {
             Ok(checked) => checked,
-            // A failure of the store is no damage, but must not hide what was found.
-            Err(
-                crate::Error::Repository(error @ sempre_backup::Error::Store { .. })
-                | crate::Error::Files(FilesError::Store(error @ sempre_backup::Error::Store { .. })),
-            ) if objects.damages.is_empty() => return Err(error.into()),
+            // An outage is no damage, but must not hide the damage that was found.
+            Err(error) if !is_damage_of_files(&error) && objects.damages.is_empty() => {
+                return Err(error);
+            }
             Err(error) => Checked {
                 snapshots: 0,
                 damages: vec![format!("the file backups are not usable: {error}")],
@@ -105,6 +104,15 @@ impl Verification {
         repository.record_damage(&self.known).await?;
         repository.take_inventory(unix_ms()).await?;
         Ok(())
+    }
+}
+
+/// Whether damage, and not the store or this machine, made the check of the file backups fail.
+fn is_damage_of_files(error: &crate::Error) -> bool {
+    use crate::Error::{Files, Repository};
+    match error {
+        Repository(cause) | Files(FilesError::Store(cause)) => cause.is_damage(),
+        _ => matches!(error, Files(FilesError::Damaged { .. } | FilesError::WrongKey { .. })),
     }
 }
 
