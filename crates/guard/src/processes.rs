@@ -52,13 +52,13 @@ pub(crate) fn kill_if(pid: i32, is_it: impl FnOnce(&Stat) -> bool) {
                 let _ = rustix::process::pidfd_send_signal(&handle, kill);
             }
         }
-        // Kernels before 5.3.
-        Err(rustix::io::Errno::NOSYS) => {
+        Err(rustix::io::Errno::SRCH) => {}
+        // Kernels before 5.3 lack the call, and a seccomp filter may refuse it.
+        Err(_) => {
             if stat(pid).is_some_and(|s| is_it(&s)) {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
         }
-        Err(_) => {}
     }
 }
 
