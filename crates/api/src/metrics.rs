@@ -26,7 +26,11 @@ use crate::{
     snapshot::{PoolView, Snapshot},
     status::{self, PathState, Status},
 };
-use sempre_model::observation::{Database, ProcessState, Role};
+use sempre_model::{
+    Warning,
+    condition::CLUSTER,
+    observation::{Database, ProcessState, Role},
+};
 use std::{
     collections::BTreeMap,
     fmt::{Display, Write},
@@ -53,7 +57,7 @@ pub fn render(snapshot: &Snapshot, pools: &[PoolView]) -> String {
         ndb::write(&status, &mut page);
         site::write(&status, &mut page);
     }
-    warnings(&status, &mut page);
+    warnings(snapshot, &status, &mut page);
     agent(snapshot, &mut page);
     if status.engine.has_database() {
         repositories::write(&status, &mut page);
@@ -65,13 +69,28 @@ pub fn render(snapshot: &Snapshot, pools: &[PoolView]) -> String {
     page.text
 }
 
-fn warnings(status: &Status, page: &mut Page) {
+/// The subject of a warning as a label. The page needs no token, so with `restrict_anonymous_reads`
+/// it has only the names that other metrics have.
+fn public_subject<'a>(snapshot: &Snapshot, status: &Status, warning: &'a Warning) -> &'a str {
+    let (state, owner) = (&snapshot.record, warning.owner());
+    if !state.policy.restrict_anonymous_reads {
+        return &warning.subject;
+    }
+    let is_public = owner == CLUSTER
+        || state.members.keys().any(|name| name.as_str() == owner)
+        || state.backups.repository_or_copy(owner).is_some()
+        || status.protected.iter().any(|it| it.name == owner);
+    if is_public { owner } else { "hidden" }
+}
+
+fn warnings(snapshot: &Snapshot, status: &Status, page: &mut Page) {
     let all = &status.oddities;
     page.gauge("sempre_oddities", "Number of warnings in the cluster status.", all.len());
     // Prometheus refuses a page that has a series twice.
     let mut counts = BTreeMap::<_, usize>::new();
     for it in all {
-        *counts.entry((&*it.id, &*it.subject, it.severity.as_str())).or_default() += 1;
+        let subject = public_subject(snapshot, status, it);
+        *counts.entry((&*it.id, subject, it.severity.as_str())).or_default() += 1;
     }
     page.head("sempre_condition", "gauge", "Number of warnings with this ID and subject.");
     for ((id, subject, severity), count) in counts {

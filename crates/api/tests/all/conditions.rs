@@ -79,13 +79,39 @@ fn closed_port_of_the_primary_is_one_cause_and_no_member_is_replaced() {
 }
 
 #[test]
-fn only_standby_is_not_replaced_while_the_cause_may_be_on_the_primary() {
+fn standby_is_not_replaced_while_the_cause_may_be_on_the_primary() {
     let mut snapshot = snapshot("m1");
     silence(&mut snapshot, "m3", 60_000);
     change_database(&mut snapshot, "m2", |it| it.streaming_from = None);
-    let warnings = status(&snapshot).oddities;
-    let advice = &warnings.iter().find(|it| it.is(Condition::NotReplicating)).unwrap().what_to_do;
-    assert!(advice.contains("database port") && !advice.contains("reinit"), "{advice}");
+    let advice = |snapshot: &Snapshot| {
+        let mut warnings = status(snapshot).oddities.into_iter();
+        warnings.find(|it| it.is(Condition::NotReplicating)).unwrap().what_to_do
+    };
+    assert!(advice(&snapshot).ends_with("reaches the database port of the primary"));
+
+    // With one standby, only the operator can tell where the cause is.
+    change_record(&mut snapshot, |state| state.members.retain(|name, _| *name != id("m3")));
+    let advice = advice(&snapshot);
+    let (check, rest) = advice.split_once("; only if it does, ").unwrap();
+    assert!(check.contains("database port") && rest.ends_with("`sempre reinit m2`"), "{advice}");
+}
+
+#[test]
+fn restricted_metrics_show_no_other_names_than_those_of_members_and_backups() {
+    let mut snapshot = snapshot("m1");
+    change_seen(&mut snapshot, "m2", |it| {
+        it.warnings = vec![
+            Condition::ForeignReplica.of_part("m2", "private@10.9.9.9").warning("", "", ""),
+            Condition::ServedDirectoryNotReady.of("/srv/private").warning("", "", ""),
+            Condition::TokenExpired.of("private").warning("", "", ""),
+        ];
+    });
+    assert_eq!(metrics::render(&snapshot, &[]).matches("private").count(), 3);
+    change_record(&mut snapshot, |state| state.policy.restrict_anonymous_reads = true);
+    let page = metrics::render(&snapshot, &[]);
+    assert!(!page.contains("private"), "{page}");
+    assert!(page.contains(r#"id="foreign_replica",subject="m2","#), "{page}");
+    assert!(page.contains(r#"id="token_expired",subject="hidden","#), "{page}");
 }
 
 #[test]

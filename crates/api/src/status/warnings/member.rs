@@ -246,9 +246,15 @@ fn standby(
     if is_delayed && database.replays_backlog {
         return retained_log(snapshot, member, found);
     }
+    let state = &snapshot.record;
+    let standbys = state.data_members().filter(|it| state.primary.as_ref() != Some(&it.name));
+    let is_only_standby = standbys.count() == 1;
+    let check = format!("check that {name} reaches the database port of the primary");
     let last_resort = |reinit: String| match another_replicates(snapshot, name) {
         true => reinit,
-        false => format!("check that {name} reaches the database port of the primary"),
+        // No other member can show where the cause is.
+        false if is_only_standby => format!("{check}; only if it does, {reinit}"),
+        false => check.clone(),
     };
     // A failed rejoin explains why the agent does not repair the member.
     let refusal =
@@ -267,14 +273,23 @@ fn standby(
         return retained_log(snapshot, member, found);
     }
     if database.streaming_from.is_none() {
-        found.push(Condition::NotReplicating.of(name).warning(
-            format!("{name} is not replicating"),
-            database.replication_error.as_ref().or(member.notes.first()).cloned().unwrap_or_else(|| "it has no connection to its upstream server".into()),
-            format!(
-                "wait for the agent to reconnect, rewind or clone it; if this persists, {}",
-                last_resort(format!("check its connection to the primary, and only then run `sempre reinit {name}`"))
+        found.push(
+            Condition::NotReplicating.of(name).warning(
+                format!("{name} is not replicating"),
+                database
+                    .replication_error
+                    .as_ref()
+                    .or(member.notes.first())
+                    .cloned()
+                    .unwrap_or_else(|| "it has no connection to its upstream server".into()),
+                format!(
+                    "wait for the agent to reconnect, rewind or clone it; if this persists, {}",
+                    last_resort(format!(
+                        "read its log, and as a last resort run `sempre reinit {name}`"
+                    ))
+                ),
             ),
-        ));
+        );
         retained_log(snapshot, member, found);
         return;
     }
