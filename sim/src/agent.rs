@@ -1,5 +1,5 @@
-//! The simulated agent. It handles heartbeats, promises and observations, and starts steps. It runs
-//! the real `decide` crate.
+//! The simulated control loop. It passes heartbeats, Raft's progress and completed writes to the
+//! agent's own [`State`].
 
 use crate::{
     clock::{MS, Micros},
@@ -10,21 +10,15 @@ use crate::{
     world::World,
 };
 use sempre_decide::{
-    LastHeartbeat, Millis,
-    lease::{Holder, Voter},
-    member::Step,
+    Millis,
+    agent::{Identity, Job, Outcome, State, heartbeat::Heartbeat},
     repair::Turn,
 };
 use sempre_model::{
-    ClusterState, Command, Generation, MemberId, Observation,
-    cluster_state::Fenced,
-    command::Change,
-    observation::{DiskState, ProcessState, Role},
+    ClusterState, Command, Generation, MemberId, NodeId, Observation, cluster_state::Fenced,
+    command::Change, observation::DiskState,
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    rc::Rc,
-};
+use std::{collections::BTreeSet, rc::Rc, sync::Arc};
 
 /// A disk with slower flushes also delays the cluster state and the promise.
 const SLOW_US: Micros = 100 * MS;
@@ -33,27 +27,13 @@ const ANY_GRANT_MS: u64 = 60_000;
 /// The delay before a failed write is retried.
 const WRITE_AGAIN_US: Micros = 200 * MS;
 
-/// The fields whose change triggers an immediate heartbeat.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Said {
-    pub(crate) process: ProcessState,
-    pub(crate) role: Role,
-    pub(crate) fenced: Option<Fenced>,
-    pub(crate) fenced_archives: BTreeMap<String, Fenced>,
-    pub(crate) promised: Generation,
-    pub(crate) attests_below: Generation,
-    pub(crate) hand_over_ready: bool,
-    pub(crate) unsettled: bool,
-    pub(crate) admitted: bool,
-}
-
-/// A step in progress.
+/// A job in progress.
 #[derive(Clone, Debug)]
 pub struct Doing {
     /// The ID of this execution.
     pub id: u64,
-    /// The step.
-    pub step: Step,
+    /// The job.
+    pub job: Job,
     /// The current stage.
     pub stage: u8,
     /// The incarnation of the database when the step began.
@@ -64,77 +44,89 @@ pub struct Doing {
     pub generation: Generation,
     /// The primary that the member followed then.
     pub primary: Option<MemberId>,
+    /// The number of the latest settings change at the start.
+    pub settings_change: u64,
 }
 
-/// The agent's volatile state, which a restart clears.
-#[derive(Debug, Default)]
+/// An agent's volatile state, which a restart clears.
 pub struct Agent {
-    /// When it last reported on the long operations.
-    pub reported_at: Millis,
+    /// The state of the real control loop.
+    pub state: State,
     /// The agent is running.
     pub up: bool,
     /// The agent's incarnation.
     pub life: u64,
-    pub(crate) seq: u64,
-    pub(crate) started: Millis,
-    pub(crate) log_end: Option<(Option<sempre_model::site::LogPosition>, Millis)>,
-    /// The newest observation of each member.
-    pub heard: BTreeMap<MemberId, LastHeartbeat>,
-    /// The time of the last heartbeat, by member and path, on the local clock.
+    /// The time of the last message, by member and path, on the local clock. It selects the path
+    /// for calls and for replication.
     pub paths: Vec<[Option<Millis>; PATHS]>,
-    /// The voter's side of the lease.
-    pub voter: Option<Voter>,
-    /// The primary's side of the lease.
-    pub holder: Holder,
-    late_lease: Option<(Generation, Millis)>,
-    /// The applied cluster state.
-    pub record: Rc<ClusterState>,
-    pub(crate) since: Millis,
-    pub(crate) since_before_start: bool,
-    key: Option<PhaseKey>,
-    /// The step in progress.
+    /// The job in progress.
     pub doing: Option<Doing>,
-    pub(crate) repair_turn: Turn,
+    /// What the job in progress has found so far.
+    pub(crate) outcome: Outcome,
     pub(crate) next_id: u64,
-    pub(crate) fencing: Option<Generation>,
-    /// The earliest time of the next start.
-    pub retry_at: Millis,
-    /// Failed starts in a row.
-    pub failures: u32,
-    pub(crate) not_streaming_since: Option<Millis>,
-    /// It announces a planned stop.
-    pub(crate) stopping: bool,
+    pub(crate) last_heartbeat: Millis,
+    /// A [`What::Wake`] is scheduled.
+    pub(crate) is_waking: bool,
+    /// The lease of [`Bug::LeaseFromArrival`].
+    late_lease: Option<(Generation, Millis)>,
+    /// The incarnation of the database that answered last, and when it did.
+    pub(crate) answered: Option<(u64, Millis)>,
+    pub(crate) repair_turn: Turn,
+    /// When it last reported on the long operations.
+    pub reported_at: Millis,
+    /// When it last proposed the description of the other site.
+    pub(crate) described_at: Millis,
+    /// When it proposed the completion of a restart.
+    pub(crate) restarted_at: Option<Millis>,
     /// When it proposed a hold, and the newest version of the cluster state at that time.
     pub(crate) hold_proposed: Option<(Millis, u64)>,
     pub(crate) hold_retry_at: Millis,
-    /// The checkpoint for a switchover is done.
-    pub hand_over_ready: bool,
-    /// This incarnation has reloaded the database. An earlier one may only have written the
-    /// configuration.
-    pub(crate) reloaded: bool,
     applying: bool,
     /// The generation for which the agent fences, or has fenced, the repository.
     pub archive_fencing: Option<Generation>,
     /// The position of the fenced repository.
     pub archive_fenced: Option<Fenced>,
-    /// The generation in which the database's group was formed, as of the last step.
-    pub in_group_of: Generation,
-    /// The position of the database while it is in no group.
-    pub stands: Option<Fenced>,
     /// The database's incarnation, its group view, and the time since which that is unchanged.
     pub group_since: Option<(u64, (bool, u32), Micros)>,
     /// Writes in progress: the promise, and the grant limit.
     writing: [bool; 2],
-    pub(crate) said: Option<Said>,
-    /// The reports of the other site.
-    pub inbox: crate::sites::Inbox,
     pub(crate) claims: crate::tie_breaker::Claims,
 }
 
 impl Agent {
-    /// An agent that has never run.
-    pub fn unborn(members: usize) -> Self {
-        Self { paths: vec![[None; PATHS]; members], ..Self::default() }
+    /// An agent that has never run, in a simulation of `members` machines.
+    pub fn unborn(name: MemberId, node: NodeId, members: usize) -> Self {
+        let (record, voter, applied) = Default::default();
+        let identity = Identity::new(name, node, 0);
+        Self::new(State::new(identity, record, voter, applied, Box::new(|_, _| None), 0), members)
+    }
+
+    fn new(state: State, members: usize) -> Self {
+        Self {
+            state,
+            up: false,
+            life: 0,
+            paths: vec![[None; PATHS]; members],
+            doing: None,
+            outcome: Outcome::default(),
+            next_id: 0,
+            last_heartbeat: 0,
+            is_waking: false,
+            late_lease: None,
+            answered: None,
+            repair_turn: Turn::default(),
+            reported_at: 0,
+            described_at: 0,
+            restarted_at: None,
+            hold_proposed: None,
+            hold_retry_at: 0,
+            applying: false,
+            archive_fencing: None,
+            archive_fenced: None,
+            group_since: None,
+            writing: [false; 2],
+            claims: Default::default(),
+        }
     }
 }
 
@@ -143,7 +135,7 @@ impl World {
     pub fn agent_starts(&mut self, m: usize) {
         let now = self.clock(m);
         let real = self.now;
-        let count = self.names.len();
+        let (count, stored) = (self.names.len(), self.applied(m));
         let machine = &mut self.members[m];
         if machine.agent.up || !machine.powered {
             return;
@@ -151,30 +143,27 @@ impl World {
         let life = machine.agent.life + 1;
         let applied = machine.raft.applied as usize;
         let record = match applied {
-            0 => Rc::default(),
+            0 => Arc::default(),
             _ => self.committed[self.scenario.site_of(m)][applied - 1].1.clone(),
         };
         if self.scenario.bug == Some(Bug::ForgetPromise) {
             machine.promised = Generation(0);
         }
-        let mut voter = Voter::restored(machine.promised, machine.longest_ms, &record.policy, now);
+        // The token of the tie-breaker is added to the incarnation.
+        let identity = Identity::new(self.names[m].clone(), machine.node, life << 32);
+        let voter = (machine.promised, machine.longest_ms);
+        let mut state = State::new(identity, record, voter, stored, Box::new(|_, _| None), now);
         if self.scenario.bug == Some(Bug::GrantBeforeVoting) {
-            voter.written(ANY_GRANT_MS);
+            state.voter.written(ANY_GRANT_MS);
         }
+        state.settings_differ = true;
+        state.history.watermark = machine.memory.watermark.clone();
+        (state.data, state.system_identifier, state.clean_end) = machine.data.inspect();
         machine.raft.restart(real, &mut self.rng);
-        machine.agent = Agent {
-            up: true,
-            life,
-            started: now,
-            since: now,
-            since_before_start: true,
-            key: Some(key(&record)),
-            record,
-            voter: Some(voter),
-            paths: vec![[None; PATHS]; count],
-            in_group_of: machine.data.group,
-            ..Agent::default()
-        };
+        machine.agent = Agent { up: true, life, ..Agent::new(state, count) };
+        self.watch_raft(m);
+        self.watch_guard(m);
+        self.track_history(m);
         self.log(|| format!("m{m}: agent starts"));
         let delay = self.rng.range(0, 50) * MS;
         self.at(delay, m, What::Beat { life });
@@ -196,61 +185,60 @@ impl World {
             self.members[m].guard.up = true;
         }
         self.sample_sync(m);
-        self.watch_streaming(m);
         self.watch_group(m);
         self.keep_written(m);
         self.keep_archive(m);
         self.run_outsiders(m);
-        self.hello(m, false);
-        self.act(m);
-        let interval = self.members[m].agent.record.policy.heartbeat_ms.max(20) * MS;
+        self.time_out_restart(m);
+        self.watch_machine(m);
+        self.hello(m);
+        self.decide(m);
+        let interval = self.members[m].agent.state.record.policy.heartbeat_ms.max(20) * MS;
         self.at(interval, m, What::Beat { life });
     }
 
     /// Sends a heartbeat on every path, with a lease renewal if the member may request one.
-    pub fn hello(&mut self, m: usize, urgent: bool) {
-        let renewal = self.begin_renewal(m);
-        let says = Rc::new(self.observe(m));
-        let peers: Vec<usize> = (0..self.names.len())
-            .filter(|p| *p != m)
-            .filter(|p| self.members[m].agent.record.members.contains_key(&self.names[*p]))
-            .collect();
-        for to in peers {
+    pub fn hello(&mut self, m: usize) {
+        let (now, unix_ms) = (self.clock(m), self.unix_ms());
+        self.update_tie_report(m);
+        let (scenario, machine) = (&self.scenario, &mut self.members[m]);
+        let (life, agent) = (machine.agent.life, &mut machine.agent);
+        (agent.last_heartbeat, agent.state.now_unix_ms) = (now, unix_ms);
+        let alter = |_: &State, own: &mut Observation| {
+            crate::faults::rollback::alter_observation(scenario, own);
+            crate::tie_breaker::alter_observation(scenario, life, own);
+        };
+        let (whole, until) = agent.state.next_heartbeat(now, machine.promised, alter);
+        if let Some(until) = until {
+            self.extend_lease(m, until);
+        }
+        let light = Rc::new(Heartbeat { observation: None, ..whole });
+        let whole = Rc::new(whole);
+        for to in (0..self.names.len()).filter(|to| *to != m) {
+            let (name, state) = (&self.names[to], &mut self.members[m].agent.state);
+            if !state.record.members.contains_key(name) {
+                continue;
+            }
+            let only = state.observation_path(name, PATHS, now).filter(|_| !whole.state_changed);
             for path in 0..PATHS {
-                let says = says.clone();
-                self.send(m, to, path, Msg::Hello { path, says, renewal, urgent });
+                state.unanswered_since.entry((name.clone(), path)).or_insert(now);
+            }
+            for path in 0..PATHS {
+                let heartbeat = if only.is_none_or(|only| only == path) { &whole } else { &light };
+                self.send(m, to, path, Msg::Hello { heartbeat: heartbeat.clone(), life });
             }
         }
     }
 
-    /// Begins a lease renewal if the member may hold the lease. Returns its ID, generation and TTL.
-    pub fn begin_renewal(&mut self, m: usize) -> Option<(u64, Generation, u64)> {
+    /// Passes the lease's new expiry to the guard.
+    fn extend_lease(&mut self, m: usize, until: Millis) {
         let now = self.clock(m);
-        let voters = self.voters(m);
-        let me = self.names[m].clone();
-        let agent = &mut self.members[m].agent;
-        if !agent.record.may_hold_lease(&me) || !voters.contains(&me) {
-            return None;
-        }
-        let (generation, ttl_ms) = (agent.record.generation, agent.record.policy.lease_ttl_ms);
-        let id = agent.holder.begin(generation, ttl_ms, now);
-        let policy = agent.record.policy.clone();
-        if agent.voter.as_mut()?.renew(generation, ttl_ms, &policy, now) {
-            self.granted(m, id, &me);
-        }
-        Some((id, generation, ttl_ms))
-    }
-
-    fn granted(&mut self, m: usize, id: u64, voter: &MemberId) {
-        let now = self.clock(m);
-        let voters = self.voters(m);
         let late = self.scenario.bug == Some(Bug::LeaseFromArrival);
         let agent = &mut self.members[m].agent;
-        let Some((generation, until)) = agent.holder.granted(id, voter, &voters) else { return };
-        let ttl = agent.record.policy.lease_ttl_ms;
-        let until = if late { now + ttl } else { until };
+        let (generation, policy) = (agent.state.record.generation, &agent.state.record.policy);
+        let until = if late { now + policy.lease_ttl_ms } else { until };
         agent.late_lease = late.then_some((generation, until));
-        let margin = agent.record.policy.lease_margin_ms;
+        let margin = policy.lease_margin_ms;
         if until > now {
             let delay = self.rng.range(50, MS);
             let until = until.saturating_sub(margin);
@@ -259,57 +247,52 @@ impl World {
         if !self.makes_groups() {
             self.check_leases(m);
         }
-        self.act(m);
     }
 
     /// The end of its lease, if it holds one.
     pub fn lease_until(&self, m: usize) -> Option<Millis> {
-        let agent = &self.members[m].agent;
-        let (now, generation) = (self.clock(m), agent.record.generation);
-        if !agent.record.may_hold_lease(&self.names[m]) {
-            return None;
-        }
-        match agent.late_lease {
-            Some((g, until)) if g == generation && until > now => Some(until),
-            _ => agent.holder.until(generation, now),
-        }
+        let (now, Agent { state, late_lease, .. }) = (self.clock(m), &self.members[m].agent);
+        let late = late_lease.filter(|(generation, until)| {
+            *generation == state.record.generation
+                && *until > now
+                && state.record.may_hold_lease(&state.me)
+        });
+        late.map(|(_, until)| until).or(state.lease_until(now))
     }
 
     /// The names of the voters, according to this member's log.
     pub fn voters(&self, m: usize) -> BTreeSet<MemberId> {
-        let (_, nodes) = self.members[m].raft.voters();
-        let members = self.members[m].agent.record.members.values();
-        members.filter(|x| nodes.contains(&x.node)).map(|x| x.name.clone()).collect()
+        self.members[m].agent.state.voters()
     }
 
     /// A message for the agent.
     pub fn agent_hears(&mut self, m: usize, from: usize, path: usize, msg: Msg) {
         let now = self.clock(m);
+        let (name, agent) = (&self.names[from], &mut self.members[m].agent);
         match msg {
-            Msg::Hello { path, says, renewal, urgent } => {
-                self.heard_hello(m, from, path, &says, now);
-                // A replaced member has forgotten its promise. It votes again only after it has
-                // applied the entry that added it, which is newer than its earlier promises.
-                let votes = self.voters(m).contains(&self.names[m])
-                    || self.scenario.bug == Some(Bug::GrantBeforeVoting);
-                if let Some((id, generation, ttl_ms)) = renewal.filter(|_| votes) {
-                    let agent = &mut self.members[m].agent;
-                    let policy = agent.record.policy.clone();
-                    let voter = agent.voter.as_mut().expect("a running agent votes");
-                    if voter.renew(generation, ttl_ms, &policy, now) {
-                        let incarnation = says.incarnation;
-                        self.send(m, from, path, Msg::Grant { id, incarnation });
-                    }
-                }
-                if urgent {
-                    self.act(m);
+            Msg::Hello { heartbeat, life } => {
+                agent.paths[from][path] = Some(now);
+                let is_urgent = heartbeat.state_changed;
+                let heartbeat = Heartbeat { path, ..Rc::unwrap_or_clone(heartbeat) };
+                let answer = agent.state.receive_heartbeat(name, heartbeat, now);
+                self.send(m, from, path, Msg::Answer { answer, life });
+                if is_urgent {
+                    self.decide(m);
                 }
             }
-            Msg::Grant { id, incarnation } => {
-                self.members[m].agent.paths[from][path] = Some(now);
-                if self.members[m].agent.life == incarnation {
-                    let voter = self.names[from].clone();
-                    self.granted(m, id, &voter);
+            Msg::Answer { answer, life } if life == agent.life => {
+                agent.paths[from][path] = Some(now);
+                if let Some(until) = agent.state.receive_answer(name, path, 0, &answer, now) {
+                    self.extend_lease(m, until);
+                    self.decide(m);
+                }
+            }
+            Msg::Site(message) => {
+                agent.paths[from][path] = Some(now);
+                if agent.state.receive_site_message(name.clone(), Rc::unwrap_or_clone(message), now)
+                {
+                    agent.state.changed = true;
+                    self.decide(m);
                 }
             }
             Msg::Raft { from, to, msg } if self.members[m].node == to => {
@@ -318,30 +301,8 @@ impl World {
                 self.members[m].raft.handle(from, msg, real, &mut self.rng, &mut out);
                 self.pump(m, out);
             }
-            Msg::Site(message) => {
-                self.members[m].agent.paths[from][path] = Some(now);
-                self.hears_other_site(m, from, message);
-            }
             Msg::Propose(change) => self.propose(m, change),
             _ => {}
-        }
-    }
-
-    fn heard_hello(&mut self, m: usize, from: usize, path: usize, says: &Observation, now: Millis) {
-        let agent = &mut self.members[m].agent;
-        agent.paths[from][path] = Some(now);
-        match agent.heard.get_mut(&says.member) {
-            Some(known) if known.observation.incarnation == says.incarnation => {
-                if known.observation.seq == says.seq {
-                    known.at = now;
-                } else if known.observation.seq < says.seq {
-                    *known = LastHeartbeat { at: now, observation: says.clone() };
-                }
-            }
-            _ => {
-                let heard = LastHeartbeat { at: now, observation: says.clone() };
-                agent.heard.insert(says.member.clone(), heard);
-            }
         }
     }
 
@@ -366,6 +327,8 @@ impl World {
                 self.send_any(m, peer, Msg::Raft { from, to, msg });
             }
         }
+        self.watch_raft(m);
+        self.wake_if_changed(m);
         let machine = &mut self.members[m];
         if machine.raft.commit > machine.raft.applied && !machine.agent.applying {
             machine.agent.applying = true;
@@ -416,26 +379,14 @@ impl World {
         self.act(m);
     }
 
-    fn set_record(&mut self, m: usize, record: Rc<ClusterState>) {
+    fn set_record(&mut self, m: usize, record: Arc<ClusterState>) {
         let now = self.clock(m);
-        let agent = &mut self.members[m].agent;
-        let next = key(&record);
-        if let Some(before) = agent.key.clone().filter(|k| *k != next) {
-            agent.since_before_start &= agent.record.cluster.is_none();
-            agent.since = now;
-            agent.hand_over_ready = false;
-            if before.0 != next.0 {
-                agent.retry_at = 0;
-                agent.failures = 0;
-                agent.holder.release();
-                agent.late_lease = None;
-            }
-            agent.key = Some(next);
-        }
-        let (first, started) = (agent.record.cluster.is_none(), agent.started);
-        agent.record = record;
-        if let Some(voter) = agent.voter.as_mut().filter(|_| first) {
-            voter.learn(&agent.record.policy, started);
+        let machine = &mut self.members[m];
+        let Agent { state, doing, .. } = &mut machine.agent;
+        let earlier = state.record.generation;
+        state.apply_record(record, machine.has_database, now);
+        if doing.as_ref().is_some_and(|doing| doing.job.is_obsolete(earlier, &state.record)) {
+            self.abort_job(m);
         }
         self.keep_written(m);
     }
@@ -445,16 +396,16 @@ impl World {
     fn keep_written(&mut self, m: usize) {
         let now = self.clock(m);
         let agent = &mut self.members[m].agent;
-        let generation = agent.record.generation;
-        let Some(voter) = agent.voter.as_mut() else { return };
+        let generation = agent.state.record.generation;
+        let voter = &mut agent.state.voter;
         let mut writes = Vec::new();
         if !agent.writing[0] && generation > voter.promised() {
             agent.writing[0] = true;
             writes.push(Write::Promise(generation));
         }
         if !agent.writing[1]
-            && agent.record.cluster.is_some()
-            && let Some(longest) = voter.longest_to_write(&agent.record.policy, now)
+            && agent.state.record.cluster.is_some()
+            && let Some(longest) = voter.longest_to_write(&agent.state.record.policy, now)
         {
             agent.writing[1] = true;
             writes.push(Write::Longest(longest));
@@ -482,12 +433,13 @@ impl World {
             return;
         }
         let machine = &mut self.members[m];
-        let Some(voter) = machine.agent.voter.as_mut() else { return };
+        let voter = &mut machine.agent.state.voter;
         match write {
             Write::Promise(generation) => {
                 machine.promised = machine.promised.max(generation);
                 machine.agent.writing[0] = false;
                 voter.promise(generation);
+                machine.agent.state.changed = true;
             }
             Write::Longest(longest) => {
                 machine.longest_ms = longest;
@@ -517,13 +469,4 @@ impl World {
             None => {}
         }
     }
-}
-
-/// Generation, phase, primary and hold.
-type PhaseKey = (Generation, &'static str, Option<MemberId>, Option<u64>);
-
-fn key(record: &ClusterState) -> PhaseKey {
-    let hold = record.hold.map(|hold| hold.version);
-    let hold = hold.or(record.upgrades.running().map(|upgrade| upgrade.version));
-    (record.generation, record.phase.name(), record.primary.clone(), hold)
 }

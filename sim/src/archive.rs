@@ -103,7 +103,7 @@ impl World {
         if !self.scenario.archive {
             return;
         }
-        let record = self.members[m].agent.record.clone();
+        let record = self.members[m].agent.state.record.clone();
         let primary = match &record.phase {
             Phase::Serving | Phase::Promoting { .. } => record.primary.clone(),
             _ => None,
@@ -136,15 +136,16 @@ impl World {
 
     fn archiver_chosen(&self, m: usize) -> bool {
         let (now, agent) = (self.clock(m), &self.members[m].agent);
-        let limit = agent.record.policy.detect_ms * SILENT;
+        let limit = agent.state.record.policy.detect_ms * SILENT;
         let alive = agent
+            .state
             .heard
             .iter()
             .filter(|(name, heard)| **name == self.names[m] || now.saturating_sub(heard.at) < limit)
             .map(|(name, heard)| {
                 (name.clone(), heard.observation.archives.contains_key(REPOSITORY))
             });
-        archiver(&agent.record, REPOSITORY, &alive.collect()) == Some(self.names[m].clone())
+        archiver(&agent.state.record, REPOSITORY, &alive.collect()) == Some(self.names[m].clone())
     }
 
     fn begin_archiver(&mut self, m: usize, generation: Generation, upstream: usize) {
@@ -303,7 +304,7 @@ impl World {
 
     /// A member fences the repository, then reads its position.
     pub fn on_fence_archive(&mut self, m: usize, life: u64, generation: Generation, put: bool) {
-        if !self.alive(m, life) || self.members[m].agent.record.generation != generation {
+        if !self.alive(m, life) || self.members[m].agent.state.record.generation != generation {
             return;
         }
         let delay = self.repository_takes(30);
@@ -314,7 +315,7 @@ impl World {
             return;
         }
         // The WAL of a primary that never served does not count.
-        let served = self.members[m].agent.record.history.last();
+        let served = self.members[m].agent.state.record.history.last();
         let timeline = served.map_or(1, |h| h.timeline.0);
         let lsn = self.repository.end_of(timeline);
         self.log(|| {
@@ -349,8 +350,8 @@ impl World {
         let agent = &self.members[m].agent;
         let fenced = agent.archive_fenced.clone();
         let fenced = fenced.filter(|f| {
-            f.generation == agent.record.generation
-                && matches!(agent.record.phase, Phase::Fencing { .. })
+            f.generation == agent.state.record.generation
+                && matches!(agent.state.record.phase, Phase::Fencing { .. })
         });
         fenced.map(|f| (REPOSITORY.to_owned(), f)).into_iter().collect()
     }

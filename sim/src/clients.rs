@@ -60,12 +60,12 @@ impl World {
     pub fn routed(&self, m: usize) -> bool {
         let machine = &self.members[m];
         if self.makes_groups() {
-            let record = &machine.agent.record;
+            let record = &machine.agent.state.record;
             let named = record.primary.as_ref() == Some(&self.names[m]);
             return machine.agent.up && record.phase == Phase::Serving && named;
         }
         machine.agent.up
-            && machine.agent.record.phase == Phase::Serving
+            && machine.agent.state.record.phase == Phase::Serving
             && self.lease_until(m).is_some()
     }
 

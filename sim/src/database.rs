@@ -2,7 +2,7 @@
 //! and backends that wait for synchronous replication.
 
 use crate::{clock::Micros, group::Seat};
-use sempre_decide::member::DataDir;
+use sempre_decide::{agent::DataState, member::DataDir};
 use sempre_model::{
     Generation, Lsn, SyncSet, Timeline, backup::Restored, observation::Role, policy::Durability,
 };
@@ -45,8 +45,6 @@ pub struct Data {
     pub sync: SyncSet,
     /// Clients are accepted.
     pub admitted: bool,
-    /// The managed parameters in effect.
-    pub parameters: BTreeMap<String, String>,
     /// The end position after a clean shutdown.
     pub clean_end: Option<u64>,
     /// Compared with the upstream for this generation.
@@ -136,12 +134,14 @@ impl Data {
         self.log.truncate(self.flushed);
     }
 
-    /// As `decide` sees it.
-    pub fn dir(&self) -> DataDir {
-        if self.present {
-            DataDir::Present { was_primary: self.was_primary || self.resting }
-        } else {
-            DataDir::Missing
+    /// The result of an inspection of the directory.
+    pub fn inspect(&self) -> DataState {
+        match self.present {
+            true => {
+                let was_primary = self.was_primary || self.resting;
+                (DataDir::Present { was_primary }, Some(1), self.clean_end.map(Lsn))
+            }
+            false => (DataDir::Missing, None, None),
         }
     }
 }

@@ -1,8 +1,7 @@
-//! The decision part of the simulated control loop. It calls the real `decide` crate for the
-//! member's next step and the Raft leader's proposal.
+//! The decision part of the simulated control loop. It starts what the agent's own state and the
+//! leader's rules choose, unless an injected bug replaces the choice.
 
 use crate::{
-    agent::{Doing, Said},
     clock::MS,
     event::{Process, What},
     raft::{Out, Payload},
@@ -10,110 +9,141 @@ use crate::{
     world::World,
 };
 use sempre_decide::{
-    LastHeartbeat, leader,
-    member::{self, Step},
+    agent::{Job, Outcome, VoterChange},
+    group::member::interrupts_join,
+    leader,
+    member::{self, Next, Step},
     repair::Turn,
-    tie_breaker::pairing,
 };
-use sempre_model::{
-    Generation, Lsn, Observation, Phase,
-    command::Change,
-    observation::{Database, Role},
-};
+use sempre_model::{Generation, Phase, command::Change, observation::Role};
 use std::collections::BTreeSet;
 
+/// The minimum interval between heartbeats that announce a state change, ms.
+const CHANGE_PAUSE_MS: u64 = 2;
+
 impl World {
-    /// Decides and starts the next step, and sends a heartbeat if the state changed.
+    fn agent_runs(&self, m: usize) -> bool {
+        self.members[m].agent.up && !self.members[m].is_paused(Process::Agent)
+    }
+
+    /// Lets the agent notice a change on its machine, and decide.
     pub fn act(&mut self, m: usize) {
-        if !self.members[m].agent.up || self.members[m].is_paused(Process::Agent) {
+        if self.agent_runs(m) {
+            self.watch_machine(m);
+            self.decide(m);
+        }
+    }
+
+    /// Makes the decisions that are due, and starts their work.
+    pub(crate) fn decide(&mut self, m: usize) {
+        if !self.agent_runs(m) {
             return;
         }
+        self.members[m].agent.state.now_unix_ms = self.unix_ms();
+        self.watch_guard(m);
         self.advance_repair_turn(m);
-        let observation = self.observe(m);
-        let now = self.clock(m);
-        let said = Self::news(&observation);
-        let me = self.names[m].clone();
-        let agent = &mut self.members[m].agent;
-        agent.heard.insert(me, LastHeartbeat { at: now, observation });
-        let news = agent.said.as_ref() != Some(&said);
-        agent.said = Some(said);
+        let agent = &self.members[m].agent;
+        if agent.state.changed && self.clock(m) >= agent.last_heartbeat + CHANGE_PAUSE_MS {
+            self.hello(m);
+        }
+        self.track_history(m);
         self.keep_hold(m);
         self.break_tie(m);
-        self.next_step(m);
+        self.start_next_job(m);
         self.lead(m);
         self.report_to_other_site(m);
         self.report_operations(m);
-        if news {
-            self.hello(m, true);
+        self.wake_if_changed(m);
+    }
+
+    /// Schedules the heartbeat that announces a state change.
+    pub(crate) fn wake_if_changed(&mut self, m: usize) {
+        let agent = &mut self.members[m].agent;
+        if agent.state.changed && !std::mem::replace(&mut agent.is_waking, true) {
+            let life = agent.life;
+            self.at(CHANGE_PAUSE_MS * MS, m, What::Wake { life });
+        }
+    }
+
+    /// The pause after a heartbeat has ended.
+    pub fn on_wake(&mut self, m: usize, life: u64) {
+        if self.alive(m, life) {
+            self.members[m].agent.is_waking = false;
+            self.decide(m);
         }
     }
 
     fn advance_repair_turn(&mut self, m: usize) {
-        let mut turn = self.members[m].agent.repair_turn.clone();
-        if turn != Turn::default() {
-            let job_runs = self.members[m].agent.doing.is_some();
-            turn.advance(&self.view(m, &self.voters(m)), &self.report(m), job_runs);
-            self.members[m].agent.repair_turn = turn;
-        }
-    }
-
-    fn news(o: &Observation) -> Said {
-        let nothing = Database::default();
-        let database = o.database.as_ref().unwrap_or(&nothing);
-        Said {
-            process: database.process.clone(),
-            role: database.role,
-            fenced: o.fenced.clone().or_else(|| o.fenced_astray.clone()),
-            fenced_archives: o.fenced_archives.clone(),
-            promised: o.promised,
-            attests_below: o.attests_below,
-            hand_over_ready: o.hand_over_ready,
-            unsettled: database.sync_since_lsn == Lsn(u64::MAX),
-            admitted: database.admitted,
-        }
-    }
-
-    fn next_step(&mut self, m: usize) {
-        let voters = self.voters(m);
-        let database = self.report(m);
-        let next = member::next(&self.local(m, &voters, &database));
-        let next = self.hasty_restore(m).or_else(|| self.sabotaged(m, next));
-        let Some(next) = self.mutated_step(next) else { return };
-        let life = self.members[m].agent.life;
-        let step = next.step;
-        if let Step::Fence { below } = step {
-            let agent = &mut self.members[m].agent;
-            if agent.fencing.is_none() {
-                agent.fencing = Some(below);
-                *self.stats.member_rules.entry(next.rule).or_insert(0) += 1;
-                self.log(|| format!("m{m}: {}: fence below {below}", next.rule));
-                let delay = self.rng.range(0, 5 * MS);
-                self.at(delay, m, What::Fence { life, below });
-            }
-            return;
-        }
-        self.give_way(m, &step);
-        if self.members[m].agent.doing.is_some() {
-            return;
-        }
-        *self.stats.member_rules.entry(next.rule).or_insert(0) += 1;
-        self.log(|| format!("m{m}: {}: {step:?}", next.rule));
-        let began = self.clock(m);
-        let db_life = self.members[m].db.life;
+        let now = self.clock(m);
         let agent = &mut self.members[m].agent;
-        agent.next_id += 1;
-        let id = agent.next_id;
-        let generation = agent.record.generation;
-        let primary = agent.record.followed_primary().cloned();
-        agent.doing = Some(Doing { id, step, stage: 0, db_life, began, generation, primary });
-        let delay = self.rng.range(0, 10 * MS);
-        self.at(delay, m, What::Step { life, id });
+        let (state, turn) = (&mut agent.state, &mut agent.repair_turn);
+        if *turn != Turn::default() {
+            let job_runs = agent.doing.is_some();
+            turn.advance(&state.view(now, &state.voters()), &state.database(now), job_runs);
+        }
+        state.changed |= std::mem::replace(&mut state.repair, turn.claim()) != turn.claim();
+    }
+
+    fn next_step(&mut self, m: usize) -> Option<Next> {
+        let now = self.clock(m);
+        let state = &mut self.members[m].agent.state;
+        let checked_for = state.applied.checked_for;
+        if self.scenario.bug == Some(Bug::FollowUnseen) {
+            state.applied.checked_for = state.record.generation;
+        }
+        let next = state.next_step(now);
+        state.applied.checked_for = checked_for;
+        self.mutated_step(self.hasty_restore(m).or_else(|| self.sabotaged(m, next)))
+    }
+
+    /// Starts a fence, which runs alongside other jobs, and the next job if none runs.
+    fn start_next_job(&mut self, m: usize) {
+        let now = self.clock(m);
+        let mut next = self.next_step(m);
+        if let Some(Next { rule, step: Step::Fence { below } }) = next {
+            if self.members[m].agent.state.fencing.is_none() {
+                self.start_step(m, rule, Step::Fence { below });
+            }
+            next = self.next_step(m).filter(|next| !matches!(next.step, Step::Fence { .. }));
+        }
+        let has_step = next.is_some();
+        if let Some(Next { rule, step }) = next {
+            let agent = &self.members[m].agent;
+            let waited = now.saturating_sub(agent.state.since);
+            match agent.doing.as_ref().map(|doing| &doing.job) {
+                Some(Job::Step(running)) if interrupts_join(running, &step, waited) => {
+                    self.abort_job(m);
+                }
+                None if !agent.state.inspect_due => self.start_step(m, rule, step),
+                _ => {}
+            }
+        }
+        let agent = &mut self.members[m].agent;
+        let (state, is_idle) = (&mut agent.state, agent.doing.is_none());
+        if state.takes_inspection(is_idle, now) {
+            self.start_job(m, Job::Inspect);
+        } else if is_idle
+            && !has_step
+            && let Some(job) = state.maintenance_job(None, now)
+            && state.may_start(&job, now)
+        {
+            self.start_job(m, job);
+        }
+    }
+
+    fn start_step(&mut self, m: usize, rule: &'static str, step: Step) {
+        let job = Job::Step(step.clone());
+        if self.members[m].agent.state.may_start(&job, self.clock(m)) {
+            *self.stats.member_rules.entry(rule).or_insert(0) += 1;
+            self.log(|| format!("m{m}: {rule}: {step:?}"));
+            self.start_job(m, job);
+        }
     }
 
     /// [`Bug::ShrinkDatabaseFirst`]: the primary immediately enforces the desired set instead of
     /// the one that the cluster state allows.
     fn sabotaged(&self, m: usize, next: Option<member::Next>) -> Option<member::Next> {
-        let record = &self.members[m].agent.record;
+        let record = &self.members[m].agent.state.record;
         if self.scenario.bug != Some(Bug::ShrinkDatabaseFirst)
             || record.phase != Phase::Serving
             || record.primary.as_ref() != Some(&self.names[m])
@@ -122,7 +152,7 @@ impl World {
             return next;
         }
         let voters = self.voters(m);
-        let database = self.report(m);
+        let database = self.members[m].agent.state.database(self.clock(m));
         let sync = leader::desired_sync(&self.view(m, &voters), &self.names[m], &database);
         if sync != self.members[m].data.sync {
             return Some(member::Next { rule: "be-primary", step: Step::SetSync { sync } });
@@ -145,8 +175,7 @@ impl World {
         }
         let machine = &mut self.members[m];
         machine.guard.fenced_below = machine.guard.fenced_below.max(below);
-        machine.agent.fencing = None;
-        self.act(m);
+        self.end_job(m, Job::Step(Step::Fence { below }), Some(Outcome::default()));
     }
 
     /// Runs the Raft leader's rules.
@@ -206,44 +235,26 @@ impl World {
         Some(leader::Proposal { rule: "fill-vacancy", change })
     }
 
-    /// Makes the members voters, one change at a time, as the real agent does.
+    /// Makes the members voters, one change at a time.
     fn keep_voters(&mut self, m: usize) {
-        let (now, policy_detect) = {
-            let agent = &self.members[m].agent;
-            (self.clock(m), agent.record.policy.detect_ms)
-        };
-        let machine = &self.members[m];
-        let record = machine.agent.record.clone();
-        let wanted: BTreeSet<_> = record.members.values().map(|x| x.node).collect();
-        let (at, voters) = machine.raft.voters();
-        if wanted == voters || at > machine.raft.commit {
+        let now = self.clock(m);
+        let machine = &mut self.members[m];
+        let (raft, state) = (&mut machine.raft, &machine.agent.state);
+        let wanted: BTreeSet<_> = state.record.members.values().map(|x| x.node).collect();
+        let (at, mut next) = raft.voters();
+        if wanted == next || at > raft.commit {
             return;
         }
-        self.members[m].raft.learners = wanted.difference(&voters).copied().collect();
-        let machine = &self.members[m];
-        if let Some(primary) = &record.primary {
-            let Some(heard) = machine.agent.heard.get(primary) else { return };
-            let fresh = now.saturating_sub(heard.at) < policy_detect;
-            if !fresh || heard.observation.voters != voters {
-                return;
-            }
-        }
-        let mut next = voters.clone();
+        raft.learners = wanted.difference(&next).copied().collect();
         let is_hasty = self.scenario.bug == Some(Bug::ThirdVoterWhilePaired);
-        let names = self.voters(m);
-        let view = self.view(m, &names);
-        let gone = voters.difference(&wanted).find(|n| **n != machine.node);
-        if let Some(gone) = gone {
-            next.remove(gone);
-        } else if let Some(new) = wanted.difference(&voters).find(|n| {
-            machine.raft.caught_up(**n)
-                && (is_hasty || pairing::may_add_voter(&view, voters.len(), **n))
-        }) {
-            next.insert(*new);
-        } else {
-            return;
-        }
+        match state.next_voter_change(now) {
+            Some(VoterChange::Drop(node)) => next.remove(&node),
+            Some(VoterChange::Add { node, .. }) if raft.caught_up(node) => next.insert(node),
+            Some(VoterChange::Learn(node)) if is_hasty && raft.caught_up(node) => next.insert(node),
+            _ => return,
+        };
         self.log(|| format!("m{m}: voters {next:?}"));
+        self.ambush_voters(m);
         let mut out = Out::new();
         self.members[m].raft.propose(Payload::Voters(next), &mut out);
         self.pump(m, out);

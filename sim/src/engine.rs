@@ -27,7 +27,6 @@ const CHUNK: usize = 200;
 impl World {
     /// Ends the database process and discards its volatile state.
     pub fn database_ends(&mut self, m: usize, crashed: bool, why: &str) {
-        let clock = self.clock(m);
         let machine = &mut self.members[m];
         if machine.db.running == Running::Down {
             return;
@@ -35,9 +34,7 @@ impl World {
         machine.guard.armed = None;
         machine.guard.held_until = None;
         machine.guard.late = false;
-        if crashed {
-            machine.guard.crashed_at = Some(clock);
-        }
+        machine.guard.last_exit = Some(crate::guard::exit(machine.db.life as i32, !crashed));
         let life = machine.db.life + 1;
         machine.db = Database { life, ..Database::default() };
         self.clients.iter_mut().filter(|c| c.at == Some(m)).for_each(|c| c.at = None);
@@ -230,12 +227,12 @@ impl World {
             let armed = self.members[m].guard.armed.map(|(g, _)| g);
             // No commit waits for a standby of the other site.
             let site = self.scenario.members_of(self.scenario.site_of(m));
-            let newest = site.clone().map(|m| self.members[m].agent.record.generation).max();
-            let epoch = self.members.iter().map(|m| m.agent.record.sites.epoch).max();
+            let newest = site.clone().map(|m| self.members[m].agent.state.record.generation).max();
+            let epoch = self.members.iter().map(|m| m.agent.state.record.sites.epoch).max();
             let is_newest = armed == newest && Some(self.members[m].guard.epoch) == epoch;
             // A standby that was cut off reconnects by itself to a member that is primary again.
             // That is safe as long as it stays out of the sync set.
-            let state = &self.members[m].agent.record;
+            let state = &self.members[m].agent.state.record;
             let sets = [&data.sync, &state.sync, &state.sync_wanted];
             let is_trusted = Some(self.members[from].data.checked_for) >= newest
                 || sets.iter().any(|set| set.members.contains(&self.names[from]));
@@ -339,7 +336,7 @@ impl World {
     fn standby_flushed(&mut self, m: usize, standby: usize, session: u64, lsn: u64) {
         let now = self.now;
         let names: Vec<_> = self.names.iter().chain([&self.archiver_name]).collect();
-        let durability = self.members[m].agent.record.policy.durability;
+        let durability = self.members[m].agent.state.record.policy.durability;
         let db = &mut self.members[m].db;
         let Some(sender) = db.senders.get_mut(&standby).filter(|s| s.session == session) else {
             return;

@@ -1,7 +1,11 @@
 //! The events and messages of the simulation.
 
 use crate::{database::Rec, raft::RaftMsg, tie_breaker::TieEvent};
-use sempre_model::{Generation, NodeId, Observation, command::Change};
+use sempre_decide::agent::{
+    heartbeat::{Answer, Heartbeat},
+    site::SiteMessage,
+};
+use sempre_model::{Generation, NodeId, command::Change};
 use std::{cmp::Ordering, rc::Rc};
 
 /// A process that can be paused, crash and restart.
@@ -20,21 +24,17 @@ pub enum Process {
 pub enum Msg {
     /// A heartbeat. The primary's includes a lease renewal.
     Hello {
-        /** On which path. */
-        path: usize,
-        /** Its words. */
-        says: Rc<Observation>,
-        /** Id, generation, ttl. */
-        renewal: Option<(u64, Generation, u64)>,
-        /** Something changed. */
-        urgent: bool,
+        /// The message. Its path is set on arrival.
+        heartbeat: Rc<Heartbeat>,
+        /// The incarnation of the sender's agent.
+        life: u64,
     },
-    /// A renewal was granted.
-    Grant {
-        /** The renewal's. */
-        id: u64,
-        /** To which life of the agent. */
-        incarnation: u64,
+    /// The answer to a heartbeat.
+    Answer {
+        /// The message.
+        answer: Answer,
+        /// The incarnation of the agent that sent the heartbeat.
+        life: u64,
     },
     /// Between Raft nodes.
     Raft {
@@ -48,7 +48,7 @@ pub enum Msg {
     /// A change that is forwarded to the Raft leader.
     Propose(Change),
     /// A report of the other site.
-    Site(Rc<crate::sites::Message>),
+    Site(Rc<SiteMessage>),
     /// A standby wants to stream from position (timeline, lsn).
     Connect {
         /** Of the receiver. */
@@ -115,7 +115,7 @@ impl Msg {
     pub fn process(&self) -> Option<Process> {
         match self {
             Msg::Hello { .. }
-            | Msg::Grant { .. }
+            | Msg::Answer { .. }
             | Msg::Raft { .. }
             | Msg::Propose(_)
             | Msg::Site(_) => Some(Process::Agent),
@@ -140,6 +140,11 @@ pub enum What {
     /// The agent's heartbeat.
     Beat {
         /** Life. */
+        life: u64,
+    },
+    /// The agent announces a state change.
+    Wake {
+        /// The agent's incarnation.
         life: u64,
     },
     /// The Raft node's timer.
@@ -340,6 +345,7 @@ impl Event {
         match &self.what {
             What::Deliver { msg, .. } => msg.process(),
             What::Beat { .. }
+            | What::Wake { .. }
             | What::RaftTick { .. }
             | What::Apply { .. }
             | What::Tie(_, TieEvent::Answer(..) | TieEvent::Write(_))

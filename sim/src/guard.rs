@@ -6,7 +6,12 @@ use crate::{
     event::What,
     world::{Guard, World},
 };
-use sempre_model::Generation;
+use sempre_model::{Generation, guard::LastExit};
+
+/// The exit of a server process.
+pub(crate) fn exit(pid: i32, asked_for: bool) -> LastExit {
+    LastExit { pid, at: Default::default(), code: None, signal: None, asked_for, by_lease: false }
+}
 
 impl Guard {
     /// The end of the lease or of its hold, whichever is later.
@@ -39,5 +44,17 @@ impl World {
             let delay = self.rng.range(0, 20) * MS;
             self.at(delay, m, What::Killed { life });
         }
+    }
+
+    /// The kill after the end of the lease takes effect.
+    pub fn on_killed(&mut self, m: usize, life: u64) {
+        if self.members[m].db.life != life {
+            return;
+        }
+        self.database_ends(m, true, "killed by its guard");
+        if let Some(exit) = &mut self.members[m].guard.last_exit {
+            exit.by_lease = true;
+        }
+        self.act(m);
     }
 }

@@ -6,8 +6,8 @@ use crate::{
     scenario::Bug,
     world::World,
 };
-use sempre_decide::hold::{self, Guard, Step};
-use sempre_model::command::Change;
+use sempre_decide::hold::Step;
+use sempre_model::{command::Change, observation::Stopping};
 
 /// A proposal without an outcome is made again after this time, ms.
 const RETRY_MS: u64 = 300;
@@ -26,25 +26,27 @@ impl World {
         let m = primary.filter(|_| self.rng.chance(600)).unwrap_or(m);
         self.stats.count("operator: agent stopped");
         self.log(|| format!("m{m}: FAULT the agent is told to stop"));
-        self.members[m].agent.stopping = true;
+        let state = &mut self.members[m].agent.state;
+        (state.stopping, state.changed) = (Some(Stopping::Agent), true);
+        self.wake_if_changed(m);
         let delay = self.rng.range(100, 900) * MS;
         self.at(delay, m, What::Mend(Mend::AgentExits));
     }
 
     /// The agent of a planned stop exits. It may stay away for longer than the hold lasts.
     pub(crate) fn agent_exits(&mut self, m: usize) {
-        if self.members[m].agent.up && self.members[m].agent.stopping {
+        if self.members[m].agent.up && self.members[m].agent.state.stopping.is_some() {
             self.agent_crash(m, 12_000);
         }
     }
 
-    /// Takes the next step of a hold, as the real agent does.
+    /// Takes the next step of a hold.
     pub(crate) fn keep_hold(&mut self, m: usize) {
         if !self.scenario.planned_stops || !self.guard_answers(m) {
             return;
         }
-        let (now, record) = (self.clock(m), self.members[m].agent.record.clone());
-        let (margin_ms, ttl_ms) = (record.policy.lease_margin_ms, record.policy.lease_ttl_ms);
+        let (now, record) = (self.clock(m), self.members[m].agent.state.record.clone());
+        let margin_ms = record.policy.lease_margin_ms;
         let machine = &mut self.members[m];
         let armed = machine.guard.armed.filter(|(generation, _)| *generation == record.generation);
         if let (Some((began, version)), Some(hold)) = (machine.agent.hold_proposed, record.hold)
@@ -52,17 +54,11 @@ impl World {
         {
             machine.agent.hold_proposed = None;
             let until = hold.limit_ms.map_or(u64::MAX, |limit_ms| began + limit_ms - margin_ms);
-            machine.guard.held_until = armed.map(|_| until);
-            self.schedule_deadline(m);
+            self.set_hold(m, armed.map(|_| until));
         }
-        let guard = match (self.members[m].guard.held_until, armed) {
-            (Some(_), _) => Guard::Holding,
-            (None, Some(_)) => Guard::Ready,
-            (None, None) => Guard::Unable,
-        };
-        let lease = self.lease_until(m).filter(|until| *until >= now + ttl_ms / 2);
-        let step = hold::next(&self.view(m, &self.voters(m)), guard, lease.is_some());
-        let Some(step) = step.filter(|_| now >= self.members[m].agent.hold_retry_at) else {
+        let agent = &self.members[m].agent;
+        let Some((step, lease)) = agent.state.hold_step(now).filter(|_| now >= agent.hold_retry_at)
+        else {
             return;
         };
         self.members[m].agent.hold_retry_at = now + RETRY_MS;
@@ -80,8 +76,7 @@ impl World {
                     if let Some(until) = lease {
                         self.on_extend(m, record.generation, until - margin_ms);
                     }
-                    self.members[m].guard.held_until = None;
-                    self.schedule_deadline(m);
+                    self.set_hold(m, None);
                 }
                 if let Some(hold) = hold {
                     self.stats.count("hold: released");
@@ -94,7 +89,11 @@ impl World {
         }
     }
 
-    fn schedule_deadline(&mut self, m: usize) {
+    /// Begins or ends the guard's hold.
+    fn set_hold(&mut self, m: usize, until: Option<u64>) {
+        self.members[m].guard.held_until = until;
+        self.members[m].agent.state.changed = true;
+        self.watch_guard(m);
         let machine = &self.members[m];
         if let Some(deadline) = machine.guard.deadline().filter(|deadline| *deadline != u64::MAX) {
             let at = machine.clock.real(deadline).max(self.now);

@@ -82,7 +82,7 @@ impl World {
 
     /// [`Bug::RestoreWhileReliedOn`]: its member does not wait until no commit relies on it.
     pub(crate) fn hasty_restore(&self, m: usize) -> Option<Next> {
-        let order = self.members[m].agent.record.backups.in_place.as_ref()?;
+        let order = self.members[m].agent.state.record.backups.in_place.as_ref()?;
         let mine = order.member == self.names[m] && !order.has_begun();
         let already = self.members[m].data.restored.is_some_and(|r| r.version == order.version);
         let hasty = self.scenario.bug == Some(Bug::RestoreWhileReliedOn) && mine && !already;

@@ -1,13 +1,13 @@
 //! Deterministic simulation of whole clusters.
 //!
-//! The real `decide` crate runs in a simulated environment that one seeded generator drives. Time
-//! advances from event to event. No wall clock, thread or hash order has an influence, so a seed
-//! replays exactly.
+//! The real `decide` crate, with the agent's own state ([`sempre_decide::agent`]), runs in a
+//! simulated environment that one seeded generator drives. Time advances from event to event. No
+//! wall clock, thread or hash order has an influence, so a seed replays exactly.
 //!
 //! | module | simulates | how it is harsher than reality |
 //! |---|---|---|
 //! | [`raft`] | openraft, which [`record`] tests separately | no PreVote and no leader stickiness, so leaders change more often |
-//! | [`agent`], [`observe`], [`deciding`], [`steps`] | the control loop and the executor | crashes and pauses between any two stages of a step |
+//! | [`agent`], [`observe`], [`deciding`], [`steps`] | the control loop's timers and I/O, the database watcher and the executor | crashes and pauses between any two stages of a step |
 //! | [`world::Guard`] | the guard | can be paused or killed on its own |
 //! | [`database`], [`engine`] | PostgreSQL | a reload reaches each walsender at a different time; power failures lose unflushed data; two members can choose the same timeline; some runs have errant transactions, as on MariaDB |
 //! | [`group`] | Galera and Group Replication | servers detect changes late, and stopping agents record nothing |
@@ -20,10 +20,10 @@
 //! | [`clients`] | routing and clients | some clients bypass routing |
 //! | [`oracle`] | | sees the whole cluster at one instant |
 //!
-//! The simulated agent keeps the following rules, and the real one must keep them too. Some seed
-//! fails without each of them.
-//! * A member grants leases only while its own log and cluster state say that it votes. A replaced
-//!   member has forgotten its promise, and knows it again once it has applied its own entry.
+//! The simulated control loop and executor keep the following rules, and the real ones must keep
+//! them too. Some seed fails without each of them.
+//! * A member writes its grant limit, and so grants leases, only once it has a cluster state. A
+//!   replaced member has forgotten its promise.
 //! * `sync_since_lsn` is `u64::MAX` from the start of a sync set change until every process of the
 //!   database is known to enforce it.
 //! * A new upstream counts as configured only after the reload.
@@ -34,7 +34,8 @@
 //!   incarnation may have done only half of that.
 //!
 //! Limits: a Raft node whose disk fails is only slow here, while in [`record`] it stops. A killed
-//! database always ends within the lease margin.
+//! database always ends within the lease margin. The agent sees the current status of a paused
+//! guard, and learns of no rejected proposal.
 
 pub mod agent;
 pub mod archive;
@@ -50,6 +51,7 @@ pub mod group;
 pub mod guard;
 mod hold;
 pub mod in_place;
+mod jobs;
 pub mod net;
 pub mod observe;
 mod operations;

@@ -207,14 +207,14 @@ impl World {
     pub fn check_leases(&mut self, m: usize) {
         let Some(mine) = self.lease_until(m) else { return };
         let now = self.now;
-        let generation = self.members[m].agent.record.generation;
+        let generation = self.members[m].agent.state.record.generation;
         let void = self.members[m].guard.fenced_below > generation;
         if void || self.members[m].clock.real(mine) <= now {
             return;
         }
         for other in self.scenario.members_of(self.scenario.site_of(m)).filter(|o| *o != m) {
             let machine = &self.members[other];
-            let theirs = machine.agent.record.generation;
+            let theirs = machine.agent.state.record.generation;
             let Some(until) = self.lease_until(other) else { continue };
             let void = machine.guard.fenced_below > theirs || !machine.agent.up;
             if !void

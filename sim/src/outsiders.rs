@@ -15,7 +15,7 @@ use sempre_model::{
     command::Change,
     incarnation::ReplicaNames,
 };
-use std::rc::Rc;
+use std::sync::Arc;
 
 /// The run ID of a clone. That of a simulated agent is its `life`.
 const RUN_OF_CLONE: u64 = u64::MAX;
@@ -24,7 +24,7 @@ const RUN_OF_CLONE: u64 = u64::MAX;
 #[derive(Clone, Debug)]
 pub enum Outsider {
     /// A copy of this member, with its cluster state at that time.
-    Clone(usize, Rc<ClusterState>),
+    Clone(usize, Arc<ClusterState>),
     /// The former machine of this member, with its Raft node ID and its `application_name`.
     Replaced(usize, NodeId, String),
     /// A replica whose `application_name` is the name of this member. It acknowledges only after
@@ -67,13 +67,13 @@ impl World {
             match outsider {
                 Outsider::Clone(of, record) if of == m => self.clone_requests_lease(m, &record),
                 Outsider::Replaced(of, node, name)
-                    if self.members[m].agent.record.was_removed(&self.names[of], node) =>
+                    if self.members[m].agent.state.record.was_removed(&self.names[of], node) =>
                 {
                     self.outsider_acknowledges(m, &name);
                 }
                 Outsider::Replica(of) if self.members[m].db.is_primary() => {
                     let member = self.names[of].clone();
-                    if self.members[m].agent.record.incarnation(&member).number == 1 {
+                    if self.members[m].agent.state.record.incarnation(&member).number == 1 {
                         let why = "another replica used its name".into();
                         self.ask_leader(m, Change::RenewIncarnation { member, expect: 1, why });
                     } else {
@@ -88,7 +88,7 @@ impl World {
     /// A replica reports the whole log of `m` as flushed.
     fn outsider_acknowledges(&mut self, m: usize, application_name: &str) {
         let machine = &mut self.members[m];
-        let mut listed = machine.agent.record.replica_names();
+        let mut listed = machine.agent.state.record.replica_names();
         match self.scenario.bug {
             Some(Bug::AcknowledgeByName) => listed = ReplicaNames::default(),
             Some(Bug::ReuseIncarnation) => listed.0.values_mut().for_each(|number| *number = 1),
@@ -120,11 +120,12 @@ impl World {
         let id = holder.begin(generation, ttl_ms, 0);
         holder.granted(id, &name, &voters);
         for other in (0..self.members.len()).filter(|other| *other != m) {
-            let votes = self.voters(other).contains(&self.names[other]);
-            let (now, is_accepted) = (self.clock(other), votes && self.accepts(other, m, &claim));
+            let (now, is_accepted) = (self.clock(other), self.accepts(other, m, &claim));
             let agent = &mut self.members[other].agent;
-            let voter = agent.voter.as_mut().filter(|_| agent.up && is_accepted);
-            if voter.is_some_and(|voter| voter.renew(generation, ttl_ms, &record.policy, now)) {
+            if agent.up
+                && is_accepted
+                && agent.state.voter.renew(generation, ttl_ms, &record.policy, now)
+            {
                 holder.granted(id, &self.names[other], &voters);
             }
         }
@@ -135,7 +136,7 @@ impl World {
 
     /// Whether the agent of `receiver` accepts a call in the name of `m`.
     fn accepts(&self, receiver: usize, m: usize, claim: &Claim) -> bool {
-        let (record, name) = (&self.members[receiver].agent.record, &self.names[m]);
+        let (record, name) = (&self.members[receiver].agent.state.record, &self.names[m]);
         let answered = self.net.talk(receiver, m).then_some(self.members[m].agent.life);
         let verdict = identity::by_state(record, name, claim)
             .or_else(|| Some(identity::by_answer(record.member(name)?, claim, answered)));

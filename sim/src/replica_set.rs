@@ -6,7 +6,7 @@
 //! | module | simulates |
 //! |---|---|
 //! | `server` | MongoDB's heartbeats, replication, elections and reconfigurations |
-//! | `agent` | the observations, the real rule tables and their steps |
+//! | `agent` | the inputs and the jobs of the agent's own state |
 //! | `faults` | the faults and operator requests of a seed |
 //! | `oracle` | the clients and the invariants |
 //!
@@ -26,15 +26,18 @@ use agent::Agent;
 use faults::{Active, Planned};
 pub use faults::{Scenario, Script};
 use oracle::Oracle;
-use sempre_decide::replica_set::{leader, member};
+use sempre_decide::{
+    agent::heartbeat::Heartbeat,
+    replica_set::{leader, member},
+};
 use sempre_model::{
-    ClusterState, Command, Engine, Member, MemberId, MemberKind, Observation, Path, Topology,
+    ClusterState, Command, Engine, Member, MemberId, MemberKind, Path, Topology,
     cluster_state::{Cluster, Secrets},
     command::Change,
     replica_set::SetChange,
 };
 use server::Server;
-use std::rc::Rc;
+use std::sync::Arc;
 
 /// The length of a tick, ms.
 const TICK_MS: u64 = 50;
@@ -49,12 +52,12 @@ struct World {
     members: Vec<Member>,
     servers: Vec<Server>,
     agents: Vec<Option<Agent>>,
-    /// The heartbeats in transit, with their time of arrival and their receiver.
-    in_transit: Vec<(u64, usize, Observation)>,
+    /// The heartbeats in transit, with their time of arrival, their receiver and their sender.
+    in_transit: Vec<(u64, usize, MemberId, Heartbeat)>,
     /// The committed cluster state.
-    record: Rc<ClusterState>,
+    record: Arc<ClusterState>,
     /// The cluster state that each member has applied.
-    applied: Vec<Rc<ClusterState>>,
+    applied: Vec<Arc<ClusterState>>,
     /// The Raft leader, and the time at which its election ends.
     leader: Option<(usize, u64)>,
     planned: Vec<Planned>,
@@ -102,14 +105,7 @@ pub fn unreached(stats: &Stats) -> Vec<String> {
     let member = member::RULES.iter().map(|(rule, _)| *rule);
     let leader = leader.filter(|rule| !stats.leader_rules.contains_key(rule));
     let member = member.filter(|rule| !stats.member_rules.contains_key(rule));
-    let others = [
-        "restart-on-schedule",
-        "reform-set",
-        "begin-history",
-        "reload",
-        "restore-in-place",
-        "seed",
-    ];
+    let others = ["restart-on-schedule", "reform-set", "begin-history", "restore-in-place", "seed"];
     let is_simulated = |rule: &&str| !others.contains(rule);
     leader.chain(member).filter(is_simulated).map(str::to_owned).collect()
 }
@@ -152,14 +148,14 @@ impl World {
         };
         let change = Change::ReplicaSet(SetChange::Formed("sim".into()));
         record.apply(&Command { at_unix_ms: 0, change }).expect("the set can be named");
-        let (record, count) = (Rc::new(record), members.len());
+        let (record, count) = (Arc::new(record), members.len());
         Self {
             scenario,
             now: 0,
             rng: Rng::new(scenario.seed),
+            agents: members.iter().map(|it| Some(Agent::new(it, record.clone(), 0))).collect(),
             members,
             servers: (0..count).map(|m| Server::new(m == 0)).collect(),
-            agents: (0..count).map(|_| Some(Agent::new(0))).collect(),
             in_transit: Vec::new(),
             applied: vec![record.clone(); count],
             record,
@@ -258,7 +254,7 @@ impl World {
             if let Err(what) = crate::operations::check(&self.record, &next) {
                 self.violated(crate::operations::INVARIANT, what);
             }
-            self.record = Rc::new(next);
+            self.record = Arc::new(next);
             self.applied[leader] = self.record.clone();
             self.check_record(before);
         }

@@ -44,8 +44,8 @@ pub enum Bug {
     /// left alone, so that two members can choose the same one. Without it, the simulated engine
     /// numbers the timeline of a promotion by its generation.
     OwnTimelines,
-    /// A member grants leases before its log and state say that it votes, and before it has written
-    /// its grant limit. Either condition stops a replaced member from granting.
+    /// A member grants leases before it has a cluster state and has written its grant limit. A
+    /// replaced member has forgotten its promise until then.
     GrantBeforeVoting,
     /// An archiver checks the fence before it stores WAL, not after.
     ArchiveFenceSeenEarly,
@@ -219,7 +219,9 @@ impl Scenario {
         }
         // Use a separate generator, so that seeds without a repository are unaffected.
         let mut apart = Rng::new(seed.wrapping_mul(17) ^ 0xA2C_417E);
-        let archive = kind == Kind::Storm && apart.chance(350);
+        let needs_restore = bug == Some(Bug::RestoreWhileReliedOn);
+        let needs_archive = needs_restore || bug == Some(Bug::ArchiveFenceSeenEarly);
+        let archive = kind == Kind::Storm && apart.chance(350) || needs_archive;
         let (mut spare, mut restores) = (None, false);
         if archive {
             policy.archive_in_sync_set = durability != Durability::Async;
@@ -232,7 +234,7 @@ impl Scenario {
             }
             let last = members - 1 - usize::from(witness);
             spare = (policy.recover_from_backup && last > 0 && apart.chance(600)).then_some(last);
-            restores = apart.chance(500) && durability != Durability::Async;
+            restores = (apart.chance(500) || needs_restore) && durability != Durability::Async;
         }
         let by_seed = kind == Kind::Storm && seed % 10 == PLANNED_STOP_SEEDS;
         let planned_stops = bug.map_or(by_seed, |bug| bug == Bug::EndHoldWithoutRelease);

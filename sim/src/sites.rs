@@ -13,7 +13,6 @@ mod faults;
 mod messages;
 mod oracle;
 
-pub use messages::{Inbox, Message};
 pub use oracle::SiteOracle;
 
 use crate::{
@@ -31,7 +30,7 @@ use sempre_model::{
     command::Change,
     site::SiteChange,
 };
-use std::{ops::Range, rc::Rc};
+use std::{ops::Range, rc::Rc, sync::Arc};
 
 /// The duration of the fault phase, ms. A site failover waits for seconds of silence.
 const STORM_MS: u64 = 40_000;
@@ -106,7 +105,7 @@ impl World {
     }
 
     /// The newest cluster state that any member of `site` has applied.
-    pub fn newest_of(&self, site: usize) -> &Rc<ClusterState> {
+    pub fn newest_of(&self, site: usize) -> &Arc<ClusterState> {
         &self.committed[site].last().expect("the first log is committed").1
     }
 }

@@ -14,8 +14,6 @@ use sempre_model::{
     observation::{DiskState, Role},
 };
 
-/// First pause after a failed start, ms; doubled each time up to 32 times.
-const RETRY_FIRST_MS: u64 = 500;
 /// How long a clone or a WAL comparison waits for its source, µs.
 const COPY_TRIES_US: u64 = 500 * MS;
 /// A clean shutdown waits this long for its standbys, ms.
@@ -37,45 +35,14 @@ impl World {
         self.members[m].guard.up && !self.members[m].is_paused(Process::Guard)
     }
 
-    /// Runs the next stage of the step in progress.
-    pub fn on_step(&mut self, m: usize, life: u64, id: u64) {
-        let agent = &self.members[m].agent;
-        if !agent.up || agent.life != life {
-            return;
-        }
-        let Some(doing) = agent.doing.clone().filter(|d| d.id == id) else { return };
-        // Do not wait for a start if the primary has changed.
-        let old = doing.generation != agent.record.generation;
-        let then = match doing.step {
-            Step::StartStandby { .. } if old => Then::Done,
-            _ => self.stage(m, &doing.step, doing.stage, doing.db_life, doing.began),
-        };
-        let now = self.clock(m);
-        let in_group_of = self.members[m].data.group;
-        let agent = &mut self.members[m].agent;
-        match then {
-            Then::Again(stage, delay) => {
-                if let Some(doing) = agent.doing.as_mut() {
-                    doing.stage = stage;
-                }
-                self.at(delay, m, What::Step { life, id });
-            }
-            Then::Done => {
-                agent.doing = None;
-                agent.in_group_of = in_group_of;
-                self.act(m);
-            }
-            Then::Failed => {
-                agent.doing = None;
-                agent.retry_at = now + (RETRY_FIRST_MS << agent.failures.min(5));
-                agent.failures += 1;
-                self.log(|| format!("m{m}: {:?} failed", doing.step));
-                self.act(m);
-            }
-        }
-    }
-
-    fn stage(&mut self, m: usize, step: &Step, stage: u8, db_life: u64, began: u64) -> Then {
+    pub(crate) fn stage(
+        &mut self,
+        m: usize,
+        step: &Step,
+        stage: u8,
+        db_life: u64,
+        began: u64,
+    ) -> Then {
         let wait = Then::Again(stage, 20 * MS);
         match step {
             Step::StartPrimary { generation, sync } if stage == 0 => {
@@ -122,9 +89,7 @@ impl World {
                 if self.members[m].db.hung_since.is_some() {
                     return wait;
                 }
-                let machine = &mut self.members[m];
-                machine.data.parameters = machine.agent.record.parameters.clone();
-                machine.agent.reloaded = true;
+                let machine = &self.members[m];
                 if machine.db.seat.is_some() {
                     self.reload_in_group(m);
                     return Then::Done;
@@ -139,11 +104,11 @@ impl World {
                 if stage == 0 {
                     return Then::Again(1, self.rng.range(50, 400) * MS);
                 }
-                self.members[m].agent.hand_over_ready = self.members[m].db.life == db_life;
+                self.members[m].agent.outcome.hand_over_ready = self.members[m].db.life == db_life;
                 Then::Done
             }
             Step::HandOver => {
-                let below = self.members[m].agent.record.generation.next();
+                let below = self.members[m].agent.state.record.generation.next();
                 self.shut_down(m, stage, db_life, began, Some(below))
             }
             Step::Restart => self.restart(m, stage, db_life, began),
@@ -167,6 +132,7 @@ impl World {
                 Some(source) => self.rejoin(m, stage, source),
                 None => Then::Failed,
             },
+            Step::TakeArchived { .. } if self.members[m].db.hung_since.is_some() => wait,
             Step::TakeArchived { timeline, lsn, .. } => {
                 if stage == 0 {
                     return Then::Again(1, self.rng.range(10, 400) * MS);
@@ -214,16 +180,16 @@ impl World {
 
     /// The guard's deadline, if it lets `generation` serve.
     fn guard_allows(&self, m: usize, generation: Generation) -> Option<u64> {
-        let margin = self.members[m].agent.record.policy.lease_margin_ms;
+        let margin = self.members[m].agent.state.record.policy.lease_margin_ms;
         let deadline = self.lease_until(m)?.saturating_sub(margin);
         let guard = &self.members[m].guard;
-        let right = self.members[m].agent.record.generation == generation;
+        let right = self.members[m].agent.state.record.generation == generation;
         (right && generation >= guard.fenced_below && deadline > self.clock(m)).then_some(deadline)
     }
 
     fn arm(&mut self, m: usize, generation: Generation, deadline: u64) {
         self.members[m].guard.armed = Some((generation, deadline));
-        self.members[m].guard.epoch = self.members[m].agent.record.sites.epoch;
+        self.members[m].guard.epoch = self.members[m].agent.state.record.sites.epoch;
         let at = self.members[m].clock.real(deadline);
         self.at_real(at, m, What::Deadline);
     }
@@ -231,12 +197,13 @@ impl World {
     fn start_database(&mut self, m: usize, role: Role) -> Then {
         let disk_works = self.members[m].disk.state == DiskState::Healthy;
         let takes = self.rng.range(50, if self.rng.clone().chance(50) { 3_000 } else { 600 }) * MS;
-        let now = self.now;
+        let (now, clock) = (self.now, self.clock(m));
         let machine = &mut self.members[m];
         if machine.db.running != Running::Down || !machine.data.present || !disk_works {
             return Then::Failed;
         }
         machine.data.clean_end = None;
+        machine.guard.started_at = clock;
         let life = machine.db.life + 1;
         machine.db = crate::database::Database {
             life,
@@ -255,12 +222,7 @@ impl World {
         match self.members[m].db.running {
             Running::Starting => Then::Again(1, 10 * MS),
             Running::Down => Then::Failed,
-            Running::Up => {
-                let machine = &mut self.members[m];
-                machine.agent.failures = 0;
-                machine.guard.crashed_at = None;
-                Then::Done
-            }
+            Running::Up => Then::Done,
         }
     }
 
@@ -330,9 +292,9 @@ impl World {
     }
 
     /// The generation for which the step in progress was decided.
-    fn decided_for(&self, m: usize) -> Generation {
+    pub(crate) fn decided_for(&self, m: usize) -> Generation {
         let agent = &self.members[m].agent;
-        agent.doing.as_ref().map_or(agent.record.generation, |doing| doing.generation)
+        agent.doing.as_ref().map_or(agent.state.record.generation, |doing| doing.generation)
     }
 
     /// Writes the sync set and has it reloaded; each process of the database sees it later.
@@ -358,7 +320,7 @@ impl World {
         began: u64,
         fence: Option<Generation>,
     ) -> Then {
-        let drain = self.members[m].agent.record.policy.drain_timeout_ms;
+        let drain = self.members[m].agent.state.record.policy.drain_timeout_ms;
         if stage == 0 {
             return Then::Again(1, self.rng.range(0, drain + 1) * MS);
         }
@@ -389,7 +351,7 @@ impl World {
         };
         if matches!(then, Then::Done) {
             let name = self.names[m].clone();
-            self.ask_leader(m, Change::RestartDone(name));
+            self.members[m].agent.outcome.propose.push(Change::RestartDone(name));
         }
         then
     }
@@ -425,14 +387,11 @@ impl World {
                     }
                     self.members[m].data.checked_for = generation;
                     self.members[m].data.resting = false;
+                    self.members[m].agent.outcome.checked = true;
                     self.stats.count("rejoin-straight");
                     return Then::Done;
                 }
                 let agent = &mut self.members[m].agent;
-                // A new generation cancels the job.
-                if agent.record.generation != generation {
-                    return Then::Done;
-                }
                 agent.repair_turn.ask();
                 if !agent.repair_turn.is_granted() {
                     return Then::Again(1, 50 * MS);
@@ -449,7 +408,7 @@ impl World {
     }
 
     fn copy(&mut self, m: usize, stage: u8, source: usize) -> Then {
-        let record = self.members[m].agent.record.clone();
+        let record = self.members[m].agent.state.record.clone();
         match stage {
             0 => Then::Again(1, self.rng.range(10, 100) * MS),
             1 => {
@@ -466,7 +425,7 @@ impl World {
                 let then = self.take_copy(m, source);
                 if matches!(then, Then::Done) && record.reinits.contains_key(&self.names[m]) {
                     let name = self.names[m].clone();
-                    self.ask_leader(m, Change::ReinitDone(name));
+                    self.members[m].agent.outcome.propose.push(Change::ReinitDone(name));
                 }
                 then
             }
@@ -488,7 +447,7 @@ impl World {
         data.timeline_known = data.timeline_known.max(timeline.0);
         self.stats.count("archived WAL taken");
         self.log(|| format!("m{m}: has the archived WAL up to {lsn}"));
-        Then::Done
+        self.read_fence(m)
     }
 
     /// Restores the data from the repository.

@@ -11,7 +11,7 @@ use crate::{
     stats::Stats,
     world::World,
 };
-use sempre_decide::tie_breaker::{self, Claimant, Request, Step, pairing};
+use sempre_decide::tie_breaker::{self, Claimant, Request, Step};
 use sempre_model::{
     ClusterState, Command, NodeId, Observation,
     command::Change,
@@ -39,7 +39,6 @@ pub struct Bucket {
 #[derive(Debug, Default)]
 pub struct Claims {
     token: u64,
-    settling: pairing::Settling,
     outcomes: BTreeMap<String, bool>,
     /// A request or a write is in progress until then.
     busy_until: Option<Micros>,
@@ -89,40 +88,35 @@ pub fn unreached(stats: &Stats) -> Vec<String> {
     rules.filter(|rule| !stats.member_rules.contains_key(rule)).map(str::to_owned).collect()
 }
 
+/// Applies the injected bugs to an observation. Every other planned stop is announced as that of the
+/// whole member.
+pub(crate) fn alter_observation(scenario: &Scenario, life: u64, own: &mut Observation) {
+    if let Some(report) = &mut own.tie_breaker {
+        report.is_settled |= scenario.bug == Some(Bug::PairDuringLease);
+        own.stopping =
+            own.stopping.map(|it| if life.is_multiple_of(2) { Stopping::Member } else { it });
+    }
+    if scenario.bug == Some(Bug::WinnerForgetsGrant) && own.voters.len() == 1 {
+        own.old_grant_ms = 0;
+    }
+}
+
 impl World {
-    /// Adds the member's report to its observation.
-    pub(crate) fn with_tie_report(&mut self, m: usize, mut own: Observation) -> Observation {
-        let now = self.clock(m);
+    /// Passes the state of the claims and of the store to the agent.
+    pub(crate) fn update_tie_report(&mut self, m: usize) {
+        if !self.scenario.tie_breaker {
+            return;
+        }
+        let error = (self.storm && self.now < self.bucket.unreachable_until[m]).then(String::new);
         let agent = &mut self.members[m].agent;
-        let number = agent.record.tie_breaker.number;
-        if agent.record.tie_breaker.is_active() {
-            let is_settled = agent.claims.settling.is_settled(number, &own, now)
-                || self.scenario.bug == Some(Bug::PairDuringLease);
-            let token = agent.life << 32 | agent.claims.token;
-            let error =
-                (self.storm && self.now < self.bucket.unreachable_until[m]).then(String::new);
-            // Every other planned stop is announced as that of the whole member.
-            own.stopping = own
-                .stopping
-                .map(|it| if agent.life.is_multiple_of(2) { Stopping::Member } else { it });
-            own.tie_breaker = Some(Box::new(TieReport {
-                number,
-                token,
-                is_settled,
-                error,
-                tested_unix_ms: Some(0),
-                ..TieReport::default()
-            }));
-        }
-        if self.scenario.bug == Some(Bug::WinnerForgetsGrant) && own.voters.len() == 1 {
-            own.old_grant_ms = 0;
-        }
-        own
+        let token = agent.claims.token;
+        agent.state.tie_breaker.report =
+            TieReport { token, error, tested_unix_ms: Some(0), ..TieReport::default() };
     }
 
     fn log_tail(&self, m: usize) -> LogTail {
         let (raft, bug) = (&self.members[m].raft, self.scenario.bug);
-        let mut state = ClusterState::clone(&self.members[m].agent.record);
+        let mut state = ClusterState::clone(&self.members[m].agent.state.record);
         let (mut tie_breakers, mut voters) = (vec![state.tie_breaker.clone()], Vec::new());
         for (index, entry) in raft.log.iter().enumerate() {
             let is_applied = index < raft.applied as usize;
@@ -151,7 +145,10 @@ impl World {
         if !self.scenario.tie_breaker || claims.busy_until.is_some_and(|until| self.now < until) {
             return;
         }
-        claims.token += u64::from(claims.busy_until.take().is_some());
+        if claims.busy_until.take().is_some() {
+            claims.token += 1;
+            self.members[m].agent.state.changed = true;
+        }
         let voters = self.voters(m);
         let view = self.view(m, &voters);
         let Some(why) = tie_breaker::missed_voter(&view) else { return };
@@ -178,6 +175,7 @@ impl World {
         let claims = &mut self.members[m].agent.claims;
         claims.token += 1;
         claims.busy_until = Some(self.now + TIMEOUT_MS * MS);
+        self.members[m].agent.state.changed = true;
         self.restart_in_step(m);
     }
 

@@ -24,7 +24,7 @@ use crate::{
 };
 use first_log::{first_log, name};
 use sempre_model::{ClusterState, Generation, MemberId, NodeId, observation::DiskState};
-use std::{collections::BinaryHeap, rc::Rc};
+use std::{collections::BinaryHeap, sync::Arc};
 
 /// The wall clock at the beginning of every run, ms since 1970.
 pub const EPOCH_UNIX_MS: u64 = 1_700_000_000_000;
@@ -44,8 +44,10 @@ pub struct Guard {
     pub held_until: Option<u64>,
     /// It was paused past its deadline, so the kill is late.
     pub late: bool,
-    /// The time at which the database exited unexpectedly, on the local clock.
-    pub crashed_at: Option<u64>,
+    /// When it started the database, on the local clock.
+    pub started_at: u64,
+    /// How the database last exited.
+    pub last_exit: Option<sempre_model::guard::LastExit>,
 }
 
 /// A disk.
@@ -60,7 +62,6 @@ pub struct Disk {
 }
 
 /// One member's machine, with all that runs on it.
-#[derive(Debug)]
 pub struct Machine {
     /// Its monotonic clock.
     pub clock: Clock,
@@ -130,7 +131,7 @@ pub struct World {
     /// Clients.
     pub clients: Vec<Client>,
     /// Each committed entry of each site, with the cluster state after it.
-    pub committed: Vec<Vec<(Entry, Rc<ClusterState>)>>,
+    pub committed: Vec<Vec<(Entry, Arc<ClusterState>)>>,
     /// The state of the invariants.
     pub oracle: Oracle,
     /// The state of the invariants of a pair of sites.
@@ -175,7 +176,7 @@ impl World {
                     promised: Generation(0),
                     longest_ms: 0,
                     raft: Raft::new(node, logs[scenario.site_of(m)].clone(), election),
-                    agent: Agent::unborn(names.len()),
+                    agent: Agent::unborn(names[m].clone(), node, names.len()),
                     guard: Guard { up: true, ..Guard::default() },
                     data: Data::default(),
                     memory: Default::default(),
@@ -251,7 +252,7 @@ impl World {
     }
 
     /// The cluster state after one more entry.
-    pub fn record_after(&mut self, site: usize, entry: &Entry) -> Rc<ClusterState> {
+    pub fn record_after(&mut self, site: usize, entry: &Entry) -> Arc<ClusterState> {
         let last = self.committed[site].last().map(|(_, r)| r.clone()).unwrap_or_default();
         let Payload::Command(command) = &*entry.payload else { return last };
         let mut next = ClusterState::clone(&last);
@@ -265,7 +266,7 @@ impl World {
                     let of = if site == 0 { "record" } else { "second record" };
                     self.log(|| format!("{of} v{}: {} {text}", next.version, event.rule));
                 }
-                Rc::new(next)
+                Arc::new(next)
             }
             Err(why) => {
                 self.log(|| format!("record refuses: {why}"));
@@ -276,7 +277,7 @@ impl World {
     }
 
     /// The newest cluster state that any member has applied.
-    pub fn newest(&self) -> &Rc<ClusterState> {
+    pub fn newest(&self) -> &Arc<ClusterState> {
         self.newest_of(0)
     }
 
@@ -382,6 +383,7 @@ impl World {
         match event.what {
             What::Deliver { from, path, msg } => self.deliver(m, from, path, msg),
             What::Beat { life } => self.on_beat(m, life),
+            What::Wake { life } => self.on_wake(m, life),
             What::RaftTick { life } => self.on_raft_tick(m, life),
             What::Apply { life } => self.on_apply(m, life),
             What::Written { life, write } => self.on_written(m, life, write),
@@ -390,11 +392,7 @@ impl World {
             What::AgentStarts => self.agent_starts(m),
             What::Extend { generation, until } => self.on_extend(m, generation, until),
             What::Deadline => self.on_deadline(m),
-            What::Killed { life } => {
-                if self.members[m].db.life == life {
-                    self.database_ends(m, false, "killed by its guard");
-                }
-            }
+            What::Killed { life } => self.on_killed(m, life),
             What::Flush { life, upto } => self.on_flush(m, life, upto),
             What::DatabaseTick { life } => self.on_database_tick(m, life),
             What::Reloaded { life, sender } => self.on_reloaded(m, life, sender),

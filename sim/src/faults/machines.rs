@@ -35,7 +35,7 @@ impl World {
         let machine = &mut self.members[m];
         machine.guard.up = false;
         machine.guard.armed = None;
-        machine.guard.crashed_at = None;
+        machine.guard.last_exit = None;
         machine.paused[Process::Guard as usize] = false;
         machine.paused[Process::Database as usize] = false;
         machine.db.hung_since = None;

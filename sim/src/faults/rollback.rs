@@ -1,19 +1,14 @@
 //! Returns a member to a snapshot, and simulates the agent's part in noticing that.
 
 use crate::{
-    Bug,
+    Bug, Scenario,
     clock::{MS, Micros},
-    database::{Data, Running},
+    database::Data,
     world::World,
 };
-use sempre_decide::{
-    Millis,
-    rollback::{self, watermark},
-};
+use sempre_decide::rollback;
 use sempre_model::{
-    Generation, Lsn, Phase, Timeline,
-    rollback::{HistoryReport, StoppedEnd, Watermark},
-    site::LogPosition,
+    Generation, Lsn, Observation, Phase, Timeline, rollback::Watermark, site::LogPosition,
 };
 
 /// The time after the last fault at which an operator gives up the lost commits.
@@ -22,7 +17,7 @@ const OPERATOR_AFTER_US: Micros = 10_000 * MS;
 /// A machine's watermark and its snapshot.
 #[derive(Debug, Default)]
 pub struct Memory {
-    watermark: Option<Watermark>,
+    pub(crate) watermark: Option<Watermark>,
     snapshot: Option<Snapshot>,
     went_back: bool,
 }
@@ -130,29 +125,26 @@ impl World {
         let timeline = Timeline(data.log.last().map_or(1, |last| last.timeline));
         let end = LogPosition { timeline, lsn: Lsn(data.end_lsn()) };
         let is_read = self.scenario.bug != Some(Bug::StartWithoutComparing);
-        self.members[m].agent.log_end = Some((is_read.then_some(end), self.clock(m)));
+        self.members[m].agent.outcome.log_end = is_read.then_some(end);
     }
 
-    /// Updates the member's watermark, and returns its part of the next heartbeat.
-    pub(crate) fn history_report(&mut self, m: usize, now: Millis) -> Option<Box<HistoryReport>> {
+    /// Updates the member's evidence, and stores its watermark.
+    pub(crate) fn track_history(&mut self, m: usize) {
         if !self.scenario.compares {
-            return None;
+            return;
         }
-        let voters = self.voters(m);
-        let view = self.view(m, &voters);
-        let next = watermark::next(&view, self.members[m].memory.watermark.as_ref(), None);
-        let shortfall = rollback::own_shortfall(&view);
+        let now = self.clock(m);
         let machine = &mut self.members[m];
-        machine.memory.watermark = next.or(machine.memory.watermark.take());
-        machine.agent.log_end.take_if(|_| machine.db.running != Running::Down);
-        let stopped = |(position, at)| StoppedEnd { position, age_ms: now.saturating_sub(at) };
-        let end = machine.agent.log_end.map(stopped);
-        let is_sent = self.scenario.bug != Some(Bug::KeepWatermarkLocal);
-        Some(Box::new(HistoryReport {
-            watermark: machine.memory.watermark.clone().filter(|_| is_sent),
-            shortfall: end.and(shortfall),
-            end,
-            ..HistoryReport::default()
-        }))
+        let (state, is_idle) = (&mut machine.agent.state, machine.agent.doing.is_none());
+        state.changed |= state.track_history(now, is_idle);
+        machine.memory.watermark.clone_from(&state.history.watermark);
+    }
+}
+
+/// Removes the evidence that the agents of this scenario do not send.
+pub(crate) fn alter_observation(scenario: &Scenario, own: &mut Observation) {
+    own.history.take_if(|_| !scenario.compares);
+    if let Some(history) = &mut own.history {
+        history.watermark.take_if(|_| scenario.bug == Some(Bug::KeepWatermarkLocal));
     }
 }

@@ -67,8 +67,6 @@ impl World {
         let answers = seat.state == State::In || make == Some(Make::GroupReplication);
         if db.running == Running::Starting && self.now >= db.ready_at && answers {
             self.members[m].db.running = Running::Up;
-            self.members[m].agent.failures = 0;
-            self.members[m].guard.crashed_at = None;
             self.log(|| format!("m{m}: the database answers"));
             self.act(m);
         }
@@ -87,12 +85,6 @@ impl World {
 
     /// The server exits during startup, or by itself.
     pub(crate) fn server_fails(&mut self, m: usize, why: &str) {
-        let now = self.clock(m);
-        if self.members[m].db.running == Running::Starting {
-            let agent = &mut self.members[m].agent;
-            agent.retry_at = now + (500 << agent.failures.min(5));
-            agent.failures += 1;
-        }
         self.stats.count("group: a server gave up");
         self.database_ends(m, true, why);
         self.act(m);

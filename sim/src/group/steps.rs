@@ -7,17 +7,12 @@ use crate::{
     steps::Then,
     world::World,
 };
-use sempre_decide::{
-    group::member::{Step, interrupts_join},
-    member,
-};
+use sempre_decide::group::member::Step;
 use sempre_model::{
     Generation, Lsn, Timeline, cluster_state::Fenced, command::Change, observation::DiskState,
 };
 use std::collections::BTreeMap;
 
-/// How long a completed reinit may still appear as requested in the cluster state, ms.
-const DONE_SHOWS_MS: u64 = 10_000;
 /// A server that does not end by itself is killed after this, ms.
 const ENDS_WITHIN_MS: u64 = 3_000;
 /// The group answers within this time, ms.
@@ -36,20 +31,10 @@ impl World {
             Step::Join { group, discard } => self.join_group(m, stage, *group, *discard, waited),
             Step::Open(open) => self.open_in_group(m, stage, *open, waited),
             Step::HandOver if stage == 0 => {
-                let drain = self.members[m].agent.record.policy.drain_timeout_ms;
+                let drain = self.members[m].agent.state.record.policy.drain_timeout_ms;
                 Then::Again(1, self.rng.range(0, drain + 1) * MS)
             }
             Step::HandOver => self.open_in_group(m, stage, false, waited),
-        }
-    }
-
-    /// Interrupts the step in progress if the next one must not wait for it.
-    pub(crate) fn give_way(&mut self, m: usize, next: &member::Step) {
-        let waited = self.clock(m).saturating_sub(self.members[m].agent.since);
-        let in_group_of = self.members[m].data.group;
-        let agent = &mut self.members[m].agent;
-        if agent.doing.as_ref().is_some_and(|d| interrupts_join(&d.step, next, waited)) {
-            (agent.doing, agent.in_group_of) = (None, in_group_of);
         }
     }
 
@@ -97,7 +82,7 @@ impl World {
             ancestors: Vec::new(),
         };
         let (timeline, lsn) = (fenced.timeline, fenced.lsn);
-        machine.agent.stands = Some(fenced);
+        machine.agent.outcome.fenced = Some(fenced);
         self.log(|| format!("m{m}: stands at {lsn} of {timeline}, for generation {generation}"));
         Then::Done
     }
@@ -163,7 +148,7 @@ impl World {
             seat: Some(seat),
             ..Database::default()
         };
-        machine.agent.reloaded = false;
+        machine.guard.started_at = machine.clock.ms(now);
         life
     }
 
@@ -200,9 +185,8 @@ impl World {
         }
         self.start_server(m, group.0, State::Looking);
         if discard {
-            self.members[m].agent.retry_at = self.clock(m) + DONE_SHOWS_MS;
             let name = self.names[m].clone();
-            self.ask_leader(m, Change::ReinitDone(name));
+            self.members[m].agent.outcome.propose.push(Change::ReinitDone(name));
         }
         Then::Done
     }

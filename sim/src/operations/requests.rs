@@ -48,7 +48,7 @@ impl World {
     }
 
     fn random_request(&mut self, m: usize) -> Option<Change> {
-        let (record, member) = (self.members[m].agent.record.clone(), self.names[m].clone());
+        let (record, member) = (self.members[m].agent.state.record.clone(), self.names[m].clone());
         let major =
             record.cluster.as_ref().filter(|_| self.members[m].agent.up)?.major_version? + 1;
         let (choice, random, voters) =
@@ -85,7 +85,7 @@ impl World {
 
     /// Proposes what an agent reports about the operations, and what their commands request next.
     pub(crate) fn report_operations(&mut self, m: usize) {
-        let (now, record) = (self.clock(m), self.members[m].agent.record.clone());
+        let (now, record) = (self.clock(m), self.members[m].agent.state.record.clone());
         if !self.scenario.operations || now < self.members[m].agent.reported_at + REPORT_MS {
             return;
         }

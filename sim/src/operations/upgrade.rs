@@ -16,7 +16,7 @@ impl World {
         let is_ready = machine.data.conversion.take().is_some_and(|it| it.ready_unix_ms.is_some());
         if *step == UpgradeStep::Install && is_ready {
             let data = &mut machine.data;
-            let end = data.append(machine.agent.record.upgrades.first_timeline().0, 100, 0);
+            let end = data.append(machine.agent.state.record.upgrades.first_timeline().0, 100, 0);
             (data.flushed, data.clean_end) = (data.log.len(), data.clean_end.map(|_| end.lsn));
             self.stats.count(if self.has_sites() { "upgraded in a pair" } else { "upgraded" });
         }
@@ -24,7 +24,7 @@ impl World {
     }
 
     fn convert(&mut self, m: usize, stage: u8, upgrade: &MajorUpgrade) -> Then {
-        if self.members[m].agent.record.upgrades.running() != Some(upgrade) {
+        if self.members[m].agent.state.record.upgrades.running() != Some(upgrade) {
             return Then::Done;
         }
         let mut own = Conversion { version: upgrade.version, ready_unix_ms: None, failure: None };
@@ -48,7 +48,7 @@ impl World {
 
     /// The command's request, once all members are ready.
     pub(super) fn upgrade_commit(&self, m: usize) -> Option<Change> {
-        let upgrade = self.members[m].agent.record.upgrades.running()?;
+        let upgrade = self.members[m].agent.state.record.upgrades.running()?;
         all_ready_for(&self.view(m, &self.voters(m)), upgrade)?;
         Some(Change::Upgrade(UpgradeChange::Commit { version: upgrade.version }))
     }
@@ -57,10 +57,10 @@ impl World {
     /// a later generation.
     pub(crate) fn check_version(&mut self, m: usize) {
         let machine = &self.members[m];
-        let first = machine.agent.record.upgrades.first_timeline().0;
+        let first = machine.agent.state.record.upgrades.first_timeline().0;
         let is_old = first > 0 && !machine.data.log.iter().any(|record| record.timeline == first);
-        let is_ahead =
-            first > 0 && u64::from(machine.data.timeline()) > machine.agent.record.generation.0;
+        let is_ahead = first > 0
+            && u64::from(machine.data.timeline()) > machine.agent.state.record.generation.0;
         if machine.data.admitted && (is_old || is_ahead || machine.data.conversion.is_some()) {
             self.violated("upgraded-data", format!("m{m} serves the wrong version or timeline"));
         }

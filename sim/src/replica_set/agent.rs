@@ -1,44 +1,35 @@
-//! The agents: they observe their servers, exchange heartbeats, and execute the real rule tables.
+//! The agents: they pass their servers' reports and the heartbeats to the agent's own state, and
+//! execute the steps that it chooses.
 
 use super::{World, faults::Fault};
+use crate::observe::{server_process, unanswered};
 use sempre_decide::{
-    LastHeartbeat, LeaderView, leader,
-    member::{self, DataDir, Local},
-    replica_set::{
-        self, Verdict,
-        member::{Step, Timers},
-    },
+    agent::{Identity, Job, Outcome, Report, State},
+    leader,
+    member::{self, DataDir},
+    replica_set::{self, Verdict, member::Step},
 };
 use sempre_model::{
-    Generation, Lsn, MemberId, Observation, Timeline,
+    ClusterState, Generation, Lsn, Member, Phase, Timeline,
     command::Change,
-    observation::{Database, DiskState, Downstream, PathView, ProcessState, Role},
+    guard::GuardStatus,
+    observation::{Database, DiskState, Downstream, Role},
+    raft::RaftStatus,
     replica_set::{ReplicaSetView, ServerState, SetMember},
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// The polling interval while no change is expected, ms.
 const IDLE_POLL_MS: u64 = 200;
 /// How long a step-down waits for a secondary to catch up, ms.
 const CATCH_UP_MS: u64 = 5_000;
-/// How long an agent waits for the cluster state to record a reinit, ms.
-const REINIT_VISIBLE_MS: u64 = 10_000;
 
 /// The state that ends with an agent's process.
-#[derive(Debug, Default)]
 pub struct Agent {
-    started: u64,
-    heard: BTreeMap<MemberId, LastHeartbeat>,
-    /// The server's last answer, and its time.
-    report: Option<Database>,
-    answered_at: u64,
+    state: State,
+    /// The server process that answered last, and when it did.
+    answered: Option<(i32, u64)>,
     sent_at: u64,
-    /// The generation and the phase, and when they were first seen.
-    phase: (Generation, &'static str),
-    since: u64,
-    timers: Timers,
-    hangs_since: Option<u64>,
-    retry_at: u64,
     /// The running step, and when it began.
     job: Option<(member::Step, u64)>,
     proposals: Vec<Change>,
@@ -47,19 +38,13 @@ pub struct Agent {
 }
 
 impl Agent {
-    pub fn new(now: u64) -> Self {
-        Self { started: now, answered_at: now, ..Self::default() }
+    pub fn new(member: &Member, record: Arc<ClusterState>, now: u64) -> Self {
+        let identity = Identity::new(member.name.clone(), member.node, now);
+        let (voter, applied) = Default::default();
+        let mut state = State::new(identity, record, voter, applied, Box::new(|_, _| None), now);
+        (state.settings_differ, state.changed) = (true, true);
+        Self { state, answered: None, sent_at: 0, job: None, proposals: Vec::new(), route: None }
     }
-}
-
-/// The facts whose change is sent without waiting for the next heartbeat.
-fn summary(observation: &Observation) -> Option<impl PartialEq + use<>> {
-    let database = observation.database.as_ref()?;
-    let set = database.replica_set.as_ref().map(|set| {
-        let hears = set.members.iter().any(|m| m.state == ServerState::Primary && m.is_heard(500));
-        (set.state, set.term, set.config_version, set.after_failure, hears)
-    });
-    Some((database.process.clone(), observation.disk.clone(), set))
 }
 
 impl World {
@@ -68,13 +53,9 @@ impl World {
     }
 
     pub fn deliver_heartbeats(&mut self) {
-        for (_, to, observation) in self.in_transit.extract_if(.., |sent| sent.0 <= self.now) {
-            let Some(Agent { heard, .. }) = &mut self.agents[to] else { continue };
-            if heard.get(&observation.member).is_none_or(|h| h.observation.seq < observation.seq) {
-                heard.insert(
-                    observation.member.clone(),
-                    LastHeartbeat { at: self.now, observation },
-                );
+        for (_, to, from, heartbeat) in self.in_transit.extract_if(.., |sent| sent.0 <= self.now) {
+            if let Some(agent) = &mut self.agents[to] {
+                agent.state.receive_heartbeat(&from, heartbeat, self.now);
             }
         }
     }
@@ -103,7 +84,6 @@ impl World {
                 lag_ms: server.newest().1.saturating_sub(newest.1),
             }
         });
-        let vacant_since = self.agents[m].as_ref().and_then(|agent| agent.timers.vacant_since);
         let set = ReplicaSetView {
             state: process.state,
             term: data.term,
@@ -114,7 +94,7 @@ impl World {
             too_stale: process.too_stale,
             term_committed: server.is_term_committed(),
             primary_for_ms: if server.is_primary() { self.now - process.elected_at } else { 0 },
-            after_failure: vacant_since.is_some(),
+            after_failure: false,
             age_ms: 0,
         };
         let is_heard = |other: &usize| {
@@ -148,54 +128,69 @@ impl World {
         }
     }
 
-    fn poll(&mut self, m: usize) {
-        let (report, now) = (self.query(m), self.now);
-        let agent = self.agent(m);
-        (agent.report, agent.answered_at) = (Some(report), now);
+    /// Passes the cluster state and the status of Raft to the agent.
+    fn watch_cluster(&mut self, m: usize) {
+        let (now, record) = (self.now, self.applied[m].clone());
+        let leader = self.raft_leader().map(|leader| self.members[leader].node);
+        let voters = record.members.values().map(|member| member.node).collect();
+        let has_database = !self.members[m].database_less();
+        let state = &mut self.agent(m).state;
+        state.now_unix_ms = now;
+        state.set_raft_status(RaftStatus { leader, voters, ..RaftStatus::default() });
+        if !Arc::ptr_eq(&state.record, &record) {
+            state.apply_record(record, has_database, now);
+        }
     }
 
-    fn observe(&mut self, m: usize) -> Observation {
-        let (now, record) = (self.now, self.applied[m].clone());
-        let is_ready = self.servers[m].is_running && now >= self.servers[m].process.ready_at;
-        let agent = self.agent(m);
-        let is_steady = agent.report.as_ref().is_some_and(|report| {
-            let mut entries = report.replica_set.iter().flat_map(|set| &set.members);
-            let is_overdue = |e: &SetMember| 2 * e.silent_ms > record.policy.detect_ms;
-            record.phase == sempre_model::Phase::Serving
-                && (report.role != Role::Standby || report.streaming_from.is_some())
-                && !entries.any(|entry| entry.state == ServerState::Primary && is_overdue(entry))
-        });
-        if !is_ready {
-            (agent.report, agent.answered_at) = (None, now);
-        } else if (!is_steady || now - agent.answered_at >= IDLE_POLL_MS) && self.answers(m) {
-            self.poll(m);
-        }
-        let (server, member) = (&self.servers[m], &self.members[m]);
-        let agent = self.agents[m].as_ref().expect("a running agent");
-        let mut database = agent.report.clone().unwrap_or_default();
-        database.has_data = server.has_directory && !member.database_less();
-        database.process = match server.is_running {
-            false if server.crashed_at.is_some() => ProcessState::Crashed,
-            false => ProcessState::Stopped,
-            true if now - agent.answered_at >= record.policy.hang_ms => {
-                (database.role, database.streaming_from) = (Role::Unknown, None);
-                database.downstreams.clear();
-                ProcessState::Hung
-            }
-            true if agent.report.is_some() => ProcessState::Running,
-            true => ProcessState::Starting,
+    /// Passes the state of the process, of the data directory and of the disk to the agent.
+    fn watch_machine(&mut self, m: usize) {
+        let (now, server, disk) = (self.now, &self.servers[m], self.observed_disk(m));
+        let status = GuardStatus {
+            connected: true,
+            can_hold: true,
+            postmaster: server.is_running.then(|| server_process(server.pid, 0)),
+            last_exit: Some(crate::guard::exit(server.pid, !server.has_crashed)),
+            ..GuardStatus::default()
         };
-        let path = |at| vec![PathView { age_ms: Some(now - at), rtt_us: None }];
-        Observation {
-            seq: now,
-            record_version: record.version,
-            generation: record.generation,
-            database: Some(database),
-            disk: self.observed_disk(m),
-            hand_over_ready: true,
-            heard: agent.heard.iter().map(|(name, heard)| (name.clone(), path(heard.at))).collect(),
-            ..Observation::empty(member.name.clone(), member.node)
+        let data = match server.has_directory || self.scenario.starts_empty_servers {
+            true => DataDir::Present { was_primary: false },
+            false => DataDir::Missing,
+        };
+        let state = &mut self.agent(m).state;
+        state.set_guard_status(status, String::new, now);
+        state.changed |= disk != state.disk;
+        (state.disk, state.data) = (disk, data);
+    }
+
+    /// Polls the server, as the database watcher does.
+    fn watch_server(&mut self, m: usize) {
+        let (now, server) = (self.now, &self.servers[m]);
+        let agent = self.agents[m].as_ref().expect("a running agent");
+        let (pid, record, last) = (server.pid, &agent.state.record, &agent.state.report);
+        let silent_ms = agent.answered.filter(|(of, _)| *of == pid).map(|(_, at)| now - at);
+        let mut entries = last.database.replica_set.iter().flat_map(|set| &set.members);
+        let is_overdue = |e: &SetMember| 2 * e.silent_ms > record.policy.detect_ms;
+        let is_steady = last.answers
+            && record.phase == Phase::Serving
+            && (last.database.role != Role::Standby || last.database.streaming_from.is_some())
+            && !entries.any(|entry| entry.state == ServerState::Primary && is_overdue(entry));
+        if !server.is_running || is_steady && silent_ms.is_some_and(|ms| ms < IDLE_POLL_MS) {
+            return;
         }
+        let report = match self.answers(m) {
+            true => Report {
+                asked_at: now,
+                database: self.query(m),
+                answers: true,
+                ..Report::default()
+            },
+            false => unanswered(last, silent_ms, record.policy.hang_ms, now),
+        };
+        let agent = self.agent(m);
+        if !report.is_old {
+            agent.answered = Some((pid, now));
+        }
+        agent.state.receive_report(report, now);
     }
 
     fn observed_disk(&self, m: usize) -> DiskState {
@@ -209,91 +204,50 @@ impl World {
         }
     }
 
+    /// Sends a heartbeat if one is due, or if the state has changed.
     fn send_heartbeats(&mut self, m: usize) {
-        let (observation, now) = (self.observe(m), self.now);
-        let (record, name) = (self.applied[m].clone(), observation.member.clone());
+        let (now, name) = (self.now, self.members[m].name.clone());
         let agent = self.agent(m);
-        let hangs = observation.disk == DiskState::Stalled
-            || observation.database.as_ref().is_some_and(|d| d.process == ProcessState::Hung);
-        agent.hangs_since = agent.hangs_since.or(Some(now)).filter(|_| hangs);
-        let previous = agent.heard.get(&name).and_then(|own| summary(&own.observation));
-        if now - agent.sent_at >= record.policy.heartbeat_ms || previous != summary(&observation) {
-            agent.sent_at = now;
-            for to in self.all().filter(|to| *to != m) {
-                if !self.linked(m, to) || self.rng.chance(self.scenario.loss_per_mille) {
-                    self.stats.lost += 1;
-                } else {
-                    let delay_ms = if self.rng.chance(50) { self.rng.range(0, 250) } else { 0 };
-                    self.in_transit.push((now + delay_ms, to, observation.clone()));
-                }
+        if !agent.state.changed && now - agent.sent_at < agent.state.record.policy.heartbeat_ms {
+            return;
+        }
+        agent.sent_at = now;
+        let (heartbeat, _) = agent.state.next_heartbeat(now, Generation(0), |_, _| {});
+        for to in self.all().filter(|to| *to != m) {
+            if !self.linked(m, to) || self.rng.chance(self.scenario.loss_per_mille) {
+                self.stats.lost += 1;
+            } else {
+                let delay_ms = if self.rng.chance(50) { self.rng.range(0, 250) } else { 0 };
+                self.in_transit.push((now + delay_ms, to, name.clone(), heartbeat.clone()));
             }
         }
-        self.agent(m).heard.insert(name, LastHeartbeat { at: now, observation });
     }
 
     pub fn run_agent(&mut self, m: usize) {
         if self.agents[m].is_none() {
             return;
         }
+        self.watch_cluster(m);
+        self.watch_machine(m);
+        self.watch_server(m);
         self.send_heartbeats(m);
-        let (now, record) = (self.now, self.applied[m].clone());
-        let (is_leader, server) = (self.raft_leader() == Some(m), &self.servers[m]);
-        let (me, agent) = (&self.members[m].name, self.agents[m].as_mut().expect("it runs"));
-        if agent.phase != (record.generation, record.phase.name()) {
-            (agent.phase, agent.since) = ((record.generation, record.phase.name()), now);
-        }
-        let voters: BTreeSet<_> = record.members.keys().cloned().collect();
-        let view = LeaderView {
-            record: &record,
-            me,
-            now,
-            now_unix_ms: now,
-            started: agent.started,
-            since: agent.since,
-            since_before_start: false,
-            voters: &voters,
-            heard: &agent.heard,
-        };
-        agent.timers.vacant_since = replica_set::vacant_since(&view, agent.timers.vacant_since);
-        let route = match replica_set::judge(&view) {
+        let now = self.now;
+        let agent = self.agent(m);
+        let state = &mut agent.state;
+        state.changed |= state.track_vacancy(now);
+        let (voters, database) = (state.voters(), state.database(now));
+        let local = state.local(now, &voters, &database);
+        let route = match replica_set::judge(&local.view) {
             Verdict::Serving(primary, _) => Some(primary.clone()),
             _ => None,
         };
-        let proposal = is_leader.then(|| leader::decide(&view).proposal).flatten();
-        let local = Local {
-            view,
-            promised: Generation(0),
-            lease_until: None,
-            running: server.is_running,
-            armed: None,
-            fenced_below: Generation(0),
-            crashed_at: server.crashed_at,
-            data: match server.has_directory || self.scenario.starts_empty_servers {
-                true => DataDir::Present { was_primary: false },
-                false => DataDir::Missing,
-            },
-            database: agent.heard[me].observation.database.as_ref().expect("it was observed"),
-            upstream: None,
-            sync: Default::default(),
-            admitted: false,
-            fenced: None,
-            not_streaming_since: None,
-            hangs_since: agent.hangs_since,
-            checked_for: Generation(0),
-            retry_at: agent.retry_at,
-            settings_differ: false,
-            restarted_for: None,
-            resting: false,
-            restored: None,
-            conversion: None,
-            timers: agent.timers,
-        };
+        let proposal = state.leads().then(|| leader::decide(&local.view).proposal).flatten();
         let must_kill = member::must_kill_hung_standby(&local);
-        let next = agent.job.is_none().then(|| member::next(&local)).flatten();
+        let next = agent.job.is_none().then(|| state.next_step(now)).flatten();
         self.agent(m).route = route.map(|primary| self.index_of(&primary));
         if must_kill {
             self.log(format!("m{m}: kills its server"));
-            self.crash_server(m);
+            self.kill_server(m);
         }
         if let Some(proposal) = proposal {
             *self.stats.leader_rules.entry(proposal.rule).or_default() += 1;
@@ -302,28 +256,47 @@ impl World {
         if let Some(next) = next {
             *self.stats.member_rules.entry(next.rule).or_default() += 1;
             self.log(format!("m{m}: {:?}", next.step));
+            self.agent(m).state.begin_job(&Job::Step(next.step.clone()), 0, now);
             self.agent(m).job = Some((next.step, now));
         }
         if let Some((step, began)) = self.agent(m).job.clone()
             && self.execute(m, &step, now - began)
         {
-            self.agent(m).job = None;
+            self.end_job(m, &Job::Step(step));
         }
         if self.raft_leader().is_some_and(|leader| self.linked(m, leader)) {
             std::mem::take(&mut self.agent(m).proposals).into_iter().for_each(|c| self.commit(c));
         }
     }
 
+    /// Ends the server on the agent's request, even if it hangs.
+    fn kill_server(&mut self, m: usize) {
+        self.servers[m].stop();
+        self.crash_server(m);
+    }
+
+    fn end_job(&mut self, m: usize, job: &Job) {
+        let (now, observed) = (self.now, self.answers(m).then(|| self.query(m)));
+        self.agent(m).state.end_job(job, None, now);
+        self.watch_machine(m);
+        let agent = self.agent(m);
+        agent.job = None;
+        let is_reload = *job == Job::Step(member::Step::Reload);
+        let settings_written = is_reload.then_some(agent.state.settings_change);
+        let outcome = Outcome { observed, settings_written, ..Outcome::default() };
+        agent.state.job_succeeded(job, outcome, now);
+    }
+
     /// Continues a step. Returns whether it has ended.
     fn execute(&mut self, m: usize, step: &member::Step, elapsed_ms: u64) -> bool {
-        let (now, name) = (self.now, self.members[m].name.clone());
+        let name = self.members[m].name.clone();
         let step = match step {
             member::Step::ReplicaSet(step) => step,
+            member::Step::Reload => return !self.has(m, Fault::Hang),
             member::Step::Restart if self.has(m, Fault::Hang) => return false,
             member::Step::Restart => {
                 self.hand_off(m, "it shuts down");
                 self.servers[m].stop();
-                self.servers[m].crashed_at = None;
                 self.agent(m).proposals.push(Change::RestartDone(name));
                 return true;
             }
@@ -333,10 +306,9 @@ impl World {
             Step::Start => self.start_server(m),
             Step::Stop => self.servers[m].stop(),
             Step::Discard => {
-                self.crash_server(m);
+                self.kill_server(m);
                 self.servers[m].erase();
                 if self.applied[m].reinits.contains_key(&name) {
-                    self.agent(m).retry_at = now + REINIT_VISIBLE_MS;
                     self.agent(m).proposals.push(Change::ReinitDone(name));
                 }
             }
@@ -350,7 +322,6 @@ impl World {
             | Step::RemoveStaged => self.violated("no-restore", format!("m{m} took part in one")),
             Step::Disconnect(hosts) => {
                 hosts.iter().for_each(|host| self.disconnect(m, self.index_at(host)));
-                self.agent(m).timers.disconnected_at = Some(now);
             }
             Step::StepUp if elapsed_ms == 0 => {
                 if !self.scenario.step_up_fails {
@@ -376,9 +347,6 @@ impl World {
                     return false;
                 }
             }
-        }
-        if self.answers(m) {
-            self.poll(m);
         }
         true
     }

@@ -178,7 +178,9 @@ impl World {
                 // The server ends a step-down that its client no longer waits for.
                 (self.agents[m], self.servers[m].process.blocks_writes) = (None, false);
             } else {
-                self.agents[m].get_or_insert_with(|| Agent::new(now));
+                self.agents[m].get_or_insert_with(|| {
+                    Agent::new(&self.members[m], self.applied[m].clone(), now)
+                });
             }
         }
     }
@@ -198,11 +200,7 @@ impl World {
         let name = self.members[m].name.clone();
         self.note_fault(fault, m);
         match fault {
-            Fault::Crash => self.crash_server(m),
-            Fault::PowerLoss => {
-                self.crash_server(m);
-                self.servers[m].crashed_at = None;
-            }
+            Fault::Crash | Fault::PowerLoss => self.crash_server(m),
             Fault::LostData => {
                 self.stats.count("data directory lost");
                 self.crash_server(m);

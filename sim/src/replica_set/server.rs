@@ -96,8 +96,10 @@ pub struct Server {
     pub data: Data,
     pub is_running: bool,
     pub process: Process,
-    /// The time at which the process exited unexpectedly.
-    pub crashed_at: Option<u64>,
+    /// The ID of the last process.
+    pub pid: i32,
+    /// The last process exited unexpectedly.
+    pub has_crashed: bool,
 }
 
 impl Server {
@@ -133,7 +135,7 @@ impl Server {
     }
 
     pub fn erase(&mut self) {
-        *self = Self::default();
+        *self = Self { pid: self.pid, has_crashed: self.has_crashed, ..Self::default() };
     }
 }
 
@@ -142,14 +144,15 @@ impl World {
         let ready_at = self.now + self.rng.range(200, 900);
         let election_at = ready_at + self.election_timeout();
         let server = &mut self.servers[m];
-        (server.has_directory, server.is_running, server.crashed_at) = (true, true, None);
+        (server.has_directory, server.is_running, server.has_crashed) = (true, true, false);
+        server.pid += 1;
         server.process = Process { ready_at, election_at, ..Process::default() };
     }
 
     pub fn crash_server(&mut self, m: usize) {
         if self.servers[m].is_running {
             self.servers[m].stop();
-            self.servers[m].crashed_at = Some(self.now);
+            self.servers[m].has_crashed = true;
         }
         self.active.retain(|active| (active.fault, active.member) != (Fault::Hang, m));
     }

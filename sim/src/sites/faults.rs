@@ -111,9 +111,9 @@ impl World {
 
     /// `sempre site switchover`, which a standby site passes on to the other site.
     fn site_switchover(&mut self, m: usize) {
-        let record = &self.members[m].agent.record;
+        let record = &self.members[m].agent.state.record;
         let m = record.followed_primary().map_or(m, |primary| self.index_of(primary));
-        let record = &self.members[m].agent.record;
+        let record = &self.members[m].agent.state.record;
         if !self.takes_requests(m) || record.phase != Phase::Serving || record.switchover.is_some()
         {
             return;
@@ -130,7 +130,7 @@ impl World {
 
     /// `sempre site failover` on member `m`.
     pub(crate) fn site_failover(&mut self, m: usize, tries: u32) {
-        if !self.takes_requests(m) || !self.members[m].agent.record.is_standby_site() {
+        if !self.takes_requests(m) || !self.members[m].agent.state.record.is_standby_site() {
             return;
         }
         let voters = self.voters(m);
@@ -163,7 +163,7 @@ impl World {
         let change = match self.rng.index(6) {
             0 | 1 => Change::RequestSwitchover(Switchover::now(None)),
             2 => Change::BeginFailover {
-                expect: self.members[m].agent.record.generation,
+                expect: self.members[m].agent.state.record.generation,
                 cause: Cause::Manual,
                 target: None,
                 allow_data_loss: false,

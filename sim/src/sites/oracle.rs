@@ -116,7 +116,7 @@ impl World {
         };
         let mut found = lacks(own).map(|lsn| ("no-commit-lost", lsn));
         // Such a failover may also precede the first client of the epoch.
-        let last = self.members[m].agent.record.history.last().map(|served| &served.cause);
+        let last = self.members[m].agent.state.record.history.last().map(|served| &served.cause);
         let has_failed_over = !matches!(last, Some(Cause::Switchover | Cause::SiteFailover));
         // A chain of site switchovers keeps everything since the last site failover.
         for epoch in (1..=own).rev() {

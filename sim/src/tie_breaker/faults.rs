@@ -100,6 +100,14 @@ impl World {
         }
     }
 
+    /// Sometimes cuts another member off before it learns of the voters that `m` proposes.
+    pub(crate) fn ambush_voters(&mut self, m: usize) {
+        if self.scenario.tie_breaker && self.members.len() > 2 && self.storm && self.rng.chance(300)
+        {
+            self.cut_off(usize::from(m == 0));
+        }
+    }
+
     /// Cuts a member off from the others, and sometimes from the tie-breaker.
     pub(crate) fn cut_off(&mut self, m: usize) {
         self.stats.count("fault: cut during a change");
