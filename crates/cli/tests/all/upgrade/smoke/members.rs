@@ -191,9 +191,14 @@ fn join_and_site_tokens_name_their_cluster() {
         let state = replay(&unpacked.path().join("members/east"));
         let join: JoinToken = release.text("join-token").parse().unwrap();
         assert_eq!(join.hosts(), [("192.0.2.5".to_owned(), 5054)]);
-        assert!(state.tokens.iter().any(|issued| issued.hash == join.secret_hash()));
 
         let site: SiteToken = release.text("site-token").parse().unwrap();
+        // In the cluster of 0.3.0, a rotation revoked the unused join token.
+        let (issued, hash) = match release.level {
+            2 => (&state.tokens, join.secret_hash()),
+            _ => (&state.sites.tokens, site.0.secret_hash()),
+        };
+        assert!(issued.iter().any(|issued| issued.hash == hash));
         assert_eq!(site.to_string(), release.text("site-token").trim());
         assert_eq!((site.0.hosts(), site.0.ca_fingerprint), (join.hosts(), join.ca_fingerprint));
     }
