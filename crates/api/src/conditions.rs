@@ -9,7 +9,8 @@ pub fn describe(condition: Condition) -> String {
         format!("{}\n\n- Severity: {}\n", condition.explanation(), condition.severity().as_str());
     let commands = |discards: bool| {
         let all = condition.remedies().iter().filter(|it| it.discards_data() == discards);
-        Vec::from_iter(all.filter_map(|it| Some(format!("`sempre {}`", it.command()?))))
+        let commands = all.filter_map(|it| it.command());
+        Vec::from_iter(commands.map(|remedy| format!("`sempre {remedy}`")))
     };
     let causes = causes_of(condition).into_iter().map(|cause| format!("`{}`", cause.id()));
     for (label, list) in [

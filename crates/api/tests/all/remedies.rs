@@ -109,7 +109,9 @@ fn needs_restart(snapshot: &mut Snapshot, names: &[&str], parameter: &str) {
 
 fn retains(snapshot: &mut Snapshot, bytes: u64) {
     set(snapshot, "slot_max_wal_bytes=8GB");
-    change_database(snapshot, "m1", |it| it.lsn = Lsn(bytes));
+    for name in ["m1", "m2"] {
+        change_database(snapshot, name, |it| (it.lsn, it.replay_lsn) = (Lsn(bytes), Lsn(bytes)));
+    }
     silence(snapshot, "m3", 60_000);
     change_record(snapshot, |state| state.sync.members = [id("m2")].into());
 }

@@ -34,6 +34,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("{id}", "1"),
     ("{issuer}", "token"),
     ("{possible}", "token"),
+    ("{remedy}", "resume"),
     ("{timeline}", "2"),
     ("init{init}", "init"),
 ];

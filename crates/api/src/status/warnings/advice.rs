@@ -20,6 +20,9 @@ pub(in crate::status) fn resume(state: &ClusterState) -> &'static str {
 
 /// How to restart the database of `member`, or what must happen first.
 pub(super) fn restart(snapshot: &Snapshot, member: &MemberId) -> String {
+    if !snapshot.has_quorum() {
+        return format!("restart {member} later, because the cluster has no Raft quorum");
+    }
     if let Some(operation) = snapshot.record.conflicting_operation(Kind::Restart) {
         return format!("restart {member} later, because {operation}");
     }
