@@ -397,15 +397,13 @@ impl World {
         let now = self.clock(m);
         let agent = &mut self.members[m].agent;
         let generation = agent.state.record.generation;
-        let voter = &mut agent.state.voter;
         let mut writes = Vec::new();
-        if !agent.writing[0] && generation > voter.promised() {
+        if !agent.writing[0] && generation > agent.state.voter.promised() {
             agent.writing[0] = true;
             writes.push(Write::Promise(generation));
         }
         if !agent.writing[1]
-            && agent.state.record.cluster.is_some()
-            && let Some(longest) = voter.longest_to_write(&agent.state.record.policy, now)
+            && let Some(longest) = agent.state.grant_limit_to_write(now)
         {
             agent.writing[1] = true;
             writes.push(Write::Longest(longest));

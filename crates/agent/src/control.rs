@@ -394,14 +394,10 @@ impl ControlLoop {
     /// Stores the longest lease that the policy allows, because no grant may exceed the stored
     /// value.
     fn store_longest_grant(&mut self, now: Millis) {
-        // An empty cluster state has only the default policy.
-        if self.writing_longest || self.state.record.cluster.is_none() {
+        if self.writing_longest {
             return;
         }
-        let record = self.state.record.clone();
-        let Some(longest_ms) = self.state.voter.longest_to_write(&record.policy, now) else {
-            return;
-        };
+        let Some(longest_ms) = self.state.grant_limit_to_write(now) else { return };
         self.writing_longest = true;
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
         tokio::spawn(async move {

@@ -28,6 +28,20 @@ impl State {
         self.lease_until(now).max(held.filter(|until| *until > now))
     }
 
+    /// The grant limit to write to disk, if it must change. A new voter grants no lease until its
+    /// first limit is there.
+    ///
+    /// A replaced member has forgotten its promise, and an isolated former primary still counts
+    /// grants under that member's name. So the limit waits until this member has applied the entry
+    /// that added its node, and has promised that generation.
+    pub fn grant_limit_to_write(&mut self, now: Millis) -> Option<u64> {
+        let is_listed = self.record.member(&self.me).is_some_and(|it| it.node == self.node());
+        if !is_listed || self.voter.promised() < self.record.generation {
+            return None;
+        }
+        self.voter.longest_to_write(&self.record.policy, now)
+    }
+
     /// Begins a lease renewal, if this member may hold the lease. Its own vote is counted
     /// immediately.
     pub(super) fn begin_renewal(&mut self, now: Millis) -> Option<(Renewal, Option<Millis>)> {
@@ -63,5 +77,44 @@ impl State {
         let voters = self.voters();
         let step = hold::next(&self.view(now, &voters), guard, until.is_some())?;
         Some((step, until))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        agent::{Identity, State},
+        fixtures::{name, record},
+    };
+    use sempre_model::{Generation, MemberKind};
+
+    /// Whether the member, after the writes that are due, grants a lease of generation 1.
+    fn grants(state: &mut State) -> bool {
+        if let Some(limit) = state.grant_limit_to_write(0) {
+            state.voter.written(limit);
+        }
+        let policy = &state.record.policy;
+        state.voter.renew(Generation(1), policy.lease_ttl_ms, policy, 0)
+    }
+
+    #[test]
+    fn replaced_member_grants_no_lease_of_a_generation_that_its_predecessor_has_ended() {
+        let mut cluster = record(&[("a", MemberKind::Data), ("b", MemberKind::Data)]);
+        cluster.generation = Generation(1);
+        let (identity, (voter, applied)) = (Identity::new(name("b"), 9, 0), Default::default());
+        let mut state =
+            State::new(identity, cluster.clone().into(), voter, applied, Box::new(|_, _| None), 0);
+        state.voter.promise(Generation(1));
+        assert!(!grants(&mut state), "it has applied only the beginning of the log");
+
+        cluster.generation = Generation(2);
+        cluster.members.get_mut(&name("b")).unwrap().node = 9;
+        state.apply_record(cluster.into(), true, 0);
+        assert!(!grants(&mut state), "its promise is not on disk yet");
+
+        state.voter.promise(Generation(2));
+        assert!(!grants(&mut state));
+        let policy = &state.record.policy;
+        assert!(state.voter.renew(Generation(2), policy.lease_ttl_ms, policy, 0));
     }
 }
