@@ -22,6 +22,7 @@ use std::{
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
     process::{Command, Output},
+    sync::LazyLock,
     time::Duration,
 };
 
@@ -73,10 +74,13 @@ pub fn program(name: &str) -> PathBuf {
     Installation::find(None, None).unwrap().program(name)
 }
 
-/// PostgreSQL's `psql`, which may be installed without a server.
+/// PostgreSQL's `psql`, which may be installed without a server. Debian's `psql` in the path is a
+/// Perl wrapper that needs more CPU time than the query.
 pub fn psql() -> Command {
-    let named = std::env::var_os("SEMPRE_PG_BIN").map(|bin| PathBuf::from(bin).join("psql"));
-    let mut command = Command::new(named.filter(|p| p.exists()).unwrap_or_else(|| "psql".into()));
+    static OWN: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
+        Some(Installation::find(None, None).ok()?.program("psql")).filter(|path| path.exists())
+    });
+    let mut command = Command::new(OWN.as_deref().unwrap_or("psql".as_ref()));
     command.args(["-XAtq", "-v", "ON_ERROR_STOP=1"]);
     command
 }
