@@ -9,9 +9,7 @@ export CARGO_TARGET_DIR
 # The setup waits for the network while the build uses the processors. It stays in the foreground,
 # because sudo may ask for a password.
 build() {
-    cargo build --workspace --lib --bins --tests &&
-        (cd sim && cargo build --release --test simulation) &&
-        echo "$SECONDS"
+    cargo build --workspace --lib --bins --tests && echo "$SECONDS"
 }
 scripts/setup.sh
 exec 3< <(build)

@@ -31,8 +31,8 @@ const MYSQL_FAULTS: &str =
     "switchover db-killed host-lost agent-paused host-paused agent-restarted";
 /// For each engine, the faults of the full tier, those of the quick tier, and their requirements.
 const LAB: [(Engine, &str, &str, &[&Need]); 4] = [
-    (Engine::Postgresql, "all", "switchover db-killed host-lost cut-off hung", &[]),
-    (Engine::Mongodb, "all", "cut-off", &[&needs::MONGODB, &needs::DRIVERS]),
+    (Engine::Postgresql, "all", "cut-off hung", &[]),
+    (Engine::Mongodb, "all", "", &[&needs::MONGODB, &needs::DRIVERS]),
     (Engine::Mariadb, MYSQL_FAULTS, "", &[]),
     (Engine::Mysql, MYSQL_FAULTS, "", &[&needs::MYSQL]),
 ];
@@ -68,11 +68,15 @@ const SIMULATIONS: [(&str, &str, u64); 5] = [
 ];
 const BATCHES: u64 = 8;
 
-/// Builds the tests and lists the units, in the order of their stages.
-pub fn all(first_seed: u64) -> Result<Vec<Unit>> {
+/// Builds the tests and lists the units, in the order of their stages. The list contains at least
+/// the units of `tier`.
+pub fn list(tier: Tier, first_seed: u64) -> Result<Vec<Unit>> {
+    if tier == Tier::Lint {
+        return Ok(lints::all());
+    }
     let tests_of_main = tests(Workspace::Main)?;
     let versions = versions(&tests_of_main)?;
-    let simulator = tests(Workspace::Simulator)?;
+    let simulator = simulator_tests(tier)?;
     let lab = faults()?.into_iter().chain(short_runs()).collect();
     let all = [tests_of_main, versions, lab, lints::all(), simulator, seeds(first_seed), fuzz()?];
     Ok(all.into_iter().flatten().collect())
@@ -101,6 +105,18 @@ fn tests(workspace: Workspace) -> Result<Vec<Unit>> {
             let work = Work::Test { workspace, binary: binary.clone(), test, server };
             units.push(Unit { name, tier: Tier::quick_if(is_quick), needs, stage, work });
         }
+    }
+    Ok(units)
+}
+
+/// The quick tests of the simulator are one unit, which builds them while other tests wait for
+/// their servers.
+fn simulator_tests(tier: Tier) -> Result<Vec<Unit>> {
+    let command =
+        || Workspace::Simulator.cargo("test --release --test simulation -- --skip full::");
+    let mut units = vec![Unit::command("sim::tests", command).tier(Tier::Quick)];
+    if tier == Tier::Full {
+        units.extend(tests(Workspace::Simulator)?.into_iter().filter(|unit| unit.tier == tier));
     }
     Ok(units)
 }

@@ -75,11 +75,8 @@ pub fn main(arguments: &Arguments) -> Result<bool> {
         true => source.accepted(arguments.since.as_deref())?,
         false => Vec::new(),
     };
-    let (tier, units) = match arguments.lints {
-        // Listing the other units would build all tests.
-        true => (Tier::Lint, lints::all()),
-        false => (Tier::quick_if(!arguments.full), catalog::all(source.first_seed())?),
-    };
+    let tier = if arguments.lints { Tier::Lint } else { Tier::quick_if(!arguments.full) };
+    let units = catalog::list(tier, source.first_seed())?;
     let units = Selection { tier, areas: &arguments.areas, shard: arguments.shard }.apply(units)?;
     if arguments.list {
         let names: Vec<_> = units.iter().map(|unit| format!("{}\n", unit.name)).collect();

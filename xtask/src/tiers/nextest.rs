@@ -51,7 +51,7 @@ impl Workspace {
         command
     }
 
-    /// The same as in `scripts/test.sh`. Other flags would build the dependencies again.
+    /// Other flags than in `scripts/test.sh` would build the dependencies again.
     fn targets(self) -> &'static str {
         match self {
             Workspace::Main => "--workspace --lib --bins --tests",

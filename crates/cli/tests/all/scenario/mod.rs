@@ -117,6 +117,23 @@ fn run_on(database: &Database, mut cluster: Cluster) {
     assert_eq!(restored_rows(database, &cluster, &["--to-time", &target]), at_target);
 }
 
+#[test]
+fn mariadb_group_fails_over_and_restores() {
+    run(&Database::Mysql(MARIADB, "group"));
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_standbys_fail_over_and_restore() {
+    run(&Database::Mysql(mysql(), "standbys"));
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_group_fails_over_and_restores() {
+    run(&Database::Mysql(mysql(), "group"));
+}
+
 mod smoke {
     use super::*;
 
@@ -128,23 +145,6 @@ mod smoke {
     #[test]
     fn mariadb_standbys_fail_over_and_restore() {
         run(&Database::Mysql(MARIADB, "standbys"));
-    }
-
-    #[test]
-    fn mariadb_group_fails_over_and_restores() {
-        run(&Database::Mysql(MARIADB, "group"));
-    }
-
-    #[test]
-    #[ignore = "needs MySQL"]
-    fn mysql_standbys_fail_over_and_restore() {
-        run(&Database::Mysql(mysql(), "standbys"));
-    }
-
-    #[test]
-    #[ignore = "needs MySQL"]
-    fn mysql_group_fails_over_and_restores() {
-        run(&Database::Mysql(mysql(), "group"));
     }
 
     #[test]
