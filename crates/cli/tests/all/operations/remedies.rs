@@ -21,7 +21,7 @@ fn follow(cluster: &Cluster, (condition, subject): (Condition, &str), words: &st
     let command = advice.iter().find(|command| command.starts_with(words));
     let command = command.unwrap_or_else(|| panic!("{condition:?} names only {advice:?}"));
     let mut arguments = Vec::from_iter(command.split(' '));
-    if matches!(arguments[0], "reinit" | "remove") {
+    if matches!(arguments[0], "reinit" | "remove" | "switchover") {
         arguments.push("--yes");
     }
     cluster.ok(&arguments);
@@ -78,7 +78,8 @@ fn named_commands_end_the_conditions_of_members() {
 
 #[test]
 fn named_commands_end_the_conditions_of_backups() {
-    let cluster = Cluster::start(vec![data("m1")], &[]);
+    let mut cluster = Cluster::configure(vec![data("m1")]);
+    cluster.form(&[]);
     let [repository, uploads] = ["repository", "uploads"].map(|name| {
         let dir = cluster.folder.path().join(name);
         fs::create_dir(&dir).unwrap();
