@@ -285,10 +285,14 @@ fn unreachable_primary(snapshot: &Snapshot, status: &Status) -> Option<Warning> 
         && snapshot.record.topology().has_standbys();
     let fails = |it: &&MemberStatus| {
         let Some(database) = snapshot.database(&it.name) else { return false };
-        it.name != *name
-            && matches!(it.state, MemberState::NotStreaming | MemberState::Stopped)
-            && it.disk.is_none()
-            && (database.replication_error.is_some() || !it.notes.is_empty())
+        let has_error = match it.state {
+            MemberState::NotStreaming | MemberState::Stopped => {
+                database.replication_error.is_some() || !it.notes.is_empty()
+            }
+            MemberState::DoesNotStart => advice::cannot_rejoin(snapshot, &it.name),
+            _ => false,
+        };
+        it.name != *name && it.disk.is_none() && has_error
     };
     let failing = Vec::from_iter(status.members.iter().filter(fails).map(|it| it.name.as_str()));
     let serves = primary.state == MemberState::Running && snapshot.record.phase == Phase::Serving;

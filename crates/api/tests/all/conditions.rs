@@ -61,8 +61,10 @@ fn closed_port_of_the_primary_is_one_cause_and_no_member_is_replaced() {
         (it.streaming_from, it.replication_error) = (None, Some("connection refused".into()));
     });
     stop(&mut snapshot, "m3");
+    let error = "rejoin: cannot connect";
+    change_database(&mut snapshot, "m3", |it| it.process = ProcessState::Failing(error.into()));
     change_seen(&mut snapshot, "m3", |it| {
-        it.notes.push("the rejoin could not connect".into());
+        it.notes.push(error.into());
         it.warnings.push(Condition::JobFailing.of_part("m3", "rejoin").warning("a", "b", "c"));
     });
     let expected = [

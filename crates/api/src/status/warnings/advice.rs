@@ -37,6 +37,11 @@ pub(super) fn restart(snapshot: &Snapshot, member: &MemberId) -> String {
     })
 }
 
+/// Whether the last attempt of `member` to rejoin the primary has failed.
+pub(super) fn cannot_rejoin(snapshot: &Snapshot, member: &MemberId) -> bool {
+    snapshot.observation(member).is_some_and(|seen| seen.diagnostics().rejoin_error.is_some())
+}
+
 /// Whether another member replicates from the primary. Only then is it known that the cause of a
 /// failed replication is on `member`, and that a clone has a source.
 pub(super) fn another_replicates(snapshot: &Snapshot, member: &MemberId) -> bool {

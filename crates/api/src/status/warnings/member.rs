@@ -160,7 +160,18 @@ fn database_warnings(
     found: &mut Vec<Warning>,
 ) {
     let name = &member.name;
+    // The agent starts a former primary only after it has compared its history with the primary's.
+    let awaits_primary = advice::cannot_rejoin(snapshot, name)
+        && status.has_writable_source()
+        && !another_replicates(snapshot, name);
     match &database.process {
+        ProcessState::Failing(why) if awaits_primary => {
+            found.push(Condition::DatabaseDown.of(name).warning(
+                format!("the database of {name} does not start"),
+                why.clone(),
+                format!("remove the cause, or check that {name} reaches the database port of the primary"),
+            ));
+        }
         ProcessState::Failing(why) => found.push(Condition::DatabaseDoesNotStart.of(name).warning(
             format!("the database of {name} does not start"),
             why.clone(),
