@@ -22,6 +22,10 @@ use sempre_model::{
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// The time of a repository's newest backup after the database has returned to earlier data. That
+/// backup may belong to the discarded history.
+pub const BEFORE_RESTORE: u64 = 0;
+
 /// A backup operation, selected by the field `do`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "do", rename_all = "snake_case", deny_unknown_fields)]

@@ -93,10 +93,12 @@ impl Protected {
     /// Its copies in words.
     pub fn summary(&self, now_unix_ms: u64) -> String {
         let one = |it: &StoredCopy| {
-            let age =
-                crate::units::show_ms(now_unix_ms.saturating_sub(it.newest_unix_ms) / 1000 * 1000);
+            let age = match it.newest_unix_ms {
+                super::BEFORE_RESTORE => "from before the last restore".into(),
+                at => crate::units::show_ms(now_unix_ms.saturating_sub(at) / 1000 * 1000) + " old",
+            };
             format!(
-                "{} ({}) {age} old{}",
+                "{} ({}) {age}{}",
                 it.repository,
                 it.place,
                 if it.is_doubtful { ", with a warning" } else { "" }

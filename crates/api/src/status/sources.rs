@@ -3,7 +3,7 @@
 use super::copies::overdue;
 use crate::{
     Snapshot,
-    backup::{FilesStatus, ImageStatus},
+    backup::{BEFORE_RESTORE, FilesStatus, ImageStatus},
     units::{show_ms, show_time_short},
 };
 use sempre_decide::{schedule::Schedule, sources::has_drills};
@@ -93,9 +93,12 @@ fn of_backups(snapshot: &Snapshot, source: &SourceState, found: &mut Vec<Warning
     let since = source.newest_unix_ms.unwrap_or(source.added_unix_ms);
     let schedule = Schedule::of_backups(&state.policy, source.interval_ms);
     if let Some(when) = overdue(snapshot, schedule, since) {
-        let age = show_ms(snapshot.now_unix_ms.saturating_sub(since));
+        let age = match source.newest_unix_ms {
+            Some(BEFORE_RESTORE) => "from before the last restore".into(),
+            _ => format!("{} old", show_ms(snapshot.now_unix_ms.saturating_sub(since))),
+        };
         found.push(Condition::BackupOverdue.of(&key).warning(
-            format!("the newest backup {subject} is {age} old"),
+            format!("the newest backup {subject} is {age}"),
             match &source.member {
                 Some(member) => format!("{member} should make one {when}"),
                 None => format!("the policy requires one {when}"),

@@ -80,6 +80,13 @@ fn steps(policy: impl FnOnce(&mut Policy), steps: &[Case<'_>]) {
 }
 
 #[test]
+fn backup_from_before_a_restore_has_no_age() {
+    let restore = |backups: &mut Backups| _ = backups.newest_unix_ms.insert("main".into(), 0);
+    let expected = Some("the newest backup in main is from before the last restore");
+    steps(|policy| policy.backup_interval_ms = 2 * HOUR, &[("restore", restore, expected)]);
+}
+
+#[test]
 fn inconclusive_drill_raises_a_warning() {
     fn drill(backups: &mut Backups, inconclusive: Option<&str>) {
         let comparison = Some(sempre_model::compare::DrillComparison {
