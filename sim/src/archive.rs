@@ -300,6 +300,7 @@ impl World {
         archiver.flushed = archiver.flushed.max(upto);
         self.archiver_replies(m);
         self.archiver_writes(m);
+        self.ambush_archiver(m);
     }
 
     /// A member fences the repository, then reads its position.

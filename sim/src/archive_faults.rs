@@ -7,6 +7,22 @@ use sempre_model::{Phase, cluster_state::Cause, command::Change};
 const OPERATOR_AFTER_US: u64 = 40_000 * MS;
 
 impl World {
+    /// Sometimes crashes the agents of the primary and of the archiver on `m`, while commits wait
+    /// only for the repository. Their processes go on acknowledging during the failover.
+    pub(crate) fn ambush_archiver(&mut self, m: usize) {
+        let record = self.newest();
+        let is_alone = record.sync.k == 1 && record.sync.members.iter().eq([&self.archiver_name]);
+        let primary = record.primary.as_ref().filter(|_| record.phase == Phase::Serving);
+        let Some(primary) = primary.map(|name| self.index_of(name)) else { return };
+        if self.storm && is_alone && self.takes_clients(primary) && self.rng.chance(30) {
+            for member in [primary, m] {
+                if self.members[member].agent.up {
+                    self.agent_crash(member, 4_000);
+                }
+            }
+        }
+    }
+
     /// Hangs the repository, or destroys the primary's disk.
     pub(crate) fn archive_fault(&mut self) {
         if self.rng.chance(400) {

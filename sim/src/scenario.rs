@@ -44,8 +44,8 @@ pub enum Bug {
     /// left alone, so that two members can choose the same one. Without it, the simulated engine
     /// numbers the timeline of a promotion by its generation.
     OwnTimelines,
-    /// A member grants leases before it has a cluster state and has written its grant limit. A
-    /// replaced member has forgotten its promise until then.
+    /// A member grants leases before it has written its grant limit. A replaced member has
+    /// forgotten its promise until then.
     GrantBeforeVoting,
     /// An archiver checks the fence before it stores WAL, not after.
     ArchiveFenceSeenEarly,
