@@ -65,7 +65,7 @@ pub enum Error {
     },
     /// A prune cannot tell which backups a restore has abandoned.
     #[error(
-        "the repository does not have the history of timeline {0}, so it is unknown which backups lead to the current data"
+        "the repository does not have the history of timeline {0} or its WAL, so it is unknown which backups lead to the current data"
     )]
     UnknownTimeline(Timeline),
     /// A prune would remove what the text names, although the confirmed plan keeps it.

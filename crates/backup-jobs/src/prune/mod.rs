@@ -129,13 +129,23 @@ async fn unknown_timeline(
         return Ok(None);
     }
     let deadline = Instant::now() + HISTORY_TIMEOUT;
-    while repository.fetch_history(timeline).await?.is_none() {
+    while !has_begun(repository, timeline).await? {
         if Instant::now() > deadline {
             return Ok(Some(timeline));
         }
         tokio::time::sleep(HISTORY_POLL_INTERVAL).await;
     }
     Ok(None)
+}
+
+/// Whether the repository has the history of a timeline and some of its WAL. The archiver stores the
+/// history first, but the current timeline is the newest one with WAL.
+async fn has_begun(repository: &Repository, timeline: Timeline) -> Result<bool> {
+    if repository.fetch_history(timeline).await?.is_none() {
+        return Ok(false);
+    }
+    let list = repository.list_wal_ends().await?;
+    Ok(list.whole.contains_key(&timeline) || list.open.iter().any(|it| it.timeline == timeline))
 }
 
 /// Refuses verdicts that remove backups while the primary's timeline is `unknown`.

@@ -141,16 +141,38 @@ fn verification_tells_lost_database_backups_from_removed_ones() {
     ));
 }
 
-#[test]
-fn pruned_backups_of_an_abandoned_history_are_not_reported_as_lost() {
+/// A repository `a` with three backups, after a restore in place that abandoned the last two.
+/// Retention keeps one backup. Also returns the ID of the first.
+fn with_abandoned_backups() -> (super::Machine, String) {
     let machine = super::stores::with_database();
     machine.sh("sempre backup init main --dir $PWD/a; sempre backup run");
     query(&machine.cluster.member("m1").direct(), "select pg_create_restore_point('before')")
         .unwrap();
-    machine.sh(r#"first=$(ls a/backups); sempre backup run; sempre backup run
+    let first = machine.sh("ls a/backups");
+    machine.sh("sempre backup run; sempre backup run
         sempre restore --in-place --to-name before --yes
-        sempre config set backup_keep_last=1
-        sempre backup prune --dry-run | grep "keep  *$first"
+        sempre config set backup_keep_last=1");
+    (machine, first)
+}
+
+#[test]
+fn pruned_backups_of_an_abandoned_history_are_not_reported_as_lost() {
+    let (machine, first) = with_abandoned_backups();
+    machine.sh(&format!(
+        "sempre backup prune --dry-run | grep 'keep  *{first}'
         sempre backup prune --yes | grep '^2 backups'; sempre backup verify
-        sempre backup list | grep $first"#);
+        sempre backup list | grep {first}"
+    ));
+}
+
+/// The archiver stores the history of a timeline before its WAL.
+#[test]
+fn prune_is_refused_while_the_new_timeline_has_a_history_but_no_wal() {
+    let (machine, first) = with_abandoned_backups();
+    machine.sh(&format!("sempre backup prune --dry-run | grep 'keep  *{first}'"));
+    machine.sh(&format!(
+        "kill -STOP {}; test -e a/history/00000002; rm -r a/open-wal/00000002
+        refused 'timeline 2 or its WAL' backup prune --dry-run",
+        machine.workers().join(" ")
+    ));
 }
