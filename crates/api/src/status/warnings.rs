@@ -255,22 +255,29 @@ fn has_no_copy(snapshot: &Snapshot) -> bool {
 }
 
 /// The warning for a change of primary that is part of a major upgrade, which promotes no standby.
+///
+/// An upgrade that was aborted, or whose primary does not serve in the time for which clients are
+/// held, is an ordinary outage.
 fn upgrade(snapshot: &Snapshot) -> Option<Warning> {
     let record = &snapshot.record;
     let upgrade = record.upgrades.last.as_ref().filter(|it| !snapshot.is_silent(&it.primary))?;
-    let is_own = record.generation == upgrade.generation;
+    let is_own = record.generation == upgrade.generation && upgrade.failure.is_none();
     let (began_unix_ms, is_part) = match &record.phase {
         Phase::HandingOver { began_unix_ms, .. } => (began_unix_ms, upgrade.ended.is_none()),
-        Phase::Fencing { began_unix_ms, .. } => (began_unix_ms, is_own && upgrade.ended.is_none()),
+        Phase::Fencing { began_unix_ms, .. } => (began_unix_ms, is_own),
+        Phase::Promoting { began_unix_ms, .. } => (began_unix_ms, is_own),
         _ => return None,
     };
-    (is_part && snapshot.has_quorum()).then(|| {
+    let took_ms = snapshot.now_unix_ms.saturating_sub(*began_unix_ms);
+    let is_stuck = upgrade.ended.is_some() && took_ms > record.policy.route_hold_timeout_ms;
+    let step = if upgrade.ended.is_some() { "start the new version" } else { "convert their data" };
+    (is_part && !is_stuck && snapshot.has_quorum()).then(|| {
         Condition::UpgradeRunning.warning(
             format!(
                 "writes are unavailable: the upgrade to version {} is in progress",
                 upgrade.major
             ),
-            format!("the members convert their data, and {} stays the primary", upgrade.primary),
+            format!("the members {step}, and {} stays the primary", upgrade.primary),
             since(snapshot, *began_unix_ms, "wait; `sempre operations` shows its progress"),
         )
     })

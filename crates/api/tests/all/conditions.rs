@@ -145,6 +145,34 @@ fn major_upgrade_announces_no_promotion() {
     );
     let text = render_status(&status(&snapshot), false, 200);
     assert!(text.contains("m1 stays the primary") && !text.contains("promoted"), "{text}");
+
+    let has = |snapshot: &Snapshot, condition: Condition| {
+        status(snapshot).oddities.iter().any(|it| it.is(condition))
+    };
+    let apply = |snapshot: &mut Snapshot, change: Change| {
+        let command = Command { at_unix_ms: NOW, change };
+        change_record(snapshot, |state| state.apply(&command).unwrap());
+    };
+    let version = snapshot.record.upgrades.running().unwrap().version;
+    let mut aborted = snapshot.clone();
+    apply(&mut aborted, Change::Upgrade(UpgradeChange::Abort { version, why: "no".into() }));
+    assert!(has(&aborted, Condition::NoPrimary) && !has(&aborted, Condition::UpgradeRunning));
+
+    let promote = Change::Promote {
+        generation: snapshot.record.generation,
+        to: id("m1"),
+        fenced: Vec::new(),
+        sync: SyncSet::default(),
+        evidence: Vec::new(),
+    };
+    let commit = Change::Upgrade(UpgradeChange::Commit { version });
+    for (change, outage) in [(commit, Condition::NoPrimary), (promote, Condition::Promoting)] {
+        apply(&mut snapshot, change);
+        assert!(has(&snapshot, Condition::UpgradeRunning) && !has(&snapshot, outage));
+        let mut stuck = snapshot.clone();
+        stuck.now_unix_ms = NOW + stuck.record.policy.route_hold_timeout_ms + 1;
+        assert!(has(&stuck, outage) && !has(&stuck, Condition::UpgradeRunning));
+    }
 }
 
 #[test]

@@ -97,7 +97,7 @@ conditions! {
         /// The primary is being demoted for a switchover. The routers hold new transactions.
         SwitchoverRunning = "switchover_running", Info, Wait;
         /// The databases are stopped while the members convert their data to a new major version.
-        /// The primary stays the same.
+        /// They then start with that version. The primary stays the same.
         UpgradeRunning = "upgrade_running", Warning, Wait;
         /// An in-place restore returns the cluster to a recovery target.
         RestoreRunning = "restore_running", Warning, Wait, Run("restore");

@@ -9,6 +9,7 @@ use crate::common::{
 };
 use serde_json::Value;
 use std::{
+    collections::BTreeSet,
     fs,
     os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink},
     path::{Path, PathBuf},
@@ -374,7 +375,18 @@ mod smoke {
         let before = sql(&cluster, "select pg_current_wal_lsn()");
         let seen = cluster.events().len();
 
-        upgrade(&cluster, V17);
+        let mut shown = BTreeSet::new();
+        std::thread::scope(|scope| {
+            let command = scope.spawn(|| upgrade(&cluster, V17));
+            while !command.is_finished() {
+                let status = cluster.status().unwrap_or_default();
+                let warnings = status["oddities"].as_array().into_iter().flatten();
+                shown.extend(warnings.map(|it| it["id"].as_str().unwrap().to_owned()));
+                std::thread::sleep(Duration::from_millis(50));
+            }
+        });
+        assert!(shown.contains("upgrade_running"), "{shown:?}");
+        assert!(!shown.contains("no_primary") && !shown.contains("promoting"), "{shown:?}");
         session.goes_on();
         let events = cluster.events();
         let is_degraded = |e: &Value| e["text"].as_str().unwrap().contains("0 of {");
