@@ -82,7 +82,7 @@ fn of_backups(snapshot: &Snapshot, source: &SourceState, found: &mut Vec<Warning
     let run = format!("`sempre backup run --{command} {name}`");
     if let Some(ended) = &source.ended
         && let Err(why) = &ended.outcome
-        && (!id.is_database() || !sempre_model::legacy::stored::is_cancellation(why))
+        && !sempre_model::legacy::stored::is_cancellation(why)
     {
         found.push(Condition::BackupFailed.of(&key).warning(
             format!("the last backup {subject} failed"),

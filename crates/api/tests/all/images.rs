@@ -51,6 +51,13 @@ fn run(snapshot: &mut Snapshot, outcome: Result<BackupResult, String>) {
 }
 
 #[test]
+fn cancelled_backup_raises_no_warning() {
+    let mut snapshot = with_image();
+    run(&mut snapshot, Err(sempre_model::operation::BY_OPERATOR.into()));
+    assert_eq!(warnings(&snapshot), [""; 0]);
+}
+
+#[test]
 fn failures_warn_and_notify_once() {
     let mut snapshot = with_image();
     let webhook = WebhookChange::Put { name: "a".into(), url: Url("secret".into()) };

@@ -28,6 +28,8 @@ fn cancel_ends_a_file_backup_an_image_backup_and_a_scheduled_drill() {
             let (exit, _, error) = run.join().unwrap();
             assert!(exit != 0 && error.contains("an operator cancelled it"), "{error}");
         });
+        let warnings = cluster.status().unwrap()["oddities"].to_string();
+        assert!(!warnings.contains("backup_failed"), "{warnings}");
     }
     cluster.ok(&["config", "set", "backup_max_bytes_per_s=0"]);
     cluster.ok(&["backup", "run"]);
