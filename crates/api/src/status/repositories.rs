@@ -3,10 +3,13 @@
 use super::sources;
 use crate::{
     Snapshot,
-    backup::{RepositoryStatus, gap_text},
+    backup::{BEFORE_RESTORE, RepositoryStatus, gap_text},
     units::show_ms,
 };
-use sempre_model::{Condition, Warning, backup::SourceId};
+use sempre_model::{
+    Condition, Warning,
+    backup::{Backups, SourceId},
+};
 
 /// How long a new repository may be without an archiver before a warning is raised.
 const ARCHIVER_MISSED_MS: u64 = 5_000;
@@ -37,7 +40,7 @@ pub(super) fn repositories(snapshot: &Snapshot) -> Vec<RepositoryStatus> {
             order: backups.orders.get(name).cloned(),
             progress,
             ended: backups.ended.get(name).cloned(),
-            newest_unix_ms: backups.newest_unix_ms.get(name).copied(),
+            newest_unix_ms: newest_unix_ms(backups, name),
             rpo_ms: archive.map(|(_, archive, age_ms)| archive.behind_ms.max(age_ms)),
             proved: backups.proved.get(name).cloned(),
             alarms,
@@ -49,6 +52,16 @@ pub(super) fn repositories(snapshot: &Snapshot) -> Vec<RepositoryStatus> {
         }
     };
     backups.repositories.iter().map(status).collect()
+}
+
+/// The time of the newest base backup, if it is known. A restore resets the stored time.
+fn newest_unix_ms(backups: &Backups, name: &str) -> Option<u64> {
+    let stored = backups.newest_unix_ms.get(name).copied()?;
+    if stored != BEFORE_RESTORE {
+        return Some(stored);
+    }
+    let succeeded = backups.ended.get(name).filter(|it| it.outcome.is_ok());
+    succeeded.map(|it| it.at_unix_ms).or(backups.newest.get(name).map(|it| it.at_unix_ms))
 }
 
 /// Adds warnings about archiving, backups and restore drills.

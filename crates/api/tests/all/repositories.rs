@@ -1,10 +1,13 @@
 //! Tests of the warnings about backups that miss the policy's targets.
 
 use crate::common::{self, NOW, change_record, change_seen, snapshot};
-use sempre_api::{Snapshot, status::status};
+use sempre_api::{Snapshot, metrics, status::status};
 use sempre_model::{
     Lsn, Policy, Timeline,
-    backup::{ArchiveView, BackupKey, Backups, DrillReport, Repository, StoreAt},
+    backup::{
+        ArchiveView, BackupEnded, BackupKey, Backups, DrillReport, NewestBackup, Repository,
+        StoreAt,
+    },
 };
 
 const HOUR: u64 = 3_600_000;
@@ -84,6 +87,34 @@ fn backup_from_before_a_restore_has_no_age() {
     let restore = |backups: &mut Backups| _ = backups.newest_unix_ms.insert("main".into(), 0);
     let expected = Some("the newest backup in main is from before the last restore");
     steps(|policy| policy.backup_interval_ms = 2 * HOUR, &[("restore", restore, expected)]);
+}
+
+#[test]
+fn backup_from_before_a_restore_has_its_real_time_or_none() {
+    let mut snapshot = with_repository();
+    let mut time_after = |change: fn(&mut Backups)| {
+        change_record(&mut snapshot, |record| change(&mut record.backups));
+        let time = status(&snapshot).repositories[0].newest_unix_ms;
+        let page = metrics::render(&snapshot, &[]);
+        let name = "sempre_backup_last_success_timestamp_seconds{";
+        let line = page.lines().find(|line| line.starts_with(name));
+        let seconds = line.map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap());
+        assert_eq!(seconds.map(|seconds| seconds * 1_000), time);
+        time
+    };
+    assert_eq!(time_after(|it| _ = it.newest_unix_ms.insert("main".into(), 0)), None);
+    let listed = |backups: &mut Backups| {
+        backups.newest.insert("main".into(), NewestBackup { id: "b".into(), at_unix_ms: 5_000 });
+    };
+    assert_eq!(time_after(listed), Some(5_000));
+    // Below feature level 3, only the result of the last job has the time.
+    let ended = |backups: &mut Backups| {
+        let (member, outcome) = (common::id("m2"), Ok(Default::default()));
+        backups.newest.clear();
+        backups.ended.insert("main".into(), BackupEnded { member, at_unix_ms: 7_000, outcome });
+    };
+    assert_eq!(time_after(ended), Some(7_000));
+    assert_eq!(time_after(|it| it.ended.get_mut("main").unwrap().outcome = Err("no".into())), None);
 }
 
 #[test]
