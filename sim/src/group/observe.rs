@@ -1,4 +1,5 @@
-//! What a database in a group reports about the group.
+//! The group membership and replication state that a simulated Galera or Group Replication
+//! server reports.
 
 use super::{Make, State};
 use crate::{clock::MS, world::World};
