@@ -3,7 +3,10 @@
 use super::plan::Plan;
 use crate::{
     arguments::{SetupArgs, TieBreakerTask},
-    cluster::{config::hba, wait},
+    cluster::{
+        config::hba,
+        wait::{self, Limit, Poll, Wait},
+    },
     connect::{self, GlobalOptions},
     subprocess::{self, option},
     terminal::{Progress, fail::Fail, output},
@@ -147,18 +150,11 @@ async fn until_serving(global: &GlobalOptions, plan: &Plan) -> Result<(Client, S
         wait::too_long(format!("{me} does not serve yet{why}"))
             .next("Read `sempre status` and `journalctl -u sempre`. Repeat the command to finish.")
     };
-    let until = async |is_ready: &dyn Fn(&Status) -> bool| loop {
-        // A new member has the token only after it has received the cluster state.
-        if let Ok(client) = connect::private_client(global)
-            && client.get::<ConnectionStrings>("/v1/applications", READ_TIMEOUT).await.is_ok()
-            && let Some(status) = client.status().await.ok().filter(is_ready)
-        {
-            return (client, status);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    };
-    let answered = tokio::time::timeout(STALL_LIMIT, until(&|_| true)).await;
-    let (client, _) = answered.map_err(|_| stalled(String::new()))?;
+    // Each poll creates its own client, so this wait needs none.
+    let unused = Client::new(Vec::<String>::new(), None)?;
+    let wait = Wait::new(&unused, Limit::Total(STALL_LIMIT)).every(POLL_INTERVAL);
+    let answered = wait.until(async || Ok(Poll::from(try_connect(global).await))).await?;
+    let (client, _) = answered.ok_or_else(|| stalled(String::new()))?;
     check_certificate_files(&client, plan).await?;
     let serves = |status: &Status| {
         let own = status.members.iter().find(|member| member.name == *me);
@@ -171,13 +167,21 @@ async fn until_serving(global: &GlobalOptions, plan: &Plan) -> Result<(Client, S
                     )
             })
     };
-    if let Some(ready) =
-        wait::while_advancing(&client, STALL_LIMIT, Some(&progress), until(&serves)).await
-    {
+    let wait = Wait::advancing(&client, STALL_LIMIT, Some(&progress)).every(POLL_INTERVAL);
+    let poll = async || Ok(Poll::from(try_connect(global).await.filter(|it| serves(&it.1))));
+    if let Some(ready) = wait.until(poll).await? {
         return Ok(ready);
     }
     let warnings = client.status().await?.oddities;
     Err(stalled(warnings.iter().map(|it| format!("; {}: {}", it.what, it.why)).collect()))
+}
+
+/// A new client and the status. A new member has the token only once it has the cluster state.
+async fn try_connect(global: &GlobalOptions) -> Option<(Client, Status)> {
+    let client = connect::private_client(global).ok()?;
+    client.get::<ConnectionStrings>("/v1/applications", READ_TIMEOUT).await.ok()?;
+    let status = client.status().await.ok()?;
+    Some((client, status))
 }
 
 /// A server does not start without the certificate files that the cluster's parameters name.
