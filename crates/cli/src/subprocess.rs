@@ -1,7 +1,7 @@
 //! Runs other commands and programs. The commands are processes of their own, because they give
 //! up root.
 
-use crate::terminal::fail::Fail;
+use crate::terminal::{fail::Fail, output::IN_SETUP_VARIABLE};
 use serde_json::Value;
 use std::{
     ffi::OsStr,
@@ -18,7 +18,9 @@ fn output(command: &mut Command) -> Result<Output, Fail> {
 }
 
 fn own(config: &Path, arguments: &[impl AsRef<OsStr>]) -> Result<Output, Fail> {
-    output(Command::new("/proc/self/exe").arg("--json").arg("--config").arg(config).args(arguments))
+    let mut command = Command::new("/proc/self/exe");
+    command.env(IN_SETUP_VARIABLE, "1");
+    output(command.arg("--json").arg("--config").arg(config).args(arguments))
 }
 
 fn failure(output: &Output) -> Fail {
@@ -38,8 +40,7 @@ pub fn sempre(config: &Path, arguments: &[impl AsRef<OsStr>]) -> Result<(), Fail
     if !output.status.success() {
         return Err(failure(&output));
     }
-    let messages = String::from_utf8_lossy(&output.stderr);
-    messages.lines().filter(|line| !line.contains("next: ")).for_each(|line| eprintln!("{line}"));
+    eprint!("{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
 

@@ -183,8 +183,8 @@ async fn init(
 ) -> Result<(), Fail> {
     let message = format!("repository {name} was created in {store}");
     ask(global, client, &BackupRequest::Init { name, store, members }, &message).await?;
-    eprintln!(
-        "next: `sempre backup run` takes the first backup; `sempre backup key` prints the key, which you should store off-site"
+    output::advise(
+        "next: `sempre backup run` takes the first backup; `sempre backup key` prints the key, which you should store off-site",
     );
     Ok(())
 }

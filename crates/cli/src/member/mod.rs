@@ -7,7 +7,7 @@ pub mod recover;
 use crate::{
     connect::{self, GlobalOptions},
     engines, privileges,
-    terminal::fail::Fail,
+    terminal::{fail::Fail, output::advise},
 };
 use sempre_agent::setup;
 use sempre_api::{Action, apply_policy_changes, codes};
@@ -144,10 +144,10 @@ pub fn init(
         Ok(adoption)
     })?;
     if !engine.has_database() {
-        eprintln!(
+        advise(&format!(
             "{} is ready; next: `sempre run` here (or `systemctl start sempre`), then `sempre backup init NAME --dir PATH`",
             config.name
-        );
+        ));
         return Ok(());
     }
     eprintln!("created cluster `{cluster}` with {} as its first member", config.name);
@@ -162,8 +162,8 @@ pub fn init(
     if let Some(advice) = driver.required()?.login_advice(&config) {
         eprintln!("{advice}");
     }
-    eprintln!(
-        "next: `sempre run` here (or `systemctl start sempre`), then `sempre token` for each further member"
+    advise(
+        "next: `sempre run` here (or `systemctl start sempre`), then `sempre token` for each further member",
     );
     Ok(())
 }
@@ -211,7 +211,8 @@ pub fn join(global: &GlobalOptions, token: &str, from_backup: Option<String>) ->
             config.name
         );
     }
-    eprintln!("{} joined; next: `sempre run` here (or `systemctl start sempre`)", config.name);
+    let name = &config.name;
+    advise(&format!("{name} joined; next: `sempre run` here (or `systemctl start sempre`)"));
     Ok(())
 }
 

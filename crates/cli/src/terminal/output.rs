@@ -1,8 +1,18 @@
-//! Writes the results of commands to standard output.
+//! Writes the results of commands to standard output, and their advice to standard error.
 
 use serde::Serialize;
 use serde_json::json;
 use std::{io::Write, path::Path};
+
+/// The variable that `sempre setup` sets for its commands, because it takes the next steps itself.
+pub const IN_SETUP_VARIABLE: &str = "SEMPRE_IN_SETUP";
+
+/// Prints a line that names the next command, unless `sempre setup` runs this one.
+pub fn advise(line: &str) {
+    if std::env::var_os(IN_SETUP_VARIABLE).is_none() {
+        eprintln!("{line}");
+    }
+}
 
 /// Prints to standard output. If the reader has closed it, the program exits successfully.
 pub fn print(text: &str) {

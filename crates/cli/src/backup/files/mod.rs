@@ -35,7 +35,7 @@ pub async fn run(global: &GlobalOptions, task: FilesTask) -> Result<(), Fail> {
             );
             let request = FilesRequest::Add { name, repository, member, paths, excludes };
             ask(global, client, &BackupRequest::Files(request), &message).await?;
-            eprintln!("{next}");
+            output::advise(&next);
             Ok(())
         }
         FilesTask::Remove { name } => {

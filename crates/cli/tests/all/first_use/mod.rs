@@ -37,7 +37,8 @@ fn set_up(cluster: &mut Cluster, name: &str, options: &str) -> Value {
     std::fs::remove_file(&member.config).unwrap();
     cluster.ok_at(name, &words(&format!("{line} --dry-run")));
     assert!(!member.config.exists() && !member.dir.exists(), "the dry run changed something");
-    cluster.ok_at(name, &words(&line));
+    let (code, _, messages) = cluster.at(name, &words(&line));
+    assert!(code == 0 && !messages.contains("next: `sempre run`"), "{code}: {messages}");
     cluster.run(name);
     let rest = cluster.member(name).rest();
     cluster.until("the agent listens", |_| std::net::TcpStream::connect(&rest).ok());
