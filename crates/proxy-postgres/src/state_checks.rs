@@ -14,7 +14,7 @@
 
 use crate::{from_client::string, internal_query, session::Session};
 use sempre_wire::pg::{
-    Bind, BindNames, ErrorResponse, Fields, Parse, sqlstate,
+    BindNames, ErrorResponse, Fields, Parse, frontend::bind_parameters, sqlstate,
     state::{Effects, RoutineRows, Snapshot},
     track::{Hints, Text, Verb},
     write,
@@ -174,7 +174,7 @@ impl Session<'_> {
             self.read_text(string(body), &[], calls);
         } else if let Some(text) = self.bound_text(body) {
             let parameters: Vec<_> =
-                Bind::decode(body).into_iter().flat_map(|b| b.parameters).collect();
+                bind_parameters(body).into_iter().flatten().collect();
             let text = text.to_vec();
             self.read_text(&text, &parameters, calls);
         }

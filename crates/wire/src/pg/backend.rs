@@ -1,6 +1,6 @@
 //! Zero-copy decoding of backend (server) messages.
 
-use crate::pg::read::{DecodeError, List, Reader, Values};
+use crate::pg::read::{DecodeError, Reader, Values};
 
 /// The transaction status between query cycles.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -61,8 +61,6 @@ pub enum Backend<'a> {
         /// The command tag, with the row count.
         tag: &'a [u8],
     },
-    /// `I`: the query string was empty.
-    EmptyQueryResponse,
     /// `E`: an error.
     ErrorResponse(Fields<'a>),
     /// `N`: a notice or warning.
@@ -76,34 +74,14 @@ pub enum Backend<'a> {
         /// The payload.
         payload: &'a [u8],
     },
-    /// `1`: a statement was prepared.
-    ParseComplete,
-    /// `2`: a portal was created.
-    BindComplete,
-    /// `3`: a statement or portal was closed.
-    CloseComplete,
-    /// `s`: the row limit was reached, and more rows may remain.
-    PortalSuspended,
-    /// `n`: the statement returns no rows.
-    NoData,
-    /// `t`: the types of the parameters.
-    ParameterDescription(List<'a, 4>),
-    /// `T`: the columns, not decoded further.
-    RowDescription(&'a [u8]),
+    /// `t`: the types of the parameters, 4 bytes each.
+    ParameterDescription(&'a [u8]),
     /// `D`: a row.
     DataRow(Values<'a>),
-    /// `G`: the server is ready to receive COPY data.
-    CopyInResponse,
-    /// `H`: the server will send COPY data.
-    CopyOutResponse,
-    /// `W`: COPY data flows both ways (replication).
-    CopyBothResponse,
     /// `d`: COPY data.
     CopyData(&'a [u8]),
     /// `c`: the end of COPY data.
     CopyDone,
-    /// `V`: the result of a function call.
-    FunctionCallResponse,
     /// `v`: the server supports only an older minor version, or does not recognize some options.
     NegotiateProtocolVersion {
         /// The newest minor version of protocol 3 that the server supports.
@@ -111,7 +89,7 @@ pub enum Backend<'a> {
         /// The unrecognized options, each NUL-terminated.
         options: &'a [u8],
     },
-    /// An unknown message type. A proxy forwards it.
+    /// Any other message type. Its body is not decoded.
     Other,
 }
 
@@ -197,7 +175,7 @@ impl<'a> Backend<'a> {
             }
             b't' => {
                 let mut reader = Reader::new("ParameterDescription", body);
-                let types = reader.list32()?;
+                let types = reader.list(4)?;
                 reader.end()?;
                 Self::ParameterDescription(types)
             }
@@ -213,19 +191,8 @@ impl<'a> Backend<'a> {
                 reader.end()?;
                 Self::NegotiateProtocolVersion { minor, options }
             }
-            b'1' => Self::ParseComplete,
-            b'2' => Self::BindComplete,
-            b'3' => Self::CloseComplete,
-            b's' => Self::PortalSuspended,
-            b'I' => Self::EmptyQueryResponse,
-            b'n' => Self::NoData,
-            b'T' => Self::RowDescription(body),
-            b'G' => Self::CopyInResponse,
-            b'H' => Self::CopyOutResponse,
-            b'W' => Self::CopyBothResponse,
             b'd' => Self::CopyData(body),
             b'c' => Self::CopyDone,
-            b'V' => Self::FunctionCallResponse,
             _ => Self::Other,
         };
         Ok(known)

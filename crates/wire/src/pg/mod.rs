@@ -8,7 +8,7 @@
 //! | start-up packets | [`first`]: [`FirstHead::read`], [`FirstPacket::parse`] |
 //! | streaming message scanner | [`scan`]: `scanner.next(&buffer)? -> Option<Piece>`, then advance by `piece.size()` |
 //! | message boundaries only | [`frame`]: [`Framer`] |
-//! | decoding client messages | [`frontend`]: `Frontend::decode(tag, body)`, [`Parse`], [`Bind`], [`BindNames`] |
+//! | decoding client messages | [`frontend`]: [`Parse`], [`BindNames`], [`frontend::bind_parameters`] |
 //! | decoding server messages | [`backend`]: `Backend::decode(tag, body)`, [`Fields`] of errors and notices |
 //! | encoding messages | [`mod@write`]: one function per message, which appends to a `Vec<u8>` |
 //! | in-flight messages, transaction state, prepared statements, and responses for a lost server | [`track`]: [`track::Tracker`] |
@@ -34,6 +34,6 @@ pub use backend::{Authentication, Backend, Fields, Mechanisms, TransactionStatus
 pub use error::{ErrorResponse, Severity, sqlstate};
 pub use first::{ALPN, FIRST_PACKET_MAX, FirstError, FirstHead, FirstPacket, Startup};
 pub use frame::Framer;
-pub use frontend::{Bind, BindNames, Frontend, Parse, SaslInitialResponse, Target};
-pub use read::{DecodeError, List, Values};
+pub use frontend::{BindNames, Parse, SaslInitialResponse};
+pub use read::{DecodeError, Values};
 pub use scan::{BUFFER_MIN, Message, Piece, ScanError, Scanner, Side, WHOLE_MAX};

@@ -72,16 +72,10 @@ impl<'a> Reader<'a> {
         Ok(string)
     }
 
-    /// A 16-bit count, followed by that many 16-bit numbers.
-    pub(crate) fn list16(&mut self) -> Result<List<'a, 2>, DecodeError> {
+    /// A 16-bit count, followed by that many numbers of `width` bytes.
+    pub(crate) fn list(&mut self, width: usize) -> Result<&'a [u8], DecodeError> {
         let count = usize::from(self.u16()?);
-        Ok(List(self.bytes(count * 2)?))
-    }
-
-    /// A 16-bit count, followed by that many 32-bit numbers.
-    pub(crate) fn list32(&mut self) -> Result<List<'a, 4>, DecodeError> {
-        let count = usize::from(self.u16()?);
-        Ok(List(self.bytes(count * 4)?))
+        self.bytes(count * width)
     }
 
     /// A 16-bit count, followed by that many length-prefixed values. Length -1 is NULL.
@@ -107,29 +101,6 @@ impl<'a> Reader<'a> {
         } else {
             Err(self.error("unexpected data at the end of the message"))
         }
-    }
-}
-
-/// Big-endian numbers of `N` bytes each.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct List<'a, const N: usize>(&'a [u8]);
-
-impl<'a, const N: usize> List<'a, N> {
-    /// The number of elements.
-    pub fn len(&self) -> usize {
-        self.0.len() / N
-    }
-
-    /// Whether the list is empty.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Iterates over the elements.
-    pub fn iter(&self) -> impl Iterator<Item = u32> + use<'a, N> {
-        self.0.chunks_exact(N).map(|bytes| {
-            bytes.iter().fold(0_u32, |number, byte| number.wrapping_shl(8) | u32::from(*byte))
-        })
     }
 }
 

@@ -233,11 +233,6 @@ pub fn authentication_ok(out: &mut Vec<u8>) {
     authentication(out, 0, &[]);
 }
 
-/// AuthenticationCleartextPassword.
-pub fn authentication_cleartext(out: &mut Vec<u8>) {
-    authentication(out, 3, &[]);
-}
-
 /// AuthenticationMD5Password.
 pub fn authentication_md5(out: &mut Vec<u8>, salt: [u8; 4]) {
     authentication(out, 5, &salt);

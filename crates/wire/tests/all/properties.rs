@@ -4,8 +4,8 @@ use crate::bodies::{self, scan::drive};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use sempre_wire::pg::{
-    Authentication, Backend, ErrorResponse, FirstPacket, Frontend, SaslInitialResponse, ScanError,
-    Side, Target, TransactionStatus, WHOLE_MAX, frontend, write,
+    Authentication, Backend, BindNames, ErrorResponse, FirstPacket, Parse, SaslInitialResponse, ScanError,
+    Side, TransactionStatus, WHOLE_MAX, frontend, write,
 };
 
 /// Valid and invalid message types.
@@ -202,55 +202,45 @@ proptest! {
         name in text(), other in text(), query in text(), types in vec(any::<u32>(), 0..5),
         values in vec(proptest::option::of(vec(any::<u8>(), 0..20)), 0..5), max_rows in 0..i32::MAX as u32
     ) {
-        let decode = |write: &dyn Fn(&mut Vec<u8>)| { let mut out = Vec::new(); write(&mut out); out };
-        macro_rules! back {
-            ($write:expr, $pattern:pat => $check:expr) => {
-                let out = decode(&$write);
-                let got = Frontend::decode(out[0], &out[5..]);
-                match got { Ok($pattern) => $check, other => prop_assert!(false, "{other:?}") }
-            };
-        }
-        back!(|out: &mut Vec<u8>| write::query(out, &query), Frontend::Query { text } =>
-            prop_assert_eq!(text, &query));
-        back!(|out: &mut Vec<u8>| write::parse(out, &name, &query, &types), Frontend::Parse(parse) => {
-            prop_assert_eq!((parse.name, parse.text), (&name[..], &query[..]));
-            prop_assert_eq!(parse.types.iter().collect::<Vec<_>>(), types);
-        });
+        prop_assert_eq!(written(|out| write::query(out, &query)), framed(b'Q', &[&query, b"\0"]));
+
+        let out = written(|out| write::parse(out, &name, &query, &types));
+        let count = (types.len() as u16).to_be_bytes();
+        prop_assert_eq!(&out, &framed(b'P', &[&name, b"\0", &query, b"\0", &count, &oids(&types)]));
+        let parse = Parse::decode(&out[5..]).unwrap();
+        prop_assert_eq!((parse.name, parse.text), (&name[..], &query[..]));
+
         let parameters: Vec<_> = values.iter().map(|value| value.as_deref()).collect();
-        back!(|out: &mut Vec<u8>| write::bind(out, &name, &other, &parameters), Frontend::Bind(bind) => {
-            prop_assert_eq!((bind.portal, bind.statement), (&name[..], &other[..]));
-            prop_assert_eq!(bind.parameters.collect::<Vec<_>>(), parameters.clone());
-            // A renamed Bind, whole and streamed.
-            let out = decode(&|out| write::bind(out, &name, &other, &parameters));
-            let whole = decode(&|out| write::bind_renamed(out, b"", &query, bind.behind_names));
-            let old_size = name.len() + other.len() + 2;
-            let mut parts = decode(&|out| write::bind_begin(out, b"", &query, out_len(&name, &other, bind.behind_names), old_size));
-            parts.extend_from_slice(&out[5 + old_size..]);
-            prop_assert_eq!(whole, parts);
-        });
-        back!(|out: &mut Vec<u8>| write::execute(out, &name, max_rows), Frontend::Execute { portal, max_rows: got } =>
-            prop_assert_eq!((portal, got), (&name[..], max_rows)));
-        back!(|out: &mut Vec<u8>| write::describe_statement(out, &name), Frontend::Describe(Target::Statement(got)) =>
-            prop_assert_eq!(got, &name));
-        back!(|out: &mut Vec<u8>| write::describe_portal(out, &name), Frontend::Describe(Target::Portal(got)) =>
-            prop_assert_eq!(got, &name));
-        back!(|out: &mut Vec<u8>| write::close_statement(out, &name), Frontend::Close(Target::Statement(got)) =>
-            prop_assert_eq!(got, &name));
-        back!(|out: &mut Vec<u8>| write::close_portal(out, &name), Frontend::Close(Target::Portal(got)) =>
-            prop_assert_eq!(got, &name));
-        back!(|out: &mut Vec<u8>| write::copy_data(out, &query), Frontend::CopyData(got) =>
-            prop_assert_eq!(got, &query));
-        back!(|out: &mut Vec<u8>| write::copy_fail(out, &query), Frontend::CopyFail { message } =>
-            prop_assert_eq!(message, &query));
-        back!(write::flush, Frontend::Flush => ());
-        back!(write::sync, Frontend::Sync => ());
-        back!(write::terminate, Frontend::Terminate => ());
-        back!(write::copy_done, Frontend::CopyDone => ());
-        back!(|out: &mut Vec<u8>| write::password(out, &name), Frontend::Password(body) =>
-            prop_assert_eq!(frontend::password(body), Ok(&name[..])));
-        back!(|out: &mut Vec<u8>| write::sasl_initial_response(out, "SCRAM-SHA-256", &query), Frontend::Password(body) =>
-            prop_assert_eq!(SaslInitialResponse::decode(body),
-                Ok(SaslInitialResponse { mechanism: b"SCRAM-SHA-256", response: Some(&query) })));
+        let out = written(|out| write::bind(out, &name, &other, &parameters));
+        prop_assert_eq!(out[0], b'B');
+        let body = &out[5..];
+        let names = BindNames::decode(body).unwrap();
+        prop_assert_eq!((names.portal, names.statement), (&name[..], &other[..]));
+        prop_assert_eq!(frontend::bind_parameters(body).unwrap().collect::<Vec<_>>(), parameters);
+        // A renamed Bind, whole and streamed.
+        let whole = written(|out| write::bind_renamed(out, b"", &query, &body[names.size..]));
+        let mut parts = written(|out| write::bind_begin(out, b"", &query, body.len(), names.size));
+        parts.extend_from_slice(&body[names.size..]);
+        prop_assert_eq!(whole, parts);
+
+        prop_assert_eq!(written(|out| write::execute(out, &name, max_rows)),
+            framed(b'E', &[&name, b"\0", &max_rows.to_be_bytes()]));
+        prop_assert_eq!(written(|out| write::describe_statement(out, &name)), framed(b'D', &[b"S", &name, b"\0"]));
+        prop_assert_eq!(written(|out| write::describe_portal(out, &name)), framed(b'D', &[b"P", &name, b"\0"]));
+        prop_assert_eq!(written(|out| write::close_statement(out, &name)), framed(b'C', &[b"S", &name, b"\0"]));
+        prop_assert_eq!(written(|out| write::close_portal(out, &name)), framed(b'C', &[b"P", &name, b"\0"]));
+        prop_assert_eq!(written(|out| write::copy_data(out, &query)), framed(b'd', &[&query]));
+        prop_assert_eq!(written(|out| write::copy_fail(out, &query)), framed(b'f', &[&query, b"\0"]));
+        prop_assert_eq!(written(write::flush), framed(b'H', &[]));
+        prop_assert_eq!(written(write::sync), framed(b'S', &[]));
+        prop_assert_eq!(written(write::terminate), framed(b'X', &[]));
+        prop_assert_eq!(written(write::copy_done), framed(b'c', &[]));
+
+        let out = written(|out| write::password(out, &name));
+        prop_assert_eq!((out[0], frontend::password(&out[5..])), (b'p', Ok(&name[..])));
+        let out = written(|out| write::sasl_initial_response(out, "SCRAM-SHA-256", &query));
+        let want = SaslInitialResponse { mechanism: b"SCRAM-SHA-256", response: Some(&query) };
+        prop_assert_eq!((out[0], SaslInitialResponse::decode(&out[5..])), (b'p', Ok(want)));
     }
 
     #[test]
@@ -283,9 +273,9 @@ proptest! {
         back!(|out| write::data_row(out, columns.iter().copied()), Backend::DataRow(got) =>
             prop_assert_eq!(got.collect::<Vec<_>>(), columns.clone()));
         back!(|out| write::parameter_description(out, &types), Backend::ParameterDescription(got) =>
-            prop_assert_eq!(got.iter().collect::<Vec<_>>(), types.clone()));
+            prop_assert_eq!(got.to_vec(), oids(&types)));
         back!(write::authentication_ok, Backend::Authentication(Authentication::Ok) => ());
-        back!(write::authentication_cleartext, Backend::Authentication(Authentication::CleartextPassword) => ());
+        back!(|out| out.extend(framed(b'R', &[&[0, 0, 0, 3]])), Backend::Authentication(Authentication::CleartextPassword) => ());
         back!(|out| write::authentication_md5(out, salt), Backend::Authentication(Authentication::Md5Password { salt: s }) =>
             prop_assert_eq!(s, salt));
         back!(|out| write::authentication_sasl(out, &["A", "BC"]), Backend::Authentication(Authentication::Sasl(list)) => {
@@ -298,12 +288,12 @@ proptest! {
             prop_assert_eq!(d, &name));
         back!(|out| write::negotiate_protocol_version(out, 2, &[b"_pq_.x"]),
             Backend::NegotiateProtocolVersion { minor: 2, options: b"_pq_.x\0" } => ());
-        back!(write::parse_complete, Backend::ParseComplete => ());
-        back!(write::bind_complete, Backend::BindComplete => ());
-        back!(write::close_complete, Backend::CloseComplete => ());
-        back!(write::no_data, Backend::NoData => ());
-        back!(write::empty_query_response, Backend::EmptyQueryResponse => ());
-        back!(|out| write::row_description(out, &["a", "b"]), Backend::RowDescription(_) => ());
+        prop_assert_eq!(written(write::parse_complete), framed(b'1', &[]));
+        prop_assert_eq!(written(write::bind_complete), framed(b'2', &[]));
+        prop_assert_eq!(written(write::close_complete), framed(b'3', &[]));
+        prop_assert_eq!(written(write::no_data), framed(b'n', &[]));
+        prop_assert_eq!(written(write::empty_query_response), framed(b'I', &[]));
+        prop_assert_eq!(written(|out| write::row_description(out, &["a", "b"]))[0], b'T');
         back!(|out| out.extend(ErrorResponse::fatal("57P01", "m", "d", "h").encode()), Backend::ErrorResponse(fields) => {
             prop_assert!(fields.is_fatal());
             prop_assert_eq!((fields.code(), fields.message()), (&b"57P01"[..], &b"m"[..]));
@@ -324,8 +314,21 @@ proptest! {
     }
 }
 
-fn out_len(portal: &[u8], statement: &[u8], behind_names: &[u8]) -> usize {
-    portal.len() + statement.len() + 2 + behind_names.len()
+fn written(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+    let mut out = Vec::new();
+    write(&mut out);
+    out
+}
+
+/// A message with these fields.
+fn framed(tag: u8, fields: &[&[u8]]) -> Vec<u8> {
+    let body = fields.concat();
+    let length = (body.len() as u32 + 4).to_be_bytes();
+    [&[tag][..], &length[..], &body[..]].concat()
+}
+
+fn oids(types: &[u32]) -> Vec<u8> {
+    types.iter().flat_map(|oid| oid.to_be_bytes()).collect()
 }
 
 #[test]

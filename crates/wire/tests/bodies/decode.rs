@@ -1,25 +1,19 @@
 //! Property: decoders do not panic or read past the body, and their output is bounded by its size.
 
 use sempre_wire::pg::{
-    Authentication, Backend, BindNames, Fields, FirstHead, FirstPacket, Frontend, Parse,
+    Authentication, Backend, BindNames, Fields, FirstHead, FirstPacket, Parse,
     SaslInitialResponse, frontend,
 };
 
 /// All decoders over one body.
 pub fn any(tag: u8, body: &[u8]) {
-    match Frontend::decode(tag, body) {
-        Ok(Frontend::Bind(bind)) => {
-            assert!(bind.parameters.count() * 4 <= body.len());
-            assert!((bind.formats.len() + bind.result_formats.len()) * 2 <= body.len());
-            let names = BindNames::decode(body).expect("a Bind has names");
-            assert_eq!((names.portal, names.statement), (bind.portal, bind.statement));
-            assert_eq!(&body[names.size..], bind.behind_names);
-        }
-        Ok(Frontend::Parse(parse)) => {
-            assert_eq!(parse.types.iter().count(), parse.types.len());
-            assert_eq!(Parse::name_of(body), Ok(parse.name));
-        }
-        _ => {}
+    if let Ok(parameters) = frontend::bind_parameters(body) {
+        let names = BindNames::decode(body).expect("a Bind has names");
+        assert_eq!(names.size, names.portal.len() + names.statement.len() + 2);
+        assert!(names.size + parameters.count() * 4 <= body.len());
+    }
+    if let Ok(parse) = Parse::decode(body) {
+        assert_eq!(Parse::name_of(body), Ok(parse.name));
     }
     match Backend::decode(tag, body) {
         Ok(Backend::DataRow(columns)) => {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use sempre_wire::pg::track::{InFlightOutcome, Originator, ResponseContent, Settled, Tracker};
-use sempre_wire::pg::{Backend, Frontend, Piece, Scanner, Side, TransactionStatus, write};
+use sempre_wire::pg::{Backend, Parse, Piece, Scanner, Side, TransactionStatus, write};
 
 use super::postgres::{PATIENCE, Postgres};
 use super::shell::Shell;
@@ -295,9 +295,7 @@ fn the_tracker_stays_in_step_with_postgresql() {
                 .filter(|(name, _)| !name.is_empty())
                 .map(|(_, prepared)| {
                     let raw = prepared.raw().unwrap();
-                    let Ok(Frontend::Parse(parse)) = Frontend::decode(b'P', &raw[5..]) else {
-                        panic!()
-                    };
+                    let parse = Parse::decode(&raw[5..]).unwrap();
                     [parse.name, parse.text]
                         .map(|text| std::str::from_utf8(text).unwrap())
                         .join(":")
