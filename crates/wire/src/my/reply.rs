@@ -40,16 +40,12 @@ pub mod code {
     pub const PREVENTED: u16 = 1290;
     /// The limit on prepared statements was reached.
     pub const TOO_MANY_STATEMENTS: u16 = 1461;
-    /// The password has expired and must be changed before any other statement.
-    pub const MUST_CHANGE_PASSWORD: u16 = 1820;
     /// MySQL: the server is in read-only mode.
     pub const READ_ONLY: u16 = 1836;
     /// MariaDB: the connection was killed.
     pub const CONNECTION_KILLED: u16 = 1927;
     /// The connection must be encrypted.
     pub const SECURE_TRANSPORT_REQUIRED: u16 = 3159;
-    /// MySQL: the connection was killed.
-    pub const SESSION_KILLED: u16 = 3169;
     /// MySQL: the session was idle for longer than `wait_timeout`.
     pub const IDLE_TIMEOUT: u16 = 4031;
     /// MySQL: `offline_mode` is on.

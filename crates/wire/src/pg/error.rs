@@ -26,8 +26,6 @@ pub mod sqlstate {
     pub const INVALID_PASSWORD: &str = "28P01";
     /// The user is not authorized, regardless of the password.
     pub const INVALID_AUTHORIZATION: &str = "28000";
-    /// There is no such prepared statement.
-    pub const INVALID_STATEMENT_NAME: &str = "26000";
     /// A limit of the router was exceeded.
     pub const PROGRAM_LIMIT_EXCEEDED: &str = "54000";
 }

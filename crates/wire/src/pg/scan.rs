@@ -91,11 +91,6 @@ impl<'a> Piece<'a> {
             | Piece::Part { tag, .. } => tag,
         }
     }
-
-    /// Whether this piece ends a message.
-    pub fn ends_message(&self) -> bool {
-        matches!(self, Piece::Whole(_) | Piece::Part { last: true, .. })
-    }
 }
 
 /// A protocol violation. The rest of the stream cannot be parsed.

@@ -11,7 +11,7 @@
 //! | whether session state must be read again | [`Tracker::take_hints`] |
 //! | protocol-level prepared statements | [`Tracker::statements`] |
 //! | whether the unnamed portal may be executed | [`Tracker::unnamed_portal`] |
-//! | the transaction ID | [`Tracker::xid`], [`Tracker::wrote`]; set by [`Tracker::set_xid`] |
+//! | whether the open transaction may have written | [`Tracker::wrote`] |
 //! | the outcome of in-flight work if the server is lost | [`Tracker::outlook`] |
 //! | synthesized responses for a lost server | [`Tracker::settle`], then [`Tracker::synthesize_response`] while [`Tracker::is_synthesizing`] |
 //! | whether an attached server lacks a prepared statement | [`Tracker::take_synthesized_change`] |
@@ -62,18 +62,6 @@ pub const PENDING_MAX: usize = 16_384;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{PENDING_MAX} messages are in flight")]
 pub struct Full;
-
-/// The ID of the open transaction.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Xid {
-    /// Not queried yet, or statements have run since it was found unassigned.
-    #[default]
-    Unknown,
-    /// No ID is assigned, so the transaction has written nothing.
-    NotAssigned,
-    /// The 64-bit ID from `pg_current_xact_id_if_assigned`.
-    Known(u64),
-}
 
 /// A COPY in progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -127,9 +115,7 @@ pub struct Tracker {
     portals: Vec<(Box<[u8]>, Text)>,
     /// See [`Tracker::unnamed_portal`].
     left_behind: bool,
-    xid: Xid,
     wrote: bool,
-    sync_wait_cancelled: bool,
     standard_strings: bool,
     /// Boxed, because only long messages need it.
     sending: Option<Box<LongMessage>>,
@@ -173,9 +159,7 @@ impl Tracker {
             unnamed_portal: Text::UNKNOWN,
             portals: Vec::new(),
             left_behind: false,
-            xid: Xid::Unknown,
             wrote: false,
-            sync_wait_cancelled: false,
             standard_strings: true,
             sending: None,
             response_owner: Originator::Client,
@@ -288,27 +272,6 @@ impl Tracker {
         })
     }
 
-    /// The ID of the open transaction, if known. It remains known until the ReadyForQuery after the
-    /// transaction ends.
-    pub fn xid(&self) -> Xid {
-        self.xid
-    }
-
-    /// Records the result of `pg_current_xact_id_if_assigned()` on this connection.
-    pub fn set_xid(&mut self, id: Option<u64>) {
-        let may_run = |pending: &Pending| {
-            pending.originator == Originator::Client
-                && matches!(pending.kind, Kind::Query | Kind::Execute | Kind::FunctionCall)
-                && !pending.is_answered()
-                && !pending.text.ends_block()
-        };
-        self.xid = match id {
-            Some(id) => Xid::Known(id),
-            None if self.pending.iter().any(may_run) => Xid::Unknown,
-            None => Xid::NotAssigned,
-        };
-    }
-
     /// Whether a completed statement of the open transaction may have written, so that the
     /// transaction ID should be queried.
     pub fn wrote(&self) -> bool {
@@ -318,12 +281,6 @@ impl Tracker {
     /// Whether the session is in a transaction block, according to the completed statements.
     pub fn in_block(&self) -> bool {
         self.in_block
-    }
-
-    /// Whether a wait for synchronous replication was cancelled since the last call. The commit
-    /// that waited must not be considered durable.
-    pub fn take_cancelled_sync_wait(&mut self) -> bool {
-        std::mem::take(&mut self.sync_wait_cancelled)
     }
 
     /// Whether a response did not match the requests. The in-flight state is then uncertain: the
@@ -349,11 +306,6 @@ impl Tracker {
             waits = pending.copies_in();
         }
         self.copy_broken
-    }
-
-    /// Sets `standard_conforming_strings`. [`Tracker::heard`] follows later changes.
-    pub fn set_standard_strings(&mut self, on: bool) {
-        self.standard_strings = on;
     }
 
     /// Records a piece that goes to the server; `originator` is its sender. The proxy's messages go
@@ -402,7 +354,6 @@ impl Tracker {
                     false => self.begin(originator, Kind::Query, body, b"", None),
                 };
                 self.statements.drop_unnamed();
-                self.runs(originator);
                 self.push(Pending::new(Kind::Query, originator, text));
             }
             b'P' => self.parse(originator, body, raw, whole),
@@ -420,7 +371,6 @@ impl Tracker {
             b'E' => {
                 let portal = body.split(|byte| *byte == 0).next().unwrap_or_default();
                 let text = self.portal(portal);
-                self.runs(originator);
                 self.push(Pending::new(Kind::Execute, originator, text));
             }
             b'D' | b'C' => {
@@ -442,7 +392,6 @@ impl Tracker {
             b'S' if self.copy == Copy::In => {}
             b'S' => self.push(Pending::new(Kind::Sync, originator, Text::default())),
             b'F' => {
-                self.runs(originator);
                 let text = Text { hints: Hints::ANYTHING, ..Text::UNKNOWN };
                 self.push(Pending::new(Kind::FunctionCall, originator, text));
             }
@@ -463,13 +412,6 @@ impl Tracker {
     fn drop_markers(&mut self) {
         while self.pending.front().is_some_and(|front| front.kind == Kind::CopyEnd) {
             self.pending.pop_front();
-        }
-    }
-
-    /// A statement runs, so a transaction without an ID may get one.
-    fn runs(&mut self, originator: Originator) {
-        if originator == Originator::Client && self.xid == Xid::NotAssigned {
-            self.xid = Xid::Unknown;
         }
     }
 

@@ -3,7 +3,7 @@
 use super::pending::{Kind, Originator, Pending};
 use super::tag::{self, Command};
 use super::text::Verb;
-use super::{Copy, Hints, Text, Tracker, Xid};
+use super::{Copy, Hints, Text, Tracker, };
 use crate::pg::backend::{Fields, TransactionStatus};
 use crate::pg::scan::{Message, Piece};
 
@@ -106,7 +106,6 @@ impl Tracker {
                 let fields = Fields::of_head(body);
                 what = ResponseContent::Notice(fields);
                 if fields.is_cancelled_sync_wait() {
-                    self.sync_wait_cancelled = true;
                     what = ResponseContent::CancelledSyncWait;
                 }
             }
@@ -217,7 +216,6 @@ impl Tracker {
     }
 
     fn forget_transaction(&mut self) {
-        self.xid = Xid::Unknown;
         self.wrote = false;
         self.ended_block = false;
     }

@@ -95,15 +95,9 @@ impl Tracker {
         self.portals.clear();
         self.unnamed_portal = Text::UNKNOWN;
         self.left_behind = false;
-        self.forget_settled();
-    }
-
-    fn forget_settled(&mut self) {
-        self.xid = super::Xid::Unknown;
         self.wrote = false;
         self.ended_block = false;
         self.implicit = false;
-        self.sync_wait_cancelled = false;
     }
 
     /// Synthesizes the responses up to the end of the COMMIT's cycle. Returns the later messages.

@@ -8,7 +8,7 @@ use crate::bodies::{
     script::{message, pieces, run},
 };
 use sempre_wire::pg::track::{
-    Full, Hints, InFlightOutcome, Originator, PENDING_MAX, ResponseContent, Settled, Tracker, Xid,
+    Full, Hints, InFlightOutcome, Originator, PENDING_MAX, ResponseContent, Settled, Tracker, 
 };
 use sempre_wire::pg::{Scanner, Side};
 
@@ -30,7 +30,9 @@ fn responses_to_proxy_queries_are_attributed_to_proxy() {
     let parts = vec![Proxy; seen.len() - 7];
     let want = [vec![Proxy], parts, vec![Proxy, Client, Proxy, Client, Client, Client]].concat();
     assert_eq!(seen, want);
-    assert!(tracker.take_cancelled_sync_wait() && !tracker.take_cancelled_sync_wait());
+    pieces(Side::Backend, &message("<N:sync"), |piece| {
+        assert_eq!(tracker.heard(&piece).what, ResponseContent::CancelledSyncWait);
+    });
     // A half-answered proxy query does not put the client's work in doubt.
     let mut tracker = after("}P:ours:x | }B::ours | }E: | }S | <1 | <2 | <C:SELECT 1");
     assert_eq!(tracker.outlook(), InFlightOutcome::Quiet);
@@ -120,36 +122,20 @@ fn function_call_is_hinted_after_it_runs() {
 }
 
 #[test]
-fn transaction_id_is_kept_while_valid() {
+fn write_is_remembered_until_the_transaction_has_ended() {
     let mut tracker = after(">Q:begin | <C:BEGIN | <Z:T | >Q:insert | <C:INSERT 0 1 | <Z:T");
     assert!(tracker.wrote());
-    tracker.set_xid(Some(7));
     run(&mut tracker, ">Q:rollback to a | <C:ROLLBACK | <Z:T | >Q:commit | <C:COMMIT");
-    assert_eq!(tracker.xid(), Xid::Known(7));
+    assert!(tracker.wrote());
     run(&mut tracker, "<Z:I");
-    assert_eq!((tracker.xid(), tracker.wrote()), (Xid::Unknown, false));
+    assert!(!tracker.wrote());
 
-    // AND CHAIN: the next transaction has another ID.
+    // AND CHAIN: the next transaction has not written.
     let mut tracker = after(">Q:begin | <C:BEGIN | <Z:T | >Q:insert | <C:INSERT 0 1 | <Z:T");
-    tracker.set_xid(Some(7));
     run(&mut tracker, ">Q:commit and chain | <C:COMMIT | <Z:T");
-    assert_eq!((tracker.xid(), tracker.wrote()), (Xid::Unknown, false));
+    assert!(!tracker.wrote());
 
-    // "Not assigned" holds only until a statement runs that may assign an ID.
-    let mut tracker = after(">Q:begin | <C:BEGIN | <Z:T");
-    tracker.set_xid(None);
-    assert_eq!(tracker.xid(), Xid::NotAssigned);
-    run(&mut tracker, "}Q:select");
-    assert_eq!(tracker.xid(), Xid::NotAssigned);
-    run(&mut tracker, ">Q:select f()");
-    assert_eq!(tracker.xid(), Xid::Unknown);
-    tracker.set_xid(None);
-    assert_eq!(tracker.xid(), Xid::Unknown);
-    // It remains valid before a COMMIT that is already in flight.
-    let mut tracker = after(">Q:begin | <C:BEGIN | <Z:T | }Q:select | >Q:commit");
-    tracker.set_xid(None);
-    assert_eq!(tracker.xid(), Xid::NotAssigned);
-    assert!(tracker.commit_in_flight());
+    assert!(after(">Q:begin | <C:BEGIN | <Z:T | }Q:select | >Q:commit").commit_in_flight());
 }
 
 #[test]
