@@ -2,22 +2,9 @@
 
 pub use crate::pg::DecodeError;
 
-/// A cursor over the unread part of a payload.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Reader<'a> {
-    rest: &'a [u8],
-    message: &'static str,
-}
+pub(crate) type Reader<'a> = crate::cursor::Cursor<'a, false>;
 
 impl<'a> Reader<'a> {
-    pub(crate) fn new(message: &'static str, payload: &'a [u8]) -> Self {
-        Self { rest: payload, message }
-    }
-
-    pub(crate) fn error(&self, problem: &'static str) -> DecodeError {
-        DecodeError { message: self.message, problem }
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
@@ -25,24 +12,6 @@ impl<'a> Reader<'a> {
     /// Consumes all remaining bytes.
     pub(crate) fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.rest)
-    }
-
-    pub(crate) fn bytes(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
-        let (taken, rest) =
-            self.rest.split_at_checked(count).ok_or(self.error("unexpected end of message"))?;
-        self.rest = rest;
-        Ok(taken)
-    }
-
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let (taken, rest) =
-            self.rest.split_first_chunk().ok_or(self.error("unexpected end of message"))?;
-        self.rest = rest;
-        Ok(*taken)
-    }
-
-    pub(crate) fn u8(&mut self) -> Result<u8, DecodeError> {
-        self.array::<1>().map(|[byte]| byte)
     }
 
     pub(crate) fn u16(&mut self) -> Result<u16, DecodeError> {
@@ -83,14 +52,6 @@ impl<'a> Reader<'a> {
         let length =
             usize::try_from(length).map_err(|_| self.error("unexpected end of message"))?;
         self.bytes(length).map(Some)
-    }
-
-    /// A NUL-terminated string. Consumes the terminator.
-    pub(crate) fn string(&mut self) -> Result<&'a [u8], DecodeError> {
-        let end = self.rest.iter().position(|byte| *byte == 0);
-        let string = self.bytes(end.ok_or(self.error("a string has no terminator"))?)?;
-        self.rest = &self.rest[1..];
-        Ok(string)
     }
 
     /// Like `string`, but accepts a missing terminator, which some clients omit at the end.

@@ -10,42 +10,11 @@ pub struct DecodeError {
     pub problem: &'static str,
 }
 
-/// A cursor over the unread part of a body.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Reader<'a> {
-    rest: &'a [u8],
-    message: &'static str,
-}
+pub(crate) type Reader<'a> = crate::cursor::Cursor<'a, true>;
 
 impl<'a> Reader<'a> {
-    pub(crate) fn new(message: &'static str, body: &'a [u8]) -> Self {
-        Self { rest: body, message }
-    }
-
-    pub(crate) fn error(&self, problem: &'static str) -> DecodeError {
-        DecodeError { message: self.message, problem }
-    }
-
     pub(crate) fn rest(&self) -> &'a [u8] {
         self.rest
-    }
-
-    pub(crate) fn bytes(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
-        let (taken, rest) =
-            self.rest.split_at_checked(count).ok_or(self.error("unexpected end of message"))?;
-        self.rest = rest;
-        Ok(taken)
-    }
-
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let (taken, rest) =
-            self.rest.split_first_chunk().ok_or(self.error("unexpected end of message"))?;
-        self.rest = rest;
-        Ok(*taken)
-    }
-
-    pub(crate) fn u8(&mut self) -> Result<u8, DecodeError> {
-        self.array::<1>().map(|[byte]| byte)
     }
 
     pub(crate) fn u16(&mut self) -> Result<u16, DecodeError> {
@@ -58,18 +27,6 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn i32(&mut self) -> Result<i32, DecodeError> {
         self.array().map(i32::from_be_bytes)
-    }
-
-    /// A NUL-terminated string. Consumes the terminator.
-    pub(crate) fn string(&mut self) -> Result<&'a [u8], DecodeError> {
-        let end = self
-            .rest
-            .iter()
-            .position(|byte| *byte == 0)
-            .ok_or(self.error("a string has no terminator"))?;
-        let (string, rest) = self.rest.split_at(end);
-        self.rest = &rest[1..];
-        Ok(string)
     }
 
     /// A 16-bit count, followed by that many numbers of `width` bytes.
