@@ -2,9 +2,9 @@
 
 use crate::{
     Account, Accounts,
-    handshake::LoginError,
     secret::Secret,
     server_connection::{ConnectError, Greeted, Identity, Server},
+    session::SessionEnd,
 };
 use sempre_model::MemberId;
 use sempre_route::{
@@ -110,10 +110,10 @@ impl QueryAccounts {
                 server,
             }),
             Err(ConnectError::Retry(why) | ConnectError::Full(why)) => Err(why),
-            Err(ConnectError::Login(LoginError::Gone)) => {
+            Err(ConnectError::Login(SessionEnd::Silent)) => {
                 Err("the server closed the connection during login".into())
             }
-            Err(ConnectError::Login(LoginError::Failed(failure))) => {
+            Err(ConnectError::Login(SessionEnd::Failed(failure))) => {
                 Err(String::from_utf8_lossy(&failure.message).into_owned())
             }
         }

@@ -9,11 +9,12 @@ use crate::{
     channel::Channel,
     errors::{hidden_address, lost_state},
     exchange::is_out_of_group,
-    handshake::{LoginError, hold_failed},
+    handshake::{hold_failed},
     internal_query::QueryError,
     secret::Secret,
     server_connection::{ConnectError, Greeted, Identity, ServerConnection},
     state::State,
+    session::SessionEnd,
 };
 use sempre_model::MemberId;
 use sempre_route::{
@@ -59,7 +60,7 @@ impl Opened {
         let client = client.map(|channel| RelayedClient::new(channel, proxy));
         let remote = server.remote;
         let server = match server.log_in(&proxy.settings.server_tls, identity, client).await {
-            Err(ConnectError::Login(LoginError::Failed(failure)))
+            Err(ConnectError::Login(SessionEnd::Failed(failure)))
                 if address::is_rejection(&failure) =>
             {
                 proxy.headers.rejected(remote);
@@ -103,7 +104,7 @@ impl<'a> ServerSearch<'a> {
     }
 
     /// Connects to a server and reads its greeting.
-    pub async fn open(&mut self, client: &Channel) -> Result<Opened, LoginError> {
+    pub async fn open(&mut self, client: &Channel) -> Result<Opened, SessionEnd> {
         loop {
             let led = self.hold.lead(&client.stream).await;
             let led = led.map_err(|not| hold_failed(self.proxy, not))?;
@@ -124,7 +125,7 @@ impl<'a> ServerSearch<'a> {
         identity: &mut Identity,
         (state, purpose): (&mut State, Purpose),
         abandoned: Option<&AbandonedConnection>,
-    ) -> Result<ServerConnection, LoginError> {
+    ) -> Result<ServerConnection, SessionEnd> {
         let proxy = self.proxy;
         loop {
             let opened = match opened.take() {
@@ -164,7 +165,7 @@ impl<'a> ServerSearch<'a> {
         client: &Channel,
         member: &MemberId,
         error: ConnectError,
-    ) -> Result<(), LoginError> {
+    ) -> Result<(), SessionEnd> {
         let why = match error {
             ConnectError::Login(not) => return Err(not),
             ConnectError::Retry(why) => HoldReason::NoServer(why),

@@ -5,10 +5,11 @@ use crate::{
     Proxy,
     channel::Channel,
     errors::{login_not_repeatable, needs_encryption, server_gone},
-    handshake::{LOGIN_MAX, LoginError, scramble, with_step_timeout},
+    handshake::{LOGIN_MAX, scramble, with_step_timeout},
     rsa_password,
     secret::Secret,
     server_connection::{ConnectError, Identity},
+    session::SessionEnd,
 };
 use sempre_wire::my::{
     Asked, Failure, SCRAMBLE,
@@ -215,7 +216,7 @@ impl<'a> RelayedClient<'a> {
 }
 
 fn gone(_: io::Error) -> ConnectError {
-    ConnectError::Login(LoginError::Gone)
+    ConnectError::Login(SessionEnd::Silent)
 }
 
 /// Classifies a server's refusal. A full or stopping server is a temporary failure.

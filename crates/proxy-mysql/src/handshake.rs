@@ -5,6 +5,7 @@ use crate::{
     channel::Channel,
     errors::{access_denied, not_encrypted, route_failure},
     secret::Secret,
+    session::SessionEnd,
 };
 use rustls::pki_types::CertificateDer;
 use sempre_route::{
@@ -24,20 +25,6 @@ use tokio_rustls::{LazyConfigAcceptor, rustls::server::Acceptor};
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum size of a login packet. The connection attributes may take 64 KB.
 pub(crate) const LOGIN_MAX: usize = 128 * 1024;
-
-/// Why a login failed.
-pub(crate) enum LoginError {
-    /// The client disconnected.
-    Gone,
-    /// The error for the client.
-    Failed(Failure),
-}
-
-impl From<io::Error> for LoginError {
-    fn from(_: io::Error) -> Self {
-        LoginError::Gone
-    }
-}
 
 /// Applies [`STEP_TIMEOUT`] to a step of the client.
 pub(crate) async fn with_step_timeout<T>(
@@ -78,7 +65,7 @@ pub(crate) async fn begin(
         let payload = with_step_timeout(client.read_packet(LOGIN_MAX)).await.ok()?;
         first = First::decode(&payload);
     } else if !client.stream.is_private() && tls.is_some_and(|tls| tls.required) {
-        return refuse(&mut client, LoginError::Failed(not_encrypted())).await;
+        return refuse(&mut client, SessionEnd::Failed(not_encrypted())).await;
     }
     match first {
         Ok(First::Login(mut login)) => {
@@ -91,8 +78,8 @@ pub(crate) async fn begin(
 }
 
 /// Sends a client the reason for its refusal.
-pub(crate) async fn refuse<T>(client: &mut Channel, not: LoginError) -> Option<T> {
-    if let LoginError::Failed(failure) = not {
+pub(crate) async fn refuse<T>(client: &mut Channel, not: SessionEnd) -> Option<T> {
+    if let SessionEnd::Failed(failure) = not {
         client.put_packet(&failure.encode());
         let final_bytes = client.unwritten();
         final_message::say(&mut client.stream, &final_bytes).await;
@@ -100,10 +87,10 @@ pub(crate) async fn refuse<T>(client: &mut Channel, not: LoginError) -> Option<T
     None
 }
 
-pub(crate) fn malformed(proxy: &Proxy, error: &sempre_wire::my::DecodeError) -> LoginError {
+pub(crate) fn malformed(proxy: &Proxy, error: &sempre_wire::my::DecodeError) -> SessionEnd {
     count(&proxy.shared.counters.malformed);
     let message = format!("Bad handshake: {error}. This port uses the MySQL protocol.");
-    LoginError::Failed(Failure::new(code::HANDSHAKE, b"08S01", message))
+    SessionEnd::Failed(Failure::new(code::HANDSHAKE, b"08S01", message))
 }
 
 /// A random scramble. It is printable, because some clients treat it as a string.
@@ -135,14 +122,14 @@ async fn encrypt(
 }
 
 /// The result for a client whose hold ended without a server.
-pub(crate) fn hold_failed(proxy: &Proxy, error: HoldError) -> LoginError {
+pub(crate) fn hold_failed(proxy: &Proxy, error: HoldError) -> SessionEnd {
     match error {
-        HoldError::ClientGone => LoginError::Gone,
+        HoldError::ClientGone => SessionEnd::Silent,
         HoldError::Refused { why, limit } => {
             count(&proxy.shared.counters.refused);
             let mode = proxy.shared.mode;
             tracing::info!(?mode, ?why, limit, "client refused");
-            LoginError::Failed(route_failure(&final_message::refused(mode, &why, &limit)))
+            SessionEnd::Failed(route_failure(&final_message::refused(mode, &why, &limit)))
         }
     }
 }
@@ -155,7 +142,7 @@ pub(crate) async fn recover_secret(
     origin: &Origin,
     login: &Login,
     scramble: &[u8; SCRAMBLE],
-) -> Result<Option<Secret>, LoginError> {
+) -> Result<Option<Secret>, SessionEnd> {
     let Some(source) = &proxy.settings.accounts else { return Ok(None) };
     let found = match source.accounts(&login.user).await {
         Ok(accounts) if !accounts.is_empty() => Ok(accounts),
@@ -184,8 +171,9 @@ pub(crate) async fn recover_secret(
     if asks {
         let mut data = scramble.to_vec();
         data.push(0);
-        client.write_packet(&Asked::encode_switch(NATIVE, &data)).await?;
-        proof = with_step_timeout(client.read_packet(LOGIN_MAX)).await?;
+        let gone = |_: io::Error| SessionEnd::Silent;
+        client.write_packet(&Asked::encode_switch(NATIVE, &data)).await.map_err(gone)?;
+        proof = with_step_timeout(client.read_packet(LOGIN_MAX)).await.map_err(gone)?;
     }
     if proof.is_empty() {
         // The server decides whether an empty password suffices.
@@ -207,7 +195,7 @@ pub(crate) async fn recover_secret(
         None => {
             let host =
                 origin.address.map_or("localhost".into(), |address| address.ip().to_string());
-            Err(LoginError::Failed(access_denied(&login.user, &host, true)))
+            Err(SessionEnd::Failed(access_denied(&login.user, &host, true)))
         }
     }
 }

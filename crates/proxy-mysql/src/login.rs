@@ -99,7 +99,7 @@ impl Session<'_> {
     /// Starts a new session on the connection, possibly as another user.
     pub async fn change_user(&mut self, body: &[u8]) -> Result<(), SessionEnd> {
         let login = self.identity.login.change(body);
-        let mut login = login.map_err(|error| SessionEnd::from(malformed(self.proxy, &error)))?;
+        let mut login = login.map_err(|error| malformed(self.proxy, &error))?;
         // The client may have used any earlier scramble for its proof, so force a new challenge.
         login.plugin = b"-".to_vec();
         if let Some(link) = self.take_link() {

@@ -4,8 +4,9 @@ use crate::{
     address::Peer,
     auth::{RelayedClient, authenticate, refused},
     channel::Channel,
-    handshake::{LOGIN_MAX, LoginError},
+    handshake::{LOGIN_MAX},
     secret::Secret,
+    session::SessionEnd,
 };
 use rustls::{ClientConfig, pki_types::ServerName};
 use sempre_route::{ServerTls, selection::Candidate, sessions::Ticket, stream::Stream};
@@ -79,7 +80,7 @@ pub(crate) enum ConnectError {
     /// The server has reached its connection limit: wait and retry.
     Full(String),
     /// A permanent failure.
-    Login(LoginError),
+    Login(SessionEnd),
 }
 
 impl From<io::Error> for ConnectError {
@@ -90,7 +91,7 @@ impl From<io::Error> for ConnectError {
 
 impl From<Failure> for ConnectError {
     fn from(failure: Failure) -> Self {
-        ConnectError::Login(LoginError::Failed(failure))
+        ConnectError::Login(SessionEnd::Failed(failure))
     }
 }
 

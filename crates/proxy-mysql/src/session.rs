@@ -7,7 +7,7 @@ use crate::{
     channel::Channel,
     commit_marker::CommitMarker,
     errors::lost_state,
-    handshake::{LoginError, hold_failed},
+    handshake::{hold_failed},
     internal_query::QueryError,
     kills::Registration,
     secret::Secret,
@@ -77,21 +77,12 @@ pub(crate) enum Delivered {
     All,
 }
 
-/// Why a session ends.
+/// Why a session ends, or why its login fails.
 pub(crate) enum SessionEnd {
     /// The client has disconnected, or needs no further message.
     Silent,
     /// The client gets this error.
     Failed(Failure),
-}
-
-impl From<LoginError> for SessionEnd {
-    fn from(not: LoginError) -> Self {
-        match not {
-            LoginError::Gone => SessionEnd::Silent,
-            LoginError::Failed(failure) => SessionEnd::Failed(failure),
-        }
-    }
 }
 
 /// An event while the session is idle.
@@ -296,7 +287,7 @@ impl Session<'_> {
         let mut hold = Hold::since(&self.proxy.shared, since);
         let why = "the server is not in its group".to_owned();
         let waited = hold.not_yet(&self.client.stream, why);
-        Ok(waited.await.map_err(|not| hold_failed(self.proxy, not))?)
+        waited.await.map_err(|not| hold_failed(self.proxy, not))
     }
 
     /// Makes `link` the session's server connection.

@@ -6,7 +6,6 @@
 
 use crate::{
     errors::idle_timeout,
-    handshake::LoginError,
     internal_query::QueryError,
     secret::Secret,
     server_connection::{ConnectError, Greeted, Identity, ServerConnection},
@@ -110,10 +109,10 @@ async fn probe(
     };
     match login.await {
         Ok(is_up) => is_up,
-        Err(ConnectError::Login(LoginError::Failed(failure))) => {
+        Err(ConnectError::Login(SessionEnd::Failed(failure))) => {
             !code::UNAVAILABLE.contains(&failure.code)
         }
         Err(ConnectError::Full(_)) => true,
-        Err(ConnectError::Retry(_) | ConnectError::Login(LoginError::Gone)) => false,
+        Err(ConnectError::Retry(_) | ConnectError::Login(SessionEnd::Silent)) => false,
     }
 }

@@ -5,9 +5,8 @@ use crate::{
     Proxy,
     exchange::ExchangeError,
     final_message,
-    pool::QueueError,
     server_connection::{Answerer, ConnectError, LoggedIn, ServerConnection, log_in},
-    server_loss::cannot_migrate,
+    server_loss::{cannot_migrate, migration_error},
     session::{Session, SessionEnd},
     session_state::{Preparation, RestoreError, SavedState},
 };
@@ -24,29 +23,15 @@ use tokio::time;
 /// The time limit for logging in and restoring the state. The server's own login limit is 60 s.
 const LOG_IN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The reason why a session could not be attached to a server.
-pub(crate) enum AttachError {
-    ClientGone,
-    Error(ErrorResponse),
-    /// An error message of the server, unchanged.
-    Raw(Vec<u8>),
-}
-
-impl From<QueueError> for AttachError {
-    fn from(not: QueueError) -> Self {
-        not.error().map_or(Self::ClientGone, Self::Error)
-    }
-}
-
 /// Converts the failure of a held client to its error.
-pub(crate) fn hold_failed(proxy: &Proxy, error: HoldError) -> AttachError {
+pub(crate) fn hold_failed(proxy: &Proxy, error: HoldError) -> SessionEnd {
     match error {
-        HoldError::ClientGone => AttachError::ClientGone,
+        HoldError::ClientGone => SessionEnd::Silent,
         HoldError::Refused { why, limit } => {
             count(&proxy.shared.counters.refused);
             let mode = proxy.shared.mode;
             tracing::info!(?mode, ?why, limit, "client refused");
-            AttachError::Error(final_message::refused(mode, &why, &limit))
+            SessionEnd::Error(final_message::refused(mode, &why, &limit))
         }
     }
 }
@@ -78,7 +63,7 @@ pub(crate) async fn in_time<T>(
 
 impl Session<'_> {
     /// Waits for a server and attaches the session to it.
-    pub(crate) async fn attach(&mut self) -> Result<(), AttachError> {
+    pub(crate) async fn attach(&mut self) -> Result<(), SessionEnd> {
         if self.link.is_none() {
             self.find_server().await?;
             self.terminate_abandoned().await;
@@ -86,7 +71,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    async fn find_server(&mut self) -> Result<(), AttachError> {
+    async fn find_server(&mut self) -> Result<(), SessionEnd> {
         let idle = self.activity.waiting();
         let proxy = self.proxy;
         let mut permit = Some(proxy.pools.enter(&self.pool, self.client.stream()).await?);
@@ -102,14 +87,9 @@ impl Session<'_> {
         }
         warm = warm.or_else(|| proxy.pools.take_warm(&self.pool));
         if self.password_was_relayed() {
-            return Err(
-                match cannot_migrate(
-                    "The router relayed the password exchange and cannot repeat the login.",
-                ) {
-                    SessionEnd::Error(error) => AttachError::Error(error),
-                    SessionEnd::Silent | SessionEnd::Raw(_) => AttachError::ClientGone,
-                },
-            );
+            return Err(cannot_migrate(
+                "The router relayed the password exchange and cannot repeat the login.",
+            ));
         }
         let mut hold = Hold::for_session(&proxy.shared, idle);
         hold.prefer(proxy.near(&self.pool, &self.startup).filter(|_| !self.lease.is_indirect()));
@@ -153,10 +133,10 @@ impl Session<'_> {
                     self.lease.set_indirect(true);
                     continue;
                 }
-                Err(ConnectError::ClientGone) => return Err(AttachError::ClientGone),
-                Err(ConnectError::Error(error)) => return Err(AttachError::Error(error)),
+                Err(ConnectError::ClientGone) => return Err(SessionEnd::Silent),
+                Err(ConnectError::Error(error)) => return Err(SessionEnd::Error(error)),
                 Err(ConnectError::Refused(raw)) => {
-                    return Err(AttachError::Raw(raw));
+                    return Err(SessionEnd::Raw(raw));
                 }
             };
             tracing::debug!(?why, "could not migrate the session to this server");
@@ -184,7 +164,7 @@ impl Session<'_> {
     async fn take_over(
         &mut self,
         led: RoutedConnection,
-    ) -> Result<Result<ServerConnection, AttachError>, ConnectError> {
+    ) -> Result<Result<ServerConnection, SessionEnd>, ConnectError> {
         let (proxy, startup) = (self.proxy, &self.startup);
         let (led, admission) = match self.lease.is_indirect() {
             true => startup
@@ -200,7 +180,7 @@ impl Session<'_> {
         self.lease.set_indirect(admission.is_some_and(|admission| admission.is_indirect()));
         match self.restore(&mut link).await {
             Ok(()) => Ok(Ok(link)),
-            Err(_) if self.is_killed(&link).await => Ok(Err(AttachError::Raw(link.termination))),
+            Err(_) if self.is_killed(&link).await => Ok(Err(SessionEnd::Raw(link.termination))),
             Err(error) => Err(error),
         }
     }
@@ -241,10 +221,7 @@ impl Session<'_> {
             RestoreError::Exchange(_) | RestoreError::First => {
                 ConnectError::Retry(error.to_string())
             }
-            RestoreError::Refused(_) => match cannot_migrate(&format!("{error}.")) {
-                SessionEnd::Error(error) => ConnectError::Error(error),
-                SessionEnd::Silent | SessionEnd::Raw(_) => ConnectError::ClientGone,
-            },
+            RestoreError::Refused(_) => ConnectError::Error(migration_error(&format!("{error}."))),
         })?;
         for (name, value) in restored.parameters {
             link.parameters.set(&name, &value);

@@ -8,8 +8,7 @@ use crate::{
     Credentials, LoginDelays, Proxy, StoredPassword,
     exchange::{Exchange, ReceivedMessage, violation},
     server_connection::ConnectError,
-    server_loss::cannot_migrate,
-    session::SessionEnd,
+    server_loss::migration_error,
     startup::StartupMessage,
 };
 use sempre_route::access::Demand;
@@ -295,10 +294,7 @@ impl ServerAuth {
         request: &Authentication<'_>,
     ) -> Result<Option<Vec<u8>>, ConnectError> {
         let mut out = Vec::new();
-        let unknown = |why: &str| match cannot_migrate(why) {
-            SessionEnd::Error(error) => ConnectError::Error(error),
-            SessionEnd::Silent | SessionEnd::Raw(_) => ConnectError::ClientGone,
-        };
+        let unknown = |why: &str| ConnectError::Error(migration_error(why));
         match (request, secret) {
             (Authentication::CleartextPassword, Secret::Clear(password)) => {
                 write::password(&mut out, password);

@@ -4,7 +4,7 @@
 use crate::{
     Proxy,
     access::{AccessPath, Admission},
-    attach::{AttachError, hold_failed, in_time},
+    attach::{hold_failed, in_time},session::SessionEnd,
     auth::{ClientAuth, Secret},
     exchange::Exchange,
     pool::{AuthMethod, CachedLogin, PoolKey},
@@ -37,7 +37,7 @@ pub(crate) async fn log_in_client(
     proxy: &Proxy,
     startup: &StartupMessage,
     pool: &PoolKey,
-) -> Result<(Welcome, Vec<u8>), AttachError> {
+) -> Result<(Welcome, Vec<u8>), SessionEnd> {
     let pools = proxy.pools.mode != PoolMode::Off;
     let mut cached_login = remembered(proxy, startup, pool).await;
     let mut turn = None;
@@ -112,7 +112,7 @@ pub(crate) async fn log_in_first(
     proxy: &Proxy,
     startup: &StartupMessage,
     pool: &PoolKey,
-) -> Result<(LoggedIn, Admission, Vec<u8>), AttachError> {
+) -> Result<(LoggedIn, Admission, Vec<u8>), SessionEnd> {
     let mut hold = Hold::new(&proxy.shared);
     hold.prefer(proxy.near(pool, startup));
     let (mut known, mut rest) = (None, Vec::new());
@@ -141,9 +141,9 @@ pub(crate) async fn log_in_first(
             Ok((logged_in, admission)) => return Ok((logged_in, admission, exchange.rest())),
             Err(ConnectError::Retry(why)) => HoldReason::NoServer(why),
             Err(ConnectError::Full(why)) => HoldReason::Full(why),
-            Err(ConnectError::ClientGone) => return Err(AttachError::ClientGone),
-            Err(ConnectError::Error(error)) => return Err(AttachError::Error(error)),
-            Err(ConnectError::Refused(raw)) => return Err(AttachError::Raw(raw)),
+            Err(ConnectError::ClientGone) => return Err(SessionEnd::Silent),
+            Err(ConnectError::Error(error)) => return Err(SessionEnd::Error(error)),
+            Err(ConnectError::Refused(raw)) => return Err(SessionEnd::Raw(raw)),
         };
         rest = exchange.rest();
         proxy.shared.sessions.failed(&member);
@@ -157,7 +157,7 @@ pub(crate) async fn prove(
     proxy: &Proxy,
     startup: &StartupMessage,
     asked: AuthMethod,
-) -> Result<Option<(Secret, Vec<u8>)>, AttachError> {
+) -> Result<Option<(Secret, Vec<u8>)>, SessionEnd> {
     let Ok(Backend::Authentication(request)) = Backend::decode(b'R', asked.request()) else {
         return Ok(None);
     };
@@ -169,8 +169,8 @@ pub(crate) async fn prove(
         Ok(Some(secret)) => Ok(Some((secret, exchange.rest()))),
         // Nothing has been sent to the client yet.
         Ok(None) | Err(ConnectError::Retry(_) | ConnectError::Full(_)) => Ok(None),
-        Err(ConnectError::ClientGone) => Err(AttachError::ClientGone),
-        Err(ConnectError::Error(error)) => Err(AttachError::Error(error)),
-        Err(ConnectError::Refused(raw)) => Err(AttachError::Raw(raw)),
+        Err(ConnectError::ClientGone) => Err(SessionEnd::Silent),
+        Err(ConnectError::Error(error)) => Err(SessionEnd::Error(error)),
+        Err(ConnectError::Refused(raw)) => Err(SessionEnd::Raw(raw)),
     }
 }

@@ -3,7 +3,7 @@
 //! one server.
 
 use crate::{
-    Proxy, attach::AttachError, login::log_in_first, server_connection::LoggedIn,
+    Proxy, session::SessionEnd, login::log_in_first, server_connection::LoggedIn,
     startup::StartupMessage,
 };
 use sempre_route::{clients::Listing, stats::count, stream::Stream};
@@ -17,7 +17,7 @@ pub(crate) async fn run(
     proxy: &Proxy,
     startup: &StartupMessage,
     listing: &Listing,
-) -> Result<(), AttachError> {
+) -> Result<(), SessionEnd> {
     let pool = proxy.pools.key(startup);
     let (logged_in, _, said) = log_in_first(client, proxy, startup, &pool).await?;
     let LoggedIn { mut link, parameters, notices, .. } = logged_in;

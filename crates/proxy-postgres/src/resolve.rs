@@ -14,7 +14,6 @@
 //! A commit is reported only when the standbys have it too. A barrier transaction waits for them.
 
 use crate::{
-    attach::AttachError,
     exchange::{Exchange, Responses, texts},
     internal_query::BARRIER_TEXT,
     server_loss::{LostServer, unknown_fatal},
@@ -157,11 +156,11 @@ impl Session<'_> {
 
 /// The error when no server is available for the lookup. The connection error alone would suggest
 /// to the client that nothing was committed.
-fn no_server_for_lookup(not: AttachError) -> SessionEnd {
+fn no_server_for_lookup(not: SessionEnd) -> SessionEnd {
     let why = match not {
-        AttachError::ClientGone => return SessionEnd::Silent,
-        AttachError::Error(error) => format!("{}: {}", error.message, error.detail),
-        AttachError::Raw(raw) => match Backend::decode(b'E', raw.get(5..).unwrap_or_default()) {
+        SessionEnd::Silent => return SessionEnd::Silent,
+        SessionEnd::Error(error) => format!("{}: {}", error.message, error.detail),
+        SessionEnd::Raw(raw) => match Backend::decode(b'E', raw.get(5..).unwrap_or_default()) {
             Ok(Backend::ErrorResponse(fields)) => {
                 format!("the server reported: {}", texts(&fields).1)
             }
@@ -236,8 +235,8 @@ mod tests {
     fn failed_lookup_reports_unknown_outcome() {
         let full = ErrorResponse::fatal(sqlstate::TOO_MANY_CONNECTIONS, "full", "No room.", "");
         for (not, why) in [
-            (AttachError::Raw(full.encode()), "the server reported: full."),
-            (AttachError::Error(full), "full: No room."),
+            (SessionEnd::Raw(full.encode()), "the server reported: full."),
+            (SessionEnd::Error(full), "full: No room."),
         ] {
             let SessionEnd::Error(error) = no_server_for_lookup(not) else { panic!("{why}") };
             let ErrorResponse { code, detail, .. } = error;

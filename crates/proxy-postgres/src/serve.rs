@@ -4,7 +4,7 @@ use crate::{
     ADMIN_DATABASE, Proxy,
     access::relay,
     admin,
-    attach::{AttachError, not_encrypted},
+    attach::{not_encrypted},
     final_message,
     forward::Event,
     login::{Welcome, log_in_client},
@@ -220,7 +220,8 @@ async fn begin<'a>(
     }
     if startup.is_replication() {
         let over = Box::pin(replication::run(&mut client, proxy, &startup, listing)).await;
-        return reject(&mut client, over.err()?).await;
+        over.err()?.report(&mut client).await;
+        return None;
     }
     if startup.database() == ADMIN_DATABASE.as_bytes()
         && !proxy.current.borrow().admin_users.is_empty()
@@ -239,18 +240,11 @@ async fn begin<'a>(
             session.welcome(welcome);
             Some(session)
         }
-        Err(not) => reject(&mut client, not).await,
+        Err(end) => {
+            end.report(&mut client).await;
+            None
+        }
     }
-}
-
-/// Sends the reason for a failed login to the client.
-async fn reject<T>(client: &mut Stream, not: AttachError) -> Option<T> {
-    match not {
-        AttachError::ClientGone => {}
-        AttachError::Error(error) => final_message::say(client, &error.encode()).await,
-        AttachError::Raw(raw) => final_message::say(client, &raw).await,
-    }
-    None
 }
 
 impl Session<'_> {

@@ -2,7 +2,6 @@
 
 use crate::{
     abandoned::AbandonedBackend,
-    attach::AttachError,
     final_message,
     forward::Loss,
     replay::is_unread,
@@ -318,20 +317,14 @@ pub(crate) fn unknown_fatal(why: &str) -> ErrorResponse {
 
 /// The error that ends a session that cannot be migrated to another server.
 pub(crate) fn cannot_migrate(why: &str) -> SessionEnd {
-    SessionEnd::Error(ErrorResponse::fatal(
+    SessionEnd::Error(migration_error(why))
+}
+
+pub(crate) fn migration_error(why: &str) -> ErrorResponse {
+    ErrorResponse::fatal(
         sqlstate::ADMIN_SHUTDOWN,
         "terminating connection because the session cannot be migrated to the new primary",
         why,
         "Connect again.",
-    ))
-}
-
-impl From<AttachError> for SessionEnd {
-    fn from(not: AttachError) -> Self {
-        match not {
-            AttachError::ClientGone => SessionEnd::Silent,
-            AttachError::Error(error) => SessionEnd::Error(error),
-            AttachError::Raw(raw) => SessionEnd::Raw(raw),
-        }
-    }
+    )
 }

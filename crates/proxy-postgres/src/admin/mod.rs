@@ -9,7 +9,7 @@ mod show;
 
 use crate::{
     Proxy,
-    attach::AttachError,
+    session::SessionEnd,
     exchange::{Exchange, violation},
     final_message,
     login::{log_in_first, prove},
@@ -42,11 +42,7 @@ pub(crate) async fn run(mut client: Stream, proxy: &Proxy, startup: &StartupMess
     let may = proxy.current.borrow().admin_users.iter().any(|admin| *admin == user);
     let rest = match authenticate(&mut client, proxy, startup, may).await {
         Ok(rest) => rest,
-        Err(AttachError::ClientGone) => return,
-        Err(AttachError::Error(error)) => {
-            return final_message::say(&mut client, &error.encode()).await;
-        }
-        Err(AttachError::Raw(raw)) => return final_message::say(&mut client, &raw).await,
+        Err(end) => return end.report(&mut client).await,
     };
     if !may {
         let message = format!("user \"{user}\" may not use the admin database");
@@ -115,7 +111,7 @@ async fn authenticate(
     proxy: &Proxy,
     startup: &StartupMessage,
     may: bool,
-) -> Result<Vec<u8>, AttachError> {
+) -> Result<Vec<u8>, SessionEnd> {
     // A server authenticates all other users, including nonexistent ones and those without a
     // password. The router responds sooner than a server, which would reveal which users exist.
     let startup = &startup.for_database(MAINTENANCE);

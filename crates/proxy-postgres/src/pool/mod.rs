@@ -30,7 +30,6 @@ pub(crate) use info::{
 };
 pub(crate) use login_cache::{AuthMethod, CachedLogin};
 pub(crate) use permit::Permit;
-pub(crate) use queue::QueueError;
 
 use crate::{
     Current, prepared::Registry, server_connection::ServerConnection, startup::StartupMessage,

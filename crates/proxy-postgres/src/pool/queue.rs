@@ -2,31 +2,20 @@
 //! pool is paused.
 
 use super::{Permit, PoolKey, Pools, lock};
+use crate::session::SessionEnd;
 use sempre_route::{hold::gone, stream::Stream};
 use sempre_wire::pg::{ErrorResponse, sqlstate};
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 use tokio::time::{self, Instant};
 
-/// The reason why a client got no permit.
-pub(crate) enum QueueError {
-    ClientGone,
-    /// `query_wait_timeout_ms` expired.
-    TimedOut,
-}
-
-impl QueueError {
-    /// The error for the client, with PgBouncer's message. `None`: the client disconnected.
-    pub fn error(&self) -> Option<ErrorResponse> {
-        match self {
-            QueueError::ClientGone => None,
-            QueueError::TimedOut => Some(ErrorResponse::fatal(
-                sqlstate::PROTOCOL_VIOLATION,
-                "query_wait_timeout",
-                "All server connections allowed for this user and database are in use, and none became free in time.",
-                "Connect again, or raise the connection limits of the pool.",
-            )),
-        }
-    }
+/// The error after `query_wait_timeout_ms`, with PgBouncer's message.
+fn wait_timeout() -> SessionEnd {
+    SessionEnd::Error(ErrorResponse::fatal(
+        sqlstate::PROTOCOL_VIOLATION,
+        "query_wait_timeout",
+        "All server connections allowed for this user and database are in use, and none became free in time.",
+        "Connect again, or raise the connection limits of the pool.",
+    ))
 }
 
 /// A client in the queue.
@@ -67,7 +56,7 @@ impl Pools {
     }
 
     /// Waits while the pool is paused, before a client logs in through a server.
-    pub async fn running(&self, key: &PoolKey, client: &Stream) -> Result<(), QueueError> {
+    pub async fn running(&self, key: &PoolKey, client: &Stream) -> Result<(), SessionEnd> {
         if !self.paused.borrow().is(&key.pool.database) {
             return Ok(());
         }
@@ -75,16 +64,16 @@ impl Pools {
         self.resumed(key, client).await
     }
 
-    async fn resumed(&self, key: &PoolKey, client: &Stream) -> Result<(), QueueError> {
+    async fn resumed(&self, key: &PoolKey, client: &Stream) -> Result<(), SessionEnd> {
         let mut paused = self.paused.subscribe();
         tokio::select! {
             _ = paused.wait_for(|paused| !paused.is(&key.pool.database)) => Ok(()),
-            () = gone(client) => Err(QueueError::ClientGone),
+            () = gone(client) => Err(SessionEnd::Silent),
         }
     }
 
     /// Waits for a permit.
-    pub async fn enter(&self, key: &PoolKey, client: &Stream) -> Result<Permit, QueueError> {
+    pub async fn enter(&self, key: &PoolKey, client: &Stream) -> Result<Permit, SessionEnd> {
         if let Some(permit) = self.try_enter(key) {
             return Ok(permit);
         }
@@ -104,11 +93,11 @@ impl Pools {
             };
             let permits = tokio::select! {
                 permits = key.pool.limits.take() => permits,
-                () = gone(client) => return Err(QueueError::ClientGone),
-                () = timed_out => return Err(QueueError::TimedOut),
+                () = gone(client) => return Err(SessionEnd::Silent),
+                () = timed_out => return Err(wait_timeout()),
             };
             // The semaphores are never closed.
-            let Ok(permits) = permits else { return Err(QueueError::ClientGone) };
+            let Ok(permits) = permits else { return Err(SessionEnd::Silent) };
             if !self.paused.borrow().is(&key.pool.database) {
                 return Ok(Permit::new(&key.pool, permits));
             }

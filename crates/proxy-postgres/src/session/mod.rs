@@ -16,6 +16,7 @@ use crate::{
     auth::Secret,
     autocommit::Converted,
     cancel::CancelKey,
+    final_message,
     lease::PoolLease,
     parameters::ReportedParameters,
     pool::{NewClient, PoolKey},
@@ -131,7 +132,7 @@ impl<'a> Session<'a> {
     }
 }
 
-/// The reason why a session ends.
+/// The reason why a session ends, or why its login fails.
 pub(crate) enum SessionEnd {
     /// The client has disconnected, or has already received the error.
     Silent,
@@ -139,4 +140,15 @@ pub(crate) enum SessionEnd {
     Error(ErrorResponse),
     /// An error message of the server, unchanged.
     Raw(Vec<u8>),
+}
+
+impl SessionEnd {
+    /// Sends the error to a client whose login has failed.
+    pub async fn report(self, client: &mut Stream) {
+        match self {
+            Self::Silent => {}
+            Self::Error(error) => final_message::say(client, &error.encode()).await,
+            Self::Raw(raw) => final_message::say(client, &raw).await,
+        }
+    }
 }

@@ -27,7 +27,7 @@ use crate::{
     forward::{Event, Loss},
     pool::{PoolKey, close_gracefully},
     server_connection::ServerConnection,
-    server_loss::cannot_migrate,
+    server_loss::migration_error,
     session::{Session, SessionEnd},
 };
 use position::{Position, end_of_records};
@@ -263,12 +263,8 @@ impl Session<'_> {
             false => self.migration_blocker(),
         };
         if let Some(blocker) = blocker {
-            return Some(
-                match cannot_migrate(&format!("On a standby, the session has {blocker}.")) {
-                    SessionEnd::Error(error) => Event::Fatal(error),
-                    SessionEnd::Silent | SessionEnd::Raw(_) => Event::ClientGone,
-                },
-            );
+            let why = format!("On a standby, the session has {blocker}.");
+            return Some(Event::Fatal(migration_error(&why)));
         }
         self.abandon_split();
         Some(Event::Shared)
