@@ -7,7 +7,7 @@ use crate::{
     cancel::Cancelling,
     exchange::{Exchange, ExchangeError, ReceivedMessage, texts},
     parameters::ReportedParameters,
-    pool::{NewServer, Permit, PoolKey, ServerEntry},
+    pool::{Permit, PoolKey, ServerEntry, ServerInfo, Times},
     prepared::PreparedCache,
     startup::StartupMessage,
 };
@@ -355,7 +355,8 @@ pub(crate) async fn log_in(
     if let Some(Address::Socket(_)) = address {
         stream = stream.near().map_err(|error| ConnectError::Retry(error.to_string()))?;
     }
-    let info = proxy.pools.new_server(NewServer {
+    let info = proxy.pools.new_server(ServerInfo {
+        number: proxy.pools.number(),
         user: startup.user().to_vec(),
         database: startup.database().to_vec(),
         member: member.clone(),
@@ -363,8 +364,12 @@ pub(crate) async fn log_in(
         local,
         process,
         tls: stream.buffers(),
+        times: Times::new(),
+        checks: Default::default(),
         cut: ticket.cut.clone(),
         epoch,
+        client: Default::default(),
+        prepared: Default::default(),
     });
     let mut link = ServerConnection {
         stream,

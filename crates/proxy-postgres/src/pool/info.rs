@@ -2,6 +2,7 @@
 //! metrics.
 
 use super::{Pool, Pools, lock, state_checks::StateCheckFlags, times::Times};
+use crate::startup::StartupMessage;
 use sempre_model::MemberId;
 use sempre_route::{PoolInfo, sessions::Cut};
 use std::{
@@ -118,11 +119,11 @@ pub(crate) struct ServerInfo {
     pub tls: bool,
     pub times: Times,
     pub checks: StateCheckFlags,
-    cut: Arc<Cut>,
+    pub cut: Arc<Cut>,
     /// See [`Pool::epoch`].
-    epoch: u64,
+    pub epoch: u64,
     /// The client that uses the connection; 0 if none.
-    client: AtomicU64,
+    pub client: AtomicU64,
     /// The number of client statements that are prepared on the connection.
     pub prepared: AtomicUsize,
 }
@@ -175,61 +176,21 @@ impl Drop for ServerEntry {
     }
 }
 
-/// The properties of a new server connection.
-pub(crate) struct NewServer {
-    pub user: Vec<u8>,
-    pub database: Vec<u8>,
-    pub member: MemberId,
-    pub address: Option<SocketAddr>,
-    pub local: Option<SocketAddr>,
-    pub process: u32,
-    pub tls: bool,
-    pub cut: Arc<Cut>,
-    pub epoch: u64,
-}
-
-/// The properties of a new client.
-pub(crate) struct NewClient {
-    pub user: Vec<u8>,
-    pub database: Vec<u8>,
-    pub application_name: Vec<u8>,
-    pub address: Option<SocketAddr>,
-    pub local: Option<SocketAddr>,
-    pub tls: bool,
-}
-
 impl Pools {
-    pub fn new_server(self: &Arc<Self>, new: NewServer) -> ServerEntry {
-        let NewServer { user, database, member, address, local, process, tls, cut, epoch } = new;
-        let info = Arc::new(ServerInfo {
-            number: self.number(),
-            user,
-            database,
-            member,
-            address,
-            local,
-            process,
-            tls,
-            times: Times::new(),
-            checks: StateCheckFlags::default(),
-            cut,
-            epoch,
-            client: AtomicU64::new(0),
-            prepared: AtomicUsize::new(0),
-        });
+    pub fn new_server(self: &Arc<Self>, info: ServerInfo) -> ServerEntry {
+        let info = Arc::new(info);
         lock(&self.servers).insert(info.number, info.clone());
         ServerEntry { info, pools: Arc::downgrade(self) }
     }
 
-    pub fn new_client(self: &Arc<Self>, new: NewClient) -> ClientEntry {
-        let NewClient { user, database, application_name, address, local, tls } = new;
+    pub fn new_client(self: &Arc<Self>, startup: &StartupMessage, tls: bool) -> ClientEntry {
         let info = Arc::new(ClientInfo {
             number: self.number(),
-            user,
-            database,
-            application_name,
-            address,
-            local,
+            user: startup.user().to_vec(),
+            database: startup.database().to_vec(),
+            application_name: startup.application_name().to_vec(),
+            address: startup.origin.address,
+            local: startup.origin.local,
             tls,
             times: Times::new(),
             state: AtomicU8::new(ClientState::Idle as u8),

@@ -25,11 +25,12 @@ mod times;
 
 pub(crate) use averages::by_database;
 pub(crate) use info::{
-    ClientEntry, ClientInfo, ClientState, Counts, Meter, NewClient, NewServer, ServerEntry,
+    ClientEntry, ClientInfo, ClientState, Counts, Meter, ServerEntry,
     ServerInfo,
 };
 pub(crate) use login_cache::{AuthMethod, CachedLogin};
 pub(crate) use permit::Permit;
+pub(crate) use times::Times;
 
 use crate::{
     Current, prepared::Registry, server_connection::ServerConnection, startup::StartupMessage,
@@ -411,7 +412,7 @@ impl Pools {
         all
     }
 
-    fn number(&self) -> u64 {
+    pub fn number(&self) -> u64 {
         self.next.fetch_add(1, Relaxed)
     }
 }

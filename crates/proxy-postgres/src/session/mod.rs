@@ -19,7 +19,7 @@ use crate::{
     final_message,
     lease::PoolLease,
     parameters::ReportedParameters,
-    pool::{NewClient, PoolKey},
+    pool::{PoolKey},
     prepared::ClientStatements,
     replay::ReplayBuffer,
     server_connection::ServerConnection,
@@ -77,14 +77,7 @@ impl<'a> Session<'a> {
         key: CancelKey,
         input: Vec<u8>,
     ) -> Self {
-        let entry = proxy.pools.new_client(NewClient {
-            user: startup.user().to_vec(),
-            database: startup.database().to_vec(),
-            application_name: startup.application_name().to_vec(),
-            address: startup.origin.address,
-            local: startup.origin.local,
-            tls: client.buffers(),
-        });
+        let entry = proxy.pools.new_client(&startup, client.buffers());
         Self {
             proxy,
             client: ClientIo::new(client, input),
