@@ -17,7 +17,7 @@ use crate::{
     session::{Session, SessionEnd, Xid},
 };
 use sempre_wire::pg::{
-    Piece, Scanner, Side, TransactionStatus,
+    Piece, TransactionStatus,
     track::{Hints, Kind, Originator, Pending, ResponseContent, Settled, Text, Verb},
     write,
 };
@@ -124,13 +124,7 @@ impl Session<'_> {
 
     /// Sends messages that the router generated. `originator` receives the responses.
     pub(crate) fn send_as(&mut self, originator: Originator, messages: &[u8]) {
-        let mut scanner = Scanner::new(Side::Frontend);
-        let mut at = 0;
-        while let Ok(Some(piece)) = scanner.next(&messages[at..]) {
-            // There is always room: see `has_room`.
-            let _ = self.tracker.sent(originator, &piece);
-            at += piece.size();
-        }
+        internal_query::track(&mut self.tracker, originator, messages);
         if let Some(link) = &mut self.link {
             link.out.extend_from_slice(messages);
         }

@@ -9,7 +9,7 @@ use crate::{
 };
 use sempre_wire::pg::{
     BindNames, Parse, Piece, TransactionStatus,
-    track::{Hints, Kind, Originator, Synthesis, Text, UnnamedPortal, Verb},
+    track::{Hints, Originator, Pending, Synthesis, Text, UnnamedPortal, Verb},
     write,
 };
 use std::{
@@ -363,10 +363,7 @@ impl Session<'_> {
         let tells = commits.statements == 1 && self.proxy.settings.resolve_commit;
         let ask = !known && tells && !self.split.on_standby();
         if ask && !self.tracker.is_skipping() && status != TransactionStatus::Failed {
-            let end = |p: &sempre_wire::pg::track::Pending| {
-                p.originator == Originator::Client
-                    && matches!(p.kind, Kind::Query | Kind::Sync | Kind::FunctionCall)
-            };
+            let end = |p: &Pending| p.originator == Originator::Client && p.ends_cycle();
             if self.tracker.pending().any(end) {
                 // Whether the message commits a block depends on pending responses. If the block
                 // has failed meanwhile, the id query would raise an error of its own.
@@ -374,9 +371,7 @@ impl Session<'_> {
             }
             return Some(Step::QueryXid);
         }
-        let ours = |p: &sempre_wire::pg::track::Pending| {
-            p.originator == Originator::Proxy && p.ends_cycle()
-        };
+        let ours = |p: &Pending| p.originator == Originator::Proxy && p.ends_cycle();
         if *self.transaction.xid() == Xid::Asked && tells && self.tracker.pending().any(ours) {
             // The id query followed the last response, so the id is about to arrive. If the server
             // were lost before that, the outcome of a COMMIT sent now could not be determined.

@@ -97,12 +97,16 @@ fn ask(
     let out = &mut link.out;
     let start = out.len();
     write_query(out, name, text, parameter, end);
+    track(tracker, Originator::Proxy, &out[start..]);
+}
+
+/// Tracks messages that the router generated. `originator` receives the responses.
+pub(crate) fn track(tracker: &mut Tracker, originator: Originator, mut messages: &[u8]) {
     let mut scanner = Scanner::new(Side::Frontend);
-    let mut at = start;
-    while let Ok(Some(piece)) = scanner.next(&out[at..]) {
+    while let Ok(Some(piece)) = scanner.next(messages) {
         // The tracker always has room, because client input stops well before the limit.
-        let _ = tracker.sent(Originator::Proxy, &piece);
-        at += piece.size();
+        let _ = tracker.sent(originator, &piece);
+        messages = &messages[piece.size()..];
     }
 }
 

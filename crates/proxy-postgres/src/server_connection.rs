@@ -5,7 +5,7 @@ use crate::{
     access::{AccessPath, Admission, Denied},
     auth::{self, ClientAuth, Secret, ServerAuth},
     cancel::Cancelling,
-    exchange::{Exchange, ExchangeError, ReceivedMessage, texts},
+    exchange::{Exchange, ExchangeError, ReceivedMessage, Responses, texts},
     parameters::ReportedParameters,
     pool::{Permit, PoolKey, ServerEntry, ServerInfo, Times},
     prepared::PreparedCache,
@@ -89,6 +89,19 @@ pub(crate) struct ServerConnection {
 }
 
 impl ServerConnection {
+    /// Runs one cycle of the router's own messages, and records the parameters that the server
+    /// reports. `None`: the connection is lost.
+    pub async fn ask(&mut self, request: &[u8]) -> Option<Responses> {
+        let kept = std::mem::take(&mut self.kept);
+        let mut exchange = Exchange::new(&mut self.stream, Side::Backend, kept);
+        let answers = exchange.ask(request, 1).await.ok()?;
+        self.kept = exchange.rest();
+        for (name, value) in &answers.parameters {
+            self.parameters.set(name, value);
+        }
+        Some(answers)
+    }
+
     /// The backend, for the list of clients.
     pub fn backend(&self) -> RoutedBackend {
         RoutedBackend {

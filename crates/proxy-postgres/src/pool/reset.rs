@@ -1,8 +1,8 @@
 //! Resets a server connection in the background after its session has ended.
 
 use super::{Permit, PoolKey, Pools};
-use crate::{exchange::Exchange, server_connection::ServerConnection};
-use sempre_wire::pg::{Side, write};
+use crate::{server_connection::ServerConnection};
+use sempre_wire::pg::{write};
 use std::{sync::Arc, time::Duration};
 use tokio::time;
 
@@ -34,13 +34,7 @@ impl Pools {
     async fn undo(&self, link: &mut ServerConnection) -> bool {
         let mut request = Vec::new();
         write::query(&mut request, self.current.borrow().pool.server_reset.as_bytes());
-        let mut exchange =
-            Exchange::new(&mut link.stream, Side::Backend, std::mem::take(&mut link.kept));
-        let Ok(answers) = exchange.ask(&request, 1).await else { return false };
-        link.kept = exchange.rest();
-        for (name, value) in answers.parameters {
-            link.parameters.set(&name, &value);
-        }
+        let Some(answers) = link.ask(&request).await else { return false };
         link.forget_statements();
         link.client = 0;
         answers.errors.is_empty() && link.kept.is_empty()

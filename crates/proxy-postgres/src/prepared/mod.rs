@@ -10,10 +10,10 @@
 
 mod repeated;
 
-use crate::{server_connection::ServerConnection, session::Session};
+use crate::{internal_query, server_connection::ServerConnection, session::Session};
 use repeated::Repeated;
 use sempre_wire::pg::{
-    BindNames, Parse, Piece, Scanner, Side,
+    BindNames, Parse, Piece, 
     scan::HEADER,
     track::{Kind, Originator, Pending, Prepared, Tracker},
     write,
@@ -336,11 +336,7 @@ impl Session<'_> {
         if out.is_empty() {
             return None;
         }
-        match piece {
-            Piece::Whole(message) => out.extend_from_slice(message.raw),
-            Piece::Begin { raw, .. } => out.extend_from_slice(raw),
-            Piece::Part { bytes, .. } => out.extend_from_slice(bytes),
-        }
+        out.extend_from_slice(piece.raw());
         Some(out)
     }
 
@@ -422,11 +418,5 @@ fn behind_name<'a>(prepared: &'a Prepared, name: &[u8]) -> Option<&'a [u8]> {
 fn inject(tracker: &mut Tracker, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     write(out);
-    let mut scanner = Scanner::new(Side::Frontend);
-    let mut at = start;
-    while let Ok(Some(piece)) = scanner.next(&out[at..]) {
-        // The tracker always has room, because client input stops well before the limit.
-        let _ = tracker.sent(Originator::Proxy, &piece);
-        at += piece.size();
-    }
+    internal_query::track(tracker, Originator::Proxy, &out[start..]);
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     forward::{Event, Loss},
-    from_client::Stop,
+    from_client::{Stop, string},
     session::Session,
 };
 use sempre_route::Role;
@@ -121,9 +121,4 @@ impl Session<'_> {
             self.split.position.runs(newest.map_or(Text::UNKNOWN, |p| p.text));
         }
     }
-}
-
-/// The string at the front of a message's body.
-fn string(body: &[u8]) -> &[u8] {
-    body.split(|byte| *byte == 0).next().unwrap_or_default()
 }

@@ -23,7 +23,6 @@ mod standbys;
 pub(crate) use standbys::Standbys;
 
 use crate::{
-    exchange::Exchange,
     forward::{Event, Loss},
     pool::{PoolKey, close_gracefully},
     server_connection::ServerConnection,
@@ -34,7 +33,7 @@ use position::{Position, end_of_records};
 use sempre_model::Lsn;
 use sempre_route::{Split, selection::Candidate, stats::count};
 use sempre_wire::pg::{
-    ErrorResponse, Fields, Side, sqlstate,
+    ErrorResponse, Fields, sqlstate,
     track::{Hints, Text},
     write,
 };
@@ -223,16 +222,9 @@ impl Session<'_> {
         write::bind(&mut request, b"", b"", &[]);
         write::execute(&mut request, b"", 0);
         write::sync(&mut request);
-        let mut exchange =
-            Exchange::new(&mut link.stream, Side::Backend, std::mem::take(&mut link.kept));
         let cut = link.ticket.cut.clone();
-        let asked = async { exchange.ask(&request, 1).await.ok() };
-        let answers = super::attach::with_link(&cut, asked).await?;
-        link.kept = exchange.rest();
+        let answers = super::attach::with_link(&cut, link.ask(&request)).await?;
         self.client.queue(&answers.notifications);
-        for (name, value) in answers.parameters {
-            link.parameters.set(&name, &value);
-        }
         let [Some(insert), Some(page), Some(segment)] = answers.rows.first()?.as_slice() else {
             return None;
         };

@@ -6,7 +6,6 @@ use crate::{
     attach::with_server,
     auth::Secret,
     cancel::Cancels,
-    exchange::Exchange,
     pool::PoolKey,
     server_connection::{Answerer, ConnectError, LoggedIn, ServerConnection, log_in},
     startup::StartupMessage,
@@ -17,7 +16,7 @@ use sempre_route::{
     hold::Hold,
     selection::{Candidate, follows},
 };
-use sempre_wire::pg::{Side, track::Begin, write};
+use sempre_wire::pg::{track::Begin, write};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{self, Instant};
 
@@ -123,13 +122,7 @@ async fn ask(link: &mut ServerConnection) -> Option<Answer> {
     write::bind(&mut request, b"", b"", &[]);
     write::execute(&mut request, b"", 0);
     write::sync(&mut request);
-    let mut exchange =
-        Exchange::new(&mut link.stream, Side::Backend, std::mem::take(&mut link.kept));
-    let answers = time::timeout(ANSWER_TIMEOUT, exchange.ask(&request, 1)).await.ok()?.ok()?;
-    link.kept = exchange.rest();
-    for (name, value) in answers.parameters {
-        link.parameters.set(&name, &value);
-    }
+    let answers = time::timeout(ANSWER_TIMEOUT, link.ask(&request)).await.ok()??;
     let [replayed, isolation] = answers.rows.first()?.as_slice() else { return None };
     Some(Answer {
         replayed: replayed.as_ref().and_then(|text| text.parse().ok()),

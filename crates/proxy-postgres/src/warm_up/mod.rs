@@ -17,7 +17,6 @@ use crate::{
     Proxy,
     attach::{with_link, with_server},
     auth::Secret,
-    exchange::Exchange,
     pool::{PoolKey, close_gracefully, is_silent},
     server_connection::{Answerer, ConnectError, ServerConnection, log_in},
     session::Session,
@@ -30,7 +29,7 @@ use sempre_route::{
     local_socket::Address,
     stats::count,
 };
-use sempre_wire::pg::{Side, write};
+use sempre_wire::pg::{write};
 use std::{
     pin::Pin,
     sync::{Mutex, PoisonError},
@@ -162,14 +161,7 @@ fn has_left_recovery(link: &ServerConnection) -> bool {
 async fn read_parameters(link: &mut ServerConnection) -> Option<()> {
     let mut sync = Vec::new();
     write::sync(&mut sync);
-    let mut exchange =
-        Exchange::new(&mut link.stream, Side::Backend, std::mem::take(&mut link.kept));
-    let answers = exchange.ask(&sync, 1).await.ok()?;
-    link.kept = exchange.rest();
-    for (name, value) in &answers.parameters {
-        link.parameters.set(name, value);
-    }
-    Some(())
+    link.ask(&sync).await.map(drop)
 }
 
 /// Logs in on the standby.
