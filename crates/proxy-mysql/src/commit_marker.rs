@@ -115,7 +115,8 @@ impl Session<'_> {
             let Some(link) = &mut self.link else { continue };
             let age_ms = u64::try_from(sent.elapsed().as_millis()).unwrap_or(u64::MAX);
             let lost = LostCommit { trace: name, generation, age_ms };
-            let asked = self.proxy.verifier.has_committed(&link.candidate.target.member, &lost);
+            let verifier = &self.proxy.shared.verifier;
+            let asked = verifier.has_committed(&link.candidate.target.member, &lost);
             let answer = timeout(COMMITTED_TIMEOUT, asked).await;
             let timed_out = answer.is_err();
             match answer.ok().flatten() {

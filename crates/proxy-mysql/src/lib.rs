@@ -35,7 +35,7 @@ mod termination;
 
 use futures_util::future::BoxFuture;
 use sempre_route::{
-    Frontend, Handler, Port, Verifier, clients::Listing, final_message::RouteFailure,
+    Frontend, Handler, Port, clients::Listing, final_message::RouteFailure,
     stream::Stream,
 };
 use std::sync::Arc;
@@ -48,18 +48,10 @@ pub use settings::{Account, Accounts, MySqlSettings};
 pub(crate) struct Proxy {
     pub shared: Arc<Port>,
     pub settings: MySqlSettings,
-    pub verifier: Arc<dyn Verifier>,
     kills: kills::Kills,
     headers: Arc<address::Headers>,
     catalogs: state::Catalogs,
     password_cache: rsa_password::PasswordCache,
-}
-
-impl Proxy {
-    pub fn new(shared: Arc<Port>, settings: MySqlSettings, verifier: Arc<dyn Verifier>) -> Self {
-        let (kills, headers, catalogs, password_cache) = Default::default();
-        Self { shared, settings, verifier, kills, headers, catalogs, password_cache }
-    }
 }
 
 /// Serves one client.
@@ -89,8 +81,9 @@ impl Frontend for MySqlSettings {
     }
 
     fn start(&self, port: Arc<Port>, _: &mut JoinSet<()>) -> Arc<dyn Handler> {
-        let verifier = port.verifier.clone();
-        Arc::new(Proxy::new(port, self.clone(), verifier))
+        let (kills, headers, catalogs, password_cache) = Default::default();
+        let settings = self.clone();
+        Arc::new(Proxy { shared: port, settings, kills, headers, catalogs, password_cache })
     }
 }
 

@@ -19,17 +19,6 @@ pub struct MySqlSettings {
     pub ask_passwords: bool,
 }
 
-impl fmt::Debug for MySqlSettings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MySqlSettings")
-            .field("client_tls", &self.client_tls.is_some())
-            .field("server_tls", &self.server_tls)
-            .field("accounts", &self.accounts.is_some())
-            .field("ask_passwords", &self.ask_passwords)
-            .finish()
-    }
-}
-
 /// One account of a user. A user may have several, for different hosts.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Account {

@@ -68,11 +68,14 @@ impl Handler for Proxy {
     }
 
     fn close_stale_connections(&self) {
-        self.close_stale();
+        self.all_pools().for_each(|pools| pools.close_stale());
     }
 
     fn reload(&self, settings: &ReloadableSettings) {
-        self.change(settings);
+        let new = ReloadableSettings { pool: settings.pool.on(self.shared.mode), ..settings.clone() };
+        self.current.send_modify(|current| current.take(&new));
+        self.all_pools().for_each(|pools| pools.adjust());
+        self.pools.clear_login_cache();
     }
 
     fn pools(&self) -> Vec<PoolInfo> {

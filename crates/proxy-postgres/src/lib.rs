@@ -142,14 +142,6 @@ impl Proxy {
         Self { shared, settings, current, cancels, pools, warm_ups, delays, standbys: None }
     }
 
-    /// Applies reloaded settings, and clears the login cache.
-    pub fn change(&self, new: &ReloadableSettings) {
-        let new = ReloadableSettings { pool: new.pool.on(self.shared.mode), ..new.clone() };
-        self.current.send_modify(|current| current.take(&new));
-        self.all_pools().for_each(|pools| pools.adjust());
-        self.pools.clear_login_cache();
-    }
-
     /// The local server socket, if this client may use it: see [`sempre_route::local_socket`].
     pub fn near(
         &self,
@@ -200,10 +192,5 @@ impl Proxy {
             }
         }
         infos
-    }
-
-    /// Closes idle connections that must not be used any more.
-    pub fn close_stale(&self) {
-        self.all_pools().for_each(|pools| pools.close_stale());
     }
 }

@@ -4,7 +4,7 @@ use sempre_route::{
     ClientTls, LocalSocket, PoolSettings, Relay, Reload, ReloadableSettings, ServerTls,
     SplitSettings,
 };
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 /// The name of the admin database, which the router serves itself.
 pub const ADMIN_DATABASE: &str = "sempre";
@@ -69,26 +69,6 @@ impl Default for ProxySettings {
             admin_users: Vec::new(),
             reload: None,
         }
-    }
-}
-
-impl fmt::Debug for ProxySettings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ProxySettings")
-            .field("client_tls", &self.client_tls.is_some())
-            .field("server_tls", &self.server_tls)
-            .field("certificate_issuer", &self.certificate_issuer.is_some())
-            .field("credentials", &self.credentials.is_some())
-            .field("password_timeout", &self.password_timeout)
-            .field("local_socket", &self.local_socket)
-            .field("resolve_commit", &self.resolve_commit)
-            .field("resolve_autocommit", &self.resolve_autocommit)
-            .field("prepare_threshold", &self.prepare_threshold)
-            .field("pool", &self.pool)
-            .field("split", &self.split)
-            .field("admin_users", &self.admin_users)
-            .field("reload", &self.reload.is_some())
-            .finish()
     }
 }
 

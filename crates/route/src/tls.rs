@@ -1,6 +1,6 @@
 //! TLS settings for the client side and the server side of a router.
 
-use std::{fmt, sync::Arc};
+use std::{sync::Arc};
 
 /// TLS to clients.
 #[derive(Clone)]
@@ -30,15 +30,4 @@ pub enum ServerTls {
     /// Always use TLS. The configuration determines the trusted certificates, and the name to
     /// verify is the host of the connection.
     Require(Arc<rustls::ClientConfig>),
-}
-
-impl fmt::Debug for ServerTls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            ServerTls::Off => "Off",
-            ServerTls::AsClient(_) => "AsClient",
-            ServerTls::Prefer(_) => "Prefer",
-            ServerTls::Require(_) => "Require",
-        })
-    }
 }

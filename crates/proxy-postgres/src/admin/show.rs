@@ -327,11 +327,6 @@ fn all_servers(proxy: &Proxy) -> Vec<std::sync::Arc<ServerInfo>> {
     proxy.all_pools().flat_map(|pools| pools.servers()).collect()
 }
 
-/// The pool statistics by database.
-fn sums(proxy: &Proxy) -> BTreeMap<String, PoolInfo> {
-    by_database(proxy.infos())
-}
-
 fn stats(proxy: &Proxy) -> Vec<Row> {
     let row = |(database, sum): (String, PoolInfo)| {
         let averages = proxy.pools.average_of(&database);
@@ -353,7 +348,7 @@ fn stats(proxy: &Proxy) -> Vec<Row> {
         row.extend(row![sum.split_transactions]);
         row
     };
-    sums(proxy).into_iter().map(row).collect()
+    by_database(proxy.infos()).into_iter().map(row).collect()
 }
 
 /// The rows of SHOW LISTS.

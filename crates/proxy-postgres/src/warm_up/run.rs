@@ -110,16 +110,11 @@ impl WarmUpRun {
 }
 
 /// The current warm-up run of a router, if any.
+#[derive(Default)]
 pub(crate) struct WarmUpRuns {
     now: Mutex<Option<Arc<WarmUpRun>>>,
     /// The member for which the warm-up is complete.
     done: watch::Sender<Option<MemberId>>,
-}
-
-impl Default for WarmUpRuns {
-    fn default() -> Self {
-        Self { now: Mutex::new(None), done: watch::Sender::new(None) }
-    }
 }
 
 /// The warm-up target that a routing table names.
