@@ -9,7 +9,7 @@ use crate::{
     listener::{Listener, bind_tcp},
     origin::Origin,
     sessions::Sessions,
-    stats::{Counters, Gauge, count},
+    stats::{Gauge, count},
     threads::{Runtimes, Threads},
 };
 use sempre_model::MemberId;
@@ -82,16 +82,10 @@ fn socket_advice(error: &io::Error) -> &'static str {
 /// A running router. Dropping it stops it immediately; [`Router::shutdown`] notifies the clients
 /// first.
 pub struct Router {
-    mode: Mode,
-    counters: Arc<Counters>,
-    sessions: Arc<Sessions>,
-    clients: Arc<Clients>,
     addresses: Vec<SocketAddr>,
     closing: watch::Sender<bool>,
-    permits: Arc<Semaphore>,
-    handler: Arc<dyn Handler>,
-    /// The state that a further listener needs.
-    accepting: (Runtimes, Arc<Port>, Arc<Acceptor>),
+    runtimes: Runtimes,
+    acceptor: Arc<Acceptor>,
     /// The listeners, and the task that applies tables. They are aborted on drop.
     tasks: JoinSet<()>,
 }
@@ -108,11 +102,7 @@ impl Router {
     ) -> Result<Router, RouteError> {
         let runtimes = threads.runtimes();
         let _entered = runtimes.rest().enter();
-        let acceptor = Arc::new(Acceptor {
-            balancers: listen.proxy_protocol_from.clone(),
-            clients: Arc::default(),
-            permits: Arc::new(Semaphore::new(CONNECTIONS_MAX as usize)),
-        });
+        let balancers = listen.proxy_protocol_from.clone();
         let listeners = listen.start(|port| frontend.socket_name(port))?;
         let addresses = listeners.iter().filter_map(Listener::address).collect();
         let (closing, closing_seen) = watch::channel(false);
@@ -133,52 +123,26 @@ impl Router {
             verifier.warmed(warmed);
         }
         tasks.spawn(apply_tables(table, shared.sessions.clone(), handler.clone()));
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX as usize));
+        let clients = Arc::default();
+        let acceptor = Arc::new(Acceptor { port: shared, handler, balancers, clients, permits });
         for listener in listeners {
-            let runtimes = runtimes.clone();
-            tasks.spawn(accept(
-                listener,
-                runtimes,
-                shared.clone(),
-                handler.clone(),
-                acceptor.clone(),
-                None,
-            ));
+            tasks.spawn(accept(listener, runtimes.clone(), acceptor.clone(), None));
         }
-        let (counters, sessions) = (shared.counters.clone(), shared.sessions.clone());
-        let (clients, permits) = (acceptor.clients.clone(), acceptor.permits.clone());
-        Ok(Router {
-            mode,
-            counters,
-            sessions,
-            clients,
-            addresses,
-            closing,
-            permits,
-            handler,
-            accepting: (runtimes.clone(), shared, acceptor),
-            tasks,
-        })
+        Ok(Router { addresses, closing, runtimes: runtimes.clone(), acceptor, tasks })
     }
 
     /// Also listens on a virtual IP, which need not be on this host yet.
     pub fn listen_on_virtual(&mut self, ip: IpAddr) -> Result<VirtualListener, RouteError> {
         let port = self.addresses.first().ok_or(RouteError::NoAddress)?.port();
         let address = SocketAddr::new(ip, port);
-        let (runtimes, shared, acceptor) = self.accepting.clone();
-        let _entered = runtimes.rest().enter();
+        let _entered = self.runtimes.rest().enter();
         let listener =
             bind_tcp(address, true).map_err(|source| RouteError::Listen { address, source })?;
         while self.tasks.try_join_next().is_some() {}
-        let (listener, handler) = (Listener::Tcp(listener), self.handler.clone());
+        let (runtimes, acceptor) = (self.runtimes.clone(), self.acceptor.clone());
         let (lifetime, ended) = watch::channel(());
-        let task = self.tasks.spawn(accept(
-            listener,
-            runtimes.clone(),
-            shared,
-            handler,
-            acceptor,
-            Some(ended),
-        ));
+        let task = self.tasks.spawn(accept(Listener::Tcp(listener), runtimes, acceptor, Some(ended)));
         Ok(VirtualListener { task, lifetime })
     }
 
@@ -189,39 +153,39 @@ impl Router {
 
     /// The mode of the port.
     pub fn mode(&self) -> Mode {
-        self.mode
+        self.acceptor.port.mode
     }
 
     /// A snapshot of the counters.
     pub fn stats(&self) -> RouteStats {
-        self.counters.read()
+        self.acceptor.port.counters.read()
     }
 
     /// The clients, oldest first.
     pub fn clients(&self) -> Vec<RoutedClient> {
-        self.clients.list()
+        self.acceptor.clients.list()
     }
 
     /// The switchover target for which the warm-up is complete. The value changes when the warm-up
     /// finishes and when it becomes obsolete.
     pub fn warmed(&self) -> Option<watch::Receiver<Option<MemberId>>> {
-        self.handler.warmed()
+        self.acceptor.handler.warmed()
     }
 
     /// The connection pools, if the frontend has any.
     pub fn pools(&self) -> Vec<PoolInfo> {
-        self.handler.pools()
+        self.acceptor.handler.pools()
     }
 
     /// A snapshot of the port, if the frontend provides one.
     pub fn port(&self) -> Option<PortInfo> {
-        self.handler.port_info()
+        self.acceptor.handler.port_info()
     }
 
     /// Applies reloadable settings and invalidates cached logins. Must be called inside a runtime.
     /// Only the PostgreSQL proxy has such settings.
     pub fn change(&self, settings: &ReloadableSettings) {
-        self.handler.reload(settings);
+        self.acceptor.handler.reload(settings);
     }
 
     /// Stops listening, ends every session with a fatal error where possible, and waits a few
@@ -229,7 +193,7 @@ impl Router {
     pub async fn shutdown(mut self) {
         self.tasks.shutdown().await;
         self.end();
-        let gone = self.permits.acquire_many(CONNECTIONS_MAX);
+        let gone = self.acceptor.permits.acquire_many(CONNECTIONS_MAX);
         if tokio::time::timeout(SHUTDOWN_TIMEOUT, gone).await.is_err() {
             tracing::warn!(
                 open = self.stats().open,
@@ -240,8 +204,8 @@ impl Router {
 
     fn end(&self) {
         self.closing.send_replace(true);
-        self.sessions.close();
-        self.handler.close_stale_connections();
+        self.acceptor.port.sessions.close();
+        self.acceptor.handler.close_stale_connections();
     }
 }
 
@@ -274,6 +238,8 @@ impl Drop for VirtualListener {
 
 /// The state that the listeners of a router share.
 struct Acceptor {
+    port: Arc<Port>,
+    handler: Arc<dyn Handler>,
     balancers: Vec<Network>,
     clients: Arc<Clients>,
     /// One permit for each client.
@@ -301,8 +267,6 @@ async fn apply_tables(
 async fn accept(
     listener: Listener,
     runtimes: Runtimes,
-    shared: Arc<Port>,
-    handler: Arc<dyn Handler>,
     acceptor: Arc<Acceptor>,
     lifetime: Option<watch::Receiver<()>>,
 ) {
@@ -316,9 +280,9 @@ async fn accept(
                 continue;
             }
         };
-        count(&shared.counters.total);
+        count(&acceptor.port.counters.total);
         let Ok(permit) = acceptor.permits.clone().try_acquire_owned() else {
-            count(&shared.counters.refused);
+            count(&acceptor.port.counters.refused);
             let error = RouteFailure::new(
                 FailureKind::TooManyConnections,
                 "too many connections to this router",
@@ -326,16 +290,16 @@ async fn accept(
                 "Use a connection pool in the application, or run more routers.",
             );
             // A non-blocking send suffices, because the socket buffer is empty.
-            let _ = SockRef::from(&client).send(&handler.encode_refusal(error));
+            let _ = SockRef::from(&client).send(&acceptor.handler.encode_refusal(error));
             continue;
         };
-        let (shared, handler, acceptor) = (shared.clone(), handler.clone(), acceptor.clone());
+        let acceptor = acceptor.clone();
         let session = async move |mut client| {
-            let open = Gauge::up(&shared.counters.open);
+            let open = Gauge::up(&acceptor.port.counters.open);
             match Box::pin(Origin::of(&mut client, &acceptor.balancers)).await {
-                Ok(origin) => handler.serve(client, &acceptor.clients.enter(origin)).await,
+                Ok(origin) => acceptor.handler.serve(client, &acceptor.clients.enter(origin)).await,
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    count(&shared.counters.malformed);
+                    count(&acceptor.port.counters.malformed);
                 }
                 Err(_) => {}
             }

@@ -30,6 +30,7 @@ pub struct Sessions {
     inner: Mutex<Inner>,
 }
 
+#[derive(Default)]
 struct Inner {
     /// The last applied table. New sessions are checked against it, so that none can register
     /// between a table change and the resulting terminations.
@@ -229,15 +230,7 @@ impl Sessions {
         let table = tables.borrow_and_update().clone();
         Self {
             tables: Mutex::new(tables),
-            inner: Mutex::new(Inner {
-                table,
-                closed: false,
-                next: 0,
-                turn: 0,
-                entries: HashMap::new(),
-                per_member: HashMap::new(),
-                failed: HashMap::new(),
-            }),
+            inner: Mutex::new(Inner { table, ..Inner::default() }),
         }
     }
 
