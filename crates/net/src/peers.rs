@@ -77,7 +77,7 @@ impl CallError {
 pub struct Peers {
     /// The member that is never called.
     me: Option<MemberId>,
-    my_paths: RwLock<Vec<Path>>,
+    my_paths: Vec<Path>,
     identity: Arc<Identity>,
     tls: Arc<ClientConfig>,
     peers: RwLock<BTreeMap<MemberId, Vec<Arc<PeerPath>>>>,
@@ -99,23 +99,13 @@ impl Peers {
     pub fn including_self(my_paths: Vec<Path>, identity: Arc<Identity>) -> Result<Self, CertError> {
         let tls = tls::client_config(identity.clone())
             .map_err(|e| CertError::Unmakeable { what: "TLS settings", why: e.to_string() })?;
-        let (my_paths, peers) = (RwLock::new(my_paths), RwLock::default());
-        Ok(Self { me: None, my_paths, identity, tls: Arc::new(tls), peers })
-    }
-
-    /// Updates this member's addresses. If they changed, all connections are reopened.
-    pub fn set_my_paths(&self, my_paths: Vec<Path>) {
-        let mut mine = self.my_paths.write().unwrap_or_else(|e| e.into_inner());
-        if *mine != my_paths {
-            *mine = my_paths;
-            self.peers.write().unwrap_or_else(|e| e.into_inner()).clear();
-        }
+        Ok(Self { me: None, my_paths, identity, tls: Arc::new(tls), peers: RwLock::default() })
     }
 
     /// Sets the members and their addresses. A path whose address is unchanged keeps its
     /// connection. This member is skipped.
     pub fn set_members<'a>(&self, members: impl IntoIterator<Item = &'a Member>) {
-        let mine = self.my_paths.read().unwrap_or_else(|e| e.into_inner()).clone();
+        let mine = &self.my_paths;
         let mut peers = self.peers.write().unwrap_or_else(|e| e.into_inner());
         let mut next = BTreeMap::new();
         for member in members {
@@ -183,14 +173,7 @@ impl Peers {
                 biased;
                 finished = running.next() => match finished {
                     None => return Err(CallError::Unreachable { to: to.clone(), tried, sent }),
-                    Some((
-                        path,
-                        Err(
-                            failure @ (PathFailure::NotSent(_)
-                            | PathFailure::Broken(_)
-                            | PathFailure::TimedOut(_)),
-                        ),
-                    )) => {
+                    Some((path, Err(failure))) if !matches!(failure, PathFailure::Answered(_)) => {
                         let (why, was_sent) = failure.describe();
                         sent |= was_sent;
                         tried.push(format!("{}: {why}", path.address()));

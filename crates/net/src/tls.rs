@@ -6,7 +6,7 @@ use crate::{
     names::read_certificate, trust::PeerClients,
 };
 use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
+    ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig,
     SignatureScheme, SupportedProtocolVersion,
     client::{
         ResolvesClientCert, Resumption, WebPkiServerVerifier,
@@ -366,9 +366,7 @@ fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfoDer<'_>, Error> 
 /// create that socket, so the server's certificate is not checked. `pem` holds the client's
 /// certificate and key.
 pub fn private_socket_client(pem: &str) -> Result<ClientConfig, TrustError> {
-    let verifier = CustomVerifier::new(|_, _, _, _| Ok(()));
-    let mut config = config_of(verifier, rustls::DEFAULT_VERSIONS)
-        .map_err(|error| TrustError::Unusable { what: "TLS", why: error.to_string() })?;
+    let mut config = unverified_client().map_err(TrustError::of("TLS"))?;
     config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certified(pem, pem)?));
     Ok(config)
 }
@@ -455,9 +453,5 @@ impl ServerCertVerifier for CustomVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         PROVIDER.signature_verification_algorithms.supported_schemes()
-    }
-
-    fn root_hint_subjects(&self) -> Option<&[DistinguishedName]> {
-        None
     }
 }

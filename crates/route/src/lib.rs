@@ -62,7 +62,7 @@ pub use pooling::{DatabasePools, PoolMode, PoolSettings, PortPools, UserPools};
 pub use reload::{Reload, ReloadableSettings};
 pub use rest_api::{
     ACCESS_PATH, AccessAnswer, COMMITTED_PATH, CommittedAnswer, TABLE_PATH, TableAnswer,
-    TableQuery, VERIFY_PATH, VerifyAnswer, VerifyQuery, WAIT_MAX_MS, WAITING_PATH, WaitingAnswer,
+    VERIFY_PATH, VerifyAnswer, WAITING_PATH, WaitingAnswer,
 };
 pub use router::{CONNECTIONS_MAX, Mode, RouteError, Router, VirtualListener};
 pub use splitting::{Split, SplitSettings};

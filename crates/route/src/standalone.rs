@@ -85,15 +85,8 @@ impl ClusterWatcher {
     ///
     /// With `tls`, members are queried only over TLS and must have a trusted certificate. Without
     /// it, a man in the middle could redirect clients.
-    pub fn start(
-        members: Vec<(String, u16)>,
-        tls: Option<Arc<ClientConfig>>,
-    ) -> (watch::Receiver<Arc<Table>>, Arc<dyn Verifier>) {
-        let (table, watcher) = Self::start_in_zone(members, tls, None);
-        (table, watcher)
-    }
-
-    /// Like [`Self::start`], for a router that prefers the standbys of `zone`.
+    ///
+    /// The router prefers the standbys of `zone`.
     pub fn start_in_zone(
         members: Vec<(String, u16)>,
         tls: Option<Arc<ClientConfig>>,

@@ -256,7 +256,8 @@ async fn each_path_uses_its_own_source_address() {
     }
     // A source address that this host does not have does not prevent the call.
     let _b = b.listen(&[0, 1]).await;
-    peers.set_my_paths(vec![sempre_model::Path { host: "192.0.2.1".into() }]);
+    let absent = vec![sempre_model::Path { host: "192.0.2.1".into() }];
+    let peers = sempre_net::Peers::new(a.name().clone(), absent, a.identity.clone()).unwrap();
     peers.set_members([&b.member]);
     peers.call_on(b.name(), 0, "echo", "x".into(), PATIENCE).await.unwrap();
 }

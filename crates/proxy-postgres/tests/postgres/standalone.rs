@@ -124,10 +124,12 @@ async fn standalone_router_follows_failover() {
         ..table(1, Some(with_rest(&pair.old, old.port)))
     };
     // The router knows one member and one dead address, and discovers the other member.
-    let (tables, verifier) = ClusterWatcher::start(
+    let (tables, watcher) = ClusterWatcher::start_in_zone(
         vec![("127.0.0.1".into(), old.port), ("127.0.0.9".into(), old.port)],
         None,
+        None,
     );
+    let verifier: Arc<dyn sempre_route::Verifier> = watcher;
     let listen = Listen { addresses: vec!["127.0.0.1:0".parse().unwrap()], ..Listen::default() };
     let router = Router::start(
         &PassThrough,
