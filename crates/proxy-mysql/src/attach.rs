@@ -9,12 +9,12 @@ use crate::{
     channel::Channel,
     errors::{hidden_address, lost_state},
     exchange::is_out_of_group,
-    handshake::{hold_failed},
+    handshake::hold_failed,
     internal_query::QueryError,
     secret::Secret,
     server_connection::{ConnectError, Greeted, Identity, ServerConnection},
-    state::State,
     session::SessionEnd,
+    state::State,
 };
 use sempre_model::MemberId;
 use sempre_route::{

@@ -35,8 +35,7 @@ mod termination;
 
 use futures_util::future::BoxFuture;
 use sempre_route::{
-    Frontend, Handler, Port, clients::Listing, final_message::RouteFailure,
-    stream::Stream,
+    Frontend, Handler, Port, clients::Listing, final_message::RouteFailure, stream::Stream,
 };
 use std::sync::Arc;
 use tokio::task::JoinSet;

@@ -4,7 +4,7 @@ use crate::{
     address::Peer,
     auth::{RelayedClient, authenticate, refused},
     channel::Channel,
-    handshake::{LOGIN_MAX},
+    handshake::LOGIN_MAX,
     secret::Secret,
     session::SessionEnd,
 };

@@ -7,7 +7,7 @@ use crate::{
     channel::Channel,
     commit_marker::CommitMarker,
     errors::lost_state,
-    handshake::{hold_failed},
+    handshake::hold_failed,
     internal_query::QueryError,
     kills::Registration,
     secret::Secret,

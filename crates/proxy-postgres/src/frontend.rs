@@ -72,7 +72,8 @@ impl Handler for Proxy {
     }
 
     fn reload(&self, settings: &ReloadableSettings) {
-        let new = ReloadableSettings { pool: settings.pool.on(self.shared.mode), ..settings.clone() };
+        let new =
+            ReloadableSettings { pool: settings.pool.on(self.shared.mode), ..settings.clone() };
         self.current.send_modify(|current| current.take(&new));
         self.all_pools().for_each(|pools| pools.adjust());
         self.pools.clear_login_cache();

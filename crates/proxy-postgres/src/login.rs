@@ -4,11 +4,12 @@
 use crate::{
     Proxy,
     access::{AccessPath, Admission},
-    attach::{hold_failed, in_time},session::SessionEnd,
+    attach::{hold_failed, in_time},
     auth::{ClientAuth, Secret},
     exchange::Exchange,
     pool::{AuthMethod, CachedLogin, PoolKey},
     server_connection::{Answerer, ConnectError, LoggedIn, ServerConnection, log_in},
+    session::SessionEnd,
     startup::StartupMessage,
 };
 use sempre_route::{

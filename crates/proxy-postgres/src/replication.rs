@@ -3,7 +3,7 @@
 //! one server.
 
 use crate::{
-    Proxy, session::SessionEnd, login::log_in_first, server_connection::LoggedIn,
+    Proxy, login::log_in_first, server_connection::LoggedIn, session::SessionEnd,
     startup::StartupMessage,
 };
 use sempre_route::{clients::Listing, stats::count, stream::Stream};

@@ -4,7 +4,7 @@ use crate::{
     ADMIN_DATABASE, Proxy,
     access::relay,
     admin,
-    attach::{not_encrypted},
+    attach::not_encrypted,
     final_message,
     forward::Event,
     login::{Welcome, log_in_client},

@@ -14,7 +14,9 @@
 
 use crate::{from_client::string, internal_query, session::Session};
 use sempre_wire::pg::{
-    BindNames, ErrorResponse, Fields, Parse, frontend::bind_parameters, sqlstate,
+    BindNames, ErrorResponse, Fields, Parse,
+    frontend::bind_parameters,
+    sqlstate,
     state::{Effects, RoutineRows, Snapshot},
     track::{Hints, Text, Verb},
     write,
@@ -173,8 +175,7 @@ impl Session<'_> {
         if tag == b'Q' {
             self.read_text(string(body), &[], calls);
         } else if let Some(text) = self.bound_text(body) {
-            let parameters: Vec<_> =
-                bind_parameters(body).into_iter().flatten().collect();
+            let parameters: Vec<_> = bind_parameters(body).into_iter().flatten().collect();
             let text = text.to_vec();
             self.read_text(&text, &parameters, calls);
         }

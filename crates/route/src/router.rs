@@ -142,7 +142,8 @@ impl Router {
         while self.tasks.try_join_next().is_some() {}
         let (runtimes, acceptor) = (self.runtimes.clone(), self.acceptor.clone());
         let (lifetime, ended) = watch::channel(());
-        let task = self.tasks.spawn(accept(Listener::Tcp(listener), runtimes, acceptor, Some(ended)));
+        let task =
+            self.tasks.spawn(accept(Listener::Tcp(listener), runtimes, acceptor, Some(ended)));
         Ok(VirtualListener { task, lifetime })
     }
 

@@ -228,10 +228,7 @@ impl Sessions {
     /// Creates an empty registry that follows `tables`.
     pub fn new(mut tables: watch::Receiver<Arc<Table>>) -> Self {
         let table = tables.borrow_and_update().clone();
-        Self {
-            tables: Mutex::new(tables),
-            inner: Mutex::new(Inner { table, ..Inner::default() }),
-        }
+        Self { tables: Mutex::new(tables), inner: Mutex::new(Inner { table, ..Inner::default() }) }
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {

@@ -1,6 +1,6 @@
 //! TLS settings for the client side and the server side of a router.
 
-use std::{sync::Arc};
+use std::sync::Arc;
 
 /// TLS to clients.
 #[derive(Clone)]

@@ -9,11 +9,11 @@ mod show;
 
 use crate::{
     Proxy,
-    session::SessionEnd,
     exchange::{Exchange, violation},
     final_message,
     login::{log_in_first, prove},
     pool::{AuthMethod, close_gracefully},
+    session::SessionEnd,
     startup::StartupMessage,
 };
 use sempre_route::{Rule, stream::Stream};

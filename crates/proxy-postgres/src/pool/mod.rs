@@ -25,8 +25,7 @@ mod times;
 
 pub(crate) use averages::by_database;
 pub(crate) use info::{
-    ClientEntry, ClientInfo, ClientState, Counts, Meter, ServerEntry,
-    ServerInfo,
+    ClientEntry, ClientInfo, ClientState, Counts, Meter, ServerEntry, ServerInfo,
 };
 pub(crate) use login_cache::{AuthMethod, CachedLogin};
 pub(crate) use permit::Permit;

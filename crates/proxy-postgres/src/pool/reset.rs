@@ -1,8 +1,8 @@
 //! Resets a server connection in the background after its session has ended.
 
 use super::{Permit, PoolKey, Pools};
-use crate::{server_connection::ServerConnection};
-use sempre_wire::pg::{write};
+use crate::server_connection::ServerConnection;
+use sempre_wire::pg::write;
 use std::{sync::Arc, time::Duration};
 use tokio::time;
 

@@ -13,7 +13,7 @@ mod repeated;
 use crate::{internal_query, server_connection::ServerConnection, session::Session};
 use repeated::Repeated;
 use sempre_wire::pg::{
-    BindNames, Parse, Piece, 
+    BindNames, Parse, Piece,
     scan::HEADER,
     track::{Kind, Originator, Pending, Prepared, Tracker},
     write,

@@ -11,23 +11,11 @@ pub(crate) use client_io::Input;
 pub(crate) use transaction::{Confirmation, Identity, Xid};
 
 use crate::{
-    Proxy,
-    abandoned::AbandonedBackend,
-    auth::Secret,
-    autocommit::Converted,
-    cancel::CancelKey,
-    final_message,
-    lease::PoolLease,
-    parameters::ReportedParameters,
-    pool::{PoolKey},
-    prepared::ClientStatements,
-    replay::ReplayBuffer,
-    server_connection::ServerConnection,
-    session_state::SavedState,
-    split::SplitState,
-    startup::StartupMessage,
-    state_checks::StateChanges,
-    warm_up::WarmUp,
+    Proxy, abandoned::AbandonedBackend, auth::Secret, autocommit::Converted, cancel::CancelKey,
+    final_message, lease::PoolLease, parameters::ReportedParameters, pool::PoolKey,
+    prepared::ClientStatements, replay::ReplayBuffer, server_connection::ServerConnection,
+    session_state::SavedState, split::SplitState, startup::StartupMessage,
+    state_checks::StateChanges, warm_up::WarmUp,
 };
 use activity::Activity;
 use client_io::ClientIo;

@@ -29,7 +29,7 @@ use sempre_route::{
     local_socket::Address,
     stats::count,
 };
-use sempre_wire::pg::{write};
+use sempre_wire::pg::write;
 use std::{
     pin::Pin,
     sync::{Mutex, PoisonError},

@@ -4,8 +4,8 @@ use crate::bodies::{self, scan::drive};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use sempre_wire::pg::{
-    Authentication, Backend, BindNames, ErrorResponse, FirstPacket, Parse, SaslInitialResponse, ScanError,
-    Side, TransactionStatus, WHOLE_MAX, frontend, write,
+    Authentication, Backend, BindNames, ErrorResponse, FirstPacket, Parse, SaslInitialResponse,
+    ScanError, Side, TransactionStatus, WHOLE_MAX, frontend, write,
 };
 
 /// Valid and invalid message types.

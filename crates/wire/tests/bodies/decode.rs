@@ -1,8 +1,8 @@
 //! Property: decoders do not panic or read past the body, and their output is bounded by its size.
 
 use sempre_wire::pg::{
-    Authentication, Backend, BindNames, Fields, FirstHead, FirstPacket, Parse,
-    SaslInitialResponse, frontend,
+    Authentication, Backend, BindNames, Fields, FirstHead, FirstPacket, Parse, SaslInitialResponse,
+    frontend,
 };
 
 /// All decoders over one body.

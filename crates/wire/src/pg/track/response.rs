@@ -3,7 +3,7 @@
 use super::pending::{Kind, Originator, Pending};
 use super::tag::{self, Command};
 use super::text::Verb;
-use super::{Copy, Hints, Text, Tracker, };
+use super::{Copy, Hints, Text, Tracker};
 use crate::pg::backend::{Fields, TransactionStatus};
 use crate::pg::scan::{Message, Piece};
 

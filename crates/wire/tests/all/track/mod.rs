@@ -8,7 +8,7 @@ use crate::bodies::{
     script::{message, pieces, run},
 };
 use sempre_wire::pg::track::{
-    Full, Hints, InFlightOutcome, Originator, PENDING_MAX, ResponseContent, Settled, Tracker, 
+    Full, Hints, InFlightOutcome, Originator, PENDING_MAX, ResponseContent, Settled, Tracker,
 };
 use sempre_wire::pg::{Scanner, Side};
 
