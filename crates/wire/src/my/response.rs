@@ -76,7 +76,6 @@ pub struct Answer {
     continued: bool,
     /// The sequence number of the next packet.
     sequence: u8,
-    status: u16,
 }
 
 impl Answer {
@@ -88,7 +87,7 @@ impl Answer {
             ResponseKind::Columns => Phase::ColumnsOnly,
             expects => Phase::First(expects),
         };
-        Self { capabilities, phase, rest: 0, continued: false, sequence, status: 0 }
+        Self { capabilities, phase, rest: 0, continued: false, sequence }
     }
 
     /// Whether the response is complete.
@@ -109,11 +108,6 @@ impl Answer {
     /// Sets the sequence number after the client has sent packets.
     pub fn set_sequence(&mut self, sequence: u8) {
         self.sequence = sequence;
-    }
-
-    /// The latest [`status`] flags.
-    pub fn status(&self) -> u16 {
-        self.status
     }
 
     /// Parses the piece at the start of `buffer`, which must begin where the last piece ended.
@@ -223,15 +217,13 @@ impl Answer {
             // The server sends OK or ERR after it has received the file.
             (0xFB, Phase::First(ResponseKind::Results)) => Ok(Piece::File(size)),
             (0 | 0xFE, _) => {
-                self.status = Done::decode(payload, self.capabilities)?.status;
-                let cursor = self.status & status::CURSOR != 0;
+                let flags = Done::decode(payload, self.capabilities)?.status;
+                let cursor = flags & status::CURSOR != 0;
                 self.phase = match self.phase {
                     Phase::ColumnsEnd if !cursor => Phase::Rows,
                     Phase::DescribedEnd(0) => Phase::Over,
                     Phase::DescribedEnd(other) => Phase::Described(other, 0),
-                    _ if self.status & status::MORE_RESULTS != 0 => {
-                        Phase::First(ResponseKind::Results)
-                    }
+                    _ if flags & status::MORE_RESULTS != 0 => Phase::First(ResponseKind::Results),
                     _ => Phase::Over,
                 };
                 Ok(Piece::Done(size))

@@ -84,14 +84,7 @@ impl<'a> SaslInitialResponse<'a> {
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("SASLInitialResponse", body);
         let mechanism = reader.string()?;
-        let response = match reader.i32()? {
-            -1 => None,
-            length => {
-                let length =
-                    usize::try_from(length).map_err(|_| reader.error("a length is negative"))?;
-                Some(reader.bytes(length)?)
-            }
-        };
+        let response = reader.value()?;
         reader.end()?;
         Ok(Self { mechanism, response })
     }

@@ -32,14 +32,8 @@ fn digits(parts: &[&[u8]]) -> String {
     for part in parts {
         hash.update(part);
     }
-    let mut out = String::with_capacity(35);
-    out.push_str("md5");
-    for byte in hash.finalize() {
-        for nibble in [byte >> 4, byte & 0xF] {
-            out.push(char::from_digit(nibble.into(), 16).unwrap_or('0'));
-        }
-    }
-    out
+    let hex: String = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("md5{hex}")
 }
 
 #[cfg(test)]

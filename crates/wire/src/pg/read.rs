@@ -25,29 +25,28 @@ impl<'a> Reader<'a> {
         self.array().map(u32::from_be_bytes)
     }
 
-    pub(crate) fn i32(&mut self) -> Result<i32, DecodeError> {
-        self.array().map(i32::from_be_bytes)
-    }
-
     /// A 16-bit count, followed by that many numbers of `width` bytes.
     pub(crate) fn list(&mut self, width: usize) -> Result<&'a [u8], DecodeError> {
         let count = usize::from(self.u16()?);
         self.bytes(count * width)
     }
 
-    /// A 16-bit count, followed by that many length-prefixed values. Length -1 is NULL.
+    /// A length-prefixed value. Length -1 is NULL.
+    pub(crate) fn value(&mut self) -> Result<Option<&'a [u8]>, DecodeError> {
+        let length = self.array().map(i32::from_be_bytes)?;
+        if length == -1 {
+            return Ok(None);
+        }
+        let length = usize::try_from(length).map_err(|_| self.error("a length is negative"))?;
+        self.bytes(length).map(Some)
+    }
+
+    /// A 16-bit count, followed by that many values.
     pub(crate) fn values(&mut self) -> Result<Values<'a>, DecodeError> {
         let count = self.u16()?;
         let start = self.rest;
         for _value in 0..count {
-            match self.i32()? {
-                -1 => {}
-                length => {
-                    let length =
-                        usize::try_from(length).map_err(|_| self.error("a length is negative"))?;
-                    self.bytes(length)?;
-                }
-            }
+            self.value()?;
         }
         Ok(Values { left: count, rest: &start[..start.len() - self.rest.len()] })
     }

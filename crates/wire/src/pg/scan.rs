@@ -189,11 +189,6 @@ impl Scanner {
     pub fn at_boundary(&self) -> bool {
         self.left == 0 && self.broken.is_none()
     }
-
-    /// How many bytes of a long message are still to come; 0 between messages.
-    pub fn left(&self) -> usize {
-        self.left
-    }
 }
 
 /// PostgreSQL's size limit for a client message, or `None` for an unknown type.

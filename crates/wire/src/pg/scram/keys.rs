@@ -57,7 +57,10 @@ fn keyed(key: &[u8]) -> Hmac<Sha256> {
 
 /// HMAC-SHA-256 over all of `parts`.
 pub(super) fn hmac(key: &[u8], parts: &[&[u8]]) -> Key {
-    let mut mac = keyed(key);
+    digest(keyed(key), parts)
+}
+
+fn digest(mut mac: Hmac<Sha256>, parts: &[&[u8]]) -> Key {
     for part in parts {
         mac.update(part);
     }
@@ -78,13 +81,7 @@ pub(super) fn derive(password: &[u8], salt: &[u8], iterations: u32) -> (ClientKe
 /// PBKDF2 with one block.
 fn salted(password: &[u8], salt: &[u8], iterations: u32) -> Key {
     let keyed = keyed(password);
-    let step = |parts: &[&[u8]]| -> Key {
-        let mut mac = keyed.clone();
-        for part in parts {
-            mac.update(part);
-        }
-        mac.finalize().into_bytes().into()
-    };
+    let step = |parts: &[&[u8]]| digest(keyed.clone(), parts);
     let mut last = step(&[salt, &1_u32.to_be_bytes()]);
     let mut salted = last;
     for _round in 1..iterations {

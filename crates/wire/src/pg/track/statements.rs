@@ -31,11 +31,6 @@ impl Prepared {
         (!self.raw.is_empty()).then_some(&self.raw)
     }
 
-    /// The summary of its text.
-    pub fn text(&self) -> Text {
-        self.text
-    }
-
     fn set(&mut self, raw: Option<&[u8]>, text: Text) {
         self.raw.clear();
         self.raw.extend_from_slice(raw.unwrap_or_default());
