@@ -5,9 +5,10 @@ use sempre_model::MemberId;
 use sempre_route::{
     Table, Target, connect,
     liveness::{dies, leaves},
+    lock,
 };
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::{
@@ -38,11 +39,6 @@ pub struct QueryCredentials {
 }
 
 type Slot = Mutex<Option<Arc<Connection>>>;
-
-fn lock(slot: &Slot) -> MutexGuard<'_, Option<Arc<Connection>>> {
-    // No update panics half-way, so a poisoned lock still guards consistent data.
-    slot.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 struct Connection {
     member: MemberId,

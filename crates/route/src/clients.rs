@@ -1,12 +1,12 @@
 //! The list of a router's clients, with their addresses and backends.
 
-use crate::origin::Origin;
+use crate::{lock, origin::Origin};
 use sempre_model::{MemberId, sessions::MigrationBlocker};
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::SystemTime,
@@ -40,11 +40,6 @@ pub struct RoutedBackend {
     pub id: Option<u32>,
     /// The router's end of the connection, as the server sees it. None: a Unix-domain socket.
     pub source: Option<SocketAddr>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No update panics half-way, so a poisoned lock still guards consistent data.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// All clients of one router.

@@ -73,7 +73,15 @@ pub use threads::{Threads, raise_file_limit};
 pub use tls::{ClientTls, ServerTls};
 pub use verify::{COMMITTED_TIMEOUT, LostCommit, Verifier, WAITING_TIMEOUT};
 
-use std::time::Duration;
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 /// A verification that takes longer than this counts as negative.
 pub const VERIFY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Locks `mutex`. No update panics half-way, so a poisoned lock still guards consistent data.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -37,12 +37,12 @@ use crate::{
 };
 use limits::Limits;
 use sempre_model::MemberId;
-use sempre_route::{Mode, PoolMode, Port, Role};
+use sempre_route::{Mode, PoolMode, Port, Role, lock};
 use sempre_wire::pg::state::Routines;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     task::{Context, Poll, Waker},
@@ -65,11 +65,6 @@ const VARIANTS_MAX: usize = 64;
 const SERVER_NOTICES: Duration = Duration::from_secs(2);
 /// The interval between checks of idle connections.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No update panics half-way, so a poisoned lock still guards consistent data.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The databases that are paused until RESUME.
 #[derive(Clone, Debug, Default)]

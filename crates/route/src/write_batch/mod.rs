@@ -14,11 +14,12 @@ mod tests;
 
 pub(crate) use posted::Posted;
 
+use crate::lock;
 use posted::Receipt;
 use ring::{Message, Ring};
 use std::{
     os::fd::RawFd,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 use tokio::{runtime::Handle, sync::Notify};
 
@@ -114,9 +115,4 @@ impl Batch {
         messages.clear();
         receipts.clear();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No update panics half-way, so a poisoned lock still guards consistent data.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
