@@ -35,10 +35,6 @@ const SESSION_SETTINGS: &str =
     "SET default_transaction_read_only = off;\nSET statement_timeout = 0;\n";
 
 impl Instance {
-    fn cannot_adopt(&self, why: impl Into<String>) -> Error {
-        Error::DataDir { doing: "adopt", data_dir: self.layout.data_dir.clone(), why: why.into() }
-    }
-
     /// Checks that the server will start as a member with this configuration. Changes nothing.
     pub async fn check_adoption(
         &self,
@@ -48,11 +44,11 @@ impl Instance {
         crate::server::init::refuse_root()?;
         let control = match self.inspect() {
             DataDir::Present(control) => control,
-            DataDir::Foreign(foreign) => return Err(self.cannot_adopt(foreign.to_string())),
-            DataDir::Missing | DataDir::Empty => return Err(self.cannot_adopt("it is empty")),
+            DataDir::Foreign(foreign) => return Err(self.cannot("adopt", foreign.to_string())),
+            DataDir::Missing | DataDir::Empty => return Err(self.cannot("adopt", "it is empty")),
         };
         if control.state.is_standby() || self.is_standby_prepared() {
-            return Err(self.cannot_adopt("it is a standby; adopt its primary instead"));
+            return Err(self.cannot("adopt", "it is a standby; adopt its primary instead"));
         }
         // The trial server sees only the raised values of these.
         let mut raised = configuration.parameters.clone();
@@ -61,9 +57,10 @@ impl Instance {
         let all = configuration.changed_from(&BTreeMap::new());
         let rejection = self.check_start(configuration, encryption, &all).await?;
         match rejection.map(|rejection| rejection.reason).or_else(|| self.taken_address()) {
-            Some(why) => Err(self.cannot_adopt(format!(
-                "the server would not start as a member, so it was left as it is: {why}"
-            ))),
+            Some(why) => Err(self.cannot(
+                "adopt",
+                format!("the server would not start as a member, so it was left as it is: {why}"),
+            )),
             None => Ok(()),
         }
     }
@@ -179,7 +176,7 @@ fn replace(file: &Path, contents: &[u8]) -> Result<()> {
     if let Ok(original) = fs::read(file)
         && !copy.exists()
     {
-        files::write_bytes_atomically(&copy, &original)?;
+        files::write_atomically(&copy, &original)?;
     }
-    files::write_bytes_atomically(file, contents).map(drop)
+    files::write_atomically(file, contents).map(drop)
 }

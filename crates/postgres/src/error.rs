@@ -1,6 +1,6 @@
 //! The error type of this crate.
 
-use std::{io, path::PathBuf, time::Duration};
+use std::{fmt::Display, io, path::PathBuf, time::Duration};
 
 /// The result of this crate's operations.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -133,6 +133,10 @@ impl Error {
     ) -> impl FnOnce(io::Error) -> Error {
         let path = path.into();
         move |source| Error::Io { doing, path, source }
+    }
+
+    pub(crate) fn format(what: impl Display, why: impl Display) -> Error {
+        Error::Format { what: what.to_string(), why: why.to_string() }
     }
 
     /// Converts a driver error, keeping the server's message.

@@ -31,13 +31,8 @@ pub(crate) fn sync_parent(path: &Path) -> Result<()> {
 }
 
 /// Writes a private (0600) file atomically and durably. Returns whether the content changed.
-pub(crate) fn write_atomically(path: &Path, content: &str) -> Result<bool> {
-    write_bytes_atomically(path, content.as_bytes())
-}
-
-/// Like [`write_atomically`], for arbitrary bytes.
-pub(crate) fn write_bytes_atomically(path: &Path, content: &[u8]) -> Result<bool> {
-    replace(path, content, true)
+pub(crate) fn write_atomically(path: &Path, content: &(impl AsRef<[u8]> + ?Sized)) -> Result<bool> {
+    replace(path, content.as_ref(), true)
 }
 
 /// Like [`write_atomically`], without syncing. After a host crash the file may be stale or empty,

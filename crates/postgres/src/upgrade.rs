@@ -64,7 +64,7 @@ impl Upgrade {
     }
 
     fn refuse(&self, why: impl Into<String>) -> Error {
-        Error::DataDir { doing: "upgrade", data_dir: self.data_dir().to_owned(), why: why.into() }
+        self.old.cannot("upgrade", why)
     }
 
     /// Whether the work directory exists.
@@ -149,7 +149,7 @@ impl Upgrade {
         self.run_pg_upgrade(&old, &new).await?;
 
         let (file, content) = self.new_control_file(before.system_identifier)?;
-        files::write_bytes_atomically(&file, &content)?;
+        files::write_atomically(&file, &content)?;
         // The new WAL gets the identifier and the timeline. It starts after all existing WAL.
         let mut reset = command::command(&self.new.program("pg_resetwal"));
         reset.current_dir(&self.work).arg("-l").arg(format!("{:08X}{:016X}", timeline.0, 1));

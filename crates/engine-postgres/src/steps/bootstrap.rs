@@ -16,9 +16,7 @@ impl PostgresJob {
         match data {
             DataDir::Unusable(why) => bail!(why),
             DataDir::Missing => {
-                self.instance()
-                    .init_db_with(&cluster.secrets, &self.server.inherited.initdb)
-                    .await?
+                self.instance().init_db(&cluster.secrets, &self.server.inherited.initdb).await?
             }
             DataDir::Present { .. } => {
                 let propose = self.adopt(&cluster.secrets).await?;

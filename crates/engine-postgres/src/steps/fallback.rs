@@ -147,7 +147,7 @@ pub(crate) fn watch_start(server: Arc<PostgresServer>) {
         loop {
             let now = status.borrow_and_update().clone();
             match now.postmaster.filter(|process| Some(process.pid) == pid) {
-                Some(process) if server.instance.has_started(process.pid) => {
+                Some(process) if server.instance.is_ready(process.pid.try_into().ok()) => {
                     let started = Some(choice.chosen.parameters);
                     return store(&server, &LastGood { started, ..server.instance.last_good() });
                 }

@@ -27,7 +27,7 @@ fn join(fields: &[Vec<String>]) -> String {
 fn expand(file: &Path, depth: usize) -> Result<Vec<Fields>> {
     if depth > DEPTH_MAX {
         let why = format!("includes are nested more than {DEPTH_MAX} deep");
-        return Err(Error::Format { what: file.display().to_string(), why });
+        return Err(Error::format(file.display(), why));
     }
     let mut rules = Vec::new();
     for mut fields in split(&read_text(file)?) {

@@ -43,7 +43,7 @@ impl ConfigFile {
     }
 
     fn add(&mut self, file: &Path, depth: usize) -> Result<()> {
-        let malformed = |why: String| Error::Format { what: file.display().to_string(), why };
+        let malformed = |why: String| Error::format(file.display(), why);
         if depth > DEPTH_MAX {
             return Err(malformed(format!("includes are nested more than {DEPTH_MAX} deep")));
         }
@@ -72,7 +72,7 @@ pub(crate) fn read_text(file: &Path) -> Result<String> {
         .map_err(Error::io("read", file))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         let why = format!("it is larger than the limit of {} MB", FILE_BYTES_MAX >> 20);
-        return Err(Error::Format { what: file.display().to_string(), why });
+        return Err(Error::format(file.display(), why));
     }
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

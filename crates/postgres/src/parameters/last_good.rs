@@ -31,12 +31,4 @@ impl Instance {
         let text = serde_json::to_string(last).map_err(|e| Error::io("write", &file)(e.into()))?;
         files::write_atomically(&file, &text).map(drop)
     }
-
-    /// Whether the server with this process ID has completed its startup.
-    pub fn has_started(&self, pid: i32) -> bool {
-        let text = fs::read_to_string(self.layout.data_dir.join("postmaster.pid"));
-        let text = text.unwrap_or_default();
-        let line = |index| text.lines().nth(index).map(str::trim);
-        line(0) == Some(&pid.to_string()) && line(7) == Some("ready")
-    }
 }

@@ -1,7 +1,7 @@
 //! Starts and stops a non-exclusive base backup. Recovery makes the files that are copied in
 //! between consistent.
 
-use crate::{Error, Result, Session, server::session::get};
+use crate::{Error, Result, Session};
 use sempre_model::ids::{Lsn, Timeline};
 
 /// PostgreSQL 15 renamed the backup functions.
@@ -39,21 +39,16 @@ impl Session {
         let doing = "start a backup";
         self.execute("SET statement_timeout = 0").await?;
         let on_standby = !self.is_primary().await?;
-        let tablespaces = self
-            .rows(
-                doing,
-                "SELECT oid::text, pg_tablespace_location(oid) FROM pg_tablespace \
-                 WHERE pg_tablespace_location(oid) <> ''",
-                &[],
-            )
-            .await?;
-        let tablespace = |row| Ok((get(row, 0, doing)?, get(row, 1, doing)?));
-        let tablespaces = tablespaces.iter().map(tablespace).collect::<Result<_>>()?;
+        let sql = "SELECT oid::text, pg_tablespace_location(oid) FROM pg_tablespace \
+                   WHERE pg_tablespace_location(oid) <> ''";
+        let rows = self.rows(doing, sql, &[]).await?;
+        let tablespaces = rows.iter().map(|row| Ok((row.get(0)?, row.get(1)?)));
+        let tablespaces = tablespaces.collect::<Result<_>>()?;
         let sql = match self.version_num >= NEW_NAMES {
             true => "SELECT pg_backup_start($1, true)::text",
             false => "SELECT pg_start_backup($1, true, false)::text",
         };
-        let start = get(&self.row(doing, sql, &[&label]).await?, 0, doing)?;
+        let start = self.row(doing, sql, &[&label]).await?.get(0)?;
         Ok(BackupStart {
             start,
             on_standby,
@@ -65,16 +60,14 @@ impl Session {
 
     /// The replay position of a standby.
     pub async fn replay_lsn(&self) -> Result<Lsn> {
-        let doing = "report its replay position";
         let sql = "SELECT coalesce(pg_last_wal_replay_lsn(), '0/0')::text";
-        get(&self.row(doing, sql, &[]).await?, 0, doing)
+        self.row("report its replay position", sql, &[]).await?.get(0)
     }
 
     /// Whether any database has an enabled subscription.
     pub async fn has_subscriptions(&self) -> Result<bool> {
-        let doing = "report its subscriptions";
         let sql = "SELECT EXISTS (SELECT FROM pg_subscription WHERE subenabled)";
-        get(&self.row(doing, sql, &[]).await?, 0, doing)
+        self.row("report its subscriptions", sql, &[]).await?.get(0)
     }
 
     /// Stops the base backup without waiting for WAL archiving.
@@ -83,16 +76,13 @@ impl Session {
             true => "SELECT lsn::text, labelfile FROM pg_backup_stop(false)",
             false => "SELECT lsn::text, labelfile FROM pg_stop_backup(false, false)",
         };
-        let doing = "stop a backup";
-        let row = self.row(doing, sql, &[]).await?;
-        let (stop, label): (Lsn, String) = (get(&row, 0, doing)?, get(&row, 1, doing)?);
+        let row = self.row("stop a backup", sql, &[]).await?;
+        let (stop, label): (Lsn, String) = (row.get(0)?, row.get(1)?);
         let timeline = label.lines().find_map(|line| line.strip_prefix("START TIMELINE: "));
         let timeline = timeline.and_then(|number| number.trim().parse().ok()).map(Timeline);
-        let timeline = timeline.ok_or_else(|| malformed("the timeline of the backup"))?;
+        let timeline = timeline.ok_or_else(|| {
+            Error::format("the timeline of the backup", "the server's response is malformed")
+        })?;
         Ok(BackupEnded { stop, timeline, label })
     }
-}
-
-fn malformed(what: &str) -> Error {
-    Error::Format { what: what.to_owned(), why: "the server's response is malformed".to_owned() }
 }

@@ -218,14 +218,8 @@ impl Instance {
 
     /// Fails if a server is running on the data directory.
     pub(crate) fn refuse_running(&self, doing: &'static str) -> Result<()> {
-        match self.running_pid() {
-            None => Ok(()),
-            Some(pid) => Err(Error::DataDir {
-                doing,
-                data_dir: self.layout.data_dir.clone(),
-                why: format!("its server is running (process {pid}); stop it first"),
-            }),
-        }
+        let Some(pid) = self.running_pid() else { return Ok(()) };
+        Err(self.cannot(doing, format!("its server is running (process {pid}); stop it first")))
     }
 
     /// The process in `postmaster.pid`, if it is running on this data directory.

@@ -77,10 +77,8 @@ impl Instance {
             return files::remove_file(&self.external_dirs_file()).map(|_| ());
         }
         let Some(disk) = Disk::of(&self.layout.data_dir) else { return Ok(()) };
-        let note = serde_json::to_string(&Note { disk, outside }).map_err(|e| Error::Format {
-            what: "the path of a tablespace or of the WAL".into(),
-            why: e.to_string(),
-        })?;
+        let note = serde_json::to_string(&Note { disk, outside })
+            .map_err(|e| Error::format("the path of a tablespace or of the WAL", e))?;
         files::write_atomically(&self.external_dirs_file(), &note).map(|_| ())
     }
 

@@ -33,12 +33,8 @@ impl Instance {
         self.refuse_running("rewind")?;
         let control = self.control_data()?;
         if !control.data_checksums && !control.wal_log_hints {
-            return Err(Error::DataDir {
-                doing: "rewind",
-                data_dir: self.layout.data_dir.clone(),
-                why: "it has neither checksums nor wal_log_hints; the member must be cloned again"
-                    .into(),
-            });
+            let why = "it has neither checksums nor wal_log_hints; the member must be cloned again";
+            return Err(self.cannot("rewind", why));
         }
         self.ensure_clean_shutdown(&control).await?;
 
@@ -117,11 +113,8 @@ impl Instance {
         self.write_config(&Settings { parameters, ..Settings::standby(None) }).await?;
         let start = self.start_command();
         let log = &self.layout.log_file;
-        let log = OpenOptions::new()
-            .append(true)
-            .create(true)
-            .open(log)
-            .map_err(Error::io("open the log", log))?;
+        let file = OpenOptions::new().append(true).create(true).open(log);
+        let log = file.map_err(Error::io("open the log", log))?;
         let mut server = command::command(&start.program);
         server.args(&start.args).args(["-c", "listen_addresses="]).envs(start.env);
         server.arg("-c");
@@ -146,17 +139,12 @@ impl Instance {
             // SIGINT requests a fast shutdown. The server may have exited already.
             let _ = kill(Pid::from_raw(pid), Signal::SIGINT);
         }
-        let stopped = command::watch(
-            "the shutdown before the rewind",
-            server.id(),
-            STALL_LIMIT,
-            server.wait(),
-        );
-        stopped.await.and(outcome)
+        let what = "the shutdown before the rewind";
+        command::watch(what, server.id(), STALL_LIMIT, server.wait()).await.and(outcome)
     }
 
     /// Whether the lock file says that the server with this process ID accepts connections.
-    pub(crate) fn is_ready(&self, pid: Option<u32>) -> bool {
+    pub fn is_ready(&self, pid: Option<u32>) -> bool {
         let lock = std::fs::read_to_string(self.layout.data_dir.join("postmaster.pid"));
         let lines: Vec<_> = lock.iter().flat_map(|lock| lock.lines()).map(str::trim).collect();
         lines.get(7) == Some(&"ready") && lines[0].parse().ok() == pid

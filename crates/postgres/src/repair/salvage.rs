@@ -1,6 +1,9 @@
 //! Saves the diverged WAL that a rewind or a clone would discard.
 
-use crate::{Error, Instance, Result, files, replication::wal::segment_name};
+use crate::{
+    Error, Instance, Result, files,
+    replication::{retained::segment_start, wal::segment_name},
+};
 use sempre_model::ids::{Lsn, Timeline};
 use std::{fs, path::PathBuf};
 
@@ -23,11 +26,8 @@ impl Instance {
                 begins.iter().find(|(_, begin)| begin.0 / bytes <= segment && *begin < end.1);
             let name = segment_name(owner.map_or(end.0, |(timeline, _)| *timeline), segment, bytes);
             if !self.wal_dir().join(&name).exists() {
-                return Err(Error::DataDir {
-                    doing: "save the diverged WAL of",
-                    data_dir: self.layout.data_dir.clone(),
-                    why: format!("the server has already removed the segment {name}"),
-                });
+                let why = format!("the server has already removed the segment {name}");
+                return Err(self.cannot("save the diverged WAL of", why));
             }
         }
         self.salvage_remaining(end, from).await
@@ -38,7 +38,7 @@ impl Instance {
         let (timeline, to) = end;
         let this = self.clone();
         let task = tokio::task::spawn_blocking(move || this.salvage_blocking(timeline, from, to));
-        task.await.map_err(|e| Error::Format { what: "WAL".into(), why: e.to_string() })?
+        task.await.map_err(|e| Error::format("WAL", e))?
     }
 
     fn salvage_blocking(&self, timeline: Timeline, from: Lsn, to: Lsn) -> Result<PathBuf> {
@@ -78,14 +78,11 @@ impl Instance {
         let free = sempre_fs_util::free_bytes(salvage_dir);
         let free = free.map_err(Error::io("inspect", salvage_dir))?;
         if free < needed {
-            return Err(Error::DataDir {
-                doing: "save the diverged WAL of",
-                data_dir: self.layout.data_dir.clone(),
-                why: format!(
-                    "{} has {free} bytes free, and {needed} are needed; free some disk space",
-                    self.layout.salvage_dir.display()
-                ),
-            });
+            let why = format!(
+                "{} has {free} bytes free, and {needed} are needed; free some disk space",
+                self.layout.salvage_dir.display()
+            );
+            return Err(self.cannot("save the diverged WAL of", why));
         }
         let stamp = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
         let target = self.layout.salvage_dir.join(stamp + &suffix);
@@ -117,16 +114,9 @@ impl Instance {
 
 /// Whether a file is a WAL segment in the range.
 fn is_segment(name: &str, timeline: Timeline, first: u64, last: u64, bytes: u64) -> bool {
-    let (Some(tli), Some(high), Some(low)) = (name.get(0..8), name.get(8..16), name.get(16..24))
-    else {
-        return false;
-    };
-    let hex = |text: &str| u32::from_str_radix(text, 16).ok().map(u64::from);
-    let (Some(tli), Some(high), Some(low)) = (hex(tli), hex(high), hex(low)) else {
-        return false;
-    };
-    let segment = high * (0x1_0000_0000 / bytes) + low;
-    let tli = Timeline(u32::try_from(tli).unwrap_or(u32::MAX));
+    let tli = name.get(..8).and_then(|hex| u32::from_str_radix(hex, 16).ok()).map(Timeline);
+    let (Some(tli), Some(start)) = (tli, segment_start(name, bytes)) else { return false };
+    let segment = start.0 / bytes;
     name == segment_name(tli, segment, bytes)
         && tli <= timeline
         && (first..=last).contains(&segment)

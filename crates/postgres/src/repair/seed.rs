@@ -75,8 +75,7 @@ impl Instance {
 
     /// The timeline and position at which the WAL of a seeded standby ends.
     pub async fn end_of_seeded_wal(&self) -> Result<(Timeline, Lsn)> {
-        let end = self.scan(self.control_data()?, true, None).await?;
-        Ok((end.timeline, end.lsn))
+        self.scan(self.control_data()?, true, None).await
     }
 
     /// Marks the data directory as complete and as a standby's.

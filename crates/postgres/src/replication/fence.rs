@@ -15,8 +15,7 @@
 
 use crate::{
     Error, Instance, Result, Session,
-    replication::wal::{WalReader, followed_history, has_page},
-    server::session::{get, lsn},
+    replication::wal::{followed_history, has_page},
 };
 use nix::{
     sys::signal::{Signal, kill},
@@ -32,24 +31,16 @@ impl Session {
     /// The timeline and end of the last complete record of a standby without an upstream. Returns
     /// `None` while the standby may still receive WAL; call again then.
     pub async fn fence_position(&self) -> Result<Option<(Timeline, Lsn)>> {
-        let doing = "report its walreceiver state";
         let instance = self.own_instance()?;
         if instance.knows_an_upstream() {
-            return Err(Error::DataDir {
-                doing: "fence",
-                data_dir: instance.layout.data_dir.clone(),
-                why: "its configuration names an upstream; write it without one first".into(),
-            });
+            let why = "its configuration names an upstream; write it without one first";
+            return Err(instance.cannot("fence", why));
         }
-        let row = self.row(doing, STATE_QUERY, &[]).await?;
-        if !get::<bool>(&row, 0, doing)? {
-            return Err(Error::DataDir {
-                doing: "fence",
-                data_dir: instance.layout.data_dir.clone(),
-                why: "the server is not a standby".into(),
-            });
+        let row = self.row("report its walreceiver state", STATE_QUERY, &[]).await?;
+        if !row.get::<bool>(0)? {
+            return Err(instance.cannot("fence", "the server is not a standby"));
         }
-        let (loaded, receiver): (bool, i64) = (get(&row, 1, doing)?, get(&row, 2, doing)?);
+        let (loaded, receiver): (bool, i64) = (row.get(1)?, row.get(2)?);
         if receiver > 0 {
             if let (true, Ok(pid)) = (loaded, i32::try_from(receiver)) {
                 // The startup process would stop the walreceiver, but not during a recovery conflict
@@ -76,31 +67,28 @@ impl Session {
 
     /// The position at which recovery has paused at its target, or `None` if it has not paused.
     pub async fn replay_paused_at(&self) -> Result<Option<(Timeline, Lsn)>> {
-        let doing = "report its paused position";
         let look = "SELECT pg_is_wal_replay_paused(), pg_last_wal_replay_lsn()::text";
-        let row = self.row(doing, look, &[]).await?;
-        if !get::<bool>(&row, 0, doing)? {
+        let row = self.row("report its paused position", look, &[]).await?;
+        if !row.get::<bool>(0)? {
             return Ok(None);
         }
-        let at = lsn(&row, 1, doing)?;
+        let at = row.lsn(1)?;
         Ok(Some((self.own_instance()?.timeline_at(at)?, at)))
     }
 
     async fn received(&self) -> Result<(Timeline, Lsn)> {
         let doing = "report its replayed position";
         let row = self.row(doing, "SELECT pg_last_wal_replay_lsn()::text", &[]).await?;
-        let replayed = lsn(&row, 0, doing)?;
+        let replayed = row.lsn(0)?;
         let instance = self.own_instance()?;
         let control = instance.control_data()?;
         let from = (replayed.0 > 0).then_some(replayed);
-        let end = instance.scan(control, true, from).await?;
-        Ok((end.timeline, end.lsn))
+        instance.scan(control, true, from).await
     }
 
     fn own_instance(&self) -> Result<&Instance> {
-        self.instance.as_ref().ok_or_else(|| Error::Format {
-            what: "the session".into(),
-            why: "it is connected to another member's server".into(),
+        self.instance.as_ref().ok_or_else(|| {
+            Error::format("the session", "it is connected to another member's server")
         })
     }
 }
@@ -118,14 +106,5 @@ impl Instance {
             }
         }
         Ok(control.timeline.max(control.min_recovery_timeline))
-    }
-
-    /// Scans the WAL of a data directory in any state; for tests and repairs.
-    #[doc(hidden)]
-    pub fn walk_wal(&self, from: Lsn) -> Result<(Timeline, Lsn)> {
-        let control = self.control_data()?;
-        let history = followed_history(&self.wal_dir(), &control, true, from)?;
-        let end = WalReader::new(&self.wal_dir(), &control, &history).end_from(from);
-        Ok((end.timeline, end.lsn))
     }
 }

@@ -6,10 +6,7 @@
 //! tracks the primary's slot ([`Session::advance_logical_slot`]). The settings also enable
 //! `hot_standby_feedback`; without it, vacuum removes catalog rows that a slot still needs.
 
-use crate::{
-    Error, Instance, Result, Session,
-    server::session::{get, lsn},
-};
+use crate::{Error, Instance, Result, Session};
 use sempre_model::ids::Lsn;
 
 /// The maximum length of a slot name in bytes.
@@ -74,22 +71,21 @@ const SLOTS: &str = "SELECT slot_name::text, plugin::text, database::text, activ
 impl Session {
     /// The permanent logical slots.
     pub async fn logical_slots(&self) -> Result<Vec<LogicalSlot>> {
-        let doing = "report its logical slots";
-        let rows = self.rows(doing, SLOTS, &[]).await?;
+        let rows = self.rows("report its logical slots", SLOTS, &[]).await?;
         rows.iter()
             .map(|row| {
                 Ok(LogicalSlot {
-                    name: get(row, 0, doing)?,
-                    plugin: get(row, 1, doing)?,
-                    database: get(row, 2, doing)?,
-                    active: get(row, 3, doing)?,
-                    restart_lsn: lsn(row, 4, doing)?,
-                    confirmed_lsn: lsn(row, 5, doing)?,
-                    lost: get(row, 6, doing)?,
-                    catalog_xmin: xid(get(row, 7, doing)?),
-                    two_phase: get(row, 8, doing)?,
-                    failover: get(row, 9, doing)?,
-                    synced: get(row, 10, doing)?,
+                    name: row.get(0)?,
+                    plugin: row.get(1)?,
+                    database: row.get(2)?,
+                    active: row.get(3)?,
+                    restart_lsn: row.lsn(4)?,
+                    confirmed_lsn: row.lsn(5)?,
+                    lost: row.get(6)?,
+                    catalog_xmin: xid(row.get(7)?),
+                    two_phase: row.get(8)?,
+                    failover: row.get(9)?,
+                    synced: row.get(10)?,
                 })
             })
             .collect()
@@ -97,11 +93,10 @@ impl Session {
 
     /// The `catalog_xmin` of a standby's physical slot.
     pub async fn held_catalog_xmin(&self, slot: &str) -> Result<Option<Xid>> {
-        let doing = "report a slot's catalog_xmin";
         let sql = "SELECT catalog_xmin::text FROM pg_replication_slots \
              WHERE slot_name = $1::text::name AND slot_type = 'physical'";
-        let rows = self.rows(doing, sql, &[&slot]).await?;
-        rows.first().map_or(Ok(None), |row| Ok(xid(get(row, 0, doing)?)))
+        let rows = self.rows("report a slot's catalog_xmin", sql, &[&slot]).await?;
+        rows.first().map_or(Ok(None), |row| Ok(xid(row.get(0)?)))
     }
 
     /// Advances a standby's logical slot to the position confirmed on the primary, for versions
@@ -110,12 +105,11 @@ impl Session {
     /// `restart_lsn`.
     pub async fn advance_logical_slot(&self, name: &str, to: Lsn) -> Result<()> {
         check_name(name)?;
-        let doing = "advance a logical slot";
         let sql = "SELECT count(pg_replication_slot_advance(slot_name, \
              least($2::text::pg_lsn, pg_last_wal_replay_lsn()))) FROM pg_replication_slots \
              WHERE slot_name = $1::text::name AND slot_type = 'logical' AND NOT active \
              AND confirmed_flush_lsn < least($2::text::pg_lsn, pg_last_wal_replay_lsn())";
-        self.row(doing, sql, &[&name, &to.to_string()]).await.map(|_| ())
+        self.row("advance a logical slot", sql, &[&name, &to.to_string()]).await.map(|_| ())
     }
 
     /// Drops a logical slot if it is inactive. Returns whether the slot is gone.
@@ -126,7 +120,7 @@ impl Session {
              WHERE slot_name = $1::text::name AND slot_type = 'logical' AND NOT active";
         self.row(doing, sql, &[&name]).await?;
         let sql = "SELECT count(*) = 0 FROM pg_replication_slots WHERE slot_name = $1::text::name";
-        get(&self.row(doing, sql, &[&name]).await?, 0, doing)
+        self.row(doing, sql, &[&name]).await?.get(0)
     }
 }
 
@@ -152,10 +146,10 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
     if right {
         return Ok(());
     }
-    Err(Error::Format {
-        what: format!("the slot name `{name}`"),
-        why: "it may contain only lower-case letters, digits and `_`".into(),
-    })
+    Err(Error::format(
+        format!("the slot name `{name}`"),
+        "it may contain only lower-case letters, digits and `_`",
+    ))
 }
 
 #[cfg(test)]

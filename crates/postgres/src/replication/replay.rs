@@ -3,10 +3,7 @@
 //! A standby is promoted, or connects to an upstream, only after it has replayed all WAL that it
 //! has. Anything that stops replay therefore also stops a failover.
 
-use crate::{
-    Instance, Result, Session, files,
-    server::session::{get, lsn},
-};
+use crate::{Instance, Result, Session, files};
 use sempre_model::ids::Lsn;
 use std::{fmt, fs};
 
@@ -83,11 +80,11 @@ impl Session {
              WHERE pg_is_in_recovery()"
         );
         let Some(row) = self.rows(doing, &sql, &[]).await?.pop() else { return Ok(None) };
-        let event: Option<String> = get(&row, 2, doing)?;
+        let event: Option<String> = row.get(2)?;
         // A requested pause takes effect only after a conflict is resolved.
-        let paused = get::<bool>(&row, 1, doing)?.then_some(ReplayWait::Pause);
+        let paused = row.get::<bool>(1)?.then_some(ReplayWait::Pause);
         let wait = event.as_deref().and_then(ReplayWait::of_event).or(paused);
-        Ok(Some(ReplayState { replayed: lsn(&row, 0, doing)?, wait }))
+        Ok(Some(ReplayState { replayed: row.lsn(0)?, wait }))
     }
 
     /// Resumes paused replay.
@@ -99,7 +96,6 @@ impl Session {
     /// server does not show which of them conflict with replay. A session is terminated if it is
     /// idle in its transaction, where a cancel has no effect, or if `terminate` is set.
     pub async fn abort_long_transactions(&self, terminate: bool) -> Result<i64> {
-        let doing = "cancel conflicting queries";
         let sql = format!(
             "SELECT count(CASE WHEN $1 OR state <> 'active' THEN pg_terminate_backend(pid) \
                ELSE pg_cancel_backend(pid) END) {} \
@@ -107,7 +103,7 @@ impl Session {
              AND coalesce(xact_start, '-infinity') < now() - interval '100 ms'",
             crate::server::session::CLIENTS
         );
-        get(&self.row(doing, &sql, &[&terminate]).await?, 0, doing)
+        self.row("cancel conflicting queries", &sql, &[&terminate]).await?.get(0)
     }
 }
 
@@ -131,7 +127,7 @@ impl Instance {
             next.extend(next.last().is_some_and(|byte| *byte != b'\n').then_some(b'\n'));
             next.extend(NO_DELAY.as_bytes());
         }
-        files::write_bytes_atomically(&file, &next)?;
+        files::write_atomically(&file, &next)?;
         self.signal_reload();
         Ok(true)
     }

@@ -3,7 +3,6 @@
 use crate::{
     ControlData, Error, Instance, Result, Session,
     replication::wal::{has_page, segment_name},
-    server::session::get,
 };
 use sempre_model::ids::{Lsn, Timeline};
 use std::{collections::BTreeSet, fs, io::ErrorKind, os::unix::fs::FileExt};
@@ -18,23 +17,18 @@ pub(crate) fn segment_start(name: &str, segment_bytes: u64) -> Option<Lsn> {
 impl Session {
     /// The first position that the server can still stream.
     pub async fn oldest_wal(&self) -> Result<Lsn> {
-        let doing = "list its WAL files";
         let sql = "SELECT name, pg_size_bytes(current_setting('wal_segment_size')) \
              FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$' \
              ORDER BY substr(name, 9) COLLATE \"C\" LIMIT 1";
-        let row = self.row(doing, sql, &[]).await?;
-        let start = segment_start(&get::<String>(&row, 0, doing)?, get(&row, 1, doing)?);
+        let row = self.row("list its WAL files", sql, &[]).await?;
+        let start = segment_start(&row.get::<String>(0)?, row.get(1)?);
         Ok(start.unwrap_or_default())
     }
 
     /// Whether the server has a `restore_command`, which may supply WAL that its upstream lacks.
     pub async fn has_restore_command(&self) -> Result<bool> {
-        let doing = "report its restore_command";
-        get(
-            &self.row(doing, "SELECT current_setting('restore_command') <> ''", &[]).await?,
-            0,
-            doing,
-        )
+        let sql = "SELECT current_setting('restore_command') <> ''";
+        self.row("report its restore_command", sql, &[]).await?.get(0)
     }
 }
 

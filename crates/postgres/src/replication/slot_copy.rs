@@ -10,7 +10,6 @@ use crate::{
         logical::{Xid, check_name},
         wal::segment_name,
     },
-    server::session::get,
 };
 use sempre_model::ids::{Lsn, Timeline};
 use std::{fs, path::Path};
@@ -57,7 +56,7 @@ impl Session {
         let mut before: Option<SlotCopy> = None;
         for _ in 0..READS_MAX {
             let row = self.row(doing, "SELECT pg_read_binary_file($1)", &[&file]).await?;
-            let now = SlotCopy::parse(name, get(&row, 0, doing)?)?;
+            let now = SlotCopy::parse(name, row.get(0)?)?;
             match before {
                 Some(copy) if copy.restart_lsn == now.restart_lsn => return Ok(copy),
                 _ => {}
@@ -65,29 +64,26 @@ impl Session {
             let sql = "SELECT pg_read_binary_file($1, 0, $2, true)";
             let most = SNAPSHOT_MAX + 1;
             let row = self.row(doing, sql, &[&snapshot_file(now.restart_lsn), &most]).await?;
-            let snapshot: Option<Vec<u8>> = get(&row, 0, doing)?;
+            let snapshot: Option<Vec<u8>> = row.get(0)?;
             if snapshot.as_ref().is_some_and(|s| s.len() as i64 > SNAPSHOT_MAX) {
-                return Err(Error::Format {
-                    what: format!("the snapshot of logical slot `{name}`"),
-                    why: format!("it has more than {SNAPSHOT_MAX} bytes; try again later"),
-                });
+                return Err(Error::format(
+                    format!("the snapshot of logical slot `{name}`"),
+                    format!("it has more than {SNAPSHOT_MAX} bytes; try again later"),
+                ));
             }
             before = Some(SlotCopy { snapshot, ..now });
         }
-        Err(Error::Format {
-            what: format!("logical slot `{name}`"),
-            why: "it advances too quickly to be copied; try again".into(),
-        })
+        Err(Error::format(
+            format!("logical slot `{name}`"),
+            "it advances too quickly to be copied; try again",
+        ))
     }
 }
 
 impl SlotCopy {
     /// Checks a state file as PostgreSQL does at startup.
     fn parse(name: &str, state: Vec<u8>) -> Result<Self> {
-        let bad = |why: &str| Error::Format {
-            what: format!("the state of logical slot `{name}`"),
-            why: why.to_owned(),
-        };
+        let bad = |why: &str| Error::format(format!("the state of logical slot `{name}`"), why);
         let word = |at: usize| -> Option<u32> {
             Some(u32::from_ne_bytes(state.get(at..at + 4)?.try_into().ok()?))
         };
@@ -130,11 +126,7 @@ impl Instance {
     pub fn install_logical_slot(&self, copy: &SlotCopy) -> Result<()> {
         let name = copy.name.as_str();
         self.refuse_running("install a logical slot in")?;
-        let refuse = |why: String| Error::DataDir {
-            doing: "install a logical slot in",
-            data_dir: self.layout.data_dir.clone(),
-            why,
-        };
+        let refuse = |why: String| self.cannot("install a logical slot in", why);
         if !self.has_wal(copy.restart_lsn)? {
             return Err(refuse(format!(
                 "slot `{name}` needs WAL from {} onward, which this member lacks; try again when its consumer has advanced",
@@ -156,13 +148,13 @@ impl Instance {
         }
         if let Some(snapshot) = &copy.snapshot {
             let file = self.layout.data_dir.join(snapshot_file(copy.restart_lsn));
-            files::write_bytes_atomically(&file, snapshot)?;
+            files::write_atomically(&file, snapshot)?;
         }
         // PostgreSQL removes `.tmp` slot directories at startup, so an unfinished one is harmless.
         let work = slots.join(format!("{name}.tmp"));
         files::remove_tree(&work)?;
         files::private_dir(&work)?;
-        files::write_bytes_atomically(&work.join("state"), &copy.state)?;
+        files::write_atomically(&work.join("state"), &copy.state)?;
         files::remove_tree(&dir)?;
         fs::rename(&work, &dir).map_err(Error::io("create", &dir))?;
         files::sync_dir(&slots)

@@ -1,10 +1,7 @@
 //! Physical replication slots. Each member keeps one for every other member, so that any member can
 //! be promoted and still have the WAL that the others need.
 
-use crate::{
-    Error, Result, Session,
-    server::session::{get, lsn},
-};
+use crate::{Error, Result, Session};
 use sempre_model::{
     ids::{Lsn, MemberId},
     incarnation::ReplicaNames,
@@ -46,21 +43,20 @@ impl Session {
     }
 
     async fn physical_slots(&self, managed: bool) -> Result<Vec<Slot>> {
-        let doing = "report its replication slots";
         let sql = "SELECT slot_name::text, active_pid, restart_lsn::text, \
              coalesce(wal_status = 'lost', false), coalesce(xmin, catalog_xmin) IS NOT NULL \
              FROM pg_replication_slots \
              WHERE slot_type = 'physical' AND NOT temporary AND starts_with(slot_name::text, 'sempre_') = $1 \
              ORDER BY slot_name";
-        let rows = self.rows(doing, sql, &[&managed]).await?;
+        let rows = self.rows("report its replication slots", sql, &[&managed]).await?;
         rows.iter()
             .map(|row| {
                 Ok(Slot {
-                    name: get(row, 0, doing)?,
-                    active_pid: get(row, 1, doing)?,
-                    restart_lsn: lsn(row, 2, doing)?,
-                    lost: get(row, 3, doing)?,
-                    has_horizon: get(row, 4, doing)?,
+                    name: row.get(0)?,
+                    active_pid: row.get(1)?,
+                    restart_lsn: row.lsn(2)?,
+                    lost: row.get(3)?,
+                    has_horizon: row.get(4)?,
                 })
             })
             .collect()
@@ -179,7 +175,7 @@ impl Session {
             positions.iter().map(|(member, lsn)| (names.slot(member), *lsn)).collect();
         let sql = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() \
              ELSE pg_current_wal_flush_lsn() END::text";
-        let reached = lsn(&self.row(doing, sql, &[]).await?, 0, doing)?;
+        let reached = self.row(doing, sql, &[]).await?.lsn(0)?;
         let mut moved = 0;
         for slot in self.slots().await? {
             let Some(to) = by_name.get(&slot.name).map(|lsn| (*lsn).min(reached)) else { continue };

@@ -5,7 +5,7 @@
 //! block. The format is not a stable interface, so any deviation is an error, and the caller then
 //! works without summaries.
 
-use crate::{Error, Instance, Result, Session, server::session};
+use crate::{Error, Instance, Result, Session};
 use sempre_model::ids::{Lsn, Timeline};
 use std::{
     fs::{self, File},
@@ -79,14 +79,13 @@ impl Session {
         if self.version_num < SINCE {
             return Ok(None);
         }
-        let doing = "report the WAL summarizer state";
         let sql = "SELECT summarized_lsn::text, pending_lsn::text, summarizer_pid IS NOT NULL \
              FROM pg_get_wal_summarizer_state()";
-        let row = self.row(doing, sql, &[]).await?;
+        let row = self.row("report the WAL summarizer state", sql, &[]).await?;
         Ok(Some(SummarizerState {
-            summarized: session::lsn(&row, 0, doing)?,
-            pending: session::lsn(&row, 1, doing)?,
-            running: session::get(&row, 2, doing)?,
+            summarized: row.lsn(0)?,
+            pending: row.lsn(1)?,
+            running: row.get(2)?,
         }))
     }
 }

@@ -46,10 +46,7 @@ impl History {
 
     /// Parses a `.history` file.
     pub fn parse(timeline: Timeline, text: &str) -> Result<Self> {
-        let bad = |why: String| Error::Format {
-            what: format!("the history of timeline {timeline}"),
-            why,
-        };
+        let bad = |why: String| Error::format(format!("the history of timeline {timeline}"), why);
         let mut ancestors: Vec<(Timeline, Lsn)> = Vec::new();
         for line in text.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#')) {
             let mut words = line.split_whitespace();
@@ -163,12 +160,6 @@ impl Instance {
     /// The history of a timeline, from the data directory's `pg_wal`.
     pub fn timeline_history(&self, timeline: Timeline) -> Result<History> {
         read_history(&self.wal_dir(), timeline)
-    }
-
-    /// Compares this member's own WAL, which ends at `own` (see [`Instance::end_of_wal`]), with
-    /// that of a primary.
-    pub fn divergence(&self, own: (Timeline, Lsn), theirs: &History) -> Result<Divergence> {
-        Ok(divergence(&self.timeline_history(own.0)?, own.1, theirs))
     }
 
     /// The path of `pg_wal`.

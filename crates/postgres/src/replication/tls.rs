@@ -1,6 +1,6 @@
 //! The TLS client for connections to another member's server.
 
-use crate::{Encryption, Error, Instance, Result};
+use crate::{Encryption, Error, Instance, Result, server::session::walsender::Startup};
 use rustls::{
     ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
     client::{
@@ -13,16 +13,8 @@ use rustls::{
     server::ParsedCertificate,
 };
 use sha2::{Digest, Sha256, Sha384, Sha512};
-use std::{
-    fs,
-    future::Future,
-    io,
-    path::Path,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use std::{fs, future::Future, io, path::Path, pin::Pin, sync::Arc};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
 
 /// A placeholder server name. Names are not verified.
@@ -33,6 +25,8 @@ const SOME_NAME: &str = "member.sempre.internal";
 pub(crate) struct Connector {
     config: Arc<ClientConfig>,
     name: ServerName<'static>,
+    /// Whether the driver's connections become walsender connections. See [`Startup`].
+    pub(crate) walsender: bool,
 }
 
 impl Connector {
@@ -63,7 +57,7 @@ impl Connector {
         };
         config.resumption = Resumption::disabled();
         let name = ServerName::try_from(SOME_NAME).map_err(|e| unusable(&instance.ca_pem(), e))?;
-        Ok(Self { config: Arc::new(config), name })
+        Ok(Self { config: Arc::new(config), name, walsender: false })
     }
 }
 
@@ -73,7 +67,8 @@ pub async fn connect_as_client(
     tls: ClientConfig,
 ) -> std::result::Result<tokio_postgres::Client, tokio_postgres::Error> {
     let name = ServerName::from(std::net::Ipv4Addr::LOCALHOST);
-    let (client, connection) = config.connect(Connector { config: Arc::new(tls), name }).await?;
+    let connector = Connector { config: Arc::new(tls), name, walsender: false };
+    let (client, connection) = config.connect(connector).await?;
     tokio::spawn(connection);
     Ok(client)
 }
@@ -83,7 +78,7 @@ fn read(file: &Path) -> Result<Vec<u8>> {
 }
 
 fn unusable(file: &Path, why: impl std::fmt::Display) -> Error {
-    Error::Format { what: file.display().to_string(), why: why.to_string() }
+    Error::format(file.display(), why)
 }
 
 fn roots(file: &Path) -> Result<RootCertStore> {
@@ -167,8 +162,9 @@ where
     type Future = Pin<Box<dyn Future<Output = io::Result<Stream<S>>> + Send>>;
 
     fn connect(self, stream: S) -> Self::Future {
-        let connecting = tokio_rustls::TlsConnector::from(self.config).connect(self.name, stream);
-        Box::pin(async { connecting.await.map(|stream| Stream(Box::new(stream))) })
+        let Self { config, name, walsender } = self;
+        let connecting = tokio_rustls::TlsConnector::from(config).connect(name, stream);
+        Box::pin(async move { connecting.await.map(|tls| Startup::new(Box::new(tls), walsender)) })
     }
 }
 
@@ -199,12 +195,12 @@ impl Instance {
 }
 
 /// An encrypted connection.
-pub(crate) struct Stream<S>(Box<tokio_rustls::client::TlsStream<S>>);
+pub(crate) type Stream<S> = Startup<Box<tokio_rustls::client::TlsStream<S>>>;
 
 impl<S> Stream<S> {
     /// The channel binding data. `None` if the RFC defines no hash for the certificate.
     pub(crate) fn end_point(&self) -> Option<Vec<u8>> {
-        let (_, connection) = self.0.get_ref();
+        let (_, connection) = self.stream.get_ref();
         let certificate = connection.peer_certificates().and_then(|chain| chain.first());
         certificate.and_then(|certificate| end_point(certificate))
     }
@@ -212,10 +208,7 @@ impl<S> Stream<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Stream<S> {
     fn channel_binding(&self) -> ChannelBinding {
-        match self.end_point() {
-            Some(hash) => ChannelBinding::tls_server_end_point(hash),
-            None => ChannelBinding::none(),
-        }
+        self.end_point().map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
     }
 }
 
@@ -239,33 +232,5 @@ fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
         | "1.2.840.113549.1.1.4" => Some(Sha256::digest(certificate).to_vec()),
         // The RFC defines no hash for other algorithms (Ed25519, RSA-PSS).
         _ => None,
-    }
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer)
-    }
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
     }
 }

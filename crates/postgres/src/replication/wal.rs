@@ -38,15 +38,6 @@ pub(crate) fn segment_name(timeline: Timeline, segment: u64, segment_bytes: u64)
     format!("{:08X}{:08X}{:08X}", timeline.0, segment / per_id, segment % per_id)
 }
 
-/// The end of the WAL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct WalEnd {
-    /// The timeline of the last record.
-    pub(crate) timeline: Timeline,
-    /// The end of the last record.
-    pub(crate) lsn: Lsn,
-}
-
 /// Iterates over the records in a `pg_wal` directory.
 pub(crate) struct WalReader {
     dir: PathBuf,
@@ -91,15 +82,15 @@ impl WalReader {
         }
     }
 
-    /// Scans from the record at `start` to the end.
-    pub(crate) fn end_from(mut self, start: Lsn) -> WalEnd {
+    /// Scans from the record at `start`. Returns the timeline and the end of the last record.
+    pub(crate) fn end_from(mut self, start: Lsn) -> (Timeline, Lsn) {
         let mut at = start.0;
-        let mut end = WalEnd { timeline: self.timeline_of(at.saturating_sub(1)), lsn: start };
+        let mut end = (self.timeline_of(at.saturating_sub(1)), start);
         let mut previous = None;
         loop {
             match self.next(at, previous) {
                 Next::Record { start, end: next } => {
-                    end = WalEnd { timeline: self.timeline_of(start), lsn: Lsn(next) };
+                    end = (self.timeline_of(start), Lsn(next));
                     previous = Some(start);
                     at = next;
                 }
@@ -181,15 +172,10 @@ impl WalReader {
             start += page.header;
         }
         let mut offset = (start - page_start) as usize;
-        if offset + 4 > self.page.len() {
+        let Some(length) = self.page.get(offset..).and_then(|rest| rest.first_chunk()) else {
             return Next::End;
-        }
-        let length = u64::from(u32::from_le_bytes([
-            self.page[offset],
-            self.page[offset + 1],
-            self.page[offset + 2],
-            self.page[offset + 3],
-        ]));
+        };
+        let length = u64::from(u32::from_le_bytes(*length));
         if length < RECORD_HEADER as u64 || length > RECORD_MAX {
             return Next::End;
         }
@@ -287,16 +273,12 @@ impl Instance {
         let control = match self.inspect() {
             DataDir::Present(control) => control,
             other => {
-                return Err(Error::DataDir {
-                    doing: "read the WAL of",
-                    data_dir: self.layout.data_dir.clone(),
-                    why: format!("it contains no usable database cluster ({other:?})"),
-                });
+                let why = format!("it contains no usable database cluster ({other:?})");
+                return Err(self.cannot("read the WAL of", why));
             }
         };
         let standby = control.state.is_standby() || self.is_standby_prepared();
-        let end = self.scan(*control, standby, None).await?;
-        Ok((end.timeline, end.lsn))
+        self.scan(*control, standby, None).await
     }
 
     /// Finds the end of the WAL, starting at the record at `from` or else at the latest checkpoint.
@@ -305,27 +287,21 @@ impl Instance {
         control: ControlData,
         standby: bool,
         from: Option<Lsn>,
-    ) -> Result<WalEnd> {
+    ) -> Result<(Timeline, Lsn)> {
         let dir = self.wal_dir();
         let at = from.unwrap_or(control.checkpoint_lsn);
         let task = tokio::task::spawn_blocking(move || {
             let history = followed_history(&dir, &control, standby, at)?;
             Ok::<_, Error>(WalReader::new(&dir, &control, &history).end_from(at))
         });
-        let end: WalEnd = task.await.map_err(|e| Error::Format {
-            what: "the write-ahead log".into(),
-            why: e.to_string(),
-        })??;
-        if from.is_none() && end.lsn == at {
-            return Err(Error::DataDir {
-                doing: "read the WAL of",
-                data_dir: self.layout.data_dir.clone(),
-                why: format!(
-                    "the latest checkpoint record at {at} is missing or damaged; clone the member again with `sempre reinit MEMBER`"
-                ),
-            });
+        let (timeline, end) = task.await.map_err(|e| Error::format("the write-ahead log", e))??;
+        if from.is_none() && end == at {
+            let why = format!(
+                "the latest checkpoint record at {at} is missing or damaged; clone the member again with `sempre reinit MEMBER`"
+            );
+            return Err(self.cannot("read the WAL of", why));
         }
-        Ok(end)
+        Ok((timeline, end))
     }
 }
 
@@ -439,7 +415,7 @@ mod tests {
                 ..old_control()
             };
             let reader = WalReader::new(dir.path(), &control, &History::first());
-            let want = WalEnd { timeline: Timeline(1), lsn: Lsn(end) };
+            let want = (Timeline(1), Lsn(end));
             prop_assert_eq!(reader.end_from(Lsn(begin)), want);
         }
     }

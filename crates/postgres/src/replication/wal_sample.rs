@@ -1,9 +1,7 @@
 //! Recognizes WAL that has the cluster's timeline and positions, but other contents. An old copy
 //! writes such WAL if it runs outside sempre.
 
-use crate::{
-    Error, History, Instance, Result, Session, replication::wal::segment_name, server::session::get,
-};
+use crate::{Error, History, Instance, Result, Session, replication::wal::segment_name};
 use sempre_model::{Lsn, Timeline, rollback::LogSample, site::LogPosition};
 use std::{fs, os::unix::fs::FileExt};
 
@@ -50,9 +48,8 @@ impl Instance {
         let own = self.sample_wal(in_newest_file(own, lsn, segment_bytes))?;
         let (name, offset, length) =
             locate(in_newest_file(theirs, lsn, segment_bytes), segment_bytes);
-        let doing = "read its WAL";
         let sql = format!("SELECT pg_read_binary_file('pg_wal/{name}', {offset}, {length})");
-        let bytes: Vec<u8> = get(&primary.row(doing, &sql, &[]).await.ok()?, 0, doing).ok()?;
+        let bytes: Vec<u8> = primary.row("read its WAL", &sql, &[]).await.ok()?.get(0).ok()?;
         Some(crc32c::crc32c(&bytes) != own.checksum)
     }
 

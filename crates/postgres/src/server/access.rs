@@ -1,7 +1,7 @@
 //! The `pg_hba.conf` rules that a server applies to a login, and a version of the roles,
 //! settings and privileges that apply to a new session.
 
-use crate::{Error, Result, Session, server::session::get};
+use crate::{Error, Result, Session};
 use serde::Deserialize;
 use std::sync::{Arc, PoisonError};
 
@@ -126,7 +126,6 @@ impl Session {
     /// The rules that match the names of `login`. Without a login: all rules, and the locked
     /// databases.
     pub async fn access(&self, login: Option<Login<'_>>) -> Result<Access> {
-        let doing = "report its access rules";
         let login = login.map(|Login { user, database, replication }| Login {
             user: truncated(user),
             database: truncated(database),
@@ -135,10 +134,10 @@ impl Session {
         let mut known = self.rules.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut facts = self.login_facts(login, &known.rules).await?;
         if known.loaded.as_ref() != Some(&facts.loaded) {
-            let row = self.row(doing, RULES, &[]).await?;
+            let row = self.row("report its access rules", RULES, &[]).await?;
             // A server does not load a file with errors, and keeps the rules that it has.
-            if known.loaded.is_none() || !get::<bool>(&row, 1, doing)? {
-                known.rules = parse::<Vec<_>>(&get::<String>(&row, 0, doing)?)?.into();
+            if known.loaded.is_none() || !row.get::<bool>(1)? {
+                known.rules = parse::<Vec<_>>(&row.get::<String>(0)?)?.into();
             }
             known.loaded = Some(facts.loaded);
             *self.rules.lock().unwrap_or_else(PoisonError::into_inner) = known.clone();
@@ -165,13 +164,12 @@ impl Session {
         let row = self
             .row(doing, FACTS, &[&user, &users, &databases, &database, &login.is_none()])
             .await?;
-        parse(&get::<String>(&row, 0, doing)?)
+        parse(&row.get::<String>(0)?)
     }
 }
 
 fn parse<T: serde::de::DeserializeOwned>(json: &str) -> Result<T> {
-    serde_json::from_str(json)
-        .map_err(|error| Error::Format { what: "access rules".into(), why: error.to_string() })
+    serde_json::from_str(json).map_err(|error| Error::format("access rules", error))
 }
 
 fn truncated(name: &str) -> &str {

@@ -2,7 +2,7 @@
 
 use crate::{
     DataDir, Encryption, Instance, Result, Settings,
-    files::{remove_file, write_atomically, write_bytes_atomically, write_unsynced},
+    files::{remove_file, write_atomically, write_unsynced},
     parameters::{ConfigFile, FLOORED, check_parameter, is_managed, parse_line, read_text},
     server::{encryption, hba, recovery_sync, settings::Local},
 };
@@ -146,15 +146,9 @@ impl Instance {
                 parameters = removed.join(", "),
                 "removed parameters that sempre manages from postgresql.auto.conf"
             );
-            write_bytes_atomically(&file, &kept)?;
+            write_atomically(&file, &kept)?;
         }
         Ok(removed)
-    }
-
-    /// Clears the upstream's password immediately. A walreceiver that starts afterwards cannot
-    /// connect, whatever configuration the server has loaded.
-    pub fn forget_upstream(&self) -> Result<()> {
-        write_unsynced(&self.pass_file(), "").map(|_| ())
     }
 
     pub(crate) fn knows_an_upstream(&self) -> bool {

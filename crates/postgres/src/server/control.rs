@@ -4,7 +4,7 @@ mod file;
 
 pub(crate) use file::with_system_identifier;
 
-use crate::{Error, Instance, Result, command, error};
+use crate::{Error, Instance, Result, command};
 use sempre_model::ids::{Lsn, Timeline};
 use std::{collections::BTreeMap, str::FromStr};
 
@@ -27,6 +27,17 @@ pub enum ControlState {
     InProduction,
 }
 
+/// The states in the order of their numbers, with the names that `pg_controldata` prints.
+const STATES: [(ControlState, &str); 7] = [
+    (ControlState::StartingUp, "starting up"),
+    (ControlState::ShutDown, "shut down"),
+    (ControlState::ShutDownInRecovery, "shut down in recovery"),
+    (ControlState::ShuttingDown, "shutting down"),
+    (ControlState::InCrashRecovery, "in crash recovery"),
+    (ControlState::InArchiveRecovery, "in archive recovery"),
+    (ControlState::InProduction, "in production"),
+];
+
 impl ControlState {
     /// Whether the server was shut down cleanly.
     pub fn is_clean(&self) -> bool {
@@ -36,22 +47,6 @@ impl ControlState {
     /// Whether the server was a standby.
     pub fn is_standby(&self) -> bool {
         matches!(self, ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery)
-    }
-}
-
-impl FromStr for ControlState {
-    type Err = String;
-    fn from_str(text: &str) -> std::result::Result<Self, String> {
-        Ok(match text {
-            "starting up" => Self::StartingUp,
-            "shut down" => Self::ShutDown,
-            "shut down in recovery" => Self::ShutDownInRecovery,
-            "shutting down" => Self::ShuttingDown,
-            "in crash recovery" => Self::InCrashRecovery,
-            "in archive recovery" => Self::InArchiveRecovery,
-            "in production" => Self::InProduction,
-            other => return Err(format!("unknown state `{other}`")),
-        })
     }
 }
 
@@ -88,8 +83,9 @@ pub struct ControlData {
     pub floors: BTreeMap<&'static str, u64>,
 }
 
-/// The `pg_controldata` label and the name of each such parameter, in file order.
-const FLOORS: [(&str, &str); 5] = [
+/// The `pg_controldata` label and the name of each parameter that must not be lower on a standby
+/// than on its primary, in file order.
+pub(crate) const FLOORS: [(&str, &str); 5] = [
     ("max_connections setting", "max_connections"),
     ("max_worker_processes setting", "max_worker_processes"),
     ("max_wal_senders setting", "max_wal_senders"),
@@ -105,8 +101,7 @@ impl FromStr for ControlData {
             .filter_map(|line| line.split_once(':'))
             .map(|(label, value)| (label.trim(), value.trim()))
             .collect();
-        let bad =
-            |why: String| Error::Format { what: "the output of pg_controldata".to_owned(), why };
+        let bad = |why: String| Error::format("the output of pg_controldata", why);
         let field = |label: &str| {
             lines.get(label).copied().ok_or_else(|| bad(format!("there is no line `{label}`")))
         };
@@ -119,6 +114,10 @@ impl FromStr for ControlData {
         let timeline = |label: &str| -> Result<Timeline> {
             let n = number(label)?;
             u32::try_from(n).map(Timeline).map_err(|_| bad(format!("`{label}` is too large: {n}")))
+        };
+        let state = |text: &str| {
+            let known = STATES.into_iter().find(|(_, name)| *name == text);
+            known.map(|(state, _)| state).ok_or_else(|| bad(format!("unknown state `{text}`")))
         };
         let mut floors = BTreeMap::new();
         for (label, name) in FLOORS {
@@ -135,7 +134,7 @@ impl FromStr for ControlData {
         };
         Ok(Self {
             system_identifier: number("Database system identifier")?,
-            state: field("Database cluster state")?.parse().map_err(bad)?,
+            state: state(field("Database cluster state")?)?,
             timeline: timeline("Latest checkpoint's TimeLineID")?,
             checkpoint_lsn: lsn("Latest checkpoint location")?,
             redo_lsn: lsn("Latest checkpoint's REDO location")?,
@@ -164,12 +163,8 @@ impl Instance {
         }
         let program = self.installation.program("pg_controldata");
         let mut command = command::command(&program);
-        let output = command
-            .as_std_mut()
-            .arg("-D")
-            .arg(data_dir)
-            .output()
-            .map_err(error::Error::io("run", &program))?;
+        let output = command.as_std_mut().arg("-D").arg(data_dir).output();
+        let output = output.map_err(Error::io("run", &program))?;
         if !output.status.success() {
             let text = String::from_utf8_lossy(&output.stderr).into_owned();
             return Err(command::failed("pg_controldata".into(), &output.status, &text));

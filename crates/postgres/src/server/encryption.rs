@@ -2,7 +2,7 @@
 //!
 //! The member's key and certificate serve for both directions. They are in one file, `member.pem`,
 //! so they are replaced together. Passwords are still required, because a standby is fenced by
-//! removing its password ([`Instance::forget_upstream`]), which a certificate cannot provide. SCRAM
+//! removing its password ([`Instance::write_config`]), which a certificate cannot provide. SCRAM
 //! with channel binding protects them from a man in the middle, whatever certificate the server
 //! presents.
 

@@ -61,11 +61,8 @@ impl Instance {
         let tablespaces = server.tablespaces().await?;
         for (oid, location) in tablespaces {
             if let Some(why) = self.tablespace_conflict(&own, &mut server, &oid, &location).await? {
-                return Err(Error::DataDir {
-                    doing: "copy a tablespace to",
-                    data_dir: location,
-                    why,
-                });
+                let doing = "copy a tablespace to";
+                return Err(Error::DataDir { doing, data_dir: location, why });
             }
             all.tablespaces.insert(location);
         }
@@ -170,10 +167,8 @@ impl Instance {
 
     /// Marks the data as being replaced, and records this member's external directories.
     pub(crate) fn record_external_dirs(&self, outside: &ExternalDirs) -> Result<()> {
-        let note = serde_json::to_string(outside).map_err(|e| Error::Format {
-            what: "the path of a tablespace or of the WAL".into(),
-            why: e.to_string(),
-        })?;
+        let note = serde_json::to_string(outside)
+            .map_err(|e| Error::format("the path of a tablespace or of the WAL", e))?;
         files::write_atomically(&self.rewind_marker(), &note).map(|_| ())
     }
 

@@ -25,13 +25,6 @@ max_wal_size = 1GB
 ";
 
 impl Instance {
-    /// Initializes a database cluster with checksums, UTF-8, locale `C.UTF-8` if available,
-    /// superuser `postgres` and sempre's two roles. It is built in a staging directory and renamed
-    /// into place once it is complete and synced.
-    pub async fn init_db(&self, secrets: &Secrets) -> Result<()> {
-        self.init_db_with(secrets, &[]).await
-    }
-
     /// Tries options of `initdb` in a temporary directory.
     pub async fn check_initdb(&self, options: &[String]) -> Result<()> {
         self.prepare_dirs()?;
@@ -41,8 +34,10 @@ impl Instance {
         files::remove_tree(&work).and(made)
     }
 
-    /// Like [`Self::init_db`], with options of `initdb` that override the defaults.
-    pub async fn init_db_with(&self, secrets: &Secrets, options: &[String]) -> Result<()> {
+    /// Initializes a database cluster with checksums, UTF-8, locale `C.UTF-8` if available,
+    /// superuser `postgres` and sempre's two roles. It is built in a staging directory and renamed
+    /// into place once it is complete and synced. `options` of `initdb` override the defaults.
+    pub async fn init_db(&self, secrets: &Secrets, options: &[String]) -> Result<()> {
         let data_dir = &self.layout.data_dir;
         refuse_root()?;
         match self.inspect() {
@@ -52,14 +47,10 @@ impl Instance {
                     DataDir::Foreign(foreign) => foreign.to_string(),
                     _ => "it already contains a database cluster".to_owned(),
                 };
-                return Err(Error::DataDir {
-                    doing: "initialize a database cluster in",
-                    data_dir: data_dir.clone(),
-                    why,
-                });
+                return Err(self.cannot("initialize a database cluster in", why));
             }
         }
-        let work = self.init_dir();
+        let work = sempre_fs_util::beside(data_dir, "init");
         command::kill_orphans(&work).await?;
         files::remove_tree(&work)?;
         if let Some(parent) = work.parent() {

@@ -2,7 +2,7 @@
 
 use crate::{ControlData, Instance};
 use std::{
-    fmt, fs,
+    fs,
     os::unix::fs::{MetadataExt, PermissionsExt},
 };
 
@@ -20,11 +20,13 @@ pub enum DataDir {
 }
 
 /// Why a data directory cannot be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Foreign {
     /// It is not a readable directory, with the reason.
+    #[error("it cannot be read: {0}")]
     Unreadable(String),
     /// It belongs to another user.
+    #[error("it belongs to user id {uid}, but sempre runs as user id {me}")]
     Owner {
         /// The owner.
         uid: u32,
@@ -32,13 +34,16 @@ pub enum Foreign {
         me: u32,
     },
     /// Its permissions are wider than PostgreSQL accepts.
+    #[error("its permissions are {mode:o}, but PostgreSQL requires 0700 or 0750 (chmod 0700)")]
     Permissions {
         /// Its mode.
         mode: u32,
     },
     /// It is not empty and not a PostgreSQL data directory.
+    #[error("it is not empty and is not a PostgreSQL data directory")]
     NotData,
     /// It belongs to another major version.
+    #[error("it belongs to PostgreSQL {found}, but the installation in use is PostgreSQL {wanted}")]
     Version {
         /// The content of `PG_VERSION`.
         found: String,
@@ -46,46 +51,18 @@ pub enum Foreign {
         wanted: u32,
     },
     /// A rewind or seeding was interrupted. The member must be cloned again.
+    #[error("a rewind, clone or restore was interrupted; the member must be cloned again")]
     Unfinished,
     /// Its control file cannot be read, with the reason.
+    #[error("it is damaged: {0}")]
     Damaged(String),
-}
-
-impl fmt::Display for Foreign {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreadable(why) => write!(f, "it cannot be read: {why}"),
-            Self::Owner { uid, me } => {
-                write!(f, "it belongs to user id {uid}, but sempre runs as user id {me}")
-            }
-            Self::Permissions { mode } => write!(
-                f,
-                "its permissions are {mode:o}, but PostgreSQL requires 0700 or 0750 (chmod 0700)"
-            ),
-            Self::NotData => write!(f, "it is not empty and is not a PostgreSQL data directory"),
-            Self::Version { found, wanted } => write!(
-                f,
-                "it belongs to PostgreSQL {found}, but the installation in use is PostgreSQL {wanted}"
-            ),
-            Self::Unfinished => {
-                write!(
-                    f,
-                    "a rewind, clone or restore was interrupted; the member must be cloned again"
-                )
-            }
-            Self::Damaged(why) => write!(f, "it is damaged: {why}"),
-        }
-    }
 }
 
 impl Instance {
     /// Inspects the data directory. An interrupted clone or `initdb` does not show here, because
     /// both work in a staging directory.
     pub fn inspect(&self) -> DataDir {
-        match self.inspect_files() {
-            Ok(found) => found,
-            Err(foreign) => DataDir::Foreign(foreign),
-        }
+        self.inspect_files().unwrap_or_else(DataDir::Foreign)
     }
 
     fn inspect_files(&self) -> Result<DataDir, Foreign> {

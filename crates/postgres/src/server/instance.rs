@@ -96,6 +96,11 @@ impl std::fmt::Debug for Upstream {
 }
 
 impl Instance {
+    /// The error for an operation that the state of the data directory prevents.
+    pub(crate) fn cannot(&self, doing: &'static str, why: impl Into<String>) -> Error {
+        Error::DataDir { doing, data_dir: self.layout.data_dir.clone(), why: why.into() }
+    }
+
     /// The connection string of role `sempre` for client programs, without the password. It leads to
     /// `remote`, or else to the local server.
     pub fn admin_conninfo(&self, remote: Option<&Upstream>, database: &str) -> String {
@@ -167,11 +172,6 @@ impl Instance {
         self.layout.config_dir.join("rewind-unfinished")
     }
 
-    /// The staging directory of `initdb`.
-    pub(crate) fn init_dir(&self) -> PathBuf {
-        sempre_fs_util::beside(&self.layout.data_dir, "init")
-    }
-
     /// The staging directory of a clone.
     pub(crate) fn clone_dir(&self) -> PathBuf {
         sempre_fs_util::beside(&self.layout.data_dir, "clone")
@@ -211,14 +211,11 @@ impl Instance {
     pub fn prepare_dirs(&self) -> Result<()> {
         let socket = self.socket();
         if socket.as_os_str().len() > SOCKET_PATH_MAX {
-            return Err(Error::DataDir {
-                doing: "use the socket directory of",
-                data_dir: self.layout.data_dir.clone(),
-                why: format!(
-                    "{} exceeds the limit of {SOCKET_PATH_MAX} bytes for a Unix socket path; use a shorter directory",
-                    socket.display()
-                ),
-            });
+            let why = format!(
+                "{} exceeds the limit of {SOCKET_PATH_MAX} bytes for a Unix socket path; use a shorter directory",
+                socket.display()
+            );
+            return Err(self.cannot("use the socket directory of", why));
         }
         files::private_dir(&self.layout.config_dir)?;
         files::private_dir(&self.layout.run_dir)?;
@@ -294,11 +291,8 @@ impl Upstream {
         if let Some(database) = database {
             parts.push(("dbname", database));
         }
-        parts
-            .into_iter()
-            .map(|(key, value)| format!("{key}={}", quote_conninfo(value)))
-            .collect::<Vec<_>>()
-            .join(" ")
+        let parts = parts.iter().map(|(key, value)| format!("{key}={}", quote_conninfo(value)));
+        parts.collect::<Vec<_>>().join(" ")
     }
 
     /// The password file's lines for this upstream.

@@ -288,9 +288,7 @@ fn upstream_of(conninfo: &str) -> Option<MemberId> {
 }
 
 fn position(text: Option<&str>) -> Result<Lsn> {
-    text.map_or(Ok(Lsn(0)), |t| {
-        t.parse().map_err(|e| Error::Format { what: "a WAL position".into(), why: format!("{e}") })
-    })
+    text.map_or(Ok(Lsn(0)), |t| t.parse().map_err(|e| Error::format("a WAL position", e)))
 }
 
 #[cfg(test)]

@@ -5,9 +5,9 @@ mod login;
 mod rescue;
 mod text;
 pub(crate) mod vacate;
-mod walsender;
+pub(crate) mod walsender;
 
-use crate::{Error, History, Instance, Result};
+use crate::{Error, History, Instance, Result, server::control::FLOORS};
 pub use files::ServerEntry;
 pub use login::admin_options;
 pub(crate) use login::unprivileged_options;
@@ -16,12 +16,10 @@ use sempre_wire::pg::state::STATE_QUERY;
 use serde::de::DeserializeOwned;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
-use text::{Parameter, bind, unexpected};
-pub(crate) use text::{Row, get, lsn};
+use text::{Parameter, Row, bind, unexpected};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 /// The statement timeout, so that a cancelled caller leaves nothing running for long.
@@ -29,15 +27,6 @@ const STATEMENT_LIMIT_MS: u64 = 10_000;
 
 /// The interval between checks for the end of a promotion.
 const PROMOTION_POLL: Duration = Duration::from_millis(2);
-
-/// Parameters that must not be lower on a standby than on its primary.
-const STANDBY_LIMITS: [&str; 5] = [
-    "max_connections",
-    "max_worker_processes",
-    "max_wal_senders",
-    "max_prepared_transactions",
-    "max_locks_per_transaction",
-];
 
 /// A superuser connection to a server. It does not reconnect: replace it after any error other than
 /// [`Error::Query`].
@@ -98,7 +87,7 @@ impl Session {
         };
         // The first two are not startup options, which would hide the server's values from
         // `Session::settings`.
-        let limits = STANDBY_LIMITS.map(|name| format!("current_setting('{name}')")).join(", ");
+        let limits = FLOORS.map(|(_, name)| format!("current_setting('{name}')")).join(", ");
         let sql = format!(
             "SET synchronous_commit = local; SET default_transaction_read_only = off; \
              SET statement_timeout = {STATEMENT_LIMIT_MS}; SET lock_timeout = {STATEMENT_LIMIT_MS}; \
@@ -106,13 +95,12 @@ impl Session {
              SELECT system_identifier, current_setting('server_version_num'), {limits} \
              FROM pg_control_system()"
         );
-        let doing = "report its identity";
-        let row = session.row(doing, &sql, &[]).await?;
+        let row = session.row("report its identity", &sql, &[]).await?;
         // PostgreSQL shows the 64 bits as a signed number.
-        session.system_identifier = get::<i64>(&row, 0, doing)? as u64;
-        session.version_num = get(&row, 1, doing)?;
-        for (index, name) in STANDBY_LIMITS.into_iter().enumerate() {
-            session.standby_limits.insert(name.to_owned(), get(&row, 2 + index, doing)?);
+        session.system_identifier = row.get::<i64>(0)? as u64;
+        session.version_num = row.get(1)?;
+        for (index, (_, name)) in FLOORS.into_iter().enumerate() {
+            session.standby_limits.insert(name.to_owned(), row.get(2 + index)?);
         }
         Ok(session)
     }
@@ -142,7 +130,7 @@ impl Session {
         let messages = self.client.simple_query(&bind(sql, values)).await;
         let rows = messages.map_err(|e| Error::query(doing, &e))?.into_iter();
         let row = |message| match message {
-            SimpleQueryMessage::Row(row) => Some(row),
+            SimpleQueryMessage::Row(columns) => Some(Row { columns, doing }),
             _ => None,
         };
         Ok(rows.filter_map(row).collect())
@@ -151,8 +139,8 @@ impl Session {
     /// Runs a query with text parameters. NULL is returned as the empty string.
     pub async fn texts(&self, sql: &str, values: &[&str]) -> Result<Vec<Vec<String>>> {
         let values: Vec<_> = values.iter().map(|value| value as &dyn Parameter).collect();
-        let texts = |row: &Row| {
-            (0..row.len()).map(|at| row.get(at).unwrap_or_default().to_owned()).collect()
+        let texts = |Row { columns, .. }: &Row| {
+            (0..columns.len()).map(|at| columns.get(at).unwrap_or_default().to_owned()).collect()
         };
         Ok(self.rows("run a query", sql, &values).await?.iter().map(texts).collect())
     }
@@ -163,7 +151,7 @@ impl Session {
         doing: &'static str,
         sql: &str,
     ) -> Result<T> {
-        let text: String = get(&self.row(doing, sql, &[]).await?, 0, doing)?;
+        let text: String = self.row(doing, sql, &[]).await?.get(0)?;
         serde_json::from_str(&text).map_err(|error| unexpected(doing, error))
     }
 
@@ -196,18 +184,16 @@ impl Session {
 
     /// Whether the server is a primary (not in recovery).
     pub async fn is_primary(&self) -> Result<bool> {
-        let doing = "report its role";
-        get(&self.row(doing, "SELECT NOT pg_is_in_recovery()", &[]).await?, 0, doing)
+        self.row("report its role", "SELECT NOT pg_is_in_recovery()", &[]).await?.get(0)
     }
 
     /// Promotes a standby and waits for completion. The server first replays all WAL that it has
     /// received. Use a dedicated session and a deadline.
     pub async fn promote(&self) -> Result<()> {
-        let doing = "promote";
         if self.is_primary().await? {
             return Ok(());
         }
-        self.row(doing, "SELECT pg_promote(false)", &[]).await?;
+        self.row("promote", "SELECT pg_promote(false)", &[]).await?;
         while !self.is_primary().await? {
             tokio::time::sleep(PROMOTION_POLL).await;
         }
@@ -239,18 +225,16 @@ impl Session {
 
     /// The beginning of the segment that a primary writes.
     pub async fn segment_start(&self) -> Result<Lsn> {
-        let doing = "report its WAL segment";
         let sql = "SELECT (at - file_offset)::text FROM pg_current_wal_lsn() at, pg_walfile_name_offset(at)";
-        lsn(&self.row(doing, sql, &[]).await?, 0, doing)
+        self.row("report its WAL segment", sql, &[]).await?.lsn(0)
     }
 
     /// A primary's flush position, or the greater of a standby's flushed and replayed positions.
     pub async fn flush_lsn(&self) -> Result<Lsn> {
-        let doing = "report its position";
         let sql = "SELECT CASE WHEN pg_is_in_recovery() \
              THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) \
              ELSE pg_current_wal_flush_lsn() END::text";
-        lsn(&self.row(doing, sql, &[]).await?, 0, doing)
+        self.row("report its position", sql, &[]).await?.lsn(0)
     }
 
     /// The parameters that wait for a restart. The query scans all parameters and takes about 1 ms.
@@ -264,7 +248,7 @@ impl Session {
                (SELECT f.setting FROM pg_file_settings f WHERE f.name = s.name \
                 ORDER BY f.seqno DESC LIMIT 1), s.boot_val) \
              ORDER BY s.name";
-        self.rows(doing, sql, &[]).await?.iter().map(|row| get(row, 0, doing)).collect()
+        self.rows(doing, sql, &[]).await?.iter().map(|row| row.get(0)).collect()
     }
 
     /// The first error in `pg_hba.conf` on disk. PostgreSQL keeps its previous rules while there is
@@ -273,7 +257,7 @@ impl Session {
         let doing = "report pg_hba.conf errors";
         let sql = "SELECT format('pg_hba.conf line %s: %s', line_number, error) \
              FROM pg_hba_file_rules WHERE error IS NOT NULL ORDER BY line_number LIMIT 1";
-        self.rows(doing, sql, &[]).await?.first().map(|row| get(row, 0, doing)).transpose()
+        self.rows(doing, sql, &[]).await?.first().map(|row| row.get(0)).transpose()
     }
 
     /// The history of the timeline this primary writes.
@@ -281,31 +265,28 @@ impl Session {
         let doing = "report its timeline";
         let row =
             self.row(doing, "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)", &[]).await?;
-        let hex: String = get(&row, 0, doing)?;
-        let timeline = u32::from_str_radix(&hex, 16).map(Timeline).map_err(|_| Error::Format {
-            what: "the name of a WAL file".into(),
-            why: hex.clone(),
-        })?;
+        let hex: String = row.get(0)?;
+        let timeline = u32::from_str_radix(&hex, 16)
+            .map(Timeline)
+            .map_err(|_| Error::format("the name of a WAL file", &hex))?;
         if timeline.0 <= 1 {
             return Ok(History::first());
         }
         let file = format!("pg_wal/{hex}.history");
         let row = self.row(doing, "SELECT pg_read_file($1, 0, 10000000, false)", &[&file]).await?;
-        History::parse(timeline, &get::<String>(&row, 0, doing)?)
+        History::parse(timeline, &row.get::<String>(0)?)
     }
 
     /// The time by the server's clock.
     pub async fn clock(&self) -> Result<SystemTime> {
-        let doing = "report its time";
         let sql = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
-        Ok(UNIX_EPOCH + Duration::from_micros(get(&self.row(doing, sql, &[]).await?, 0, doing)?))
+        Ok(UNIX_EPOCH + Duration::from_micros(self.row("report its time", sql, &[]).await?.get(0)?))
     }
 
     /// The number of client backends, excluding sempre's roles and replication, and the number of
     /// those with an open transaction or statement. With `before`, a time from [`Session::clock`],
     /// only work that started earlier counts as open, and a router's query for a session's state.
     pub async fn client_counts(&self, before: Option<SystemTime>) -> Result<(i64, i64)> {
-        let doing = "count its clients";
         // A procedure may commit, and begin the next transaction, within one statement.
         let began = "coalesce(least(xact_start, query_start), '-infinity')";
         let sql = format!(
@@ -317,33 +298,24 @@ impl Session {
             |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
         let before = before.map(|time| micros(time).to_string());
         let state_query = String::from_utf8_lossy(&STATE_QUERY[..64]).into_owned();
-        let row = self.row(doing, &sql, &[&before, &state_query]).await?;
-        Ok((get(&row, 0, doing)?, get(&row, 1, doing)?))
+        let row = self.row("count its clients", &sql, &[&before, &state_query]).await?;
+        Ok((row.get(0)?, row.get(1)?))
     }
 
     /// Whether a backend waits for standbys to acknowledge its commit.
     pub async fn waits_for_standbys(&self, process: i32) -> Result<bool> {
-        let doing = "report a backend's wait event";
         let sql =
             "SELECT EXISTS (SELECT FROM pg_stat_get_activity($1) WHERE wait_event = 'SyncRep')";
-        get(&self.row(doing, sql, &[&process]).await?, 0, doing)
+        self.row("report a backend's wait event", sql, &[&process]).await?.get(0)
     }
 
     /// The stored password of a role (`SCRAM-SHA-256$...`, `md5...`), and whether the role may log
     /// in. None: there is no such role, or it has no password that is valid now.
     pub async fn password_verifier(&self, role: &str) -> Result<Option<(String, bool)>> {
-        let doing = "look up a password verifier";
         let sql = "SELECT rolpassword, rolcanlogin FROM pg_authid WHERE rolname = $1 \
              AND rolpassword IS NOT NULL AND (rolvaliduntil IS NULL OR rolvaliduntil > now())";
-        let rows = self.rows(doing, sql, &[&role]).await?;
-        rows.first().map(|row| Ok((get(row, 0, doing)?, get(row, 1, doing)?))).transpose()
-    }
-
-    /// Terminates all client backends. Returns their number.
-    pub async fn terminate_clients(&self) -> Result<i64> {
-        let doing = "terminate client sessions";
-        let sql = format!("SELECT count(pg_terminate_backend(pid)) {CLIENTS}");
-        get(&self.row(doing, &sql, &[]).await?, 0, doing)
+        let rows = self.rows("look up a password verifier", sql, &[&role]).await?;
+        rows.first().map(|row| Ok((row.get(0)?, row.get(1)?))).transpose()
     }
 
     /// Terminates a member's walsenders, optionally only those from one address. This frees its
@@ -353,12 +325,10 @@ impl Session {
         member: &MemberId,
         client_address: Option<&str>,
     ) -> Result<i64> {
-        let doing = "terminate a walsender";
         let sql = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_replication \
              WHERE split_part(application_name, '.', 1) = $1 \
              AND ($2::text IS NULL OR host(client_addr) = $2)";
-        let row = self.row(doing, sql, &[&member.as_str(), &client_address]).await?;
-        get(&row, 0, doing)
+        self.row("terminate a walsender", sql, &[&member.as_str(), &client_address]).await?.get(0)
     }
 
     /// Terminates the walsenders of clones. One whose client is stalled would hold up a shutdown.
@@ -366,13 +336,6 @@ impl Session {
         let sql = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_replication \
              WHERE application_name LIKE '%:clone'";
         self.row("terminate the walsenders of clones", sql, &[]).await.map(drop)
-    }
-
-    /// The server's `data_directory` setting.
-    pub async fn data_directory(&self) -> Result<PathBuf> {
-        let doing = "report its data directory";
-        let row = self.row(doing, "SELECT current_setting('data_directory')", &[]).await?;
-        Ok(PathBuf::from(get::<String>(&row, 0, doing)?))
     }
 }
 

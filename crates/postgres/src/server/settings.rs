@@ -371,16 +371,14 @@ impl Settings {
         if major < 16 {
             lines.push(("promote_trigger_file", String::new()));
         }
-        for name in ["", "_lsn", "_name", "_time", "_xid"] {
-            let name = match name {
-                "_lsn" => "recovery_target_lsn",
-                "_name" => "recovery_target_name",
-                "_time" => "recovery_target_time",
-                "_xid" => "recovery_target_xid",
-                _ => "recovery_target",
-            };
-            lines.push((name, String::new()));
-        }
+        let targets = [
+            "recovery_target",
+            "recovery_target_lsn",
+            "recovery_target_name",
+            "recovery_target_time",
+            "recovery_target_xid",
+        ];
+        lines.extend(targets.map(|name| (name, String::new())));
         lines
     }
 

@@ -3,10 +3,7 @@
 //! Each has a file that ends in `_init`, so only the databases with such a file are visited. The
 //! queries take no lock on a user's relation.
 
-use crate::{
-    Instance, Result, Session, Upstream,
-    server::{roles::DATABASE, session::get},
-};
+use crate::{Instance, Result, Session, Upstream, server::roles::DATABASE};
 use nix::unistd::{User, geteuid};
 use sempre_model::unreplicated::{Unreplicated, sample};
 use std::{fs, path::Path};
@@ -43,16 +40,16 @@ where
     let databases = connect(DATABASE.into()).await?.rows(doing, DATABASES, &[]).await?;
     let mut found = Vec::new();
     for row in databases {
-        let (database, is_open): (String, bool) = (get(&row, 0, doing)?, get(&row, 1, doing)?);
+        let (database, is_open): (String, bool) = (row.get(0)?, row.get(1)?);
         let session = if is_open { connect(database.clone()).await.ok() } else { None };
         let Some(session) = session else {
             found.push(object("unlogged tables of database", database));
             continue;
         };
         for row in session.rows(doing, RELATIONS, &[]).await? {
-            let is_sequence: bool = get(&row, 1, doing)?;
+            let is_sequence: bool = row.get(1)?;
             let kind = if is_sequence { "unlogged sequence" } else { "unlogged table" };
-            found.push(object(kind, get(&row, 0, doing)?));
+            found.push(object(kind, row.get(0)?));
         }
     }
     Ok(sample(found))

@@ -35,6 +35,7 @@ const NEEDS: &str = "SELECT json_build_array(ARRAY(SELECT extname FROM pg_extens
     (SELECT sum(pg_total_relation_size(oid)) FROM pg_class \
      WHERE oid < 16384 AND relkind = 'r' AND relname <> 'pg_largeobject'), \
     (SELECT min(srrelid::regclass::text) FROM pg_subscription_rel WHERE srsubstate <> 'r'))";
+type Needs = (Vec<String>, Vec<String>, u64, Option<String>);
 
 /// What an upgrade needs to know of the running server.
 #[derive(Debug, Deserialize)]
@@ -129,13 +130,9 @@ impl Upgrade {
         for database in &facts.databases {
             let mut psql = self.old.admin_client("psql", password);
             psql.env("PGDATABASE", database).args(["-XAt", "-c", NEEDS]);
-            let found = serde_json::from_str(&output(psql, "").await?);
-            let (extensions, mut libraries, bytes, copied): (
-                Vec<String>,
-                Vec<String>,
-                u64,
-                Option<String>,
-            ) = found.map_err(|error| self.refuse(format!("database {database}: {error}")))?;
+            let found = serde_json::from_str::<Needs>(&output(psql, "").await?);
+            let (extensions, mut libraries, bytes, copied) =
+                found.map_err(|error| self.refuse(format!("database {database}: {error}")))?;
             if let Some(table) = copied {
                 return Err(self.refuse(format!(
                     "a subscription has not synchronized table {table} of database {database} yet"

@@ -55,7 +55,8 @@ async fn clients_connect_only_while_admitted() -> Result<()> {
     let error = format!("{:?}", client(&server, "sempre").await.unwrap_err().root_cause());
     assert!(error.contains("pg_hba.conf rejects"), "{error}");
 
-    assert_eq!(session.terminate_clients().await?, 1);
+    let terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'";
+    session.execute(terminate).await?;
     until("it is gone", async || Ok(inside.is_closed())).await?;
 
     // Once the server reports that it admits clients, it rejects none.

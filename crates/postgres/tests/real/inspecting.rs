@@ -14,7 +14,7 @@ async fn inspection_classifies_each_directory_state() {
     assert!(control.data_checksums && control.state.is_clean());
 
     // Initialization never overwrites data.
-    let error = server.instance.init_db(&secrets()).await.unwrap_err().to_string();
+    let error = server.instance.init_db(&secrets(), &[]).await.unwrap_err().to_string();
     assert!(error.contains("already contains a database cluster"), "{error}");
 
     let data = server.instance.layout.data_dir.clone();

@@ -2,7 +2,7 @@
 
 use crate::servers::{Server, caught_up, member, secrets, temp_dir, until};
 use anyhow::{Context, Result};
-use sempre_postgres::{CloneOptions, DataDir, Divergence, Foreign};
+use sempre_postgres::{CloneOptions, DataDir, Divergence, Foreign, divergence};
 use std::fs;
 
 async fn pair(root: &std::path::Path) -> Result<(Server, Server)> {
@@ -57,7 +57,9 @@ async fn a_diverged_primary_is_salvaged_and_rewound() -> Result<()> {
     let own = a.instance.end_of_wal().await?;
     assert!(own.1 >= last && own.0.0 == 1, "{own:?}, wrote to {last}");
     let theirs = a.instance.history_of(&b.as_upstream(), &secrets().admin).await?;
-    let Divergence::At { lsn, bytes_discarded } = a.instance.divergence(own, &theirs)? else {
+    let Divergence::At { lsn, bytes_discarded } =
+        divergence(&a.instance.timeline_history(own.0)?, own.1, &theirs)
+    else {
         panic!("it has diverged");
     };
     assert_eq!(bytes_discarded, own.1.0 - lsn.0);
@@ -99,7 +101,7 @@ async fn a_diverged_primary_is_salvaged_and_rewound() -> Result<()> {
     // A rewind or a clone removes all slots.
     assert_eq!(on_a.ensure_slots(&[member("b")].into()).await?, ["sempre_b"]);
     let theirs = b.instance.history_of(&a.as_upstream(), &secrets().admin).await?;
-    assert_eq!(b.instance.divergence(own, &theirs)?, Divergence::None);
+    assert_eq!(divergence(&b.instance.timeline_history(own.0)?, own.1, &theirs), Divergence::None);
     follow(&mut b, &mut a).await
 }
 
@@ -129,7 +131,10 @@ async fn a_standby_that_was_ahead_is_rewound_too() -> Result<()> {
 
     let own = c.instance.end_of_wal().await?;
     let theirs = c.instance.history_of(&b.as_upstream(), &secrets().admin).await?;
-    assert!(matches!(c.instance.divergence(own, &theirs)?, Divergence::At { .. }));
+    assert!(matches!(
+        divergence(&c.instance.timeline_history(own.0)?, own.1, &theirs),
+        Divergence::At { .. }
+    ));
     c.instance.rewind(&b.as_upstream(), &secrets().admin).await?;
     follow(&mut c, &mut b).await?;
 

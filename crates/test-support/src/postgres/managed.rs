@@ -76,7 +76,7 @@ impl Server {
     pub async fn new(root: &Path, name: &str) -> Self {
         let server = Self::empty(root, name);
         let instance = &server.instance;
-        let initialize = async { instance.init_db(&secrets()).await.unwrap() };
+        let initialize = async { instance.init_db(&secrets(), &[]).await.unwrap() };
         let template = Template::of(&super::program("postgres"), &["managed"]);
         template.copy_or_await(&instance.layout.data_dir, initialize).await;
         server

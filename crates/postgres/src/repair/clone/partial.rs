@@ -114,13 +114,8 @@ impl Instance {
             self.discard_partial_clone();
         }
         let value = completed?;
-        for dir in clone
-            .tablespaces
-            .iter()
-            .chain(&clone.wal)
-            .chain([&clone.dir])
-            .filter(|dir| dir.exists())
-        {
+        let dirs = clone.tablespaces.iter().chain(&clone.wal).chain([&clone.dir]);
+        for dir in dirs.filter(|dir| dir.exists()) {
             let synced = run_blocking(|| Ok(rustix::fs::syncfs(File::open(dir)?)?));
             synced.map_err(Error::io("sync", dir))?;
         }

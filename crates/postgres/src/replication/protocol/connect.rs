@@ -39,17 +39,7 @@ impl Instance {
     pub async fn replication(&self, admin_password: &str, name: &str) -> Result<Replication> {
         let socket = self.socket();
         let at = socket.display().to_string();
-        let connected = timeout(CONNECT_TIMEOUT, UnixStream::connect(&socket)).await;
-        let stream = match connected {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => return Err(Error::Connect { at, why: error.to_string() }),
-            Err(_) => {
-                return Err(Error::TimedOut {
-                    what: format!("connecting to {at}"),
-                    after: CONNECT_TIMEOUT,
-                });
-            }
-        };
+        let stream = connecting(&at, CONNECT_TIMEOUT, UnixStream::connect(&socket)).await?;
         let options = admin_options(self.installation.major) + self.sender_timeout_option();
         let login = LoginParameters { role: ADMIN_ROLE, password: admin_password, name, options };
         log_in(Box::new(stream), at, &login, None).await
@@ -81,13 +71,8 @@ impl Instance {
     ) -> Result<Replication> {
         let at = format!("{host} port {}", upstream.port);
         let broken = |why: String| Error::Connect { at: at.clone(), why };
-        let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect((host, upstream.port))).await;
-        let mut stream = connected
-            .map_err(|_| Error::TimedOut {
-                what: format!("connecting to {at}"),
-                after: CONNECT_TIMEOUT,
-            })?
-            .map_err(|e| broken(e.to_string()))?;
+        let stream = TcpStream::connect((host, upstream.port));
+        let mut stream = connecting(&at, CONNECT_TIMEOUT, stream).await?;
         stream.set_nodelay(true).map_err(|e| broken(e.to_string()))?;
         if !upstream.encryption.is_on() {
             return log_in(Box::new(stream), at, login, None).await;
@@ -102,13 +87,7 @@ impl Instance {
                 _ => Err(std::io::Error::other("the server does not support TLS")),
             }
         };
-        let encrypted = timeout(LOGIN_TIMEOUT, encrypted).await;
-        let encrypted = encrypted
-            .map_err(|_| Error::TimedOut {
-                what: format!("connecting to {at}"),
-                after: LOGIN_TIMEOUT,
-            })?
-            .map_err(|e| broken(e.to_string()))?;
+        let encrypted = connecting(&at, LOGIN_TIMEOUT, encrypted).await?;
         // Authentication always uses channel binding to the server's certificate.
         let end_point = encrypted.end_point();
         let end_point = end_point
@@ -133,13 +112,19 @@ async fn log_in(
 ) -> Result<Replication> {
     let mut replication = Replication { stream, input: BytesMut::with_capacity(READ_BYTES), at };
     let done = timeout(LOGIN_TIMEOUT, replication.log_in(login, end_point)).await;
-    match done {
-        Ok(done) => done.map(|()| replication),
-        Err(_) => Err(Error::TimedOut {
-            what: format!("login to {}", replication.at),
-            after: LOGIN_TIMEOUT,
-        }),
-    }
+    let what = format!("login to {}", replication.at);
+    done.unwrap_or(Err(Error::TimedOut { what, after: LOGIN_TIMEOUT })).map(|()| replication)
+}
+
+/// Runs one stage of the connection to `at`.
+async fn connecting<T>(
+    at: &str,
+    limit: Duration,
+    stage: impl Future<Output = std::io::Result<T>>,
+) -> Result<T> {
+    let late = |_| Error::TimedOut { what: format!("connecting to {at}"), after: limit };
+    let done = timeout(limit, stage).await.map_err(late)?;
+    done.map_err(|error| Error::Connect { at: at.to_owned(), why: error.to_string() })
 }
 
 impl Replication {

@@ -333,7 +333,7 @@ impl Replication {
     }
 
     fn malformed(&self, what: &str) -> Error {
-        Error::Format { what: format!("{what} of {}", self.at), why: "it is malformed".to_owned() }
+        Error::format(format!("{what} of {}", self.at), "it is malformed")
     }
 }
 
@@ -346,7 +346,7 @@ struct Message {
 impl Message {
     fn decode(&self, at: &str) -> Result<Backend<'_>> {
         Backend::decode(self.tag, &self.body)
-            .map_err(|e| Error::Format { what: format!("a message of {at}"), why: e.to_string() })
+            .map_err(|e| Error::format(format!("a message of {at}"), e))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Parses `pg_control` directly. Starting `pg_controldata` takes milliseconds, many on a busy host,
 //! and clients wait for several reads of this file during a switchover.
 
-use super::{ControlData, ControlState, FLOORS};
+use super::{ControlData, FLOORS, STATES};
 use sempre_model::ids::{Lsn, Timeline};
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -40,16 +40,7 @@ fn decode(file: &[u8]) -> Option<ControlData> {
     if crc32c::crc32c(file.get(..end)?) != number(end)? {
         return None;
     }
-    let state = match number(16)? {
-        0 => ControlState::StartingUp,
-        1 => ControlState::ShutDown,
-        2 => ControlState::ShutDownInRecovery,
-        3 => ControlState::ShuttingDown,
-        4 => ControlState::InCrashRecovery,
-        5 => ControlState::InArchiveRecovery,
-        6 => ControlState::InProduction,
-        _ => return None,
-    };
+    let (state, _) = STATES.into_iter().nth(number(16)? as usize)?;
     let mut floors = BTreeMap::new();
     for (index, (_, name)) in FLOORS.into_iter().enumerate() {
         floors.insert(name, u64::from(number(FLOORS_AT + 4 * index)?));
@@ -75,6 +66,7 @@ fn decode(file: &[u8]) -> Option<ControlData> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ControlState;
     use proptest::{collection::vec, prelude::*};
 
     /// A standby's control file, with only the fields that are read.

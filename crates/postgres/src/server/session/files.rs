@@ -1,9 +1,9 @@
 //! Reads the data directory of a server through its SQL functions.
 
-use super::{Session, get, text::unexpected};
+use super::{Session, text::unexpected};
 use crate::{Error, Result};
 use sha2::{Digest, Sha256};
-use tokio_postgres::types::Type;
+use tokio_postgres::types::{ToSql, Type};
 
 /// The unit in which a file is compared.
 const BLOCK_BYTES: usize = 32 << 10;
@@ -26,11 +26,10 @@ pub struct ServerEntry {
 impl Session {
     /// Lists a directory, relative to the data directory. One that has vanished is empty.
     pub async fn list_directory(&self, path: &str) -> Result<Vec<ServerEntry>> {
-        let doing = "list a directory";
         let sql = "SELECT n, CASE WHEN NOT isdir THEN size END FROM pg_ls_dir($1, true, false) n, \
             pg_stat_file($1 || '/' || n, true) WHERE size IS NOT NULL";
-        let entry = |row| Ok(ServerEntry { name: get(row, 0, doing)?, bytes: get(row, 1, doing)? });
-        self.rows(doing, sql, &[&path]).await?.iter().map(entry).collect()
+        let rows = self.rows("list a directory", sql, &[&path]).await?;
+        rows.iter().map(|row| Ok(ServerEntry { name: row.get(0)?, bytes: row.get(1)? })).collect()
     }
 
     /// Reads up to `length` bytes of a file, or returns `None` if it does not exist. The server does
@@ -48,20 +47,14 @@ impl Session {
         });
         let (offset, length, block) =
             (offset.cast_signed(), length.cast_signed(), BLOCK_BYTES as i32);
-        let rows = self
-            .client
-            .query_typed(
-                READ,
-                &[
-                    (&path, Type::TEXT),
-                    (&offset, Type::INT8),
-                    (&length, Type::INT8),
-                    (&block, Type::INT4),
-                    (&hashes, Type::BYTEA_ARRAY),
-                ],
-            )
-            .await
-            .map_err(failed)?;
+        let values: [(&(dyn ToSql + Sync), Type); 5] = [
+            (&path, Type::TEXT),
+            (&offset, Type::INT8),
+            (&length, Type::INT8),
+            (&block, Type::INT4),
+            (&hashes, Type::BYTEA_ARRAY),
+        ];
+        let rows = self.client.query_typed(READ, &values).await.map_err(failed)?;
         let (mut content, mut reused, mut own) = (Vec::new(), 0, known.chunks(BLOCK_BYTES));
         for (row, number) in rows.iter().zip(0..) {
             let sent: Option<&[u8]> = row.try_get(0).map_err(failed)?;

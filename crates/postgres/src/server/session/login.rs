@@ -6,10 +6,7 @@
 //! | database `postgres` is missing, closed or being dropped | database `template1` |
 //! | role `sempre` was altered or dropped | a temporary `pg_hba.conf` rule (local server only) |
 
-use super::{
-    Session,
-    walsender::{Startup, Tls},
-};
+use super::{Session, walsender::Startup};
 use crate::{
     ADMIN_ROLE, Encryption, Error, Instance, Result, Upstream,
     error::driver_message,
@@ -124,7 +121,9 @@ impl Server<'_> {
                 config.connect_raw(Startup::new(stream, walsender), NoTls).await.map(drive)
             }
             Server::Remote { connector: Some(connector), .. } => {
-                config.connect(Tls { connector: connector.clone(), walsender }).await.map(drive)
+                let mut connector = connector.clone();
+                connector.walsender = walsender;
+                config.connect(connector).await.map(drive)
             }
             Server::Remote { connector: None, .. } => config.connect(NoTls).await.map(drive),
         };

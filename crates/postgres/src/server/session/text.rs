@@ -3,7 +3,7 @@
 use crate::{Error, Result};
 use sempre_model::ids::Lsn;
 use std::fmt::Display;
-pub(crate) use tokio_postgres::SimpleQueryRow as Row;
+use tokio_postgres::SimpleQueryRow;
 
 /// A parameter of a statement.
 pub(crate) trait Parameter: Sync {
@@ -37,7 +37,7 @@ macro_rules! same_syntax_as_rust {
         }
     )*};
 }
-same_syntax_as_rust!(String, i32, i64, u32, u64);
+same_syntax_as_rust!(String, i32, i64, u32, u64, Lsn);
 
 impl Parameter for &str {
     fn text(&self) -> Option<String> {
@@ -68,12 +68,6 @@ impl Column for Vec<u8> {
         let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
         let pairs = text.strip_prefix("\\x")?.as_bytes().chunks(2);
         pairs.map(|pair| Some(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?)).collect()
-    }
-}
-
-impl Column for Lsn {
-    fn parse(text: &str) -> Option<Self> {
-        text.parse().ok()
     }
 }
 
@@ -112,22 +106,28 @@ fn constant(text: Option<String>) -> String {
 
 /// The error for a result that does not have the expected form.
 pub(crate) fn unexpected(doing: &'static str, why: impl Display) -> Error {
-    Error::Format {
-        what: format!("the server's answer to the request to {doing}"),
-        why: why.to_string(),
+    Error::format(format!("the server's answer to the request to {doing}"), why)
+}
+
+/// A row of a result.
+pub(crate) struct Row {
+    pub(super) columns: SimpleQueryRow,
+    /// The request, which an error names.
+    pub(super) doing: &'static str,
+}
+
+impl Row {
+    /// Reads a column.
+    pub(crate) fn get<T: Column>(&self, index: usize) -> Result<T> {
+        let text = self.columns.try_get(index).map_err(|e| Error::query(self.doing, &e))?;
+        let wrong = || unexpected(self.doing, format!("column {index} has an unexpected value"));
+        text.map_or_else(T::null, T::parse).ok_or_else(wrong)
     }
-}
 
-/// Reads a column.
-pub(crate) fn get<T: Column>(row: &Row, index: usize, doing: &'static str) -> Result<T> {
-    let text = row.try_get(index).map_err(|e| Error::query(doing, &e))?;
-    text.map_or_else(T::null, T::parse)
-        .ok_or_else(|| unexpected(doing, format_args!("column {index} has an unexpected value")))
-}
-
-/// Reads a WAL position; NULL is 0.
-pub(crate) fn lsn(row: &Row, index: usize, doing: &'static str) -> Result<Lsn> {
-    Ok(get::<Option<Lsn>>(row, index, doing)?.unwrap_or_default())
+    /// Reads a WAL position; NULL is 0.
+    pub(crate) fn lsn(&self, index: usize) -> Result<Lsn> {
+        Ok(self.get::<Option<Lsn>>(index)?.unwrap_or_default())
+    }
 }
 
 #[cfg(test)]

@@ -3,30 +3,25 @@
 //! Walsenders count against `max_wal_senders` and not against `max_connections`, so clients cannot
 //! use them up. The driver has no option for this, so the parameter is added to its startup packet.
 
-use crate::replication::tls::{self, Connector};
 use std::{
     io,
     pin::Pin,
     task::{Context, Poll, ready},
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_postgres::{
-    Socket,
-    tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream},
-};
 
 /// The parameter, and the terminator of the parameter list.
 const PARAMETER: &[u8] = b"replication\0database\0\0";
 
 /// A stream whose first write is the whole startup packet.
-pub(super) struct Startup<S> {
-    stream: S,
+pub(crate) struct Startup<S> {
+    pub(crate) stream: S,
     /// The bytes of the extended packet that were written; none: all writes pass unchanged.
     written: Option<usize>,
 }
 
 impl<S> Startup<S> {
-    pub(super) fn new(stream: S, walsender: bool) -> Self {
+    pub(crate) fn new(stream: S, walsender: bool) -> Self {
         Self { stream, written: walsender.then_some(0) }
     }
 }
@@ -76,39 +71,5 @@ impl<S: AsyncRead + Unpin> AsyncRead for Startup<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(context, buffer)
-    }
-}
-
-impl<S: TlsStream + Unpin> TlsStream for Startup<S> {
-    fn channel_binding(&self) -> ChannelBinding {
-        self.stream.channel_binding()
-    }
-}
-
-/// Puts a [`Startup`] inside the TLS connection.
-#[derive(Clone)]
-pub(super) struct Tls {
-    pub connector: Connector,
-    pub walsender: bool,
-}
-
-impl MakeTlsConnect<Socket> for Tls {
-    type Stream = Startup<tls::Stream<Socket>>;
-    type TlsConnect = Self;
-    type Error = io::Error;
-
-    fn make_tls_connect(&mut self, _: &str) -> io::Result<Self> {
-        Ok(self.clone())
-    }
-}
-
-impl TlsConnect<Socket> for Tls {
-    type Stream = Startup<tls::Stream<Socket>>;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Stream>> + Send>>;
-
-    fn connect(self, socket: Socket) -> Self::Future {
-        let Self { connector, walsender } = self;
-        Box::pin(async move { Ok(Startup::new(connector.connect(socket).await?, walsender)) })
     }
 }
