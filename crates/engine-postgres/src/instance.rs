@@ -103,8 +103,7 @@ impl Instance for PostgresServer {
 
     async fn run_background(self: Arc<Self>, cluster: ClusterHandle) {
         let upgrades = self.clone().finish_upgrades(cluster.consensus.clone());
-        let (consensus, snapshot) = (cluster.consensus.clone(), cluster.snapshot.clone());
-        let catch_up = crate::catch_up::run(self.clone(), ClusterHandle { consensus, snapshot });
+        let catch_up = crate::catch_up::run(self.clone(), cluster.clone());
         let slots = SlotSynchronizer::new(self.clone(), cluster);
         tokio::join!(upgrades, catch_up, slots.run(), self.watch_shutdowns());
     }
@@ -170,11 +169,8 @@ impl Instance for PostgresServer {
         let note = |name: &String| {
             format!("ALTER SYSTEM overrides {name} on {me}; run `ALTER SYSTEM RESET {name}` there")
         };
-        self.instance
-            .overridden(&configuration::named_parameters(action))
-            .iter()
-            .map(note)
-            .collect()
+        let named = configuration::named_parameters(action);
+        self.instance.overridden(&named).iter().map(note).collect()
     }
 
     async fn apply_rotation(&self, state: &ClusterState) -> Result<()> {
@@ -215,12 +211,8 @@ impl Instance for PostgresServer {
         let admin_password = if logs_in { secrets.admin.clone() } else { String::new() };
         let primary = primary.map(|name| upstream(state, name, None)).transpose().ok()?;
         let instance = self.instance.clone();
-        ServerSpec::encode(&sempre_backup_postgres::PostgresServer {
-            instance,
-            admin_password,
-            primary,
-        })
-        .ok()
+        let server = sempre_backup_postgres::PostgresServer { instance, admin_password, primary };
+        ServerSpec::encode(&server).ok()
     }
 
     fn frontend(self: Arc<Self>, options: RouteOptions) -> Arc<dyn Frontend> {

@@ -17,7 +17,6 @@ pub use notes::{SlotNote, SlotNotes};
 
 use crate::PostgresServer;
 use anyhow::{Context, Result};
-use sempre_consensus::Consensus;
 use sempre_engine::{AgentSnapshot, ClusterHandle};
 use sempre_member::clock;
 use sempre_model::{
@@ -31,10 +30,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 /// The interval between two rounds. After a failover, a consumer that stores no position of its own
 /// receives the changes of the last interval again.
@@ -59,8 +55,7 @@ const FRESH_MS: u64 = 2_000;
 /// Maintains this member's copies of logical slots.
 pub struct SlotSynchronizer {
     server: Arc<PostgresServer>,
-    consensus: Arc<dyn Consensus>,
-    snapshot: watch::Receiver<Arc<AgentSnapshot>>,
+    cluster: ClusterHandle,
     own: Option<Session>,
     primary: Option<(Generation, Session)>,
     /// A slot can be advanced only from a session in its own database.
@@ -74,11 +69,9 @@ pub struct SlotSynchronizer {
 
 impl SlotSynchronizer {
     pub fn new(server: Arc<PostgresServer>, cluster: ClusterHandle) -> Self {
-        let ClusterHandle { consensus, snapshot } = cluster;
         Self {
             server,
-            consensus,
-            snapshot,
+            cluster,
             own: None,
             primary: None,
             databases: BTreeMap::new(),
@@ -109,7 +102,7 @@ impl SlotSynchronizer {
     }
 
     async fn round(&mut self) -> Result<()> {
-        let snapshot = self.snapshot.borrow().clone();
+        let snapshot = self.cluster.snapshot.borrow().clone();
         let record = &snapshot.record;
         let database =
             snapshot.heard.get(&snapshot.me).and_then(|h| h.observation.database.as_ref());
@@ -260,7 +253,8 @@ impl SlotSynchronizer {
         let database = &ours.database;
         let moved = async {
             if self.databases.get(database).is_none_or(Session::is_closed) {
-                let session = self.server.session_in(database).await?;
+                let password = self.server.secrets()?.admin;
+                let session = self.server.instance.session_in(&password, database).await?;
                 self.databases.insert(database.clone(), session);
             }
             let session = self.databases.get(database).context("no session")?;
@@ -369,7 +363,7 @@ impl SlotSynchronizer {
         let note = Change::Note { rule: "logical-slots".into(), text };
         for change in [note, Change::RequestRestart(me)] {
             let command = Command { at_unix_ms: clock::now_unix_ms(), change };
-            self.consensus.propose(command).await?;
+            self.cluster.consensus.propose(command).await?;
         }
         Ok(())
     }

@@ -110,26 +110,15 @@ pub async fn execute(
         }
         Job::Inspect => Ok(Outcome { data: Some(instance.inspect().await), ..Outcome::default() }),
         _ => {
-            let JobInputs {
-                record,
-                applied,
-                lease,
-                hosts,
-                settings_change,
-                progress,
-                forked_repositories,
-                log_sample: _,
-                drain_acks,
-            } = inputs;
             let context = JobContext {
-                record,
-                applied,
-                hosts,
-                settings_change,
-                progress,
-                forked_repositories,
-                lease,
-                drain_acks,
+                record: inputs.record,
+                applied: inputs.applied,
+                hosts: inputs.hosts,
+                settings_change: inputs.settings_change,
+                progress: inputs.progress,
+                forked_repositories: inputs.forked_repositories,
+                lease: inputs.lease,
+                drain_acks: inputs.drain_acks,
                 host: host.clone(),
                 instance: instance.clone(),
             };

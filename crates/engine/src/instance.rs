@@ -272,9 +272,20 @@ impl Candidate {
 }
 
 /// Access to the cluster for [`Instance::run_background`].
+#[derive(Clone)]
 pub struct ClusterHandle {
     /// Takes proposals.
     pub consensus: Arc<dyn Consensus>,
     /// The control loop's latest state.
     pub snapshot: watch::Receiver<Arc<AgentSnapshot>>,
+}
+
+/// The first five names for a warning, and the number of the others. Warnings travel with every
+/// heartbeat.
+pub fn short_list(names: &[String]) -> String {
+    const LISTED_MAX: usize = 5;
+    match names.len().saturating_sub(LISTED_MAX) {
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names[..LISTED_MAX].join(", ")),
+    }
 }

@@ -34,7 +34,9 @@ pub use context::{
 pub use driver::{Driver, Registry, RestoredCluster, StoredParameter};
 pub use failure::failure_of;
 pub use host::{GUARD_TIMEOUT, Host};
-pub use instance::{Audit, Auditor, Candidate, ClusterHandle, Hint, Instance, LOG_LINES, Observer};
+pub use instance::{
+    Audit, Auditor, Candidate, ClusterHandle, Hint, Instance, LOG_LINES, Observer, short_list,
+};
 pub use optional::{NO_DATABASE, OptionalDriver, expect_database};
 pub use route_options::{Reader, RouteOption, RouteOptions, RouteTls};
 pub use sempre_backup_jobs::{BackupEngine, ScratchServer};

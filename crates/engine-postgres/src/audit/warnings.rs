@@ -12,8 +12,6 @@ use std::time::Duration;
 const NEARLY_FULL_PERCENT: u64 = 90;
 /// An archiver that has work and completes no file for this long is stuck.
 const ARCHIVER_STUCK_AFTER: Duration = Duration::from_secs(30);
-/// The names that one warning lists. Warnings travel with every heartbeat.
-const NAMES_MAX: usize = 5;
 
 const READ_ONLY: &str = "default_transaction_read_only";
 
@@ -50,12 +48,7 @@ fn is_off(value: &str) -> bool {
 /// The first names, separated by commas. `None` if there is no name.
 pub(super) fn list(names: impl Iterator<Item = String>) -> Option<String> {
     let names: Vec<String> = names.collect();
-    let shown = names[..names.len().min(NAMES_MAX)].join(", ");
-    match names.len() {
-        0 => None,
-        1..=NAMES_MAX => Some(shown),
-        all => Some(format!("{shown} and {} more", all - NAMES_MAX)),
-    }
+    (!names.is_empty()).then(|| sempre_engine::short_list(&names))
 }
 
 /// A limited resource: its condition, its name, its parameter, and who needs it.

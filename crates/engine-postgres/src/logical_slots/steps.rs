@@ -27,11 +27,6 @@ impl PostgresServer {
         }
         Ok(())
     }
-
-    /// Opens a private connection to one database.
-    pub(crate) async fn session_in(&self, database: &str) -> Result<Session> {
-        Ok(self.instance.session_in(&self.secrets()?.admin, database).await?)
-    }
 }
 
 impl PostgresJob {
@@ -51,12 +46,11 @@ impl PostgresJob {
             return;
         }
         let copied = timeout(COPY_TIMEOUT, self.copy_missing_slots(upstream)).await;
-        match copied.map_err(anyhow::Error::from).and_then(|done| done) {
-            Ok(()) => {}
-            Err(error) => tracing::warn!(
+        if let Err(error) = copied.unwrap_or_else(|late| Err(late.into())) {
+            tracing::warn!(
                 error = format!("{error:#}"),
                 "could not copy the primary's logical slots"
-            ),
+            );
         }
     }
 
@@ -115,17 +109,12 @@ impl PostgresJob {
             return Vec::new();
         }
         let mut gone = BTreeMap::new();
-        let drop_unusable_slots = self.drop_unusable_slots(session, &notes, &mut gone);
-        match timeout(DROP_TIMEOUT, drop_unusable_slots)
-            .await
-            .map_err(anyhow::Error::from)
-            .and_then(|r| r)
-        {
-            Ok(()) => {}
-            Err(error) => tracing::error!(
+        let dropped = timeout(DROP_TIMEOUT, self.drop_unusable_slots(session, &notes, &mut gone));
+        if let Err(error) = dropped.await.unwrap_or_else(|late| Err(late.into())) {
+            tracing::error!(
                 error = format!("{error:#}"),
                 "could not drop all copies of logical slots that may be inconsistent"
-            ),
+            );
         }
         let me = &self.instance().me;
         let events = gone.into_iter().map(|(name, why)| {

@@ -38,15 +38,11 @@ impl PostgresJob {
         }
         let _ = fs::remove_file(&source_file);
         self.instance().prepare_role(true)?;
-        self.applied.by_hand = false;
-        self.applied.checked_for = self.record.generation;
-        self.applied.resting = false;
-        self.server.dir.set_applied(&self.applied)?;
-        let data = self.server.inspect_data().await;
         let me = self.instance().me.clone();
-        let mut propose = if discard { vec![Change::ReinitDone(me)] } else { Vec::new() };
-        propose.extend(self.certificate_change().await);
-        Ok(Outcome { data: Some(data), checked: true, propose, ..self.done() })
+        let propose = if discard { vec![Change::ReinitDone(me)] } else { Vec::new() };
+        let mut done = self.checked(propose).await?;
+        done.propose.extend(self.certificate_change().await);
+        Ok(done)
     }
 
     /// The source of an interrupted clone, if it is the primary or in the sync set. The pages of any

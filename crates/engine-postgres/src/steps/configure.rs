@@ -7,7 +7,7 @@ use sempre_engine::{Outcome, Program};
 use sempre_guard::Lease;
 use sempre_member::Applied;
 use sempre_model::ClusterState;
-use sempre_postgres::{Encryption, ServerRole, Settings};
+use sempre_postgres::{Encryption, ServerRole, Settings, StartCommand};
 use std::collections::BTreeMap;
 
 impl PostgresJob {
@@ -76,14 +76,8 @@ impl PostgresJob {
     }
 
     pub(crate) async fn start(&self, lease: Option<Lease>) -> Result<()> {
-        let command = self.instance().start_command();
-        let program = Program {
-            program: command.program,
-            args: command.args,
-            env: command.env.into_iter().collect(),
-            stop_signal: None,
-        };
-        self.start_program(program, lease).await?;
+        let StartCommand { program, args, env } = self.instance().start_command();
+        self.start_program(Program { program, args, env, stop_signal: None }, lease).await?;
         fallback::watch_start(self.server.clone());
         Ok(())
     }

@@ -12,22 +12,17 @@ use sempre_model::{Timeline, cluster_state::Fenced, command::Change};
 
 impl PostgresJob {
     async fn repository(&self, name: &str) -> Result<Repository> {
-        let location = RepositoryLocation::in_cluster(
-            &self.record,
-            name,
-            self.instance().layout.tls_dir.clone(),
-        )
-        .with_context(|| format!("there is no repository `{name}`"))?;
+        let tls = self.instance().layout.tls_dir.clone();
+        let location = RepositoryLocation::in_cluster(&self.record, name, tls)
+            .with_context(|| format!("there is no repository `{name}`"))?;
         Ok(location.open().await?)
     }
 
     /// Fetches the archived WAL beyond a fenced standby's position. The standby then has every
     /// acknowledged commit, and may be promoted.
     pub(crate) async fn fetch_archived_wal(&mut self, name: &str, to: Position) -> Result<Outcome> {
-        let (timeline, have) = match self.read_fence().await?.fenced {
-            Some(fenced) => (fenced.timeline, fenced.lsn),
-            None => bail!("the standby is not fenced"),
-        };
+        let own = self.read_fence().await?.fenced.context("the standby is not fenced")?;
+        let (timeline, have) = (own.timeline, own.lsn);
         let repository = self.repository(name).await?;
         let instance = self.instance();
         repository.expect_cluster(instance.me.as_str(), self.system_identifier()?)?;

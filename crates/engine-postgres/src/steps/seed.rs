@@ -3,7 +3,7 @@
 
 use super::PostgresJob;
 use anyhow::{Context, Result, bail};
-use sempre_backup_jobs::{Error, JobResult, RepositoryLocation, Seeded, WorkerMessage, worker};
+use sempre_backup_jobs::{Error, JobResult, RepositoryLocation, Seeded, worker};
 use sempre_backup_postgres::Seed;
 use sempre_engine::Outcome;
 use sempre_guard::{StopMode, kill_orphans};
@@ -30,13 +30,9 @@ impl PostgresJob {
         discard: bool,
     ) -> Result<Outcome> {
         let cluster = self.record.cluster.as_ref().context("the cluster is not initialized")?;
-        let history = match self.record.followed_primary() {
-            Some(primary) => {
-                let primary = self.upstream(primary)?;
-                self.instance().history_of(&primary, &cluster.secrets.admin).await?
-            }
-            None => bail!("there is no primary to follow"),
-        };
+        let primary = self.record.followed_primary().context("there is no primary to follow")?;
+        let primary = self.upstream(primary)?;
+        let history = self.instance().history_of(&primary, &cluster.secrets.admin).await?;
         let seeded = async {
             let seeded = self.restore_data(repository, Some(history), None).await?;
             if self.record.is_remote(from) {
@@ -117,19 +113,7 @@ impl PostgresJob {
         let instance = Box::new(self.instance().clone());
         let threads = sempre_backup_jobs::threads(&self.record.policy);
         let seed = Seed { instance, location, system_identifier, history, to, threads };
-        let report = self.progress.clone();
-        let on_message = |message| {
-            let WorkerMessage::Progress(now) = message else { return };
-            let (done, total) = (now.done_bytes >> 20, now.total_bytes >> 20);
-            let text = match now.total_bytes {
-                0 => format!("restoring from {repository}"),
-                all if now.done_bytes < all => {
-                    format!("restoring from {repository}: {done} of {total} MB")
-                }
-                _ => format!("restoring from {repository}: files restored, replaying WAL"),
-            };
-            report(text);
-        };
+        let on_message = self.restore_progress(repository, "replaying WAL");
         match worker::run_to_completion(seed.job()?, on_message).await? {
             JobResult::Seeded(seeded) => {
                 self.instance().end_seeding()?;

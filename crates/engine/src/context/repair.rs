@@ -2,6 +2,7 @@
 
 use crate::JobContext;
 use anyhow::{Result, bail};
+use sempre_backup_jobs::WorkerMessage;
 use sempre_decide::repair::Turn;
 use sempre_model::MemberId;
 
@@ -37,6 +38,24 @@ impl JobContext {
             if turn.is_granted() || changes.changed().await.is_err() {
                 return;
             }
+        }
+    }
+
+    /// Reports the progress of a restore worker. `last_stage` follows the restore of the files.
+    pub fn restore_progress(
+        &self,
+        repository: &str,
+        last_stage: &'static str,
+    ) -> impl Fn(WorkerMessage) + use<> {
+        let (report, what) = (self.progress.clone(), format!("restoring from {repository}"));
+        move |message| {
+            let WorkerMessage::Progress(now) = message else { return };
+            let (done, total) = (now.done_bytes >> 20, now.total_bytes >> 20);
+            report(match now.total_bytes {
+                0 => what.clone(),
+                all if now.done_bytes < all => format!("{what}: {done} of {total} MB"),
+                _ => format!("{what}: files restored, {last_stage}"),
+            });
         }
     }
 }
