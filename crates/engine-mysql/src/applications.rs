@@ -1,12 +1,11 @@
 //! The steps of a first use of MariaDB and MySQL.
 
-use crate::{MysqlServer, driver::MysqlDriver, server::describe};
+use crate::{driver::MysqlDriver, server::describe};
 use anyhow::{Context, Result, bail, ensure};
 use async_trait::async_trait;
 use sempre_api::application::{Account, DRILL};
 use sempre_engine::applications::{
-    Applications, Counters, DrillSession, ExistingServer, InitOptions, OwnCertificate, Packaging,
-    entries,
+    Applications, DrillSession, ExistingServer, InitOptions, Packaging, entries,
 };
 use sempre_member::{Config, Inherited};
 use sempre_mysql::{Flavour, Installation, Session, quoted};
@@ -108,10 +107,8 @@ impl DrillSession for Drill {
     async fn create_table(&mut self) -> Result<()> {
         let is_ndb = self.0.query("SELECT @@default_storage_engine").await?.value() == "ndbcluster";
         let engine = if is_ndb { "NDB" } else { "InnoDB" };
-        Ok(self
-            .0
-            .run([format!("CREATE TABLE written (id bigint PRIMARY KEY) ENGINE = {engine}")])
-            .await?)
+        let create = format!("CREATE TABLE written (id bigint PRIMARY KEY) ENGINE = {engine}");
+        Ok(self.0.run([create]).await?)
     }
 
     async fn insert(&mut self, id: i64) -> Result<()> {
@@ -143,12 +140,8 @@ pub async fn create_account(mut session: Session, account: &Account) -> Result<b
     let host = |it: &String| host_of(it).with_context(|| format!("{it} is not an IPv4 network"));
     let mut hosts = networks.iter().map(host).collect::<Result<std::collections::BTreeSet<_>>>()?;
     hosts.extend(networks.is_empty().then(|| "%".into()));
-    if !session
-        .query(&format!("SELECT 1 FROM mysql.user WHERE User = '{user}'"))
-        .await?
-        .rows
-        .is_empty()
-    {
+    let accounts = format!("SELECT 1 FROM mysql.user WHERE User = '{user}'");
+    if !session.query(&accounts).await?.rows.is_empty() {
         return Ok(false);
     }
     let tables =
@@ -174,14 +167,4 @@ pub async fn create_account(mut session: Session, account: &Account) -> Result<b
 pub async fn drop_drill_account(mut session: Session) -> Result<()> {
     let statements = ["DATABASE", "USER"].map(|kind| format!("DROP {kind} IF EXISTS {DRILL}"));
     Ok(session.run(statements).await?)
-}
-
-pub async fn counters(server: &MysqlServer) -> Result<Counters> {
-    let status =
-        server.session().await?.query("SHOW GLOBAL STATUS LIKE 'Threads_connected'").await?;
-    Ok(Counters { commits: None, connections: status.get("Value").parse()? })
-}
-
-pub fn certificate(server: &MysqlServer) -> Option<OwnCertificate> {
-    Some(OwnCertificate { files: server.inherited.certificate.clone()?.into(), blocker: None })
 }

@@ -17,7 +17,6 @@ use sempre_mysql::{Health, Session};
 use std::{sync::Arc, time::Duration};
 
 pub(crate) use addresses::member_hosts;
-pub(crate) use warnings::list;
 
 /// A standby tries to connect once a second.
 const STANDBY_LOGIN: Duration = Duration::from_millis(1_100);

@@ -46,14 +46,11 @@ pub struct ChunkRequest {
 
 impl MysqlServer {
     /// Answers [`sempre_mysql::RESTORE_ACCOUNT_CALL`].
-    pub async fn serve_restore_account(&self, password: &[u8]) -> Result<Bytes, RpcError> {
-        let asked = async {
-            let mut session = self.session().await?;
-            session.prepare_restore_account(str::from_utf8(password)?, true).await?;
-            session.close().await;
-            anyhow::Ok(Bytes::new())
-        };
-        asked.await.map_err(|e| RpcError::Failed(format!("{e:#}")))
+    pub async fn serve_restore_account(&self, password: &[u8]) -> Result<Bytes> {
+        let mut session = self.session().await?;
+        session.prepare_restore_account(str::from_utf8(password)?, true).await?;
+        session.close().await;
+        Ok(Bytes::new())
     }
 
     /// Calls [`HISTORY`].
@@ -66,25 +63,18 @@ impl MysqlServer {
     }
 
     /// Answers [`HISTORY`].
-    pub async fn serve_history(&self) -> Result<Bytes, RpcError> {
-        let asked = async {
-            let mut session = self.session().await?;
-            anyhow::Ok(session.history().await?.to_string())
-        };
-        asked.await.map(Bytes::from).map_err(|e| RpcError::Failed(format!("{e:#}")))
+    pub async fn serve_history(&self) -> Result<Bytes> {
+        Ok(self.session().await?.history().await?.to_string().into())
     }
 
     /// Answers [`GROUP`].
-    pub async fn serve_group(&self) -> Result<Bytes, RpcError> {
-        let asked = async {
-            if self.instance.flavour() == Flavour::Mariadb {
-                let networks = self.instance.networks_in_group(&self.record());
-                return anyhow::Ok(serde_json::to_vec(&networks)?);
-            }
-            let others = self.session().await?.others().await?;
-            anyhow::Ok(serde_json::to_vec(&others.context("this member is not in a group")?)?)
-        };
-        asked.await.map(Bytes::from).map_err(|e| RpcError::Failed(format!("{e:#}")))
+    pub async fn serve_group(&self) -> Result<Bytes> {
+        if self.instance.flavour() == Flavour::Mariadb {
+            let networks = self.instance.networks_in_group(&self.record());
+            return Ok(serde_json::to_vec(&networks)?.into());
+        }
+        let others = self.session().await?.others().await?;
+        Ok(serde_json::to_vec(&others.context("this member is not in a group")?)?.into())
     }
 }
 

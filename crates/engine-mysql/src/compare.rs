@@ -86,9 +86,7 @@ impl Reader {
         let mut session = match &self.source {
             Source::Member(server) => server.session().await?,
             Source::Restored { socket, user, password, .. } => {
-                let mut session = Session::connect(socket, user, password).await?;
-                session.set_up().await?;
-                session
+                Session::open(socket, user, password).await?
             }
         };
         let own =

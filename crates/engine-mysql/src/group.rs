@@ -84,13 +84,11 @@ impl MysqlJob {
             GroupStep::Open(open) => {
                 self.record_joined()?;
                 self.open(*open).await?;
-                self.update(|applied| applied.admitted = *open)?;
-                Ok(self.done())
+                self.update(|applied| applied.admitted = *open)
             }
             GroupStep::HandOver => {
                 self.drain_group().await?;
-                self.update(|applied| applied.admitted = false)?;
-                Ok(self.done())
+                self.update(|applied| applied.admitted = false)
             }
         }
     }
@@ -101,7 +99,7 @@ impl MysqlJob {
         let requested = self.record.backups.fills.get(&self.server.instance.me).cloned();
         let mut failure = None;
         if let Some(repository) = requested.filter(|_| needs_data) {
-            match self.seed(&repository, discard).await {
+            match self.seed(&repository, discard, None).await {
                 Ok(done) => return Ok(done),
                 Err(error) => failure = Some(self.seeding_failed(&error, "the group")),
             }
@@ -117,10 +115,9 @@ impl MysqlJob {
     /// Records that this member forms the group of `generation` and has all its data. The
     /// generation is used up from here on, even if the start fails.
     pub(crate) fn record_formed(&mut self, generation: Generation) -> Result<()> {
-        let checked_for = generation;
         self.update(|applied| {
             applied.generation = generation;
-            applied.checked_for = checked_for;
+            applied.checked_for = generation;
             applied.admitted = false;
         })
         .map(drop)

@@ -9,7 +9,7 @@ use crate::{
     routing,
     standbys::ADMIT,
 };
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use async_trait::async_trait;
 use bytes::Bytes;
 use sempre_api::ActionError;
@@ -17,7 +17,9 @@ use sempre_backup_jobs::ServerSpec;
 use sempre_backup_mysql::Primary;
 use sempre_engine::{
     Audit, Auditor, Candidate, DataState, Hint, Instance, Job, JobContext, LOG_LINES, Observer,
-    Outcome, RouteOptions, peer_call,
+    Outcome, RouteOptions,
+    applications::{Counters, OwnCertificate},
+    peer_call,
     validate::{UNCHANGED, unchecked},
 };
 use sempre_model::{ClusterState, MemberId, Topology, observation::Database};
@@ -138,8 +140,8 @@ impl Instance for MysqlServer {
         crate::rotation::apply(self, state).await
     }
 
-    fn certificate_for_router(&self) -> Option<sempre_engine::applications::OwnCertificate> {
-        crate::applications::certificate(self)
+    fn certificate_for_router(&self) -> Option<OwnCertificate> {
+        Some(OwnCertificate { files: self.inherited.certificate.clone()?.into(), blocker: None })
     }
 
     async fn create_account(&self, account: &sempre_api::application::Account) -> Result<bool> {
@@ -150,8 +152,10 @@ impl Instance for MysqlServer {
         crate::applications::drop_drill_account(self.session().await?).await
     }
 
-    async fn counters(&self) -> Result<sempre_engine::applications::Counters> {
-        crate::applications::counters(self).await
+    async fn counters(&self) -> Result<Counters> {
+        let mut session = self.session().await?;
+        let status = session.query("SHOW GLOBAL STATUS LIKE 'Threads_connected'").await?;
+        Ok(Counters { commits: None, connections: status.get("Value").parse()? })
     }
 
     fn configuration_error(&self) -> Option<String> {
@@ -194,11 +198,13 @@ impl Instance for MysqlServer {
         from: &MemberId,
         body: &[u8],
     ) -> Option<Result<Bytes, RpcError>> {
-        Some(match method {
+        let answer = match method {
             COPY | HISTORY | GROUP | RESTORE_ACCOUNT_CALL if !self.has_database() => {
-                Err(RpcError::Failed("this member has no database".into()))
+                Err(anyhow!("this member has no database"))
             }
-            COPY => async { self.serve_chunk(from, &peer_call::read(body)?).await }.await,
+            COPY => {
+                return Some(async { self.serve_chunk(from, &peer_call::read(body)?).await }.await);
+            }
             HISTORY => self.serve_history().await,
             LACKS | CLONE_OBSTACLE => self.serve_lacks(method, body).await,
             ADMIT => self.serve_admit(from).await,
@@ -206,13 +212,12 @@ impl Instance for MysqlServer {
             TRANSFER => self.serve_transfer(body).await,
             GROUP => self.serve_group().await,
             routing::ACCOUNTS => {
-                async { routing::serve_accounts(self.session().await?, body).await }
-                    .await
-                    .map_err(|error| RpcError::Failed(format!("{error:#}")))
+                async { routing::serve_accounts(self.session().await?, body).await }.await
             }
             RESTORE_ACCOUNT_CALL => self.serve_restore_account(body).await,
             _ => return None,
-        })
+        };
+        Some(answer.map_err(|error| RpcError::Failed(format!("{error:#}"))))
     }
 
     fn frontend(self: Arc<Self>, options: RouteOptions) -> Arc<dyn Frontend> {

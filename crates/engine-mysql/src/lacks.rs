@@ -1,8 +1,9 @@
 //! The peer calls that find out what another member lacks, and what a clone of it would lack.
 
-use crate::{MysqlServer, audit::list};
+use crate::MysqlServer;
 use anyhow::Result;
 use bytes::Bytes;
+use sempre_engine::short_list;
 use sempre_model::{MemberId, Topology};
 use sempre_mysql::{Flavour, History, ReplicationState, Session, Table};
 use sempre_net::{CallError, RpcError};
@@ -55,7 +56,7 @@ impl Lacks {
 
 /// Names tables in a message.
 pub fn names<'a>(tables: impl IntoIterator<Item = &'a Table>) -> String {
-    list(&tables.into_iter().map(Table::to_string).collect::<Vec<_>>())
+    short_list(&tables.into_iter().map(Table::to_string).collect::<Vec<_>>())
 }
 
 /// Why a server with these uncloned tables must not be cloned. MEMORY tables are no reason,
@@ -122,17 +123,14 @@ impl MysqlServer {
     }
 
     /// Answers [`LACKS`] and [`CLONE_OBSTACLE`].
-    pub(crate) async fn serve_lacks(&self, method: &str, body: &[u8]) -> Result<Bytes, RpcError> {
-        let answer = async {
-            let mut session = self.brief_session().await?;
-            let answer = match method {
-                LACKS => serde_json::to_vec(&self.lacks(&mut session, body).await?)?,
-                _ => serde_json::to_vec(&self.clone_obstacle(&mut session).await?)?,
-            };
-            session.close().await;
-            anyhow::Ok(answer.into())
+    pub(crate) async fn serve_lacks(&self, method: &str, body: &[u8]) -> Result<Bytes> {
+        let mut session = self.brief_session().await?;
+        let answer = match method {
+            LACKS => serde_json::to_vec(&self.lacks(&mut session, body).await?)?,
+            _ => serde_json::to_vec(&self.clone_obstacle(&mut session).await?)?,
         };
-        answer.await.map_err(|error| RpcError::Failed(format!("{error:#}")))
+        session.close().await;
+        Ok(answer.into())
     }
 
     async fn lacks(&self, session: &mut Session, tables: &[u8]) -> Result<Lacks> {

@@ -77,7 +77,7 @@ impl MysqlJob {
 
     async fn shut_down_cleanly(&self) -> Result<()> {
         let mut status = self.server.guard.status();
-        let pid = status.borrow().postmaster.as_ref().and_then(|server| server.pid.try_into().ok());
+        let pid = self.server.server_pid();
         self.ask_to_stop(StopMode::Smart).await?;
         let exit = async { status.wait_for(|now| now.nothing_runs()).await.is_ok() };
         if while_progressing(pid, STALL_LIMIT, exit).await.is_none() {

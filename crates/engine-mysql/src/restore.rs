@@ -4,7 +4,7 @@
 
 use crate::{MysqlJob, driver::MysqlDriver};
 use anyhow::{Context, Result, bail};
-use sempre_backup_jobs::{Error, JobResult, RepositoryLocation, Seeded, WorkerMessage, worker};
+use sempre_backup_jobs::{Error, JobResult, RepositoryLocation, Seeded, worker};
 use sempre_backup_mysql::Seed;
 use sempre_engine::{Outcome, RestoredCluster};
 use sempre_guard::StopMode;
@@ -38,7 +38,7 @@ impl MysqlJob {
         if self.server.instance.flavour() == Flavour::Mysql {
             self.refuse_incomplete_clone(from).await?;
         }
-        match self.seed(repository, discard).await {
+        match self.seed(repository, discard, None).await {
             Ok(done) => Ok(done),
             Err(error) => {
                 let failure = self.seeding_failed(&error, from.as_str());
@@ -50,12 +50,8 @@ impl MysqlJob {
     }
 
     /// Replaces the data with the newest backup and the log after it. The server stays stopped.
-    pub(crate) async fn seed(&mut self, repository: &str, discard: bool) -> Result<Outcome> {
-        self.seed_beyond(repository, discard, None).await
-    }
-
-    /// Like [`Self::seed`], but fails if the repository ends at or before the position `known`.
-    pub(crate) async fn seed_beyond(
+    /// Fails if the repository ends at or before the position `known`.
+    pub(crate) async fn seed(
         &mut self,
         repository: &str,
         discard: bool,
@@ -161,7 +157,7 @@ impl MysqlJob {
                 Ok(prepared) => return Ok(prepared),
                 Err(error) => error,
             };
-            if let Err(error) = self.server.instance.abandon_restore() {
+            if let Err(error) = self.server.instance.remove_staging() {
                 tracing::warn!(%error, "could not remove the files of a failed restore");
             }
             if attempt == ATTEMPTS || !matches!(error.downcast_ref(), Some(Error::WorkerDied(_))) {
@@ -196,19 +192,7 @@ impl MysqlJob {
         let request = self.seed_request(repository)?;
         let staged = self.server.instance.begin_restore()?;
         let seed = Seed { target: staged.dir().to_owned(), to, ..request };
-        let on_message = |message| {
-            let WorkerMessage::Progress(now) = message else { return };
-            let (done, total) = (now.done_bytes >> 20, now.total_bytes >> 20);
-            (self.progress)(match now.total_bytes {
-                0 => format!("restoring from {repository}"),
-                all if now.done_bytes < all => {
-                    format!("restoring from {repository}: {done} of {total} MB")
-                }
-                _ => {
-                    format!("restoring from {repository}: files restored, applying the binary log")
-                }
-            });
-        };
+        let on_message = self.restore_progress(repository, "applying the binary log");
         let job = seed.job(self.record.engine())?;
         let JobResult::Seeded(seeded) = worker::run_to_completion(job, on_message).await? else {
             bail!("the restore worker returned an unexpected result");

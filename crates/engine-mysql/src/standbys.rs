@@ -217,12 +217,9 @@ impl MysqlJob {
     /// Records that the data must be compared, and replaced if necessary, before the server follows
     /// again.
     fn record_incompatible(&mut self, upstream: &MemberId) -> Result<()> {
-        let (upstream, checked_for) = (Some(upstream.clone()), Generation(0));
-        self.update(|applied| {
-            applied.upstream = upstream;
-            applied.checked_for = checked_for;
-        })
-        .map(drop)
+        let upstream = Some(upstream.clone());
+        let next = Applied { upstream, checked_for: Generation(0), ..self.applied.clone() };
+        self.save(next).map(drop)
     }
 
     async fn try_to_follow(

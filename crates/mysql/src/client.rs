@@ -42,6 +42,26 @@ impl Rows {
     pub fn value(&self) -> &str {
         self.rows.first().and_then(|row| row.first()?.as_deref()).unwrap_or_default()
     }
+
+    /// The value of a variable in the result of `SHOW STATUS`; empty if there is none.
+    pub(crate) fn variable(&self, name: &str) -> &str {
+        let is_it = |row: &&Vec<Option<String>>| {
+            row.first().and_then(Option::as_deref).is_some_and(|n| n.eq_ignore_ascii_case(name))
+        };
+        self.rows.iter().find(is_it).and_then(|row| row.get(1)?.as_deref()).unwrap_or_default()
+    }
+
+    /// Like [`Self::variable`], for a number; 0 if there is none.
+    pub(crate) fn number(&self, name: &str) -> u64 {
+        self.variable(name).parse().unwrap_or(0)
+    }
+
+    /// The rows that have `N` columns. NULL is empty.
+    pub(crate) fn texts<const N: usize>(self) -> impl Iterator<Item = [String; N]> {
+        let rows =
+            self.rows.into_iter().filter_map(|row| <[Option<String>; N]>::try_from(row).ok());
+        rows.map(|row| row.map(Option::unwrap_or_default))
+    }
 }
 
 /// The transport of a session.

@@ -33,6 +33,12 @@ impl Session {
         Ok(session)
     }
 
+    /// Like [`Self::connect`], followed by [`Self::set_up`].
+    pub async fn open(socket: &Path, user: &str, password: &str) -> Result<Self> {
+        let mut session = Self::connect(socket, user, password).await?;
+        session.set_up().await.map(|()| session)
+    }
+
     /// Logs in over TCP, with TLS if the server offers it. Only MySQL requires TLS.
     pub async fn over(
         stream: TcpStream,

@@ -1,8 +1,9 @@
 //! Makes MariaDB accept client addresses from the members' routers, and warns about MySQL accounts
 //! that depend on an address, which MySQL cannot be given.
 
-use super::{Audited, warnings::list};
+use super::Audited;
 use anyhow::Result;
+use sempre_engine::short_list;
 use sempre_model::{ClusterState, Condition, Warning};
 use sempre_mysql::{Error, Flavour, PROXY_NETWORKS, Session, proxy_networks};
 use std::{
@@ -42,9 +43,10 @@ impl AddressAuditor {
                 return Ok(None);
             }
             let accounts = session.accounts_by_address().await?;
+            let names = short_list(&accounts);
             return Ok((!accounts.is_empty()).then(|| {
                 Condition::AccountsDependOnAddress.warning(
-                    format!("accounts on {me} depend on the client's address: {}", list(&accounts)),
+                    format!("accounts on {me} depend on the client's address: {names}"),
                     "MySQL sees the router's address for every routed client, and chooses the account by it",
                     "Use accounts with the host `%`, and restrict clients with a firewall.",
                 )

@@ -1,7 +1,8 @@
 //! The audit of scheduled events on a member that takes writes.
 
-use super::{Audited, warnings::list};
+use super::Audited;
 use anyhow::Result;
+use sempre_engine::short_list;
 use sempre_model::{Condition, Warning};
 use sempre_mysql::{EventPlan, Session, scheduler_wanted};
 use std::time::Duration;
@@ -50,7 +51,7 @@ impl EventAuditor {
         }
         if !plan.unknown.is_empty() {
             warnings.push(Condition::EventsDisabled.of(me).warning(
-                format!("scheduled events do not run on {me}: {}", list(&plan.unknown)),
+                format!("scheduled events do not run on {me}: {}", short_list(&plan.unknown)),
                 "they are disabled on the replica, and their status on the former primary is not known",
                 "Run `ALTER DEFINER = ... EVENT ... ENABLE` or `DISABLE` for each on the primary.",
             ));

@@ -7,15 +7,6 @@ use sempre_mysql::{Health, Session};
 
 /// Connections count as nearly exhausted from this share of `max_connections`.
 const NEARLY_EXHAUSTED_PERCENT: u64 = 90;
-/// A warning lists at most this many names.
-const LISTED_MAX: usize = 5;
-
-pub(crate) fn list(names: &[String]) -> String {
-    match names.len().saturating_sub(LISTED_MAX) {
-        0 => names.join(", "),
-        more => format!("{} and {more} more", names[..LISTED_MAX].join(", ")),
-    }
-}
 
 /// Why a new client cannot log in and write on a server that admits clients.
 pub(crate) fn not_writable(health: &Health) -> Option<String> {

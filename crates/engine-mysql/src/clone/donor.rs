@@ -2,7 +2,7 @@
 
 use super::{CHUNK_TIMEOUT, ChunkRequest, OUTAGE_MAX};
 use crate::MysqlServer;
-use anyhow::{Context, Result};
+use anyhow::Result;
 use bytes::Bytes;
 use sempre_model::MemberId;
 use sempre_mysql::{Session, Source};
@@ -146,14 +146,11 @@ impl MysqlServer {
                 "the requested chunk of the clone is no longer available".into(),
             ));
         }
-        let chunk = reading.last.clone();
-        Ok(chunk)
+        Ok(reading.last.clone())
     }
 
     fn begin_clone(&self, to: &MemberId, copy: u64) -> Result<ServedClone> {
-        let record = self.record();
-        let cluster = record.cluster.as_ref().context("the cluster is not initialized")?;
-        let source = self.instance.begin_reading(&cluster.secrets.admin)?;
+        let source = self.instance.begin_reading(&self.secrets()?.admin)?;
         let (to, asked) = (to.clone(), Instant::now());
         Ok(ServedClone {
             to,

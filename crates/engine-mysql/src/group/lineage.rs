@@ -15,13 +15,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl MysqlServer {
     /// Answers [`LINEAGE`].
-    pub(crate) async fn serve_lineage(&self) -> Result<Bytes, RpcError> {
-        let answer = async {
-            // A server that does not run may have the lineage of an abandoned group.
-            self.session().await?.close().await;
-            anyhow::Ok(serde_json::to_vec(&self.instance.lineage()?.unwrap_or_default())?.into())
-        };
-        answer.await.map_err(|error| RpcError::Failed(format!("{error:#}")))
+    pub(crate) async fn serve_lineage(&self) -> Result<Bytes> {
+        // A server that does not run may have the lineage of an abandoned group.
+        self.session().await?.close().await;
+        Ok(serde_json::to_vec(&self.instance.lineage()?.unwrap_or_default())?.into())
     }
 }
 

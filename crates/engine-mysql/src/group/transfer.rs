@@ -15,20 +15,17 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl MysqlServer {
     /// Answers [`TRANSFER`].
-    pub(crate) async fn serve_transfer(&self, body: &[u8]) -> Result<Bytes, RpcError> {
-        let answer = async {
-            let joiner: GaleraPosition = serde_json::from_slice(body)?;
-            let mut session = self.session().await?;
-            let mut transfer = self.instance.transfer_to(&mut session, &joiner).await?;
-            if transfer == StateTransfer::Diverged {
-                // This server may not have applied everything that it has received.
-                self.session().await?.catch_up().await?;
-                transfer = self.instance.transfer_to(&mut session, &joiner).await?;
-            }
-            session.close().await;
-            anyhow::Ok(serde_json::to_vec(&transfer)?.into())
-        };
-        answer.await.map_err(|error| RpcError::Failed(format!("{error:#}")))
+    pub(crate) async fn serve_transfer(&self, body: &[u8]) -> Result<Bytes> {
+        let joiner: GaleraPosition = serde_json::from_slice(body)?;
+        let mut session = self.session().await?;
+        let mut transfer = self.instance.transfer_to(&mut session, &joiner).await?;
+        if transfer == StateTransfer::Diverged {
+            // This server may not have applied everything that it has received.
+            self.session().await?.catch_up().await?;
+            transfer = self.instance.transfer_to(&mut session, &joiner).await?;
+        }
+        session.close().await;
+        Ok(serde_json::to_vec(&transfer)?.into())
     }
 
     /// Calls [`TRANSFER`]. Returns `None` for a release without the method.

@@ -30,20 +30,14 @@ impl OwnAccounts {
     async fn ask(&self, statement: &str) -> anyhow::Result<Vec<Account>> {
         let mut kept = self.kept.lock().await;
         // The session is taken out, so that it is not reused after an error or a timeout.
-        let mut answer = None;
         if let Some(mut session) = kept.take()
             && let Ok(rows) = session.query(statement).await
         {
-            answer = Some((session, rows));
+            *kept = Some(session);
+            return Ok(decode(rows.rows));
         }
-        let (session, rows) = match answer {
-            Some(answer) => answer,
-            None => {
-                let mut session = self.server.session(&self.host.secrets()?.admin).await?;
-                let rows = session.query(statement).await?;
-                (session, rows)
-            }
-        };
+        let mut session = self.server.session(&self.host.secrets()?.admin).await?;
+        let rows = session.query(statement).await?;
         *kept = Some(session);
         Ok(decode(rows.rows))
     }

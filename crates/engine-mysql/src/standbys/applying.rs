@@ -6,7 +6,6 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use sempre_model::{ClusterState, MemberId, Phase};
 use sempre_mysql::{Error, Flavour, ReplicationState, Session, Upstream};
-use sempre_net::RpcError;
 use std::{convert::Infallible, future::pending, time::Duration};
 use tokio::time::sleep;
 
@@ -24,18 +23,15 @@ const BUSY_AFTER_WHEN_LOCKED_OUT: Duration = Duration::from_secs(5);
 
 impl MysqlServer {
     /// Answers [`ADMIT`].
-    pub(crate) async fn serve_admit(&self, member: &MemberId) -> Result<Bytes, RpcError> {
-        let answer = async {
-            let (exclusive, member) = (self.control.clone().lock_owned().await, member.clone());
-            let mut session = self.session().await?;
-            // In a task, so that a cancelled call does not leave the account unlocked.
-            let task = tokio::spawn(async move {
-                let _exclusive = exclusive;
-                session.admit_once(&member).await
-            });
-            anyhow::Ok(task.await?.map(|()| Bytes::new())?)
-        };
-        answer.await.map_err(|error| RpcError::Failed(format!("{error:#}")))
+    pub(crate) async fn serve_admit(&self, member: &MemberId) -> Result<Bytes> {
+        let (exclusive, member) = (self.control.clone().lock_owned().await, member.clone());
+        let mut session = self.session().await?;
+        // In a task, so that a cancelled call does not leave the account unlocked.
+        let task = tokio::spawn(async move {
+            let _exclusive = exclusive;
+            session.admit_once(&member).await
+        });
+        Ok(task.await?.map(|()| Bytes::new())?)
     }
 }
 
@@ -114,7 +110,7 @@ impl MysqlJob {
             session.restart_receiver(acknowledges).await?;
         }
         let password = server.applied_passwords().upstream.clone().unwrap_or_default();
-        let kept = Upstream { password, ..from.at(&receiver.host) };
+        let kept = Upstream { password, host: receiver.host.clone(), ..from.clone() };
         self.record_following(upstream, &kept)?;
         tokio::select! {
             link = self.wait_for_link(session, upstream, &kept) => link.map(Some),

@@ -66,7 +66,7 @@ impl MysqlJob {
             return Ok(None);
         }
         self.wait_for_repair_turn().await;
-        let (done, how) = match self.seed_beyond(name, false, Some(own.end().1)).await {
+        let (done, how) = match self.seed(name, false, Some(own.end().1)).await {
             Ok(done) => (done, format!("it was seeded from {name}")),
             Err(error) => {
                 let how = format!("it was cloned, because seeding from {name} failed: {error:#}");

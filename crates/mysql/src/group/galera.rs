@@ -24,6 +24,7 @@ use crate::{
     ADMIN, Error, Flavour, GroupSettings, Instance, Options, Result, Session,
     gtid::{DOMAIN, position},
     server::{
+        disk::read_or_empty,
         instance::finish,
         settings::{DEFAULTS, MARIADB_DEFAULTS, render},
     },
@@ -272,11 +273,7 @@ impl Instance {
     }
 
     fn read_state_value(&self, name: &str) -> Result<Option<String>> {
-        let path = self.state_file();
-        let text = match fs::read_to_string(&path) {
-            Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
-            text => text.map_err(Error::io("read", &path))?,
-        };
+        let text = read_or_empty(&self.state_file())?;
         let value = text.lines().find_map(|line| line.strip_prefix(name));
         Ok(value.map(|value| value.trim().to_owned()))
     }

@@ -3,7 +3,7 @@
 //! A group that is bootstrapped from older data gives the numbers of lost transactions to new
 //! ones. Positions alone then suggest that a member with the lost transactions merely lags.
 
-use crate::{Error, Instance, Result, server::disk::write_durably};
+use crate::{Error, Instance, Result, server::disk::write_json};
 use sempre_model::Lsn;
 use serde::{Deserialize, Serialize};
 use std::{fs, io::ErrorKind};
@@ -54,8 +54,7 @@ impl Instance {
 
     /// Stores [`Instance::lineage`].
     pub fn set_lineage(&self, lineage: &Lineage) -> Result<()> {
-        let bytes = serde_json::to_vec(lineage).map_err(|e| Error::InvalidState(e.to_string()))?;
-        write_durably(&self.layout.data_dir.join(FILE), &bytes)
+        write_json(&self.layout.data_dir.join(FILE), lineage)
     }
 }
 

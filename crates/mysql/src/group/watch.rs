@@ -14,17 +14,11 @@ use std::time::{Duration, Instant};
 /// A member that has not joined the group after this time is not going to.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The status of a member of either flavour. See [`GroupView`].
+/// The status of a member of either flavour.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GroupStatus {
-    pub ready: bool,
-    pub connected: bool,
-    pub cut: bool,
-    pub stuck: bool,
-    pub synced: bool,
-    pub size: u32,
-    pub queue: u64,
-    pub conflicts: u64,
+    /// Without `lasts_ms` and `held_up`, which need the previous status.
+    pub view: GroupView,
     /// The total time that flow control has delayed commits since server start.
     pub held_up: Duration,
     /// The received position; `applied` is the applied one.
@@ -77,22 +71,16 @@ impl GroupWatch {
             }
         };
         let now = Instant::now();
-        let lasts = self.membership.lasts(status.ready, status.size, now).as_millis();
+        let GroupView { ready, size, .. } = status.view;
+        let lasts = self.membership.lasts(ready, size, now).as_millis();
         let held_up = self.held_up.replace((status.held_up, now)).map_or(0, |(before, at)| {
             let passed = now.duration_since(at).as_micros().max(1);
             status.held_up.saturating_sub(before).as_micros().saturating_mul(1_000) / passed
         });
         let group = GroupView {
-            ready: status.ready,
-            connected: status.connected,
-            cut: status.cut,
-            stuck: status.stuck,
-            synced: status.synced,
-            size: status.size,
             lasts_ms: u64::try_from(lasts).unwrap_or(u64::MAX),
-            queue: status.queue,
-            conflicts: status.conflicts,
             held_up: u64::try_from(held_up).unwrap_or(u64::MAX).min(1_000),
+            ..status.view
         };
         Ok(Database {
             version_num: self.version,
@@ -104,9 +92,9 @@ impl GroupWatch {
                 .durable
                 .or_else(|| self.durable.sample(status.applied, status.logged?, now)),
             // A placeholder: the agent knows which member is the primary.
-            streaming_from: MemberId::new("upstream").ok().filter(|_| status.ready),
+            streaming_from: MemberId::new("upstream").ok().filter(|_| ready),
             group: Some(group),
-            unfit_tables: if status.ready { self.tables.unsupported() } else { Vec::new() },
+            unfit_tables: if ready { self.tables.unsupported() } else { Vec::new() },
             ..Database::default()
         })
     }

@@ -87,9 +87,7 @@ impl Instance {
         let input = child.stdin.take().ok_or_else(|| Error::Connection("no input pipe".into()))?;
         Ok(Target { copy, data_dir: self.layout.data_dir.clone(), child, input })
     }
-}
 
-impl Instance {
     /// This instance with a staging directory as its data directory. The staging directory is next
     /// to the real one, or inside it if that cannot be renamed.
     pub(crate) fn staging(&self, name: &str) -> Result<Self> {
@@ -102,8 +100,8 @@ impl Instance {
         Ok(staging)
     }
 
-    /// Removes the staging directories of interrupted clones.
-    pub(crate) fn remove_staging(&self) -> Result<()> {
+    /// Removes the staging directories of interrupted clones and restores.
+    pub fn remove_staging(&self) -> Result<()> {
         for name in [COPY, FETCHER] {
             remove(&beside(&self.layout.data_dir, name))?;
         }

@@ -3,7 +3,7 @@
 //! A session with `sql_log_bin = 0` leaves no trace in the history, so equal positions do not prove
 //! equal data. This check reads at most one row of a table; it does not compare contents.
 
-use crate::{Error, Flavour, Instance, Result, Session, quoted, server::disk::write_durably};
+use crate::{Error, Flavour, Instance, Result, Session, quoted, server::disk::write_json};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
 
@@ -168,13 +168,9 @@ impl Session {
 
     async fn list(&mut self, engine: &str, only: &str) -> Result<Vec<Table>> {
         let select = format!("SELECT TABLE_SCHEMA, TABLE_NAME, {engine} {OF_USERS} {only}");
-        let found = self.query(&select).await?;
-        let table = |row: Vec<Option<String>>| {
-            let [schema, name, engine] =
-                <[_; 3]>::try_from(row).ok()?.map(Option::unwrap_or_default);
-            Some(Table { schema, name, engine, has_rows: false })
-        };
-        Ok(found.rows.into_iter().filter_map(table).collect())
+        let table =
+            |[schema, name, engine]: [String; 3]| Table { schema, name, engine, has_rows: false };
+        Ok(self.query(&select).await?.texts::<3>().map(table).collect())
     }
 
     /// `None` if the table cannot be read, for example because of a lock.
@@ -199,7 +195,6 @@ impl Instance {
         if *tables == self.unique_tables() || self.marks().is_none() {
             return Ok(());
         }
-        let bytes = serde_json::to_vec(tables).map_err(|e| Error::InvalidState(e.to_string()))?;
-        write_durably(&self.layout.data_dir.join(UNIQUE), &bytes)
+        write_json(&self.layout.data_dir.join(UNIQUE), tables)
     }
 }

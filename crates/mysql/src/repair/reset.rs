@@ -11,7 +11,7 @@ use crate::{
     quoted,
     repair::outside_run::log_number,
     replication::events::MAGIC,
-    server::{disk::write_durably, settings::CLOSED},
+    server::{disk::write_json, settings::CLOSED},
 };
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
@@ -83,9 +83,7 @@ impl Instance {
     }
 
     fn write_baseline(&self, baseline: Baseline) -> Result<()> {
-        let bytes = serde_json::to_vec(&Baseline { format: 1, ..baseline });
-        let bytes = bytes.map_err(|error| Error::InvalidState(error.to_string()))?;
-        write_durably(&self.layout.data_dir.join(FILE), &bytes)
+        write_json(&self.layout.data_dir.join(FILE), &Baseline { format: 1, ..baseline })
     }
 
     /// A failure, such as a full disk, must not stop a failover. The older baseline stays valid.
@@ -232,9 +230,7 @@ impl Session {
     pub(crate) async fn disconnect_standbys(&mut self) -> Result<()> {
         let dumps =
             "SELECT ID FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
-        let found = self.query(dumps).await?;
-        self.kill(&found.rows).await;
-        Ok(())
+        self.kill_selected(dumps).await
     }
 
     /// MariaDB accepts a new state only while its binary log is empty, and a reset waits for commits

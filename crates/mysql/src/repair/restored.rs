@@ -4,7 +4,8 @@
 
 use crate::{
     Error, History, Instance, MarkerFile, Options, Result, Session, member_of, quoted,
-    repair::copy::COPY, server::disk::write_durably,
+    repair::copy::COPY,
+    server::disk::{MARKER_FILE, write_durably, write_json},
 };
 use std::{fs, io::ErrorKind, path::Path};
 
@@ -20,7 +21,8 @@ pub fn mark_restored(data_dir: &Path, system_identifier: u64, is_galera: bool) -
     if is_galera {
         write_durably(&data_dir.join(OUTSIDE_GROUP), b"")?;
     }
-    MarkerFile { format: 1, system_identifier, primary: true, end: None, own: None }.write(data_dir)
+    let marks = MarkerFile { format: 1, system_identifier, primary: true, end: None, own: None };
+    write_json(&data_dir.join(MARKER_FILE), &marks)
 }
 
 impl Instance {
@@ -30,11 +32,6 @@ impl Instance {
         self.remove_staging()?;
         self.free_space_for_clone()?;
         Ok(Staged(self.staging(COPY)?))
-    }
-
-    /// Removes the files of a restore that did not complete.
-    pub fn abandon_restore(&self) -> Result<()> {
-        self.remove_staging()
     }
 
     pub(crate) fn is_outside_group(&self) -> bool {

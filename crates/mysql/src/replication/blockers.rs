@@ -17,12 +17,9 @@ impl Session {
     /// `SET GLOBAL gtid_slave_pos` waits for its lock, because that statement blocks the tool's own
     /// queries of variables.
     pub async fn end_blocking_backups(&mut self) {
-        if self.flavour != Flavour::Mariadb {
-            return;
-        }
-        // A server that an earlier release started lacks the plugin for this table.
-        if let Ok(found) = self.query(BACKUPS).await {
-            self.kill(&found.rows).await;
+        if self.flavour == Flavour::Mariadb {
+            // A server that an earlier release started lacks the plugin for this table.
+            let _ = self.kill_selected(BACKUPS).await;
         }
     }
 

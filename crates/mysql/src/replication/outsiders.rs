@@ -245,12 +245,11 @@ fn acknowledging(log: &str) -> BTreeMap<u64, u32> {
 
 impl Session {
     async fn dumps(&mut self) -> Result<Vec<Dump>> {
-        let dump = |row: Vec<Option<String>>| {
-            let [id, user, host] = <[_; 3]>::try_from(row).ok()?.map(Option::unwrap_or_default);
+        let dump = |[id, user, host]: [String; 3]| {
             let host = host.rsplit_once(':').map_or(host.as_str(), |(host, _)| host).to_owned();
             Some(Dump { id: id.parse().ok()?, user, host })
         };
-        Ok(self.query(DUMPS).await?.rows.into_iter().filter_map(dump).collect())
+        Ok(self.query(DUMPS).await?.texts::<3>().filter_map(dump).collect())
     }
 
     async fn kill_dump(&mut self, dump: &Dump) {
@@ -262,11 +261,10 @@ impl Session {
         if self.flavour() == Flavour::Mysql {
             return Ok(BTreeMap::new());
         }
-        let locked = |row: Vec<Option<String>>| {
-            let [user, host, undo] = <[_; 3]>::try_from(row).ok()?.map(Option::unwrap_or_default);
+        let locked = |[user, host, undo]: [String; 3]| {
             (!undo.is_empty()).then(|| (format!("{user}@{host}"), undo))
         };
-        Ok(self.query(ACCOUNTS_WITH_UNDO).await?.rows.into_iter().filter_map(locked).collect())
+        Ok(self.query(ACCOUNTS_WITH_UNDO).await?.texts::<3>().filter_map(locked).collect())
     }
 
     /// The members that replicate from this server.

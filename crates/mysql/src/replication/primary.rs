@@ -38,7 +38,7 @@ impl Session {
     pub async fn make_accounts(&mut self, members: &[MemberId], password: &str) -> Result<()> {
         let known = self.accounts().await?;
         let mut statements = Vec::new();
-        for (_, account) in accounts(members).filter(|(_, a)| !known.contains_key(a)) {
+        for account in accounts(members).into_iter().filter(|a| !known.contains_key(a)) {
             statements.extend(replication_account(self.flavour, &account, password, false));
         }
         let mut former = Vec::new();
@@ -92,13 +92,8 @@ impl Session {
         };
         let statement =
             format!("SELECT User, {locked} FROM mysql.{table} WHERE User LIKE 'sempre\\_%\\_%'");
-        let found = self.query(&statement).await?;
-        let account = |row: Vec<Option<String>>| {
-            let mut values = row.into_iter();
-            let (user, locked) = (values.next()??, values.next()?);
-            Some((user, locked.is_some_and(|l| l == "1" || l == "true")))
-        };
-        Ok(found.rows.into_iter().filter_map(account).collect())
+        let account = |[user, locked]: [String; 2]| (user, locked == "1" || locked == "true");
+        Ok(self.query(&statement).await?.texts::<2>().map(account).collect())
     }
 
     /// Makes commits wait for `sync.k` acknowledgements, and accepts them only from `sync.members`.
@@ -146,9 +141,13 @@ impl Session {
     pub async fn disconnect(&mut self, member: &MemberId, address: &str) -> Result<()> {
         let accounts = [true, false].map(|counts| account(member, counts));
         let there = quoted(&format!("{address}:%"));
-        let ids =
-            self.query(&format!("{} AND HOST LIKE {there}", connections_of(&accounts))).await?;
-        self.kill(&ids.rows).await;
+        self.kill_selected(&format!("{} AND HOST LIKE {there}", connections_of(&accounts))).await
+    }
+
+    /// Kills the connections whose IDs the query returns.
+    pub(crate) async fn kill_selected(&mut self, query: &str) -> Result<()> {
+        let found = self.query(query).await?;
+        self.kill(&found.rows).await;
         Ok(())
     }
 
@@ -190,9 +189,7 @@ impl Session {
 
     /// Kills all connections except those of members, the agent and the server itself.
     pub async fn disconnect_clients(&mut self) -> Result<()> {
-        let found = self.query(&format!("SELECT ID {OF_CLIENTS}")).await?;
-        self.kill(&found.rows).await;
-        Ok(())
+        self.kill_selected(&format!("SELECT ID {OF_CLIENTS}")).await
     }
 
     /// Makes MariaDB's next shutdown skip the slow flush of dirty pages. The next start recovers

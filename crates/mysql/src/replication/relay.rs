@@ -9,12 +9,12 @@ use crate::{
     replication::unapplied,
     server::{
         access::session_settings,
+        disk::read_or_empty,
         instance::{finish, succeeded},
     },
 };
 use std::{
     fs,
-    io::ErrorKind,
     path::{Path, PathBuf},
     process::Stdio,
 };
@@ -119,13 +119,7 @@ impl Instance {
 
     pub(crate) fn relay_logs(&self) -> Result<Vec<PathBuf>> {
         let dir = &self.layout.data_dir;
-        let index = dir.join("relay.index");
-        match fs::read_to_string(&index) {
-            Ok(text) => {
-                Ok(text.lines().map(|line| dir.join(line)).filter(|p| p.is_file()).collect())
-            }
-            Err(e) if e.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            Err(e) => Err(Error::io("read", &index)(e)),
-        }
+        let index = read_or_empty(&dir.join("relay.index"))?;
+        Ok(index.lines().map(|line| dir.join(line)).filter(|p| p.is_file()).collect())
     }
 }

@@ -383,15 +383,9 @@ impl Upstream {
             None => account(me, self.counts),
         }
     }
-
-    /// The same source at another address.
-    pub fn at(&self, host: &str) -> Self {
-        Self { host: host.to_owned(), ..self.clone() }
-    }
 }
 
 /// Both replication accounts of each member.
-pub(crate) fn accounts(members: &[MemberId]) -> impl Iterator<Item = (MemberId, String)> {
-    let both = |m: &MemberId| [true, false].map(|counts| (m.clone(), account(m, counts)));
-    members.iter().flat_map(both).collect::<Vec<_>>().into_iter()
+pub(crate) fn accounts(members: &[MemberId]) -> Vec<String> {
+    members.iter().flat_map(|member| [true, false].map(|counts| account(member, counts))).collect()
 }

@@ -76,8 +76,7 @@ impl Session {
                     "replication did not stop within {within} s"
                 )));
             }
-            let coordinator = self.query(COORDINATOR).await?;
-            self.kill(&coordinator.rows).await;
+            self.kill_selected(COORDINATOR).await?;
             sleep(POLL).await;
         }
         Ok(())

@@ -196,8 +196,7 @@ impl Instance {
     }
 
     async fn log_in_with(&self, password: &str) -> Result<Session> {
-        let mut session = Session::connect(&self.socket(), ADMIN, password).await?;
-        session.set_up().await?;
+        let mut session = Session::open(&self.socket(), ADMIN, password).await?;
         if session.flavour() == Flavour::Mariadb {
             // With an expired password, MariaDB accepts the login and `SET`, but no query.
             session.run(["SELECT @@version"]).await?;
@@ -256,8 +255,7 @@ impl Instance {
         };
         for user in system_users() {
             if outcome.is_err()
-                && let Ok(mut session) = Session::connect(&self.socket(), &user, "").await
-                && session.set_up().await.is_ok()
+                && let Ok(mut session) = Session::open(&self.socket(), &user, "").await
             {
                 outcome = session.restore_admin(password).await;
             }

@@ -92,11 +92,8 @@ impl Session {
     pub async fn restore_admin(&mut self, password: &str) -> Result<Option<String>> {
         self.wait_briefly().await?;
         let mut statements = admin_account(self.flavour, password);
-        if self
-            .stored_admin_password()
-            .await
-            .is_ok_and(|stored| stored.unwrap_or_default().is_empty())
-        {
+        let stored = self.stored_admin_password().await;
+        if stored.is_ok_and(|stored| stored.unwrap_or_default().is_empty()) {
             statements.insert(0, format!("DROP USER IF EXISTS {}@localhost", quoted(ADMIN)));
         }
         self.run_locally(statements).await?;
@@ -131,7 +128,7 @@ impl Session {
     /// Reads the definitions of the replication accounts of `members`. A missing account has an
     /// empty definition.
     pub async fn replication_accounts(&mut self, members: &[MemberId]) -> Result<Definitions> {
-        self.definitions(accounts(members).map(|(_, name)| name).collect()).await
+        self.definitions(accounts(members)).await
     }
 
     /// Reads the definition of [`ARCHIVER`]. It is empty if the account is missing.

@@ -6,7 +6,10 @@
 use crate::{
     Error, Flavour, History, Instance, Options, Result,
     group::group_replication::{end_old_group, with_received},
-    server::{disk::is_in_use, private::PrivateServer},
+    server::{
+        disk::{is_in_use, read_or_empty},
+        private::PrivateServer,
+    },
 };
 use nix::{
     fcntl::{FcntlArg, fcntl},
@@ -17,7 +20,6 @@ use nix::{
 use sempre_fs_util::while_progressing;
 use std::{
     fs::{self, File},
-    io::ErrorKind,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -172,13 +174,7 @@ impl Instance {
     fn old_log(&self, options: &Options) -> Result<History> {
         let Some(log) = self.old_log_path(options) else { return Ok(History::default()) };
         let unclean = "the server was not shut down cleanly: start it with its old configuration, shut it down, and try again";
-        let read = |kind| {
-            let path = log.with_extension(kind);
-            match fs::read_to_string(&path) {
-                Err(e) if e.kind() == ErrorKind::NotFound => Ok(String::new()),
-                read => read.map_err(Error::io("read", path)),
-            }
-        };
+        let read = |kind: &str| read_or_empty(&log.with_extension(kind));
         let index = read("index")?;
         let last = index.lines().last().map(|line| self.layout.data_dir.join(line));
         if last.map_or(Ok(false), |last| is_in_use(&last))? {

@@ -44,13 +44,6 @@ pub struct MarkerFile {
     pub own: Option<u64>,
 }
 
-impl MarkerFile {
-    pub(crate) fn write(&self, data_dir: &Path) -> Result<()> {
-        let bytes = serde_json::to_vec(self).map_err(|e| Error::InvalidState(e.to_string()))?;
-        write_durably(&data_dir.join(MARKER_FILE), &bytes)
-    }
-}
-
 /// The state of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Data {
@@ -216,7 +209,7 @@ impl Instance {
     }
 
     fn write_marks(&self, marks: &MarkerFile) -> Result<()> {
-        marks.write(&self.layout.data_dir)
+        write_json(&self.layout.data_dir.join(MARKER_FILE), marks)
     }
 
     /// Sets the GTID state with which a server without binary logs starts.
@@ -272,6 +265,18 @@ pub(crate) fn is_in_use(log: &Path) -> Result<bool> {
 
 pub(crate) fn write_durably(path: &Path, bytes: &[u8]) -> Result<()> {
     sempre_fs_util::write_durably(path, bytes, 0o666).map_err(Error::io("write", path))
+}
+
+pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
+    write_durably(path, &serde_json::to_vec(value).map_err(|e| Error::InvalidState(e.to_string()))?)
+}
+
+/// The text of a file; empty if it does not exist.
+pub(crate) fn read_or_empty(path: &Path) -> Result<String> {
+    match fs::read_to_string(path) {
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(String::new()),
+        text => text.map_err(Error::io("read", path)),
+    }
 }
 
 #[cfg(test)]

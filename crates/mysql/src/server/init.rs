@@ -15,11 +15,7 @@ const FIXED_PARAMETERS: [&str; 2] = ["innodb_page_size", "lower_case_table_names
 impl Instance {
     /// Creates an empty database with the agent's account. The operating system users `root` and
     /// the current user get administrator accounts with socket authentication.
-    pub async fn init_db(&self, password: &str) -> Result<()> {
-        self.init_db_with(password, &Options::new()).await
-    }
-
-    /// Like [`Self::init_db`], with those of the `parameters` that cannot be changed later.
+    /// Of the `parameters`, those that cannot be changed later are applied.
     pub async fn init_db_with(&self, password: &str, parameters: &Options) -> Result<()> {
         let option = |name: &&str| Some(format!("--{name}={}", parameters.get(*name)?));
         let options: Vec<_> = FIXED_PARAMETERS.iter().filter_map(option).collect();

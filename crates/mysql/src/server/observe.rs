@@ -277,13 +277,7 @@ impl Watch {
     /// groups wait; the standby's [`Acknowledger`] releases those.
     async fn release_commits(&mut self, timeline: Timeline) -> Result<()> {
         let found = self.session.query(&self.session.translate(COMMITS)).await?;
-        let number = |name: &str| {
-            let row = found.rows.iter().find(|row| {
-                row.first().and_then(Option::as_deref).is_some_and(|n| n.eq_ignore_ascii_case(name))
-            });
-            row.and_then(|row| row.get(1)?.as_ref()?.parse::<u64>().ok()).unwrap_or(0)
-        };
-        let number = |name| number(&self.session.translate(name));
+        let number = |name| found.number(&self.session.translate(name));
         let done = number("Rpl_semi_sync_master_yes_tx");
         let clients = number("Rpl_semi_sync_master_clients");
         // A standby that has just connected receives the waiting transactions, but is not always
@@ -328,10 +322,7 @@ impl Watch {
 
     async fn downstreams(&mut self) -> Result<BTreeMap<MemberId, Downstream>> {
         let now = Instant::now();
-        for row in self.session.query(RECEIVERS).await?.rows {
-            let mut values = row.into_iter().map(Option::unwrap_or_default);
-            let (user, host) =
-                (values.next().unwrap_or_default(), values.next().unwrap_or_default());
+        for [user, host] in self.session.query(RECEIVERS).await?.texts::<2>() {
             self.has_other_readers |= self.instance.may_be_outsider(&user);
             if let Some(member) = member_of(&user) {
                 let address = host.rsplit_once(':').map_or(host.as_str(), |(address, _)| address);

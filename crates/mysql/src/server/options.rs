@@ -108,13 +108,9 @@ pub fn shared(options: &Options) -> (BTreeMap<String, String>, Vec<String>) {
     let is_shared = |name: &str, value: &str| {
         !OF_ONE_SERVER.contains(&name) && check_parameter(name, value).is_ok()
     };
-    let (shared, own): (Vec<_>, Vec<_>) =
-        options.iter().partition(|(name, value)| is_shared(name, value));
-    let pair = |(name, value): (&String, &String)| (name.clone(), value.clone());
-    (
-        shared.into_iter().map(pair).collect(),
-        own.into_iter().map(|(name, _)| name.clone()).collect(),
-    )
+    let (shared, own): (Options, Options) =
+        options.clone().into_iter().partition(|(name, value)| is_shared(name, value));
+    (shared, own.into_keys().collect())
 }
 
 /// The names of the options that filter replication or binary logging.

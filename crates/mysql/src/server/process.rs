@@ -80,12 +80,7 @@ impl Process {
         let (name, pid, mut last_error) = (self.name, self.id(), String::new());
         let attempts = async {
             loop {
-                let attempt = async {
-                    let mut session = Session::connect(socket, user, password).await?;
-                    session.set_up().await?;
-                    Result::Ok(session)
-                };
-                match attempt.await {
+                match Session::open(socket, user, password).await {
                     Ok(session) => return Ok(session),
                     Err(refusal @ Error::Server { .. }) => return Err(refusal),
                     Err(error) => last_error = error.to_string(),

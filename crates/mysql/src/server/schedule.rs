@@ -6,7 +6,7 @@
 //! definition that it was made of, identified by `LAST_ALTERED`. An event without a valid record
 //! stays disabled.
 
-use crate::{Error, Flavour, Result, Session, quoted, server::parameters::is_same};
+use crate::{Error, Flavour, Result, Rows, Session, quoted, server::parameters::is_same};
 use std::collections::BTreeMap;
 
 const TABLE: &str = "mysql.sempre_events";
@@ -104,10 +104,9 @@ pub fn scheduler_wanted(flavour: Flavour, parameters: &BTreeMap<String, String>)
 impl Session {
     /// Compares the events with their records. `is_final`: the primary is about to be demoted.
     pub async fn plan_events(&mut self, is_final: bool) -> Result<EventPlan> {
-        let event = |row: Vec<Option<String>>| {
-            let [schema, name, status, altered, settled, definer, character_set, collation] =
-                <[_; 8]>::try_from(row).ok()?.map(Option::unwrap_or_default);
-            Some(Event {
+        let event = |row: [String; 8]| {
+            let [schema, name, status, altered, settled, definer, character_set, collation] = row;
+            Event {
                 key: (schema, name),
                 enabled: (!status.contains("SIDE")).then_some(status == "ENABLED"),
                 altered,
@@ -115,23 +114,21 @@ impl Session {
                 definer,
                 character_set,
                 collation,
-            })
+            }
         };
-        let events: Vec<_> = self.query(EVENTS).await?.rows.into_iter().filter_map(event).collect();
+        let events: Vec<_> = self.query(EVENTS).await?.texts::<8>().map(event).collect();
         if events.is_empty() {
             return Ok(EventPlan::default());
         }
-        let rows =
-            match self.query(&format!("SELECT db, name, altered, enabled FROM {TABLE}")).await {
-                Err(Error::Server { code: NO_SUCH_TABLE, .. }) => Vec::new(),
-                found => found?.rows,
-            };
-        let record = |row: Vec<Option<String>>| {
-            let [schema, name, altered, enabled] =
-                <[_; 4]>::try_from(row).ok()?.map(Option::unwrap_or_default);
-            Some(((schema, name), Record { altered, enabled: enabled == "1" }))
+        let select = format!("SELECT db, name, altered, enabled FROM {TABLE}");
+        let rows = match self.query(&select).await {
+            Err(Error::Server { code: NO_SUCH_TABLE, .. }) => Rows::default(),
+            found => found?,
         };
-        Ok(EventPlan::new(events, rows.into_iter().filter_map(record).collect(), is_final))
+        let record = |[schema, name, altered, enabled]: [String; 4]| {
+            ((schema, name), Record { altered, enabled: enabled == "1" })
+        };
+        Ok(EventPlan::new(events, rows.texts::<4>().map(record).collect(), is_final))
     }
 
     /// Executes a plan. The statements are replicated and wait for standbys like any commit. An

@@ -8,17 +8,19 @@ use std::fs;
 
 /// An interrupted initialization starts over, whether or not the data directory can be renamed.
 async fn begins_again(installation: &Installation) {
-    let root = temp_dir();
+    let (root, parameters) = (temp_dir(), Options::new());
     for mut server in Server::places(root.path(), installation) {
         let data_dir = server.instance.layout.data_dir.clone();
         tokio::select! {
-            made = server.instance.init_db(ADMIN) => panic!("finished before the interruption: {made:?}"),
+            made = server.instance.init_db_with(ADMIN, &parameters) => {
+                panic!("finished before the interruption: {made:?}")
+            }
             () = wait_for_staging(&data_dir) => {}
         }
         assert_eq!(server.instance.inspect().unwrap(), Data::Missing);
 
         server.instance.kill_orphans();
-        server.instance.init_db(ADMIN).await.unwrap();
+        server.instance.init_db_with(ADMIN, &parameters).await.unwrap();
         assert_eq!(server.instance.inspect().unwrap(), Data::Present(None));
         server.start(None, Recovery::Keep).await;
         assert!(!beside(&data_dir, "copy").exists(), "the staging directory is removed");
@@ -37,7 +39,8 @@ async fn files_created_during_initialization_are_kept() {
         fs::create_dir(data_dir).unwrap();
         fs::write(&thesis, "mine").unwrap();
     };
-    let (made, ()) = tokio::join!(server.instance.init_db(ADMIN), puts);
+    let parameters = Options::new();
+    let (made, ()) = tokio::join!(server.instance.init_db_with(ADMIN, &parameters), puts);
     let error = made.unwrap_err().to_string();
     assert!(error.contains("during initialization"), "{error}");
     assert_eq!(fs::read_to_string(&thesis).unwrap(), "mine");

@@ -115,7 +115,7 @@ impl Server {
         let instance = &self.instance;
         let server = if instance.flavour() == Flavour::Mysql { "mysqld" } else { "mariadbd" };
         let template = Template::of(&instance.installation.program(server).unwrap(), &["managed"]);
-        let initialize = async { instance.init_db(ADMIN).await.unwrap() };
+        let initialize = async { instance.init_db_with(ADMIN, &Default::default()).await.unwrap() };
         template.copy_or_await(&instance.layout.data_dir, initialize).await;
     }
 

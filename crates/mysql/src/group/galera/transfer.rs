@@ -3,7 +3,7 @@
 //! A full transfer (SST) deletes the server's data without a warning, so the agent must know
 //! beforehand whether it will happen, and whether the group has all of the server's transactions.
 
-use super::{GaleraPosition, NONE, watch::Status};
+use super::{GaleraPosition, NONE};
 use crate::{Error, Instance, Result, Session};
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -59,9 +59,9 @@ impl Instance {
         session: &mut Session,
         joiner: &GaleraPosition,
     ) -> Result<StateTransfer> {
-        let status = Status(session.query(STATUS).await?);
-        let history = status.get("wsrep_cluster_state_uuid").to_owned();
-        if !status.is("wsrep_cluster_status", "Primary") || history == NONE {
+        let status = session.query(STATUS).await?;
+        let history = status.variable("wsrep_cluster_state_uuid").to_owned();
+        if status.variable("wsrep_cluster_status") != "Primary" || history == NONE {
             return Err(Error::InvalidState("this member is not in the group".into()));
         }
         let origin = fs::read_to_string(self.layout.data_dir.join(ORIGIN)).ok().and_then(|text| {

@@ -2,10 +2,11 @@
 
 use super::DURABLE;
 use crate::{
-    Error, Result, Rows, Session,
+    Error, Result, Session,
     group::GroupStatus,
     gtid::{DOMAIN, position},
 };
+use sempre_model::GroupView;
 use std::time::{Duration, Instant};
 
 const STATUS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_ready', 'wsrep_connected', 'wsrep_cluster_status', 'wsrep_cluster_size', 'wsrep_local_state', 'wsrep_last_committed', 'wsrep_local_recv_queue', 'wsrep_local_cert_failures', 'wsrep_local_bf_aborts', 'wsrep_flow_control_paused_ns')";
@@ -28,8 +29,10 @@ pub(crate) async fn read_status(
     session: &mut Session,
     side: &mut CommunicationProbe,
 ) -> Result<GroupStatus> {
-    let status = Status(session.query(STATUS).await?);
-    let alone = status.is("wsrep_connected", "ON") && !status.is("wsrep_cluster_status", "Primary");
+    let status = session.query(STATUS).await?;
+    let connected = status.variable("wsrep_connected") == "ON";
+    let is_primary = status.variable("wsrep_cluster_status") == "Primary";
+    let alone = connected && !is_primary;
     if alone && side.is_none_or(|(at, _)| at.elapsed() >= RETRY_INTERVAL) {
         let is_open = match session.run([REMOVE_UNKNOWN_PEER]).await {
             Err(Error::Server { .. }) => false,
@@ -45,19 +48,23 @@ pub(crate) async fn read_status(
         session.restore_setting(name, due).await?;
     }
     let last = position(status.number("wsrep_last_committed"));
-    Ok(GroupStatus {
-        ready: status.is("wsrep_ready", "ON") && status.is("wsrep_cluster_status", "Primary"),
-        connected: status.is("wsrep_connected", "ON"),
+    let view = GroupView {
+        ready: status.variable("wsrep_ready") == "ON" && is_primary,
+        connected,
         // Galera reconnects on every network that any member has used.
         cut: false,
         // The server has closed its group communication, for example after a failed state transfer.
         // It still answers queries, but never reconnects.
         stuck: alone && side.is_some_and(|(_, is_open)| !is_open),
-        synced: status.is("wsrep_local_state", SYNCED),
+        synced: status.variable("wsrep_local_state") == SYNCED,
         size: u32::try_from(status.number("wsrep_cluster_size")).unwrap_or(u32::MAX),
         queue: status.number("wsrep_local_recv_queue"),
         conflicts: status.number("wsrep_local_cert_failures")
             + status.number("wsrep_local_bf_aborts"),
+        ..GroupView::default()
+    };
+    Ok(GroupStatus {
+        view,
         held_up: Duration::from_nanos(status.number("wsrep_flow_control_paused_ns")),
         received: last,
         applied: last,
@@ -70,25 +77,4 @@ pub(crate) async fn read_status(
 fn last_replicated(gtids: &str) -> Option<u64> {
     let gtid = gtids.split(',').find(|gtid| gtid.starts_with(&format!("{DOMAIN}-")))?;
     gtid.rsplit('-').next()?.parse().ok()
-}
-
-/// Status variables with their values.
-pub(super) struct Status(pub(super) Rows);
-
-impl Status {
-    pub(super) fn get(&self, name: &str) -> &str {
-        let is_it = |row: &&Vec<Option<String>>| {
-            row.first().and_then(Option::as_deref).is_some_and(|n| n.eq_ignore_ascii_case(name))
-        };
-        let row = self.0.rows.iter().find(is_it);
-        row.and_then(|row| row.get(1)?.as_deref()).unwrap_or_default()
-    }
-
-    pub(super) fn is(&self, name: &str, value: &str) -> bool {
-        self.get(name) == value
-    }
-
-    pub(super) fn number(&self, name: &str) -> u64 {
-        self.get(name).parse().unwrap_or(0)
-    }
 }

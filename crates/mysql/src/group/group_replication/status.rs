@@ -2,7 +2,7 @@
 
 use super::probe::{Reachability, is_reachable};
 use crate::{History, Result, Session, group::GroupStatus, quoted};
-use sempre_model::Lsn;
+use sempre_model::{GroupView, Lsn};
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 
@@ -86,7 +86,7 @@ pub(crate) async fn read_status(
     let received: History = both.parse()?;
     let held_up = session.query(HELD_UP).await?;
     let held_up = held_up.rows.first().and_then(|row| row.get(1)?.as_deref()?.parse().ok());
-    Ok(GroupStatus {
+    let view = GroupView {
         // A member that has lost the others still reports ONLINE.
         ready: state == "ONLINE" && reached * 2 > members,
         connected: matches!(state, "ONLINE" | "RECOVERING")
@@ -97,6 +97,10 @@ pub(crate) async fn read_status(
         size: u32::try_from(in_touch).unwrap_or(u32::MAX),
         queue: number("queue"),
         conflicts: number("conflicts"),
+        ..GroupView::default()
+    };
+    Ok(GroupStatus {
+        view,
         held_up: Duration::from_micros(held_up.unwrap_or(0)),
         received: received.end().1,
         applied: applied.end().1,
