@@ -1,22 +1,21 @@
 //! Handlers of the `POST` requests: login, logout and the confirmed actions.
 
-use crate::Console;
+use crate::{Console, Request};
 use axum::{
-    Extension, Json,
+    Json,
     body::Body,
-    extract::State,
     http::{HeaderMap, header},
-    response::{IntoResponse, Response},
+    response::IntoResponse,
 };
 use sempre_api::{
     Action, ActionError, BackupRequest, codes,
-    http::{Connection, Permit, error_response, read_json},
+    http::{Handled, Permit, read_request},
     undo::UndoRequest,
 };
 use sempre_model::{MemberId, access::Role};
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::Deserialize;
 use serde_json::json;
-use std::{sync::Arc, time::Instant};
+use std::time::Instant;
 
 /// The header with the session's CSRF key.
 const CSRF_HEADER: &str = "x-sempre-csrf";
@@ -61,60 +60,42 @@ enum Confirmed {
     CancelUndo {},
 }
 
-pub async fn log_in(
-    State(console): State<Arc<Console>>,
-    Extension(connection): Extension<Connection>,
-    headers: HeaderMap,
-    body: Body,
-) -> Response {
-    let result = async {
-        check_origin(&headers)?;
-        let token = read::<Login>(body).await?.token.trim().to_owned();
-        let permit = console.gateway.permit(&connection, Some(&token));
-        permit.require(Role::Viewer, "console login").map_err(|error| match error.code {
-            codes::UNAUTHORISED => codes::UNAUTHORISED
-                .error("the login failed", error.why.replace("its token", "the token"))
-                .next("Paste your own token, or `rest.token` from a member directory."),
-            _ => error,
-        })?;
-        let session = console.sessions.open(token, Instant::now());
-        tracing::info!(from = %connection.from, "opened a console session");
-        let cookie = [(header::SET_COOKIE, console.cookie(&connection, Some(&session)))];
-        Ok((cookie, Json(json!({"message": "logged in", "csrf_key": session.csrf_key}))))
-    };
-    finish(result.await)
+pub async fn log_in(request: Request, body: Body) -> Handled {
+    let Request { console, connection, headers } = &request;
+    check_origin(headers)?;
+    let token = read_request::<Login>(REJECTED, body).await?.token.trim().to_owned();
+    let permit = console.gateway.permit(connection, Some(&token));
+    permit.require(Role::Viewer, "console login").map_err(|error| match error.code {
+        codes::UNAUTHORISED => codes::UNAUTHORISED
+            .error("the login failed", error.why.replace("its token", "the token"))
+            .next("Paste your own token, or `rest.token` from a member directory."),
+        _ => error,
+    })?;
+    let session = console.sessions.open(token, Instant::now());
+    tracing::info!(from = %connection.from, "opened a console session");
+    let cookie = [(header::SET_COOKIE, request.cookie(Some(&session)))];
+    Ok((cookie, Json(json!({"message": "logged in", "csrf_key": session.csrf_key})))
+        .into_response())
 }
 
-pub async fn log_out(
-    State(console): State<Arc<Console>>,
-    Extension(connection): Extension<Connection>,
-    headers: HeaderMap,
-) -> Response {
-    finish(check_origin(&headers).map(|_| {
-        if let Some(session) = console.session(&connection, &headers) {
-            console.sessions.close(&session.id);
-        }
-        let cookie = [(header::SET_COOKIE, console.cookie(&connection, None))];
-        (cookie, Json(json!({"message": "logged out"})))
-    }))
+pub async fn log_out(request: Request) -> Handled {
+    check_origin(&request.headers)?;
+    if let Some(session) = request.session() {
+        request.console.sessions.close(&session.id);
+    }
+    let cookie = [(header::SET_COOKIE, request.cookie(None))];
+    Ok((cookie, Json(json!({"message": "logged out"}))).into_response())
 }
 
-pub async fn act(
-    State(console): State<Arc<Console>>,
-    Extension(connection): Extension<Connection>,
-    headers: HeaderMap,
-    body: Body,
-) -> Response {
-    let result = async {
-        let (key, permit) = (check_origin(&headers)?, console.permit(&connection, &headers));
-        if !console.session(&connection, &headers).is_some_and(|s| s.has_csrf_key(key)) {
-            let error = codes::UNAUTHORISED.error(REJECTED, "it has no valid console session");
-            return Err(permit.refuse("console action", error.next("Log in again.")));
-        }
-        let confirmed = read(body).await?;
-        Ok(Json(json!({"message": execute(&console, &permit, confirmed).await?})))
-    };
-    finish(result.await)
+pub async fn act(request: Request, body: Body) -> Handled {
+    let (key, permit) = (check_origin(&request.headers)?, request.permit());
+    if !request.session().is_some_and(|s| s.has_csrf_key(key)) {
+        let error = codes::UNAUTHORISED.error(REJECTED, "it has no valid console session");
+        return Err(permit.refuse("console action", error.next("Log in again.")).into());
+    }
+    let confirmed = read_request(REJECTED, body).await?;
+    let message = execute(&request.console, &permit, confirmed).await?;
+    Ok(Json(json!({"message": message})).into_response())
 }
 
 async fn execute(
@@ -186,13 +167,4 @@ fn check_origin(headers: &HeaderMap) -> Result<&[u8], ActionError> {
             .error(REJECTED, "it did not come from a page of this console")
             .next("Use the console in a browser, or send the token to the endpoints under /v1.")),
     }
-}
-
-async fn read<T: DeserializeOwned>(body: Body) -> Result<T, ActionError> {
-    serde_json::from_value(read_json(body).await?)
-        .map_err(|why| codes::BAD_REQUEST.error(REJECTED, format!("invalid request body: {why}")))
-}
-
-fn finish(result: Result<impl IntoResponse, ActionError>) -> Response {
-    result.map_or_else(|error| error_response(&error), IntoResponse::into_response)
 }

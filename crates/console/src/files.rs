@@ -1,27 +1,23 @@
 //! Handlers that browse a file snapshot and download a file.
 
 use crate::{
-    Console,
+    Request,
     pages::not_found,
     view::{self, Page},
 };
 use axum::{
-    Extension,
     body::Body,
-    extract::{Path, RawQuery, State},
-    http::{HeaderMap, header},
+    extract::{Path, RawQuery},
+    http::header,
     response::{Html, IntoResponse, Response},
 };
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use sempre_api::{
-    codes,
-    http::{Connection, error_response},
-};
+use sempre_api::{codes, http::error_response};
 use sempre_model::{
     access::Role,
     backup::browse::{BrowseRequest, SnapshotEntry},
 };
-use std::{ffi::OsString, io, os::unix::ffi::OsStringExt, sync::Arc};
+use std::{ffi::OsString, io, os::unix::ffi::OsStringExt};
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
     sync::OwnedSemaphorePermit,
@@ -32,11 +28,9 @@ pub const READERS_MAX: usize = 4;
 
 /// The query is the percent-encoded path, which need not be UTF-8.
 pub async fn serve(
-    State(console): State<Arc<Console>>,
-    Extension(connection): Extension<Connection>,
+    request: Request,
     Path((repository, set, snapshot, verb)): Path<(String, String, String, String)>,
     RawQuery(path): RawQuery,
-    headers: HeaderMap,
 ) -> Response {
     let with_content = match verb.as_str() {
         "list" => false,
@@ -44,24 +38,24 @@ pub async fn serve(
         _ => return not_found(),
     };
     let path = OsString::from_vec(percent_decode_str(path.as_deref().unwrap_or("/")).collect());
-    let request = BrowseRequest { repository, set, snapshot, path, with_content };
-    let Ok(slot) = console.readers.clone().try_acquire_owned() else {
+    let browse = BrowseRequest { repository, set, snapshot, path, with_content };
+    let Ok(slot) = request.console.readers.clone().try_acquire_owned() else {
         return error_response(&codes::BUSY.error(
             "nothing was read",
             format!("{READERS_MAX} other requests are reading snapshots"),
         ));
     };
-    let entries = match console.permit(&connection, &headers).browse(request.clone()).await {
+    let entries = match request.permit().browse(browse.clone()).await {
         Ok((entries, content)) if with_content => {
             return entries.first().map_or_else(not_found, |it| download(it, content, slot));
         }
         Err(error) if with_content => return error_response(&error),
         found => found.map(|(entries, _)| entries),
     };
-    let view = console.view(&connection, &headers);
+    let view = request.view();
     let content = view
         .refusal(Page::Files, Role::Admin)
-        .unwrap_or_else(|| view::files::render(&request, &entries));
+        .unwrap_or_else(|| view::files::render(&browse, &entries));
     let frame =
         if view.may_read { view::frame(&view, Page::Files, content) } else { view::locked() };
     Html(view::document(&view, Page::Files, frame).into_string()).into_response()

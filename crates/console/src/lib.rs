@@ -16,13 +16,14 @@ mod sessions;
 mod view;
 
 use axum::{
-    Router,
-    http::{HeaderValue, header},
+    Extension, Router,
+    extract::{FromRequestParts, rejection::ExtensionRejection},
+    http::{HeaderMap, HeaderValue, header, request::Parts},
     middleware::map_response,
     response::Response,
     routing::{get, post},
 };
-use sempre_api::http::Gateway;
+use sempre_api::http::{Connection, Gateway};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -39,6 +40,25 @@ struct Console {
     listings: Arc<listings::Listings>,
     streams: Arc<Semaphore>,
     readers: Arc<Semaphore>,
+}
+
+/// The parts of a request that decide what it may see and do.
+struct Request {
+    console: Arc<Console>,
+    connection: Connection,
+    headers: HeaderMap,
+}
+
+impl FromRequestParts<Arc<Console>> for Request {
+    type Rejection = ExtensionRejection;
+
+    async fn from_request_parts(
+        parts: &mut Parts,
+        console: &Arc<Console>,
+    ) -> Result<Self, Self::Rejection> {
+        let connection = Extension::<Connection>::from_request_parts(parts, console).await?.0;
+        Ok(Self { console: console.clone(), connection, headers: parts.headers.clone() })
+    }
 }
 
 /// The console's routes, for [`sempre_api::http::serve_with_pages`].

@@ -1,46 +1,35 @@
 //! Handlers of the pages, the dialogs and the static files.
 
 use crate::{
-    Console,
+    Request,
     view::{self, Page, View, dialogs},
 };
 use axum::{
-    Extension,
-    extract::{Path, Query, State},
-    http::{HeaderMap, header},
+    extract::{Path, Query},
+    http::header,
     response::{Html, IntoResponse, Response},
 };
 use maud::Markup;
-use sempre_api::{
-    codes,
-    http::{Connection, error_response},
-    status::status,
-};
+use sempre_api::{codes, http::error_response, status::status};
 use sempre_model::access::Role;
 use serde::Deserialize;
-use std::sync::Arc;
 
-impl Console {
-    pub(crate) fn view(&self, connection: &Connection, headers: &HeaderMap) -> View {
-        let snapshot = self.gateway.backend().snapshot();
-        let permit = self.permit(connection, headers);
+impl Request {
+    pub(crate) fn view(&self) -> View {
+        let snapshot = self.console.gateway.backend().snapshot();
+        let permit = self.permit();
         let (caller, may_read) = (permit.caller().cloned(), permit.may_read());
-        let is_private = connection.is_private();
+        let is_private = self.connection.is_private();
         View { status: status(&snapshot), snapshot, caller, may_read, is_private }
     }
 
     /// Renders the part of a page that changes.
-    pub(crate) async fn render(
-        &self,
-        page: Page,
-        connection: &Connection,
-        headers: &HeaderMap,
-    ) -> (View, Markup) {
-        let view = self.view(connection, headers);
+    pub(crate) async fn render(&self, page: Page) -> (View, Markup) {
+        let view = self.view();
         if !view.may_read {
             return (view, view::locked());
         }
-        let backend = self.gateway.backend();
+        let backend = self.console.gateway.backend();
         let content = match page {
             _ if !view.status.engine.has_database()
                 && (page == Page::Overview || !page.is_offered(&view)) =>
@@ -50,7 +39,7 @@ impl Console {
             Page::Overview => view::overview::render(&view),
             Page::History => view::history::render(&view),
             Page::Backups | Page::Files => {
-                let listings = self.listings.get(&self.gateway, &view).await;
+                let listings = self.console.listings.get(&self.console.gateway, &view).await;
                 view::backups::render(&view, &listings)
             }
             Page::Graphs => view::graphs::render(&view, &backend.usage()),
@@ -61,7 +50,7 @@ impl Console {
             Page::Undo => match view.refusal(page, Role::Admin) {
                 Some(refusal) => refusal,
                 None => {
-                    let listings = self.listings.get(&self.gateway, &view).await;
+                    let listings = self.console.listings.get(&self.console.gateway, &view).await;
                     view::undo::render(&view, &listings, &backend.undo_state())
                 }
             },
@@ -76,22 +65,13 @@ impl Console {
     }
 }
 
-pub async fn overview(
-    console: State<Arc<Console>>,
-    connection: Extension<Connection>,
-    headers: HeaderMap,
-) -> Response {
-    page(console, connection, Path(Page::Overview.name().to_owned()), headers).await
+pub async fn overview(request: Request) -> Response {
+    page(request, Path(Page::Overview.name().to_owned())).await
 }
 
-pub async fn page(
-    State(console): State<Arc<Console>>,
-    Extension(connection): Extension<Connection>,
-    Path(name): Path<String>,
-    headers: HeaderMap,
-) -> Response {
+pub async fn page(request: Request, Path(name): Path<String>) -> Response {
     let Some(page) = Page::named(&name) else { return not_found() };
-    let (view, frame) = console.render(page, &connection, &headers).await;
+    let (view, frame) = request.render(page).await;
     Html(view::document(&view, page, frame).into_string()).into_response()
 }
 
@@ -104,15 +84,13 @@ pub struct Subject {
 
 /// Returns the contents of a confirmation dialog, or the login form if there is no session.
 pub async fn dialog(
-    State(console): State<Arc<Console>>,
-    Extension(connection): Extension<Connection>,
+    request: Request,
     Path(name): Path<String>,
     Query(subject): Query<Subject>,
-    headers: HeaderMap,
 ) -> Response {
-    let view = console.view(&connection, &headers);
-    let markup = if !connection.may_write {
-        let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    let view = request.view();
+    let markup = if !request.connection.may_write {
+        let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
         Some(dialogs::needs_https(host))
     } else if view.caller.is_none() || name == "login" {
         Some(dialogs::login(&view))

@@ -5,9 +5,9 @@
 //! cookie to all ports of a host but keep stored values for each port, so another web server on the
 //! member's host may see the ID and never sees the key.
 
-use crate::Console;
-use axum::http::{HeaderMap, header};
-use sempre_api::http::{Connection, Permit};
+use crate::Request;
+use axum::http::header;
+use sempre_api::http::Permit;
 use std::{
     collections::VecDeque,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -75,45 +75,45 @@ fn secret() -> String {
     format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>())
 }
 
-impl Console {
+impl Request {
     /// The session of a request, if it is valid and the connection may carry credentials.
-    pub(crate) fn session(&self, connection: &Connection, headers: &HeaderMap) -> Option<Session> {
-        if !connection.may_write {
+    pub(crate) fn session(&self) -> Option<Session> {
+        if !self.connection.may_write {
             return None;
         }
-        let name = self.cookie_name(connection);
-        let lines = headers.get_all(header::COOKIE).iter();
+        let name = self.cookie_name();
+        let lines = self.headers.get_all(header::COOKIE).iter();
         let session = lines
             .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'))
             .filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().split_once('='))
             .filter(|(given, _)| *given == name)
-            .find_map(|(_, id)| self.sessions.find(id, Instant::now()))?;
-        if self.gateway.permit(connection, Some(&session.token)).caller().is_none() {
-            self.sessions.close(&session.id);
+            .find_map(|(_, id)| self.console.sessions.find(id, Instant::now()))?;
+        if self.console.gateway.permit(&self.connection, Some(&session.token)).caller().is_none() {
+            self.console.sessions.close(&session.id);
             return None;
         }
         Some(session)
     }
 
     /// The permissions of a request's session.
-    pub(crate) fn permit(&self, connection: &Connection, headers: &HeaderMap) -> Permit {
-        let token = self.session(connection, headers).map(|session| session.token);
-        self.gateway.permit(connection, token.as_deref())
+    pub(crate) fn permit(&self) -> Permit {
+        let token = self.session().map(|session| session.token);
+        self.console.gateway.permit(&self.connection, token.as_deref())
     }
 
     /// The `Set-Cookie` value that stores a session's ID, or that deletes the cookie.
-    pub(crate) fn cookie(&self, connection: &Connection, session: Option<&Session>) -> String {
-        let name = self.cookie_name(connection);
+    pub(crate) fn cookie(&self, session: Option<&Session>) -> String {
+        let name = self.cookie_name();
         let (id, seconds) = session.map_or(("", 0), |s| (s.id.as_str(), LIFETIME.as_secs()));
-        let secure = if connection.encrypted { "; Secure" } else { "" };
+        let secure = if self.connection.encrypted { "; Secure" } else { "" };
         format!("{name}={id}; Path=/ui; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}")
     }
 
     /// Members can share a host name, for example through SSH tunnels, so each has its own cookie.
-    fn cookie_name(&self, connection: &Connection) -> String {
-        let snapshot = self.gateway.backend().snapshot();
+    fn cookie_name(&self) -> String {
+        let snapshot = self.console.gateway.backend().snapshot();
         let port = snapshot.own_member().map_or(0, |member| member.ports.rest);
-        let prefix = if connection.encrypted { "__Secure-" } else { "" };
+        let prefix = if self.connection.encrypted { "__Secure-" } else { "" };
         format!("{prefix}sempre-{}-{port}", snapshot.me)
     }
 }

@@ -8,7 +8,7 @@ use crate::{
     status,
     units::{BadTime, parse_time},
 };
-use axum::{body::Body, extract::Extension};
+use axum::{body::Body, response::IntoResponse};
 use response::Response;
 use sempre_model::{ClusterState, MemberId, Phase};
 use serde_json::{Map, Value};
@@ -18,34 +18,37 @@ use std::time::Duration;
 const SWITCHOVER_TIME: Duration = Duration::from_secs(20);
 
 /// The status code and text of a successful or failed action.
-pub(super) type Reply = Result<(u16, String), (u16, String)>;
+pub(crate) struct Text(pub u16, pub String);
 
-pub(super) fn finish(reply: Reply) -> Response {
-    let (code, text) = reply.unwrap_or_else(|refusal| refusal);
-    let mut response = response::text(code, text);
-    if code == 401 {
-        let value = http::HeaderValue::from_static("Basic realm=\"sempre\"");
-        response.headers_mut().insert(http::header::WWW_AUTHENTICATE, value);
+pub(super) type Reply = Result<Text, Text>;
+
+impl IntoResponse for Text {
+    fn into_response(self) -> Response {
+        let mut response = response::text(self.0, self.1);
+        if self.0 == 401 {
+            let value = http::HeaderValue::from_static("Basic realm=\"sempre\"");
+            response.headers_mut().insert(http::header::WWW_AUTHENTICATE, value);
+        }
+        response
     }
-    response
 }
 
 /// Maps an error to the status codes that Patroni documents for changes.
-pub(super) fn refusal(error: ActionError) -> (u16, String) {
+pub(super) fn refusal(error: ActionError) -> Text {
     let code = match error.code.entry().http {
         404 | 409 | 412 => 412,
         500.. => 503,
         other => other,
     };
-    (code, error.to_string())
+    Text(code, error.to_string())
 }
 
-pub(super) fn refuse<T>(code: u16, text: impl Into<String>) -> Result<T, (u16, String)> {
-    Err((code, text.into()))
+pub(super) fn refuse<T>(code: u16, text: impl Into<String>) -> Result<T, Text> {
+    Err(Text(code, text.into()))
 }
 
 /// Reads the body as an object.
-pub(super) async fn object(body: Body) -> Result<Map<String, Value>, (u16, String)> {
+pub(super) async fn object(body: Body) -> Result<Map<String, Value>, Text> {
     match response::read_json(body).await.map_err(refusal)? {
         Value::Null => Ok(Map::new()),
         Value::Object(map) => Ok(map),
@@ -53,12 +56,12 @@ pub(super) async fn object(body: Body) -> Result<Map<String, Value>, (u16, Strin
     }
 }
 
-pub(crate) async fn switchover(Extension(shared): Extension<Context>, body: Body) -> Response {
-    finish(change_primary(&shared, body, false).await)
+pub(crate) async fn switchover(shared: Context, body: Body) -> Reply {
+    change_primary(&shared, body, false).await
 }
 
-pub(crate) async fn failover(Extension(shared): Extension<Context>, body: Body) -> Response {
-    finish(change_primary(&shared, body, true).await)
+pub(crate) async fn failover(shared: Context, body: Body) -> Reply {
+    change_primary(&shared, body, true).await
 }
 
 fn text<'a>(request: &'a Map<String, Value>, key: &str) -> Option<&'a str> {
@@ -79,7 +82,7 @@ async fn change_primary(shared: &Permit, body: Body, failover: bool) -> Reply {
         if matches!(action, Action::Failover { .. }) { "failover" } else { "switchover" };
     let done = shared.act(action).await.map_err(refusal)?;
     if scheduled {
-        return Ok((202, "the switchover is scheduled".into()));
+        return Ok(Text(202, "the switchover is scheduled".into()));
     }
     v1::wait_for_version(shared, done.version).await;
     let tracker = match failover {
@@ -95,7 +98,7 @@ fn plan_change(
     snapshot: &Snapshot,
     request: &Map<String, Value>,
     failover: bool,
-) -> Result<Action, (u16, String)> {
+) -> Result<Action, Text> {
     let record = &snapshot.record;
     let leader = text(request, "leader");
     let candidate = text(request, "candidate").or_else(|| text(request, "member"));
@@ -151,7 +154,7 @@ fn plan_change(
     }
 }
 
-pub(super) fn read_schedule(text: &str, now_unix_ms: u64) -> Result<u64, (u16, String)> {
+pub(super) fn read_schedule(text: &str, now_unix_ms: u64) -> Result<u64, Text> {
     match parse_time(text) {
         Err(error) => {
             let code = if error == BadTime::NoZone { 400 } else { 422 };
@@ -184,9 +187,9 @@ async fn watch_change(
                     refuse(503, format!("switchover failed: \"{primary}\" is the primary again"))
                 }
                 Some(wanted) if wanted.as_str() != primary => {
-                    Ok((200, format!("{operation} to \"{primary}\" instead of \"{wanted}\"")))
+                    Ok(Text(200, format!("{operation} to \"{primary}\" instead of \"{wanted}\"")))
                 }
-                _ => Ok((200, format!("{operation} to \"{primary}\" completed"))),
+                _ => Ok(Text(200, format!("{operation} to \"{primary}\" completed"))),
             };
         }
         if settled && record.version >= committed {
@@ -203,37 +206,28 @@ async fn watch_change(
     }
 }
 
-pub(crate) async fn cancel_switchover(Extension(shared): Extension<Context>) -> Response {
-    let reply = async {
-        match shared.act(Action::CancelSwitchover).await {
-            Ok(_) => Ok((200, "the scheduled switchover was cancelled".to_owned())),
-            Err(error) if error.code == codes::NOTHING_TO_CANCEL => {
-                refuse(404, "no switchover is scheduled")
-            }
-            Err(error) if error.code == codes::OUT_OF_DATE => refuse(409, error.to_string()),
-            Err(error) => Err(refusal(error)),
+pub(crate) async fn cancel_switchover(shared: Context) -> Reply {
+    match shared.act(Action::CancelSwitchover).await {
+        Ok(_) => Ok(Text(200, "the scheduled switchover was cancelled".to_owned())),
+        Err(error) if error.code == codes::NOTHING_TO_CANCEL => {
+            refuse(404, "no switchover is scheduled")
         }
-    };
-    finish(reply.await)
+        Err(error) if error.code == codes::OUT_OF_DATE => refuse(409, error.to_string()),
+        Err(error) => Err(refusal(error)),
+    }
 }
 
-pub(crate) async fn reload(Extension(shared): Extension<Context>, body: Body) -> Response {
-    let reply = async {
-        object(body).await?;
-        shared.act(Action::Reload).await.map_err(refusal)?;
-        Ok((202, "the configuration was reloaded".to_owned()))
-    };
-    finish(reply.await)
+pub(crate) async fn reload(shared: Context, body: Body) -> Reply {
+    object(body).await?;
+    shared.act(Action::Reload).await.map_err(refusal)?;
+    Ok(Text(202, "the configuration was reloaded".to_owned()))
 }
 
-pub(crate) async fn reinitialize(Extension(shared): Extension<Context>, body: Body) -> Response {
-    let reply = async {
-        object(body).await?;
-        let member = shared.backend.snapshot().me;
-        match shared.act(Action::Reinit { member, from_backup: None }).await {
-            Ok(_) => Ok((200, "reinitialization started".to_owned())),
-            Err(error) => refuse(503, error.to_string()),
-        }
-    };
-    finish(reply.await)
+pub(crate) async fn reinitialize(shared: Context, body: Body) -> Reply {
+    object(body).await?;
+    let member = shared.backend.snapshot().me;
+    match shared.act(Action::Reinit { member, from_backup: None }).await {
+        Ok(_) => Ok(Text(200, "reinitialization started".to_owned())),
+        Err(error) => refuse(503, error.to_string()),
+    }
 }

@@ -9,7 +9,7 @@ use crate::{
     patroni_terms::{in_sync_set, replication_state, runs},
     units::parse_bytes,
 };
-use axum::extract::{Extension, OriginalUri};
+use http::Uri;
 use response::{Query, Response};
 use sempre_model::{
     Tags,
@@ -22,20 +22,14 @@ use sempre_model::{
 const LIVENESS_FLOOR_MS: u64 = 10_000;
 
 /// Responds to `GET` and `HEAD` with the status code and the `/patroni` document.
-pub(crate) async fn check(
-    Extension(shared): Extension<Context>,
-    OriginalUri(uri): OriginalUri,
-) -> Response {
+pub(crate) async fn check(shared: Context, uri: Uri) -> Response {
     let snapshot = shared.backend.snapshot();
     let code = code_for(&snapshot, uri.path(), &Query::of(&uri));
     response::json(code, &patroni::document(&snapshot))
 }
 
 /// Responds with only the status code.
-pub(crate) async fn check_code(
-    Extension(shared): Extension<Context>,
-    OriginalUri(uri): OriginalUri,
-) -> Response {
+pub(crate) async fn check_code(shared: Context, uri: Uri) -> Response {
     let snapshot = shared.backend.snapshot();
     response::code(code_for(&snapshot, uri.path(), &Query::of(&uri)))
 }

@@ -7,8 +7,6 @@
 
 mod actions;
 mod auth;
-mod backups;
-mod compare;
 mod gateway;
 mod health;
 mod metrics;
@@ -17,28 +15,26 @@ mod openapi;
 mod patroni;
 mod patroni_config;
 mod permit;
-mod plans;
+mod requests;
 mod response;
 mod restart;
 mod routes;
 mod rule;
 mod server;
-mod site;
 mod transport;
-mod upgrade;
 mod v1;
 mod wait;
 
 pub use gateway::{Connection, Gateway};
 pub use metrics::serve_metrics;
 pub use permit::Permit;
-pub use response::{error as error_response, read_json};
+pub use response::{Handled, error as error_response, read_request};
 pub use routes::ROUTES;
 pub use server::{ApiError, ApiServer, serve, serve_with, serve_with_pages};
 pub use transport::{Clear, Transport};
 
 use crate::codes;
-use axum::{extract::OriginalUri, response::Response};
+use axum::{Extension, response::Response};
 use routes::router;
 use std::{sync::Arc, time::Duration};
 
@@ -55,13 +51,14 @@ pub const POLLS_MAX: usize = 256;
 /// The maximum number of concurrent actions. An operator normally has one or two in progress.
 pub const ACTIONS_MAX: usize = 16;
 
-pub(crate) type Context = Arc<Permit>;
+/// Extracts the permit that the rule of the route gave the request.
+pub(crate) type Context = Extension<Arc<Permit>>;
 
-async fn not_found(OriginalUri(uri): OriginalUri) -> Response {
+async fn not_found(uri: http::Uri) -> Response {
     response::error(&codes::NO_SUCH_PAGE.error(shown_path(&uri), "the endpoint does not exist"))
 }
 
-async fn wrong_method(OriginalUri(uri): OriginalUri, method: http::Method) -> Response {
+async fn wrong_method(uri: http::Uri, method: http::Method) -> Response {
     let what = format!("{method} {}", shown_path(&uri));
     response::error(&codes::WRONG_METHOD.error(what, "the endpoint does not support this method"))
 }

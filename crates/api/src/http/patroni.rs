@@ -8,28 +8,27 @@ use crate::{
     status::{self, MemberRole, MemberStatus},
     units::show_time,
 };
-use axum::extract::Extension;
 use response::Response;
 use sempre_model::{
-    Lsn, Tags,
+    Lsn, MemberId, Tags,
     observation::{Database, ProcessState, Role},
     policy::Durability,
 };
 use serde_json::{Map, Value, json};
 
-pub(crate) async fn patroni(Extension(shared): Extension<Context>) -> Response {
+pub(crate) async fn patroni(shared: Context) -> Response {
     response::json(200, &document(&shared.backend.snapshot()))
 }
 
-pub(crate) async fn cluster(Extension(shared): Extension<Context>) -> Response {
+pub(crate) async fn cluster(shared: Context) -> Response {
     response::json(200, &cluster_document(&shared.backend.snapshot()))
 }
 
-pub(crate) async fn history(Extension(shared): Extension<Context>) -> Response {
+pub(crate) async fn history(shared: Context) -> Response {
     response::json(200, &history_document(&shared.backend.snapshot()))
 }
 
-pub(crate) async fn metrics(Extension(shared): Extension<Context>) -> Response {
+pub(crate) async fn metrics(shared: Context) -> Response {
     response::metrics(prometheus::render(&shared.backend.snapshot(), &shared.backend.pools()))
 }
 
@@ -73,22 +72,10 @@ pub(crate) fn document(snapshot: &Snapshot) -> Value {
         map.insert("cluster_unlocked".into(), true.into());
     }
     map.insert("dcs_last_seen".into(), dcs_last_seen(snapshot).into());
-    if let Some(member) = snapshot.own_member() {
-        let tags = tags_document(&member.tags);
-        if !tags.is_empty() {
-            map.insert("tags".into(), tags.into());
-        }
-    }
+    member_fields(snapshot, &snapshot.me, &mut map);
     let identifier = snapshot.record.cluster.as_ref().and_then(|c| c.system_identifier);
     if let Some(identifier) = identifier {
         map.insert("database_system_identifier".into(), identifier.to_string().into());
-    }
-    if database.is_some_and(|d| !d.pending_restart.is_empty()) {
-        map.insert("pending_restart".into(), true.into());
-        map.insert("pending_restart_reason".into(), pending_reason(snapshot, database));
-    }
-    if let Some(request) = snapshot.record.scheduled_restarts.get(&snapshot.me) {
-        map.insert("scheduled_restart".into(), restart::document(request).into());
     }
     map.insert(
         "patroni".into(),
@@ -164,19 +151,30 @@ fn database_fields(snapshot: &Snapshot, database: &Database, map: &mut Map<Strin
     }
 }
 
+/// The tags and the restarts of a member, which `/patroni` and `/cluster` both have.
+fn member_fields(snapshot: &Snapshot, member: &MemberId, map: &mut Map<String, Value>) {
+    let tags = snapshot.record.member(member).map(|known| tags_document(&known.tags));
+    if let Some(tags) = tags.filter(|tags| !tags.is_empty()) {
+        map.insert("tags".into(), tags.into());
+    }
+    if let Some(database) = snapshot.database(member).filter(|d| !d.pending_restart.is_empty()) {
+        map.insert("pending_restart".into(), true.into());
+        map.insert("pending_restart_reason".into(), pending_reason(snapshot, database));
+    }
+    if let Some(request) = snapshot.record.scheduled_restarts.get(member) {
+        map.insert("scheduled_restart".into(), restart::document(request).into());
+    }
+}
+
 /// The parameters that require a restart, with their old and new values where known.
-fn pending_reason(snapshot: &Snapshot, database: Option<&Database>) -> Value {
-    let names = database.map(|d| d.pending_restart.as_slice()).unwrap_or_default();
-    names
-        .iter()
-        .map(|name| {
-            let is_own = database.is_some_and(|d| d.member_parameters.contains(name));
-            let new = snapshot.record.parameters.get(name).filter(|_| !is_own);
-            let old = database.and_then(|d| d.standby_limits.get(name)).map(u64::to_string);
-            (name.clone(), json!({"old_value": old, "new_value": new}))
-        })
-        .collect::<Map<_, _>>()
-        .into()
+fn pending_reason(snapshot: &Snapshot, database: &Database) -> Value {
+    let reasons = database.pending_restart.iter().map(|name| {
+        let is_own = database.member_parameters.contains(name);
+        let new = snapshot.record.parameters.get(name).filter(|_| !is_own);
+        let old = database.standby_limits.get(name).map(u64::to_string);
+        (name.clone(), json!({"old_value": old, "new_value": new}))
+    });
+    Value::Object(reasons.collect())
 }
 
 /// The document of `/cluster`.
@@ -237,27 +235,17 @@ fn member_document(snapshot: &Snapshot, member: &MemberStatus) -> Value {
     map.insert("role".into(), role.into());
     map.insert("state".into(), state.into());
     map.insert("api_url".into(), format!("{}/patroni", member.rest).into());
-    if let Some(known) = record.member(&member.name) {
-        if let Some(path) = known.paths.first() {
-            map.insert("host".into(), path.host.as_str().into());
-            map.insert("port".into(), known.ports.database.into());
-        }
-        let tags = tags_document(&known.tags);
-        if !tags.is_empty() {
-            map.insert("tags".into(), tags.into());
-        }
+    if let Some(known) = record.member(&member.name)
+        && let Some(path) = known.paths.first()
+    {
+        map.insert("host".into(), path.host.as_str().into());
+        map.insert("port".into(), known.ports.database.into());
     }
+    member_fields(snapshot, &member.name, &mut map);
     // check_patroni requires this key of every member, and a number for the leader.
     let last_served = record.history.last().filter(|_| is_leader).map(|entry| entry.timeline.0);
     let timeline = database.map(|d| d.timeline.0).filter(|timeline| *timeline > 0);
     map.insert("timeline".into(), timeline.or(last_served).into());
-    if database.is_some_and(|d| !d.pending_restart.is_empty()) {
-        map.insert("pending_restart".into(), true.into());
-        map.insert("pending_restart_reason".into(), pending_reason(snapshot, database));
-    }
-    if let Some(request) = record.scheduled_restarts.get(&member.name) {
-        map.insert("scheduled_restart".into(), restart::document(request).into());
-    }
     if !is_leader {
         lag_fields(snapshot, database.filter(|_| !is_silent), &mut map);
     }
@@ -290,22 +278,10 @@ fn lag_fields(snapshot: &Snapshot, database: Option<&Database>, map: &mut Map<St
 
 /// The document of `/history`: the position and cause of the end of each timeline.
 pub(crate) fn history_document(snapshot: &Snapshot) -> Value {
-    snapshot
-        .record
-        .history
-        .iter()
-        .filter(|entry| entry.timeline.0 > 1)
-        .map(|entry| {
-            let cause = serde_json::to_value(&entry.cause).unwrap_or(Value::Null);
-            json!([
-                // Patroni lists the timeline that ended, which precedes the entry's timeline.
-                entry.timeline.0 - 1,
-                entry.lsn.0,
-                cause,
-                show_time(entry.at_unix_ms).replace('Z', "+00:00"),
-                entry.primary,
-            ])
-        })
-        .collect::<Vec<_>>()
-        .into()
+    let entries = snapshot.record.history.iter().filter(|entry| entry.timeline.0 > 1);
+    Value::from_iter(entries.map(|entry| {
+        let time = show_time(entry.at_unix_ms).replace('Z', "+00:00");
+        // Patroni lists the timeline that ended, which precedes the entry's timeline.
+        json!([entry.timeline.0 - 1, entry.lsn.0, entry.cause, time, entry.primary])
+    }))
 }

@@ -10,22 +10,22 @@ use crate::{
     codes::{self, ActionError},
     policy_edit::{non_default_values, patroni::EQUIVALENTS},
 };
-use axum::{body::Body, extract::Extension};
+use axum::body::Body;
 use plan::Plan;
-use response::{Response, finish};
+use response::{Handled, Response};
 use sempre_model::{ClusterState, policy::Durability};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-pub(crate) async fn get_config(Extension(shared): Extension<Context>) -> Response {
+pub(crate) async fn get_config(shared: Context) -> Response {
     response::json(200, &document(&shared.visible_configuration().record))
 }
 
-pub(crate) async fn patch_config(Extension(shared): Extension<Context>, body: Body) -> Response {
-    finish(change(&shared, body, false).await)
+pub(crate) async fn patch_config(shared: Context, body: Body) -> Handled {
+    change(&shared, body, false).await
 }
 
-pub(crate) async fn put_config(Extension(shared): Extension<Context>, body: Body) -> Response {
-    finish(change(&shared, body, true).await)
+pub(crate) async fn put_config(shared: Context, body: Body) -> Handled {
+    change(&shared, body, true).await
 }
 
 /// The configuration in Patroni's format. `loop_wait` and `retry_timeout` have no equivalent. Tools
@@ -53,21 +53,19 @@ fn document(record: &ClusterState) -> Value {
     if record.paused {
         map.insert("pause".into(), true.into());
     }
-    let mut postgresql = Map::new();
-    postgresql.insert("use_slots".into(), true.into());
-    postgresql.insert("use_pg_rewind".into(), true.into());
-    postgresql.insert("parameters".into(), json!(record.parameters));
+    let mut postgresql =
+        json!({"use_slots": true, "use_pg_rewind": true, "parameters": record.parameters});
     if !record.hba.is_empty() {
-        postgresql.insert("pg_hba".into(), json!(record.hba));
+        postgresql["pg_hba"] = json!(record.hba);
     }
-    map.insert("postgresql".into(), postgresql.into());
+    map.insert("postgresql".into(), postgresql);
     map.into()
 }
 
-async fn change(shared: &Permit, body: Body, replace: bool) -> Result<Response, ActionError> {
+async fn change(shared: &Permit, body: Body, replace: bool) -> Handled {
     let request = match response::read_json(body).await? {
         Value::Object(map) if !map.is_empty() => map,
-        _ => return Err(refused("the request body must be a non-empty JSON object")),
+        _ => return Err(refused("the request body must be a non-empty JSON object").into()),
     };
     let mut record = shared.backend.snapshot().record;
     if !shared.has(sempre_model::access::Role::Admin) {

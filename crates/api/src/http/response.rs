@@ -2,10 +2,10 @@
 
 use super::{BODY_MAX, BODY_TIME};
 use crate::codes::{self, ActionError};
-use axum::body::Body;
+use axum::{body::Body, response::IntoResponse};
 use http::{StatusCode, header};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use serde::Serialize;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 pub(crate) type Response = axum::response::Response;
@@ -13,9 +13,18 @@ pub(crate) type Response = axum::response::Response;
 /// Summary of the errors for requests that were not executed.
 pub(crate) const REJECTED: &str = "the request was rejected";
 
-/// Converts a handler's result to its response.
-pub(crate) fn finish(result: Result<Response, ActionError>) -> Response {
-    result.unwrap_or_else(|failure| error(&failure))
+/// The result of a handler that reports its errors as JSON.
+pub type Handled = Result<Response, Failure>;
+
+/// An error that a handler returns.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct Failure(#[from] ActionError);
+
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        error(&self.0)
+    }
 }
 
 /// A JSON response.
@@ -71,8 +80,14 @@ fn status_code(status: u16) -> StatusCode {
     StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
+/// Parses the body as a `T`. `what` is the summary of the error if it is another JSON value.
+pub async fn read_request<T: DeserializeOwned>(what: &str, body: Body) -> Result<T, ActionError> {
+    serde_json::from_value(read_json(body).await?)
+        .map_err(|why| codes::BAD_REQUEST.error(what, format!("invalid request body: {why}")))
+}
+
 /// Parses the body as JSON, regardless of its content type. An empty body is null.
-pub async fn read_json(body: Body) -> Result<Value, ActionError> {
+pub(crate) async fn read_json(body: Body) -> Result<Value, ActionError> {
     let limited = Limited::new(body, BODY_MAX).collect();
     let bytes = match tokio::time::timeout(BODY_TIME, limited).await {
         Err(_) => {

@@ -3,12 +3,11 @@
 
 use super::{
     Context, Permit,
-    actions::{Reply, finish, object, read_schedule, refusal, refuse},
-    response::Response,
+    actions::{Reply, Text, object, read_schedule, refusal, refuse},
     v1, wait,
 };
 use crate::{Action, Snapshot, codes, progress::Tracker, units::show_time};
-use axum::{body::Body, extract::Extension};
+use axum::body::Body;
 use sempre_model::{
     observation::ProcessState,
     restart::{RestartConditions, ScheduledRestart, WantedRole},
@@ -19,37 +18,20 @@ use std::time::Duration;
 /// How long a request waits for the restart without progress.
 const RESTART_TIME: Duration = Duration::from_secs(60);
 
-pub(crate) async fn restart(Extension(shared): Extension<Context>, body: Body) -> Response {
-    finish(try_restart(&shared, body).await)
-}
-
-async fn try_restart(shared: &Permit, body: Body) -> Reply {
+pub(crate) async fn restart(shared: Context, body: Body) -> Reply {
     let request = object(body).await?;
     let snapshot = shared.backend.snapshot();
     if snapshot.record.paused && request.contains_key("schedule") {
         return refuse(500, "a restart cannot be scheduled while the cluster is paused");
     }
     let parsed = RestartRequest::read(&request, snapshot.now_unix_ms)?;
-    match parsed.at_unix_ms {
-        Some(at_unix_ms) => schedule(shared, &snapshot, at_unix_ms, parsed).await,
-        None => restart_now(shared, &snapshot, &parsed.only_if).await,
-    }
-}
-
-async fn schedule(
-    shared: &Permit,
-    snapshot: &Snapshot,
-    at_unix_ms: u64,
-    parsed: RestartRequest,
-) -> Reply {
-    let RestartRequest { only_if, timeout_seconds, .. } = parsed;
+    let RestartRequest { at_unix_ms, only_if, timeout_seconds } = parsed;
+    let Some(at_unix_ms) = at_unix_ms else {
+        return restart_now(&shared, &snapshot, &only_if).await;
+    };
     let wish = ScheduledRestart { at_unix_ms, only_if, timeout_seconds };
-    let action = Action::ScheduleRestart { member: snapshot.me.clone(), wish };
-    match shared.act(action).await {
-        Ok(done) => {
-            v1::wait_for_version(shared, done.version).await;
-            Ok((202, format!("the restart is scheduled for {}", show_time(at_unix_ms))))
-        }
+    match v1::apply(&shared, Action::ScheduleRestart { member: snapshot.me.clone(), wish }).await {
+        Ok(_) => Ok(Text(202, format!("the restart is scheduled for {}", show_time(at_unix_ms)))),
         Err(error) if error.code == codes::ALREADY_SCHEDULED => {
             refuse(409, "another restart is already scheduled")
         }
@@ -65,8 +47,7 @@ async fn restart_now(shared: &Permit, snapshot: &Snapshot, only_if: &RestartCond
         return refuse(503, format!("the conditions for a restart are not met: {why}"));
     }
     let old_pid = snapshot.database(&member).and_then(|database| database.pid);
-    let done = shared.act(Action::Restart { member: member.clone() }).await.map_err(refusal)?;
-    v1::wait_for_version(shared, done.version).await;
+    v1::apply(shared, Action::Restart { member: member.clone() }).await.map_err(refusal)?;
     let mut tracker = Tracker::of([member.clone()]);
     loop {
         // The request leaves the cluster state when the server has stopped.
@@ -74,7 +55,7 @@ async fn restart_now(shared: &Permit, snapshot: &Snapshot, only_if: &RestartCond
         let database = now.database(&member).filter(|_| !now.record.restarts.contains_key(&member));
         match database.map(|database| (&database.process, database.pid)) {
             Some((ProcessState::Running, pid)) if pid != old_pid => {
-                return Ok((200, "the database was restarted".into()));
+                return Ok(Text(200, "the database was restarted".into()));
             }
             Some((ProcessState::Failing(why), _)) => {
                 return refuse(503, format!("the database was stopped and failed to start: {why}"));
@@ -87,21 +68,15 @@ async fn restart_now(shared: &Permit, snapshot: &Snapshot, only_if: &RestartCond
     }
 }
 
-pub(crate) async fn cancel_restart(Extension(shared): Extension<Context>) -> Response {
-    let reply = async {
-        let member = shared.backend.snapshot().me;
-        match shared.act(Action::CancelRestart { member }).await {
-            Ok(done) => {
-                v1::wait_for_version(&shared, done.version).await;
-                Ok((200, "the scheduled restart was cancelled".to_owned()))
-            }
-            Err(error) if error.code == codes::NOTHING_TO_CANCEL => {
-                refuse(404, "no restart is scheduled")
-            }
-            Err(error) => Err(refusal(error)),
+pub(crate) async fn cancel_restart(shared: Context) -> Reply {
+    let member = shared.backend.snapshot().me;
+    match v1::apply(&shared, Action::CancelRestart { member }).await {
+        Ok(_) => Ok(Text(200, "the scheduled restart was cancelled".to_owned())),
+        Err(error) if error.code == codes::NOTHING_TO_CANCEL => {
+            refuse(404, "no restart is scheduled")
         }
-    };
-    finish(reply.await)
+        Err(error) => Err(refusal(error)),
+    }
 }
 
 /// A parsed restart request.
@@ -113,7 +88,7 @@ struct RestartRequest {
 }
 
 impl RestartRequest {
-    fn read(request: &Map<String, Value>, now_unix_ms: u64) -> Result<Self, (u16, String)> {
+    fn read(request: &Map<String, Value>, now_unix_ms: u64) -> Result<Self, Text> {
         let mut parsed = Self::default();
         for (key, value) in request {
             match key.as_str() {

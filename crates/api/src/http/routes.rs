@@ -5,7 +5,7 @@
 //! only into the test that generates the document.
 
 use super::{
-    Gateway, actions, backups, health, patroni, patroni_config, restart,
+    Gateway, actions, health, patroni, patroni_config, requests, restart,
     rule::{
         Rule::{Private, Public, Read, Token},
         enforce,
@@ -163,38 +163,38 @@ routes! {
     /// Returns the OpenAPI document.
     get "/v1/openapi.json" => Read, v1::openapi, read().object(200, "An OpenAPI 3.1 document.");
     /// Lists the backups and recovery windows of the repositories.
-    get "/v1/backups" => Read, backups::list, read()
+    get "/v1/backups" => Read, requests::list_backups, read()
         .query("repository", "string", "List only this repository.")
         .json::<crate::backup::responses::BackupList>(200, "The contents of the repositories.")
         .repository_errors();
     /// Runs the backup operation that `do` selects.
-    post "/v1/backups" => Token(Viewer), backups::submit, change()
+    post "/v1/backups" => Token(Viewer), requests::backups, change()
         .body::<BackupRequest>()
         .json::<serde_json::Value>(200, "The result, whose format depends on the operation.")
         .repository_errors();
     /// Returns the known differences between the members' data.
-    get "/v1/compare" => Read, super::compare::stored, read()
+    get "/v1/compare" => Read, requests::comparisons, read()
         .json::<sempre_model::compare::Comparisons>(200, "The stored results.");
     /// Starts a comparison of the members' data, or returns its progress.
-    post "/v1/compare" => Token(Operator), super::compare::submit, change()
+    post "/v1/compare" => Token(Operator), requests::compare, change()
         .body::<crate::compare::CompareRequest>()
         .json::<crate::compare::CompareReport>(200, "The progress or the result.");
     /// Lists the reports of recovery plans that this member has received.
-    get "/v1/plans" => Read, super::plans::list, read()
+    get "/v1/plans" => Read, requests::plan_reports, read()
         .json::<crate::plan::PlanReports>(200, "The reports.");
     /// Stores the report of a recovery plan on this member. It replaces a report with the same ID.
-    post "/v1/plans" => Token(Admin), super::plans::submit, change()
+    post "/v1/plans" => Token(Admin), requests::add_plan_report, change()
         .body::<crate::plan::PlanReport>()
         .object(200, "The report was stored.");
     /// Runs a step of a major upgrade of PostgreSQL.
-    post "/v1/upgrade" => Token(Admin), super::upgrade::submit, change()
+    post "/v1/upgrade" => Token(Admin), requests::upgrade, change()
         .body::<crate::upgrade::UpgradeRequest>()
         .json::<crate::upgrade::UpgradeState>(200, "The state of the upgrade.");
     /// Returns the roles of both sites and the lag between them.
-    get "/v1/site" => Read, super::site::status, read()
+    get "/v1/site" => Read, requests::site_status, read()
         .json::<crate::site::SiteStatus>(200, "The status of the sites.");
     /// Issues a site token, or requests a site switchover, a site failover or the removal of a site.
-    post "/v1/site" => Token(Operator), super::site::submit, change()
+    post "/v1/site" => Token(Operator), requests::site, change()
         .body::<crate::site::SiteRequest>()
         .json::<crate::site::SiteAnswer>(200, "The request was accepted.");
     /// Requests or schedules a switchover.

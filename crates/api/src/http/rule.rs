@@ -13,6 +13,7 @@ use axum::{
     body::{Body, to_bytes},
     extract::{Request, State},
     middleware::Next,
+    response::IntoResponse,
 };
 use sempre_model::access::Role;
 use std::sync::Arc;
@@ -52,7 +53,7 @@ pub(super) async fn enforce(
     if let Err(error) = check(&permit, rule, &format!("{} {path}", request.method())) {
         let is_text = rule != Rule::Read && !path.starts_with("/v1/") && path != "/config";
         return match is_text {
-            true => actions::finish(Err(actions::refusal(error))),
+            true => actions::refusal(error).into_response(),
             false => response::error(&error),
         };
     }

@@ -3,18 +3,15 @@
 use super::{Context, POLL_MAX, POLLS_MAX, Permit, response};
 use crate::{
     Snapshot,
-    action::{Action, ConfigChange},
+    action::{Action, ConfigChange, Done},
     apply_policy_changes,
     codes::{self, ActionError},
     responses::{CommitStatus, Config, Events, History, PrimaryCheck, SyncWait},
     status as views,
 };
-use axum::{
-    body::Body,
-    extract::{Extension, OriginalUri},
-};
-use response::{Query, Response, bad_parameter, finish, overloaded};
-
+use axum::body::Body;
+use http::Uri;
+use response::{Handled, Query, Response, bad_parameter, overloaded};
 use std::time::Duration;
 
 /// How often a long poll checks for new events.
@@ -22,47 +19,36 @@ const EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a request waits for this member to apply a committed change.
 const APPLY_TIME: Duration = Duration::from_secs(3);
 
-type Handled = Result<Response, ActionError>;
-
-pub(crate) async fn status(Extension(shared): Extension<Context>) -> Response {
+pub(crate) async fn status(shared: Context) -> Response {
     response::json(200, &views::status(&shared.backend.snapshot()))
 }
 
-pub(crate) async fn rotation(Extension(shared): Extension<Context>) -> Response {
+pub(crate) async fn rotation(shared: Context) -> Response {
     response::json(200, &crate::rotation::RotationStatus::of(&shared.backend.snapshot()))
 }
 
-pub(crate) async fn operations(Extension(shared): Extension<Context>) -> Response {
+pub(crate) async fn operations(shared: Context) -> Response {
     response::json(200, &crate::operations::OperationList::of(&shared.backend.snapshot()))
 }
 
-pub(crate) async fn removal_effects(
-    Extension(shared): Extension<Context>,
-    OriginalUri(uri): OriginalUri,
-) -> Response {
+pub(crate) async fn removal_effects(shared: Context, uri: Uri) -> Handled {
     let (record, query) = (shared.backend.snapshot().record, Query::of(&uri));
     let member = record.members.keys().find(|name| Some(name.as_str()) == query.get("member"));
-    let effects = member.map(|member| sempre_decide::removal::effects(&record, member));
-    let found = effects.map(|all| response::json(200, &serde_json::json!({ "effects": all })));
-    finish(found.ok_or_else(|| bad_parameter("member", "the name of a member")))
+    let member = member.ok_or_else(|| bad_parameter("member", "the name of a member"))?;
+    let effects = sempre_decide::removal::effects(&record, member);
+    Ok(response::json(200, &serde_json::json!({ "effects": effects })))
 }
 
-pub(crate) async fn history(Extension(shared): Extension<Context>) -> Response {
+pub(crate) async fn history(shared: Context) -> Response {
     response::json(200, &History { history: shared.backend.snapshot().record.history.clone() })
 }
 
 /// Returns the events after `after`, and waits up to `wait_ms` if there are none.
-pub(crate) async fn events(
-    Extension(shared): Extension<Context>,
-    OriginalUri(uri): OriginalUri,
-) -> Response {
-    finish(find_events(&shared, &Query::of(&uri)).await)
-}
-
-async fn find_events(shared: &Permit, query: &Query) -> Handled {
+pub(crate) async fn events(shared: Context, uri: Uri) -> Handled {
+    let query = Query::of(&uri);
     let after = query.number("after", 0)?;
-    let until = tokio::time::Instant::now() + wait(query)?;
-    let _permit = poll_permit(shared)?;
+    let until = tokio::time::Instant::now() + wait(&query)?;
+    let _permit = poll_permit(&shared)?;
     loop {
         let record = shared.backend.snapshot().record;
         let newer: Vec<_> = record.events.iter().filter(|e| e.seq > after).cloned().collect();
@@ -83,7 +69,7 @@ fn poll_permit(shared: &Permit) -> Result<tokio::sync::SemaphorePermit<'_>, Acti
     shared.polls.try_acquire().map_err(|_| overloaded("long polls", POLLS_MAX))
 }
 
-pub(crate) async fn get_config(Extension(shared): Extension<Context>) -> Response {
+pub(crate) async fn get_config(shared: Context) -> Response {
     response::json(200, &config_document(&shared.visible_configuration()))
 }
 
@@ -109,11 +95,7 @@ fn config_document(snapshot: &Snapshot) -> Config {
     }
 }
 
-pub(crate) async fn patch_config(Extension(shared): Extension<Context>, body: Body) -> Response {
-    finish(change_config(&shared, body).await)
-}
-
-async fn change_config(shared: &Permit, body: Body) -> Handled {
+pub(crate) async fn patch_config(shared: Context, body: Body) -> Handled {
     let mut body = response::read_json(body).await?;
     // The document of `GET /v1/config` can be written back.
     if let Some(fields) = body.as_object_mut() {
@@ -132,9 +114,10 @@ async fn change_config(shared: &Permit, body: Body) -> Handled {
     if actions.is_empty() {
         return Err(codes::BAD_REQUEST
             .error("the configuration was not changed", "the request contains no change")
-            .next("Set at least one of `policy`, `parameters` and `hba`."));
+            .next("Set at least one of `policy`, `parameters` and `hba`.")
+            .into());
     }
-    let message = Some(do_all(shared, actions).await?);
+    let message = Some(do_all(&shared, actions).await?);
     Ok(response::json(200, &Config { message, ..config_document(&shared.visible_configuration()) }))
 }
 
@@ -149,9 +132,14 @@ pub(crate) async fn do_all(shared: &Permit, actions: Vec<Action>) -> Result<Stri
         Err(none) if none.is_empty() => return Ok(String::new()),
         Err(several) => Action::Together(several),
     };
-    let done = shared.act(all).await?;
+    Ok(apply(shared, all).await?.message)
+}
+
+/// Executes an action, and waits briefly until this member has applied it.
+pub(crate) async fn apply(shared: &Permit, action: Action) -> Result<Done, ActionError> {
+    let done = shared.act(action).await?;
     wait_for_version(shared, done.version).await;
-    Ok(done.message)
+    Ok(done)
 }
 
 fn precheck(snapshot: &Snapshot, action: &Action) -> Result<(), ActionError> {
@@ -188,40 +176,22 @@ pub(crate) async fn wait_for_version(shared: &Permit, version: u64) {
 }
 
 /// `POST /v1/NAME`.
-pub(crate) async fn act(
-    Extension(shared): Extension<Context>,
-    OriginalUri(uri): OriginalUri,
-    body: Body,
-) -> Response {
+pub(crate) async fn act(shared: Context, uri: Uri, body: Body) -> Handled {
     let name = uri.path().strip_prefix("/v1/").unwrap_or_default();
-    finish(try_act(&shared, name, body).await)
+    check_and_apply(&shared, Action::from_request(name, response::read_json(body).await?)?).await
 }
 
-async fn try_act(shared: &Permit, name: &str, body: Body) -> Handled {
-    let action = Action::from_request(name, response::read_json(body).await?)?;
+async fn check_and_apply(shared: &Permit, action: Action) -> Handled {
     precheck(&shared.backend.snapshot(), &action)?;
-    let done = shared.act(action).await?;
-    wait_for_version(shared, done.version).await;
-    Ok(response::json(200, &done))
+    Ok(response::json(200, &apply(shared, action).await?))
 }
 
-pub(crate) async fn cancel_switchover(Extension(shared): Extension<Context>) -> Response {
-    let cancelled = async {
-        let done = shared.act(Action::CancelSwitchover).await?;
-        Ok(response::json(200, &done))
-    };
-    finish(cancelled.await)
+pub(crate) async fn cancel_switchover(shared: Context) -> Handled {
+    Ok(response::json(200, &shared.act(Action::CancelSwitchover).await?))
 }
 
-pub(crate) async fn cancel_restart(Extension(shared): Extension<Context>, body: Body) -> Response {
-    let cancelled = async {
-        let action = Action::from_cancel_restart(response::read_json(body).await?)?;
-        precheck(&shared.backend.snapshot(), &action)?;
-        let done = shared.act(action).await?;
-        wait_for_version(&shared, done.version).await;
-        Ok(response::json(200, &done))
-    };
-    finish(cancelled.await)
+pub(crate) async fn cancel_restart(shared: Context, body: Body) -> Handled {
+    check_and_apply(&shared, Action::from_cancel_restart(response::read_json(body).await?)?).await
 }
 
 pub(crate) async fn openapi() -> Response {
@@ -229,109 +199,79 @@ pub(crate) async fn openapi() -> Response {
 }
 
 /// Returns the routing table when its version exceeds `after`.
-pub(crate) async fn route(
-    Extension(shared): Extension<Context>,
-    OriginalUri(uri): OriginalUri,
-) -> Response {
-    let routed = async {
-        let query = Query::of(&uri);
-        let (after, wait) = (query.number("after", 0)?, wait(&query)?);
-        let warming = query.get("warming") == Some("true");
-        let router = query.number("router", 0)?;
-        let _permit = poll_permit(&shared)?;
-        Ok(response::json(200, &shared.backend.route(after, wait, warming, router).await))
-    };
-    finish(routed.await)
+pub(crate) async fn route(shared: Context, uri: Uri) -> Handled {
+    let query = Query::of(&uri);
+    let (after, wait) = (query.number("after", 0)?, wait(&query)?);
+    let warming = query.get("warming") == Some("true");
+    let router = query.number("router", 0)?;
+    let _permit = poll_permit(&shared)?;
+    Ok(response::json(200, &shared.backend.route(after, wait, warming, router).await))
 }
 
 /// Responds with 200 if this member is the serving primary of `generation`, and otherwise with 503.
-pub(crate) async fn verify_route(
-    Extension(shared): Extension<Context>,
-    OriginalUri(uri): OriginalUri,
-) -> Response {
-    let verified = async {
-        let query = Query::of(&uri);
-        if query.get("generation").is_none() {
-            return Err(bad_parameter("generation", "a non-negative integer"));
-        }
-        let generation = query.number("generation", 0)?;
-        let holds = shared.backend.verify_route(generation);
-        // The response names the member, because an address may have moved to another member.
-        let member = shared.backend.snapshot().me;
-        let check = PrimaryCheck { member, generation, holds };
-        Ok(response::json(if holds { 200 } else { 503 }, &check))
-    };
-    finish(verified.await)
+pub(crate) async fn verify_route(shared: Context, uri: Uri) -> Handled {
+    let query = Query::of(&uri);
+    if query.get("generation").is_none() {
+        return Err(bad_parameter("generation", "a non-negative integer").into());
+    }
+    let generation = query.number("generation", 0)?;
+    let holds = shared.backend.verify_route(generation);
+    // The response names the member, because an address may have moved to another member.
+    let member = shared.backend.snapshot().me;
+    let check = PrimaryCheck { member, generation, holds };
+    Ok(response::json(if holds { 200 } else { 503 }, &check))
 }
 
 /// Looks up the outcome of a transaction whose COMMIT got no response.
-pub(crate) async fn committed(
-    Extension(shared): Extension<Context>,
-    OriginalUri(uri): OriginalUri,
-) -> Response {
-    let found = async {
-        let query = Query::of(&uri);
-        let trace = query.get("trace").and_then(|trace| u128::from_str_radix(trace, 16).ok());
-        let trace = trace.ok_or_else(|| bad_parameter("trace", "a hexadecimal number"))?;
-        let age = Duration::from_millis(query.number("age_ms", 0)?);
-        let _permit = poll_permit(&shared)?;
-        let backend = &shared.backend;
-        let committed = backend.has_committed(trace, query.number("generation", 0)?, age).await;
-        Ok(response::json(200, &CommitStatus { member: backend.snapshot().me, committed }))
-    };
-    finish(found.await)
+pub(crate) async fn committed(shared: Context, uri: Uri) -> Handled {
+    let query = Query::of(&uri);
+    let trace = query.get("trace").and_then(|trace| u128::from_str_radix(trace, 16).ok());
+    let trace = trace.ok_or_else(|| bad_parameter("trace", "a hexadecimal number"))?;
+    let age = Duration::from_millis(query.number("age_ms", 0)?);
+    let _permit = poll_permit(&shared)?;
+    let backend = &shared.backend;
+    let committed = backend.has_committed(trace, query.number("generation", 0)?, age).await;
+    Ok(response::json(200, &CommitStatus { member: backend.snapshot().me, committed }))
 }
 
 /// Reports whether a cancel request would interrupt a wait for synchronous standbys.
-pub(crate) async fn waiting(
-    Extension(shared): Extension<Context>,
-    OriginalUri(uri): OriginalUri,
-) -> Response {
-    let found = async {
-        let process = Query::of(&uri).get("process").and_then(|process| process.parse().ok());
-        let process = process.ok_or_else(|| bad_parameter("process", "a process ID"))?;
-        let _permit = poll_permit(&shared)?;
-        let waiting = shared.backend.waits_for_standbys(process).await;
-        Ok(response::json(200, &SyncWait { member: shared.backend.snapshot().me, waiting }))
-    };
-    finish(found.await)
+pub(crate) async fn waiting(shared: Context, uri: Uri) -> Handled {
+    let process = Query::of(&uri).get("process").and_then(|process| process.parse().ok());
+    let process = process.ok_or_else(|| bad_parameter("process", "a process ID"))?;
+    let _permit = poll_permit(&shared)?;
+    let waiting = shared.backend.waits_for_standbys(process).await;
+    Ok(response::json(200, &SyncWait { member: shared.backend.snapshot().me, waiting }))
 }
 
 /// Returns the `pg_hba.conf` rules for one login, or all rules if `user` is absent.
-pub(crate) async fn access(
-    Extension(shared): Extension<Context>,
-    OriginalUri(uri): OriginalUri,
-) -> Response {
-    let found = async {
-        let query = Query::of(&uri);
-        let (database, replication) = (query.get("database"), query.get("replication"));
-        let login = |user| (user, database.unwrap_or(user), replication == Some("true"));
-        let _permit = poll_permit(&shared)?;
-        Ok(response::json(200, &shared.backend.access(query.get("user").map(login)).await))
-    };
-    finish(found.await)
+pub(crate) async fn access(shared: Context, uri: Uri) -> Handled {
+    let query = Query::of(&uri);
+    let (database, replication) = (query.get("database"), query.get("replication"));
+    let login = |user| (user, database.unwrap_or(user), replication == Some("true"));
+    let _permit = poll_permit(&shared)?;
+    Ok(response::json(200, &shared.backend.access(query.get("user").map(login)).await))
 }
 
 /// Lists the routed clients. Their names and addresses are not public, so the token is required.
-pub(crate) async fn clients(Extension(shared): Extension<Context>) -> Response {
+pub(crate) async fn clients(shared: Context) -> Response {
     let member = Some(shared.backend.snapshot().me);
     response::json(200, &crate::Clients { member, clients: shared.backend.clients() })
 }
 
-pub(crate) async fn tokens(Extension(shared): Extension<Context>) -> Response {
+pub(crate) async fn tokens(shared: Context) -> Response {
     let snapshot = shared.backend.snapshot();
     response::json(200, &crate::access::TokenList::of(&snapshot.record, snapshot.now_unix_ms))
 }
 
-pub(crate) async fn audit(Extension(shared): Extension<Context>) -> Response {
+pub(crate) async fn audit(shared: Context) -> Response {
     response::json(200, &*shared.backend.audit_log())
 }
 
-pub(crate) async fn undo(Extension(shared): Extension<Context>) -> Response {
+pub(crate) async fn undo(shared: Context) -> Response {
     response::json(200, &shared.backend.undo_state())
 }
 
-pub(crate) async fn connection_strings(Extension(shared): Extension<Context>) -> Response {
+pub(crate) async fn connection_strings(shared: Context) -> Response {
     let state = shared.backend.snapshot().record;
     response::json(200, &crate::application::ConnectionStrings::of(&state))
 }
