@@ -339,9 +339,7 @@ impl Backend for Service {
             raft: RaftView {
                 term: snapshot.standing.term,
                 voters: snapshot.standing.voters.clone(),
-                learners: snapshot.standing.learners.clone(),
                 applied: snapshot.standing.applied_index,
-                last_log: snapshot.standing.last_log_index,
                 contact_age_ms: quorum.then_some(0),
             },
             seen,

@@ -309,27 +309,6 @@ fn plain(key: &str, value: &Value) -> Result<String, ActionError> {
 }
 
 impl Action {
-    /// The action names that `POST /v1/NAME` accepts. `switchover` and `restart` also accept
-    /// `DELETE`. The configuration is changed with `PATCH /v1/config`.
-    pub const NAMES: [&str; 16] = [
-        "access",
-        "applications",
-        "undo",
-        "switchover",
-        "failover",
-        "pause",
-        "resume",
-        "maintenance",
-        "restart",
-        "reload",
-        "webhooks",
-        "reinit",
-        "remove",
-        "token",
-        "rotate",
-        "operations",
-    ];
-
     /// The HTTP method, path and body that request this action.
     pub fn to_request(&self) -> (&'static str, &'static str, Value) {
         match self {
@@ -504,7 +483,7 @@ mod tests {
             let (method, path, body) = action.to_request();
             assert_eq!(method, "POST");
             let name = path.strip_prefix("/v1/").unwrap();
-            assert!(Action::NAMES.contains(&name));
+            assert!(crate::http::ROUTES.contains(&("post", path)));
             assert_eq!(Action::from_request(name, body), Ok(action));
         }
         let (method, path, body) = Action::CancelRestart { member: member() }.to_request();

@@ -2,12 +2,16 @@
 
 use crate::{
     action::{Action, Done},
-    backup::BackupRequest,
+    backup::{BackupRequest, Browsed},
     clients::ClientView,
     codes::ActionError,
+    compare::{CompareReport, CompareRequest},
     plan::{PlanReport, PlanReports},
+    site::{SiteAnswer, SiteRequest},
     snapshot::{PoolView, Snapshot},
+    upgrade::{UpgradeRequest, UpgradeState},
 };
+use sempre_model::backup::browse::BrowseRequest;
 use std::{sync::Arc, time::Duration};
 
 /// User, database, and whether it is a physical replication connection.
@@ -41,59 +45,31 @@ pub trait Backend: Send + Sync + 'static {
     fn audit_log(&self) -> Arc<crate::audit::AuditLog>;
 
     /// The samples of the last day, oldest first.
-    fn usage(&self) -> Vec<crate::usage::Sample> {
-        Vec::new()
-    }
+    fn usage(&self) -> Vec<crate::usage::Sample>;
 
     /// This member's newest search for mistakes or restore of a table.
-    fn undo_state(&self) -> crate::undo::UndoState {
-        Default::default()
-    }
+    fn undo_state(&self) -> crate::undo::UndoState;
 
     /// Executes a backup request.
     async fn backups(&self, request: BackupRequest) -> Result<serde_json::Value, ActionError>;
 
     /// Lists a directory of a file snapshot, or reads a file.
-    async fn browse(
-        &self,
-        _request: sempre_model::backup::browse::BrowseRequest,
-    ) -> Result<crate::backup::Browsed, ActionError> {
-        Err(crate::codes::REFUSED.error("nothing was read", "there is no member"))
-    }
+    async fn browse(&self, request: BrowseRequest) -> Result<Browsed, ActionError>;
 
     /// Executes a step of a major upgrade.
-    async fn upgrade(
-        &self,
-        _request: crate::upgrade::UpgradeRequest,
-    ) -> Result<crate::upgrade::UpgradeState, ActionError> {
-        Err(crate::codes::ENGINE_CANNOT.error("nothing was upgraded", "there is no database"))
-    }
+    async fn upgrade(&self, request: UpgradeRequest) -> Result<UpgradeState, ActionError>;
 
     /// Executes a request about the pair of sites.
-    async fn site(
-        &self,
-        _request: crate::site::SiteRequest,
-    ) -> Result<crate::site::SiteAnswer, ActionError> {
-        Err(crate::codes::ENGINE_CANNOT.error("nothing was changed", "there is no database"))
-    }
+    async fn site(&self, request: SiteRequest) -> Result<SiteAnswer, ActionError>;
 
     /// Starts or polls a comparison of the members' data.
-    async fn compare(
-        &self,
-        _request: crate::compare::CompareRequest,
-    ) -> Result<crate::compare::CompareReport, ActionError> {
-        Err(crate::codes::ENGINE_CANNOT.error("nothing was compared", "there is no database"))
-    }
+    async fn compare(&self, request: CompareRequest) -> Result<CompareReport, ActionError>;
 
     /// The reports of recovery plans that this member has.
-    fn plan_reports(&self) -> Arc<PlanReports> {
-        Arc::default()
-    }
+    fn plan_reports(&self) -> Arc<PlanReports>;
 
     /// Stores the report of a recovery plan on this member.
-    async fn add_plan_report(&self, _report: PlanReport) -> Result<(), ActionError> {
-        Err(crate::codes::REFUSED.error("the report was not stored", "there is no member"))
-    }
+    async fn add_plan_report(&self, report: PlanReport) -> Result<(), ActionError>;
 
     /// Returns the routing table when its version exceeds `after`, or the current table after
     /// `wait`. `warming` means that the caller is still opening connections to a switchover target.

@@ -48,7 +48,7 @@ pub use backend::Backend;
 pub use backup::BackupRequest;
 pub use client::{Client, ClientError};
 pub use clients::{ClientView, Clients};
-pub use http::{ApiError, ApiServer, Clear, Transport, serve, serve_metrics, serve_with};
+pub use http::{ApiError, ApiServer, Clear, Transport, serve_metrics};
 pub use policy_edit::apply_policy_changes;
 pub use sempre_model::codes::{self, ActionError, Code};
 pub use snapshot::{AgentView, PoolView, RaftView, RouteCounters, Seen, Snapshot};

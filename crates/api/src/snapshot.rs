@@ -55,12 +55,8 @@ pub struct RaftView {
     pub term: u64,
     /// The voters.
     pub voters: BTreeSet<NodeId>,
-    /// The learners, which receive the log but do not vote.
-    pub learners: BTreeSet<NodeId>,
     /// The last applied log index.
     pub applied: u64,
-    /// The last log index that this member has.
-    pub last_log: u64,
     /// The time since the last contact with a leader that has a quorum. On the leader, the time
     /// since a quorum last responded. `None` if there has been no contact since the agent started.
     pub contact_age_ms: Option<u64>,

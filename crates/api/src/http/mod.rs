@@ -30,7 +30,7 @@ pub use metrics::serve_metrics;
 pub use permit::Permit;
 pub use response::{Handled, error as error_response, read_request};
 pub use routes::ROUTES;
-pub use server::{ApiError, ApiServer, serve, serve_with, serve_with_pages};
+pub use server::{ApiError, ApiServer, serve_with_pages};
 pub use transport::{Clear, Transport};
 
 use crate::codes;

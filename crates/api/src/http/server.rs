@@ -88,23 +88,9 @@ impl Drop for ApiServer {
     }
 }
 
-/// Serves the REST API of `backend` over plain HTTP on every address.
-pub fn serve(listen: Vec<SocketAddr>, backend: Arc<dyn Backend>) -> Result<ApiServer, ApiError> {
-    serve_with(listen, backend, Transport::clear())
-}
-
 /// Serves the REST API of `backend` until the [`ApiServer`] is dropped. It binds all addresses or
-/// none, and must be called within a tokio runtime.
-pub fn serve_with(
-    listen: Vec<SocketAddr>,
-    backend: Arc<dyn Backend>,
-    transport: Transport,
-) -> Result<ApiServer, ApiError> {
-    serve_with_pages(listen, backend, transport, |_| Router::new())
-}
-
-/// Like [`serve_with`], and also serves the routes that `pages` returns. Their requests have a
-/// [`Connection`] as an extension.
+/// none, and must be called within a tokio runtime. It also serves the routes that `pages` returns,
+/// whose requests have a [`Connection`] as an extension.
 pub fn serve_with_pages(
     listen: Vec<SocketAddr>,
     backend: Arc<dyn Backend>,

@@ -1,7 +1,7 @@
 //! Tests of HTTPS and plain HTTP on the same REST port.
 
-use crate::common::{FakeAgent, TOKEN, id, snapshot};
-use sempre_api::{Action, Clear, Client, ClientError, Transport, serve_with};
+use crate::common::{FakeAgent, TOKEN, id, serve_with, snapshot};
+use sempre_api::{Action, Clear, Client, ClientError, Transport};
 use sempre_net::{Authority, Identity, MEMBER_LIFETIME, https_client, https_server};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{

@@ -1,9 +1,9 @@
 //! Tests that the health checks return the status codes that Patroni documents.
 
 use crate::common::{
-    FakeAgent, change_database, change_record, change_seen, id, silence, snapshot,
+    FakeAgent, change_database, change_record, change_seen, id, serve, silence, snapshot,
 };
-use sempre_api::{Snapshot, serve};
+use sempre_api::Snapshot;
 use sempre_model::{
     Generation, Lsn, Phase,
     observation::{ProcessState, Role},

@@ -3,11 +3,12 @@
 mod access;
 mod patroni;
 
-use crate::common::{FakeAgent, NOW, TOKEN, change_database, change_record, id, silence, snapshot};
+use crate::common::{
+    FakeAgent, NOW, TOKEN, change_database, change_record, id, serve, silence, snapshot,
+};
 use sempre_api::{
     Action, ApiError, ApiServer, Client, ClientError, codes,
     http::{BODY_MAX, ROUTES},
-    serve,
 };
 use sempre_model::restart::{RestartConditions, ScheduledRestart, WantedRole};
 use serde_json::{Value, json};
@@ -562,7 +563,9 @@ async fn openapi_document_matches_the_routes() {
     let served: BTreeSet<_> =
         ROUTES.iter().map(|(method, path)| ((*method).to_owned(), (*path).to_owned())).collect();
     assert_eq!(described, served);
-    for name in Action::NAMES {
+    let actions = "access applications undo switchover failover pause resume maintenance restart \
+                   reload webhooks reinit remove token rotate operations";
+    for name in actions.split(' ') {
         assert!(served.contains(&("post".into(), format!("/v1/{name}"))), "{name}");
     }
     // Every reference resolves, and every operation has a summary and responses.

@@ -3,18 +3,25 @@
 #![allow(dead_code)] // Each test binary uses a part of it.
 
 use sempre_api::{
-    Action, AgentView, Backend, BackupRequest, Done, PoolView, RaftView, RouteCounters, Seen,
-    Snapshot,
+    Action, AgentView, ApiError, ApiServer, Backend, BackupRequest, Done, PoolView, RaftView,
+    RouteCounters, Seen, Snapshot, Transport,
+    backup::Browsed,
     codes::{self, ActionError},
+    compare::{CompareReport, CompareRequest},
+    plan::{PlanReport, PlanReports},
+    site::{SiteAnswer, SiteRequest},
+    upgrade::{UpgradeRequest, UpgradeState},
 };
 use sempre_model::{
     ClusterState, Generation, Lsn, Member, MemberId, MemberKind, Observation, Path, Phase, SyncSet,
     Tags, Timeline,
+    backup::browse::BrowseRequest,
     cluster_state::{Cause, Cluster, Event, HistoryEntry, Secrets, Switchover},
     member::Ports,
     observation::{Database, Downstream, LeaseView, PathView, ProcessState, Role},
 };
 use std::{
+    net::SocketAddr,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -181,9 +188,7 @@ pub fn snapshot(me: &str) -> Snapshot {
         raft: RaftView {
             term: 3,
             voters: [1, 2, 3, 4].into(),
-            learners: [].into(),
             applied: 57,
-            last_log: 57,
             contact_age_ms: Some(40),
         },
         seen,
@@ -294,6 +299,38 @@ impl FakeAgent {
 
 #[async_trait::async_trait]
 impl Backend for FakeAgent {
+    fn usage(&self) -> Vec<sempre_api::usage::Sample> {
+        Vec::new()
+    }
+
+    fn undo_state(&self) -> sempre_api::undo::UndoState {
+        Default::default()
+    }
+
+    async fn browse(&self, _: BrowseRequest) -> Result<Browsed, ActionError> {
+        Err(codes::REFUSED.error("nothing was read", "there is no member"))
+    }
+
+    async fn upgrade(&self, _: UpgradeRequest) -> Result<UpgradeState, ActionError> {
+        Err(codes::ENGINE_CANNOT.error("nothing was upgraded", "there is no database"))
+    }
+
+    async fn site(&self, _: SiteRequest) -> Result<SiteAnswer, ActionError> {
+        Err(codes::ENGINE_CANNOT.error("nothing was changed", "there is no database"))
+    }
+
+    async fn compare(&self, _: CompareRequest) -> Result<CompareReport, ActionError> {
+        Err(codes::ENGINE_CANNOT.error("nothing was compared", "there is no database"))
+    }
+
+    fn plan_reports(&self) -> Arc<PlanReports> {
+        Arc::default()
+    }
+
+    async fn add_plan_report(&self, _: PlanReport) -> Result<(), ActionError> {
+        Err(codes::REFUSED.error("the report was not stored", "there is no member"))
+    }
+
     fn patroni_parameter(&self, name: &str, value: &str) -> Result<String, String> {
         sempre_postgres::patroni::parameter_value(name, value)
     }
@@ -421,4 +458,18 @@ impl Backend for FakeAgent {
     async fn waits_for_standbys(&self, process: u32) -> Option<bool> {
         Some(process == 7)
     }
+}
+
+/// Serves the REST API over plain HTTP.
+pub fn serve(listen: Vec<SocketAddr>, backend: Arc<dyn Backend>) -> Result<ApiServer, ApiError> {
+    serve_with(listen, backend, Transport::clear())
+}
+
+/// Serves the REST API without the console.
+pub fn serve_with(
+    listen: Vec<SocketAddr>,
+    backend: Arc<dyn Backend>,
+    transport: Transport,
+) -> Result<ApiServer, ApiError> {
+    sempre_api::http::serve_with_pages(listen, backend, transport, |_| axum::Router::new())
 }
