@@ -43,10 +43,9 @@ pub(crate) const PATRONI_VERSION: &str = "4.1.0";
 /// Renders a member's `/metrics` page.
 pub fn render(snapshot: &Snapshot, pools: &[PoolView]) -> String {
     let status = status::status(snapshot);
-    let mut page = Page {
-        text: String::with_capacity(16 << 10),
-        own: vec![("scope", snapshot.cluster_name().to_owned()), ("name", snapshot.me.to_string())],
-    };
+    let own =
+        vec![("scope", snapshot.cluster_name().to_owned()), ("name", snapshot.me.to_string())];
+    let mut page = Page { text: String::with_capacity(16 << 10), own, metric: String::new() };
     if status.engine.has_database() {
         patroni(snapshot, &mut page);
         cluster(snapshot, &status, &mut page);
@@ -95,7 +94,7 @@ fn warnings(snapshot: &Snapshot, status: &Status, page: &mut Page) {
     page.head("sempre_condition", "gauge", "Number of warnings with this ID and subject.");
     for ((id, subject, severity), count) in counts {
         let labels = [("id", id), ("subject", subject), ("severity", severity)];
-        page.sample("sempre_condition", &labels, count);
+        page.sample(&labels, count);
     }
 }
 
@@ -103,16 +102,19 @@ struct Page {
     text: String,
     /// The labels that identify this member in every sample.
     own: Vec<(&'static str, String)>,
+    /// The metric of the last header, to which the next samples belong.
+    metric: String,
 }
 
 impl Page {
     fn head(&mut self, name: &str, kind: &str, help: &str) {
         // Writing to a string does not fail.
         let _written = write!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
+        name.clone_into(&mut self.metric);
     }
 
-    fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
-        self.text.push_str(name);
+    fn sample(&mut self, labels: &[(&str, &str)], value: impl Display) {
+        self.text.push_str(&self.metric);
         let own = self.own.iter().map(|(key, value)| (*key, value.as_str()));
         for (index, (key, value)) in own.chain(labels.iter().copied()).enumerate() {
             self.text.push(if index == 0 { '{' } else { ',' });
@@ -134,12 +136,12 @@ impl Page {
 
     fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
         self.head(name, "gauge", help);
-        self.sample(name, &[], value);
+        self.sample(&[], value);
     }
 
     fn counter(&mut self, name: &str, help: &str, value: impl Display) {
         self.head(name, "counter", help);
-        self.sample(name, &[], value);
+        self.sample(&[], value);
     }
 }
 
@@ -355,7 +357,7 @@ fn cluster(snapshot: &Snapshot, status: &Status, page: &mut Page) {
         *causes.entry(cause.to_owned()).or_default() += 1;
     }
     for (cause, count) in &causes {
-        page.sample("sempre_failovers_total", &[("cause", cause)], count);
+        page.sample(&[("cause", cause)], count);
     }
     let stall = record.history.last().map_or(0, |entry| entry.stall_ms);
     page.gauge(
@@ -379,11 +381,7 @@ fn members(snapshot: &Snapshot, status: &Status, page: &mut Page) {
     );
     for member in &status.members {
         if let Some(age) = member.age_ms {
-            page.sample(
-                "sempre_member_seen_age_seconds",
-                &[("member", member.name.as_str())],
-                seconds(age),
-            );
+            page.sample(&[("member", member.name.as_str())], seconds(age));
         }
     }
     page.head(
@@ -393,12 +391,12 @@ fn members(snapshot: &Snapshot, status: &Status, page: &mut Page) {
     );
     for member in &status.members {
         let silent = u8::from(snapshot.is_silent(&member.name));
-        page.sample("sempre_member_silent", &[("member", member.name.as_str())], silent);
+        page.sample(&[("member", member.name.as_str())], silent);
     }
     page.head("sempre_member_in_sync_set", "gauge", "1 if the member is in the sync set.");
     for member in &status.members {
         let counts = u8::from(member.in_sync_set);
-        page.sample("sempre_member_in_sync_set", &[("member", member.name.as_str())], counts);
+        page.sample(&[("member", member.name.as_str())], counts);
     }
     page.head(
         "sempre_lag_bytes",
@@ -412,7 +410,7 @@ fn members(snapshot: &Snapshot, status: &Status, page: &mut Page) {
         {
             if let Some(lag) = lag {
                 let labels = [("member", member.name.as_str()), ("kind", kind)];
-                page.sample("sempre_lag_bytes", &labels, lag);
+                page.sample(&labels, lag);
             }
         }
     }
@@ -425,21 +423,21 @@ fn members(snapshot: &Snapshot, status: &Status, page: &mut Page) {
     for (member, index, path) in paths().filter(|(.., path)| path.state != PathState::Own) {
         let index = index.to_string();
         let labels = [("member", member.name.as_str()), ("path", &index), ("host", &path.host)];
-        page.sample("sempre_path_up", &labels, u8::from(path.state == PathState::Up));
+        page.sample(&labels, u8::from(path.state == PathState::Up));
     }
     page.head("sempre_path_rtt_seconds", "gauge", "Round-trip time of the network path.");
     for (member, index, path) in paths() {
         if let Some(trip) = path.rtt_us {
             let index = index.to_string();
             let labels = [("member", member.name.as_str()), ("path", &index), ("host", &path.host)];
-            page.sample("sempre_path_rtt_seconds", &labels, trip as f64 / 1e6);
+            page.sample(&labels, trip as f64 / 1e6);
         }
     }
 }
 
 fn agent(snapshot: &Snapshot, page: &mut Page) {
     page.head("sempre_build_info", "gauge", "Always 1; the label holds the version of sempre.");
-    page.sample("sempre_build_info", &[("version", &snapshot.agent.version)], 1);
+    page.sample(&[("version", &snapshot.agent.version)], 1);
     page.gauge(
         "sempre_uptime_seconds",
         "Time since the agent started.",

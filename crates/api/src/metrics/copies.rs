@@ -12,7 +12,6 @@ pub(super) fn write(status: &Status, page: &mut Page) {
     for protected in &status.protected {
         for copy in &protected.copies {
             page.sample(
-                name,
                 &[("repository", &copy.repository), ("protected", &protected.name)],
                 seconds(status.at_unix_ms.saturating_sub(copy.newest_unix_ms)),
             );

@@ -50,7 +50,7 @@ pub(super) fn write(snapshot: &Snapshot, page: &mut Page) {
     for (metric, kind, help, value) in ALL {
         page.head(metric, kind, help);
         for (name, group) in &groups {
-            page.sample(metric, &[("member", name.as_str())], value(group));
+            page.sample(&[("member", name.as_str())], value(group));
         }
     }
 }

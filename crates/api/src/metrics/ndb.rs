@@ -39,7 +39,6 @@ pub(super) fn write(status: &Status, page: &mut Page) {
         page.head(metric, "gauge", help);
         for (node, value) in ndb.data_nodes.iter().filter_map(|node| Some((node, value(node)?))) {
             page.sample(
-                metric,
                 &[("member", node.member.as_str()), ("node_group", &node.node_group.to_string())],
                 value,
             );

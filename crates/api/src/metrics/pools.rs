@@ -107,6 +107,6 @@ fn write_as(shown: &str, name: &str, help: &str, pools: &[PoolView], page: &mut 
         let labels = [("database", database), ("user", user), ("port", Some(pool.port))];
         let labels: Vec<_> =
             labels.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
-        page.sample(shown, &labels, value);
+        page.sample(&labels, value);
     }
 }

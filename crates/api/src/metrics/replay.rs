@@ -10,7 +10,7 @@ pub(super) fn write(snapshot: &Snapshot, page: &mut Page) {
         for member in snapshot.record.members.keys().filter(|member| !snapshot.is_silent(member)) {
             let running = snapshot.database(member).filter(|d| d.process == ProcessState::Running);
             if let Some(standby) = running.filter(|d| d.role == Role::Standby) {
-                page.sample(name, &[("member", member.as_str())], value(&standby.replay));
+                page.sample(&[("member", member.as_str())], value(&standby.replay));
             }
         }
     };
@@ -24,6 +24,6 @@ pub(super) fn write(snapshot: &Snapshot, page: &mut Page) {
     page.head(name, "gauge", "The tag replay_delay_ms of the member; 0 without the tag.");
     for member in snapshot.record.data_members() {
         let labels = [("member", member.name.as_str())];
-        page.sample(name, &labels, seconds(member.tags.replay_delay_ms));
+        page.sample(&labels, seconds(member.tags.replay_delay_ms));
     }
 }

@@ -1,51 +1,46 @@
 //! Metrics of backup repositories.
 
 use super::{Page, seconds, sources};
-use crate::status::Status;
+use crate::{backup::RepositoryStatus, status::Status};
 
 pub(super) fn write(status: &Status, page: &mut Page) {
     let all = &status.repositories;
     if all.is_empty() {
         return;
     }
-    let mut gauge = |name: &str, help: &str, value: &dyn Fn(usize) -> Option<f64>| {
+    let has_log = status.engine.default_topology().has_log();
+    let mut gauge = |name: &str, help: &str, value: &dyn Fn(&RepositoryStatus) -> Option<f64>| {
         page.head(name, "gauge", help);
-        for (index, repository) in all.iter().enumerate() {
-            if let Some(value) = value(index) {
-                page.sample(name, &[("repository", repository.name.as_str())], value);
+        for repository in all {
+            if let Some(value) = value(repository) {
+                page.sample(&[("repository", repository.name.as_str())], value);
             }
         }
     };
     gauge(
         "sempre_archive_running",
         "1 if a member is archiving the log to the repository. Absent for NDB Cluster.",
-        &|n| {
-            status
-                .engine
-                .default_topology()
-                .has_log()
-                .then(|| f64::from(u8::from(all[n].archive.is_some())))
-        },
+        &|it| has_log.then(|| f64::from(it.archive.is_some())),
     );
     gauge(
         "sempre_archive_lag_bytes",
         "The log that has not been archived to the repository yet, in bytes. A transaction of MariaDB or MySQL counts as 4096. Absent for MongoDB.",
-        &|n| all[n].lag_bytes.map(|bytes| bytes as f64),
+        &|it| it.lag_bytes.map(|bytes| bytes as f64),
     );
     gauge(
         "sempre_archive_lag_seconds",
         "Time since the repository last had all commits of the primary.",
-        &|n| all[n].rpo_ms.map(seconds),
+        &|it| it.rpo_ms.map(seconds),
     );
     gauge(
         "sempre_archive_gap",
         "1 if a part of the log is missing after the newest base backup.",
-        &|n| Some(f64::from(u8::from(all[n].archive?.gap.is_some()))),
+        &|it| Some(f64::from(u8::from(it.archive?.gap.is_some()))),
     );
     gauge(
         "sempre_backup_unprotected",
         "Backups that depend on objects whose Object Lock retention has expired.",
-        &|n| Some(f64::from(all[n].archive?.unprotected)),
+        &|it| Some(f64::from(it.archive?.unprotected)),
     );
     sources::write(status, &sources::DATABASE, page);
 }

@@ -6,7 +6,8 @@ use crate::snapshot::{PoolView, RouteCounters};
 /// Renders the `/metrics` page of a standalone router. It has the routing and pool metrics, without
 /// the member labels `scope` and `name`.
 pub fn render_routing(route: &RouteCounters, pools: &[PoolView]) -> String {
-    let mut page = Page { text: String::with_capacity(4 << 10), own: Vec::new() };
+    let text = String::with_capacity(4 << 10);
+    let mut page = Page { text, own: Vec::new(), metric: String::new() };
     write(route, &mut page);
     pools::write(pools, &mut page);
     page.text
@@ -14,8 +15,8 @@ pub fn render_routing(route: &RouteCounters, pools: &[PoolView]) -> String {
 
 pub(super) fn write(route: &RouteCounters, page: &mut Page) {
     page.head("sempre_route_sessions", "gauge", "Open sessions on the routed port.");
-    page.sample("sempre_route_sessions", &[("port", "read_write")], route.read_write_now);
-    page.sample("sempre_route_sessions", &[("port", "read_only")], route.read_only_now);
+    page.sample(&[("port", "read_write")], route.read_write_now);
+    page.sample(&[("port", "read_only")], route.read_only_now);
     page.gauge(
         "sempre_route_held",
         "Connections that are being held until a primary is available.",
@@ -42,14 +43,13 @@ pub(super) fn write(route: &RouteCounters, page: &mut Page) {
         "Sessions closed because their server was lost.",
         route.cut_total,
     );
-    let split = "sempre_route_split_total";
     page.head(
-        split,
+        "sempre_route_split_total",
         "counter",
         "Read-only transactions on the read-write port, by the role of the server that ran them.",
     );
-    page.sample(split, &[("to", "standby")], route.split_to_standby_total);
-    page.sample(split, &[("to", "primary")], route.split_to_primary_total);
+    page.sample(&[("to", "standby")], route.split_to_standby_total);
+    page.sample(&[("to", "primary")], route.split_to_primary_total);
     page.counter(
         "sempre_route_split_waited_total",
         "Read-only transactions that waited for a standby to replay their session's writes.",
@@ -66,6 +66,6 @@ pub(super) fn write(route: &RouteCounters, page: &mut Page) {
         route.warm_used_total,
     );
     page.head("sempre_route_bytes_total", "counter", "Bytes forwarded, by direction.");
-    page.sample("sempre_route_bytes_total", &[("to", "server")], route.bytes_to_server_total);
-    page.sample("sempre_route_bytes_total", &[("to", "client")], route.bytes_to_client_total);
+    page.sample(&[("to", "server")], route.bytes_to_server_total);
+    page.sample(&[("to", "client")], route.bytes_to_client_total);
 }

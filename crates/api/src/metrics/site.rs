@@ -18,7 +18,7 @@ pub(super) fn write(status: &Status, page: &mut Page) {
     let mut optional = |name: &str, help: &str, value: Option<f64>| {
         page.head(name, "gauge", help);
         if let Some(value) = value {
-            page.sample(name, &[], value);
+            page.sample(&[], value);
         }
     };
     optional(
@@ -45,6 +45,6 @@ pub(super) fn write(status: &Status, page: &mut Page) {
         ),
     ] {
         page.head(name, "gauge", help);
-        page.sample(name, &[("other", other.name.as_str())], u8::from(value));
+        page.sample(&[("other", other.name.as_str())], u8::from(value));
     }
 }

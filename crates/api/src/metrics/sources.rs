@@ -88,7 +88,7 @@ pub(super) fn write(status: &Status, family: &Family, page: &mut Page) {
         for (source, value) in sources.iter().filter_map(|it| Some((it, value.of(it)?))) {
             let mut labels = vec![("repository", source.repository)];
             labels.extend(family.label.map(|label| (label, source.id.name())));
-            page.sample(name, &labels, value);
+            page.sample(&labels, value);
         }
     }
 }
