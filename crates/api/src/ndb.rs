@@ -62,12 +62,7 @@ pub enum DataNodeState {
 
 impl std::fmt::Display for DataNodeState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.pad(match self {
-            Self::Started => "started",
-            Self::Restarting => "restarting",
-            Self::Stopped => "stopped",
-            Self::Disconnected => "disconnected",
-        })
+        self.serialize(f)
     }
 }
 

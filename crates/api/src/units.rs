@@ -10,52 +10,35 @@ use std::time::Duration;
 /// Parses a size: `1048576`, `16kB`, `64MB`, `1 GB`, `1TB`, `2MiB`. Units are case-insensitive
 /// powers of 1024, as in PostgreSQL.
 pub fn parse_bytes(text: &str) -> Option<u64> {
-    parse_scaled(
-        text,
-        &[
-            ("", 1),
-            ("b", 1),
-            ("k", 1 << 10),
-            ("kb", 1 << 10),
-            ("kib", 1 << 10),
-            ("m", 1 << 20),
-            ("mb", 1 << 20),
-            ("mib", 1 << 20),
-            ("g", 1 << 30),
-            ("gb", 1 << 30),
-            ("gib", 1 << 30),
-            ("t", 1 << 40),
-            ("tb", 1 << 40),
-            ("tib", 1 << 40),
-        ],
-    )
+    parse_scaled(text, |unit| match unit {
+        "" | "b" => Some(1),
+        "k" | "kb" | "kib" => Some(1 << 10),
+        "m" | "mb" | "mib" => Some(1 << 20),
+        "g" | "gb" | "gib" => Some(1 << 30),
+        "t" | "tb" | "tib" => Some(1 << 40),
+        _ => None,
+    })
 }
 
 /// Parses a duration into milliseconds: `500`, `500ms`, `2s`, `1.5s`, `3min`, `1h`, `1d`.
 pub fn parse_ms(text: &str) -> Option<u64> {
-    parse_scaled(
-        text,
-        &[
-            ("", 1),
-            ("ms", 1),
-            ("s", 1_000),
-            ("sec", 1_000),
-            ("m", 60_000),
-            ("min", 60_000),
-            ("h", 3_600_000),
-            ("d", 86_400_000),
-        ],
-    )
+    parse_scaled(text, |unit| match unit {
+        "" | "ms" => Some(1),
+        "s" | "sec" => Some(1_000),
+        "m" | "min" => Some(60_000),
+        "h" => Some(3_600_000),
+        "d" => Some(86_400_000),
+        _ => None,
+    })
 }
 
 /// Parses a decimal number and a unit. The result must be exact: `1.5s` is 1500, and `0.0001ms` is
 /// rejected.
-fn parse_scaled(text: &str, units: &[(&str, u64)]) -> Option<u64> {
+fn parse_scaled(text: &str, scale_of: fn(&str) -> Option<u64>) -> Option<u64> {
     let text = text.trim();
     let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(split);
-    let unit = unit.trim_start().to_ascii_lowercase();
-    let scale = units.iter().find(|(name, _)| *name == unit)?.1;
+    let scale = scale_of(&unit.trim_start().to_ascii_lowercase())?;
     match number.split_once('.') {
         None => number.parse::<u64>().ok()?.checked_mul(scale),
         Some((whole, fraction)) if fraction.len() <= 9 && !fraction.is_empty() => {

@@ -10,15 +10,10 @@ use crate::{
     policy_edit::policy_pairs,
     units::{show_bytes, show_ms, show_time_zoned},
 };
-use comfy_table::{Attribute, Cell};
 use sempre_model::{
     ClusterState, Engine, Policy,
     cluster_state::{Cause, Event, HistoryEntry},
 };
-
-fn header(titles: &[&str]) -> Vec<Cell> {
-    titles.iter().map(|title| Cell::new(title).add_attribute(Attribute::Dim)).collect()
-}
 
 /// The display name of a cause.
 pub fn cause_text(cause: &Cause) -> &'static str {
@@ -47,9 +42,8 @@ pub fn render_clients(routers: &[crate::Clients], colours: bool, width: u16) -> 
     fn or_dash(value: Option<impl ToString>) -> String {
         value.map_or("-".into(), |value| value.to_string())
     }
-    let mut table = new_table(colours, width.max(WIDTH_MIN));
     let titles = ["router", "port", "client", "user", "database", "server", "backend", "migrates"];
-    table.set_header(header(&titles));
+    let mut table = new_table(&titles, colours, width);
     let clients = routers.iter().flat_map(|router| &router.clients);
     let blockers: std::collections::BTreeSet<_> = clients.flat_map(|it| &it.blocker).collect();
     for router in routers {
@@ -92,8 +86,8 @@ pub fn render_audit(log: &crate::audit::AuditLog) -> String {
 
 /// Renders the tokens.
 pub fn render_tokens(list: &crate::access::TokenList, colours: bool, width: u16) -> String {
-    let mut table = new_table(colours, width.max(WIDTH_MIN));
-    table.set_header(header(&["name", "role", "created", "expires"]));
+    let titles = ["name", "role", "created", "expires"];
+    let mut table = new_table(&titles, colours, width);
     for token in &list.tokens {
         let expires = token.expires_unix_ms.map_or("never".into(), show_time_zoned);
         table.add_row([
@@ -116,17 +110,8 @@ pub fn render_history(
     if history.is_empty() {
         return "The cluster has not had a primary yet.\n".into();
     }
-    let mut table = new_table(colours, width.max(WIDTH_MIN));
-    table.set_header(header(&[
-        "gen",
-        "time (UTC)",
-        "primary",
-        "cause",
-        "stall",
-        "TL",
-        "position",
-        "evidence",
-    ]));
+    let titles = ["gen", "time (UTC)", "primary", "cause", "stall", "TL", "position", "evidence"];
+    let mut table = new_table(&titles, colours, width);
     for entry in history {
         table.add_row([
             entry.generation.to_string(),
@@ -142,9 +127,7 @@ pub fn render_history(
             clean(&entry.evidence.join("; ")),
         ]);
     }
-    let mut text: String = table.lines().collect::<Vec<_>>().join("\n");
-    text.push('\n');
-    text
+    table.lines().collect::<Vec<_>>().join("\n") + "\n"
 }
 
 /// Renders the long operations, oldest first.
@@ -152,8 +135,8 @@ pub fn render_operations(list: &OperationList, colours: bool, width: u16) -> Str
     if list.operations.is_empty() && list.jobs.is_empty() {
         return "No operation has been requested.\n".into();
     }
-    let mut table = new_table(colours, width.max(WIDTH_MIN));
-    table.set_header(header(&["ID", "requested (UTC)", "operation", "state", "time", "why"]));
+    let titles = ["ID", "requested (UTC)", "operation", "state", "time", "why"];
+    let mut table = new_table(&titles, colours, width);
     for operation in &list.operations {
         table.add_row([
             operation.id.to_string(),

@@ -27,7 +27,6 @@ const MIDDLE: u16 = 80;
 
 /// The lines of the table.
 pub(super) fn table(status: &Status, colours: bool, width: u16) -> Vec<String> {
-    let mut table = new_table(colours, width);
     let mut header = vec!["member", "role", "state"];
     header.push(if status.engine.default_topology().elects_primary() { "term" } else { "TL" });
     if width >= WIDE {
@@ -38,8 +37,7 @@ pub(super) fn table(status: &Status, colours: bool, width: u16) -> Vec<String> {
         Positions::Transactions => "lag (txns)",
     };
     header.extend([lag, "paths", "details"]);
-    table
-        .set_header(header.into_iter().map(|title| Cell::new(title).add_attribute(Attribute::Dim)));
+    let mut table = new_table(&header, colours, width);
     for (prefix, member) in tree(status) {
         table.add_row(row(status, &prefix, member, width));
     }
@@ -60,7 +58,8 @@ pub(super) fn table(status: &Status, colours: bool, width: u16) -> Vec<String> {
 }
 
 /// Creates a table in the common style.
-pub(super) fn new_table(colours: bool, width: u16) -> Table {
+pub(super) fn new_table(titles: &[&str], colours: bool, width: u16) -> Table {
+    let width = width.max(super::WIDTH_MIN);
     let mut table = Table::new();
     table.load_style(STYLE).set_width(width).set_content_arrangement(ContentArrangement::Dynamic);
     if colours {
@@ -68,6 +67,7 @@ pub(super) fn new_table(colours: bool, width: u16) -> Table {
     } else {
         table.force_no_tty();
     }
+    table.set_header(titles.iter().map(|title| Cell::new(title).add_attribute(Attribute::Dim)));
     table
 }
 
