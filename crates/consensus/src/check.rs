@@ -1,7 +1,7 @@
 //! Opens a store, and validates all of its contents before they are used.
 
 use crate::{
-    error::OpenError,
+    error::{OpenError, StoreError},
     format::{StoredEntry, StoredLogId, StoredSnapshot, StoredVote},
     store::{self, Failure, SealFile, Store, Write, read_entry, read_row},
 };
@@ -123,7 +123,7 @@ fn failure(file: &Path, doing: &'static str) -> impl Fn(redb::Error) -> OpenErro
 
 pub(crate) fn io_error(file: &Path, doing: &'static str) -> impl Fn(io::Error) -> OpenError {
     let file = file.to_owned();
-    move |error| OpenError::Io { file: file.clone(), doing, why: error.to_string() }
+    move |error| StoreError::Io { file: file.clone(), doing, why: error.to_string() }.into()
 }
 
 fn checked(file: &Path, database: &impl ReadableDatabase) -> Result<Content, OpenError> {
@@ -235,14 +235,7 @@ fn take_over(
     if found != node {
         return Err(OpenError::WrongNode { file, found, wanted: node });
     }
-    let store = Store::new(
-        file,
-        seal,
-        database,
-        content.commits,
-        (content.promised, content.longest_grant_ms),
-        content.snapshot.as_ref().and_then(|snapshot| snapshot.last),
-    );
+    let store = Store::new(file, seal, database, &content);
     // This write creates the seal if there was none.
     store.write(|_| Ok(()))?;
     store.sync_seal()?;
@@ -388,7 +381,7 @@ mod tests {
         let entry = serde_json::json!({"id": id(2, 5), "body": {"future": {}}});
         let row = format::encode("log", &5u64.to_be_bytes(), &entry).unwrap();
         let result = reopen(|write| write.raw_entry(5, &row));
-        assert!(matches!(result, Err(OpenError::Newer { .. })), "{result:?}");
+        assert!(matches!(result, Err(OpenError::Store(StoreError::Newer { .. }))), "{result:?}");
     }
 
     #[test]

@@ -66,14 +66,23 @@ impl ConsensusConfig {
     /// Checks that the timeouts are consistent.
     pub fn validate(&self) -> Result<(), BadConfig> {
         let Self { heartbeat_ms, election_min_ms, election_max_ms, .. } = *self;
+        let least = heartbeat_ms.saturating_mul(2);
         if heartbeat_ms < HEARTBEAT_MIN_MS {
-            return Err(BadConfig::Heartbeat { heartbeat_ms });
+            return Err(BadConfig(format!(
+                "heartbeat_ms is {heartbeat_ms}; at least {HEARTBEAT_MIN_MS} is needed"
+            )));
         }
-        if election_min_ms < heartbeat_ms.saturating_mul(2) {
-            return Err(BadConfig::ElectionMin { election_min_ms, heartbeat_ms });
+        if election_min_ms < least {
+            return Err(BadConfig(format!(
+                "election_min_ms is {election_min_ms}; with heartbeat_ms {heartbeat_ms} at least \
+                 {least} is needed, or one lost heartbeat starts an election"
+            )));
         }
         if election_max_ms <= election_min_ms {
-            return Err(BadConfig::ElectionMax { election_max_ms, election_min_ms });
+            return Err(BadConfig(format!(
+                "election_max_ms is {election_max_ms}; more than election_min_ms \
+                 ({election_min_ms}) is needed, or candidates split the vote"
+            )));
         }
         Ok(())
     }
@@ -112,37 +121,8 @@ impl ConsensusConfig {
 
 /// Inconsistent timeouts.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum BadConfig {
-    /// The heartbeat interval is too short.
-    #[error("heartbeat_ms is {heartbeat_ms}; at least {HEARTBEAT_MIN_MS} is needed")]
-    Heartbeat {
-        /// The configured value.
-        heartbeat_ms: u64,
-    },
-    /// One lost heartbeat would start an election.
-    #[error(
-        "election_min_ms is {election_min_ms}; with heartbeat_ms {heartbeat_ms} at least {} is \
-         needed, or one lost heartbeat starts an election",
-        .heartbeat_ms.saturating_mul(2)
-    )]
-    ElectionMin {
-        /// The configured value.
-        election_min_ms: u64,
-        /// The configured value.
-        heartbeat_ms: u64,
-    },
-    /// Candidates would collide.
-    #[error(
-        "election_max_ms is {election_max_ms}; more than election_min_ms ({election_min_ms}) is \
-         needed, or candidates split the vote"
-    )]
-    ElectionMax {
-        /// The configured value.
-        election_max_ms: u64,
-        /// The configured value.
-        election_min_ms: u64,
-    },
-}
+#[error("{0}")]
+pub struct BadConfig(String);
 
 #[cfg(test)]
 mod tests {
@@ -199,9 +179,9 @@ mod tests {
 
     #[test]
     fn inconsistent_timeouts_are_rejected() {
-        assert!(matches!(config(5, 500, 1000).validate(), Err(BadConfig::Heartbeat { .. })));
-        assert!(matches!(config(300, 500, 1000).validate(), Err(BadConfig::ElectionMin { .. })));
-        assert!(matches!(config(200, 500, 500).validate(), Err(BadConfig::ElectionMax { .. })));
+        assert!(config(5, 500, 1000).validate().unwrap_err().0.starts_with("heartbeat_ms is"));
+        assert!(config(300, 500, 1000).validate().unwrap_err().0.starts_with("election_min_ms is"));
+        assert!(config(200, 500, 500).validate().unwrap_err().0.starts_with("election_max_ms is"));
         assert!(config(u64::MAX, 1, 2).validate().is_err());
     }
 }

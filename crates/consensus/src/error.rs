@@ -203,14 +203,6 @@ pub enum OpenError {
         /// The defect.
         what: String,
     },
-    /// A newer release wrote the file. It is not corrupt and is left unchanged.
-    #[error("{file} was written by a newer sempre ({what}); upgrade sempre", file = .file.display())]
-    Newer {
-        /// The file.
-        file: PathBuf,
-        /// What this release cannot read.
-        what: String,
-    },
     /// Another process has the store open.
     #[error("{file} is in use by another process; stop that process first", file = .file.display())]
     Busy {
@@ -236,16 +228,9 @@ pub enum OpenError {
         /// The file.
         file: PathBuf,
     },
-    /// An I/O error, such as a full disk or a missing permission.
-    #[error("cannot {doing} {file}: {why}", file = .file.display())]
-    Io {
-        /// The file.
-        file: PathBuf,
-        /// The operation.
-        doing: &'static str,
-        /// The operating system's error.
-        why: String,
-    },
+    /// An I/O error, or a file that a newer release wrote.
+    #[error(transparent)]
+    Store(StoreError),
     /// The timeouts are inconsistent.
     #[error(transparent)]
     Config(#[from] crate::config::BadConfig),
@@ -258,11 +243,10 @@ impl From<StoreError> for OpenError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Corrupt { file, what } => OpenError::Corrupt { file, what },
-            StoreError::Newer { file, what } => OpenError::Newer { file, what },
-            StoreError::Io { file, doing, why } => OpenError::Io { file, doing, why },
             StoreError::Closed { file } => {
-                OpenError::Io { file, doing: "use", why: "it is closed".into() }
+                OpenError::Store(StoreError::Io { file, doing: "use", why: "it is closed".into() })
             }
+            other => OpenError::Store(other),
         }
     }
 }

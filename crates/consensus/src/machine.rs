@@ -22,7 +22,7 @@ use tokio::sync::watch;
 type Membership = StoredMembership<NodeId, EmptyNode>;
 type Meta = SnapshotMeta<NodeId, EmptyNode>;
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct State {
     applied: Option<LogId<NodeId>>,
     membership: Membership,
@@ -42,15 +42,7 @@ pub(crate) struct Machine {
 impl Machine {
     /// Starts from the last snapshot; Raft applies what was committed after it.
     pub fn new(store: Arc<Store>, snapshot: Option<StoredSnapshot>) -> Self {
-        let state = match snapshot {
-            Some(snapshot) => State::from(snapshot),
-            None => State {
-                applied: None,
-                membership: Membership::default(),
-                record: Arc::default(),
-                outcomes: Outcomes::default(),
-            },
-        };
+        let state = snapshot.map(State::from).unwrap_or_default();
         let record = watch::Sender::new(state.record.clone());
         let applied = watch::Sender::new(state.applied.map_or(0, |id| id.index));
         Self { store, state: Arc::new(Mutex::new(state)), record, applied }

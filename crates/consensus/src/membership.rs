@@ -1,13 +1,13 @@
 //! Changes of the Raft voters and learners.
 
-use crate::{api::Consensus, error::MembershipError, raft::RaftConsensus, types::Types};
+use crate::{error::MembershipError, raft::RaftConsensus, types::Types};
 use openraft::{
-    ChangeMembers, EmptyNode,
+    EmptyNode,
     error::{ChangeMembershipError, ClientWriteError, RaftError},
     raft::ClientWriteResponse,
 };
 use sempre_model::NodeId;
-use std::{collections::BTreeSet, future::Future, time::Duration};
+use std::{future::Future, time::Duration};
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// A change needs two round trips to a majority. If it takes longer, there is no majority.
@@ -16,7 +16,8 @@ const CHANGE_WITHIN: Duration = Duration::from_secs(10);
 type Changed =
     Result<ClientWriteResponse<Types>, RaftError<NodeId, ClientWriteError<NodeId, EmptyNode>>>;
 
-async fn change(
+/// Awaits a change of the membership for a limited time.
+pub(crate) async fn change(
     what: &'static str,
     changing: impl Future<Output = Changed>,
 ) -> Result<(), MembershipError> {
@@ -43,40 +44,6 @@ async fn change(
 }
 
 impl RaftConsensus {
-    pub(crate) async fn begin_learner(&self, node: NodeId) -> Result<(), MembershipError> {
-        let known = {
-            let standing = Consensus::standing(self);
-            let standing = standing.borrow();
-            standing.voters.contains(&node) || standing.learners.contains(&node)
-        };
-        if known && self.standing().borrow().leader == Some(self.node) {
-            return Ok(());
-        }
-        let changing = async {
-            self.running.current().await.raft.add_learner(node, EmptyNode::new(), false).await
-        };
-        change("a majority to add the learner", changing).await
-    }
-
-    pub(crate) async fn forget_learner(&self, node: NodeId) -> Result<(), MembershipError> {
-        let remove = ChangeMembers::RemoveNodes(BTreeSet::from([node]));
-        let changing =
-            async { self.running.current().await.raft.change_membership(remove, false).await };
-        change("a majority to remove the learner", changing).await
-    }
-
-    pub(crate) async fn replace_voters(
-        &self,
-        voters: BTreeSet<NodeId>,
-    ) -> Result<(), MembershipError> {
-        if voters.is_empty() {
-            return Err(MembershipError::NoVoters);
-        }
-        let changing =
-            async { self.running.current().await.raft.change_membership(voters, false).await };
-        change("a majority to change the voters", changing).await
-    }
-
     pub(crate) async fn wait_replicated(
         &self,
         node: NodeId,

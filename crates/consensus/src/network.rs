@@ -27,6 +27,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 type CallError<E = openraft::error::Infallible> = RPCError<NodeId, EmptyNode, RaftError<NodeId, E>>;
 
 /// Creates a client for each other node.
+#[derive(Clone)]
 pub(crate) struct Network {
     pub acknowledged: Arc<Acknowledged>,
     pub node: NodeId,
@@ -39,23 +40,14 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Client;
 
     async fn new_client(&mut self, target: NodeId, _: &EmptyNode) -> Client {
-        Client {
-            acknowledged: self.acknowledged.clone(),
-            node: self.node,
-            target,
-            transport: self.transport.clone(),
-            pause: self.pause,
-        }
+        Client { network: self.clone(), target }
     }
 }
 
 /// Calls one other node.
 pub(crate) struct Client {
-    acknowledged: Arc<Acknowledged>,
-    node: NodeId,
+    network: Network,
     target: NodeId,
-    transport: Arc<dyn Transport>,
-    pause: Duration,
 }
 
 /// Sends one call and reads its answer.
@@ -86,7 +78,7 @@ impl Client {
         body: T,
         timeout: Duration,
     ) -> Result<A, Unreachable> {
-        call(&*self.transport, (self.node, self.target), kind, body, timeout)
+        call(&*self.network.transport, (self.network.node, self.target), kind, body, timeout)
             .await
             .map_err(|error| unreachable(&error))
     }
@@ -105,12 +97,13 @@ impl RaftNetwork<Types> for Client {
             committed: request.leader_commit.map(Into::into),
         };
         let (to, term) = (self.target, request.vote.leader_id.term);
-        let had_previous =
-            request.prev_log_id.is_some_and(|id| self.acknowledged.covers(to, term, id.index));
+        let had_previous = request
+            .prev_log_id
+            .is_some_and(|id| self.network.acknowledged.covers(to, term, id.index));
         let answer = self.call(CallKind::AppendEntries, append, option.hard_ttl()).await?;
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         if let (AppendAnswer::Success, Some(last)) = (&answer, last) {
-            self.acknowledged.record(to, term, last.index);
+            self.network.acknowledged.record(to, term, last.index);
         }
         Ok(match answer {
             AppendAnswer::Success => AppendEntriesResponse::Success,
@@ -118,7 +111,7 @@ impl RaftNetwork<Types> for Client {
                 AppendEntriesResponse::PartialSuccess(upto.map(Into::into))
             }
             AppendAnswer::Conflict if had_previous => {
-                self.acknowledged.reverted.notify_one();
+                self.network.acknowledged.reverted.notify_one();
                 let why = "its log went backwards".into();
                 return Err(unreachable(&TransportError::Failed { to, why }).into());
             }
@@ -172,6 +165,6 @@ impl RaftNetwork<Types> for Client {
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(self.pause))
+        Backoff::new(std::iter::repeat(self.network.pause))
     }
 }

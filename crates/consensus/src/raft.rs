@@ -8,13 +8,17 @@ use crate::{
     config::ConsensusConfig,
     error::{FormError, MembershipError, OpenError, ProposeError, ServeError, StoreError},
     machine::Machine,
+    membership::change,
     running::{Running, SupervisorHandle},
     store::Store,
     types::Proposal,
     wire::COMMAND_BYTES_MAX,
 };
 use async_trait::async_trait;
-use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, InitializeError, RaftError};
+use openraft::{
+    ChangeMembers, EmptyNode,
+    error::{CheckIsLeaderError, ClientWriteError, InitializeError, RaftError},
+};
 use sempre_model::{
     ClusterState, Command, Generation, NodeId, Rejected, command::Refusal, tie_breaker::LogTail,
 };
@@ -164,10 +168,6 @@ impl RaftConsensus {
             }),
         }
     }
-
-    fn fault(error: Fatal<NodeId>) -> FormError {
-        FormError::Fault { what: error.to_string() }
-    }
 }
 
 #[async_trait]
@@ -201,7 +201,9 @@ impl Consensus for RaftConsensus {
                 let voters = self.standing().borrow().voters.iter().copied().collect();
                 return Err(FormError::AlreadyFormed { voters });
             }
-            Err(RaftError::Fatal(error)) => return Err(Self::fault(error)),
+            Err(RaftError::Fatal(error)) => {
+                return Err(FormError::Fault { what: error.to_string() });
+            }
         }
         let deadline = Instant::now() + FORM_WITHIN;
         let mut standing = self.standing();
@@ -221,7 +223,15 @@ impl Consensus for RaftConsensus {
     }
 
     async fn add_learner(&self, node: NodeId) -> Result<(), MembershipError> {
-        self.begin_learner(node).await
+        let status = self.standing().borrow().clone();
+        let known = status.voters.contains(&node) || status.learners.contains(&node);
+        if known && status.leader == Some(self.node) {
+            return Ok(());
+        }
+        let changing = async {
+            self.running.current().await.raft.add_learner(node, EmptyNode::new(), false).await
+        };
+        change("a majority to add the learner", changing).await
     }
 
     async fn wait_caught_up(&self, node: NodeId, within: Duration) -> Result<(), MembershipError> {
@@ -229,11 +239,19 @@ impl Consensus for RaftConsensus {
     }
 
     async fn set_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), MembershipError> {
-        self.replace_voters(voters).await
+        if voters.is_empty() {
+            return Err(MembershipError::NoVoters);
+        }
+        let changing =
+            async { self.running.current().await.raft.change_membership(voters, false).await };
+        change("a majority to change the voters", changing).await
     }
 
     async fn remove_learner(&self, node: NodeId) -> Result<(), MembershipError> {
-        self.forget_learner(node).await
+        let remove = ChangeMembers::RemoveNodes(BTreeSet::from([node]));
+        let changing =
+            async { self.running.current().await.raft.change_membership(remove, false).await };
+        change("a majority to remove the learner", changing).await
     }
 
     async fn log_tail(&self) -> Option<LogTail> {

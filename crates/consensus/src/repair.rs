@@ -2,7 +2,7 @@
 
 use crate::{
     check::{self, Content, io_error, sync_dir},
-    error::OpenError,
+    error::{OpenError, StoreError},
     format::{StoredBody, StoredLogId, StoredMembers, StoredSnapshot, StoredVote},
     store,
 };
@@ -31,14 +31,10 @@ pub struct StoreSummary {
     pub last_log_index: Option<u64>,
     /// Term of that entry.
     pub last_log_term: Option<u64>,
-    /// Index of the last entry known to be committed, which is applied at open.
-    pub committed_index: Option<u64>,
     /// Index of the last entry in the snapshot.
     pub snapshot_index: Option<u64>,
     /// The voters at the end of the log.
     pub voters: BTreeSet<NodeId>,
-    /// The learners at the end of the log.
-    pub learners: BTreeSet<NodeId>,
     /// The highest generation promised.
     pub promised: Generation,
     /// The cluster state after all entries that are known to be committed.
@@ -79,7 +75,6 @@ pub fn inspect(dir: &Path) -> Result<StoreSummary, OpenError> {
     let (file, content) = check::load_copy(dir)?;
     let (record, _) = replay(&content, Some(content.committed));
     let (record_with_log, members) = replay(&content, None);
-    let voters: BTreeSet<NodeId> = members.voters.iter().flatten().copied().collect();
     Ok(StoreSummary {
         file,
         node: content.node,
@@ -87,10 +82,8 @@ pub fn inspect(dir: &Path) -> Result<StoreSummary, OpenError> {
         first_log_index: content.entries.first().map(|e| e.id.index),
         last_log_index: content.last().map(|id| id.index),
         last_log_term: content.last().map(|id| id.term),
-        committed_index: content.committed.map(|id| id.index),
         snapshot_index: content.snapshot.as_ref().and_then(|s| s.last).map(|id| id.index),
-        learners: members.nodes.difference(&voters).copied().collect(),
-        voters,
+        voters: members.voters.into_iter().flatten().collect(),
         promised: content.promised,
         record,
         record_with_log,
@@ -116,13 +109,9 @@ pub fn quarantine(dir: &Path) -> Result<PathBuf, OpenError> {
         sync_dir(dir)?;
         return Ok(aside);
     }
-    Err(OpenError::Io {
-        file,
-        doing: "move aside",
-        why: format!(
-            "{QUARANTINED_MAX} corrupt copies already exist; check the disk, then remove them"
-        ),
-    })
+    let why =
+        format!("{QUARANTINED_MAX} corrupt copies already exist; check the disk, then remove them");
+    Err(StoreError::Io { file, doing: "move aside", why }.into())
 }
 
 fn rename_if_there(from: &Path, to: &Path) -> Result<(), OpenError> {
@@ -157,7 +146,7 @@ pub fn reform(dir: &Path, node: NodeId) -> Result<ClusterState, OpenError> {
     if node != found && members.nodes.contains(&node) {
         let why = format!("node {node} is another member of the old cluster; use a new node ID");
         store.close();
-        return Err(OpenError::Io { file: dir.join(store::FILE), doing: "re-form", why });
+        return Err(StoreError::Io { file: dir.join(store::FILE), doing: "re-form", why }.into());
     }
     let vote_term = content.vote.map_or(0, |vote| vote.term);
     let log_term = content.last().map_or(0, |id| id.term);

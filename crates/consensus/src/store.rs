@@ -23,6 +23,7 @@
 //! in a power failure. It then records too few commits, never too many.
 
 use crate::{
+    check::Content,
     error::StoreError,
     format::{self, StoredEntry, StoredLogId, StoredSnapshot, StoredVote},
 };
@@ -244,18 +245,17 @@ impl Store {
         file: PathBuf,
         seal: Box<dyn SealFile>,
         database: Database,
-        commits: u64,
-        (promised, longest_grant_ms): (Generation, u64),
-        snapshot_upto: Option<StoredLogId>,
+        content: &Content,
     ) -> Self {
+        let upto = content.snapshot.as_ref().and_then(|snapshot| snapshot.last);
         Self {
             file,
             seal,
             database: RwLock::new(Some(database)),
-            commits: Mutex::new(commits),
-            promised: AtomicU64::new(promised.0),
-            longest_grant_ms: AtomicU64::new(longest_grant_ms),
-            snapshots: watch::Sender::new(Snapshots { upto: snapshot_upto, failed: false }),
+            commits: Mutex::new(content.commits),
+            promised: AtomicU64::new(content.promised.0),
+            longest_grant_ms: AtomicU64::new(content.longest_grant_ms),
+            snapshots: watch::Sender::new(Snapshots { upto, failed: false }),
         }
     }
 
@@ -272,6 +272,10 @@ impl Store {
             Err(_) => known.failed = true,
         });
         written
+    }
+
+    fn seal_error(&self, doing: &'static str, error: io::Error) -> StoreError {
+        StoreError::Io { file: self.file.with_file_name(SEAL), doing, why: error.to_string() }
     }
 
     fn commits(&self) -> MutexGuard<'_, u64> {
@@ -315,11 +319,7 @@ impl Store {
         })?;
         *commits = next;
         let seal = seal_bytes(next);
-        self.seal.write(&seal).map_err(|error| StoreError::Io {
-            file: self.file.with_file_name(SEAL),
-            doing: "write",
-            why: error.to_string(),
-        })
+        self.seal.write(&seal).map_err(|error| self.seal_error("write", error))
     }
 
     fn read<T>(
@@ -412,11 +412,7 @@ impl Store {
 
     /// Forces the seal to disk.
     pub fn sync_seal(&self) -> Result<(), StoreError> {
-        self.seal.sync().map_err(|error| StoreError::Io {
-            file: self.file.with_file_name(SEAL),
-            doing: "sync",
-            why: error.to_string(),
-        })
+        self.seal.sync().map_err(|error| self.seal_error("sync", error))
     }
 
     /// Closes the files after the running operations finish. Later operations fail.
