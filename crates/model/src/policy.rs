@@ -77,24 +77,15 @@ pub enum PolicyError {
 impl Policy {
     /// Checks the limits of the values and the relations between them.
     pub fn validate(&self) -> Result<(), PolicyError> {
+        let two_heartbeats = |key: &str, ms: u64, why: &str| {
+            let least = 2 * self.heartbeat_ms;
+            let rule = format!("must be at least two heartbeats (2 x heartbeat_ms = {least})");
+            (ms >= least, format!("{key} ({ms}) {rule}{why}"))
+        };
         let rules: [(bool, String); 19] = [
             (self.heartbeat_ms >= 20, "heartbeat_ms must be at least 20".into()),
-            (
-                self.detect_ms >= 2 * self.heartbeat_ms,
-                format!(
-                    "detect_ms ({}) must be at least two heartbeats (2 x heartbeat_ms = {}); otherwise one lost heartbeat counts as a failure",
-                    self.detect_ms,
-                    2 * self.heartbeat_ms
-                ),
-            ),
-            (
-                self.path_detect_ms >= 2 * self.heartbeat_ms,
-                format!(
-                    "path_detect_ms ({}) must be at least two heartbeats (2 x heartbeat_ms = {})",
-                    self.path_detect_ms,
-                    2 * self.heartbeat_ms
-                ),
-            ),
+            two_heartbeats("detect_ms", self.detect_ms, "; otherwise one lost heartbeat counts as a failure"),
+            two_heartbeats("path_detect_ms", self.path_detect_ms, ""),
             (
                 self.lease_ttl_ms >= 4 * self.heartbeat_ms + self.lease_margin_ms,
                 format!(
@@ -105,14 +96,7 @@ impl Policy {
             ),
             (self.lease_ttl_ms <= 300_000, "lease_ttl_ms must be at most 300000 (5 minutes)".into()),
             (self.lease_margin_ms >= 20, "lease_margin_ms must be at least 20".into()),
-            (
-                self.election_min_ms >= 2 * self.heartbeat_ms,
-                format!(
-                    "election_min_ms ({}) must be at least two heartbeats (2 x heartbeat_ms = {})",
-                    self.election_min_ms,
-                    2 * self.heartbeat_ms
-                ),
-            ),
+            two_heartbeats("election_min_ms", self.election_min_ms, ""),
             (
                 self.election_max_ms > self.election_min_ms,
                 format!(

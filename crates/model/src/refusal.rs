@@ -1,6 +1,6 @@
 //! Errors for commands that the cluster state rejects.
 
-use crate::policy::PolicyError;
+use crate::{MemberId, policy::PolicyError};
 use serde::{Deserialize, Serialize};
 
 /// The reason why a command had no effect.
@@ -61,4 +61,8 @@ pub(crate) fn refused(what: impl Into<String>) -> Rejected {
 
 pub(crate) fn refused_as(kind: Refusal, why: impl Into<String>) -> Rejected {
     Rejected::Refused { kind, why: why.into() }
+}
+
+pub(crate) fn not_eligible(member: &MemberId) -> Rejected {
+    refused_as(Refusal::NotEligible, format!("{member} cannot become primary"))
 }

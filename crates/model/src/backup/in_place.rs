@@ -10,7 +10,7 @@ use crate::{
     command::{Change, Refusal, Rejected},
     ids::{Lsn, MemberId, Timeline},
     legacy::events::{NO_TRIAL, NOT_RESTORED},
-    refusal::{refused, refused_as, stale},
+    refusal::{not_eligible, refused, refused_as, stale},
 };
 use serde::{Deserialize, Serialize};
 
@@ -244,10 +244,7 @@ impl ClusterState {
     /// The primary can be restored only if no other member can take its place.
     fn may_restore(&self, member: &MemberId) -> Result<(), Rejected> {
         if !self.known(member)?.can_lead() {
-            return Err(refused_as(
-                Refusal::NotEligible,
-                format!("{member} cannot become primary"),
-            ));
+            return Err(not_eligible(member));
         }
         let others = self.data_members().any(|m| m.name != *member && m.can_lead());
         if self.primary.as_ref() == Some(member) && others && !self.is_replica_set() {

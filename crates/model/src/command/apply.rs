@@ -9,7 +9,7 @@ use crate::{
     },
     ids::{Generation, Lsn, MemberId, NodeId, Timeline},
     member::Member,
-    refusal::{refused, refused_as, stale},
+    refusal::{not_eligible, refused, refused_as, stale},
 };
 
 impl ClusterState {
@@ -103,10 +103,7 @@ impl ClusterState {
                     return Err(stale("the cluster already has its first primary"));
                 }
                 if !self.known(primary)?.can_lead() {
-                    return Err(refused_as(
-                        Refusal::NotEligible,
-                        format!("{primary} cannot become primary"),
-                    ));
+                    return Err(not_eligible(primary));
                 }
                 let first = Generation(u64::from(timeline.0));
                 self.generation = self.generation.next().max(first);
@@ -265,10 +262,7 @@ impl ClusterState {
                     Topology::Group => !self.known(to)?.database_less(),
                 };
                 if !may {
-                    return Err(refused_as(
-                        Refusal::NotEligible,
-                        format!("{to} cannot become primary"),
-                    ));
+                    return Err(not_eligible(to));
                 }
                 self.primary = Some(to.clone());
                 self.sync_wanted = sync.clone();
@@ -356,10 +350,7 @@ impl ClusterState {
                     return Err(stale(format!("the cluster is {}", self.phase.name())));
                 }
                 if !self.is_remote(to) && !self.known(to)?.can_lead() {
-                    return Err(refused_as(
-                        Refusal::NotEligible,
-                        format!("{to} cannot become primary"),
-                    ));
+                    return Err(not_eligible(to));
                 }
                 self.switchover = None;
                 self.phase = Phase::HandingOver { to: to.clone(), began_unix_ms: at };
