@@ -44,7 +44,7 @@ pub struct Applied {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Restored>,
     /// The member's part in the in-place restores of a replica set.
-    #[serde(default, skip_serializing_if = "SetData::is_default")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub set_data: SetData,
     /// The member's part in a major upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -15,7 +15,7 @@ pub struct Claim {
     /// [`Member::peer_addresses`] of the member in that state.
     pub addresses: String,
     /// The number of the tie-breaker's pairing in that state.
-    #[serde(default, skip_serializing_if = "crate::member::is_zero")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub pairing: u64,
     /// The member is the only voter that it knows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

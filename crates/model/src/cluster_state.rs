@@ -329,7 +329,7 @@ pub struct ClusterState {
     /// The pending switchover request.
     pub switchover: Option<Switchover>,
     /// The automatic return of the primary to its preferred place.
-    #[serde(default, skip_serializing_if = "crate::failback::Failback::is_default")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub failback: crate::failback::Failback,
     /// Pending restarts by member, each with the state version of its request.
     pub restarts: BTreeMap<MemberId, u64>,
@@ -342,16 +342,16 @@ pub struct ClusterState {
     #[serde(default)]
     pub backups: Backups,
     /// The replica set, in that topology.
-    #[serde(default, skip_serializing_if = "ReplicaSet::is_default")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub replica_set: ReplicaSet,
     /// The nodes of an NDB Cluster.
-    #[serde(default, skip_serializing_if = "crate::ndb::NdbState::is_default")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub ndb: crate::ndb::NdbState,
     /// The results of comparisons of the members' data.
-    #[serde(default, skip_serializing_if = "crate::compare::Comparisons::is_default")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub comparisons: crate::compare::Comparisons,
     /// The webhooks and their pending notifications.
-    #[serde(default, skip_serializing_if = "Webhooks::is_default")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub webhooks: Webhooks,
     /// Unused and used join tokens.
     pub tokens: Vec<JoinToken>,
@@ -363,16 +363,16 @@ pub struct ClusterState {
     /// The event log, oldest first.
     pub events: Vec<Event>,
     /// The rotation of secrets.
-    #[serde(default, skip_serializing_if = "crate::rotation::Rotations::is_empty")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub rotations: crate::rotation::Rotations,
     /// The placement of each virtual IP.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub virtual_ips: BTreeMap<std::net::IpAddr, crate::virtual_ip::Placement>,
     /// Major upgrades of the database.
-    #[serde(default, skip_serializing_if = "MajorUpgrades::is_default")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub upgrades: MajorUpgrades,
     /// The relation to a cluster at another site.
-    #[serde(default, skip_serializing_if = "crate::site::Sites::is_default")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub sites: crate::site::Sites,
     /// The long operations, and the outcomes of earlier ones.
     #[serde(default, skip_serializing_if = "crate::operation::Operations::is_default")]
@@ -381,7 +381,7 @@ pub struct ClusterState {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub access: BTreeMap<String, crate::access::AccessToken>,
     /// The tie-breaker of two voters.
-    #[serde(default, skip_serializing_if = "crate::tie_breaker::TieBreaker::is_default")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub tie_breaker: crate::tie_breaker::TieBreaker,
 }
 

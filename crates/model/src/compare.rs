@@ -137,10 +137,6 @@ pub struct Compared {
 }
 
 impl Comparisons {
-    pub(crate) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// The differences of one member.
     pub fn of<'a>(&'a self, member: &'a MemberId) -> impl Iterator<Item = &'a Difference> {
         self.differences.iter().filter(move |difference| difference.member == *member)

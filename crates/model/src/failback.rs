@@ -58,12 +58,6 @@ pub enum Preference {
     Other,
 }
 
-impl Failback {
-    pub(crate) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
 impl ClusterState {
     /// The zone of a member, if it has one.
     pub fn zone(&self, member: &MemberId) -> Option<&str> {

@@ -83,3 +83,8 @@ pub use observation::Observation;
 pub use path_timeout::PathTimeout;
 pub use policy::Policy;
 pub use topology::Topology;
+
+/// Whether serialization omits a field.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

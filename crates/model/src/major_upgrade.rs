@@ -87,10 +87,6 @@ pub enum UpgradeChange {
 }
 
 impl MajorUpgrades {
-    pub(crate) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// The upgrade that is neither committed nor aborted.
     pub fn running(&self) -> Option<&MajorUpgrade> {
         self.last.as_ref().filter(|upgrade| upgrade.ended.is_none())

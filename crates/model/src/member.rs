@@ -73,12 +73,8 @@ pub struct Tags {
     /// Replay each commit this long after the primary made it, ms. Such a
     /// [delayed standby](../guides/delayed-standby.md) is never promoted or waited for, and serves
     /// no routed clients. 0: no delay. PostgreSQL only.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "crate::is_default")]
     pub replay_delay_ms: u64,
-}
-
-pub(crate) fn is_zero(number: &u64) -> bool {
-    *number == 0
 }
 
 impl Tags {

@@ -78,10 +78,6 @@ pub struct NdbState {
 }
 
 impl NdbState {
-    pub(crate) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// The data nodes with their IDs.
     pub fn nodes(&self) -> impl Iterator<Item = (DataNodeId, &Place)> {
         (1..).zip(&self.data_nodes)

@@ -159,7 +159,7 @@ pub struct Database {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_set: Option<ReplicaSetView>,
     /// Replica set: the member's part in the in-place restores.
-    #[serde(default, skip_serializing_if = "SetData::is_default")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub set_data: SetData,
     /// MariaDB or MySQL primary: a sample of the tables that cannot be replicated safely. They do
     /// not use InnoDB or, in a group, have no primary key.
@@ -172,7 +172,7 @@ pub struct Database {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repair: Option<RepairClaim>,
     /// Standby: the state of replay.
-    #[serde(default, skip_serializing_if = "Replay::is_default")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub replay: Replay,
     /// Standby: the server's replication error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -245,10 +245,6 @@ impl Replay {
     /// Queries on this standby see old data.
     pub fn is_stale(&self) -> bool {
         self.paused || self.delay_ms > Self::STALE_MS
-    }
-
-    fn is_default(&self) -> bool {
-        *self == Self::default()
     }
 }
 
@@ -391,7 +387,7 @@ pub struct Observation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<Box<crate::site::SiteContact>>,
     /// The sessions that cannot migrate, and the database's certificates.
-    #[serde(default, skip_serializing_if = "crate::sessions::SessionReport::is_empty")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub sessions: crate::sessions::SessionReport,
     /// The state of the member's NDB nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -27,14 +27,8 @@ pub struct ReplicaSet {
     /// The member from which `sempre recover` re-forms the set.
     pub reform: Option<MemberId>,
     /// The in-place restores.
-    #[serde(skip_serializing_if = "Restores::is_default")]
+    #[serde(skip_serializing_if = "crate::is_default")]
     pub restores: Restores,
-}
-
-impl ReplicaSet {
-    pub(crate) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
 /// The replication state of a server.

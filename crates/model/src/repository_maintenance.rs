@@ -23,7 +23,7 @@ pub struct BackupAlarm {
     /// Descriptions of the anomalies.
     pub words: Vec<String>,
     /// The kind of alarm.
-    #[serde(default, skip_serializing_if = "AlarmOf::is_content")]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub of: AlarmOf,
 }
 
@@ -38,12 +38,6 @@ pub enum AlarmOf {
     Retention,
     /// Backups have disappeared.
     Gone,
-}
-
-impl AlarmOf {
-    fn is_content(&self) -> bool {
-        *self == AlarmOf::Content
-    }
 }
 
 impl Backups {

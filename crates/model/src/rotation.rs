@@ -144,10 +144,6 @@ pub struct Rotations {
 }
 
 impl Rotations {
-    pub(crate) fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// The values that are accepted besides those in use.
     pub fn alternates(&self) -> Option<&Alternates> {
         self.current.as_ref().map(|rotation| &rotation.alternates)

@@ -59,9 +59,3 @@ pub struct SessionReport {
     /// one before it. Routers trust them.
     pub certificates: Vec<String>,
 }
-
-impl SessionReport {
-    pub(crate) fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
-}

@@ -45,12 +45,6 @@ pub struct Sites {
     pub removals: Vec<String>,
 }
 
-impl Sites {
-    pub(crate) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
 /// A pair of sites, as one of them stores it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

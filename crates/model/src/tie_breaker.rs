@@ -114,10 +114,6 @@ pub struct LogTail {
 }
 
 impl TieBreaker {
-    pub(crate) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// Whether the cluster has a tie-breaker, or the last pairing of a removed one has yet to end.
     pub fn is_active(&self) -> bool {
         self.place.is_some() || self.pairing != Pairing::Closed

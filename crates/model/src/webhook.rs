@@ -5,7 +5,7 @@
 
 use crate::{
     ClusterState, Condition, MemberId, Warning,
-    backup::BackupEnded,
+    backup::{BackupEnded, SourceId},
     cluster_state::{Cause, HistoryEntry},
     condition::ConditionRef,
     refusal::{Rejected, refused, stale},
@@ -149,10 +149,6 @@ pub enum WebhookChange {
 }
 
 impl Webhooks {
-    pub(crate) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// The notifications that a webhook has not accepted, oldest first.
     pub fn pending(&self, webhook: &Webhook) -> &[Notification] {
         &self.queue[self.queue.partition_point(|entry| entry.seq <= webhook.delivered)..]
@@ -243,37 +239,27 @@ impl ClusterState {
         for (name, ended) in &new.ended {
             subjects.extend(new_failure(Some(ended), old.ended.get(name), name, None, None));
         }
-        for (name, kept) in &new.files {
-            let known = old.files.get(name).and_then(|kept| kept.ended.as_ref());
-            let repository = &kept.set.repository;
-            subjects.extend(new_failure(kept.ended.as_ref(), known, repository, Some(name), None));
-            let is_new = old
-                .files
-                .get(name)
-                .is_some_and(|known| known.drilled_unix_ms != kept.drilled_unix_ms);
-            if let (true, Some(Err(why))) = (is_new, &kept.proved) {
-                let (repository, why) = (repository.clone(), format!("file set {name}: {why}"));
-                subjects.push(Subject::DrillFailed { repository, image: None, why });
-            }
-        }
-        for (name, state) in &new.images {
-            let (known, repository) = (old.images.get(name), &state.image.repository);
-            let ended = known.and_then(|known| known.ended.as_ref());
-            subjects.extend(new_failure(state.ended.as_ref(), ended, repository, None, Some(name)));
-            let is_new = known.is_some_and(|known| known.drilled_unix_ms != state.drilled_unix_ms);
-            if let (true, Some(Err(why))) = (is_new, &state.proved) {
-                let (repository, image) = (repository.clone(), Some(name.clone()));
-                subjects.push(Subject::DrillFailed { repository, image, why: why.clone() });
+        for source in new.sources() {
+            let (files, image) = match &source.id {
+                SourceId::Database(_) => continue,
+                SourceId::Files(name) => (Some(name), None),
+                SourceId::Image(name) => (None, Some(name)),
+            };
+            let (known, repository) = (old.source(&source.id), &source.repository);
+            let ended = known.as_ref().and_then(|known| known.ended.as_ref());
+            subjects.extend(new_failure(source.ended.as_ref(), ended, repository, files, image));
+            let is_new = known.is_some_and(|known| known.drilled_unix_ms != source.drilled_unix_ms);
+            if let (true, Some(Err(why))) = (is_new, &source.last_drill) {
+                let why = files.map_or(why.clone(), |name| format!("file set {name}: {why}"));
+                let (repository, image) = (repository.clone(), image.cloned());
+                subjects.push(Subject::DrillFailed { repository, image, why });
             }
         }
         for (name, outcome) in &new.proved {
             let is_new = new.drilled_unix_ms.get(name) != old.drilled_unix_ms.get(name);
             if let (true, Err(why)) = (is_new, outcome) {
-                subjects.push(Subject::DrillFailed {
-                    repository: name.clone(),
-                    image: None,
-                    why: why.clone(),
-                });
+                let (repository, why) = (name.clone(), why.clone());
+                subjects.push(Subject::DrillFailed { repository, image: None, why });
             }
         }
         for subject in subjects {

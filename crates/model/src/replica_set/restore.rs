@@ -24,12 +24,6 @@ pub struct Restores {
     pub fence: u64,
 }
 
-impl Restores {
-    pub(super) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
 /// A member's part in the in-place restores. The member stores it, and reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -44,13 +38,6 @@ pub struct SetData {
     pub is_staged: bool,
     /// How long its server has been fenced, ms. It is only reported.
     pub fenced_ms: u64,
-}
-
-impl SetData {
-    /// Whether the member has never taken part in a restore.
-    pub fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
 /// The voters of a configuration of the set.
