@@ -1,6 +1,6 @@
 //! Makes sure that the archive has the WAL of a base backup.
 
-use crate::{BaseBackup, Coverage, Error, Result};
+use crate::{BaseBackup, Coverage, Error, PostgresServer, Result};
 use sempre_backup::Repository;
 use sempre_model::{Lsn, Timeline};
 use sempre_postgres::{BackupStart, ControlData, History, Session};
@@ -44,10 +44,10 @@ impl Waiting {
 /// A standby starts at its last restart point, which can be older than the archive or than a gap. It
 /// gets a new one only from a checkpoint of the primary.
 pub(crate) async fn begin_backup(
-    task: &BaseBackup<'_>,
+    base: &BaseBackup<'_>,
     label: &str,
 ) -> Result<(Session, BackupStart)> {
-    let BaseBackup { instance, admin_password, repository, .. } = task;
+    let PostgresServer { instance, admin_password, primary } = &base.server;
     let mut starts = 0;
     loop {
         let session = instance.worker_session(admin_password).await?;
@@ -56,7 +56,7 @@ pub(crate) async fn begin_backup(
         let timeline = control.timeline.max(control.min_recovery_timeline);
         let first = Lsn(begun.start.0 + 1);
         let (coverage, history) =
-            wait_for_wal(repository, &control, timeline, begun.start..first).await?;
+            wait_for_wal(base.repository, &control, timeline, begun.start..first).await?;
         let Some((from, to)) = coverage.gap(begun.start, begun.start, &history) else {
             return Ok((session, begun));
         };
@@ -64,7 +64,7 @@ pub(crate) async fn begin_backup(
         if starts == STARTS_MAX {
             return Err(Error::Gap { from, to });
         }
-        if let Some(primary) = task.cluster.primary.as_ref().filter(|_| begun.on_standby) {
+        if let Some(primary) = primary.as_ref().filter(|_| begun.on_standby) {
             wait_for_replay(&session, instance.checkpoint_on(primary, admin_password).await?)
                 .await?;
         }

@@ -1,7 +1,7 @@
 //! A base backup of a running server.
 
 use crate::{
-    Configuration, Error, Result,
+    Configuration, Error, PostgresServer, Result,
     archived::{begin_backup, wait_for_wal},
     coverage::{Coverage, is_on},
     file_rules::RelationRules,
@@ -11,9 +11,8 @@ use sempre_backup::{
     Backup, CONTROL_FILE, Options, Progress, Repository, Source, SourceContent, Stats, Writer,
     Writing,
 };
-use sempre_backup_jobs::{ClusterSettings, unix_ms};
+use sempre_backup_jobs::{BaseBackupTask, unix_ms};
 use sempre_model::Lsn;
-use sempre_postgres::{Instance, Upstream};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -27,41 +26,19 @@ const PAGE_BYTES: u64 = 8192;
 const CONTROL_TRIES: usize = 100;
 
 /// The parameters of a base backup.
-#[derive(Clone, Debug)]
 pub struct BaseBackup<'a> {
+    /// The task.
+    pub task: &'a BaseBackupTask,
     /// The server to back up.
-    pub instance: &'a Instance,
-    /// Password of role `sempre`.
-    pub admin_password: &'a str,
+    pub server: PostgresServer,
     /// The repository.
     pub repository: &'a Repository,
-    /// Identifies a writer that takes one backup at a time, so it may resume its failed attempts.
-    pub owner: &'a str,
-    /// How the files are copied.
-    pub options: Options,
-    /// Whether to take a full backup, without a parent.
-    pub full: bool,
-    /// Whether a page checksum failure fails the backup.
-    pub refuse_wrong_pages: bool,
-    /// The cluster at the start of the backup.
-    pub cluster: ClusterView,
-}
-
-/// What a base backup needs to know of its cluster.
-#[derive(Clone, Debug, Default)]
-pub struct ClusterView {
-    /// The primary, if it is another member.
-    pub primary: Option<Upstream>,
-    /// The cluster's settings.
-    pub settings: ClusterSettings,
-    /// The primary saves its configuration in the repository, and a standby's must not replace it.
-    pub primary_saves: bool,
 }
 
 /// Takes a base backup of a running primary or standby. Its WAL must be archived to the same
 /// repository.
-pub async fn back_up(task: &BaseBackup<'_>, progress: Arc<Progress>) -> Result<Backup> {
-    let BaseBackup { instance, repository, .. } = task;
+pub async fn back_up(base: &BaseBackup<'_>, progress: Arc<Progress>) -> Result<Backup> {
+    let BaseBackup { task, server: PostgresServer { instance, .. }, repository } = base;
     let began_unix_ms = unix_ms();
     repository.expect_cluster(instance.me.as_str(), instance.control_data()?.system_identifier)?;
     repository.expect_owner().await?;
@@ -72,9 +49,9 @@ pub async fn back_up(task: &BaseBackup<'_>, progress: Arc<Progress>) -> Result<B
     let is_upgraded = newest.is_some_and(|b| b.version_num / 10_000 != instance.installation.major);
     let is_incremental = !task.full && !is_upgraded && !is_detached;
     let writer =
-        Writer::announce_of(repository, began_unix_ms, is_incremental, Some(task.owner)).await?;
+        Writer::announce_of(repository, began_unix_ms, is_incremental, Some(task.owner.as_str())).await?;
     let id = writer.id().to_owned();
-    let made = copy(task, writer, began_unix_ms, progress).await;
+    let made = copy(base, writer, began_unix_ms, progress).await;
     if matches!(&made, Err(Error::Repository(error)) if error.is_out_of_space()) {
         repository.discard_attempt(&id, unix_ms()).await;
     }
@@ -82,15 +59,15 @@ pub async fn back_up(task: &BaseBackup<'_>, progress: Arc<Progress>) -> Result<B
 }
 
 async fn copy(
-    task: &BaseBackup<'_>,
+    base: &BaseBackup<'_>,
     mut writer: Writer,
     began_unix_ms: u64,
     progress: Arc<Progress>,
 ) -> Result<Backup> {
-    let BaseBackup { instance, repository, .. } = task;
-    let (session, begun) = begin_backup(task, &format!("sempre {}", writer.id())).await?;
+    let BaseBackup { task, server: PostgresServer { instance, .. }, repository } = base;
+    let (session, begun) = begin_backup(base, &format!("sempre {}", writer.id())).await?;
     let control = instance.control_data()?;
-    let unsaved = save_configuration(task, begun.start).await?;
+    let unsaved = save_configuration(base, begun.start).await?;
     if let Err(error) = repository.renew_protection().await {
         tracing::warn!(
             "the Object Lock retention of the repository's keys was not renewed: {error}"
@@ -98,8 +75,13 @@ async fn copy(
     }
     let check_parent = repository.check_parent(&mut writer).await?;
     let parent = writer.parent().cloned();
-    let mut options = task.options.clone();
-    options.trust_stamps &= parent.as_ref().is_some_and(|p| p.member == instance.me);
+    let options = Options {
+        threads: task.threads,
+        splits_files: task.splits_files,
+        max_bytes_per_s: task.max_bytes_per_s,
+        trust_stamps: parent.as_ref().is_some_and(|p| p.member == instance.me),
+        ..Options::default()
+    };
     let has_checksums = control.data_checksums && control.page_bytes == PAGE_BYTES;
     let segment_pages =
         u32::try_from(control.segment_pages).ok().filter(|n| has_checksums && *n > 0);
@@ -195,12 +177,13 @@ async fn copy(
 }
 
 /// Saves the configuration. Returns an alarm if it cannot be read, which does not prevent the backup.
-async fn save_configuration(task: &BaseBackup<'_>, lsn: Lsn) -> Result<Option<String>> {
+async fn save_configuration(base: &BaseBackup<'_>, lsn: Lsn) -> Result<Option<String>> {
+    let BaseBackup { task, server: PostgresServer { instance, .. }, repository } = base;
     let is_saved =
-        task.cluster.primary_saves && !task.repository.configuration_versions().await?.is_empty();
-    match Configuration::read(task.instance, task.cluster.settings.clone()) {
+        task.primary_saves_configuration && !repository.configuration_versions().await?.is_empty();
+    match Configuration::read(instance, task.settings.clone()) {
         Ok(_) if is_saved => Ok(None),
-        Ok(configuration) => configuration.save(task.repository, lsn).await.map(|()| None),
+        Ok(configuration) => configuration.save(repository, lsn).await.map(|()| None),
         Err(error) => Ok(Some(format!("the configuration was not saved: {error}"))),
     }
 }

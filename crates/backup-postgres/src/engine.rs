@@ -1,13 +1,13 @@
 //! The [`BackupEngine`] of PostgreSQL.
 
 use crate::{
-    Archive, BaseBackup, ClusterView, Configuration, Coverage, FlushPolicy, Restore, Seed,
+    Archive, BaseBackup, Configuration, Coverage, FlushPolicy, Restore, Seed,
     WalSource, archived_end, back_up, installation_for,
     plan::{RecoveryPlan, check_recovery_target},
     restore::fetch_command,
 };
 use async_trait::async_trait;
-use sempre_backup::{Backup, Options, Progress, Repository};
+use sempre_backup::{Backup, Progress, Repository};
 use sempre_backup_jobs::{
     ArchiveTask, BackupEngine, BaseBackupTask, ClusterSettings, EngineData, LogCoverage, Recovered,
     RestoreRequest, Result, ScratchServer, Seeded, ServerSpec,
@@ -81,27 +81,7 @@ impl BackupEngine for PostgresBackup {
         repository: &Repository,
         progress: Arc<Progress>,
     ) -> Result<Backup> {
-        let PostgresServer { instance, admin_password, primary } = task.server.decode()?;
-        let (threads, max_bytes_per_s) = (task.threads, task.max_bytes_per_s);
-        let backup = BaseBackup {
-            instance: &instance,
-            admin_password: &admin_password,
-            repository,
-            owner: &task.owner,
-            options: Options {
-                threads,
-                max_bytes_per_s,
-                splits_files: task.splits_files,
-                ..Options::default()
-            },
-            full: task.full,
-            refuse_wrong_pages: task.refuse_wrong_pages,
-            cluster: ClusterView {
-                primary,
-                settings: task.settings.clone(),
-                primary_saves: task.primary_saves_configuration,
-            },
-        };
+        let backup = BaseBackup { task, server: task.server.decode()?, repository };
         Ok(back_up(&backup, progress).await?)
     }
 

@@ -33,7 +33,7 @@ mod tail;
 mod work;
 
 pub use archive::{Archive, FlushPolicy, WalSource};
-pub use base::{BaseBackup, ClusterView, back_up};
+pub use base::{BaseBackup, back_up};
 pub use catch_up::{archived_part, newest_timeline};
 pub use configuration::Configuration;
 pub use coverage::Coverage;

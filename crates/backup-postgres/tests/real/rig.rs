@@ -3,16 +3,16 @@
 use crate::servers::{Server, secrets, temp_dir};
 use anyhow::{Context, Result, ensure};
 use sempre_backup::{
-    Backup, DirStore, Identity, Options, Repository, RestoreOptions, Secret, Store,
+    Backup, DirStore, Identity, Repository, RestoreOptions, Secret, Store,
 };
-use sempre_backup_jobs::{DrillResult, Recovered, RepositoryLocation, run_drill};
-use sempre_backup_postgres::{Archive, BaseBackup, Restore, WalSource, back_up};
+use sempre_backup_jobs::{BaseBackupTask, DrillResult, Recovered, RepositoryLocation, ServerSpec, run_drill};
+use sempre_backup_postgres::{Archive, BaseBackup, PostgresServer, Restore, WalSource, back_up};
 use sempre_model::backup::{RecoveryTarget, TargetPoint};
 use sempre_model::{
     Lsn,
     backup::{ArchiveView, BackupKey, StoreAt},
 };
-use sempre_postgres::Session;
+use sempre_postgres::{Instance, Session};
 use std::{path::Path, process::Command, sync::Arc, time::Duration};
 use tempfile::TempDir;
 use tokio::{sync::watch, task::JoinHandle};
@@ -95,21 +95,24 @@ impl Rig {
     }
 
     pub async fn back_up(&self, server: &Server) -> Result<Backup> {
-        let admin_password = &secrets().admin;
-        let (instance, repository) = (&server.instance, &self.repository);
-        let options = Options::default();
-        let (full, refuse_wrong_pages) = (false, self.refuse_wrong_pages);
-        let task = BaseBackup {
-            cluster: Default::default(),
-            instance,
-            admin_password,
-            repository,
-            owner: "a",
-            options,
-            full,
-            refuse_wrong_pages,
+        let task = BaseBackupTask {
+            server: spec(&server.instance),
+            location: self.location.clone(),
+            owner: "a".into(),
+            full: false,
+            threads: 2,
+            splits_files: false,
+            verifies_first: false,
+            max_bytes_per_s: None,
+            refuse_wrong_pages: self.refuse_wrong_pages,
+            retention: Default::default(),
+            mass_deletion_confirmed: false,
+            previous_count: None,
+            settings: Default::default(),
+            primary_saves_configuration: false,
         };
-        Ok(back_up(&task, Arc::default()).await?)
+        let (server, repository) = (task.server.decode()?, &self.repository);
+        Ok(back_up(&BaseBackup { task: &task, server, repository }, Arc::default()).await?)
     }
 
     /// Restores into a new server's data directory.
@@ -188,6 +191,12 @@ impl Rig {
     }
 }
 
+/// The description of a local server for a worker.
+fn spec(instance: &Instance) -> ServerSpec {
+    let (instance, admin_password) = (instance.clone(), secrets().admin);
+    ServerSpec::encode(&PostgresServer { instance, admin_password, primary: None }).unwrap()
+}
+
 /// Runs a drill with this restore.
 pub async fn drill(
     restore: &Restore<'_>,
@@ -245,7 +254,7 @@ pub async fn run(session: &Session, sql: &str) -> Result<Lsn> {
 
 /// Writes continuously until it is stopped.
 pub async fn keep_busy(
-    instance: sempre_postgres::Instance,
+    instance: Instance,
     mut stopped: tokio::sync::oneshot::Receiver<()>,
 ) -> Result<()> {
     let session = instance.session(&secrets().admin).await?;
