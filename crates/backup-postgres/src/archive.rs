@@ -4,13 +4,13 @@
 mod continuity;
 
 use crate::{
-    Error, Result,
+    Error, PostgresServer, Result,
     coverage::{Coverage, attached, is_on},
 };
 use sempre_backup::{Repository, SegmentName, WalWriter};
-use sempre_backup_jobs::unix_ms;
+use sempre_backup_jobs::{ArchiveTask, unix_ms};
 use sempre_model::{Lsn, Timeline, backup::ArchiveView};
-use sempre_postgres::{History, Instance, Replication, Streamed, Upstream};
+use sempre_postgres::{History, Replication, Streamed};
 use std::time::Duration;
 use tokio::{
     sync::watch,
@@ -29,61 +29,17 @@ const GAP_SUFFIX: &str = "-with-a-gap";
 /// PostgreSQL's SQLSTATE for requested WAL that has been removed.
 const WAL_REMOVED: &str = "58P01";
 
-/// The server from which WAL is streamed.
-#[derive(Clone)]
-pub enum WalSource {
-    /// The local server, over its private socket, with the password of the role `sempre`.
-    Local(String),
-    /// Another member's server.
-    Remote(Upstream),
-}
-
 /// A WAL archiver.
 pub struct Archive<'a> {
-    /// The instance whose name and certificates are used.
-    pub instance: &'a Instance,
-    /// The server to stream from.
-    pub source: WalSource,
-    /// The connection's `application_name`.
-    pub name: String,
-    /// The replication slot that retains WAL until it is archived, if any.
-    pub slot: Option<String>,
+    /// The task. A synchronous archiver acknowledges WAL only after checking that no newer
+    /// generation has fenced the repository.
+    pub task: &'a ArchiveTask,
+    /// The local server. WAL is streamed from its primary, if that is another member.
+    pub server: PostgresServer,
     /// The repository.
     pub repository: Repository,
-    /// The generation whose WAL is archived.
-    pub generation: u64,
-    /// Whether commits may wait for this archiver. It then acknowledges WAL only after checking
-    /// that no newer generation has fenced the repository.
-    pub synchronous: bool,
-    /// Whether the end of the archive is compared with the server's WAL first.
-    pub compares: bool,
-    /// When WAL is flushed.
-    pub flush: FlushPolicy,
-}
-
-/// When an archiver flushes, which determines the number of requests.
-#[derive(Clone)]
-pub struct FlushPolicy {
-    /// The minimum time between two flushes while no commit waits.
-    pub interval: Duration,
     /// Whether commits wait for this archiver now.
     pub commits_wait: watch::Receiver<bool>,
-    /// Whether the store is S3 and every failover seals its partial segments. One fence check then
-    /// covers a whole partial segment.
-    pub partials_are_sealed: bool,
-    /// The number of segments that may be stored concurrently.
-    pub uploads: usize,
-}
-
-impl Default for FlushPolicy {
-    fn default() -> Self {
-        Self {
-            interval: Duration::ZERO,
-            commits_wait: watch::channel(true).1,
-            partials_are_sealed: false,
-            uploads: 1,
-        }
-    }
 }
 
 /// What the last fence check covered.
@@ -99,20 +55,19 @@ impl Archive<'_> {
         &self,
         mut report: impl FnMut(ArchiveView),
     ) -> Result<std::convert::Infallible> {
-        let mut connection = self.connect(&self.name).await?;
+        let (me, slot) = (&self.server.instance.me, self.task.slot.as_str());
+        let mut connection = self.connect(&self.task.connection_name).await?;
         let server = connection.identify().await?;
-        self.repository.expect_cluster(self.instance.me.as_str(), server.system_identifier)?;
+        self.repository.expect_cluster(me.as_str(), server.system_identifier)?;
         self.repository.expect_owner().await?;
         let segment_bytes = connection.wal_segment_bytes().await?;
-        if let Some(slot) = &self.slot {
-            connection.ensure_slot(slot).await?;
-        }
+        connection.ensure_slot(slot).await?;
         let backups = self.repository.backups().await?;
         let listed_from = backups.last().map_or(Lsn(u64::MAX), |newest| newest.start);
         let mut coverage = Coverage::since(&self.repository, segment_bytes, listed_from).await?;
         // Another archiver may have stored more in the meantime.
         let server = connection.identify().await?;
-        if self.compares {
+        if self.task.intact_since.is_some() {
             let text = match server.timeline.0 {
                 ..=1 => String::new(),
                 _ => connection.history(server.timeline).await?,
@@ -126,8 +81,8 @@ impl Archive<'_> {
         // A promotion creates a timeline with the number of its generation, but a re-elected
         // primary creates none. Record that it resumes its timeline before more of its WAL is
         // archived, so that a timeline promoted in between is not taken for the current one.
-        if u64::from(server.timeline.0) < self.generation && connection.is_primary().await? {
-            self.repository.put_resumed(self.generation, server.timeline).await?;
+        if u64::from(server.timeline.0) < self.task.generation && connection.is_primary().await? {
+            self.repository.put_resumed(self.task.generation, server.timeline).await?;
         }
 
         let newest = backups.iter().rfind(|backup| is_on(backup, &history));
@@ -148,10 +103,7 @@ impl Archive<'_> {
             }
             // Start as early as possible, because a base backup may begin at the last checkpoint.
             None => {
-                let kept = match &self.slot {
-                    Some(slot) => connection.slot_start(slot).await?,
-                    None => None,
-                };
+                let kept = connection.slot_start(slot).await?;
                 let kept = kept.max(began.filter(|_| history.ancestors.is_empty()));
                 // Nothing is archived yet, so nothing after the start of the first segment may be
                 // acknowledged.
@@ -166,13 +118,13 @@ impl Archive<'_> {
         let (mut server_end, mut up_to_date) = (server.flushed, Instant::now());
         loop {
             let start = segment_of(at, segment_bytes);
-            let streamed = match connection.start(self.slot.as_deref(), start, timeline).await {
+            let streamed = match connection.start(Some(slot), start, timeline).await {
                 Err(error) => Err(error.into()),
                 Ok(Some(ended)) => Ok(ended),
                 Ok(None) => {
                     let mut writer =
                         WalWriter::new(self.repository.clone(), timeline, start, segment_bytes)?
-                            .with_uploads(self.flush.uploads);
+                            .with_uploads(self.task.uploads);
                     let mut report = |writer: &WalWriter, server: Lsn| {
                         let flushed = writer.flushed();
                         if flushed >= server {
@@ -224,9 +176,10 @@ impl Archive<'_> {
     }
 
     async fn connect(&self, name: &str) -> Result<Replication> {
-        Ok(match &self.source {
-            WalSource::Local(password) => self.instance.replication(password, name).await?,
-            WalSource::Remote(upstream) => self.instance.remote_replication(upstream, name).await?,
+        let PostgresServer { instance, admin_password, primary } = &self.server;
+        Ok(match primary {
+            None => instance.replication(admin_password, name).await?,
+            Some(upstream) => instance.remote_replication(upstream, name).await?,
         })
     }
 
@@ -234,9 +187,9 @@ impl Archive<'_> {
     /// the gap would acknowledge a commit whose WAL is in the gap.
     async fn reconnect_after_gap(&self, connection: Replication) -> Result<Replication> {
         drop(connection);
-        match self.synchronous {
-            true => self.connect(&format!("{}{GAP_SUFFIX}", self.name)).await,
-            false => self.connect(&self.name).await,
+        match self.task.synchronous {
+            true => self.connect(&format!("{}{GAP_SUFFIX}", self.task.connection_name)).await,
+            false => self.connect(&self.task.connection_name).await,
         }
     }
 
@@ -255,11 +208,12 @@ impl Archive<'_> {
         // The position that may be acknowledged: it was durable before the last fence check.
         let mut safe = known;
         let (mut checked, mut next_flush) = (Checked::default(), Instant::now());
-        let mut commits_wait = self.flush.commits_wait.clone();
+        let mut commits_wait = self.commits_wait.clone();
+        let flush_interval = Duration::from_millis(self.task.flush_interval_ms);
         loop {
             let is_pending = move |w: &WalWriter| w.end() > w.flushed() || w.flushed() > safe;
-            let is_urgent = *commits_wait.borrow_and_update() || self.flush.interval.is_zero();
-            writer.create_ahead = is_urgent && self.flush.partials_are_sealed;
+            let is_urgent = *commits_wait.borrow_and_update() || flush_interval.is_zero();
+            writer.create_ahead = is_urgent && self.task.partials_are_sealed;
             let is_batched = is_pending(writer) && !connection.has_more();
             let streamed = tokio::select! {
                 biased;
@@ -312,7 +266,7 @@ impl Archive<'_> {
                 self.flush(writer, &mut checked).await?;
                 // The time that a slow repository takes is neither a pause nor the server's silence.
                 last_received = Instant::now();
-                next_flush = last_received + self.flush.interval;
+                next_flush = last_received + flush_interval;
                 safe = safe.max(writer.flushed());
                 connection.report(safe, unix_ms(), false).await?;
                 report(writer, *server_end);
@@ -324,7 +278,8 @@ impl Archive<'_> {
 
     /// Makes the WAL durable, and checks that it may be reported.
     async fn flush(&self, writer: &mut WalWriter, checked: &mut Checked) -> Result<()> {
-        if self.flush.partials_are_sealed {
+        if self.task.partials_are_sealed {
+            // Every failover seals the partial segments, so one fence check covers a whole one.
             let partial = Some(writer.create_partial().await?);
             let is_new = std::mem::replace(&mut checked.partial, partial) != partial;
             let check = async { if is_new { self.check_fence().await } else { Ok(()) } };
@@ -332,7 +287,7 @@ impl Archive<'_> {
             return Ok(());
         }
         writer.flush().await?;
-        if self.synchronous || checked.at.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
+        if self.task.synchronous || checked.at.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
             checked.at = Some(Instant::now());
             self.check_fence().await?;
         }
@@ -341,8 +296,8 @@ impl Archive<'_> {
 
     /// Checks for a fence, after WAL is durable and before it is acknowledged.
     async fn check_fence(&self) -> Result<()> {
-        match self.synchronous {
-            true => Ok(self.repository.expect_unfenced(self.generation).await?),
+        match self.task.synchronous {
+            true => Ok(self.repository.expect_unfenced(self.task.generation).await?),
             false => Ok(self.repository.expect_owner().await?),
         }
     }

@@ -1,8 +1,7 @@
 //! The [`BackupEngine`] of PostgreSQL.
 
 use crate::{
-    Archive, BaseBackup, Configuration, Coverage, FlushPolicy, Restore, Seed,
-    WalSource, archived_end, back_up, installation_for,
+    Archive, BaseBackup, Configuration, Coverage, Restore, Seed, archived_end, back_up, installation_for,
     plan::{RecoveryPlan, check_recovery_target},
     restore::fetch_command,
 };
@@ -20,7 +19,7 @@ use sempre_model::{
 };
 use sempre_postgres::{Instance, Upstream};
 use serde::{Deserialize, Serialize};
-use std::{convert::Infallible, path::PathBuf, sync::Arc, time::Duration};
+use std::{convert::Infallible, path::PathBuf, sync::Arc};
 use tokio::sync::watch;
 
 /// Backups of PostgreSQL.
@@ -46,23 +45,7 @@ impl BackupEngine for PostgresBackup {
         commits_wait: watch::Receiver<bool>,
         report: &mut (dyn FnMut(ArchiveView) + Send),
     ) -> Result<Infallible> {
-        let PostgresServer { instance, admin_password, primary } = task.server.decode()?;
-        let archive = Archive {
-            instance: &instance,
-            source: primary.map_or(WalSource::Local(admin_password), WalSource::Remote),
-            name: task.connection_name.clone(),
-            slot: Some(task.slot.clone()),
-            repository,
-            generation: task.generation,
-            synchronous: task.synchronous,
-            compares: task.intact_since.is_some(),
-            flush: FlushPolicy {
-                interval: Duration::from_millis(task.flush_interval_ms),
-                commits_wait,
-                partials_are_sealed: task.partials_are_sealed,
-                uploads: task.uploads,
-            },
-        };
+        let archive = Archive { task, server: task.server.decode()?, repository, commits_wait };
         Ok(archive.run(report).await?)
     }
 

@@ -32,7 +32,7 @@ mod tablespaces;
 mod tail;
 mod work;
 
-pub use archive::{Archive, FlushPolicy, WalSource};
+pub use archive::Archive;
 pub use base::{BaseBackup, back_up};
 pub use catch_up::{archived_part, newest_timeline};
 pub use configuration::Configuration;

@@ -26,7 +26,7 @@ impl Archive<'_> {
         flushed: Lsn,
     ) -> Result<()> {
         let newest = coverage.generation();
-        if newest > self.generation.max(history.timeline.0.into()) {
+        if newest > self.task.generation.max(history.timeline.0.into()) {
             return Err(Error::OtherHistory(format!("it has the WAL of generation {newest}")));
         }
         let history = attached(&coverage.list, history.clone());

@@ -1,13 +1,12 @@
 //! The archiver acknowledges only WAL that is stored.
 
 use crate::{
-    rig::{Rig, ask, run},
-    servers::{Server, secrets, temp_dir, until},
+    rig::{Rig, archive_of, ask, run},
+    servers::{Server, temp_dir, until},
     wrapped::{Then, Wrapped},
 };
 use anyhow::Result;
 use sempre_backup::DirStore;
-use sempre_backup_postgres::{Archive, WalSource};
 use sempre_model::{Lsn, backup::archiver_of, cluster_state::SyncSet};
 use sempre_postgres::{Session, Settings};
 use std::{
@@ -78,17 +77,8 @@ async fn archiver_acknowledges_no_commit_in_a_gap() -> Result<()> {
             end = run(&session, "checkpoint").await?;
         }
         let (said, mut hears) = watch::channel(None);
-        let archive = Archive {
-            compares: true,
-            flush: Default::default(),
-            instance: &server.instance,
-            source: WalSource::Local(secrets().admin),
-            name: archiver.to_string(),
-            slot: Some(archiver.slot_name()),
-            repository: rig.repository.clone(),
-            generation: 1,
-            synchronous: true,
-        };
+        let task = rig.archive_task(&server.instance, archiver.to_string(), archiver.slot_name());
+        let archive = archive_of(&task, rig.repository.clone());
         let archiving = archive.run(|view| {
             said.send_replace(Some(view));
         });
@@ -151,17 +141,8 @@ async fn new_archiver_acknowledges_nothing_before_its_first_flush() -> Result<()
             }
         })
     });
-    let archive = Archive {
-        compares: true,
-        flush: Default::default(),
-        instance: &server.instance,
-        source: WalSource::Local(secrets().admin),
-        name: archiver.to_string(),
-        slot: Some(archiver.slot_name()),
-        repository: rig.through(store).await?,
-        generation: 1,
-        synchronous: true,
-    };
+    let task = rig.archive_task(&server.instance, archiver.to_string(), archiver.slot_name());
+    let archive = archive_of(&task, rig.through(store).await?);
     let archiving = async {
         loop {
             let _ = archive.run(|_| told.store(true, Ordering::SeqCst)).await;
@@ -239,17 +220,8 @@ async fn commit_followed_by_a_keepalive_is_acknowledged() -> Result<()> {
     let socket = format!(".s.PGSQL.{}", instance.port);
     let listener = UnixListener::bind(rig.dir.path().join(&socket))?;
     let between = keepalive_proxy(listener, server.instance.layout.run_dir.join(&socket));
-    let archive = Archive {
-        compares: true,
-        flush: Default::default(),
-        instance: &instance,
-        source: WalSource::Local(secrets().admin),
-        name: archiver.to_string(),
-        slot: Some(archiver.slot_name()),
-        repository: rig.repository.clone(),
-        generation: 1,
-        synchronous: true,
-    };
+    let task = rig.archive_task(&instance, archiver.to_string(), archiver.slot_name());
+    let archive = archive_of(&task, rig.repository.clone());
     let archiving = archive.run(|_| {});
     wait_for(&mut server, &session, &mut settings).await?;
     let committing = async {

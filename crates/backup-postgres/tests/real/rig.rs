@@ -2,11 +2,11 @@
 
 use crate::servers::{Server, secrets, temp_dir};
 use anyhow::{Context, Result, ensure};
-use sempre_backup::{
-    Backup, DirStore, Identity, Repository, RestoreOptions, Secret, Store,
+use sempre_backup::{Backup, DirStore, Identity, Repository, RestoreOptions, Secret, Store};
+use sempre_backup_jobs::{
+    ArchiveTask, BaseBackupTask, DrillResult, Recovered, RepositoryLocation, ServerSpec, run_drill,
 };
-use sempre_backup_jobs::{BaseBackupTask, DrillResult, Recovered, RepositoryLocation, ServerSpec, run_drill};
-use sempre_backup_postgres::{Archive, BaseBackup, PostgresServer, Restore, WalSource, back_up};
+use sempre_backup_postgres::{Archive, BaseBackup, PostgresServer, Restore, back_up};
 use sempre_model::backup::{RecoveryTarget, TargetPoint};
 use sempre_model::{
     Lsn,
@@ -67,31 +67,36 @@ impl Rig {
         Ok(Repository::open(store, &Secret::from_text(&self.location.key.0)?).await?)
     }
 
+    /// The task of a synchronous archiver that flushes at once.
+    pub fn archive_task(&self, instance: &Instance, name: String, slot: String) -> ArchiveTask {
+        ArchiveTask {
+            server: spec(instance),
+            connection_name: name,
+            slot,
+            location: self.location.clone(),
+            generation: self.generation,
+            synchronous: true,
+            intact_since: Some(0),
+            gap_after_backup: None,
+            flush_interval_ms: 0,
+            partials_are_sealed: false,
+            uploads: 1,
+        }
+    }
+
     /// Archives the WAL of `server`.
-    pub fn keep(&self, server: &Server, source: WalSource) -> Archiver {
+    pub fn archive_local(&self, server: &Server) -> Archiver {
         let (tell, archived) = watch::channel(None);
-        let (instance, repository) = (server.instance.clone(), self.repository.clone());
-        let generation = self.generation;
+        let mut task =
+            self.archive_task(&server.instance, "tests:archive".into(), "archive".into());
+        task.synchronous = false;
+        let repository = self.repository.clone();
         let task = tokio::spawn(async move {
-            let archive = Archive {
-                compares: true,
-                flush: Default::default(),
-                generation,
-                synchronous: false,
-                instance: &instance,
-                source,
-                name: "tests:archive".into(),
-                slot: Some("archive".into()),
-                repository,
-            };
+            let archive = archive_of(&task, repository);
             let Err(error) = archive.run(|archived| _ = tell.send(Some(archived))).await;
             eprintln!("the archive ended: {error}");
         });
         Archiver { task, archived }
-    }
-
-    pub fn archive_local(&self, server: &Server) -> Archiver {
-        self.keep(server, WalSource::Local(secrets().admin))
     }
 
     pub async fn back_up(&self, server: &Server) -> Result<Backup> {
@@ -195,6 +200,12 @@ impl Rig {
 fn spec(instance: &Instance) -> ServerSpec {
     let (instance, admin_password) = (instance.clone(), secrets().admin);
     ServerSpec::encode(&PostgresServer { instance, admin_password, primary: None }).unwrap()
+}
+
+/// The archiver of a task, for which commits always wait.
+pub fn archive_of(task: &ArchiveTask, repository: Repository) -> Archive<'_> {
+    let commits_wait = watch::channel(true).1;
+    Archive { task, server: task.server.decode().unwrap(), repository, commits_wait }
 }
 
 /// Runs a drill with this restore.
