@@ -24,15 +24,8 @@ use tokio::{process::Command, sync::watch};
 /// The engine-specific part of backups. Each engine has one static value.
 #[async_trait]
 pub trait BackupEngine: Send + Sync {
-    /// Streams the primary's log into the repository until an error occurs. Calls `report` after
-    /// each flush. `commits_wait` tells whether commits currently wait for this archiver.
-    async fn archive(
-        &self,
-        task: &ArchiveTask,
-        repository: Repository,
-        commits_wait: watch::Receiver<bool>,
-        report: &mut (dyn FnMut(ArchiveView) + Send),
-    ) -> Result<Infallible>;
+    /// Streams the primary's log into the repository until an error occurs.
+    async fn archive(&self, request: ArchiveRequest<'_>) -> Result<Infallible>;
 
     /// The end of the archived log along a timeline, or 0 if none is archived.
     async fn archived_end(&self, repository: &Repository, timeline: Timeline) -> Result<Lsn>;
@@ -158,6 +151,18 @@ pub trait BackupEngine: Send + Sync {
     }
 }
 
+/// The parameters of an archiver.
+pub struct ArchiveRequest<'a> {
+    /// The task.
+    pub task: &'a ArchiveTask,
+    /// The repository.
+    pub repository: Repository,
+    /// Whether commits currently wait for this archiver.
+    pub commits_wait: watch::Receiver<bool>,
+    /// It is called after each flush.
+    pub report: &'a mut (dyn FnMut(ArchiveView) + Send),
+}
+
 /// The parameters of a restore into a directory.
 #[derive(Clone, Debug)]
 pub struct RestoreRequest<'a> {
@@ -230,7 +235,9 @@ pub trait LogCoverage: Send + Sync {
 #[async_trait]
 pub trait ScratchServer: Send + Sync {
     /// The engine's consistency check and its description, if the check is installed.
-    fn consistency_check(&self) -> Option<(String, Command)>;
+    fn consistency_check(&self) -> Option<(String, Command)> {
+        None
+    }
 
     /// Describes the objects that the failed consistency check could not examine, if its output
     /// reports nothing else.

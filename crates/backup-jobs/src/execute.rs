@@ -95,8 +95,9 @@ async fn archive(
             send(WorkerMessage::Archived(ArchiveView { unprotected, ..view }));
         }
     };
+    let request = crate::ArchiveRequest { task, repository, commits_wait, report: &mut report };
     tokio::select! {
-        failed = engine.archive(task, repository, commits_wait, &mut report) => failed,
+        failed = engine.archive(request) => failed,
         error = audit(engine, task.location.clone(), views.1, unprotected.0) => Err(error),
     }
 }

@@ -29,8 +29,8 @@ pub mod worker;
 pub use clock::{show_time, unix_ms};
 pub use drill::{DrillResult, drill_data_dir, drill_dir, expect_room, run_drill};
 pub use engine::{
-    BackupEngine, ClusterSettings, EngineData, LogCoverage, Recovered, RecoveryWindow,
-    RestoreRequest, ScratchServer, ServerSpec, damage_note, newest,
+    ArchiveRequest, BackupEngine, ClusterSettings, EngineData, LogCoverage, Recovered,
+    RecoveryWindow, RestoreRequest, ScratchServer, ServerSpec, damage_note, newest,
 };
 pub use error::{Error, Result};
 pub use job::{

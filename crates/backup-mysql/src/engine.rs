@@ -10,30 +10,21 @@ use crate::{
 use async_trait::async_trait;
 use sempre_backup::{Backup, Progress, Repository};
 use sempre_backup_jobs::{
-    ArchiveTask, BackupEngine, BaseBackupTask, ClusterSettings, EngineData, Error, LogCoverage,
+    ArchiveRequest, BackupEngine, BaseBackupTask, ClusterSettings, EngineData, Error, LogCoverage,
     Recovered, RestoreRequest, Result, ScratchServer, Seeded, ServerSpec,
     undo::{Extracted, Extraction, Search, SearchResult},
 };
 use sempre_backup_log::{Archiver, Configuration, Coverage, Plan};
-use sempre_model::{
-    Lsn, Timeline,
-    backup::{ArchiveView, RecoveryTarget},
-};
+use sempre_model::{Lsn, Timeline, backup::RecoveryTarget};
 use std::{convert::Infallible, path::PathBuf, sync::Arc};
-use tokio::sync::watch;
 
 /// Backups of MariaDB and MySQL. The repository or the server's description names the flavour.
 pub struct MysqlBackup;
 
 #[async_trait]
 impl BackupEngine for MysqlBackup {
-    async fn archive(
-        &self,
-        task: &ArchiveTask,
-        repository: Repository,
-        _: watch::Receiver<bool>,
-        report: &mut (dyn FnMut(ArchiveView) + Send),
-    ) -> Result<Infallible> {
+    async fn archive(&self, request: ArchiveRequest<'_>) -> Result<Infallible> {
+        let ArchiveRequest { task, repository, report, .. } = request;
         let mut source = BinlogSource::connect(task.server.decode()?, task.generation).await?;
         Archiver::of(task, repository).run(&mut source, report).await
     }

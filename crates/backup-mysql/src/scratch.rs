@@ -56,10 +56,6 @@ fn errors(result: &Rows) -> impl Iterator<Item = String> {
 
 #[async_trait]
 impl ScratchServer for Scratch {
-    fn consistency_check(&self) -> Option<(String, Command)> {
-        None
-    }
-
     async fn check_data(&self) -> Result<Option<String>> {
         let mut server = self.server.lock().await;
         let (mut session, mut found) = (server.connect().await?, Vec::new());

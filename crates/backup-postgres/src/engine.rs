@@ -8,19 +8,18 @@ use crate::{
 use async_trait::async_trait;
 use sempre_backup::{Backup, Progress, Repository};
 use sempre_backup_jobs::{
-    ArchiveTask, BackupEngine, BaseBackupTask, ClusterSettings, EngineData, LogCoverage, Recovered,
+    ArchiveRequest, BackupEngine, BaseBackupTask, ClusterSettings, EngineData, LogCoverage, Recovered,
     RestoreRequest, Result, ScratchServer, Seeded, ServerSpec,
     undo::{Extracted, Extraction, Search, SearchResult},
     worker,
 };
 use sempre_model::{
     Lsn, Timeline,
-    backup::{ArchiveView, RecoveryTarget},
+    backup::RecoveryTarget,
 };
 use sempre_postgres::{Instance, Upstream};
 use serde::{Deserialize, Serialize};
 use std::{convert::Infallible, path::PathBuf, sync::Arc};
-use tokio::sync::watch;
 
 /// Backups of PostgreSQL.
 pub struct PostgresBackup;
@@ -38,13 +37,8 @@ pub struct PostgresServer {
 
 #[async_trait]
 impl BackupEngine for PostgresBackup {
-    async fn archive(
-        &self,
-        task: &ArchiveTask,
-        repository: Repository,
-        commits_wait: watch::Receiver<bool>,
-        report: &mut (dyn FnMut(ArchiveView) + Send),
-    ) -> Result<Infallible> {
+    async fn archive(&self, request: ArchiveRequest<'_>) -> Result<Infallible> {
+        let ArchiveRequest { task, repository, commits_wait, report } = request;
         let archive = Archive { task, server: task.server.decode()?, repository, commits_wait };
         Ok(archive.run(report).await?)
     }

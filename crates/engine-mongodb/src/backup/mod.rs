@@ -34,17 +34,16 @@ pub use validate::validate_server;
 use async_trait::async_trait;
 use sempre_backup::{Backup, Progress, Repository};
 use sempre_backup_jobs::{
-    ArchiveTask, BackupEngine, BaseBackupTask, ClusterSettings, EngineData, Error, LogCoverage,
+    ArchiveRequest, BackupEngine, BaseBackupTask, ClusterSettings, EngineData, Error, LogCoverage,
     Recovered, RestoreRequest, Result, ScratchServer, Seeded, ServerSpec,
     undo::{Extracted, Extraction, Search, SearchResult},
 };
 use sempre_backup_log::{Archiver, Configuration, Coverage, Plan};
 use sempre_model::{
     Generation, Lsn, Member, Timeline,
-    backup::{ArchiveView, RecoveryTarget},
+    backup::RecoveryTarget,
 };
 use std::{convert::Infallible, path::PathBuf, sync::Arc};
-use tokio::sync::watch;
 
 /// Backups of MongoDB.
 pub struct MongoBackup;
@@ -63,13 +62,8 @@ pub fn job_error(error: anyhow::Error) -> Error {
 
 #[async_trait]
 impl BackupEngine for MongoBackup {
-    async fn archive(
-        &self,
-        task: &ArchiveTask,
-        repository: Repository,
-        _commits_wait: watch::Receiver<bool>,
-        report: &mut (dyn FnMut(ArchiveView) + Send),
-    ) -> Result<Infallible> {
+    async fn archive(&self, request: ArchiveRequest<'_>) -> Result<Infallible> {
+        let ArchiveRequest { task, repository, report, .. } = request;
         let mut oplog = source::Oplog::open(&task.server.decode()?).await.map_err(job_error)?;
         Archiver::of(task, repository).run(&mut oplog, report).await
     }

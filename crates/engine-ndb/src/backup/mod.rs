@@ -21,15 +21,13 @@ use manifest::Manifest;
 use sempre_api::units::show_bytes;
 use sempre_backup::{Backup, Progress, Repository};
 use sempre_backup_jobs::{
-    ArchiveTask, BackupEngine, BaseBackupTask, ClusterSettings, EngineData, Error, LogCoverage,
+    ArchiveRequest, BackupEngine, BaseBackupTask, ClusterSettings, EngineData, Error, LogCoverage,
     NoLog, Recovered, RestoreRequest, Result, ScratchServer, Seeded, ServerSpec,
 };
 use sempre_engine::RestoredCluster;
 use sempre_member::{Config, MemberDir};
 use sempre_model::{
-    Engine, Generation, Lsn, Member, MemberId, Timeline,
-    backup::{ArchiveView, RecoveryTarget},
-    command::Change,
+    Engine, Generation, Lsn, Member, MemberId, Timeline, backup::RecoveryTarget, command::Change,
     ndb::NdbChange,
 };
 use serde::{Deserialize, Serialize};
@@ -39,7 +37,6 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::sync::watch;
 
 /// A worker's description of its member.
 #[derive(Serialize, Deserialize)]
@@ -169,13 +166,7 @@ pub struct NdbBackup;
 
 #[async_trait]
 impl BackupEngine for NdbBackup {
-    async fn archive(
-        &self,
-        _: &ArchiveTask,
-        _: Repository,
-        _: watch::Receiver<bool>,
-        _: &mut (dyn FnMut(ArchiveView) + Send),
-    ) -> Result<Infallible> {
+    async fn archive(&self, _: ArchiveRequest<'_>) -> Result<Infallible> {
         no_log()
     }
 

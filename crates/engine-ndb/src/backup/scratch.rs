@@ -219,10 +219,6 @@ impl Scratch {
 
 #[async_trait]
 impl ScratchServer for Scratch {
-    fn consistency_check(&self) -> Option<(String, Command)> {
-        None
-    }
-
     async fn check_data(&self) -> sempre_backup_jobs::Result<Option<String>> {
         Ok(Some(self.checks.clone()))
     }
