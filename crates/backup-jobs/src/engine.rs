@@ -373,6 +373,12 @@ pub struct Recovered {
 }
 
 impl Recovered {
+    /// The result of the job that has restored the data of a member.
+    pub fn seeded(self) -> Seeded {
+        let Self { backup, files: Restored { bytes, fetched_bytes, .. }, timeline, end, .. } = self;
+        Seeded { backup: backup.id, bytes, fetched_bytes, timeline, end }
+    }
+
     /// Fails if the replay was inexact, so that the copy does not replace the original values.
     pub fn expect_exact(&self) -> Result<()> {
         let note = self.inexact_note.as_ref();

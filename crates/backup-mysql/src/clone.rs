@@ -9,7 +9,7 @@ use crate::{
     server::query,
     state::State,
 };
-use sempre_backup::{SourceContent, Writing};
+use sempre_backup::Writing;
 use sempre_backup_jobs::{Error, Result};
 use sempre_backup_log::list_files;
 use sempre_model::Topology;
@@ -95,11 +95,7 @@ pub(crate) async fn copy(source: &mut Source<'_>, writing: &mut Writing) -> Resu
         is_spare_log || path == "auto.cnf"
     };
     let files = list_files(&dir, &is_temporary)?;
-    let size = |file: &sempre_backup::Source| match file.what {
-        SourceContent::File(bytes, _) => bytes,
-        _ => 0,
-    };
-    source.progress.expect(files.iter().map(size).sum());
+    source.progress.expect(files.iter().map(sempre_backup::Source::file_bytes).sum());
     let alarm = format!("{ONLY_INNODB}, so it lacks those of {skipped}");
     let alarms = Vec::from_iter((!skipped.is_empty()).then_some(alarm));
     Ok(Files { state, sorted_segments: writing.copy(files).await?, late_segments: 0, alarms })

@@ -82,12 +82,6 @@ impl Seed {
             let why = format!("backup {} has no exact position in the group", backup.id);
             return Err(Error::Refused(why));
         }
-        Ok(Seeded {
-            backup: restored.backup.id,
-            bytes: restored.files.bytes,
-            fetched_bytes: restored.files.fetched_bytes,
-            timeline: restored.timeline,
-            end: restored.end,
-        })
+        Ok(restored.seeded())
     }
 }

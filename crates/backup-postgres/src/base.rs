@@ -104,7 +104,7 @@ async fn copy(
         let listing = tokio::task::spawn_blocking(move || sempre_backup::list(&data_dir));
         listing.await.unwrap_or_else(sempre_backup::resume_panic)?
     };
-    progress.expect(listed.iter().map(size_of).sum());
+    progress.expect(listed.iter().map(Source::file_bytes).sum());
     let sorted_segments = writing.copy(listed).await?;
     let kept = ControlCopy::read(data_dir, &instance.layout.config_dir).await?;
     let late_segments = writing.copy(vec![kept.source()?]).await?;
@@ -185,13 +185,6 @@ async fn save_configuration(base: &BaseBackup<'_>, lsn: Lsn) -> Result<Option<St
         Ok(_) if is_saved => Ok(None),
         Ok(configuration) => configuration.save(repository, lsn).await.map(|()| None),
         Err(error) => Ok(Some(format!("the configuration was not saved: {error}"))),
-    }
-}
-
-fn size_of(source: &Source) -> u64 {
-    match source.what {
-        SourceContent::File(bytes, _) => bytes,
-        _ => 0,
     }
 }
 

@@ -60,6 +60,13 @@ pub struct Source {
     pub what: SourceContent,
 }
 
+impl Source {
+    /// The size of a file, or 0 for a directory or a link.
+    pub fn file_bytes(&self) -> u64 {
+        if let SourceContent::File(bytes, _) = self.what { bytes } else { 0 }
+    }
+}
+
 /// The type of a source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SourceContent {

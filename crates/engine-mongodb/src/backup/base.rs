@@ -74,11 +74,7 @@ async fn copy(
     let storage = storage_settings(server.running_settings()?);
     let checkpoint = Checkpoint::take(connection, data, backup.log_start.lsn).await?;
     let sources = sempre_fs_util::run_blocking(|| list(data, &checkpoint))?;
-    let size = |source: &Source| match source.what {
-        SourceContent::File(bytes, _) => bytes,
-        _ => 0,
-    };
-    progress.expect(sources.iter().map(size).sum());
+    progress.expect(sources.iter().map(Source::file_bytes).sum());
     // No server starts without this file, so it is restored last.
     let (late, sorted) = sources.into_iter().partition(|source| source.path == TURTLE);
     let sorted_segments = backup.writing.copy(sorted).await?;

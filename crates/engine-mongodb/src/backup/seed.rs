@@ -62,14 +62,7 @@ impl Seed {
                 free >> 20
             );
         }
-        let restored = restore::replay(&request, progress).await?.finish().await?;
-        Ok(Seeded {
-            backup: restored.backup.id,
-            bytes: restored.files.bytes,
-            fetched_bytes: restored.files.fetched_bytes,
-            timeline: restored.timeline,
-            end: restored.end,
-        })
+        Ok(restore::replay(&request, progress).await?.finish().await?.seeded())
     }
 }
 
