@@ -2,7 +2,7 @@
 
 use crate::{
     Error, Restore, Result,
-    replay::{Limits, Mode, Plan, Replay},
+    replay::{Mode, Replay},
     restore::Prepared,
     work::Work,
 };
@@ -84,13 +84,7 @@ impl Restore<'_> {
         Work::remove_stale(self.target);
         let (work, mode) = (Work::make(self.target)?, Mode::Serve(listen));
         let server = match stage {
-            Stage::Recovered => {
-                let limits = &Limits::read(self.installation, self.target)?.values;
-                let plan = Plan { target: None, mode, limits };
-                let mut server = Replay::start(self.installation, self.target, &work, &plan)?;
-                server.recovered().await?;
-                server
-            }
+            Stage::Recovered => Replay::open(self.installation, self.target, &work, mode).await?,
             _ => self.recover(prepared, &work, mode).await?.0,
         };
         let mark = self.target.join(STATE_DIR).join(RECOVERED);

@@ -111,9 +111,10 @@ impl Replay {
         installation: &Installation,
         data_dir: &Path,
         work: &Work,
+        mode: Mode<'_>,
     ) -> Result<Self> {
         let limits = &Limits::read(installation, data_dir)?.values;
-        let plan = Plan { target: None, mode: Mode::Promote, limits };
+        let plan = Plan { target: None, mode, limits };
         let mut server = Self::start(installation, data_dir, work, &plan)?;
         server.recovered().await?;
         Ok(server)

@@ -179,11 +179,7 @@ impl<'a> Restore<'a> {
         let (server, session) = loop {
             let plan = Plan { target, mode, limits: &limits.values };
             let mut server = Replay::start(self.installation, self.target, work, &plan)?;
-            let recovered = tokio::select! {
-                biased;
-                failed = spool.serve() => match failed? {},
-                session = server.recovered() => session,
-            };
+            let recovered = spool.serve_during(server.recovered()).await?;
             match recovered {
                 Ok(session) => break (server, session),
                 Err(_) if limits.raise()? => {}

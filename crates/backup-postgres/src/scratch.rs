@@ -1,6 +1,10 @@
 //! The private server of a restore drill.
 
-use crate::{Restore, replay::Replay, work::Work};
+use crate::{
+    Restore,
+    replay::{Mode, Replay},
+    work::Work,
+};
 use async_trait::async_trait;
 use sempre_backup::Progress;
 use sempre_backup_jobs::{Recovered, Result, ScratchServer};
@@ -27,7 +31,7 @@ impl Restore<'_> {
     ) -> Result<(Recovered, Box<dyn ScratchServer>)> {
         let recovered = self.run(progress).await?;
         let work = Work::make(self.target)?;
-        let server = Replay::open(self.installation, self.target, &work).await?;
+        let server = Replay::open(self.installation, self.target, &work, Mode::Promote).await?;
         Ok((recovered, Box::new(Scratch { server, _work: work })))
     }
 }

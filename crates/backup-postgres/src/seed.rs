@@ -125,20 +125,12 @@ impl Seed {
             let target = Some(Target { goal: &goal, timeline: history.timeline, restore_command });
             let plan = Plan { target, mode: Mode::Pause, limits: &limits.values };
             let mut server = Replay::start(installation, data_dir, &work, &plan)?;
-            let paused = tokio::select! {
-                biased;
-                failed = spool.serve() => match failed? {},
-                paused = server.paused() => paused,
-            };
+            let paused = spool.serve_during(server.paused()).await?;
             // It also stops for settings that the old primary had raised meanwhile.
             let raised = limits.raise()?;
             match paused {
                 Ok(at) if !raised => {
-                    tokio::select! {
-                        biased;
-                        failed = spool.serve() => match failed? {},
-                        stopped = server.stop() => stopped?,
-                    }
+                    spool.serve_during(server.stop()).await??;
                     break at;
                 }
                 Err(error) if !raised => return Err(explain(error, &moment.goal, &backup)),
@@ -196,11 +188,7 @@ impl Seed {
             }
         };
         // Keep answering `restore_command`, so that the server can shut down.
-        tokio::select! {
-            biased;
-            failed = spool.serve() => match failed? {},
-            stopped = server.stop() => stopped,
-        }
+        spool.serve_during(server.stop()).await?
     }
 }
 

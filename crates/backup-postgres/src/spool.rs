@@ -65,9 +65,17 @@ impl Spool {
         })
     }
 
-    /// Serves until the future is dropped. A repository error ends it, because reporting the file
-    /// as absent would end recovery early without an error.
-    pub(crate) async fn serve(&mut self) -> Result<std::convert::Infallible> {
+    /// Serves until `work` ends. A repository error ends it earlier, because reporting the file as
+    /// absent would end recovery early without an error.
+    pub(crate) async fn serve_during<T>(&mut self, work: impl Future<Output = T>) -> Result<T> {
+        tokio::select! {
+            biased;
+            failed = self.serve() => match failed? {},
+            done = work => Ok(done),
+        }
+    }
+
+    async fn serve(&mut self) -> Result<std::convert::Infallible> {
         loop {
             self.round()?;
             tokio::time::sleep(POLL).await;

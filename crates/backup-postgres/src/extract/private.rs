@@ -129,7 +129,7 @@ impl Private {
         let (server, _) = restore.recover(prepared, &work, Mode::Promote).await?;
         // Only now are the tables known for which `pg_dump` needs locks.
         server.stop().await?;
-        let server = Replay::open(restore.installation, restore.target, &work).await?;
+        let server = Replay::open(restore.installation, restore.target, &work, Mode::Promote).await?;
         Ok((server, work))
     }
 
