@@ -5,6 +5,7 @@ use crate::{
     archived::{begin_backup, wait_for_wal},
     coverage::{Coverage, is_on},
     file_rules::RelationRules,
+    pages::PAGE_BYTES,
     summaries::{self, Server},
 };
 use sempre_backup::{
@@ -20,8 +21,6 @@ use std::{
     time::Duration,
 };
 
-/// Pages of other sizes are not verified.
-const PAGE_BYTES: u64 = 8192;
 /// The number of attempts to read the control file while the server writes it.
 const CONTROL_TRIES: usize = 100;
 
@@ -49,7 +48,8 @@ pub async fn back_up(base: &BaseBackup<'_>, progress: Arc<Progress>) -> Result<B
     let is_upgraded = newest.is_some_and(|b| b.version_num / 10_000 != instance.installation.major);
     let is_incremental = !task.full && !is_upgraded && !is_detached;
     let writer =
-        Writer::announce_of(repository, began_unix_ms, is_incremental, Some(task.owner.as_str())).await?;
+        Writer::announce_of(repository, began_unix_ms, is_incremental, Some(task.owner.as_str()))
+            .await?;
     let id = writer.id().to_owned();
     let made = copy(base, writer, began_unix_ms, progress).await;
     if matches!(&made, Err(Error::Repository(error)) if error.is_out_of_space()) {
@@ -82,7 +82,7 @@ async fn copy(
         trust_stamps: parent.as_ref().is_some_and(|p| p.member == instance.me),
         ..Options::default()
     };
-    let has_checksums = control.data_checksums && control.page_bytes == PAGE_BYTES;
+    let has_checksums = control.data_checksums && control.page_bytes == PAGE_BYTES as u64;
     let segment_pages =
         u32::try_from(control.segment_pages).ok().filter(|n| has_checksums && *n > 0);
     let mut writing = Writing::begin(writer, options, progress.clone());
@@ -207,7 +207,7 @@ impl ControlCopy {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let source = std::io::Error::other("the file kept changing while it was read");
-        Err(Error::Io { doing: "read", path: file, source })
+        Err(Error::io("read", file)(source))
     }
 
     fn source(&self) -> Result<Source> {

@@ -43,11 +43,6 @@ impl Coverage {
         Self::since(repository, known.unwrap_or(SEGMENT_BYTES), Lsn(u64::MAX)).await
     }
 
-    /// Reads the coverage of all WAL.
-    pub async fn read(repository: &Repository, segment_bytes: u64) -> Result<Self> {
-        Self::since(repository, segment_bytes, Lsn(0)).await
-    }
-
     /// Reads the coverage from a position on, and that of the end of each timeline.
     pub async fn since(repository: &Repository, segment_bytes: u64, from: Lsn) -> Result<Self> {
         let mut list = repository.list_wal_from(from.0 / segment_bytes).await?;
@@ -83,8 +78,7 @@ impl Coverage {
 
     /// The end of the archived WAL along this history, and its timeline.
     pub(crate) fn end_along(&self, history: &History) -> Option<(Timeline, Lsn)> {
-        let ancestors = history.ancestors.iter().rev().map(|(timeline, _)| *timeline);
-        std::iter::once(history.timeline).chain(ancestors).find_map(|timeline| {
+        timelines(history).rev().find_map(|timeline| {
             let last = self.last(timeline)?;
             // WAL of an ancestor after the fork is not part of this history.
             Some((timeline, last.min(history.end_of(timeline)?)))
@@ -98,11 +92,7 @@ impl Coverage {
             let number = at.0 / self.segment_bytes;
             // The segment belongs to the newest timeline that has begun in it. An older timeline
             // may have its first part.
-            let end = history
-                .ancestors
-                .iter()
-                .map(|(timeline, _)| *timeline)
-                .chain([history.timeline])
+            let end = timelines(history)
                 .filter_map(|timeline| {
                     let name = SegmentName { timeline, number };
                     let whole = self.list.whole.get(&timeline).into_iter();
@@ -167,9 +157,7 @@ impl Coverage {
             return Some(*at);
         }
         let number = lsn.0.saturating_sub(1) / self.segment_bytes;
-        let ancestors = history.ancestors.iter().map(|(timeline, _)| *timeline);
-        let timelines = ancestors.chain([history.timeline]);
-        timelines.filter_map(|t| self.list.whole.get(&t)?.get(&number).copied()).max()
+        timelines(history).filter_map(|t| self.list.whole.get(&t)?.get(&number).copied()).max()
     }
 
     /// The newest generation whose primary was archived.
@@ -287,6 +275,11 @@ impl LogCoverage for Coverage {
             .map(|w| RecoveryWindow { open: w.open && archiving_unix_ms.is_some(), ..w })
             .collect())
     }
+}
+
+/// The timelines of a history, oldest first.
+pub(crate) fn timelines(history: &History) -> impl DoubleEndedIterator<Item = Timeline> {
+    history.ancestors.iter().map(|(timeline, _)| *timeline).chain([history.timeline])
 }
 
 /// A history without the ancestors whose archived WAL does not lead to it.

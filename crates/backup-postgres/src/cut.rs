@@ -1,11 +1,11 @@
 //! Truncates a server's WAL at the recovery target, so that the server cannot replay later records.
 
-use crate::{Error, Result};
+use crate::{Error, Result, extend::sync_dir};
 use sempre_backup::{SegmentName, segment_name};
 use sempre_model::{Lsn, Timeline};
 use sempre_postgres::History;
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, OpenOptions},
     io::{Seek, SeekFrom, Write},
     path::Path,
 };
@@ -20,9 +20,7 @@ pub(crate) fn cut_wal(wal_dir: &Path, segment_bytes: u64, on: &History, end: Lsn
     let last =
         wal_dir.join(segment_name(SegmentName { timeline: on.timeline, number }, segment_bytes));
     let listed = fs::read_dir(wal_dir).map_err(Error::io("read", wal_dir))?;
-    let known = |timeline: Timeline| {
-        timeline == on.timeline || on.ancestors.iter().any(|(ancestor, _)| *ancestor == timeline)
-    };
+    let known = |timeline: Timeline| on.end_of(timeline).is_some();
     for entry in listed {
         let path = entry.map_err(Error::io("read", wal_dir))?.path();
         let Some(name) = path.file_name().and_then(|name| name.to_str()) else { continue };
@@ -48,8 +46,7 @@ pub(crate) fn cut_wal(wal_dir: &Path, segment_bytes: u64, on: &History, end: Lsn
     if !end.0.is_multiple_of(segment_bytes) {
         blank(&last, end.0 % segment_bytes)?;
     }
-    let dir = File::open(wal_dir).and_then(|dir| dir.sync_all());
-    dir.map_err(Error::io("sync", wal_dir))
+    sync_dir(wal_dir)
 }
 
 /// Zeros from `from` to the end of the file.

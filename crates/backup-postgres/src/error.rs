@@ -14,19 +14,9 @@ pub enum Error {
     /// An instant restore failed.
     #[error(transparent)]
     Instant(#[from] sempre_instant_restore::Error),
-    /// PostgreSQL or one of its programs failed.
+    /// PostgreSQL, one of its programs, or an operation on its files failed.
     #[error(transparent)]
     Postgres(#[from] sempre_postgres::Error),
-    /// A file operation failed.
-    #[error("could not {doing} {}: {source}", .path.display())]
-    Io {
-        /// The operation, as a verb.
-        doing: &'static str,
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
     /// The repository is ahead of the server.
     #[error(
         "the repository has WAL up to {archived} of timeline {timeline}, but the server only up to {server}: the server has lost acknowledged WAL. Archiving has stopped to preserve that WAL; restore from the repository"
@@ -135,7 +125,7 @@ impl Error {
         path: impl Into<PathBuf>,
     ) -> impl FnOnce(io::Error) -> Error {
         let path = path.into();
-        move |source| Error::Io { doing, path, source }
+        move |source| Error::Postgres(sempre_postgres::Error::Io { doing, path, source })
     }
 }
 

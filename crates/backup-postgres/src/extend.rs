@@ -145,7 +145,7 @@ fn put_whole(path: &Path, content: &[u8]) -> Result<()> {
     sempre_fs_util::write_durably(path, content, 0o600).map_err(Error::io("write", path))
 }
 
-fn sync_dir(dir: &Path) -> Result<()> {
+pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(Error::io("sync", dir))
 }
 

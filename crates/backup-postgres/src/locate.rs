@@ -3,7 +3,7 @@
 
 use crate::{
     Error, Result,
-    coverage::{Coverage, show_time},
+    coverage::{Coverage, show_time, timelines},
     work::Work,
 };
 use sempre_backup::{Backup, Repository, SegmentName, segment_name};
@@ -35,8 +35,7 @@ pub(crate) async fn locate(
     let segment_bytes = coverage.segment_bytes;
     let search = Search { repository, program, dir: &work.0, segment_bytes, goal };
     let mut newest_end = None;
-    let timelines = history.ancestors.iter().map(|(timeline, _)| *timeline);
-    let timelines: Vec<Timeline> = timelines.chain([history.timeline]).collect();
+    let timelines = Vec::from_iter(timelines(history));
     for (index, timeline) in timelines.iter().enumerate().rev() {
         let begin = index.checked_sub(1).and_then(|before| history.end_of(timelines[before]));
         let begin = begin.unwrap_or_default().max(oldest.start);

@@ -98,7 +98,7 @@ async fn damaged_object_does_not_block_the_others() {
         object[0] ^= 1;
         fs::write(&file, object).unwrap();
     }
-    let coverage = Coverage::read(&repository, SEGMENT).await.unwrap();
+    let coverage = Coverage::since(&repository, SEGMENT, Lsn(0)).await.unwrap();
     let open: Vec<_> = coverage.ends.keys().map(|name| name.timeline.0).collect();
     let histories: Vec<_> = coverage.histories.keys().map(|timeline| timeline.0).collect();
     assert_eq!((open, histories), (vec![2], vec![1, 3]));

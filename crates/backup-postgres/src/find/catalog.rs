@@ -239,14 +239,9 @@ impl Catalog {
         let schema = self.row(database, PG_NAMESPACE, u32_at(&table.version.data, 68)?)?;
         Some((name(schema, is_latin1), name(table.version, is_latin1)))
     }
-
-    /// Whether DROP DATABASE has marked this row of `pg_database` as invalid, in `datconnlimit`.
-    pub fn is_invalid_database(&self, row: &Version) -> bool {
-        is_invalid_database(&row.data, self.major)
-    }
 }
 
-/// Whether `datconnlimit` is -2 in the columns of a row of `pg_database`.
+/// Whether DROP DATABASE has marked a row of `pg_database` as invalid: `datconnlimit` is -2.
 pub(super) fn is_invalid_database(columns: &[u8], major: u32) -> bool {
     u32_at(columns, if major >= 15 { 80 } else { 208 }) == Some((-2_i32).cast_unsigned())
 }

@@ -1,7 +1,7 @@
 //! Follows the transactions in a stream of WAL records. Pure.
 
 use super::{
-    catalog::{Catalog, PG_CLASS, PG_DATABASE},
+    catalog::{Catalog, PG_CLASS, PG_DATABASE, is_invalid_database},
     classify::{Commit, Report, Work},
     heap::{self, DELETE, HOT_UPDATE, IN_PLACE, INSERT, UPDATE},
     wal::{Record, RelationFile, TransactionEnd, u32_at},
@@ -122,7 +122,7 @@ impl<'a> Scan<'a> {
             (PG_CLASS, DELETE | UPDATE | HOT_UPDATE) => {
                 self.work(record)?.changes_tables_of = Some(file.database);
             }
-            (PG_DATABASE, IN_PLACE) if self.catalog.is_invalid_database(&row) => {
+            (PG_DATABASE, IN_PLACE) if is_invalid_database(&row.data, self.major) => {
                 self.invalidated.entry(row.oid()).or_insert(record.previous);
             }
             (PG_DATABASE, DELETE) => {
