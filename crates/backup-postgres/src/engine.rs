@@ -1,22 +1,20 @@
 //! The [`BackupEngine`] of PostgreSQL.
 
 use crate::{
-    Archive, BaseBackup, Configuration, Coverage, Restore, Seed, archived_end, back_up, installation_for,
+    Archive, BaseBackup, Configuration, Coverage, Restore, Seed, archived_end, back_up,
+    installation_for,
     plan::{RecoveryPlan, check_recovery_target},
     restore::fetch_command,
 };
 use async_trait::async_trait;
 use sempre_backup::{Backup, Progress, Repository};
 use sempre_backup_jobs::{
-    ArchiveRequest, BackupEngine, BaseBackupTask, ClusterSettings, EngineData, LogCoverage, Recovered,
-    RestoreRequest, Result, ScratchServer, Seeded, ServerSpec,
+    ArchiveRequest, BackupEngine, BaseBackupTask, ClusterSettings, EngineData, LogCoverage,
+    Recovered, RestoreRequest, Result, ScratchServer, Seeded, ServerSpec,
     undo::{Extracted, Extraction, Search, SearchResult},
     worker,
 };
-use sempre_model::{
-    Lsn, Timeline,
-    backup::RecoveryTarget,
-};
+use sempre_model::{Lsn, Timeline, backup::RecoveryTarget};
 use sempre_postgres::{Instance, Upstream};
 use serde::{Deserialize, Serialize};
 use std::{convert::Infallible, path::PathBuf, sync::Arc};
@@ -25,7 +23,7 @@ use std::{convert::Infallible, path::PathBuf, sync::Arc};
 pub struct PostgresBackup;
 
 /// The content of a [`ServerSpec`] for PostgreSQL.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct PostgresServer {
     /// The local server. An archiver on a witness uses only its name and certificates.
     pub instance: Instance,

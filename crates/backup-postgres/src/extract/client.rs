@@ -1,7 +1,8 @@
 //! Runs `psql` and `pg_dump` on one database, as sempre's superuser.
 
+use crate::PostgresServer;
 use sempre_backup_jobs::{Error, Result};
-use sempre_postgres::{Installation, Instance, Upstream, admin_options, clean_environment};
+use sempre_postgres::{Installation, admin_options, clean_environment};
 use serde::de::DeserializeOwned;
 use std::{
     ffi::OsStr,
@@ -20,10 +21,7 @@ const OPTIONS: &str = "-c default_transaction_read_only=off -c array_nulls=on -c
 #[derive(Clone)]
 pub(super) struct Client {
     pub installation: Installation,
-    instance: Instance,
-    /// The server, if it is not the local one.
-    remote: Option<Upstream>,
-    password: String,
+    pub server: PostgresServer,
     pub database: String,
     /// The `application_name`.
     pub application: String,
@@ -31,17 +29,10 @@ pub(super) struct Client {
 
 impl Client {
     /// A client of the database `postgres`.
-    pub fn new(
-        installation: &Installation,
-        instance: &Instance,
-        remote: Option<&Upstream>,
-        password: &str,
-    ) -> Self {
+    pub fn new(installation: &Installation, server: PostgresServer) -> Self {
         Self {
             installation: installation.clone(),
-            instance: instance.clone(),
-            remote: remote.cloned(),
-            password: password.to_owned(),
+            server,
             database: "postgres".to_owned(),
             application: "sempre restore".to_owned(),
         }
@@ -53,13 +44,14 @@ impl Client {
     }
 
     fn command(&self, program: &str) -> process::Command {
+        let PostgresServer { instance, admin_password, primary } = &self.server;
         let mut command = process::Command::new(self.installation.program(program));
         clean_environment(&mut command);
         // After Ctrl-C, psql 14 would commit the statements that it has run so far.
         command.process_group(0);
-        command.env("PGPASSWORD", &self.password).env("PGAPPNAME", &self.application);
+        command.env("PGPASSWORD", admin_password).env("PGAPPNAME", &self.application);
         command.env("PGOPTIONS", format!("{} {OPTIONS}", admin_options(self.installation.major)));
-        let conninfo = self.instance.admin_conninfo(self.remote.as_ref(), &self.database);
+        let conninfo = instance.admin_conninfo(primary.as_ref(), &self.database);
         command.args(["--no-password", "--dbname", &conninfo]);
         command
     }

@@ -6,7 +6,7 @@ use crate::{
     table_name::{TableName, literal},
 };
 use sempre_backup_jobs::{Error, Result};
-use sempre_postgres::{Installation, Session};
+use sempre_postgres::Session;
 
 /// PostgreSQL truncates longer names.
 const NAME_MAX_BYTES: usize = 63;
@@ -16,23 +16,12 @@ pub(super) struct Live<'a> {
     pub client: Client,
     /// The value of `--into`.
     pub name: &'a str,
-    server: PostgresServer,
 }
 
-impl<'a> Live<'a> {
-    pub fn new(installation: &Installation, server: PostgresServer, name: &'a str) -> Self {
-        let client = Client::new(
-            installation,
-            &server.instance,
-            server.primary.as_ref(),
-            &server.admin_password,
-        );
-        Self { client, name, server }
-    }
-
+impl Live<'_> {
     /// Opens a session that lasts.
     pub async fn session(&self) -> crate::Result<Session> {
-        let PostgresServer { instance, admin_password, primary } = &self.server;
+        let PostgresServer { instance, admin_password, primary } = &self.client.server;
         Ok(match primary {
             Some(primary) => instance.remote_session(primary, admin_password).await?,
             None => instance.worker_session(admin_password).await?,

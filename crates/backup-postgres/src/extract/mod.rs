@@ -8,7 +8,8 @@ mod private;
 mod search_path;
 mod table;
 
-use crate::{PostgresServer, Restore, installation_for};
+use crate::{Restore, installation_for};
+use client::Client;
 use live::Live;
 use private::Private;
 use sempre_backup::Progress;
@@ -35,7 +36,7 @@ pub(crate) async fn extract(
     let (live, file) = match destination {
         Destination::Dump(file) => (None, file.clone()),
         Destination::Into { name, server } => {
-            let live = Live::new(&installation, server.decode::<PostgresServer>()?, name);
+            let live = Live { client: Client::new(&installation, server.decode()?), name };
             match table {
                 Some(table) => live.check_table(database, table).await?,
                 None => live.check_database().await?,
@@ -46,17 +47,15 @@ pub(crate) async fn extract(
     let restore = Restore::of(restore, &installation);
     let mut private = Private::with_database(restore, database, progress).await?;
     let mut notes = std::mem::take(&mut private.notes);
-    let client = &private.client;
+    let (client, of_database) = (&private.client, &private.client.of(database));
     let rows = match (table, &live) {
         (Some(table), None) => {
-            table::dump(&client.of(database), table, &file, &mut notes).await.map(|()| None)
+            table::dump(of_database, table, &file, &mut notes).await.map(|()| None)
         }
         (Some(table), Some(live)) => {
-            table::copy(&client.of(database), table, live, &file, &mut notes).await.map(Some)
+            table::copy(of_database, table, live, &file, &mut notes).await.map(Some)
         }
-        (None, None) => {
-            database::dump(&client.of(database), &file, &mut notes).await.map(|()| None)
-        }
+        (None, None) => database::dump(of_database, &file, &mut notes).await.map(|()| None),
         (None, Some(live)) => {
             database::copy(client, database, live, &file, &mut notes).await.map(Some)
         }

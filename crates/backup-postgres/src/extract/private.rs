@@ -2,7 +2,7 @@
 
 use super::client::Client;
 use crate::{
-    Restore,
+    PostgresServer, Restore,
     find::find,
     replay::{Mode, Replay},
     restore::Prepared,
@@ -113,7 +113,9 @@ impl Private {
     ) -> Result<Self> {
         let started = Self::start_server(restore, &mut prepared).await;
         let (server, work) = started.map_err(|error| explain(files.as_ref().ok(), error.into()))?;
-        let client = Client::new(restore.installation, &server.instance, None, "");
+        let (instance, admin_password) = (server.instance.clone(), String::new());
+        let local = PostgresServer { instance, admin_password, primary: None };
+        let client = Client::new(restore.installation, local);
         let (notes, backup) = (prepared.plan.shortfall.into_iter().collect(), prepared.plan.backup);
         Ok(Self { client, notes, backup, server, _work: work, files })
     }
@@ -129,7 +131,8 @@ impl Private {
         let (server, _) = restore.recover(prepared, &work, Mode::Promote).await?;
         // Only now are the tables known for which `pg_dump` needs locks.
         server.stop().await?;
-        let server = Replay::open(restore.installation, restore.target, &work, Mode::Promote).await?;
+        let server =
+            Replay::open(restore.installation, restore.target, &work, Mode::Promote).await?;
         Ok((server, work))
     }
 
