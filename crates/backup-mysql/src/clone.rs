@@ -5,7 +5,7 @@
 
 use crate::{
     base::{Files, Source},
-    private::PrivateServer,
+    private::{Keys, PrivateServer},
     server::query,
     state::State,
 };
@@ -80,13 +80,8 @@ pub(crate) async fn copy(source: &mut Source<'_>, writing: &mut Writing) -> Resu
         return Err(Error::Refused("`gtid_purged` grew during the copy, so a dump may be loaded only in part. Repeat the backup".into()));
     }
 
-    let mut server = PrivateServer::start(
-        &source.installation,
-        &dir,
-        &source.options,
-        crate::private::Keys::Installed,
-    )
-    .await?;
+    let mut server =
+        PrivateServer::start(&source.installation, &dir, &source.options, Keys::Installed).await?;
     let state = State::parse(query(&mut server.session, "SELECT @@gtid_executed").await?.value())?;
     server.session.run(FORGET_MEMBER).await.map_err(Error::engine)?;
     server.stop().await?;

@@ -168,6 +168,7 @@ impl PrivateServer {
         ];
         let client = client.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         let client = render("client", &client).replace("\nloose_", "\n");
+        // Client programs log in with these option files.
         server.work.write("my.cnf", &client)?;
         server.work.write(".my.cnf", &client)?;
         Ok(server)
@@ -176,11 +177,6 @@ impl PrivateServer {
     /// The path of the socket.
     pub fn socket(&self) -> PathBuf {
         socket(&self.work, &self.process)
-    }
-
-    /// An option file with which a client program logs in. Its directory has it as `.my.cnf` too.
-    pub fn client_file(&self) -> PathBuf {
-        self.work.path.join("my.cnf")
     }
 
     /// The name and the password of the temporary account.

@@ -38,7 +38,7 @@ pub(crate) async fn start(
     restore.finish(server).await?;
     let (target, options) = (restore.request.target, &restore.description.options);
     let server = PrivateServer::start(&restore.installation, target, options, restore.keys).await?;
-    let home = server.client_file().with_file_name("");
+    let home = server.work.path.join("");
     let (socket, login) = (server.socket(), server.login());
     let scratch = Scratch { socket, home, login, server: Mutex::new(server) };
     Ok((restore.plan.recovered(files, files_took, began.elapsed()), Box::new(scratch)))

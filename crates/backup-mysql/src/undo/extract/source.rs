@@ -38,7 +38,7 @@ impl Source {
                 Files::Restored(restore.files(progress).await?.fetched_bytes)
             }
         };
-        let server = restore.recover().await.map_err(|error| files.explain(error));
+        let server = restore.recover().await.map_err(|error| files.failure().unwrap_or(error));
         // A server can start although it could not read a file.
         match server.and_then(|server| files.failure().map_or(Ok(server), Err)) {
             Ok(server) => Ok(Self { server, files }),
@@ -51,7 +51,7 @@ impl Source {
 
     /// Replaces an error of the server with its cause, if a block could not be fetched.
     pub fn explain(&self, error: Error) -> Error {
-        self.files.explain(error)
+        self.files.failure().unwrap_or(error)
     }
 
     /// Kills the server, and returns the number of fetched bytes.
@@ -66,10 +66,6 @@ impl Files {
     fn failure(&self) -> Option<Error> {
         let Files::Mounted(serving) = self else { return None };
         serving.failure().map(Error::unreadable)
-    }
-
-    fn explain(&self, error: Error) -> Error {
-        self.failure().unwrap_or(error)
     }
 
     /// It does not wait for the end of the mount, which another mount namespace can keep alive.
