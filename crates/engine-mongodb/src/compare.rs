@@ -5,7 +5,8 @@
 
 use crate::{
     Connection, Server,
-    client::{documents, error_code, flag, text},
+    backup::catalog,
+    client::{error_code, flag, text},
     cursor::Cursor,
 };
 use anyhow::{Context, Result, ensure};
@@ -188,10 +189,9 @@ fn decode(value: &Value) -> Result<Document> {
 #[async_trait]
 impl DataReader for Reader {
     async fn databases(&mut self) -> Result<Vec<String>> {
-        let command = doc! { "listDatabases": 1, "nameOnly": true };
-        let reply = self.connection().await?.admin(command).await?;
-        let names = documents(&reply, "databases").map(|database| text(database, "name"));
-        Ok(names.filter(|name| !["local", "config"].contains(name)).map(str::to_owned).collect())
+        let mut names = catalog::databases(self.connection().await?).await?;
+        names.retain(|name| name != "local" && name != "config");
+        Ok(names)
     }
 
     async fn objects(&mut self, database: &str) -> Result<Vec<DataObject>> {

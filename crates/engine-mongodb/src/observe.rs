@@ -2,6 +2,7 @@
 
 use crate::{
     Connection, Server,
+    backup::entry,
     client::{documents, error_code, flag, float, number, text},
     set_config,
 };
@@ -107,9 +108,8 @@ fn state(code: Option<i64>) -> ServerState {
 fn optime(parent: &Document, key: &str) -> (u64, Lsn) {
     let Ok(optime) = parent.get_document(key) else { return (0, Lsn(0)) };
     let term = number(optime, "t").and_then(|term| u64::try_from(term).ok());
-    let stamp =
-        optime.get_timestamp("ts").map(|ts| u64::from(ts.time) << 32 | u64::from(ts.increment));
-    (term.unwrap_or_default(), Lsn(stamp.unwrap_or_default()))
+    let stamp = optime.get_timestamp("ts").map(entry::lsn);
+    (term.unwrap_or_default(), stamp.unwrap_or_default())
 }
 
 /// The time from one date field to another, ms. 0 if the order is the reverse.

@@ -1,7 +1,7 @@
 //! Reads the end of a stopped server's oplog, and raises its term for a new history.
 
-use crate::{Server, backup::last_entry, private::Private};
-use anyhow::Result;
+use crate::{Server, backup::last_entry, data_dir::Marker, private::Private};
+use anyhow::{Result, ensure};
 use bson::doc;
 use sempre_model::{Generation, Timeline, site::LogPosition};
 
@@ -16,7 +16,7 @@ impl Server {
 
     /// The timestamp of the last oplog entry.
     pub async fn oplog_end(&self) -> Result<LogPosition> {
-        self.expect_adopted()?;
+        ensure!(Marker::read(&self.dir.data())?.is_some(), "the data directory is not adopted yet");
         let _private = self.private.lock().await;
         let mut server = self.open_stopped().await?;
         let last = last_entry(&mut server.connection).await;
@@ -38,11 +38,5 @@ impl Server {
             .run("local", doc! { "update": "replset.election", "updates": updates })
             .await?;
         server.stop().await
-    }
-
-    fn expect_adopted(&self) -> Result<()> {
-        let marker = crate::data_dir::Marker::read(&self.dir.data())?;
-        anyhow::ensure!(marker.is_some(), "the data directory is not adopted yet");
-        Ok(())
     }
 }

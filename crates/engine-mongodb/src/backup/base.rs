@@ -86,14 +86,12 @@ async fn copy(
         rollback_id(connection).await? == rollbacks,
         "the server rolled back writes during the backup. Run the backup again"
     );
-    let build = connection.admin(doc! { "buildInfo": 1 }).await?;
-    let version = build.get_array("versionArray")?.iter().take(3).filter_map(|part| part.as_i32());
     Ok(Copied {
         notes: Vec::new(),
         state: copy_state(checkpoint.timestamp, &last),
         contains,
         from_standby,
-        version_num: version.fold(0, |number, part| number * 100 + part.unsigned_abs()),
+        version_num: connection.version_num().await?,
         sorted_segments,
         late_segments,
         engine: serde_json::to_value(storage)?,

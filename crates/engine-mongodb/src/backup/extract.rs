@@ -108,17 +108,19 @@ async fn copy(
         }
         match output {
             Output::Dump(program, file) => dump(&program, &server, request, file).await?,
-            Output::Import(import) => import.run(&mut server.connection, &selected, notes).await?,
+            Output::Import(import) => {
+                import.run(&mut server.private.connection, &selected, notes).await?
+            }
         }
         Ok(rows)
     };
     let copied = copied.await;
-    let _ = server.kill().await;
+    let _ = server.private.kill().await;
     copied
 }
 
 async fn select(server: &mut Scratch, request: &Extraction<'_>) -> Result<Vec<Collection>> {
-    let mut all = collections(&mut server.connection, request.database).await?;
+    let mut all = collections(&mut server.private.connection, request.database).await?;
     // These hold the definitions of the views and the buckets of the time series.
     all.retain(|found| !found.name.starts_with("system.") || found.name == "system.js");
     all.retain(|found| request.table.is_none_or(|name| name == found.name));
@@ -136,7 +138,8 @@ async fn select(server: &mut Scratch, request: &Extraction<'_>) -> Result<Vec<Co
 async fn count(server: &mut Scratch, collection: &Collection) -> Result<u64> {
     let command =
         doc! { "aggregate": &collection.name, "pipeline": [{ "$count": "n" }], "cursor": {} };
-    let reply = crate::cursor::Cursor::all(&mut server.connection, &collection.database, command);
+    let reply =
+        crate::cursor::Cursor::all(&mut server.private.connection, &collection.database, command);
     let count = reply.await?.first().and_then(|result| number(result, "n"));
     Ok(count.unwrap_or_default().unsigned_abs())
 }

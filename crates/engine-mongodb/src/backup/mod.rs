@@ -12,9 +12,9 @@
 //! | `find`, `extract`, `import` | finds destructive operations, and restores single collections |
 
 mod base;
-mod catalog;
+pub mod catalog;
 mod checkpoint;
-mod entry;
+pub mod entry;
 mod extract;
 mod find;
 mod import;
@@ -39,10 +39,7 @@ use sempre_backup_jobs::{
     undo::{Extracted, Extraction, Search, SearchResult},
 };
 use sempre_backup_log::{Archiver, Configuration, Coverage, Plan};
-use sempre_model::{
-    Generation, Lsn, Member, Timeline,
-    backup::RecoveryTarget,
-};
+use sempre_model::{Generation, Lsn, Member, Timeline, backup::RecoveryTarget};
 use std::{convert::Infallible, path::PathBuf, sync::Arc};
 
 /// Backups of MongoDB.

@@ -36,20 +36,20 @@ pub type Resized = BTreeSet<Vec<u8>>;
 /// Brings restored files to the end of a plan. Returns a stand-alone server on them.
 pub async fn run(files: &Files, plan: &Plan) -> Result<(Scratch, Resized)> {
     let mut server = files.start().await?;
-    let resized = append(&mut server.connection, plan).await?;
-    let config = stored_config(&mut server.connection).await?;
+    let resized = append(&mut server.private.connection, plan).await?;
+    let config = stored_config(&mut server.private.connection).await?;
     let (set, members) = (config.get_str("_id")?, [doc! { "_id": 0, "host": NO_HOST }]);
     let isolated =
         doc! { "_id": set, "version": 1, "protocolVersion": 1_i64, "members": &members[..] };
-    put_config(&mut server.connection, isolated).await?;
+    put_config(&mut server.private.connection, isolated).await?;
     server.stop().await?;
     let failed = |error| super::job_error(error).in_replay();
     let server = files.recover(set).await.map_err(failed)?;
     expect_applied(&server, plan).map_err(failed)?;
     server.stop().await?;
     let mut server = files.start().await?;
-    put_config(&mut server.connection, config).await?;
-    let (last, end) = (last_entry(&mut server.connection).await?, &plan.end);
+    put_config(&mut server.private.connection, config).await?;
+    let (last, end) = (last_entry(&mut server.private.connection).await?, &plan.end);
     ensure!(last.state == end.state, "the restored oplog ends at {}, not at {}", last.id, end.id);
     Ok((server, resized))
 }

@@ -84,7 +84,7 @@ pub async fn replay(request: &RestoreRequest<'_>, progress: Arc<Progress>) -> Re
     write_file(&target.join(INCOMPLETE_FILE), b"The oplog was not replayed. Restore again.\n")?;
     let (files_took, replay_began) = (began.elapsed(), Instant::now());
     let (mut server, resized) = replay::run(&files, &plan).await?;
-    plan.notes.extend(recount(&mut server.connection, &resized).await?);
+    plan.notes.extend(recount(&mut server.private.connection, &resized).await?);
     let (storage, target) = (files.storage, target.to_owned());
     Ok(Replayed { server, plan, storage, target, files: restored, files_took, replay_began })
 }
@@ -103,7 +103,7 @@ impl Replayed {
     /// Makes the data that of a stand-alone server, which knows nothing of the replica set.
     pub async fn leave_set(&mut self) -> Result<()> {
         self.drop_unfinished_indexes().await?;
-        self.server.connection.run("local", doc! { "dropDatabase": 1 }).await?;
+        self.server.private.connection.run("local", doc! { "dropDatabase": 1 }).await?;
         self.write_own_file()?;
         for (name, option) in LAYOUT {
             if self.storage.get(name).is_some_and(|value| value == "true") {
@@ -125,7 +125,7 @@ impl Replayed {
 
     /// Only a replica set finishes the index builds that were in progress at the target.
     async fn drop_unfinished_indexes(&mut self) -> Result<()> {
-        let connection = &mut self.server.connection;
+        let connection = &mut self.server.private.connection;
         let builds = Cursor::all(connection, "config", doc! { "find": INDEX_BUILDS }).await?;
         if builds.is_empty() {
             return Ok(());

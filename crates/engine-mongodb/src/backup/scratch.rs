@@ -8,9 +8,8 @@ use crate::{
 use anyhow::{Context, Result};
 use std::{
     fs::{self, Permissions},
-    ops::{Deref, DerefMut},
     os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -29,7 +28,7 @@ pub struct Files {
 
 /// The running server. Dropping it kills the process.
 pub struct Scratch {
-    server: Private,
+    pub private: Private,
     /// Holds the socket. The server has no authentication, so only this user may enter it.
     work: TempDir,
 }
@@ -76,10 +75,10 @@ impl Files {
         command.arg("--config").arg(&file).current_dir(work.path());
         sempre_guard::die_with_parent(command.as_std_mut());
         let started = Private::spawn(command, &socket, &work.path().join(LOG)).await;
-        let server = started.with_context(|| {
+        let private = started.with_context(|| {
             format!("{} did not start on the restored files", self.program.display())
         })?;
-        Ok(Scratch { server, work })
+        Ok(Scratch { private, work })
     }
 }
 
@@ -94,18 +93,19 @@ impl Scratch {
 
     /// The connection string for MongoDB's tools and drivers.
     pub fn uri(&self) -> String {
-        uri(&self.socket())
+        let escape = |byte: &u8| match byte.is_ascii_alphanumeric() || b".-_".contains(byte) {
+            true => char::from(*byte).to_string(),
+            false => format!("%{byte:02X}"),
+        };
+        let host: String =
+            self.socket().as_os_str().as_encoded_bytes().iter().map(escape).collect();
+        format!("mongodb://{host}/")
     }
 
     /// Shuts the server down cleanly.
     pub async fn stop(self) -> Result<()> {
         let log = self.log_file();
-        self.server.stop().await.with_context(|| log_summary(&log))
-    }
-
-    /// Kills the server, whose data is not needed.
-    pub async fn kill(self) -> Result<()> {
-        self.server.kill().await
+        self.private.stop().await.with_context(|| log_summary(&log))
     }
 }
 
@@ -123,27 +123,4 @@ fn work_dir() -> std::io::Result<TempDir> {
     let name = format!("sempre-{:016x}", rand::random::<u64>());
     let mode = Permissions::from_mode(0o700);
     tempfile::Builder::new().prefix(&name).rand_bytes(0).permissions(mode).tempdir_in(parent)
-}
-
-fn uri(socket: &Path) -> String {
-    let escape = |byte: &u8| match byte.is_ascii_alphanumeric() || b".-_".contains(byte) {
-        true => char::from(*byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    let host: String = socket.as_os_str().as_encoded_bytes().iter().map(escape).collect();
-    format!("mongodb://{host}/")
-}
-
-impl Deref for Scratch {
-    type Target = Private;
-
-    fn deref(&self) -> &Private {
-        &self.server
-    }
-}
-
-impl DerefMut for Scratch {
-    fn deref_mut(&mut self) -> &mut Private {
-        &mut self.server
-    }
 }

@@ -75,7 +75,7 @@ pub(super) async fn restore_first_member(
 ) -> Result<Recovered> {
     let mut replayed = restore::replay(request, progress).await?;
     let term = Generation(generation.0 + TERM_DISTANCE);
-    form_set(&mut replayed.server.connection, member, term).await?;
+    form_set(&mut replayed.server.private.connection, member, term).await?;
     replayed.write_own_file()?;
     let is_set = |name: &&str| replayed.storage.get(*name).is_some_and(|value| value == "true");
     let layout: Vec<_> = LAYOUT.into_iter().map(|(name, _)| name).filter(is_set).collect();
