@@ -113,30 +113,19 @@ impl NdbMember {
             programs.link(&host.dir)?;
             sempre_engine_mysql::add_local_settings(&sql, &host)?;
         }
-        let (
-            cluster,
-            node,
-            probed,
-            node_control,
-            set_parameters,
-            refused_parameters,
-            growth_warning,
-            trigger_creation,
-            node_guard,
-        ) = Default::default();
         Ok(Self {
             host,
             programs,
             sql,
-            cluster,
-            node,
-            probed,
-            node_control,
-            set_parameters,
-            refused_parameters,
-            growth_warning,
-            trigger_creation,
-            node_guard,
+            cluster: Default::default(),
+            node: Default::default(),
+            probed: Default::default(),
+            node_control: Default::default(),
+            set_parameters: Default::default(),
+            refused_parameters: Default::default(),
+            growth_warning: Default::default(),
+            trigger_creation: Default::default(),
+            node_guard: Default::default(),
         })
     }
 
