@@ -1,6 +1,6 @@
 //! Repositories in the sync set, and failovers that use archived WAL.
 
-use super::served::{folder, init_s3};
+use super::served::init_s3;
 use crate::common::{
     cluster::{Cluster, data, query, signal, witness},
     writer::Writer,
@@ -15,8 +15,7 @@ const POLICY: [&str; 3] =
 
 /// Creates a repository with a base backup.
 fn repository(cluster: &Cluster) {
-    let folder = folder(cluster, "repository");
-    cluster.ok(&["backup", "init", "main", "--dir", folder.to_str().unwrap()]);
+    cluster.add_repository();
     cluster.ok(&["backup", "run"]);
 }
 
@@ -52,7 +51,7 @@ fn survives_the_loss_of_the_database(cluster: &mut Cluster) {
     let writer = Writer::start(&cluster.member("w1").read_write(), 0);
     writer.goes_on();
     // Write complete WAL segments and a partial one.
-    query(&cluster.member("m1").direct(), "select pg_switch_wal()").unwrap();
+    cluster.sql("m1", "select pg_switch_wal()");
     writer.goes_on();
     cluster.kill_members(&["m1"]);
     cluster.primary_is("m2");
@@ -85,7 +84,7 @@ fn s3_repository_survives_loss_of_the_only_database() {
 fn served_repository_survives_loss_of_the_only_database() {
     let mut served = PathBuf::new();
     let mut cluster = one_database(|cluster| {
-        served = folder(cluster, "served");
+        served = cluster.shared_dir("served");
         format!("[[repository]]\nfolder = \"{}\"", served.display())
     });
     let served = served.to_str().unwrap();
@@ -170,10 +169,7 @@ fn random_kills_of_primary_and_archiver_lose_no_row() {
         writer.goes_on();
         let acknowledged = writer.stop();
         cluster.has_rows(&acknowledged);
-        first = query(&cluster.member(standby).direct(), "select max(id) + 1 from w")
-            .unwrap()
-            .parse()
-            .unwrap();
+        first = cluster.sql(standby, "select max(id) + 1 from w").parse().unwrap();
         cluster.run(&primary);
     }
 }

@@ -5,40 +5,21 @@ use crate::common::{
     writer::Writer,
 };
 use serde_json::Value;
-use std::{os::unix::fs::PermissionsExt, path::PathBuf, time::Duration};
-
-/// A directory that every member can write to.
-pub fn shared_folder(cluster: &Cluster, name: &str) -> PathBuf {
-    let folder = cluster.folder.path().join(name);
-    std::fs::create_dir(&folder).unwrap();
-    std::fs::set_permissions(&folder, std::fs::Permissions::from_mode(0o777)).unwrap();
-    folder
-}
+use std::{path::PathBuf, time::Duration};
 
 pub fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap()
 }
 
-/// Waits until the repository has all WAL that the primary has flushed.
-pub fn archived(cluster: &Cluster) {
-    let primary = cluster.last_change()["primary"].as_str().unwrap().to_owned();
-    let end = "select pg_current_wal_flush_lsn() - '0/0'::pg_lsn";
-    let end: u64 = query(&cluster.member(&primary).direct(), end).unwrap().parse().unwrap();
-    cluster.until("the WAL is archived", |cluster| {
-        let status = cluster.status()?;
-        (status["repositories"][0]["archive"]["flushed"].as_u64()? >= end).then_some(())
-    });
-}
-
 #[test]
 fn restore_recovers_all_rows_after_failover_and_total_loss() {
     let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
-    let folder = shared_folder(&cluster, "repository");
+    let folder = cluster.shared_dir("repository");
     cluster.refused(&["backup", "run"], "SEMPRE-0070");
     cluster.ok(&["backup", "init", "main", "--dir", folder.to_str().unwrap()]);
     let key = cluster.ok(&["backup", "key"]);
     let writer = Writer::start(&cluster.member("w1").read_write(), 0);
-    let first = json(&cluster.ok(&["--json", "backup", "run"]));
+    let first = cluster.json(&["backup", "run"]);
 
     // Fail the archiver, then the primary.
     let archiver = cluster.until("somebody archives", |cluster| {
@@ -55,10 +36,10 @@ fn restore_recovers_all_rows_after_failover_and_total_loss() {
     cluster.kill_database("m1");
     writer.goes_on();
     cluster.until_healthy();
-    let second = json(&cluster.ok(&["--json", "backup", "run"]));
+    let second = cluster.json(&["backup", "run"]);
     assert!(second["stored_bytes"].as_u64() < first["stored_bytes"].as_u64());
     writer.goes_on();
-    let listed = json(&cluster.ok(&["--json", "backup", "list"]));
+    let listed = cluster.json(&["backup", "list"]);
     let backups = listed["repositories"][0]["backups"].as_array().unwrap();
     assert_eq!((backups.len(), &backups[1]["parent"]), (2, &first["id"]));
     let windows = listed["repositories"][0]["windows"].as_array().unwrap();
@@ -74,7 +55,7 @@ fn restore_recovers_all_rows_after_failover_and_total_loss() {
     let then = query(&direct, &format!("select {now}")).unwrap();
     std::thread::sleep(Duration::from_millis(1_100));
     let acknowledged = writer.stop();
-    archived(&cluster);
+    cluster.until_wal_archived();
 
     // All hosts are lost. Only the repository and the key remain.
     let names = ["m1", "m2", "w1"];
@@ -85,27 +66,25 @@ fn restore_recovers_all_rows_after_failover_and_total_loss() {
         let target = cluster.folder.path().join(target).join("data");
         let words = ["--json", "restore", "--target", target.to_str().unwrap()];
         let from = ["--dir", folder.to_str().unwrap(), "--key-file", key_file.to_str().unwrap()];
-        let (code, out, err) = cluster.at("m1", &[&words[..], &from, more].concat());
-        assert_eq!(code, 0, "{err}");
+        let out = cluster.ok_at("m1", &[&words[..], &from, more].concat());
         (target, json(&out))
     };
     for name in ["all", "then"] {
-        shared_folder(&cluster, name);
+        cluster.shared_dir(name);
     }
     let (all, said) = restore("all", &[]);
     assert_eq!(said["backup"], second["id"]);
     let (then, _) = restore("then", &["--to-time", &then]);
     let lives = |data_dir: PathBuf, check: &dyn Fn(&Cluster)| {
         let lines = format!("data_dir = \"{}\"", data_dir.display());
-        let mut again = Cluster::configure(vec![data("m1").postgres(&lines), data("m2")]);
-        again.form(&[]);
+        let mut again = Cluster::formed(vec![data("m1").postgres(&lines), data("m2")], &[]);
         check(&again);
         again.join("m2");
         again.until_healthy();
     };
     lives(all, &|again| again.has_rows(&acknowledged));
     lives(then, &|again| {
-        let count = query(&again.member("m1").direct(), "select count(*) from w").unwrap();
+        let count = again.sql("m1", "select count(*) from w");
         let (count, least): (usize, usize) = (count.parse().unwrap(), rows.parse().unwrap());
         assert!((least..acknowledged.len()).contains(&count), "{least} <= {count}");
     });
@@ -113,12 +92,10 @@ fn restore_recovers_all_rows_after_failover_and_total_loss() {
 
 #[test]
 fn backup_commands_report_results_and_refusals() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&[]);
-    let folder = shared_folder(&cluster, "repository");
+    let cluster = Cluster::formed(vec![data("m1")], &[]);
+    let folder = cluster.shared_dir("repository");
     let path = folder.to_str().unwrap();
-    let (code, _, err) = cluster.at("m1", &["backup", "init", "main", "--dir", "relative"]);
-    assert!(code == 2 && err.contains("absolute"), "{err}");
+    cluster.exits("m1", &["backup", "init", "main", "--dir", "relative"], 2, "absolute");
     std::fs::write(folder.join("mine"), "x").unwrap();
     let (_, _, err) = cluster.at("m1", &["backup", "init", "main", "--dir", path]);
     assert!(err.contains("SEMPRE-0071") && err.contains("not empty"), "{err}");
@@ -135,31 +112,33 @@ fn backup_commands_report_results_and_refusals() {
 
     // A single data member is its own backup source and archiver.
     cluster.ok(&["backup", "run"]);
-    let made = json(&cluster.ok(&["--json", "backup", "run", "--full"]));
+    let made = cluster.json(&["backup", "run", "--full"]);
     assert!(made["stored_bytes"].as_u64() > Some(1_000_000), "{made}");
     let id = made["id"].as_str().unwrap();
     cluster.ok(&["backup", "hold", id, "--reason", "the auditors"]);
-    let (code, _, err) = cluster.at("m1", &["backup", "forget", id, "--yes"]);
-    assert!(code != 0 && err.contains("under a hold"), "{err}");
+    cluster.fails("m1", &["backup", "forget", id, "--yes"], "under a hold");
     assert!(cluster.ok(&["backup", "show", "latest"]).contains("held           yes"));
     cluster.ok(&["backup", "hold", id, "--release"]);
     cluster.ok(&["backup", "forget", id, "--yes"]);
-    let listed = json(&cluster.ok(&["--json", "backup", "list"]));
+    let listed = cluster.json(&["backup", "list"]);
     assert_eq!(listed["repositories"][0]["backups"].as_array().unwrap().len(), 1);
-    let (code, _, err) =
-        cluster.at("m1", &["restore", "--target", target, "--to-time", "2020-01-01T00:00:00Z"]);
-    assert!(code == 1 && err.contains("earliest restorable point"), "{err}");
-    let over = shared_folder(&cluster, "over");
+    cluster.exits(
+        "m1",
+        &["restore", "--target", target, "--to-time", "2020-01-01T00:00:00Z"],
+        1,
+        "earliest restorable point",
+    );
+    let over = cluster.shared_dir("over");
     std::os::unix::fs::symlink("/nowhere", over.join("pg_wal")).unwrap();
     let words = ["restore", "--delta", "--target", over.to_str().unwrap()];
     let (code, _, err) = cluster.at("m1", &words);
     assert!(code == 1 && err.contains("SEMPRE-0074") && err.contains("/nowhere"), "{err}");
 
     // Verify all objects, then run a drill and record its duration.
-    let verified = json(&cluster.ok(&["--json", "backup", "verify"]));
+    let verified = cluster.json(&["backup", "verify"]);
     assert_eq!((&verified["backups"], &verified["damages"]), (&1.into(), &Value::Array(vec![])));
     let drill = |check: &str| {
-        let target = shared_folder(&cluster, "spare").join("data");
+        let target = cluster.shared_dir("spare").join("data");
         let words = ["--json", "drill", "restore", "--target", target.to_str().unwrap()];
         let done = cluster.at("m1", &[&words[..], &["--check", check]].concat());
         assert!(!target.exists(), "what was tried is removed");
@@ -189,20 +168,19 @@ fn backup_commands_report_results_and_refusals() {
     // Excess backups are pruned by the next backup or on request, and a dry run lists them.
     cluster.ok(&["backup", "hold", "latest"]);
     cluster.ok(&["backup", "run"]);
-    let plan = json(&cluster.ok(&["--json", "backup", "prune", "--dry-run"]));
+    let plan = cluster.json(&["backup", "prune", "--dry-run"]);
     assert_eq!(plan[0]["reasons"], Value::Array(vec!["held".into()]));
     cluster.ok(&["backup", "hold", plan[0]["id"].as_str().unwrap(), "--release"]);
-    let (code, _, err) = cluster.at("m1", &["backup", "prune"]);
-    assert!(code == 2 && err.contains("--yes"), "{err}");
-    let pruned = json(&cluster.ok(&["--json", "backup", "prune", "--yes"]));
+    cluster.exits("m1", &["backup", "prune"], 2, "--yes");
+    let pruned = cluster.json(&["backup", "prune", "--yes"]);
     assert_eq!(pruned["backups"].as_array().unwrap().len(), 1, "{pruned}");
-    let verified = json(&cluster.ok(&["--json", "backup", "verify"]));
+    let verified = cluster.json(&["backup", "verify"]);
     assert_eq!((&verified["backups"], &verified["damages"]), (&1.into(), &Value::Array(vec![])));
 
     // Backups also run on a schedule.
     cluster.ok(&["config", "set", "backup_interval_ms=3s"]);
     cluster.until("backups are made by themselves", |cluster| {
-        let listed = json(&cluster.ok(&["--json", "backup", "list"]));
+        let listed = cluster.json(&["backup", "list"]);
         let newest = listed["repositories"][0]["backups"].as_array()?.last()?["id"].clone();
         (newest != plan[1]["id"]).then_some(())
     });
@@ -214,18 +192,16 @@ fn backup_commands_report_results_and_refusals() {
     let (_, _, err) = cluster.at("m1", &["backup", "list"]);
     assert!(err.contains("SEMPRE-0071"), "{err}");
     std::fs::rename(&away, &folder).unwrap();
-    query(&cluster.member("m1").direct(), "insert into w values (-1)").unwrap();
-    archived(&cluster);
+    cluster.sql("m1", "insert into w values (-1)");
+    cluster.until_wal_archived();
     cluster.ok(&["backup", "detach", "main", "--yes"]);
     assert!(cluster.ok(&["backup", "list"]).contains("no repository"));
 }
 
 #[test]
 fn cancelled_backup_ends_its_command_and_leaves_the_repository_usable() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&["backup_max_bytes_per_s=10kB"]);
-    let folder = shared_folder(&cluster, "repository");
-    cluster.ok(&["backup", "init", "main", "--dir", folder.to_str().unwrap()]);
+    let cluster = Cluster::formed(vec![data("m1")], &["backup_max_bytes_per_s=10kB"]);
+    cluster.add_repository();
     let (exit, _, error) = cluster.at("m1", &["backup", "cancel"]);
     assert!(exit == 3 && error.contains("no base backup to main"), "{error}");
     std::thread::scope(|scope| {
@@ -241,6 +217,6 @@ fn cancelled_backup_ends_its_command_and_leaves_the_repository_usable() {
     cluster.ok(&["config", "set", "backup_max_bytes_per_s=0"]);
     cluster.ok(&["backup", "run"]);
     cluster.ok(&["backup", "verify"]);
-    let listed = json(&cluster.ok(&["--json", "backup", "list"]));
+    let listed = cluster.json(&["backup", "list"]);
     assert_eq!(listed["repositories"][0]["backups"].as_array().unwrap().len(), 1, "{listed}");
 }

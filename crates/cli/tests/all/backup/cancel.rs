@@ -1,17 +1,14 @@
 //! Cancellation of file backups, image backups and scheduled drills.
 
-use super::files::open_folder;
 use crate::common::cluster::{Cluster, data};
 use std::fs;
 
 #[test]
 fn cancel_ends_a_file_backup_an_image_backup_and_a_scheduled_drill() {
     let check = "[drill]\nchecks = [\"while psql -c 'select 1'; do sleep 0.2; done\"]";
-    let mut cluster = Cluster::configure(vec![data("m1").route(check)]);
-    cluster.form(&["backup_max_bytes_per_s=10kB"]);
-    let repository = open_folder(&cluster, "repository");
-    cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
-    let source = open_folder(&cluster, "source").join("disk");
+    let cluster = Cluster::formed(vec![data("m1").route(check)], &["backup_max_bytes_per_s=10kB"]);
+    cluster.add_repository();
+    let source = cluster.shared_dir("source").join("disk");
     fs::write(&source, vec![7; 8 << 20]).unwrap();
     for kind in ["files", "images"] {
         let add =

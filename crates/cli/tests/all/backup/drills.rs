@@ -54,10 +54,7 @@ mod smoke {
         );
         let spec = |name: &str| data(name).route(&format!("[drill]\nchecks = [\"{check}\"]"));
         let mut cluster = Cluster::start(vec![spec("m1"), spec("m2"), spec("m3")], &[]);
-        let folder = cluster.folder.path().join("repository");
-        fs::create_dir(&folder).unwrap();
-        fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).unwrap();
-        cluster.ok(&["backup", "init", "main", "--dir", folder.to_str().unwrap()]);
+        cluster.add_repository();
         cluster.ok(&["backup", "run"]);
         assert!(proved(&cluster).is_none());
 

@@ -1,26 +1,14 @@
 //! File backups: manual and scheduled runs, compatibility with `restic`, and restore after the loss
 //! of all members.
 
+use super::backups::json;
 use crate::common::cluster::{Cluster, data, witness};
-use serde_json::Value;
 use std::{
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
+    path::Path,
     process::Command,
 };
-
-fn json(text: &str) -> Value {
-    serde_json::from_str(text).unwrap()
-}
-
-/// A directory that every member can use.
-pub fn open_folder(cluster: &Cluster, name: &str) -> PathBuf {
-    let folder = cluster.folder.path().join(name);
-    fs::create_dir(&folder).unwrap();
-    fs::set_permissions(&folder, Permissions::from_mode(0o777)).unwrap();
-    folder
-}
 
 fn write(path: &Path, contents: &[u8], mode: u32) {
     fs::write(path, contents).unwrap();
@@ -28,7 +16,7 @@ fn write(path: &Path, contents: &[u8], mode: u32) {
 }
 
 fn snapshots(cluster: &Cluster) -> Vec<String> {
-    let listed = json(&cluster.ok(&["--json", "backup", "list"]));
+    let listed = cluster.json(&["backup", "list"]);
     let all = listed["repositories"][0]["files"].as_array().unwrap().clone();
     all.iter().map(|snapshot| snapshot["id"].as_str().unwrap().to_owned()).collect()
 }
@@ -48,11 +36,10 @@ mod smoke {
 
     #[test]
     fn file_backups_follow_schedule_and_restore_after_total_loss() {
-        let mut cluster = Cluster::configure(vec![data("m1"), witness("w1")]);
-        cluster.form(&[]);
+        let mut cluster = Cluster::formed(vec![data("m1"), witness("w1")], &[]);
         cluster.join("w1");
-        let repository = open_folder(&cluster, "repository");
-        let uploads = open_folder(&cluster, "uploads");
+        let repository = cluster.shared_dir("repository");
+        let uploads = cluster.shared_dir("uploads");
         write(&uploads.join("picture"), &[7; 200_000], 0o644);
         write(&uploads.join("page.html"), b"<p>", 0o664);
         write(&uploads.join("left.tmp"), b"x", 0o644);
@@ -71,13 +58,12 @@ mod smoke {
             "{listed}"
         );
 
-        let first = json(&cluster.ok(&["--json", "backup", "run", "--files", "uploads"]));
+        let first = cluster.json(&["backup", "run", "--files", "uploads"]);
         assert_eq!(first["bytes"], 200_003);
         let id = first["id"].as_str().unwrap();
         let listed = cluster.ok(&["backup", "list"]);
         assert!(listed.contains(&id[..8]) && listed.contains("uploads"), "{listed}");
-        let key = cluster.folder.path().join("key");
-        fs::write(&key, cluster.ok(&["backup", "key"])).unwrap();
+        let key = cluster.save_key();
         assert!(restic(&repository, &key, &["snapshots"]).contains(&id[..8]));
         restic(&repository, &key, &["check", "--read-data"]);
 
@@ -97,11 +83,9 @@ mod smoke {
             (known.len() == 2 && !known.iter().any(|known| known == id)).then_some(())
         });
         cluster.ok(&["config", "set", "backup_interval_ms=0"]);
-        let status = cluster.until("nothing is being backed up", |cluster| {
-            let status = cluster.status()?;
+        let status = cluster.until_status("nothing is being backed up", |status| {
             let repository = &status["repositories"][0];
-            (repository["order"].is_null() && repository["files"][0]["order"].is_null())
-                .then_some(status)
+            repository["order"].is_null() && repository["files"][0]["order"].is_null()
         });
         assert!(!status["oddities"].to_string().contains("uploads"), "{status}");
         let target = cluster.folder.path().join("back");
@@ -111,7 +95,7 @@ mod smoke {
         assert_eq!(restored["bytes"], 200_004);
 
         // `verify` detects corruption and attributes it to the file backups.
-        let verified = json(&cluster.ok(&["--json", "backup", "verify"]));
+        let verified = cluster.json(&["backup", "verify"]);
         assert_eq!(verified["snapshots_of_files"], 2, "{verified}");
         // Corrupt the largest pack. Others may be marked for deletion and are not verified.
         let folders = fs::read_dir(repository.join("files/data")).unwrap();
@@ -122,8 +106,7 @@ mod smoke {
         let mut damaged = whole.clone();
         damaged[20] ^= 4;
         fs::write(&pack, damaged).unwrap();
-        let (code, _, err) = cluster.at("m1", &["backup", "verify"]);
-        assert!(code == 1 && err.contains("files in main are damaged"), "{err}");
+        cluster.exits("m1", &["backup", "verify"], 1, "files in main are damaged");
         fs::write(&pack, whole).unwrap();
 
         // A key rotation also applies to the file backups.
@@ -139,8 +122,7 @@ mod smoke {
         let target = cluster.folder.path().join("after");
         let words = ["restore", "--files", "uploads", "--target", target.to_str().unwrap()];
         let from = ["--dir", repository.to_str().unwrap(), "--key-file", key.to_str().unwrap()];
-        let (code, _, err) = cluster.at("m1", &[&words[..], &from].concat());
-        assert_eq!(code, 0, "{err}");
+        cluster.ok_at("m1", &[&words[..], &from].concat());
         let back = target.join(uploads.strip_prefix("/").unwrap());
         assert_eq!(fs::read(back.join("picture")).unwrap(), [7; 200_000]);
         assert_eq!(fs::metadata(back.join("page.html")).unwrap().permissions().mode(), 0o100_664);

@@ -1,9 +1,6 @@
 //! Seeding and reinitializing standbys from a repository, without cloning another member.
 
-use super::{
-    archive::worker,
-    backups::{archived, shared_folder},
-};
+use super::archive::worker;
 use crate::common::cluster::{Cluster, data, query, signal, witness};
 use nix::{
     sys::{signal::Signal, stat::Mode},
@@ -68,11 +65,10 @@ impl Drop for Held {
 /// The member is still seeded from the repository, without a clone.
 #[test]
 fn interrupted_seeding_from_repository_is_retried() {
-    let mut cluster = Cluster::configure(vec![data("m1"), witness("w1")]);
-    cluster.form(&[]);
+    let mut cluster = Cluster::formed(vec![data("m1"), witness("w1")], &[]);
     cluster.join("w1");
     cluster.ok(&["config", "set", "postgresql.log_replication_commands=on"]);
-    let folder = shared_folder(&cluster, "repository");
+    let folder = cluster.shared_dir("repository");
     cluster.ok(&["backup", "init", "main", "--folder", folder.to_str().unwrap()]);
     cluster.ok(&["backup", "run"]);
     let direct = cluster.member("m1").direct();
@@ -80,7 +76,7 @@ fn interrupted_seeding_from_repository_is_retried() {
         let more = format!("insert into w select generate_series({rows}); select pg_switch_wal()");
         query(&direct, &more).unwrap();
     }
-    archived(&cluster);
+    cluster.until_wal_archived();
     let before = copies(&cluster, "m1");
 
     // Block a pack, so that the restore waits in the middle of the files.
@@ -130,15 +126,12 @@ mod smoke {
     fn standby_is_seeded_from_repository() {
         let mut cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
         cluster.ok(&["config", "set", "postgresql.log_replication_commands=on"]);
-        let folder = cluster.folder.path().join("repository");
-        fs::create_dir(&folder).unwrap();
-        fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).unwrap();
+        let folder = cluster.shared_dir("repository");
 
         // Without a repository the join is refused, and the token remains valid.
         cluster.place(data("m3"));
         let token = cluster.ok(&["token"]);
-        let (code, _, err) = cluster.at("m3", &["join", token.trim(), "--from-backup"]);
-        assert!(code != 0 && err.contains("no repository"), "{code} {err}");
+        cluster.fails("m3", &["join", token.trim(), "--from-backup"], "no repository");
         cluster.ok(&["backup", "init", "main", "--folder", folder.to_str().unwrap()]);
         cluster.ok(&["backup", "run"]);
         let direct = cluster.member("m1").direct();
@@ -181,8 +174,7 @@ mod smoke {
         cluster.until("m2 was filled", |cluster| (told(cluster, "m2").len() == 1).then_some(()));
         cluster.until_healthy();
         assert_eq!(copies(&cluster, "m1") + copies(&cluster, "m3"), before, "nobody copied for it");
-        let listed: serde_json::Value =
-            serde_json::from_str(&cluster.ok(&["--json", "backup", "list"])).unwrap();
+        let listed = cluster.json(&["backup", "list"]);
         for backup in listed["repositories"][0]["backups"].as_array().unwrap() {
             cluster.ok(&["backup", "forget", backup["id"].as_str().unwrap(), "--yes"]);
         }
@@ -192,7 +184,10 @@ mod smoke {
         let events = told(&cluster, "m2");
         assert!(events[1].contains("none of the 0 backups") && events[1].contains("copied from"));
         assert!(copies(&cluster, "m1") + copies(&cluster, "m3") > before, "{events:?}");
-        let (code, _, err) = cluster.at("m1", &["reinit", "m2", "--from-backup", "other", "--yes"]);
-        assert!(code != 0 && err.contains("no repository `other`"), "{err}");
+        cluster.fails(
+            "m1",
+            &["reinit", "m2", "--from-backup", "other", "--yes"],
+            "no repository `other`",
+        );
     }
 }

@@ -1,7 +1,10 @@
 //! Backups of disk images: the commands, schedules and drills, and S3.
 
-use super::{files::open_folder, served::init_s3};
-use crate::common::cluster::{Cluster, data, witness};
+use super::served::init_s3;
+use crate::common::{
+    cluster::{Cluster, data, witness},
+    words,
+};
 use sempre_test_support::s3::{Behaviour, Server};
 use serde_json::Value;
 use std::{
@@ -12,18 +15,12 @@ use std::{
 
 const MB: u64 = 1 << 20;
 
-/// The words of a command line. Paths in these tests have no spaces.
-fn words(line: &str) -> Vec<&str> {
-    line.split(' ').collect()
-}
-
 fn json(cluster: &Cluster, line: &str) -> Value {
     serde_json::from_str(&cluster.ok(&words(&format!("--json {line}")))).unwrap()
 }
 
 fn fails(cluster: &Cluster, line: &str, expected: &str) {
-    let (code, _, err) = cluster.at("m1", &words(line));
-    assert!(code != 0 && err.contains(expected), "{line}: {err}");
+    cluster.fails("m1", &words(line), expected);
 }
 
 /// Writes to an image, and returns its new content.
@@ -56,15 +53,14 @@ fn state(cluster: &Cluster) -> Option<Value> {
 
 #[test]
 fn image_in_s3_needs_few_requests_and_reports_object_lock() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&[]);
+    let cluster = Cluster::formed(vec![data("m1")], &[]);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let server = runtime.block_on(Server::start_tls(&cluster.folder.path().join("s3"))).unwrap();
     let packs_retained_until = Some("2020-01-01T00:00:00Z");
     server.behave(Behaviour { packs_retained_until, ..Behaviour::default() });
     let init = init_s3(&cluster, &server.config(), "TOPSECRET");
     cluster.ok(&Vec::from_iter(init.iter().map(String::as_str)));
-    let disk = open_folder(&cluster, "disks").join("vm.raw");
+    let disk = cluster.shared_dir("disks").join("vm.raw");
     let mut content = write(&disk, 0, &vec![7; 16 * MB as usize]);
     let add = format!("backup images add vm --member m1 --path {}", disk.display());
     cluster.until("the feature level allows images", |c| {
@@ -96,11 +92,9 @@ mod smoke {
     fn image_on_a_witness_is_backed_up_drilled_pruned_and_restored_after_total_loss() {
         let mut checking = witness("w1");
         checking.more = "[drill.image_checks]\nvm = 'grep -q second \"$SEMPRE_IMAGE\"'".into();
-        let mut cluster = Cluster::configure(vec![data("m1"), checking]);
-        cluster.form(&[]);
+        let mut cluster = Cluster::formed(vec![data("m1"), checking], &[]);
         cluster.join("w1");
-        let (repository, disks) =
-            (open_folder(&cluster, "repository"), open_folder(&cluster, "disks"));
+        let (repository, disks) = (cluster.shared_dir("repository"), cluster.shared_dir("disks"));
         let disk = disks.join("vm.raw");
         cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
         let add = format!("backup images add vm --member w1 --path {}", disk.display());

@@ -4,12 +4,9 @@ use crate::common::{
     cluster::{Cluster, data, query},
     writer::Writer,
 };
-use std::{fs, os::unix::fs::PermissionsExt};
 
 fn repository(cluster: &Cluster) {
-    let folder = cluster.folder.path().join("repository");
-    fs::create_dir(&folder).unwrap();
-    fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).unwrap();
+    let folder = cluster.shared_dir("repository");
     cluster.ok(&["backup", "init", "main", "--folder", folder.to_str().unwrap()]);
     cluster.ok(&["backup", "run"]);
 }
@@ -21,7 +18,7 @@ fn rows(cluster: &Cluster, name: &str) -> String {
 
 fn try_rows(cluster: &Cluster, name: &str) -> Result<String, String> {
     let question = "select coalesce(string_agg(i::text, ',' order by i), '') from kept";
-    query(&cluster.member(name).direct(), question)
+    cluster.try_sql(name, question)
 }
 
 fn primary(cluster: &Cluster) -> String {
@@ -31,30 +28,12 @@ fn primary(cluster: &Cluster) -> String {
 /// Asserts that the restore is refused for this reason.
 fn refused(cluster: &Cluster, arguments: &[&str], why: &str) {
     let arguments = [&["restore", "--in-place", "--yes"], arguments].concat();
-    let (code, _, err) = cluster.at("m1", &arguments);
-    assert!(code != 0 && err.contains(why), "{arguments:?}: exit {code}, {err}");
+    cluster.fails("m1", &arguments, why);
 }
 
 /// The timeline of the last change of primary.
 fn timeline(cluster: &Cluster) -> u64 {
     cluster.last_change()["timeline"].as_u64().unwrap()
-}
-
-/// Waits until the newest WAL is in the repository.
-fn archived(cluster: &Cluster, name: &str) {
-    let end =
-        query(&cluster.member(name).direct(), "select pg_current_wal_flush_lsn() - '0/0'").unwrap();
-    let end: u64 = end.parse().unwrap();
-    cluster.until("the WAL is archived", |cluster| {
-        let status = cluster.status()?;
-        let flushed = &status["repositories"][0]["archive"]["flushed"];
-        let flushed = flushed.as_u64().or_else(|| {
-            let (high, low) = flushed.as_str()?.split_once('/')?;
-            let part = |text| u64::from_str_radix(text, 16).ok();
-            Some((part(high)? << 32) + part(low)?)
-        })?;
-        (flushed >= end).then_some(())
-    });
 }
 
 #[test]
@@ -69,9 +48,7 @@ fn in_place_restore_can_be_cancelled() {
     let asked = ["restore", "--in-place", "--to-backup", "--member", "m3", "--yes"];
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| cluster.at("m1", &asked));
-        cluster.until("it has begun", |cluster| {
-            (cluster.status()?["in_place"]["stage"] == "beside").then_some(())
-        });
+        cluster.until_field("/in_place/stage", "beside");
         refused(&cluster, &["--to-backup"], "already");
         cluster.ok(&["restore", "--in-place", "--cancel", "--yes"]);
         let (code, _, err) = waiting.join().unwrap();
@@ -103,18 +80,17 @@ fn refusal_names_the_missing_standby() {
 
 #[test]
 fn single_member_restores_in_place() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&[]);
+    let cluster = Cluster::formed(vec![data("m1")], &[]);
     repository(&cluster);
     let m1 = cluster.member("m1").direct();
     query(&m1, "create table kept (i int); insert into kept values (1)").unwrap();
     query(&m1, "select pg_create_restore_point('before two')").unwrap();
     query(&m1, "insert into kept values (2)").unwrap();
-    archived(&cluster, "m1");
+    cluster.until_flushed(cluster.wal_end("m1"));
     cluster.ok(&["restore", "--in-place", "--to-name", "before two", "--yes"]);
     assert_eq!(rows(&cluster, "m1"), "1");
     cluster.until("it takes writes", |cluster| {
-        query(&cluster.member("m1").direct(), "insert into kept values (3)").ok()
+        cluster.try_sql("m1", "insert into kept values (3)").ok()
     });
 }
 
@@ -133,7 +109,7 @@ mod smoke {
                 .unwrap();
         query(&m1, "delete from kept where i < 3").unwrap();
         query(&m1, "insert into kept values (4)").unwrap();
-        archived(&cluster, "m1");
+        cluster.until_flushed(cluster.wal_end("m1"));
 
         // Invalid requests are refused before anything changes.
         refused(&cluster, &[], "no recovery target");
@@ -156,8 +132,8 @@ mod smoke {
             });
         }
         drop(writer.stop());
-        query(&cluster.member(&now).direct(), "insert into kept values (5)").unwrap();
-        archived(&cluster, &now);
+        cluster.sql(&now, "insert into kept values (5)");
+        cluster.until_flushed(cluster.wal_end(&now));
 
         // The target was too early, and the abandoned timeline can still be restored.
         let again = timeline(&cluster);

@@ -1,17 +1,14 @@
 //! Backups that are older than the recovery window.
 
-use super::backups::{archived, json, shared_folder};
 use crate::common::cluster::{Cluster, data, query};
 
 #[test]
 fn held_backup_keeps_only_its_own_wal_and_restores_to_its_end() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&["backup_keep_last=1", "backup_old_wal=keep"]);
-    let folder = shared_folder(&cluster, "repository");
-    cluster.ok(&["backup", "init", "main", "--dir", folder.to_str().unwrap()]);
+    let cluster = Cluster::formed(vec![data("m1")], &["backup_keep_last=1", "backup_old_wal=keep"]);
+    cluster.add_repository();
     let direct = cluster.member("m1").direct();
     query(&direct, "create table t as select 0 as id").unwrap();
-    let old = json(&cluster.ok(&["--json", "backup", "run"]));
+    let old = cluster.json(&["backup", "run"]);
     let old = old["id"].as_str().unwrap();
     cluster.ok(&["backup", "hold", old, "--reason", "end of the year"]);
     for _ in 0..6 {
@@ -19,14 +16,14 @@ fn held_backup_keeps_only_its_own_wal_and_restores_to_its_end() {
         query(&direct, "select pg_switch_wal()::text").unwrap();
     }
     cluster.ok(&["backup", "run"]);
-    archived(&cluster);
-    let listed = || json(&cluster.ok(&["--json", "backup", "list"]))["repositories"][0].clone();
+    cluster.until_wal_archived();
+    let listed = || cluster.json(&["backup", "list"])["repositories"][0].clone();
     assert_eq!(listed()["windows"].as_array().unwrap().len(), 1);
 
     cluster.ok(&["config", "set", "backup_old_wal=auto"]);
     let plan = cluster.ok(&["backup", "prune", "--dry-run"]);
     assert!(plan.contains("held; restores only to its end"), "{plan}");
-    let pruned = json(&cluster.ok(&["--json", "backup", "prune", "--yes"]));
+    let pruned = cluster.json(&["backup", "prune", "--yes"]);
     assert!(pruned["wal_segments"].as_u64().unwrap() >= 5, "{pruned}");
     let listed = listed();
     assert_eq!(listed["gaps"], serde_json::json!([]));
@@ -34,23 +31,19 @@ fn held_backup_keeps_only_its_own_wal_and_restores_to_its_end() {
     assert!(windows.len() == 2 && windows[0]["from_unix_ms"] == windows[0]["to_unix_ms"]);
     cluster.ok(&["backup", "verify"]);
 
-    let target = shared_folder(&cluster, "restored").join("data");
+    let target = cluster.shared_dir("restored").join("data");
     let restore = ["restore", "--target", target.to_str().unwrap(), "--backup", old];
-    let (code, _, err) = cluster.at("m1", &restore);
-    assert!(code != 0 && err.contains("older than the recovery window"), "{err}");
+    cluster.fails("m1", &restore, "older than the recovery window");
     cluster.ok(&[&restore[..], &["--to-backup", "--threads", "3"]].concat());
     let lines = format!("data_dir = \"{}\"", target.display());
-    let mut restored = Cluster::configure(vec![data("m1").postgres(&lines)]);
-    restored.form(&[]);
-    assert_eq!(query(&restored.member("m1").direct(), "select count(*) from t").unwrap(), "1");
+    let restored = Cluster::formed(vec![data("m1").postgres(&lines)], &[]);
+    assert_eq!(restored.sql("m1", "select count(*) from t"), "1");
 }
 
 #[test]
 fn mistyped_recovery_window_removes_no_wal_until_it_is_confirmed() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&["backup_keep_last=10"]);
-    let folder = shared_folder(&cluster, "repository");
-    cluster.ok(&["backup", "init", "main", "--dir", folder.to_str().unwrap()]);
+    let cluster = Cluster::formed(vec![data("m1")], &["backup_keep_last=10"]);
+    cluster.add_repository();
     let direct = cluster.member("m1").direct();
     query(&direct, "create table t (id int)").unwrap();
     for _ in 0..4 {
@@ -63,9 +56,9 @@ fn mistyped_recovery_window_removes_no_wal_until_it_is_confirmed() {
     cluster.ok(&["config", "set", "backup_window_ms=7"]);
     let (_, out, err) = cluster.at("m1", &["backup", "run"]);
     assert!((out + &err).contains("out of the recovery window"), "{err}");
-    archived(&cluster);
+    cluster.until_wal_archived();
     let windows = || {
-        let listed = json(&cluster.ok(&["--json", "backup", "list"]));
+        let listed = cluster.json(&["backup", "list"]);
         listed["repositories"][0]["windows"].as_array().unwrap().len()
     };
     assert_eq!(windows(), 1);

@@ -1,29 +1,15 @@
 //! Disaster recovery, missing WAL, and a full repository.
 
-use super::backups::{archived, json, shared_folder};
-use crate::common::cluster::{Cluster, data, query};
+use crate::common::{
+    cluster::{Cluster, data, query},
+    text,
+};
 use std::{fs, path::Path, process::Command};
-
-fn text(path: &Path) -> &str {
-    path.to_str().unwrap()
-}
-
-/// Runs a command that must fail with this code, and returns its message.
-fn fails(cluster: &Cluster, words: &[&str], code: &str) -> String {
-    let (exit, _, err) = cluster.at("m1", words);
-    assert!(exit != 0 && err.contains(code), "{words:?}: exit {exit}, {err}");
-    err
-}
-
-fn until_warning(cluster: &Cluster, words: &str) {
-    cluster.until(words, |cluster| cluster.status()?.to_string().contains(words).then_some(()));
-}
 
 #[test]
 fn new_cluster_takes_over_the_repository_with_the_saved_configuration() {
-    let mut old = Cluster::configure(vec![data("m1")]);
-    old.form(&[]);
-    let (folder, key) = (shared_folder(&old, "repository"), old.folder.path().join("key"));
+    let mut old = Cluster::formed(vec![data("m1")], &[]);
+    let (folder, key) = (old.shared_dir("repository"), old.folder.path().join("key"));
     old.ok(&["backup", "init", "main", "--folder", text(&folder)]);
     fs::write(&key, old.ok(&["backup", "key"])).unwrap();
     let at = ["--folder", text(&folder), "--key-file", text(&key)];
@@ -33,54 +19,52 @@ fn new_cluster_takes_over_the_repository_with_the_saved_configuration() {
     old.until("the feature level allows webhooks", |c| (c.at("m1", &add).0 == 0).then_some(()));
     old.ok(&["backup", "run"]);
     old.ok(&["backup", "detach", "main", "--yes"]);
-    let said = fails(&old, &["backup", "init", "main", "--folder", text(&folder)], "SEMPRE-0071");
+    let said =
+        old.fails("m1", &["backup", "init", "main", "--folder", text(&folder)], "SEMPRE-0071");
     assert!(said.contains("backup attach"), "{said}");
     old.ok(&with(&["backup", "attach", "main"]));
 
     // The configuration changes after the last base backup.
-    query(&old.member("m1").direct(), "create role intruder login; insert into w values (1)")
-        .unwrap();
+    old.sql("m1", "create role intruder login; insert into w values (1)");
     let versions = || fs::read_dir(folder.join("configuration")).unwrap().count();
     let before = versions();
     old.add_hba(r#""host all intruder all reject""#);
     old.until("the rule is saved", |_| (versions() > before).then_some(()));
     old.ok(&["config", "set", "postgresql.work_mem=33MB", "backup_keep_last=7"]);
     old.until("the settings are saved", |_| (versions() > before + 1).then_some(()));
-    archived(&old);
+    old.until_wal_archived();
 
     let mut new = Cluster::configure(vec![data("m1"), data("m2")]);
     assert!(new.ok_at("m1", &with(&["backup", "list"])).contains("can be restored"));
     new.ok_at("m1", &with(&["backup", "show", "latest"]));
     new.ok_at("m1", &with(&["backup", "verify"]));
-    let (code, _, err) = new.at("m1", &with(&["init"]));
-    assert!(code == 2 && err.contains("--from-backup"), "{err}");
+    new.exits("m1", &with(&["init"]), 2, "--from-backup");
     new.ok_at("m1", &with(&["init", "--from-backup", "--take-over", "--threads", "1"]));
     new.run("m1");
     let direct = new.member("m1").direct();
     let state = "select count(*) || current_setting('work_mem') from w";
     assert_eq!(new.until("it serves", |_| query(&direct, state).ok()), "133MB");
     assert!(query(&format!("{direct} user=intruder"), "select 1").is_err());
-    assert_eq!(json(&new.ok(&["--json", "config", "show"]))["policy"]["backup_keep_last"], 7);
+    assert_eq!(new.json(&["config", "show"])["policy"]["backup_keep_last"], 7);
     assert_eq!(new.status().unwrap()["cluster"], "test");
     new.ok(&["webhook", "remove", "pager"]);
 
     // The old cluster still runs, and can no longer write to the repository.
     old.until("the old archiver stops", |old| {
-        query(&old.member("m1").direct(), "update w set id = id - 10").unwrap();
+        old.sql("m1", "update w set id = id - 10");
         old.status()?.to_string().contains("taken over").then_some(())
     });
     for words in
         [&["run"][..], &["prune", "--yes"], &["forget", "latest", "--yes"], &["key", "--rotate"]]
     {
-        let (code, _, err) = old.at("m1", &[&["backup"], words].concat());
-        assert!(code == 1 && err.contains("taken over"), "{words:?}: {err}");
+        old.exits("m1", &[&["backup"], words].concat(), 1, "taken over");
     }
     old.ok(&["backup", "detach", "main", "--yes"]);
-    fails(&old, &with(&["backup", "attach", "main", "--take-over"]), "SEMPRE-0013");
+    old.fails("m1", &with(&["backup", "attach", "main", "--take-over"]), "SEMPRE-0013");
     old.kill_members(&["m1"]);
 
     query(&direct, "insert into w values (2)").unwrap();
-    archived(&new);
+    new.until_wal_archived();
     let check = "test $(psql -Atc 'select sum(id) from w') = 3";
     let target = new.folder.path().join("missing/drill");
     new.ok(&["drill", "restore", "--target", text(&target), "--check", check, "--threads", "1"]);
@@ -91,8 +75,8 @@ fn new_cluster_takes_over_the_repository_with_the_saved_configuration() {
 #[test]
 fn missing_wal_is_reported_and_closed_by_a_backup_of_the_standby() {
     let cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
-    let sql = |sql: &str| query(&cluster.member("m1").direct(), sql).unwrap();
-    let folder = shared_folder(&cluster, "repository");
+    let sql = |sql: &str| cluster.sql("m1", sql);
+    let folder = cluster.shared_dir("repository");
     cluster.ok(&["backup", "init", "main", "--folder", text(&folder)]);
     cluster.ok(&["backup", "run", "--member", "m2"]);
 
@@ -100,7 +84,7 @@ fn missing_wal_is_reported_and_closed_by_a_backup_of_the_standby() {
     sql("insert into w values (0)");
     let now =
         sql("select to_char((now() + '1 s') at time zone 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"')");
-    let target = shared_folder(&cluster, "targets");
+    let target = cluster.shared_dir("targets");
     cluster.ok(&["restore", "--target", text(&target.join("idle")), "--to-time", &now]);
 
     // No backup starts while the cluster is paused. The standby's restart point stays before the gap.
@@ -109,12 +93,12 @@ fn missing_wal_is_reported_and_closed_by_a_backup_of_the_standby() {
         sql(&format!("insert into w values ({row}); select pg_switch_wal()"));
     }
     sql("insert into w values (4)");
-    archived(&cluster);
+    cluster.until_wal_archived();
     let mut segments: Vec<_> =
         fs::read_dir(folder.join("wal/00000001")).unwrap().map(|e| e.unwrap().path()).collect();
     segments.sort();
     fs::remove_file(&segments[segments.len() - 2]).unwrap();
-    until_warning(&cluster, "WAL is missing in repository main");
+    cluster.until_status_says("WAL is missing in repository main");
     let url = format!("http://{}/metrics", cluster.member("m1").rest());
     let page = Command::new("curl").args(["--silent", "--noproxy", "*", &url]).output().unwrap();
     let page = String::from_utf8_lossy(&page.stdout);
@@ -122,7 +106,7 @@ fn missing_wal_is_reported_and_closed_by_a_backup_of_the_standby() {
     assert!(page.lines().any(is_raised), "{page}");
     let listed = cluster.ok(&["backup", "list"]);
     assert!(listed.contains("WAL is missing from") && !listed.contains("to now"), "{listed}");
-    assert!(fails(&cluster, &["backup", "verify"], "SEMPRE-0071").contains("WAL is missing"));
+    assert!(cluster.fails("m1", &["backup", "verify"], "SEMPRE-0071").contains("WAL is missing"));
     let back = target.join("back");
     let drill = [
         "drill",
@@ -133,16 +117,16 @@ fn missing_wal_is_reported_and_closed_by_a_backup_of_the_standby() {
         "test $(psql -Atc 'select max(id) from w') = 4",
     ];
     for words in [&drill[..], &drill[1..4], &["restore", "--in-place", "--to-latest", "--yes"]] {
-        assert!(fails(&cluster, words, "SEMPRE-0072").contains("nearest reachable point"));
+        assert!(cluster.fails("m1", words, "SEMPRE-0072").contains("nearest reachable point"));
     }
 
     cluster.ok(&["resume"]);
-    until_warning(&cluster, "between that gap and this backup");
-    let listed = json(&cluster.ok(&["--json", "backup", "list"]));
+    cluster.until_status_says("between that gap and this backup");
+    let listed = cluster.json(&["backup", "list"]);
     assert_eq!(listed["repositories"][0]["backups"][1]["member"], "m2");
     cluster.ok(&drill);
     cluster.ok(&["backup", "accept", "latest"]);
-    until_warning(&cluster, "a part of the log is missing after backup");
+    cluster.until_status_says("a part of the log is missing after backup");
     let before_gap = listed["repositories"][0]["backups"][0]["id"].as_str().unwrap();
     cluster.ok(&["backup", "forget", before_gap, "--yes"]);
     cluster.ok(&["backup", "verify"]);
@@ -160,9 +144,8 @@ impl Drop for Mounted<'_> {
 #[test]
 #[ignore = "needs root: mounts a small file system"]
 fn full_repository_is_pruned_and_archiving_continues() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&[]);
-    let disk = shared_folder(&cluster, "disk");
+    let cluster = Cluster::formed(vec![data("m1")], &[]);
+    let disk = cluster.shared_dir("disk");
     let mut mount = Command::new("mount");
     assert!(
         mount
@@ -179,23 +162,22 @@ fn full_repository_is_pruned_and_archiving_continues() {
     }
     fs::write(disk.join("other"), vec![7; 40 << 20]).unwrap_err();
     let rows = "insert into w select generate_series(1, 20000); select pg_switch_wal()";
-    query(&cluster.member("m1").direct(), rows).unwrap();
-    until_warning(&cluster, "No space left");
-    fails(&cluster, &["backup", "run", "--full"], "SEMPRE-0073");
+    cluster.sql("m1", rows);
+    cluster.until_status_says("No space left");
+    cluster.fails("m1", &["backup", "run", "--full"], "SEMPRE-0073");
     cluster.ok(&["config", "set", "backup_keep_last=1"]);
-    let pruned = json(&cluster.ok(&["--json", "backup", "prune", "--yes"]));
+    let pruned = cluster.json(&["backup", "prune", "--yes"]);
     assert_eq!(pruned["backups"].as_array().unwrap().len(), 2, "{pruned}");
-    archived(&cluster);
+    cluster.until_wal_archived();
     cluster.ok(&["backup", "verify"]);
 
     // A file backup that fills the repository frees the space again.
     fs::remove_file(disk.join("other")).unwrap();
-    let source = shared_folder(&cluster, "videos");
+    let source = cluster.shared_dir("videos");
     let mut noise = vec![0; 60 << 20];
     rand::fill(&mut noise[..]);
     fs::write(source.join("video"), noise).unwrap();
     cluster.ok(&["backup", "files", "add", "videos", "--member", "m1", "--path", text(&source)]);
-    let (exit, _, error) = cluster.at("m1", &["backup", "run", "--files", "videos"]);
-    assert!(exit != 0 && error.contains("No space left"), "{error}");
+    cluster.fails("m1", &["backup", "run", "--files", "videos"], "No space left");
     assert!(sempre_fs_util::bytes_below(&disk.join("repository/files")) < 1 << 20);
 }

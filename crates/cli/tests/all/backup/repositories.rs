@@ -1,21 +1,20 @@
 //! Repository maintenance: key rotation, mass-deletion protection and interrupted backups.
 
-use super::backups::{archived, json, shared_folder};
+use super::backups::json;
 use crate::common::{
-    cluster::{Cluster, data, query, witness},
+    cluster::{Cluster, data, witness},
     writer::Writer,
 };
 use serde_json::Value;
 
 #[test]
 fn backups_are_rate_limited_and_survive_key_rotation() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&[]);
-    let folder = shared_folder(&cluster, "repository");
+    let cluster = Cluster::formed(vec![data("m1")], &[]);
+    let folder = cluster.shared_dir("repository");
     cluster.ok(&["backup", "init", "main", "--folder", folder.to_str().unwrap()]);
     let old = cluster.ok(&["backup", "key"]);
     cluster.ok(&["config", "set", "backup_max_bytes_per_s=10MB"]);
-    let slow = json(&cluster.ok(&["--json", "backup", "run"]));
+    let slow = cluster.json(&["backup", "run"]);
     let expected_ms = slow["bytes"].as_u64().unwrap() * 1000 / (10 << 20);
     assert!(slow["took_ms"].as_u64().unwrap() >= expected_ms, "{slow}");
     assert_eq!(slow["alarms"], json("[]"));
@@ -27,15 +26,15 @@ fn backups_are_rate_limited_and_survive_key_rotation() {
     let events = cluster.ok(&["events"]);
     assert!(events.contains("key rotation of repository main completed"), "{events}");
     // Archiving and backups continue after the rotation.
-    query(&cluster.member("m1").direct(), "create table after_rotation as select 1").unwrap();
-    archived(&cluster);
+    cluster.sql("m1", "create table after_rotation as select 1");
+    cluster.until_wal_archived();
     cluster.ok(&["backup", "run"]);
-    let verified = json(&cluster.ok(&["--json", "backup", "verify"]));
+    let verified = cluster.json(&["backup", "verify"]);
     assert_eq!((&verified["backups"], &verified["damages"]), (&json("2"), &json("[]")));
 
     // The old key no longer works, and the new key restores both backups.
     let restore = |key: &str, backup: &str| {
-        let target = shared_folder(&cluster, &format!("target-{backup}")).join("data");
+        let target = cluster.shared_dir(&format!("target-{backup}")).join("data");
         let file = cluster.folder.path().join("key");
         std::fs::write(&file, key).unwrap();
         let from = ["--folder", folder.to_str().unwrap(), "--key-file", file.to_str().unwrap()];
@@ -50,10 +49,9 @@ fn backups_are_rate_limited_and_survive_key_rotation() {
         let (code, _, err) = restore(&new, backup);
         assert_eq!(code, 0, "{err}");
     }
-    let full = shared_folder(&cluster, "full");
+    let full = cluster.shared_dir("full");
     std::fs::write(full.join("mine"), "x").unwrap();
-    let (code, _, err) = cluster.at("m1", &["restore", "--target", full.to_str().unwrap()]);
-    assert!(code == 1 && err.contains("not empty"), "{err}");
+    cluster.exits("m1", &["restore", "--target", full.to_str().unwrap()], 1, "not empty");
     assert!(full.join("mine").exists());
     let (_, _, err) = cluster.at("m1", &["backup", "accept", "nothing"]);
     assert!(err.contains("SEMPRE-0071") && err.contains("nothing"), "{err}");
@@ -65,13 +63,12 @@ fn backups_are_rate_limited_and_survive_key_rotation() {
 /// unnoticed.
 #[test]
 fn mass_deletion_of_backups_requires_acknowledgement() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&[]);
-    let folder = shared_folder(&cluster, "repository");
+    let cluster = Cluster::formed(vec![data("m1")], &[]);
+    let folder = cluster.shared_dir("repository");
     cluster.ok(&["backup", "init", "main", "--folder", folder.to_str().unwrap()]);
     let run = |times: usize| (0..times).for_each(|_| drop(cluster.ok(&["backup", "run"])));
     let there = || {
-        let listed = json(&cluster.ok(&["--json", "backup", "list"]));
+        let listed = cluster.json(&["backup", "list"]);
         let ids = listed["repositories"][0]["backups"].as_array().unwrap();
         ids.iter().map(|backup| backup["id"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
@@ -82,8 +79,7 @@ fn mass_deletion_of_backups_requires_acknowledgement() {
     let (held_back, gone) = ("retention in main is held back", "backups in main are gone");
     run(3);
     cluster.ok(&["config", "set", "backup_keep_last=1"]);
-    let (code, _, err) = cluster.at("m1", &["backup", "run"]);
-    assert!(code == 0 && err.contains("would forget 3 of 4 backups in one run"), "{err}");
+    cluster.exits("m1", &["backup", "run"], 0, "would forget 3 of 4 backups in one run");
     assert_eq!(there().len(), 4);
     assert!(odd(held_back));
     assert_eq!(cluster.ok(&["backup", "prune", "--dry-run"]).matches("remove ").count(), 3);
@@ -131,7 +127,7 @@ fn mass_deletion_of_backups_requires_acknowledgement() {
 fn failover_aborts_base_backup_and_next_backup_succeeds() {
     let cluster =
         Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &["on_crash=failover"]);
-    let folder = shared_folder(&cluster, "repository");
+    let folder = cluster.shared_dir("repository");
     cluster.ok(&["backup", "init", "main", "--folder", folder.to_str().unwrap()]);
     let writer = Writer::start(&cluster.member("w1").read_write(), 0);
     // The source is first a standby that is promoted, then a primary that dies.
@@ -165,19 +161,15 @@ fn failover_aborts_base_backup_and_next_backup_succeeds() {
         });
     }
     cluster.ok(&["config", "set", "backup_max_bytes_per_s=0"]);
-    assert_eq!(
-        json(&cluster.ok(&["--json", "backup", "list"]))["repositories"][0]["backups"],
-        json("[]")
-    );
-    let made = json(&cluster.ok(&["--json", "backup", "run"]));
+    assert_eq!(cluster.json(&["backup", "list"])["repositories"][0]["backups"], json("[]"));
+    let made = cluster.json(&["backup", "run"]);
     let acknowledged = writer.stop();
-    archived(&cluster);
-    let verified = json(&cluster.ok(&["--json", "backup", "verify"]));
+    cluster.until_wal_archived();
+    let verified = cluster.json(&["backup", "verify"]);
     assert_eq!((&verified["backups"], &verified["damages"]), (&json("1"), &json("[]")));
-    let target = shared_folder(&cluster, "spare").join("data");
+    let target = cluster.shared_dir("spare").join("data");
     let rows = format!("test $(psql -Atc 'select count(*) from w') -ge {}", acknowledged.len());
     let words = ["--json", "drill", "restore", "--target", target.to_str().unwrap()];
-    let (code, out, err) = cluster.at("m1", &[&words[..], &["--check", &rows]].concat());
-    assert_eq!(code, 0, "{err}");
+    let out = cluster.ok_at("m1", &[&words[..], &["--check", &rows]].concat());
     assert!(out.contains(made["id"].as_str().unwrap()) || json(&out)["rto_ms"].as_u64() > Some(0));
 }

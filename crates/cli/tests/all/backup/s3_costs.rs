@@ -1,6 +1,6 @@
 //! A cluster on an S3 store that answers in 20 ms: its requests, credentials and Object Lock.
 
-use super::{backups::archived, served::init_s3};
+use super::served::init_s3;
 use crate::common::{
     cluster::{Cluster, data, query},
     program,
@@ -18,8 +18,7 @@ fn count(log: &[Logged], kind: &str, path: &str) -> usize {
 
 #[test]
 fn wal_is_batched_unless_commits_wait_and_credentials_are_replaced() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&[]);
+    let cluster = Cluster::formed(vec![data("m1")], &[]);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let server = runtime.block_on(Server::start_tls(&cluster.folder.path().join("s3"))).unwrap();
     let latency = Duration::from_millis(20);
@@ -90,7 +89,7 @@ fn wal_is_batched_unless_commits_wait_and_credentials_are_replaced() {
     cluster.until("the status warns", |c| c.ok(&["status"]).contains("Object Lock").then_some(()));
     server.take_log();
     query(&direct, "insert into w values (-20)").unwrap();
-    archived(&cluster);
+    cluster.until_wal_archived();
     assert!(server.take_log().iter().all(|request| request.session_token.is_some()));
     assert!(!cluster.member("m1").log().contains("could not delete"));
 }
@@ -101,8 +100,7 @@ fn wal_is_batched_unless_commits_wait_and_credentials_are_replaced() {
 fn requests_and_commit_latency() {
     const SECONDS: f64 = 60.0;
     const MONTH: f64 = 30.0 * 86_400.0;
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&[]);
+    let cluster = Cluster::formed(vec![data("m1")], &[]);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let server = runtime.block_on(Server::start_tls(&cluster.folder.path().join("s3"))).unwrap();
     server.behave(Behaviour { latency: Duration::from_millis(20), ..Behaviour::default() });

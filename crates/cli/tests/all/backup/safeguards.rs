@@ -1,8 +1,7 @@
 //! One list of safeguards, run against a database, a file set and an image.
 
-use super::files::open_folder;
 use crate::common::{
-    cluster::{Cluster, Spec, data, query},
+    cluster::{Cluster, Spec, data},
     http_get,
     preload::Preload,
 };
@@ -26,11 +25,10 @@ impl Source {
     }
 
     fn start_as(kind: &'static str, member: Spec) -> Self {
-        let mut cluster = Cluster::configure(vec![member]);
-        cluster.form(&[]);
-        cluster.until("the level is 3", |c| (c.status()?["feature_level"] == 3).then_some(()));
-        let repository = open_folder(&cluster, "repository");
-        let file = open_folder(&cluster, "source").join("content");
+        let cluster = Cluster::formed(vec![member], &[]);
+        cluster.until_field("/feature_level", 3);
+        let repository = cluster.shared_dir("repository");
+        let file = cluster.shared_dir("source").join("content");
         let source = Self { cluster, kind, repository, file };
         source.ok(&format!("backup init main --dir {}", source.repository.display()));
         if kind == "backups" {
@@ -47,7 +45,7 @@ impl Source {
     }
 
     fn sql(&self, statement: &str) {
-        query(&self.cluster.member("m1").direct(), statement).unwrap();
+        self.cluster.sql("m1", statement);
     }
 
     fn run(&self, line: &str) -> (i32, String, String) {
@@ -206,7 +204,7 @@ fn backup_avoids_damage_that_only_a_drill_or_a_restore_has_found(kind: &'static 
         if is_drill {
             assert_ne!(source.drill(), 0);
         } else {
-            let target = open_folder(&source.cluster, "restored").join("copy");
+            let target = source.cluster.shared_dir("restored").join("copy");
             assert_ne!(source.run(&format!("restore SOURCE --target {}", target.display())).0, 0);
             source.expect_warning("repository main is damaged", true);
         }
@@ -276,8 +274,7 @@ fn unusable_path_is_refused_or_named_when_it_is_added() {
 fn path_is_checked_on_its_own_member() {
     let cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
     let add = ["backup", "images", "add", "disk", "--member", "m2", "--path", "/"];
-    let (exit, _, error) = cluster.at("m1", &add);
-    assert!(exit == 3 && error.contains("is a directory"), "{error}");
+    cluster.exits("m1", &add, 3, "is a directory");
 }
 
 #[test]

@@ -2,33 +2,19 @@
 //! does not block the others.
 
 use crate::common::{
-    cluster::{Cluster, Spec, data, query, signal, witness},
+    cluster::{Cluster, Spec, data, signal, witness},
+    text,
     writer::Writer,
 };
 use nix::sys::signal::Signal;
 use sempre_test_support::s3;
 use serde_json::Value;
-use std::{
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-};
-
-fn json(text: &str) -> Value {
-    serde_json::from_str(text).unwrap()
-}
-
-/// A directory that every member can write to.
-pub fn folder(cluster: &Cluster, name: &str) -> PathBuf {
-    let folder = cluster.folder.path().join(name);
-    std::fs::create_dir(&folder).unwrap();
-    std::fs::set_permissions(&folder, std::fs::Permissions::from_mode(0o777)).unwrap();
-    folder
-}
+use std::path::PathBuf;
 
 /// A cluster in which `w1` serves a repository directory.
 pub fn serving(specs: Vec<Spec>, rule: &str) -> (Cluster, PathBuf) {
     let mut cluster = Cluster::configure(specs);
-    let served = folder(&cluster, "served");
+    let served = cluster.shared_dir("served");
     let lines = format!("[[repository]]\nfolder = \"{}\"\n{rule}", served.display());
     cluster.member_mut("w1").spec.more = lines;
     cluster.rewrite_config("w1");
@@ -41,16 +27,9 @@ pub fn serving(specs: Vec<Spec>, rule: &str) -> (Cluster, PathBuf) {
     (cluster, served)
 }
 
-/// The primary's current WAL position.
-fn end(cluster: &Cluster) -> u64 {
-    let primary = cluster.last_change()["primary"].as_str().unwrap().to_owned();
-    let end = "select pg_current_wal_flush_lsn() - '0/0'::pg_lsn";
-    query(&cluster.member(&primary).direct(), end).unwrap().parse().unwrap()
-}
-
 /// Waits until this repository has all WAL that the primary has flushed so far.
 pub fn archived(cluster: &Cluster, name: &str) {
-    let end = end(cluster);
+    let end = cluster.wal_end(cluster.last_change()["primary"].as_str().unwrap());
     cluster.until(&format!("the WAL is archived in {name}"), |cluster| {
         let status = cluster.status()?;
         let all = status["repositories"].as_array()?;
@@ -59,20 +38,16 @@ pub fn archived(cluster: &Cluster, name: &str) {
     });
 }
 
-fn text(path: &Path) -> &str {
-    path.to_str().unwrap()
-}
-
 #[test]
 fn unavailable_repository_does_not_block_another() {
     let (cluster, served) = serving(vec![data("m1"), data("m2"), witness("w1")], "");
-    let near = folder(&cluster, "near");
+    let near = cluster.shared_dir("near");
     let by = ["--member", "m1", "--member", "m2"];
     let init = |words: &[&str]| cluster.ok(&[&["backup", "init"], words, &by[..]].concat());
     init(&["near", "--dir", text(&near)]);
     init(&["far", "--on", "w1", "--dir", text(&served)]);
     let writer = Writer::start(&cluster.member("m1").read_write(), 0);
-    let run = |name: &str| json(&cluster.ok(&["--json", "backup", "run", "--repository", name]));
+    let run = |name: &str| cluster.json(&["backup", "run", "--repository", name]);
     // Back up to both repositories concurrently.
     std::thread::scope(|scope| {
         let both = ["near", "far"].map(|name| scope.spawn(move || run(name)));
@@ -110,7 +85,7 @@ fn unavailable_repository_does_not_block_another() {
     cluster.has_rows(&acknowledged);
     for name in ["near", "far"] {
         archived(&cluster, name);
-        let verified = json(&cluster.ok(&["--json", "backup", "verify", "--repository", name]));
+        let verified = cluster.json(&["backup", "verify", "--repository", name]);
         assert_eq!(verified["damages"], Value::Array(vec![]), "{name}: {verified}");
     }
 }
@@ -145,7 +120,7 @@ mod smoke {
         cluster.ok(&[&init[..], &[text(&served)]].concat());
         let key = cluster.ok(&["backup", "key"]);
         let writer = Writer::start(&cluster.member("m1").read_write(), 0);
-        let first = json(&cluster.ok(&["--json", "backup", "run"]));
+        let first = cluster.json(&["backup", "run"]);
         writer.goes_on();
         archived(&cluster, "main");
 
@@ -156,46 +131,43 @@ mod smoke {
         cluster.until_healthy();
         writer.goes_on();
         archived(&cluster, "main");
-        let second = json(&cluster.ok(&["--json", "backup", "run"]));
+        let second = cluster.json(&["backup", "run"]);
         assert!(second["stored_bytes"].as_u64() < first["stored_bytes"].as_u64());
 
         // An attacker with all of the cluster's credentials forgets every backup.
         for backup in [&first, &second] {
             cluster.ok(&["backup", "forget", backup["id"].as_str().unwrap(), "--yes"]);
         }
-        let pruned = json(&cluster.ok(&["--json", "backup", "prune", "--yes"]));
+        let pruned = cluster.json(&["backup", "prune", "--yes"]);
         assert!(pruned["too_early"].as_u64() > Some(4) && pruned["bytes"] == 0, "{pruned}");
-        let listed = json(&cluster.ok(&["--json", "backup", "list"]));
+        let listed = cluster.json(&["backup", "list"]);
         assert!(listed["repositories"][0]["backups"].as_array().unwrap().is_empty(), "{listed}");
         for backup in [&first, &second] {
             cluster.ok(&["backup", "unforget", backup["id"].as_str().unwrap()]);
         }
-        let verified = json(&cluster.ok(&["--json", "backup", "verify"]));
+        let verified = cluster.json(&["backup", "verify"]);
         assert_eq!(
             (&verified["backups"], &verified["damages"]),
             (&2.into(), &Value::Array(vec![]))
         );
-        let spare = folder(&cluster, "spare").join("data");
+        let spare = cluster.shared_dir("spare").join("data");
         cluster.ok(&["--json", "drill", "restore", "--target", text(&spare)]);
 
         // Restore through the serving member, and then, with all members lost, from its directory and
         // the key.
         let acknowledged = writer.stop();
         archived(&cluster, "main");
-        let there = folder(&cluster, "there").join("data");
+        let there = cluster.shared_dir("there").join("data");
         cluster.ok_at("m2", &["restore", "--target", text(&there)]);
         cluster.kill_members(&["m1", "m2", "w1"]);
         let key_file = cluster.folder.path().join("key");
         std::fs::write(&key_file, key).unwrap();
-        let all = folder(&cluster, "all").join("data");
+        let all = cluster.shared_dir("all").join("data");
         let from = ["--dir", text(&served), "--key-file", text(&key_file)];
-        let (code, _, err) =
-            cluster.at("w1", &[&["restore", "--target", text(&all)], &from[..]].concat());
-        assert_eq!(code, 0, "{err}");
+        cluster.ok_at("w1", &[&["restore", "--target", text(&all)], &from[..]].concat());
         for data_dir in [there, all] {
             let lines = format!("data_dir = \"{}\"", data_dir.display());
-            let mut again = Cluster::configure(vec![data("m1").postgres(&lines)]);
-            again.form(&[]);
+            let again = Cluster::formed(vec![data("m1").postgres(&lines)], &[]);
             again.has_rows(&acknowledged);
         }
     }
@@ -228,20 +200,18 @@ mod smoke {
         cluster.ok(&["backup", "run"]);
         let acknowledged = writer.stop();
         archived(&cluster, "main");
-        let verified = json(&cluster.ok(&["--json", "backup", "verify"]));
+        let verified = cluster.json(&["backup", "verify"]);
         assert_eq!(
             (&verified["backups"], &verified["damages"]),
             (&2.into(), &Value::Array(vec![]))
         );
         // Restore from the printed location and key, without any member.
-        let target = folder(&cluster, "back").join("data");
+        let target = cluster.shared_dir("back").join("data");
         cluster.kill_members(&["m1", "m2"]);
         let words = ["restore", "--target", text(&target), "--repository-file", text(&place)];
-        let (code, _, err) = cluster.at("m1", &words);
-        assert_eq!(code, 0, "{err}");
+        cluster.ok_at("m1", &words);
         let lines = format!("data_dir = \"{}\"", target.display());
-        let mut again = Cluster::configure(vec![data("m1").postgres(&lines)]);
-        again.form(&[]);
+        let again = Cluster::formed(vec![data("m1").postgres(&lines)], &[]);
         again.has_rows(&acknowledged);
     }
 }

@@ -4,7 +4,7 @@ mod extract;
 mod find;
 mod surroundings;
 
-use super::backups::{archived, json, shared_folder};
+use super::backups::json;
 use crate::common::cluster::{Cluster, Spec, data, query};
 use crate::common::{cluster::witness, told};
 use serde_json::Value;
@@ -18,8 +18,7 @@ struct Shop {
 impl Shop {
     fn start(specs: Vec<Spec>) -> Self {
         let names: Vec<String> = specs.iter().map(|spec| spec.name.clone()).collect();
-        let mut cluster = Cluster::configure(specs);
-        cluster.form(&[]);
+        let mut cluster = Cluster::formed(specs, &[]);
         cluster.ok(&["config", "set", "postgresql.max_prepared_transactions=5"]);
         cluster.stop("m1");
         cluster.run("m1");
@@ -29,9 +28,8 @@ impl Shop {
         if names.len() > 1 {
             cluster.until_healthy();
         }
-        let repository = shared_folder(&cluster, "repository");
-        cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
-        let scratch = shared_folder(&cluster, "scratch").to_str().unwrap().to_owned();
+        cluster.add_repository();
+        let scratch = cluster.shared_dir("scratch").to_str().unwrap().to_owned();
         let shop = Self { cluster, scratch };
         shop.sql_in("postgres", "create database shop");
         shop
@@ -70,7 +68,7 @@ impl Shop {
 
     /// The options that open the repository without the cluster.
     fn location(&self) -> [String; 4] {
-        archived(&self.cluster);
+        self.cluster.until_wal_archived();
         std::fs::write(self.path("key"), self.cluster.ok(&["backup", "key"])).unwrap();
         ["--dir".into(), self.path("repository"), "--key-file".into(), self.path("key")]
     }
@@ -184,7 +182,7 @@ fn restore_of_a_table_does_not_depend_on_the_size_of_the_database() {
         shop.sql("checkpoint");
         shop.cluster.ok(&["backup", "run"]);
         shop.sql("update orders set note = 'changed' where id <= 1000");
-        archived(&shop.cluster);
+        shop.cluster.until_wal_archived();
         let size = shop.sql("select sum(pg_database_size(oid))::int8 >> 20 from pg_database");
         let runs = [1, 2, 3].map(|_| {
             let done = shop.restore("shop", &["--table", "orders", "--into", "copy"]);

@@ -14,10 +14,7 @@ fn while_paused_a_killed_database_is_left_alone() {
     cluster.ok(&["pause"]);
     writer.goes_on();
     cluster.kill_database("m1");
-    let status = cluster.until("the crash is seen", |cluster| {
-        let status = cluster.status()?;
-        (status["members"][0]["state"] == "crashed").then_some(status)
-    });
+    let status = cluster.until_field("/members/0/state", "crashed");
     assert_eq!(status["paused"], true);
     let odd = status["oddities"].to_string();
     assert!(odd.contains("the cluster is paused: automatic failover"), "{odd}");
@@ -51,15 +48,9 @@ fn while_paused_a_killed_database_is_left_alone() {
     assert!(events.iter().any(|e| e["rule"] == "pause" && e["text"] == "resumed"));
 }
 
-/// The texts of the events of one rule.
-fn told(cluster: &Cluster, rule: &str) -> Vec<String> {
-    let events = cluster.events().into_iter().filter(|event| event["rule"] == rule);
-    events.map(|event| event["text"].as_str().unwrap().to_owned()).collect()
-}
-
 /// The members that have a pending restart for this parameter.
 fn pending(cluster: &Cluster, parameter: &str) -> Option<Vec<String>> {
-    let shown: Value = serde_json::from_str(&cluster.ok(&["--json", "config", "show"])).unwrap();
+    let shown = cluster.json(&["config", "show"]);
     let members = shown["pending_restart"].as_object()?.iter();
     let waits = members.filter(|(_, list)| list.as_array().unwrap().contains(&parameter.into()));
     Some(waits.map(|(name, _)| name.clone()).collect())
@@ -68,7 +59,7 @@ fn pending(cluster: &Cluster, parameter: &str) -> Option<Vec<String>> {
 #[test]
 fn parameter_changes_and_restarts_are_ordered_and_reported() {
     let cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
-    let show = |name: &str| query(&cluster.member(name).direct(), "show max_connections").unwrap();
+    let show = |name: &str| cluster.sql(name, "show max_connections");
 
     // The change is refused as a whole, including its valid parts.
     let before = cluster.ok(&["--json", "config", "show"]);
@@ -119,17 +110,14 @@ fn parameter_changes_and_restarts_are_ordered_and_reported() {
     assert!(refusal.contains("`sempre restart m2` first"), "{refusal}");
     for name in ["m2", "m3", "m1"] {
         cluster.ok(&["restart", name]);
-        cluster.until("it has the new value", |cluster| {
-            let sql = "show max_connections";
-            (query(&cluster.member(name).direct(), sql).ok()? == "150").then_some(())
-        });
+        cluster.until_sql(name, "show max_connections", "150");
         cluster.until("it waits no more", |cluster| {
             (!pending(cluster, "max_connections")?.contains(&name.to_owned())).then_some(())
         });
         writer.goes_on();
     }
     assert_eq!(cluster.until_healthy()["generation"], 1, "a restart on request is no failover");
-    let restarts = told(&cluster, "restart");
+    let restarts = cluster.events_of(&["restart"]);
     for line in ["restart of m2 requested", "m2 restarted", "m1 restarted"] {
         assert!(restarts.iter().any(|text| text == line), "{restarts:?}");
     }
@@ -146,7 +134,7 @@ fn parameter_changes_and_restarts_are_ordered_and_reported() {
         cluster.until(&format!("{name} is restarted to the new value"), |cluster| {
             cluster.ok(&["restart", name]);
             let sql = "show max_connections";
-            (query(&cluster.member(name).direct(), sql).ok()? == "120").then_some(())
+            (cluster.try_sql(name, sql).ok()? == "120").then_some(())
         });
     }
     cluster.until_healthy();
@@ -155,9 +143,7 @@ fn parameter_changes_and_restarts_are_ordered_and_reported() {
     // The failover is reported with its rule, evidence and write stall.
     cluster.ok(&["config", "set", "on_crash=failover"]);
     cluster.kill_database("m1");
-    cluster.until("another is primary", |cluster| {
-        cluster.status().filter(|s| s["generation"] == 2 && s["writable"] == true)
-    });
+    cluster.until_status("another is primary", |s| s["generation"] == 2 && s["writable"] == true);
     writer.goes_on();
     let change = cluster.last_change();
     assert_eq!((&change["from"], &change["cause"]), (&"m1".into(), &"database_crashed".into()));
@@ -170,10 +156,10 @@ fn parameter_changes_and_restarts_are_ordered_and_reported() {
         ("promote", "generation 2: "),
         ("serving", "timeline 2 from "),
     ] {
-        let told = told(&cluster, rule);
+        let told = cluster.events_of(&[rule]);
         assert!(told.iter().any(|text| text.contains(word)), "{rule}: {told:?}");
     }
-    let serving = told(&cluster, "serving").pop().unwrap();
+    let serving = cluster.events_of(&["serving"]).pop().unwrap();
     assert!(serving.contains(&format!("after {} ms", change["stall_ms"])), "{serving}");
     let shown = cluster.ok(&["history"]);
     assert!(shown.contains("database crashed") && shown.contains("m1 → "), "{shown}");
@@ -202,7 +188,7 @@ mod smoke {
         assert_eq!(done, "m3 was cloned again\n");
         assert!(cluster.postmaster("m3").is_some());
         cluster.until("m3 was reinitialized", |cluster| {
-            told(cluster, "reinit").iter().any(|t| t == "m3 was reinitialized").then_some(())
+            cluster.events_of(&["reinit"]).iter().any(|t| t == "m3 was reinitialized").then_some(())
         });
         cluster.until_healthy();
         assert_ne!(inode(&cluster), Some(before));
@@ -224,9 +210,7 @@ mod smoke {
         cluster.refused(&["remove", "m1", "--yes"], "SEMPRE-0028");
         cluster.refused(&["remove", "m9", "--yes"], "SEMPRE-0020");
         cluster.kill_members(&["m2"]);
-        cluster.until("m2 is missed", |cluster| {
-            (cluster.status()?["members"][1]["state"] == "silent").then_some(())
-        });
+        cluster.until_field("/members/1/state", "silent");
         cluster.refused(&["remove", "m3", "--yes"], "SEMPRE-0029");
 
         // The dead member is removed, and its host joins as a new member of the same name.
@@ -243,14 +227,10 @@ mod smoke {
             (query(&primary, slots).ok()? == "0").then_some(())
         });
         let token = cluster.ok(&["token"]);
-        let (exit, _, err) = cluster.at("m2", &["join", token.trim()]);
-        assert!(exit != 0 && err.contains("holds member m2"), "{err}");
+        cluster.fails("m2", &["join", token.trim()], "holds member m2");
         // With its old directory, it is refused.
         cluster.run("m2");
-        until("it is turned away", || {
-            let log = cluster.member("m2").log();
-            log.contains("m2 is not a member of this cluster (any more)").then_some(())
-        });
+        cluster.until_logged("m2", "m2 is not a member of this cluster (any more)");
         assert_eq!(cluster.status().unwrap()["members"].as_array().unwrap().len(), 2);
         cluster.kill_members(&["m2"]);
         std::fs::remove_dir_all(&cluster.member("m2").dir).unwrap();
@@ -261,10 +241,11 @@ mod smoke {
         // --force, the primary can be removed too.
         cluster.kill_agent("m3");
         cluster.ok(&["remove", "m3", "--yes"]);
-        cluster.until("m3 is gone", |cluster| {
-            let sql = "select count(*) from pg_stat_replication where application_name = 'm3'";
-            (query(&cluster.member("m1").direct(), sql).ok()? == "0").then_some(())
-        });
+        cluster.until_sql(
+            "m1",
+            "select count(*) from pg_stat_replication where application_name = 'm3'",
+            "0",
+        );
         cluster.kill_members(&["m3"]);
         std::fs::remove_dir_all(&cluster.member("m3").dir).unwrap();
         cluster.join("m3");
@@ -276,7 +257,7 @@ mod smoke {
             (status["primary"] != "m1" && status["writable"] == true).then_some(())
         });
         cluster.until("the removed one takes no writes", |cluster| {
-            query(&cluster.member("m1").direct(), "insert into w values (-1)").err()
+            cluster.try_sql("m1", "insert into w values (-1)").err()
         });
         cluster.kill_members(&["m1"]);
         let writer = Writer::start(&cluster.member("m2").read_write(), 1_000_000);

@@ -35,10 +35,7 @@ fn former_primary_without_quorum_stays_readable() {
     // One returning member restores the quorum. The read-only server is stopped and continues as
     // the primary or as a standby of the new one. It is never promoted in place.
     cluster.run("m2");
-    let status = cluster.until("there is a primary again", |cluster| {
-        let status = cluster.status()?;
-        (status["writable"] == true).then_some(status)
-    });
+    let status = cluster.until_field("/writable", true);
     if status["generation"] == 1 {
         assert_eq!(timeline(&direct), before, "the primary it was, on the timeline it had");
     }

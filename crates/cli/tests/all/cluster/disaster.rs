@@ -117,7 +117,7 @@ mod smoke {
         writer.goes_on();
         let acknowledged = writer.stop();
         until("m3 has all rows", || {
-            let count = query(&cluster.member("m3").direct(), "select count(*) from w").ok()?;
+            let count = cluster.try_sql("m3", "select count(*) from w").ok()?;
             (count.parse::<usize>().unwrap() >= acknowledged.len()).then_some(())
         });
 
@@ -134,14 +134,12 @@ mod smoke {
         assert!(status["oddities"].to_string().contains("`sempre recover`"), "{status}");
         let read_only = cluster.member("m3").read_only();
         assert_eq!(query(&read_only, "select pg_is_in_recovery()").unwrap(), "t");
-        let (exit, _, err) = cluster.at("m3", &["config", "set", "strict=true"]);
-        assert!(exit == 4 && err.contains("SEMPRE-0011"), "{exit}: {err}");
+        cluster.exits("m3", &["config", "set", "strict=true"], 4, "SEMPRE-0011");
 
         // `recover` requires a stopped daemon and a confirmation.
         cluster.refused(&["recover", "--yes"], "the daemon of m3 is running");
         cluster.kill_agent("m3");
-        let (exit, _, err) = cluster.at("m3", &["recover"]);
-        assert!(exit == 2 && err.contains("--yes"), "{exit}: {err}");
+        cluster.exits("m3", &["recover"], 2, "--yes");
         reader.goes_on();
         let (exit, out, err) = cluster.at("m3", &["recover", "--yes"]);
         assert_eq!(exit, 0, "{err}");

@@ -1,7 +1,7 @@
 //! Durability modes and their behaviour in a failover.
 
 use crate::common::{
-    cluster::{Cluster, data, query, signal},
+    cluster::{Cluster, data, signal},
     writer::Writer,
 };
 use nix::sys::signal::Signal;
@@ -9,7 +9,7 @@ use serde_json::json;
 
 /// The synchronous standby setting of this member's database.
 fn enforced(cluster: &Cluster, primary: &str) -> String {
-    query(&cluster.member(primary).direct(), "show synchronous_standby_names").unwrap()
+    cluster.sql(primary, "show synchronous_standby_names")
 }
 
 #[test]
@@ -26,7 +26,7 @@ fn modes_can_be_changed_and_hold_through_failovers() {
     assert!(first.starts_with("FIRST 1 (\"m3\""), "{first}");
     // An administrator disables synchronous replication, and the agent reverts the change.
     for sql in ["alter system set synchronous_standby_names = ''", "select pg_reload_conf()"] {
-        query(&cluster.member("m1").direct(), sql).unwrap();
+        cluster.sql("m1", sql);
     }
     cluster.until("m3 stands first again", |cluster| {
         let own = std::fs::read_to_string(cluster.data_dir("m1").join("postgresql.auto.conf"));
@@ -34,7 +34,7 @@ fn modes_can_be_changed_and_hold_through_failovers() {
         (is_back && enforced(cluster, "m1") == first).then_some(())
     });
     let sql = "select application_name from pg_stat_replication where sync_state = 'sync'";
-    assert_eq!(query(&cluster.member("m1").direct(), sql).unwrap(), "m3");
+    assert_eq!(cluster.sql("m1", sql), "m3");
     let writer = Writer::start(&cluster.member("m2").read_write(), 0);
     cluster.kill_members(&["m3"]);
     writer.goes_on();
@@ -42,10 +42,7 @@ fn modes_can_be_changed_and_hold_through_failovers() {
     cluster.until_healthy();
     cluster.kill_database("m1");
     cluster.kill_agent("m1");
-    cluster.until("another is primary", |cluster| {
-        let status = cluster.status()?;
-        (status["primary"] != "m1" && status["writable"] == true).then_some(())
-    });
+    cluster.until_successor("m1");
     writer.goes_on();
     cluster.run("m1");
     cluster.until_healthy();
@@ -65,10 +62,9 @@ fn modes_can_be_changed_and_hold_through_failovers() {
     let writer = Writer::start(&through, 1_000_000);
     cluster.kill_members(&[&primary]);
     // The new primary may accept writes shortly before its second standby connects.
-    cluster.until("another is primary, with two copies beside its own", |cluster| {
-        let status = cluster.status()?;
+    cluster.until_status("another is primary, with two copies beside its own", |status| {
         let serves = status["primary"] != json!(primary) && status["writable"] == true;
-        (serves && status["sync"]["record"]["k"] == 2).then_some(())
+        serves && status["sync"]["record"]["k"] == 2
     });
     writer.goes_on();
     cluster.run(&primary);
@@ -90,7 +86,7 @@ fn asynchronous_commits_are_lost_up_to_the_limit_only() {
     receivers.iter().for_each(|pid| signal(*pid, Signal::SIGSTOP));
     cluster.write_local("m1", 2_048);
     let rows = "insert into w select generate_series(1, 100)";
-    query(&cluster.member("m1").direct(), rows).unwrap();
+    cluster.sql("m1", rows);
     let all: Vec<i64> = (1..=100).collect();
     cluster.until("both know how far the primary is", |cluster| {
         let behind = |at: &str| {
@@ -113,7 +109,7 @@ fn asynchronous_commits_are_lost_up_to_the_limit_only() {
             .then_some(())
     });
     // Reads continue, and no standby is promoted. The old primary returns with every row.
-    assert_eq!(query(&cluster.member("m2").direct(), "select 1").unwrap(), "1");
+    assert_eq!(cluster.sql("m2", "select 1"), "1");
     assert!(cluster.status_at("m2").unwrap()["primary"].is_null());
     cluster.run("m1");
     cluster.primary_is("m1");

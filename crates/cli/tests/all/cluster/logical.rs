@@ -41,7 +41,7 @@ fn has_copy(cluster: &Cluster, name: &str, by_itself: bool) -> bool {
     if by_itself {
         let sql = "select count(*) from pg_replication_slots \
              where slot_name = 'feed' and synced and not temporary";
-        return query(&cluster.member(name).direct(), sql).is_ok_and(|count| count == "1");
+        return cluster.try_sql(name, sql).is_ok_and(|count| count == "1");
     }
     let file = cluster.member(name).dir.join("logical-slots.json");
     let notes = fs::read(file).ok().and_then(|text| serde_json::from_slice::<Value>(&text).ok());
@@ -58,18 +58,15 @@ fn what_is_not_whole_is_not_kept(cluster: &mut Cluster, primary: &str, away: &st
         members.iter().any(|m| is_away(&m)).then_some(())
     });
     let make = "select pg_create_logical_replication_slot('late', 'pgoutput')";
-    query(&cluster.member(primary).direct(), make).unwrap();
+    cluster.sql(primary, make);
     let file = cluster.member("m1").dir.join("logical-slots.json");
     cluster.until("the standby knows of it", |_| {
         fs::read_to_string(&file).ok()?.contains("late").then_some(())
     });
     cluster.switchover(&["--to", "m1"]);
-    cluster.until("it is told", |cluster| {
-        let told = |e: &Value| e.to_string().contains("`late` was not preserved on m1");
-        cluster.events().iter().any(told).then_some(())
-    });
+    cluster.until_event("`late` was not preserved on m1");
     let sql = "select count(*) from pg_replication_slots where slot_type = 'logical'";
-    assert_eq!(query(&cluster.member("m1").direct(), sql).unwrap(), "0");
+    assert_eq!(cluster.sql("m1", sql), "0");
 }
 
 mod smoke {
@@ -77,8 +74,7 @@ mod smoke {
 
     #[test]
     fn a_logical_slot_survives_failover_and_switchover() {
-        let mut cluster = Cluster::configure(vec![data("m1"), data("m2"), data("m3")]);
-        cluster.form(&[]);
+        let mut cluster = Cluster::formed(vec![data("m1"), data("m2"), data("m3")], &[]);
         cluster.ok(&["config", "set", "postgresql.wal_level=logical"]);
         cluster.ok(&["restart", "m1"]);
         let direct = cluster.member("m1").direct();
@@ -134,13 +130,13 @@ mod smoke {
         assert!(!cluster.events().iter().any(lost), "{:?}", cluster.events());
 
         // What is dropped on the primary is dropped everywhere.
-        query(&cluster.member(&second).direct(), "select pg_drop_replication_slot('feed')")
-            .unwrap();
+        cluster.sql(&second, "select pg_drop_replication_slot('feed')");
         for name in ["m1", third] {
-            cluster.until("the copy is dropped", |cluster| {
-                let sql = "select count(*) from pg_replication_slots where slot_type = 'logical'";
-                (query(&cluster.member(name).direct(), sql).ok()? == "0").then_some(())
-            });
+            cluster.until_sql(
+                name,
+                "select count(*) from pg_replication_slots where slot_type = 'logical'",
+                "0",
+            );
         }
         if !by_itself {
             what_is_not_whole_is_not_kept(&mut cluster, &second, third);

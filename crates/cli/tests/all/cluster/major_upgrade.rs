@@ -91,24 +91,16 @@ fn sql(cluster: &Cluster, statement: &str) -> String {
 }
 
 fn upgrade(cluster: &Cluster, bin_dir: &str) -> Value {
-    serde_json::from_str(&cluster.ok(&["--json", "upgrade", "--bin-dir", bin_dir, "--yes"]))
-        .unwrap()
+    cluster.json(&["upgrade", "--bin-dir", bin_dir, "--yes"])
 }
 
 fn has_event(cluster: &Cluster, text: &str) -> Option<()> {
     cluster.events().iter().any(|e| e["text"].as_str().unwrap().contains(text)).then_some(())
 }
 
-fn open_dir(cluster: &Cluster, name: &str) -> PathBuf {
-    let dir = cluster.folder.path().join(name);
-    fs::create_dir(&dir).unwrap();
-    fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
-    dir
-}
-
 /// Version 18 with a `pg_upgrade` that runs the script `after` once it has converted the real data.
 fn wrapped(cluster: &Cluster, name: &str, after: &str) -> String {
-    let dir = open_dir(cluster, name);
+    let dir = cluster.shared_dir(name);
     for entry in fs::read_dir(V18).unwrap().flatten().filter(|e| e.file_name() != "pg_upgrade") {
         symlink(entry.path(), dir.join(entry.file_name())).unwrap();
     }
@@ -222,18 +214,16 @@ fn upgrade_copies_no_table_at_any_size() {
 #[test]
 #[ignore = "needs PostgreSQL 16 or earlier and newer PostgreSQL versions: checks 17"]
 fn check_refuses_bad_input_and_changes_nothing() {
-    let mut cluster = Cluster::configure(vec![data("m3")]);
-    cluster.form(&[]);
+    let cluster = Cluster::formed(vec![data("m3")], &[]);
     let refused = |bin_dir: &str, why: &str| {
-        let (code, _, error) = cluster.at("m3", &["upgrade", "--yes", "--bin-dir", bin_dir]);
-        assert!(code == 3 && error.contains(why), "{code}: {error}");
+        cluster.exits("m3", &["upgrade", "--yes", "--bin-dir", bin_dir], 3, why);
     };
     refused("/nonexistent", "has no `postgres`");
     refused(crate::common::program("postgres").parent().unwrap().to_str().unwrap(), "not newer");
     sql(&cluster, "select pg_create_physical_replication_slot('mine')");
     refused(V17, "replication slot mine");
     sql(&cluster, "select pg_drop_replication_slot('mine')");
-    let location = open_dir(&cluster, "tablespace");
+    let location = cluster.shared_dir("tablespace");
     let owner = fs::metadata(cluster.data_dir("m3")).unwrap().uid();
     chown(&location, Some(owner), None).unwrap();
     sql(&cluster, &format!("create tablespace fast location '{}'", location.display()));
@@ -258,8 +248,7 @@ fn check_refuses_bad_input_and_changes_nothing() {
 fn check_refuses_a_small_disk() {
     let disk = layouts::Volume::new("280m");
     let lines = format!("data_dir = '{}/data'", disk.path().display());
-    let mut cluster = Cluster::configure(vec![data("m3").postgres(&lines)]);
-    cluster.form(&[]);
+    let mut cluster = Cluster::formed(vec![data("m3").postgres(&lines)], &[]);
     let (code, _, error) = cluster.at("m3", &["upgrade", "--check", "--bin-dir", V17]);
     cluster.stop("m3");
     assert!(code == 3 && error.contains("MB are needed"), "{code}: {error}");
@@ -279,8 +268,7 @@ fn check_refuses_a_member_with_other_binaries() {
         fs::remove_file(&postgres).unwrap();
         fs::write(&postgres, script).unwrap();
         fs::set_permissions(&postgres, fs::Permissions::from_mode(0o755)).unwrap();
-        let (code, _, error) = cluster.at("m3", &["upgrade", "--check", "--bin-dir", &dir]);
-        assert!(code == 3 && error.contains(why), "{code}: {error}");
+        cluster.exits("m3", &["upgrade", "--check", "--bin-dir", &dir], 3, why);
     };
     refused("echo 'postgres (PostgreSQL) 18.0'", "18.0 on m2");
     refused("echo 'postgres (PostgreSQL) 99.0'", "set `allow_untested_version = 99`");
@@ -313,8 +301,10 @@ fn check_shows_its_progress_and_ends_with_its_command() {
 #[test]
 #[ignore = "needs PostgreSQL 16 or earlier and newer PostgreSQL versions: upgrades to 18"]
 fn upgrade_handles_more_tables_than_the_lock_table_holds_and_large_objects() {
-    let mut cluster = Cluster::configure(vec![data("m3")]);
-    cluster.form(&["route_hold_timeout_ms=30min", "hang_ms=20s", "lease_ttl_ms=5s"]);
+    let cluster = Cluster::formed(
+        vec![data("m3")],
+        &["route_hold_timeout_ms=30min", "hang_ms=20s", "lease_ttl_ms=5s"],
+    );
     let small = ["postgresql.max_locks_per_transaction=10", "postgresql.max_connections=20"];
     cluster.ok(&[&["config", "set"], &small[..]].concat());
     cluster.ok(&["restart", "m3"]);
@@ -348,9 +338,8 @@ fn upgrade_is_refused_for_another_engine() {
     let mut cluster = Cluster::configure(vec![data("m3")]);
     cluster.ok_at("m3", &["init", "--engine", "mariadb"]);
     cluster.run("m3");
-    cluster.until("the agent answers", |c| c.status().filter(|s| s["writable"] == true));
-    let (code, _, error) = cluster.at("m3", &["upgrade", "--check", "--bin-dir", V17]);
-    assert!(code != 0 && error.contains("SEMPRE-0080"), "{code}: {error}");
+    cluster.until_field("/writable", true);
+    cluster.fails("m3", &["upgrade", "--check", "--bin-dir", V17], "SEMPRE-0080");
 }
 
 mod smoke {
@@ -360,7 +349,7 @@ mod smoke {
     #[ignore = "needs PostgreSQL 16 or earlier and newer PostgreSQL versions: upgrades to 17"]
     fn upgrade_keeps_sessions_rows_standbys_and_backups() {
         let mut cluster = start(None);
-        let repository = open_dir(&cluster, "repository");
+        let repository = cluster.shared_dir("repository");
         cluster.ok(&["backup", "init", "main", "--folder", repository.to_str().unwrap()]);
         cluster.ok(&["backup", "run"]);
         sql(&cluster, "create unlogged table u as select 1 as one");
@@ -397,7 +386,7 @@ mod smoke {
         assert_eq!(sql(&cluster, "select count(*) from pg_stats where tablename = 'parted'"), "1");
         assert!(own_file.exists());
         cluster.until("the new version is backed up", |c| {
-            let listed: Value = serde_json::from_str(&c.ok(&["--json", "backup", "list"])).unwrap();
+            let listed = c.json(&["backup", "list"]);
             let newest = listed["repositories"][0]["backups"].as_array()?.last()?;
             (newest["timeline"].as_u64()? > 1).then_some(())
         });
@@ -415,7 +404,7 @@ mod smoke {
         cluster.kill_members(&["m2"]);
         cluster.run("m2");
         session.goes_on();
-        cluster.until("m2 runs", |c| query(&c.member("m2").direct(), "select 1").ok());
+        cluster.until("m2 runs", |c| c.try_sql("m2", "select 1").ok());
         cluster.until_healthy();
         cluster.switchover(&["--to", "m2"]);
         session.finish(&cluster, "17");

@@ -2,14 +2,14 @@
 
 use crate::{
     cluster::switchover::after,
-    common::cluster::{Cluster, data, query},
+    common::cluster::{Cluster, data},
 };
 use serde_json::Value;
 use std::time::Duration;
 
 /// The start time that a member's database reports.
 fn started(cluster: &Cluster, name: &str) -> Option<String> {
-    query(&cluster.member(name).direct(), "select pg_postmaster_start_time()").ok()
+    cluster.try_sql(name, "select pg_postmaster_start_time()").ok()
 }
 
 /// The time of a member's scheduled restart, in ms.
@@ -26,8 +26,7 @@ fn scheduled_restart_runs_unless_cancelled() {
     cluster.refused(&["restart", "m9", "--at", &tomorrow], "SEMPRE-0020");
     cluster.refused(&["restart", "m2", "--cancel"], "SEMPRE-0025");
     for (time, why) in [("soon", "2026-01-31T03:00:00Z"), ("2020-01-31T03:00:00Z", "in the past")] {
-        let (exit, _, err) = cluster.at("m1", &["restart", "m2", "--at", time]);
-        assert!(exit == 2 && err.contains(why), "{exit}: {err}");
+        cluster.exits("m1", &["restart", "m2", "--at", time], 2, why);
     }
     cluster.ok(&["pause"]);
     cluster.refused(&["restart", "m2", "--at", &tomorrow], "SEMPRE-0035");

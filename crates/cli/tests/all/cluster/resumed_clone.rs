@@ -1,7 +1,7 @@
 //! A clone that a change of primary interrupts.
 
 use crate::common::{
-    cluster::{Cluster, data, query, signal},
+    cluster::{Cluster, data, signal},
     processes_below,
 };
 use nix::{sys::signal::Signal, unistd::Pid};
@@ -13,9 +13,9 @@ fn resumed_after(change: impl FnOnce(&mut Cluster)) -> String {
     let specs = vec![data("m1").zone("a"), data("m2").zone("b"), data("m3").zone("a")];
     let mut cluster = Cluster::start(specs, &[]);
     let fill = "create table big as select n, repeat(md5(n::text), 30) as f from generate_series(1, 250000) n";
-    query(&cluster.member("m1").direct(), fill).unwrap();
+    cluster.sql("m1", fill);
     let content = |cluster: &Cluster, member| {
-        query(&cluster.member(member).direct(), "select sum(hashtext(big::text)) from big").ok()
+        cluster.try_sql(member, "select sum(hashtext(big::text)) from big").ok()
     };
     let expected = cluster.until("m2 has the table", |cluster| content(cluster, "m2"));
 

@@ -5,11 +5,7 @@ use crate::common::{
     rotation::{accepts, read, secrets},
     writer::Writer,
 };
-use crate::{
-    backup::served,
-    common,
-    routing::{beside::StandaloneRouter, certificates::certificate},
-};
+use crate::{backup::served, common, routing::certificates::certificate};
 use sempre_net::{Identity, Peers};
 use std::{
     fs,
@@ -68,31 +64,27 @@ fn peer_check(cluster: &Cluster, pem: &Path, ca: &Path) -> impl Fn() -> bool + u
 #[test]
 fn rotation_waits_for_a_lost_primary_and_older_backups_stay_restorable() {
     let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
-    let folder = crate::backup::served::folder(&cluster, "repository");
+    let folder = cluster.shared_dir("repository");
     cluster.ok(&["backup", "init", "main", "--folder", folder.to_str().unwrap()]);
     cluster.ok(&["backup", "run"]);
     let old = read(&cluster, "m1", "rest.token");
     let writer = Writer::start(&cluster.member("m2").read_write(), 0);
     cluster.ok(&["rotate", "--prepare"]);
     cluster.kill_agent("m3");
-    cluster.until("m3 is missed", |c| {
-        c.status()?["oddities"].to_string().contains("m3 is silent").then_some(())
-    });
+    cluster.until_warning("m3 is silent");
     cluster.refused(&["rotate", "--yes", "--timeout", "1s"], "m3 is unreachable");
     cluster.run("m3");
 
     // A standby that does not replay keeps the rotation in its second phase.
-    query(&cluster.member("m3").direct(), "select pg_wal_replay_pause()").unwrap();
+    cluster.sql("m3", "select pg_wal_replay_pause()");
     cluster.until("the rotation waits for m3", |cluster| {
         let (code, _, err) = cluster.at("m2", &["rotate", "--yes", "--timeout", "1s"]);
         (code == 5 && err.contains("m3: its database has not replayed")).then_some(())
     });
     cluster.refused(&["rotate", "--cancel"], "can only finish");
     cluster.kill_members(&["m1"]);
-    query(&cluster.member("m3").direct(), "select pg_wal_replay_resume()").ok();
-    cluster.until("another member serves", |c| {
-        c.status().filter(|s| s["primary"] != "m1" && s["writable"] == true)
-    });
+    cluster.try_sql("m3", "select pg_wal_replay_resume()").ok();
+    cluster.until_successor("m1");
     writer.goes_on();
     cluster.until("the rotation waits for m1", |cluster| {
         let (code, _, err) = cluster.at("m2", &["rotate", "--yes", "--timeout", "1s"]);
@@ -102,7 +94,7 @@ fn rotation_waits_for_a_lost_primary_and_older_backups_stay_restorable() {
     cluster.until_healthy();
     assert!(["m1", "m2", "m3"].iter().all(|member| !accepts(&cluster, member, &old)));
     cluster.has_rows(&writer.stop());
-    let spare = crate::backup::served::folder(&cluster, "spare").join("data");
+    let spare = cluster.shared_dir("spare").join("data");
     cluster.ok(&["drill", "restore", "--target", spare.to_str().unwrap()]);
     cluster.ok(&["backup", "run"]);
 }
@@ -175,7 +167,7 @@ fn routers_delegation_and_repositories_follow_a_rotation() {
     );
     cluster.until("the certificate is enough", |_| query(&delegated, "select 1").ok());
     let (ca, port) = (copy(&cluster, "tls/ca.pem", "router.pem"), common::base_port() + 90);
-    let _router = StandaloneRouter::start(&cluster, port, &["--ca", ca.to_str().unwrap()]);
+    let _router = cluster.start_router(port, &["--ca", ca.to_str().unwrap()]);
     let standalone = common::cluster::dsn(&m1.address, port);
     cluster.until("the router serves", |_| query(&standalone, "select 1").ok());
 

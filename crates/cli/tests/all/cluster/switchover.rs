@@ -1,7 +1,7 @@
 //! Manual changes of primary: immediate, scheduled and refused switchovers, and forced failovers.
 
 use crate::common::{
-    cluster::{Cluster, data, query, signal, witness},
+    cluster::{Cluster, data, signal, witness},
     until,
     writer::Writer,
 };
@@ -36,18 +36,17 @@ fn switchover_is_validated_scheduled_and_executed() {
     cluster.refused(&later("m9"), "SEMPRE-0020");
     cluster.refused(&later("m3"), "SEMPRE-0021");
     cluster.refused(&later("m1"), "SEMPRE-0022");
-    let (exit, _, err) = cluster.at("m1", &["switchover", "--at", "soon", "--yes"]);
-    assert!(exit == 2 && err.contains("2026-01-31T03:00:00Z"), "{err}");
+    cluster.exits("m1", &["switchover", "--at", "soon", "--yes"], 2, "2026-01-31T03:00:00Z");
 
     // A lagging target.
     cluster.ok(&["config", "set", "switchover_max_lag_bytes=64kB"]);
     // Otherwise the primary disconnects the stopped receiver, and the refusal has another reason.
     cluster.ok(&["config", "set", "postgresql.wal_sender_timeout=0"]);
     cluster.until("the timeout is off", |cluster| {
-        let shown = query(&cluster.member("m1").direct(), "show wal_sender_timeout").ok()?;
+        let shown = cluster.try_sql("m1", "show wal_sender_timeout").ok()?;
         let sql = "select conninfo !~ 'wal_sender_timeout' from pg_stat_wal_receiver \
              where status = 'streaming'";
-        let has_reconnected = query(&cluster.member("m2").direct(), sql).ok()? == "t";
+        let has_reconnected = cluster.try_sql("m2", sql).ok()? == "t";
         (shown == "0" && has_reconnected).then_some(())
     });
     let receiver = cluster.backend("m2", "walreceiver").unwrap();
@@ -114,18 +113,14 @@ fn manual_failover_reports_possible_data_loss() {
     // m3 misses some commits, and both members that have them are lost.
     let receiver = cluster.backend("m3", "walreceiver").unwrap();
     signal(receiver, Signal::SIGSTOP);
-    query(
-        &cluster.member("m2").direct(),
-        "insert into w select 2000000 + i from generate_series(1, 5000) i",
-    )
-    .unwrap();
-    let end = query(&cluster.member("m2").direct(), "select pg_current_wal_flush_lsn()").unwrap();
+    cluster.sql("m2", "insert into w select 2000000 + i from generate_series(1, 5000) i");
+    let end = cluster.sql("m2", "select pg_current_wal_flush_lsn()");
     cluster.until("m3 has heard how far m2 is", |cluster| {
         let sql = format!(
             "select '{}'::pg_lsn >= '{end}'",
             cluster.status_at("m3")?["members"][1]["database"]["lsn"].as_str()?
         );
-        (query(&cluster.member("m3").direct(), &sql).ok()? == "t").then_some(())
+        (cluster.try_sql("m3", &sql).ok()? == "t").then_some(())
     });
     cluster.kill_members(&["m1", "m2"]);
     // The receiver exits without reading the WAL that is queued in its socket.
@@ -152,14 +147,14 @@ fn manual_failover_reports_possible_data_loss() {
     cluster.primary_is("m3");
     cluster.has_rows(&kept);
     let lost = "select count(*) from w where id > 2000000";
-    assert_eq!(query(&cluster.member("m3").direct(), lost).unwrap(), "0");
+    assert_eq!(cluster.sql("m3", lost), "0");
     let evidence = cluster.last_change()["evidence"].to_string();
     assert!(evidence.contains("data loss accepted"), "{evidence}");
 
     // A member that had the lost rows rejoins and salvages them.
     cluster.run("m2");
     cluster.until_healthy();
-    assert_eq!(query(&cluster.member("m2").direct(), lost).unwrap(), "0");
+    assert_eq!(cluster.sql("m2", lost), "0");
     until("the diverged WAL is kept", || {
         let salvage = std::fs::read_dir(cluster.member("m2").dir.join("salvage")).ok()?;
         (salvage.count() > 0).then_some(())

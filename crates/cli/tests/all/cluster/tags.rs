@@ -17,9 +17,9 @@ fn upstream(status: &Value, name: &str) -> Value {
 fn streams(cluster: &Cluster, name: &str, from: &str) {
     cluster.until(&format!("{name} streams from {from}"), |cluster| {
         let sql = "select string_agg(application_name, ' ') from pg_stat_replication";
-        let attached = query(&cluster.member(from).direct(), sql).ok()?;
+        let attached = cluster.try_sql(from, sql).ok()?;
         let receives = "select status from pg_stat_wal_receiver";
-        let received = query(&cluster.member(name).direct(), receives).ok()?;
+        let received = cluster.try_sql(name, receives).ok()?;
         (attached.split(' ').any(|who| who == name)
             && received == "streaming"
             && upstream(&cluster.status()?, name) == from)
@@ -77,7 +77,7 @@ fn tags_control_promotion_and_replication_sources() {
     cluster.until("m2 and m3 have all", |cluster| {
         let sql = "select count(*) from pg_stat_replication \
                    where application_name in ('m2', 'm3') and flush_lsn = pg_current_wal_lsn()";
-        (query(&cluster.member("m1").direct(), sql).ok()? == "2").then_some(())
+        (cluster.try_sql("m1", sql).ok()? == "2").then_some(())
     });
     cluster.kill_database("m1");
     cluster.kill_agent("m1");

@@ -30,7 +30,7 @@ fn members_can_change_address() {
         let primary = status["primary"].as_str().unwrap();
         let standby = if primary == "m1" { "m2" } else { "m1" };
         let sql = "select sender_host || ':' || sender_port from pg_stat_wal_receiver";
-        let sender = query(&cluster.member(standby).direct(), sql).unwrap();
+        let sender = cluster.sql(standby, sql);
         let upstream = cluster.member(primary);
         assert_eq!(sender, format!("{}:{}", upstream.address, upstream.port));
         // Routing uses the new address.
@@ -47,9 +47,8 @@ fn members_can_change_address() {
     // Only the agents restart. A database moves to the new address at its own restart, which the
     // status requests. A primary restarts by itself if its lease ends before the agent is back.
     for name in ["m1", "m2"] {
-        let started = |cluster: &Cluster| {
-            query(&cluster.member(name).direct(), "select pg_postmaster_start_time()")
-        };
+        let started =
+            |cluster: &Cluster| cluster.try_sql(name, "select pg_postmaster_start_time()");
         let (before, was_primary) =
             (started(&cluster).unwrap(), cluster.status().unwrap()["primary"] == name);
         cluster.kill_agent(name);
@@ -106,9 +105,7 @@ fn member_that_missed_an_election_or_lost_its_state_can_change_address() {
     cluster.stop(other);
     cluster.relocate(&mover);
     cluster.run(&mover);
-    cluster.until("the move waits for the stopped member", |cluster| {
-        cluster.member(&mover).log().contains("waiting for the other members").then_some(())
-    });
+    cluster.until_logged(&mover, "waiting for the other members");
     cluster.run(other);
     until_moved(&cluster, &mover);
 
@@ -132,10 +129,7 @@ mod smoke {
         // Lose the standby. Writes continue, and the status reports the reduced redundancy.
         cluster.kill_members(&["m2"]);
         writer.goes_on();
-        let status = cluster.until("m2 is missed", |cluster| {
-            let status = cluster.status()?;
-            (status["sync"]["record"]["k"] == 0).then_some(status)
-        });
+        let status = cluster.until_field("/sync/record/k", 0);
         assert_eq!((&status["primary"], &status["writable"]), (&"m1".into(), &true.into()));
         let odd = status["oddities"].to_string();
         assert!(odd.contains("commits wait for 0 standbys instead of 1"), "{odd}");

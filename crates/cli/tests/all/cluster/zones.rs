@@ -1,14 +1,11 @@
 //! Zones (failure domains): the sync set, the place of the primary, and routing.
 
-use crate::{
-    common::{
-        base_port,
-        cluster::{Cluster, data, dsn, query},
-        run,
-        writer::Writer,
-        zones,
-    },
-    routing::beside::StandaloneRouter,
+use crate::common::{
+    base_port,
+    cluster::{Cluster, data, dsn, query},
+    run,
+    writer::Writer,
+    zones,
 };
 use serde_json::{Value, json};
 
@@ -93,7 +90,7 @@ mod smoke {
 
         // Readers reach the standby in the zone of their router.
         let port = base_port();
-        let _router = StandaloneRouter::start(&cluster, port, &["--zone", "west"]);
+        let _router = cluster.start_router(port, &["--zone", "west"]);
         let beside = dsn(&cluster.member("m1").address, port + 1);
         let own = |name| cluster.member(name).read_only();
         for (address, standby) in [(own("m1"), "m3"), (own("m2"), "m2"), (beside, "m2")] {

@@ -2,6 +2,7 @@
 
 pub mod bucket;
 pub mod cluster;
+pub mod commands;
 pub mod conditions;
 pub mod demo;
 pub mod doctor;
@@ -9,6 +10,7 @@ pub mod plain_server;
 pub mod preload;
 pub mod rotation;
 pub mod site;
+pub mod waits;
 pub mod writer;
 pub mod zones;
 
@@ -21,7 +23,7 @@ use std::{
     net::TcpStream,
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
-    process::{Command, Output},
+    process::{Child, Command, Output, Stdio},
     sync::LazyLock,
     time::Duration,
 };
@@ -49,6 +51,55 @@ pub fn told(output: Output) -> (i32, String, String) {
         String::from_utf8(output.stdout).unwrap(),
         String::from_utf8(output.stderr).unwrap(),
     )
+}
+
+/// The standard output of a command that must succeed.
+#[track_caller]
+pub fn succeeds(command: &mut Command) -> String {
+    let (code, out, err) = told(command.output().unwrap());
+    assert_eq!(code, 0, "{command:?}: {out}{err}");
+    out
+}
+
+/// A process that is killed when dropped.
+pub struct Background(pub Child);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Starts `sempre route run` for these REST addresses. Its read-only port is `port + 1`.
+pub fn route(members: &str, host: &str, port: u16, more: &[&str]) -> Background {
+    let child = sempre()
+        .args(["route", "run", "--members", members])
+        .args(["--read-write", &format!("{host}:{port}")])
+        .args(["--read-only", &format!("{host}:{}", port + 1)])
+        .args(more)
+        .stdin(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn();
+    Background(child.unwrap())
+}
+
+/// Replaces the directory `to` by a copy of `from`, with its owners and modes.
+pub fn copy_dir(from: &Path, to: &Path) {
+    if to.exists() {
+        fs::remove_dir_all(to).unwrap();
+    }
+    succeeds(Command::new("cp").arg("-a").args([from, to]));
+}
+
+/// The arguments of a command line without quotes.
+pub fn words(line: &str) -> Vec<&str> {
+    line.split_whitespace().collect()
+}
+
+/// A path as an argument of a command.
+pub fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
 }
 
 /// The body of a successful response to a GET request without TLS.

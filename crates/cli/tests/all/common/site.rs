@@ -1,12 +1,11 @@
 //! A pair of sites, for any engine.
 
 use super::{
-    base_port,
+    Background, base_port,
     cluster::{Cluster, Spec},
-    has_no_warnings, sempre,
+    has_no_warnings, route,
 };
 use serde_json::Value;
-use std::process::{Child, Stdio};
 
 impl Cluster {
     /// Starts the standby site `west` of this cluster, and waits until it follows.
@@ -71,28 +70,13 @@ impl Cluster {
 /// A `sempre route run` on 127.0.0.1 that knows the first member of each site.
 pub struct SiteRouter {
     pub port: u16,
-    child: Child,
+    _process: Background,
 }
 
 impl SiteRouter {
     pub fn start(sites: &[&Cluster], more: &[&str]) -> Self {
         let members: Vec<_> = sites.iter().map(|site| site.members[0].rest()).collect();
         let port = base_port();
-        let child = sempre()
-            .args(["route", "run", "--members", &members.join(",")])
-            .args(["--read-write", &format!("127.0.0.1:{port}")])
-            .args(["--read-only", &format!("127.0.0.1:{}", port + 1)])
-            .args(more)
-            .stdin(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn();
-        Self { port, child: child.unwrap() }
-    }
-}
-
-impl Drop for SiteRouter {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        Self { port, _process: route(&members.join(","), "127.0.0.1", port, more) }
     }
 }

@@ -10,7 +10,6 @@ mod tamper;
 use crate::{
     common::{cluster::Cluster, http_get},
     mariadb::rig::{MARIADB, mysql},
-    mongodb::rig::successor,
     scenario::database::Database,
 };
 use serde_json::{Value, json};
@@ -95,7 +94,7 @@ fn run(database: &Database, rows: u64, runs: usize) {
     assert!(samples.any(|line| line.ends_with("member=\"b\"} 5")), "{metrics}");
 
     cluster.switchover(&[]);
-    assert_eq!(successor(&cluster, "a"), "c");
+    assert_eq!(cluster.until_successor("a"), "c");
     let before = cluster.until("b streams", |cluster| server_pid(cluster, "b"));
     cluster.ok(&["reinit", "b", "--yes"]);
     if rows > THROTTLED_ROWS_MAX {

@@ -7,29 +7,14 @@ mod outsiders;
 mod tables;
 
 use crate::{
-    common::{cluster::Cluster, until},
+    common::cluster::Cluster,
     mariadb::{old::Old, rig::EngineSetup},
 };
-
-/// Waits until commits wait for any of this many standbys.
-fn protected_by(cluster: &Cluster, standbys: usize) {
-    until("all standbys are in the sync set", || {
-        let members = cluster.until_healthy()["sync"]["record"]["members"].as_array()?.len();
-        (members == standbys).then_some(())
-    });
-}
 
 /// Kills the primary's member, and returns the next primary.
 fn fail_over(cluster: &mut Cluster, primary: &str) -> String {
     cluster.kill_members(&[primary]);
-    next_primary(cluster, primary)
-}
-
-fn next_primary(cluster: &Cluster, old: &str) -> String {
-    until("another member serves", || {
-        let status = cluster.status().filter(|status| status["writable"] == true)?;
-        status["primary"].as_str().filter(|name| *name != old).map(str::to_owned)
-    })
+    cluster.until_successor(primary)
 }
 
 /// Starts a server with GTIDs that is not a member.

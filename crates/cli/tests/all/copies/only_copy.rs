@@ -7,14 +7,10 @@ mod removed_site;
 mod repairs;
 mod unlogged;
 
-use crate::common::cluster::{Cluster, query};
+use crate::common::cluster::Cluster;
 
 /// No test here is about the detection of a silent member.
 const PATIENT: [&str; 3] = ["lease_ttl_ms=6s", "hang_ms=20s", "detect_ms=3s"];
-
-fn sql(cluster: &Cluster, member: &str, statement: &str) -> String {
-    query(&cluster.member(member).direct(), statement).unwrap()
-}
 
 /// The standard error of a command that must succeed.
 fn messages(cluster: &Cluster, member: &str, arguments: &[&str]) -> String {

@@ -13,7 +13,6 @@ use crate::{
         operations::wait_for_event,
         rig::{MARIADB, mysql},
     },
-    mongodb::rig::primary,
     scenario::database::Database,
 };
 use machines::{Machines, Volume};
@@ -31,7 +30,7 @@ fn three_members(database: Database) {
     machines.snapshot(&ALL);
     machines.cluster.until_healthy();
     for volume in [Volume::Member, Volume::Data] {
-        let (rows, lost) = (machines.write(), primary(&machines.cluster));
+        let (rows, lost) = (machines.write(), machines.cluster.until_primary());
         machines.cluster.kill_members(&ALL);
         machines.roll_back(&lost, volume);
         machines.run(&ALL);
@@ -86,8 +85,7 @@ fn only_member(database: Database) {
     machines
         .cluster
         .until_condition(Condition::RepositoryDiverged, "repository main has another history");
-    let (code, _, error) = machines.cluster.at("a", &["backup", "run"]);
-    assert!(code != 0 && error.contains("SEMPRE-0116"), "{error}");
+    machines.cluster.fails("a", &["backup", "run"], "SEMPRE-0116");
     let rows = machines.rows();
     machines.accept("a");
     assert_eq!(machines.rows(), rows);
@@ -101,7 +99,7 @@ fn postgresql_old_copy_that_was_recovered_onto_a_new_timeline_does_not_serve() {
     let mut machines = Machines::of(Database::Postgresql, Database::Postgresql.cluster(&ALL));
     machines.snapshot(&ALL);
     machines.cluster.until_healthy();
-    let (rows, lost) = (machines.write(), primary(&machines.cluster));
+    let (rows, lost) = (machines.write(), machines.cluster.until_primary());
     machines.cluster.kill_members(&ALL);
     machines.roll_back(&lost, Volume::Data);
     let data = machines.cluster.data_dir(&lost);
@@ -135,7 +133,7 @@ fn old_copy_runs_by_hand(sql: &str) {
     let mut machines = Machines::of(Database::Postgresql, Database::Postgresql.cluster(&ALL));
     machines.snapshot(&ALL);
     machines.cluster.until_healthy();
-    let (rows, lost) = (machines.write(), primary(&machines.cluster));
+    let (rows, lost) = (machines.write(), machines.cluster.until_primary());
     machines.cluster.kill_members(&ALL);
     machines.roll_back(&lost, Volume::Member);
     let data = machines.cluster.data_dir(&lost);
@@ -243,9 +241,7 @@ fn postgresql_snapshot_from_before_the_others_joined_does_not_serve() {
     let starts = |cluster: &Cluster| cluster.member("a").log().matches("StartPrimary").count();
     let before = starts(&machines.cluster);
     machines.run(&["a"]);
-    machines.cluster.until("a refuses to start", |cluster| {
-        cluster.member("a").log().contains("went back to a time before").then_some(())
-    });
+    machines.cluster.until_logged("a", "went back to a time before");
     assert_eq!(starts(&machines.cluster), before);
 }
 

@@ -1,26 +1,19 @@
 //! The clients of an adopted MongoDB server.
 
-use super::{set_up, words};
+use super::set_up;
 use crate::{
     common::{
+        Background,
         cluster::{Cluster, data},
         plain_server::home,
-        until,
+        until, words,
     },
     mongodb::rig,
 };
 use std::{
     os::unix::{fs::MetadataExt, process::CommandExt},
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
-
-struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
 
 #[test]
 #[ignore = "needs MongoDB"]
@@ -33,7 +26,7 @@ fn mongodb_keeps_its_command_line_and_socket_and_needs_a_decision_on_logins() {
     );
     let (mut mongod, owner) = (Command::new(rig::program("mongod")), dir.metadata().unwrap());
     mongod.args(words(&options)).current_dir(&dir).uid(owner.uid()).gid(owner.gid());
-    let _server = Server(mongod.stdout(Stdio::null()).spawn().unwrap());
+    let _server = Background(mongod.stdout(Stdio::null()).spawn().unwrap());
     let socket = format!("{}/mongodb-{port}.sock", dir.display()).replace('/', "%2F");
     let uri = format!("mongodb://{socket}/?directConnection=true");
     until("the server runs", || rig::eval(&uri, "app.rows.insert_one({}).acknowledged").ok());

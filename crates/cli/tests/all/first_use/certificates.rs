@@ -1,17 +1,18 @@
 //! The certificates of existing servers and of their clients.
 
-use super::{drill, words};
+use super::drill;
 use crate::{
     common::{
         cluster::{Cluster, Spec, data, witness},
         plain_server::{done, home},
-        told,
+        told, words,
     },
     mariadb::{
         old::{self, Old},
         rig,
     },
 };
+use sempre_test_support::user::give;
 use std::{fs, process::Command};
 
 #[test]
@@ -24,7 +25,7 @@ fn postgresql_with_a_version_1_certificate_clones_and_migrates_sessions() {
     ] {
         done(Command::new("openssl").args(words(line)).current_dir(&dir));
     }
-    old::own(&dir.join("key"));
+    give(&dir.join("key"), "postgres");
     cluster.ok(&words(&format!(
         "config set parameters.ssl_cert_file={0}/cert parameters.ssl_key_file={0}/key",
         dir.display()

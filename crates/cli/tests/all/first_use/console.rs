@@ -1,12 +1,9 @@
 //! The console in headless Chromium, without a login and with each role.
 
-use super::words;
-use crate::{
-    common::{
-        cluster::{Cluster, data, query},
-        writer::Writer,
-    },
-    mongodb::backups::{shared_dir, text},
+use crate::common::{
+    cluster::{Cluster, data, query},
+    text, words,
+    writer::Writer,
 };
 use serde_json::json;
 use std::process::Command;
@@ -18,9 +15,9 @@ fn console_shows_each_role_its_part_and_undoes_a_mistake() {
     let routed = cluster.member("db3").read_write();
     let writer = Writer::start(&routed, 0);
     query(&routed, r#"create table "<b>orders" as select generate_series(1, 500) id"#).unwrap();
-    cluster.ok(&["backup", "init", "main", "--dir", text(&shared_dir(&cluster, "repository"))]);
+    cluster.add_repository();
     cluster.ok(&words("backup run"));
-    let files = shared_dir(&cluster, "files");
+    let files = cluster.shared_dir("files");
     cluster.ok(&["backup", "files", "add", "invoices", "--path", text(&files), "--member", "db1"]);
     cluster.switchover(&["--to", "db2"]);
     cluster.until_healthy();

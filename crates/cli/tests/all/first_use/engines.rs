@@ -1,8 +1,11 @@
 //! `sempre setup` and both failover drills on the other engines.
 
-use super::{drill, set_up_three, words};
+use super::{drill, set_up_three};
 use crate::{
-    common::cluster::{Cluster, Spec, data},
+    common::{
+        cluster::{Cluster, Spec, data},
+        words,
+    },
     mariadb::rig::{self, EngineSetup, MARIADB, administer},
     mongodb::rig as mongodb,
 };

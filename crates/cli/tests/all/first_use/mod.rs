@@ -9,12 +9,8 @@ mod mail;
 mod smoke;
 mod team;
 
-use crate::common::cluster::Cluster;
+use crate::common::{cluster::Cluster, words};
 use serde_json::{Value, json};
-
-fn words(line: &str) -> Vec<&str> {
-    line.split_whitespace().collect()
-}
 
 /// A running PostgreSQL cluster with the member `m1`.
 fn single_member() -> Cluster {
@@ -60,9 +56,7 @@ fn set_up_three(cluster: &mut Cluster, all: &str, first: &str) -> String {
 /// Runs a failover drill, which must change the primary and lose nothing.
 fn drill(cluster: &Cluster, options: &str) -> Value {
     cluster.until_healthy();
-    cluster.until("a failure is survived", |it| {
-        it.status().filter(|it| it["survives"]["any_member"] == true)
-    });
+    cluster.until_field("/survives/any_member", true);
     let report = cluster.ok_at("m1", &words(&format!("--json drill failover --yes {options}")));
     let report: Value = serde_json::from_str(&report).unwrap();
     assert_eq!(

@@ -1,19 +1,16 @@
 //! A new PostgreSQL cluster is set up, given to a team, and tested with a drill.
 
-use super::{drill, set_up_three, words};
-use crate::{
-    common::{
-        cluster::{Cluster, data, query},
-        http_get, sempre, told,
-    },
-    mongodb::backups::shared_dir,
+use super::{drill, set_up_three};
+use crate::common::{
+    cluster::{Cluster, data, query},
+    http_get, sempre, told, words,
 };
 use serde_json::Value;
 
 #[test]
 fn cluster_is_set_up_for_a_team_and_its_audit_log_survives_a_failover() {
     let mut cluster = Cluster::configure(["m1", "m2", "m3"].map(data).into());
-    let backups = shared_dir(&cluster, "backups");
+    let backups = cluster.shared_dir("backups");
     let first =
         format!("--new --encoding LATIN1 --app-user shop --backup-dir {}", backups.display());
     let url = set_up_three(&mut cluster, "--engine postgresql", &first);

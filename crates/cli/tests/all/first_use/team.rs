@@ -1,13 +1,10 @@
 //! Repeated setups, the audit of long changes, and the token of a standalone router.
 
-use super::{set_up, words};
-use crate::{
-    common::{
-        base_port,
-        cluster::{Cluster, data},
-        sempre, told, until,
-    },
-    routing::beside::StandaloneRouter,
+use super::set_up;
+use crate::common::{
+    Background, base_port,
+    cluster::{Cluster, data},
+    sempre, told, until, words,
 };
 use std::fs;
 
@@ -53,7 +50,7 @@ fn router_follows_its_token_file() {
     fs::write(&file, "a\nb\n").unwrap();
     assert!(told(router.output().unwrap()).2.contains("does not contain a token"));
     fs::write(&file, "unknown").unwrap();
-    let _router = StandaloneRouter(router.spawn().unwrap());
+    let _router = Background(router.spawn().unwrap());
     let until_logged = |text| {
         until(text, || {
             // The router reads the rules only for a client on another machine.
@@ -78,5 +75,5 @@ fn member_that_never_starts_does_not_hold_up_the_next() {
         .for_each(|it| cluster.place(it));
     cluster.ok_at("absent", &["join", cluster.ok(&["token"]).trim()]);
     cluster.join("w");
-    cluster.until("w votes", |it| it.status().filter(|it| it["raft"]["voters"] == 2));
+    cluster.until_field("/raft/voters", 2);
 }

@@ -2,10 +2,7 @@
 
 use super::{orders, page::Page};
 use crate::{
-    backup::{
-        archive::sync_set_is,
-        backups::{archived, json, shared_folder},
-    },
+    backup::archive::sync_set_is,
     common::{
         cluster::{Cluster, Spec, data, witness},
         plain_server::home,
@@ -17,7 +14,7 @@ use std::fs;
 fn backup_guide_runs() {
     let mut page = Page::open("guides/backup.md");
     let mut cluster = Cluster::configure(vec![data("m1")]);
-    page.substitute("/mnt/backup", shared_folder(&cluster, "backup").display());
+    page.substitute("/mnt/backup", cluster.shared_dir("backup").display());
     page.substitute("/srv/sempre", home(&cluster).display());
     cluster.form(&[]);
     repository_in_a_directory(&mut page, &mut cluster);
@@ -30,7 +27,7 @@ fn repository_in_a_directory(page: &mut Page, cluster: &mut Cluster) {
     orders::insert(&server, 1);
     let output = cluster.sh("m1", &page.block("backup init main --dir"));
     let old_key = cluster.ok(&["backup", "key"]);
-    let first = json(&cluster.ok(&["--json", "backup", "show", "latest"]));
+    let first = cluster.json(&["backup", "show", "latest"]);
     let first = first["id"].as_str().unwrap();
     assert!(output.contains(&old_key) && output.contains(first), "{output}");
 
@@ -51,7 +48,7 @@ fn repository_in_a_directory(page: &mut Page, cluster: &mut Cluster) {
     assert_ne!(cluster.at("m1", &[&["backup", "list"], &location[..]].concat()).0, 0);
     fs::write(&key, new_key).unwrap();
     orders::insert(&server, 3);
-    archived(cluster);
+    cluster.until_wal_archived();
     assert_eq!(orders::in_repository(cluster, &location), "1 2 3");
 }
 
@@ -61,7 +58,7 @@ fn repository_on_a_witness(page: &mut Page, cluster: &mut Cluster) {
     cluster.place(data("m2").tags(&page.inline("spare = true")));
     cluster.join("w1");
     cluster.join("m2");
-    cluster.until("all members vote", |c| (c.status()?["raft"]["voters"] == 3).then_some(()));
+    cluster.until_field("/raft/voters", 3);
     cluster.sh("m1", &page.block("--on w1"));
     cluster.until("the schedule has taken a backup", |cluster| {
         cluster.status()?["repositories"][0]["newest_unix_ms"].as_u64()

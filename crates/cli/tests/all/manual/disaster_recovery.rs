@@ -1,17 +1,14 @@
 //! docs/guides/disaster-recovery.md. One database goes through each of the page's losses.
 
 use super::{orders, page::Page};
-use crate::{
-    backup::backups::{archived, shared_folder},
-    common::cluster::{Cluster, data, witness},
-};
+use crate::common::cluster::{Cluster, data, witness};
 use std::fs;
 
 #[test]
 fn disaster_recovery_guide_runs() {
     let mut page = Page::open("guides/disaster-recovery.md");
     let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
-    let repository = shared_folder(&cluster, "backup");
+    let repository = cluster.shared_dir("backup");
     page.substitute("/mnt/backup", repository.display());
     cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
     cluster.ok(&["backup", "run"]);
@@ -20,7 +17,7 @@ fn disaster_recovery_guide_runs() {
 
     // Loss of the majority.
     cluster.kill_members(&["m2", "w1"]);
-    cluster.until("writes stop", |c| (c.status()?["writable"] == false).then_some(()));
+    cluster.until_field("/writable", false);
     cluster.sh("m1", &page.block("sempre recover"));
     continues(&cluster, "m1", "1", 2);
 
@@ -28,8 +25,8 @@ fn disaster_recovery_guide_runs() {
     cluster.kill_members(&["m1"]);
     fs::remove_dir_all(cluster.data_dir("m1")).unwrap();
     cluster.run("m1");
-    cluster.until("the status shows the loss", |cluster| {
-        cluster.status().filter(|s| s["phase"] == "fencing" && s["raft"]["leader"] == "m1")
+    cluster.until_status("the status shows the loss", |s| {
+        s["phase"] == "fencing" && s["raft"]["leader"] == "m1"
     });
     cluster.sh("m1", &page.block("--in-place"));
     continues(&cluster, "m1", "1 2", 3);
@@ -55,5 +52,5 @@ fn continues(cluster: &Cluster, name: &str, ids: &str, next: u32) {
     let server = cluster.member(name).direct();
     orders::until_rows(&server, ids);
     orders::insert(&server, next);
-    archived(cluster);
+    cluster.until_wal_archived();
 }

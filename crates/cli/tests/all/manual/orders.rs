@@ -1,13 +1,10 @@
 //! The table `orders`, by which the tests see what a command did to the data.
 
-use crate::{
-    backup::backups::shared_folder,
-    common::{
-        base_port,
-        cluster::{Cluster, dsn, query},
-        plain_server::{done, postgres, start},
-        until,
-    },
+use crate::common::{
+    base_port,
+    cluster::{Cluster, dsn, query},
+    plain_server::{done, postgres, start},
+    until,
 };
 use std::path::Path;
 
@@ -38,7 +35,7 @@ pub fn in_directory(data_dir: &Path) -> String {
 
 /// The rows that a restore with these options brings back.
 pub fn in_repository(cluster: &Cluster, options: &[&str]) -> String {
-    let target = shared_folder(cluster, "restored").join("data");
+    let target = cluster.shared_dir("restored").join("data");
     cluster.ok(&[&["restore", "--target", target.to_str().unwrap()], options].concat());
     let ids = in_directory(&target);
     std::fs::remove_dir_all(target.parent().unwrap()).unwrap();

@@ -1,12 +1,9 @@
 //! docs/guides/restore-and-pitr.md.
 
 use super::{orders, page::Page};
-use crate::{
-    backup::backups::{archived, shared_folder},
-    common::{
-        base_port,
-        cluster::{Cluster, Spec, data, dsn, query},
-    },
+use crate::common::{
+    base_port,
+    cluster::{Cluster, Spec, data, dsn, query},
 };
 
 #[test]
@@ -16,14 +13,14 @@ fn restore_guide_runs() {
     let checks = page.block("[drill]");
     let member = |name| Spec { more: checks.clone(), ..data(name) };
     let mut cluster = Cluster::start(vec![member("m1"), member("m2")], &[]);
-    let repository = shared_folder(&cluster, "backup");
+    let repository = cluster.shared_dir("backup");
     cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
     cluster.ok(&["backup", "run"]);
     let server = cluster.member("m1").direct();
     orders::insert(&server, 1);
     let time = query(&server, "select to_json(clock_timestamp())").unwrap();
     orders::insert(&server, 2);
-    archived(&cluster);
+    cluster.until_wal_archived();
     page.substitute("2026-01-31T03:00:00Z", time);
 
     into_a_directory(&mut page, &mut cluster);
@@ -34,7 +31,7 @@ fn restore_guide_runs() {
 }
 
 fn into_a_directory(page: &mut Page, cluster: &mut Cluster) {
-    let (target, port) = (shared_folder(cluster, "back").join("data"), base_port());
+    let (target, port) = (cluster.shared_dir("back").join("data"), base_port());
     page.substitute("/var/lib/sempre/back", target.display());
     page.substitute("5433", port);
     cluster.sh("m1", &page.block("back --to-time"));
@@ -68,7 +65,7 @@ fn in_place(page: &mut Page, cluster: &mut Cluster) {
     // The page and the command's own advice both lead to the discarded commit.
     let advice = output.split('`').nth(1).unwrap();
     let timeline = advice.split(' ').skip_while(|word| *word != "--timeline").nth(1).unwrap();
-    let target = shared_folder(cluster, "discarded").join("data");
+    let target = cluster.shared_dir("discarded").join("data");
     page.substitute("TIMELINE", timeline);
     page.substitute("DIR", target.display());
     let [undo, separately] = page.lines("--timeline");

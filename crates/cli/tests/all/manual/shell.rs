@@ -1,11 +1,11 @@
 //! Test fixture: the terminal in which a reader types the commands of a page.
 
-use crate::common::{cluster::Cluster, sempre_at};
+use crate::common::{Background, cluster::Cluster, sempre_at};
 use std::{
     fs,
     io::Write,
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
 /// A program that finds the binary under test and this config file, and runs next to that file.
@@ -56,19 +56,8 @@ impl Cluster {
     }
 }
 
-/// A command that runs until this value is dropped.
-pub struct Background(Child);
-
-impl Background {
-    pub fn start(config: &Path, line: &str) -> Self {
-        let mut command = environment("bash", config);
-        Self(command.args(["-c", &format!("exec {line}")]).stdin(Stdio::null()).spawn().unwrap())
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Runs a command line until the result is dropped.
+pub fn background(config: &Path, line: &str) -> Background {
+    let mut command = environment("bash", config);
+    Background(command.args(["-c", &format!("exec {line}")]).stdin(Stdio::null()).spawn().unwrap())
 }

@@ -1,8 +1,7 @@
 //! docs/guides/sites.md, with one member at each site.
 
-use super::{orders, page::Page, shell::Background};
+use super::{orders, page::Page, shell::background};
 use crate::{
-    backup::backups::{archived, shared_folder},
     common::{
         base_port,
         cluster::{Cluster, Spec, data, dsn, query},
@@ -30,7 +29,7 @@ fn sites_guide_runs() {
 fn two_sites(page: &mut Page) {
     let mut east = Cluster::start(vec![data("a1")], &["durability=async"]);
     let mut west = Cluster::configure(vec![data("b1")]);
-    let (repository, port) = (shared_folder(&east, "backups"), base_port());
+    let (repository, port) = (east.shared_dir("backups"), base_port());
     let (a1, b1) = (east.member("a1"), west.member("b1"));
     let listen = format!("--read-write 127.0.0.1:{port} --read-only 127.0.0.1:{}", port + 1);
     page.substitute("a1:8008,b1:8008", format!("{},{} {listen}", a1.rest(), b1.rest()));
@@ -55,7 +54,7 @@ fn two_sites(page: &mut Page) {
         assert!(status.contains(before_figures), "{status}");
     }
     west.sh("b1", &page.block("backup attach"));
-    let _router = Background::start(&east.member("a1").config, &page.block("route run"));
+    let _router = background(&east.member("a1").config, &page.block("route run"));
     orders::until_rows(&routed, "1");
 
     // The router and the archive follow a switchover.
@@ -63,7 +62,7 @@ fn two_sites(page: &mut Page) {
     west.primary_is("b1");
     orders::insert(&routed, 2);
     orders::until_rows(&a1, "1 2");
-    archived(&west);
+    west.until_wal_archived();
     assert_eq!(orders::in_repository(&west, &[]), "1 2");
 
     // A failover, the return of the old site, and its removal.

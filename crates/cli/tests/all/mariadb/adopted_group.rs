@@ -4,7 +4,8 @@ use crate::{
     common::{cluster::Cluster, until},
     mariadb::{
         old::{Old, place},
-        rig::{EngineSetup, MARIADB, administer, mysql, try_to_administer},
+        operations::wait_for_value,
+        rig::{EngineSetup, MARIADB, administer, mysql},
     },
 };
 use std::{fs, process::Command};
@@ -22,9 +23,7 @@ fn galera_cluster_is_adopted_from_its_last_server() {
     fs::write(&state, early).unwrap();
     cluster.ok_at("a", &["init", "--engine", "mariadb", "--topology", "group"]);
     cluster.run("a");
-    cluster.until("it is said that others may have more", |cluster| {
-        cluster.status()?.to_string().contains("not the last to leave").then_some(())
-    });
+    cluster.until_status_says("not the last to leave");
 
     fs::write(&state, last).unwrap();
     goes_on(&mut cluster);
@@ -92,15 +91,11 @@ fn goes_on(cluster: &mut Cluster) {
     assert_eq!(administer(cluster, "a", "SELECT @@global.max_connections"), "77\n");
 
     cluster.join("b");
-    cluster.until("it is said why b is not used", |cluster| {
-        cluster.status()?.to_string().contains("left untouched").then_some(())
-    });
+    cluster.until_status_says("left untouched");
     administer(cluster, "a", "INSERT INTO t.w VALUES (3)");
     let home = cluster.folder.path().join("old-b");
     fs::rename(home.join("data"), home.join("away")).unwrap();
     assert!(home.join("away/t").is_dir());
-    cluster.until("b has a fresh copy", |cluster| {
-        (try_to_administer(cluster, "b", "SELECT SUM(id) FROM t.w").ok()? == "6\n").then_some(())
-    });
+    wait_for_value(cluster, "b", "SELECT SUM(id) FROM t.w", "6");
     cluster.primary_is("a");
 }

@@ -3,10 +3,12 @@
 use crate::{
     common::cluster::Cluster,
     mariadb::{
-        old::{Old, own, place},
-        rig::{EngineSetup, MARIADB, administer, mysql, try_to_administer},
+        old::{Old, place},
+        operations::wait_for_value,
+        rig::{EngineSetup, MARIADB, administer, mysql},
     },
 };
+use sempre_test_support::user::give;
 use std::{fs, process::Command};
 
 #[test]
@@ -91,15 +93,13 @@ fn adopted(make: &EngineSetup, log: &str) {
     assert!(!b.has_ended());
     let witness = of_b.join("data/witness");
     fs::write(&witness, "").unwrap();
-    own(&witness);
+    give(&witness, "postgres");
     cluster.join("b");
     cluster.until_healthy();
     assert!(b.has_ended());
     assert_eq!(administer(&cluster, "b", "SELECT @@global.net_retry_count"), "7\n");
     administer(&cluster, "a", "INSERT INTO t.w VALUES (3)");
-    cluster.until("b follows", |cluster| {
-        (try_to_administer(cluster, "b", "SELECT SUM(id) FROM t.w").ok()? == "6\n").then_some(())
-    });
+    wait_for_value(&cluster, "b", "SELECT SUM(id) FROM t.w", "6");
     assert!(witness.exists());
 
     cluster.join("c");

@@ -17,7 +17,7 @@ use crate::{
 use serde_json::Value;
 use std::{
     fs,
-    os::unix::fs::{MetadataExt, PermissionsExt},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     time::SystemTime,
@@ -54,10 +54,7 @@ impl<'a> Rig<'a> {
 
     /// A new directory that the members' user can write to.
     fn shared(&self, name: &str) -> PathBuf {
-        let dir = self.path(name);
-        fs::create_dir(&dir).unwrap();
-        fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
-        dir
+        self.cluster.shared_dir(name)
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -66,15 +63,12 @@ impl<'a> Rig<'a> {
 
     /// Runs statements on the primary.
     fn sql(&self, statements: &str) -> String {
-        let primary = self.cluster.until("a primary serves", |cluster| {
-            let status = cluster.status().filter(|status| status["writable"] == true)?;
-            Some(status["primary"].as_str()?.to_owned())
-        });
+        let primary = self.cluster.until_primary();
         administer(&self.cluster, &primary, &format!("SET NAMES utf8mb4; {statements}"))
     }
 
     fn json(&self, arguments: &[&str]) -> Value {
-        serde_json::from_str(&self.cluster.ok(&[&["--json"], arguments].concat())).unwrap()
+        self.cluster.json(arguments)
     }
 
     /// Commits a statement. Returns its GTID, once the repository has it.
@@ -93,10 +87,7 @@ impl<'a> Rig<'a> {
                 all.parse::<sempre_mysql::Set>().unwrap().count()
             }
         };
-        self.cluster.until("the transaction is archived", |cluster| {
-            let flushed = cluster.status()?["repositories"][0]["archive"]["flushed"].as_u64()?;
-            (flushed >= sempre_mysql::gtid::position(number).0).then_some(())
-        });
+        self.cluster.until_flushed(sempre_mysql::gtid::position(number).0);
         gtid.trim().to_owned()
     }
 
@@ -111,8 +102,7 @@ impl<'a> Rig<'a> {
     fn is_not_restored(&self, more: &[&str], why: &str) {
         let target = self.path("refused");
         let words = ["restore", "--target", target.to_str().unwrap()];
-        let (code, _, err) = self.cluster.at("a", &[&words, more].concat());
-        assert!(code != 0 && err.contains(why), "{more:?}: exit {code}, {err}");
+        self.cluster.fails("a", &[&words, more].concat(), why);
         assert!(fs::read_dir(&target).map_or(true, |mut files| files.next().is_none()));
     }
 }
@@ -233,9 +223,11 @@ fn restores_to_each_target(rig: &Rig) {
     };
     assert_eq!(server.sql(gtids), rig.sql(gtids));
     let target = rig.path("restored");
-    let (code, _, err) =
-        cluster.at("a", &["restore", "--delta", "--target", target.to_str().unwrap()]);
-    assert!(code != 0 && err.contains("is running in"), "{err}");
+    cluster.fails(
+        "a",
+        &["restore", "--delta", "--target", target.to_str().unwrap()],
+        "is running in",
+    );
     drop(server);
 
     // The path of this drill is too long for a socket.

@@ -8,6 +8,7 @@ use crate::{
     },
     mariadb::{
         old::Old,
+        operations::wait_for_value,
         rig::{
             EngineSetup, MARIADB, administer, cluster, connect, mysql, routed, trust,
             try_to_administer,
@@ -30,8 +31,12 @@ fn essential_mysql_settings_are_enforced() {
 fn settings_stay(make: &EngineSetup) {
     let cluster = cluster(make, &["a", "b"]);
     for setting in ["binlog_format=STATEMENT", "server_id=1"] {
-        let (code, _, said) = cluster.at("a", &["config", "set", &format!("postgresql.{setting}")]);
-        assert!(code == 2 && said.contains("managed by sempre"), "exit {code}: {said}");
+        cluster.exits(
+            "a",
+            &["config", "set", &format!("postgresql.{setting}")],
+            2,
+            "managed by sempre",
+        );
     }
     // These change quoting and clone compatibility. The clone below must work with them.
     for setting in ["sql_mode=NO_BACKSLASH_ESCAPES,ANSI_QUOTES", "collation_server=utf8mb4_bin"] {
@@ -83,9 +88,7 @@ fn settings_stay(make: &EngineSetup) {
     cluster.until_healthy();
     cluster.ok(&["reinit", "b", "--yes"]);
     administer(&cluster, "a", "INSERT INTO t.w VALUES (1)");
-    until("b follows", || {
-        (try_to_administer(&cluster, "b", "SELECT id FROM t.w").ok()? == "1\n").then_some(())
-    });
+    wait_for_value(&cluster, "b", "SELECT id FROM t.w", "1");
     cluster.until_healthy();
 }
 

@@ -3,8 +3,8 @@
 use crate::{
     common::{cluster::Cluster, until},
     mariadb::{
-        operations::LockHolder,
-        rig::{EngineSetup, MARIADB, Writer, administer, cluster, has_rows, try_to_administer},
+        operations::{LockHolder, wait_for_value},
+        rig::{EngineSetup, MARIADB, Writer, administer, cluster, has_rows},
     },
 };
 use std::path::PathBuf;
@@ -30,11 +30,9 @@ pub fn written_to(make: &EngineSetup) {
     let unlock = if make.name == "mysql" { "super_read_only" } else { "read_only" };
     administer(&cluster, "b", &format!("SET GLOBAL {unlock} = 0; INSERT INTO t.w VALUES (66)"));
     // The primary is idle, so no conflict can reveal the transaction.
-    until("b has what a has", || {
-        (try_to_administer(&cluster, "b", "SELECT COUNT(*) FROM t.w").ok()? == "0\n").then_some(())
-    });
+    wait_for_value(&cluster, "b", "SELECT COUNT(*) FROM t.w", "0");
     administer(&cluster, "a", "INSERT INTO t.w VALUES (1)");
-    comes_to(&cluster, "b", "1\n");
+    wait_for_value(&cluster, "b", "SELECT id FROM t.w ORDER BY id", "1");
     cluster.until_healthy();
     was_saved(&cluster, "b", 66);
 
@@ -44,8 +42,8 @@ pub fn written_to(make: &EngineSetup) {
     );
     administer(&cluster, "b", &behind);
     administer(&cluster, "a", "UPDATE t.w SET id = 2 WHERE id = 1");
-    comes_to(&cluster, "b", "2\n");
-    comes_to(&cluster, "c", "2\n");
+    wait_for_value(&cluster, "b", "SELECT id FROM t.w ORDER BY id", "2");
+    wait_for_value(&cluster, "c", "SELECT id FROM t.w ORDER BY id", "2");
     cluster.until_healthy();
     passed_over(cluster, unlock);
 }
@@ -70,17 +68,9 @@ fn passed_over(mut cluster: Cluster, unlock: &str) {
     cluster.run("a");
     cluster.until_healthy();
     for member in ["a", "b", "c"] {
-        comes_to(&cluster, member, "2\n3\n");
+        wait_for_value(&cluster, member, "SELECT id FROM t.w ORDER BY id", "2\n3");
     }
     was_saved(&cluster, "b", 67);
-}
-
-/// Waits until this member has exactly these rows.
-fn comes_to(cluster: &Cluster, member: &str, rows: &str) {
-    cluster.until(&format!("{member} has {rows:?}"), |cluster| {
-        let found = try_to_administer(cluster, member, "SELECT id FROM t.w ORDER BY id").ok()?;
-        (found == rows).then_some(())
-    });
 }
 
 /// Asserts that this row was salvaged to a file, and that an event names the file.

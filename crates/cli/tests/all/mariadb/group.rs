@@ -200,9 +200,7 @@ fn galera_tolerates_keyless_table_and_multi_primary_writes() {
 pub fn without_a_key(make: &EngineSetup) -> Cluster {
     let cluster = cluster_of(make, "group", &ALL);
     administer(&cluster, "a", "CREATE TABLE t.plain (w INT)");
-    cluster.until("the table is named", |cluster| {
-        cluster.status()?.to_string().contains("t.plain").then_some(())
-    });
+    cluster.until_status_says("t.plain");
     cluster
 }
 

@@ -44,8 +44,8 @@ fn release(cluster: &Cluster, member: &str) {
 }
 
 fn until_sync_set(cluster: &Cluster, members: &[&str]) {
-    cluster.until(&format!("the sync set is {members:?}"), |cluster| {
-        (cluster.status()?["sync"]["record"]["members"] == serde_json::json!(members)).then_some(())
+    cluster.until_status(&format!("the sync set is {members:?}"), |status| {
+        status["sync"]["record"]["members"] == serde_json::json!(members)
     });
 }
 

@@ -33,11 +33,7 @@ fn mysql_failover_keeps_unapplied_transactions() {
         ["b", "c"].map(|name| LockHolder::start(&cluster, &make, name, "LOCK TABLES t.w READ"));
     administer(&cluster, "a", "INSERT INTO t.w VALUES (7)");
     cluster.kill_members(&["a"]);
-    let primary = cluster.until("another one serves", |cluster| {
-        let status = cluster.status()?;
-        let primary = status["primary"].as_str().filter(|_| status["writable"] == true)?;
-        (primary != "a").then(|| primary.to_owned())
-    });
+    let primary = cluster.until_successor("a");
     assert_eq!(administer(&cluster, &primary, "SELECT id FROM t.w"), "7\n");
 }
 
@@ -52,10 +48,7 @@ fn mysql_sessions_survive_change_of_primary() {
 fn status_warns_about_mysql_accounts_that_depend_on_an_address() {
     let cluster = cluster_of(&mysql(), "standbys", &["a", "b"]);
     administer(&cluster, "a", "CREATE USER ann@'10.%'");
-    cluster.until("the account is named", |cluster| {
-        let warnings = cluster.status()?["oddities"].to_string();
-        warnings.contains("depend on the client's address: ann@10.%").then_some(())
-    });
+    cluster.until_warning("depend on the client's address: ann@10.%");
     administer(&cluster, "a", "DROP USER ann@'10.%'");
     cluster.until_healthy();
 }

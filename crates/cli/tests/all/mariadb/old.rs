@@ -7,10 +7,9 @@ use crate::{
     },
     mariadb::rig::EngineSetup,
 };
-use nix::unistd::User;
+use sempre_test_support::user::give;
 use std::{
     fs,
-    os::unix::fs::chown,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
@@ -28,7 +27,7 @@ impl Old {
     pub fn make(home: &Path, make: &EngineSetup) -> Self {
         let old = Self::there(home, make);
         fs::create_dir(home).unwrap();
-        own(home);
+        give(home, "postgres");
         let data = format!("--datadir={}", old.data_dir().display());
         let mut install = match make.name {
             "mariadb" => {
@@ -127,13 +126,4 @@ pub fn place(cluster: &mut Cluster, make: &EngineSetup, name: &str) -> PathBuf {
     );
     cluster.place(Spec { more, ..data(name) });
     home
-}
-
-/// Changes the owner to the user that the members' databases run as.
-pub fn own(path: &Path) {
-    if let Ok(Some(user)) = User::from_name("postgres")
-        && nix::unistd::geteuid().is_root()
-    {
-        chown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw())).unwrap();
-    }
 }

@@ -5,10 +5,10 @@ mod replication;
 mod settings;
 
 use crate::{
-    common::{cluster::Cluster, until},
+    common::{Background, cluster::Cluster, until},
     mariadb::rig::{EngineSetup, MARIADB, administer, cluster, mysql, try_to_administer},
 };
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 #[test]
 fn mariadb_stays_controllable_after_administrative_changes() {
@@ -86,7 +86,9 @@ pub fn wait_for_event(cluster: &Cluster, member: &str, text: &str) {
 }
 
 /// An administrator's session that holds a lock until it is disconnected or dropped.
-pub struct LockHolder(Child);
+pub struct LockHolder {
+    _client: Background,
+}
 
 impl LockHolder {
     /// Returns when `statements` have run.
@@ -98,7 +100,7 @@ impl LockHolder {
         until("the lock is held", || {
             (!administer(cluster, member, SLEEPER).is_empty()).then_some(())
         });
-        Self(child)
+        Self { _client: Background(child) }
     }
 
     /// Ends the session on the server.
@@ -109,10 +111,3 @@ impl LockHolder {
 }
 
 const SLEEPER: &str = "SELECT ID FROM information_schema.PROCESSLIST WHERE INFO LIKE 'DO SLEEP%'";
-
-impl Drop for LockHolder {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}

@@ -70,12 +70,6 @@ fn until_equal(source: &Cluster, site: &Cluster) {
     }
 }
 
-/// The texts of the events of these rules.
-fn events(site: &Cluster, rules: &[&str]) -> Vec<String> {
-    let all = site.events().into_iter().filter(|event| rules.iter().any(|r| event["rule"] == *r));
-    all.map(|event| event["text"].as_str().unwrap().to_owned()).collect()
-}
-
 /// The values of `t.w.id` that were inserted in the files that a member has saved.
 fn saved_rows(site: &Cluster, name: &str) -> Vec<i64> {
     let files = fs::read_dir(site.member(name).dir.join("salvage")).unwrap();
@@ -127,7 +121,7 @@ fn switch_over_and_back(make: &EngineSetup, east: &Cluster, west: &Cluster) {
     }
     until_equal(east, west);
     for site in [east, west] {
-        assert_eq!(events(site, &["rejoin"]), [""; 0]);
+        assert_eq!(site.events_of(&["rejoin"]), [""; 0]);
     }
 }
 
@@ -145,16 +139,14 @@ fn lose_primary_site(east: &mut Cluster, west: &mut Cluster) {
 /// Every member of the old site saves exactly the missed commits, and then follows.
 fn return_old_site(east: &mut Cluster, west: &Cluster) {
     east.run_site();
-    east.until("the old site follows", |east| {
-        (east.status()?["phase"] == "following").then_some(())
-    });
+    east.until_field("/phase", "following");
     east.until_following();
     until_equal(west, east);
     for name in databases(east) {
         assert_eq!(saved_rows(east, name), [-1, -2], "{name}");
         let is_named = |text: &String| text.starts_with(name) && text.contains("is saved in");
         until("an event names the file", || {
-            events(east, &["rejoin"]).iter().any(is_named).then_some(())
+            east.events_of(&["rejoin"]).iter().any(is_named).then_some(())
         });
     }
 }

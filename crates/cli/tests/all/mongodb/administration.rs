@@ -2,7 +2,7 @@
 
 use crate::{
     common::cluster::{Cluster, data},
-    mongodb::rig::{self, READ_WRITE, eval, on, primary, until_event, until_on, uri},
+    mongodb::rig::{self, READ_WRITE, eval, on, until_on, uri},
 };
 use sempre_model::Condition;
 use serde_json::json;
@@ -51,15 +51,15 @@ fn member_parameters_override_the_cluster() {
 
 fn settings_are_repaired(cluster: &Cluster) {
     on(cluster, "m1", "admin.command('setDefaultRWConcern', defaultWriteConcern={'w': 1})");
-    until_event(cluster, "set it to majority");
+    cluster.until_event("set it to majority");
     on(cluster, "m1", "admin.command('updateUser', 'sempre', pwd='rotated')");
-    until_event(cluster, "had another password; restored it");
+    cluster.until_event("had another password; restored it");
     let reconfig = "[admin.command('replSetReconfig', c | {'version': c['version'] + 1, \
         'settings': c['settings'] | {'electionTimeoutMillis': 60000}, \
         'members': [c['members'][0] | {'priority': 5}, *c['members'][1:]]}) \
         for c in [admin.command('replSetGetConfig')['config']]]";
     on(cluster, "m1", reconfig);
-    until_event(cluster, "its priority was changed outside sempre");
+    cluster.until_event("its priority was changed outside sempre");
     let timeout =
         "admin.command('replSetGetConfig')['config']['settings']['electionTimeoutMillis']";
     until_on(cluster, "m1", timeout, 5_000);
@@ -88,7 +88,7 @@ fn manual_step_down_and_shutdown_are_followed(cluster: &Cluster) {
 
 fn index_build_outlives_a_switchover(cluster: &Cluster) {
     // The build cannot commit until the locked secondary has built the index too.
-    let (old, routed) = (primary(cluster), uri(cluster, "m1", READ_WRITE));
+    let (old, routed) = (cluster.until_primary(), uri(cluster, "m1", READ_WRITE));
     on(cluster, "m3", "admin.command('fsync', lock=True)");
     let build = std::thread::spawn(move || eval(&routed, "app.rows.create_index('late')"));
     let building = "any('createIndexes' in op.get('command', {}) for op in admin.command('currentOp')['inprog'])";
@@ -109,7 +109,7 @@ fn parameters_are_checked_applied_and_survive_exhausted_connections() {
     let mut cluster = Cluster::configure(vec![data("m1")]);
     let advice = rig::init(&mut cluster);
     assert!(advice.contains("mongosh --host") && advice.contains("admin.password"), "{advice}");
-    primary(&cluster);
+    cluster.until_primary();
     for (setting, cause) in [
         ("mongodb.net.maxIncomingConnection=5", "Unrecognized option"),
         ("mongodb.setParameter.cursorTimeoutMillis=soon", "Bad value"),
@@ -117,8 +117,7 @@ fn parameters_are_checked_applied_and_survive_exhausted_connections() {
         ("durability=async", "majority"),
         ("route_max_lag_bytes=1MB", "measured in time"),
     ] {
-        let (code, _, err) = cluster.at("m1", &["config", "set", setting]);
-        assert!(code != 0 && err.contains(cause), "{setting}: {err}");
+        cluster.fails("m1", &["config", "set", setting], cause);
     }
     let settings = [
         "mongodb.cursorTimeoutMillis=70000",
@@ -133,7 +132,7 @@ fn parameters_are_checked_applied_and_survive_exhausted_connections() {
     let value = "admin.command('getParameter', cursorTimeoutMillis=1)['cursorTimeoutMillis']";
     assert_eq!(eval(&encrypted, value).unwrap(), 70_000);
     cluster.ok(&["restart", "m1"]);
-    primary(&cluster);
+    cluster.until_primary();
     eval(&(uri(&cluster, "m1", 0) + "&serverSelectionTimeoutMS=1000"), "admin.command('ping')")
         .unwrap_err();
 
@@ -147,7 +146,7 @@ fn parameters_are_checked_applied_and_survive_exhausted_connections() {
     );
     assert_eq!(status["members"][0]["state"], "running");
     drop(clients);
-    primary(&cluster);
+    cluster.until_primary();
     eval(&encrypted, "app.rows.insert_one({}).acknowledged").unwrap();
 }
 
@@ -160,6 +159,6 @@ fn cluster_is_not_writable_while_a_needed_member_is_locked() {
         cluster.until_warning("fsyncLock");
         assert_eq!(cluster.status().unwrap()["writable"], false);
         rig::on(&cluster, name, "admin.command('fsyncUnlock')['ok']");
-        cluster.until("it is writable", |c| c.status().filter(|status| status["writable"] == true));
+        cluster.until_field("/writable", true);
     }
 }

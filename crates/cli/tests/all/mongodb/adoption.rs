@@ -2,12 +2,13 @@
 
 use crate::{
     common::{
+        Background,
         cluster::{Cluster, data},
         until,
     },
-    mongodb::rig::{self, READ_WRITE, eval, primary, until_on},
+    mongodb::rig::{self, READ_WRITE, eval, until_on},
 };
-use nix::unistd::{Uid, User};
+use sempre_test_support::user::instead_of_root;
 use serde_json::{Value, json};
 use std::{
     fs,
@@ -16,26 +17,11 @@ use std::{
         process::CommandExt,
     },
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
-/// A server that the test runs itself. Dropping it kills it.
-struct Existing(Child);
-
-impl Drop for Existing {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// The user as which members run, if the test runs as root.
-fn owner() -> Option<User> {
-    Uid::effective().is_root().then(|| User::from_name("postgres").unwrap().unwrap())
-}
-
 fn own(path: &Path) {
-    chown(path, owner().map(|user| user.uid.as_raw()), None).unwrap();
+    chown(path, instead_of_root("postgres").map(|user| user.uid.as_raw()), None).unwrap();
 }
 
 fn anonymous(cluster: &Cluster, name: &str) -> String {
@@ -43,7 +29,7 @@ fn anonymous(cluster: &Cluster, name: &str) -> String {
 }
 
 /// Starts a server at a member's address, and names its files in the member's config file.
-fn existing(cluster: &mut Cluster, name: &str, mut settings: Value) -> Existing {
+fn existing(cluster: &mut Cluster, name: &str, mut settings: Value) -> Background {
     let dir = cluster.folder.path().join(format!("{name}-old"));
     fs::create_dir(&dir).unwrap();
     own(&dir);
@@ -57,11 +43,11 @@ fn existing(cluster: &mut Cluster, name: &str, mut settings: Value) -> Existing 
     settings["setParameter"] = json!({ "shutdownTimeoutMillisForSignaledShutdown": 2000 });
     let file = rig::set_own_file(cluster, name, &settings, &format!("data_dir = {dir:?}"));
     let mut command = Command::new(rig::program("mongod"));
-    if let Some(user) = owner() {
+    if let Some(user) = instead_of_root("postgres") {
         command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
     }
     let child = command.arg("--config").arg(file).current_dir("/").stdout(Stdio::null()).spawn();
-    let server = Existing(child.unwrap());
+    let server = Background(child.unwrap());
     eval(&anonymous(cluster, name), "admin.command('ping')").unwrap();
     server
 }
@@ -76,8 +62,7 @@ fn stand_alone_server_is_adopted_and_foreign_data_is_left_alone() {
         &json!({ "sharding": { "clusterRole": "shardsvr" } }),
         "",
     );
-    let (code, _, err) = cluster.at("m1", &["init", "--cluster", "test", "--engine", "mongodb"]);
-    assert!(code != 0 && err.contains("sharded cluster"), "{err}");
+    cluster.fails("m1", &["init", "--cluster", "test", "--engine", "mongodb"], "sharded cluster");
 
     let _servers = ["m1", "m2"].map(|name| {
         let server = existing(&mut cluster, name, json!({}));
@@ -87,7 +72,7 @@ fn stand_alone_server_is_adopted_and_foreign_data_is_left_alone() {
     });
     let advice = rig::init(&mut cluster);
     assert!(advice.contains("clients must log in"), "{advice}");
-    primary(&cluster);
+    cluster.until_primary();
     let routed = rig::uri(&cluster, "m1", READ_WRITE);
     assert_eq!(eval(&routed, "app.rows.find_one()['_id']").unwrap(), "m1");
 
@@ -162,6 +147,5 @@ fn running_replica_set_is_adopted_one_server_at_a_time() {
     // A new member knows only the cluster's key.
     cluster.place(data("m4"));
     cluster.join("m4");
-    cluster
-        .until("m4 streams", |c| (c.status()?["members"][3]["state"] == "streaming").then_some(()));
+    cluster.until_field("/members/3/state", "streaming");
 }

@@ -5,7 +5,7 @@ mod s3;
 use crate::{
     common::{
         cluster::{Cluster, data, signal, witness},
-        until,
+        text, until,
     },
     mongodb::rig::{self, Load, READ_WRITE, eval, on, until_on, uri},
 };
@@ -13,7 +13,7 @@ use nix::{sys::signal::Signal, unistd::Pid};
 use serde_json::{Value, json};
 use std::{
     fs,
-    os::unix::{fs::PermissionsExt, net::UnixStream},
+    os::unix::net::UnixStream,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     thread,
@@ -25,38 +25,18 @@ const INTERVAL: &str = "admin.command('getParameter', 1, syncdelay=1)['syncdelay
 /// Inserts 21 MB in one transaction, which takes two oplog entries.
 const LARGE_TRANSACTION: &str = "client.start_session().with_transaction(lambda s, c=app.large: len(c.insert_many([{'s': 'y' * 7000000} for _ in range(3)], session=s).inserted_ids))";
 
-pub fn text(path: &Path) -> &str {
-    path.to_str().unwrap()
-}
-
-/// A directory in which the members' user can write.
-pub fn shared_dir(cluster: &Cluster, name: &str) -> PathBuf {
-    let dir = cluster.folder.path().join(name);
-    fs::create_dir(&dir).unwrap();
-    fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
-    dir
-}
-
 /// A cluster of one member, with a `mongod.conf` and further lines of `[mongodb]`.
 pub fn alone(own: Value, lines: &str) -> Cluster {
     let mut cluster = Cluster::configure(vec![data("m1")]);
     rig::set_own_file(&mut cluster, "m1", &own, lines);
     rig::init(&mut cluster);
-    rig::primary(&cluster);
+    cluster.until_primary();
     cluster
 }
 
 /// A `mongod.conf` without an effect.
 pub fn defaults() -> Value {
     json!({"systemLog": {"verbosity": 0}})
-}
-
-pub fn init_repository(cluster: &Cluster) {
-    cluster.ok(&["backup", "init", "main", "--dir", text(&shared_dir(cluster, "repository"))]);
-}
-
-pub fn json_of(cluster: &Cluster, arguments: &[&str]) -> Value {
-    serde_json::from_str(&cluster.ok(&[arguments, &["--json"]].concat())).unwrap()
 }
 
 /// Runs statements on a server. Their values are ignored.
@@ -77,11 +57,7 @@ pub fn until_archived(cluster: &Cluster, uri: &str) -> String {
     let last = last_entry(uri, "{}");
     let (seconds, counter) = last.split_once(':').unwrap();
     let wanted = seconds.parse::<u64>().unwrap() << 32 | counter.parse::<u64>().unwrap();
-    cluster.until("the oplog is archived", |cluster| {
-        let flushed = cluster.status()?["repositories"][0]["archive"]["flushed"].clone();
-        let flushed: sempre_model::Lsn = serde_json::from_value(flushed).ok()?;
-        (flushed.0 >= wanted).then_some(())
-    });
+    cluster.until_flushed(wanted);
     last
 }
 
@@ -121,7 +97,7 @@ impl Drop for Plain {
 }
 
 pub fn restore(cluster: &Cluster, target: &Path, options: &[&str]) -> Value {
-    json_of(cluster, &[&["restore", "--target", text(target)], options].concat())
+    cluster.json(&[&["restore", "--target", text(target)], options].concat())
 }
 
 #[test]
@@ -132,10 +108,10 @@ fn restore_has_exactly_the_data_at_its_target() {
         rig::set_own_file(&mut cluster, name, &json!({"storage": {"directoryPerDB": true}}), "");
     }
     rig::form(&mut cluster);
-    let primary = uri(&cluster, &rig::primary(&cluster), 0);
+    let primary = uri(&cluster, &cluster.until_primary(), 0);
     let fill = "app[n].insert_many({'_id': i, 'v': i} for i in range(1000)) for n in 'abc'";
     run(&primary, &[&format!("[{fill}]"), "client.rollback.c.insert_one({})"]);
-    init_repository(&cluster);
+    cluster.add_repository();
 
     // The only secondary is copied while clients write.
     let load = Load::start(&uri(&cluster, "m1", READ_WRITE));
@@ -158,7 +134,7 @@ fn restore_has_exactly_the_data_at_its_target() {
         (last_entry(&primary, "{'o.partialTxn': True}"), until_archived(&cluster, &primary));
 
     // A target among the entries of a transaction restores no part of it.
-    let target = shared_dir(&cluster, "restores").join("data");
+    let target = cluster.shared_dir("restores").join("data");
     let restored = restore(&cluster, &target, &["--to-oplog", &middle]);
     assert_eq!(restored["end"], middle);
     assert!(restored["notes"].to_string().contains("--directoryperdb"), "{restored}");
@@ -179,19 +155,16 @@ fn restore_has_exactly_the_data_at_its_target() {
     let owner =
         Command::new("chown").args(["-R", "--reference", text(&target), text(&copy)]).status();
     assert!(owner.unwrap().success());
-    let (code, _, error) = cluster.at("m1", &["restore", "--delta", "--target", text(&copy)]);
-    assert!(code != 0 && error.contains("a server is running"), "{error}");
+    cluster.fails("m1", &["restore", "--delta", "--target", text(&copy)], "a server is running");
     let other = target.with_extension("other");
     let missing = ["restore", "--target", text(&other), "--bin-dir", text(cluster.folder.path())];
-    let (code, _, error) = cluster.at("m1", &missing);
-    assert!(code != 0 && error.contains("the restore needs MongoDB"), "{error}");
+    cluster.fails("m1", &missing, "the restore needs MongoDB");
 
     let check = format!(
         "{} --quiet --uri \"$MONGODB_URI\" -d app -c c | wc -l | grep -qx 700",
         rig::program("mongoexport").display()
     );
-    let drill =
-        json_of(&cluster, &["drill", "restore", "--target", text(&other), "--check", &check]);
+    let drill = cluster.json(&["drill", "restore", "--target", text(&other), "--check", &check]);
     assert_eq!(drill["checks"], json!(["validate", check]));
 }
 
@@ -252,7 +225,7 @@ fn interrupted_backup_is_not_published_and_checkpoints_resume() {
         || until("the interval is 45 s", || (eval(&primary, INTERVAL).ok()? == 45.0).then_some(()));
     until_interval();
     run(&primary, &["app.c.insert_one({'b': __import__('os').urandom(1000000)})"]);
-    init_repository(&cluster);
+    cluster.add_repository();
 
     // A checkpoint releases the blocks that are being copied.
     let (code, _, error) = during_backup(&cluster, ("m1", &primary), |_, _| {
@@ -260,7 +233,7 @@ fn interrupted_backup_is_not_published_and_checkpoints_resume() {
     });
     assert!(code != 0 && error.contains("took a checkpoint during the backup"), "{error}");
     assert_eq!(eval(&primary, INTERVAL).unwrap(), 45.0);
-    assert!(json_of(&cluster, &["backup", "list"]).to_string().contains("\"backups\":[]"));
+    assert!(cluster.json(&["backup", "list"]).to_string().contains("\"backups\":[]"));
 
     // The watchdog resumes the checkpoints without the agent.
     during_backup(&cluster, ("m1", &primary), |worker, _| {
@@ -307,7 +280,7 @@ fn copy_under_eviction_and_ddl_is_consistent() {
         rig::set_own_file(&mut cluster, name, &own, "");
     }
     rig::form(&mut cluster);
-    let names = [rig::standbys(&cluster).remove(0), rig::primary(&cluster)];
+    let names = [rig::standbys(&cluster).remove(0), cluster.until_primary()];
     let primary = uri(&cluster, &names[1], 0);
     let rows = "[{'_id': k * 1000 + i, 'b': __import__('os').urandom(500)} for i in range(1000)]";
     run(
@@ -317,7 +290,7 @@ fn copy_under_eviction_and_ddl_is_consistent() {
             &format!("[app.rows.insert_many({rows}) for k in range(60)]"),
         ],
     );
-    init_repository(&cluster);
+    cluster.add_repository();
     cluster.ok(&["config", "set", "backup_max_bytes_per_s=10MB"]);
     let (backups, stall_ms) = thread::scope(|scope| {
         let churn = scope.spawn(|| eval(&primary, CHURN).unwrap());
@@ -329,7 +302,7 @@ fn copy_under_eviction_and_ddl_is_consistent() {
     });
     eprintln!("the longest write took {stall_ms} ms");
     let (expected, end) = (eval(&primary, CONTENT).unwrap(), until_archived(&cluster, &primary));
-    let dir = shared_dir(&cluster, "restores");
+    let dir = cluster.shared_dir("restores");
     for (name, (code, out, error)) in names.iter().zip(backups) {
         assert_eq!(code, 0, "{error}");
         let (backup, target) = (serde_json::from_str::<Value>(&out).unwrap(), dir.join(name));
@@ -352,7 +325,7 @@ fn open_index_builds_are_finished_or_dropped_and_the_result_is_adopted() {
     let cluster = alone(json!({"setParameter": {"enableTestCommands": true}}), "");
     let primary = uri(&cluster, "m1", 0);
     run(&primary, &["app.c.insert_many({'v': i, 'w': i} for i in range(1000))"]);
-    init_repository(&cluster);
+    cluster.add_repository();
     let hang = |mode: &str| {
         let command = format!(
             "admin.command('configureFailPoint', 'hangAfterIndexBuildFirstDrain', mode='{mode}')"
@@ -376,7 +349,7 @@ fn open_index_builds_are_finished_or_dropped_and_the_result_is_adopted() {
     while_building("v", &mut || drop(cluster.ok(&["backup", "run"])));
     let mut end = String::new();
     while_building("w", &mut || end = until_archived(&cluster, &primary));
-    let target = shared_dir(&cluster, "restores").join("data");
+    let target = cluster.shared_dir("restores").join("data");
     let restored = restore(&cluster, &target, &["--to-oplog", &end]);
     assert!(restored["notes"].to_string().contains("the index w_1 of app.c"), "{restored}");
 
@@ -391,7 +364,7 @@ fn agent_resumes_checkpoints_if_the_watchdog_is_killed_too() {
     let cluster = alone(defaults(), "");
     let primary = uri(&cluster, "m1", 0);
     run(&primary, &["app.c.insert_one({'b': __import__('os').urandom(2000000)})"]);
-    init_repository(&cluster);
+    cluster.add_repository();
     cluster.ok(&["config", "set", "backup_max_bytes_per_s=1MB"]);
     during_backup(&cluster, ("m1", &primary), |worker, watchdog| {
         [watchdog, worker].into_iter().for_each(|id| signal(id, Signal::SIGKILL));
@@ -404,8 +377,8 @@ fn agent_resumes_checkpoints_if_the_watchdog_is_killed_too() {
 fn oplog_that_has_rolled_past_the_archive_is_a_gap() {
     let mut cluster = alone(json!({"replication": {"oplogSizeMB": 1}}), "");
     let primary = uri(&cluster, "m1", 0);
-    init_repository(&cluster);
-    let first = json_of(&cluster, &["backup", "run"]);
+    cluster.add_repository();
+    let first = cluster.json(&["backup", "run"]);
     // The replay is many times as large as the oplog.
     let write = "[app.c.insert_one({'s': 'x' * 100000}) for _ in range(100)]";
     run(&primary, &[write]);
@@ -420,12 +393,14 @@ fn oplog_that_has_rolled_past_the_archive_is_a_gap() {
     cluster.run("m1");
     until_archived(&cluster, &primary);
     cluster.until_warning("missing");
-    let target = shared_dir(&cluster, "restores").join("data");
+    let target = cluster.shared_dir("restores").join("data");
     // The gap starts another backup, from which a restore would succeed.
     let first = first["id"].as_str().unwrap();
-    let (code, _, error) =
-        cluster.at("m1", &["restore", "--target", text(&target), "--backup", first]);
-    assert!(code != 0 && error.contains("--stop-at-gap"), "{error}");
+    cluster.fails(
+        "m1",
+        &["restore", "--target", text(&target), "--backup", first],
+        "--stop-at-gap",
+    );
     restore(&cluster, &target, &["--to-oplog", &end]);
     assert_eq!(Plain::start(&target, &[]).eval(CONTENT), expected);
 }

@@ -6,29 +6,16 @@ use crate::{
         demo::Demo,
         told,
     },
-    mongodb::rig::{self, Load, READ_ONLY, READ_WRITE, eval, on, primary, server, successor, uri},
+    mongodb::rig::{self, Load, READ_ONLY, READ_WRITE, eval, on, server, uri},
 };
 use nix::sys::signal::Signal;
 use sempre_model::Condition;
 use serde_json::json;
-use std::{
-    fs,
-    io::{Read, Write},
-    net::TcpStream,
-    process::Command,
-};
-
-fn get(cluster: &Cluster, name: &str, path: &str) -> String {
-    let mut stream = TcpStream::connect(cluster.member(name).rest()).unwrap();
-    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    response
-}
+use std::{fs, process::Command};
 
 /// Waits until the history has the change of primary, and checks its cause.
 fn replaced(cluster: &Cluster, old: &str, cause: &str) {
-    successor(cluster, old);
+    cluster.until_successor(old);
     let change = cluster.last_change();
     assert_eq!((&change["from"], &change["cause"]), (&json!(old), &json!(cause)), "{change}");
     cluster.until_healthy();
@@ -42,16 +29,16 @@ fn clients_see_no_error_in_a_switchover_a_crash_a_hang_and_a_restart() {
     set_is_secure_and_routed(&cluster);
     let load = Load::start(&(uri(&cluster, "m2", READ_WRITE) + &rig::tls(&cluster)));
     cluster.switchover(&["--to", "m3"]);
-    assert_eq!(primary(&cluster), "m3");
+    assert_eq!(cluster.until_primary(), "m3");
     replaced(&cluster, "m1", "switchover");
     for (fault, cause) in
         [(Signal::SIGKILL, "database_crashed"), (Signal::SIGSTOP, "database_hung")]
     {
-        let old = primary(&cluster);
+        let old = cluster.until_primary();
         signal(server(&cluster, &old), fault);
         replaced(&cluster, &old, cause);
     }
-    let old = primary(&cluster);
+    let old = cluster.until_primary();
     cluster.ok(&["restart", &old]);
     replaced(&cluster, &old, "switchover");
     load.finish();
@@ -75,9 +62,9 @@ fn set_is_secure_and_routed(cluster: &Cluster) {
         ("m2", "/replica", "200"),
         ("m2", "/readiness", "200"),
     ] {
-        assert_eq!(&get(cluster, name, path)[9..12], code, "{path} on {name}");
+        assert_eq!(&cluster.get(name, path)[9..12], code, "{path} on {name}");
     }
-    assert!(get(cluster, "m1", "/metrics").contains("sempre_replay_delay_seconds{"));
+    assert!(cluster.get("m1", "/metrics").contains("sempre_replay_delay_seconds{"));
     let status = cluster.status().unwrap();
     assert!(status["members"][1]["database"]["lag_ms"].is_u64(), "{status}");
     assert!(
@@ -86,7 +73,7 @@ fn set_is_secure_and_routed(cluster: &Cluster) {
 }
 
 fn set_elects_without_agents(cluster: &mut Cluster) {
-    let (old, generation) = (primary(cluster), cluster.last_change()["generation"].clone());
+    let (old, generation) = (cluster.until_primary(), cluster.last_change()["generation"].clone());
     let hosts = ["m1", "m2", "m3"].map(|name| rig::host(cluster, name)).join(",");
     let set = format!("mongodb://sempre:{}@{hosts}/?replicaSet=test", rig::password(cluster));
     for name in ["m1", "m2", "m3"] {
@@ -101,7 +88,7 @@ fn set_elects_without_agents(cluster: &mut Cluster) {
     for name in ["m1", "m2", "m3"] {
         cluster.run(name);
     }
-    successor(cluster, &old);
+    cluster.until_successor(&old);
     cluster.until_healthy();
     rig::until_on(cluster, &old, "app.rows.count_documents({'_id': 'alone'})", 1);
 }
@@ -169,7 +156,7 @@ fn secondary_that_fails_with_unapplied_writes_loses_its_vote() {
     let write = "[app.rows.insert_one({}).acknowledged for _ in range(5)]";
     on(&cluster, "m1", write);
     cluster.kill_members(&["m2"]);
-    assert!(rig::until_event(&cluster, "now has no vote").contains("forced"));
+    assert!(cluster.until_event("now has no vote").contains("forced"));
     on(&cluster, "m1", write);
 
     cluster.kill_members(&["m1"]);
@@ -199,7 +186,7 @@ fn with_a_witness_majority_writes_outlive_the_secondary_unless_strict() {
     let load = Load::start(&uri(&cluster, "m1", READ_WRITE));
     cluster.kill_members(&["m2"]);
     cluster.until_condition(Condition::NoSynchronousStandby, "commits wait for 0 standbys");
-    rig::until_event(&cluster, "priority 0: its vote is about to be removed");
+    cluster.until_event("priority 0: its vote is about to be removed");
     on(&cluster, "m1", "app.rows.insert_one({'_id': 'without m2'}).acknowledged");
     cluster.run("m2");
     cluster.until_healthy();

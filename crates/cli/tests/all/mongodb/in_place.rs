@@ -3,12 +3,9 @@
 use crate::{
     common::cluster::{Cluster, data, witness},
     mongodb::{
-        backups::{
-            Plain, alone, defaults, init_repository, json_of, restore, run, shared_dir,
-            until_archived,
-        },
+        backups::{Plain, alone, defaults, restore, run, until_archived},
         ledger::{STORED, Target, Writers},
-        rig::{self, READ_WRITE, eval, on, primary, until_event, until_on, uri},
+        rig::{self, READ_WRITE, eval, on, until_on, uri},
     },
 };
 use sempre_member::clock::now_unix_ms;
@@ -19,14 +16,14 @@ const ROWS: &str = "sorted(app.rows.distinct('_id'))";
 const TERM: &str = "admin.command('replSetGetStatus')['term']";
 
 fn in_place(cluster: &Cluster, options: &[&str]) -> Value {
-    json_of(cluster, &[&["restore", "--in-place", "--yes"], options].concat())
+    cluster.json(&[&["restore", "--in-place", "--yes"], options].concat())
 }
 
 /// Takes a backup, inserts rows 1 to 3, and then deletes two of them by mistake. Returns the oplog
 /// timestamp before the mistake.
 fn make_mistake(cluster: &Cluster) -> String {
-    let primary = uri(cluster, &primary(cluster), 0);
-    init_repository(cluster);
+    let primary = uri(cluster, &cluster.until_primary(), 0);
+    cluster.add_repository();
     cluster.ok(&["backup", "run"]);
     run(&primary, &["app.rows.insert_many({'_id': i} for i in (1, 2, 3))"]);
     let before = until_archived(cluster, &primary);
@@ -76,7 +73,7 @@ fn restore_in_place_is_not_undone_by_a_member_that_missed_it() {
     // It returns after a power failure, with the cluster state from before the restore.
     cluster.kill_members(&["m3"]);
     cluster.run("m3");
-    until_event(&cluster, "m3 discarded its data from before the restore");
+    cluster.until_event("m3 discarded its data from before the restore");
     until_rows(&cluster, &json!([1, 2, 3]));
     let ledger = writers.finish();
     let m2 = uri(&cluster, "m2", 0);
@@ -86,7 +83,7 @@ fn restore_in_place_is_not_undone_by_a_member_that_missed_it() {
     cluster.ok(&["backup", "run"]);
     run(&m2, &["app.rows.insert_one({'_id': 5})"]);
     until_archived(&cluster, &m2);
-    let dir = shared_dir(&cluster, "restores").join("data");
+    let dir = cluster.shared_dir("restores").join("data");
     restore(&cluster, &dir, &[]);
     let plain = Plain::start(&dir, &[]);
     assert_eq!(plain.eval(ROWS), json!([1, 2, 3, 5]));
@@ -112,7 +109,7 @@ fn set_with_an_arbiter_is_restored_and_the_restore_is_undone() {
     let primary = uri(&cluster, result["primary"].as_str().unwrap(), 0);
     run(&primary, &["app.rows.insert_one({'_id': 6})"]);
     until_archived(&cluster, &primary);
-    let dir = shared_dir(&cluster, "restores").join("data");
+    let dir = cluster.shared_dir("restores").join("data");
     restore(&cluster, &dir, &[]);
     assert_eq!(Plain::start(&dir, &[]).eval(ROWS), json!([3, 4, 6]));
 }
@@ -140,8 +137,11 @@ fn cancelled_or_failed_restore_leaves_the_old_data_serving() {
     let staging = cluster.member("m1").dir.join("data.sempre-restore");
     cluster.until("the restored files are removed", |_| (!staging.exists()).then_some(()));
 
-    let (code, _, error) = cluster.at("m1", &[&request[..], &["4000000000:1"]].concat());
-    assert!(code != 0 && error.contains("after the end of the archived log"), "{error}");
+    cluster.fails(
+        "m1",
+        &[&request[..], &["4000000000:1"]].concat(),
+        "after the end of the archived log",
+    );
     until_rows(&cluster, &json!([3, 4]));
     assert_eq!(cluster.status().unwrap()["generation"], generation);
 
@@ -168,10 +168,10 @@ fn restore_continues_after_a_power_failure_in_each_stage() {
     cluster.kill_members(&["m2"]);
     cluster.run("m2");
     // A server that is killed now reports no configuration, so all members must confirm.
-    until_event(&cluster, "stopping all servers");
+    cluster.until_event("stopping all servers");
     cluster.kill_members(&ALL);
     ALL.iter().for_each(|name| cluster.run(name));
-    until_event(&cluster, "forms the replica set again");
+    cluster.until_event("forms the replica set again");
     // The two members with the old data are a majority of the old set.
     cluster.kill_members(&ALL);
     ["m1", "m3"].iter().for_each(|name| cluster.run(name));
@@ -181,6 +181,6 @@ fn restore_continues_after_a_power_failure_in_each_stage() {
     });
     cluster.run("m2");
     until_rows(&cluster, &json!([1, 2, 3]));
-    assert_eq!(primary(&cluster), "m2");
+    assert_eq!(cluster.until_primary(), "m2");
     let _ = (waiting.kill(), waiting.wait());
 }

@@ -1,14 +1,14 @@
 //! Restores across a failover, a cluster that is rebuilt from its repository, and seeded members.
 
 use crate::{
-    common::cluster::{Cluster, data, signal},
+    common::{
+        cluster::{Cluster, data, signal},
+        text,
+    },
     mongodb::{
-        backups::{
-            Plain, alone, during_backup, init_repository, json_of, restore, run, shared_dir, text,
-            until_archived,
-        },
+        backups::{Plain, alone, during_backup, restore, run, until_archived},
         ledger::{Ledger, STORED, Target, Writers},
-        rig::{self, READ_WRITE, on, primary, standbys, successor, until_event, until_on, uri},
+        rig::{self, READ_WRITE, on, standbys, until_on, uri},
     },
 };
 use nix::sys::signal::Signal;
@@ -29,8 +29,7 @@ pub fn clones(cluster: &Cluster, name: &str) -> usize {
 
 /// The options that name the cluster's repository without the cluster.
 fn repository_options(cluster: &Cluster) -> [String; 4] {
-    let (dir, key) = (cluster.folder.path().join("repository"), cluster.folder.path().join("key"));
-    fs::write(&key, cluster.ok(&["backup", "key"])).unwrap();
+    let (dir, key) = (cluster.folder.path().join("repository"), cluster.save_key());
     ["--dir", text(&dir), "--key-file", text(&key)].map(String::from)
 }
 
@@ -39,7 +38,7 @@ fn init_from_backup(cluster: &mut Cluster, name: &str, repository: &[String], mo
     let repository: Vec<_> = repository.iter().map(String::as_str).collect();
     cluster.ok_at(name, &[&["init", "--from-backup"], &repository[..], more].concat());
     cluster.run(name);
-    primary(cluster);
+    cluster.until_primary();
     until_on(cluster, name, HOSTS, json!([rig::host(cluster, name)]));
     let expires =
         "client.admin.command({'getParameter': 1, 'ttlMonitorEnabled': 1})['ttlMonitorEnabled']";
@@ -69,7 +68,7 @@ fn fail_over_during_backup(cluster: &mut Cluster) {
     });
     assert_eq!(code, 0, "{error}");
     cluster.kill_members(&["m1"]);
-    successor(cluster, "m1");
+    cluster.until_successor("m1");
     cluster.ok(&["config", "set", "backup_max_bytes_per_s=0"]);
 }
 
@@ -86,7 +85,7 @@ fn write_history() -> (Cluster, Ledger, [(u64, u64); 3]) {
     let filler =
         "app.filler.insert_many({'x': __import__('os').urandom(100000)} for _ in range(80))";
     run(&uri(&cluster, "m1", 0), &[filler]);
-    init_repository(&cluster);
+    cluster.add_repository();
     let writers = Writers::start(&uri(&cluster, "m2", READ_WRITE));
     cluster.ok(&["backup", "run"]);
     let first = now_unix_ms();
@@ -94,10 +93,10 @@ fn write_history() -> (Cluster, Ledger, [(u64, u64); 3]) {
     let failed = now_unix_ms();
     fail_over_during_backup(&mut cluster);
     cluster.run("m1");
-    until_event(&cluster, "were rolled back");
+    cluster.until_event("were rolled back");
     writers.until_progress();
     cluster.ok(&["reinit", "m1", "--yes"]);
-    until_event(&cluster, "m1 was reinitialized");
+    cluster.until_event("m1 was reinitialized");
     cluster.until_healthy();
     cluster.switchover(&["--to", "m1"]);
     let switched = now_unix_ms();
@@ -114,7 +113,7 @@ fn restore_random_points(
     periods: &[(u64, u64)],
     rounds: usize,
 ) {
-    let dir: PathBuf = shared_dir(cluster, "restores").join("data");
+    let dir: PathBuf = cluster.shared_dir("restores").join("data");
     let first = usize::from(rand::random::<bool>());
     for (n, (from, to)) in periods.iter().cycle().take(periods.len() * rounds).enumerate() {
         let ack = *ledger.between(*from, *to).choose(&mut rand::rng()).unwrap();
@@ -152,7 +151,7 @@ fn acknowledged_writes_are_restored_across_a_failover_and_into_a_new_cluster() {
     until_archived(&cluster, &n1);
     cluster.ok_at("n2", &["join", cluster.ok(&["token"]).trim(), "--from-backup"]);
     cluster.run("n2");
-    until_event(&cluster, "n2 was seeded from main");
+    cluster.until_event("n2 was seeded from main");
     run(&n1, &["app.rows.insert_one({'_id': 'replicated'})"]);
     until_on(&cluster, "n2", HASH, on(&cluster, "n1", HASH));
     rig::until_electable(&cluster);
@@ -170,7 +169,7 @@ fn many_random_points_have_exactly_the_acknowledged_writes() {
 #[ignore = "needs MongoDB"]
 fn copy_of_a_running_cluster_is_separate_and_has_its_storage_layout() {
     let original = alone(json!({"storage": {"directoryPerDB": true}}), "");
-    init_repository(&original);
+    original.add_repository();
     original.ok(&["backup", "run"]);
     let m1 = uri(&original, "m1", 0);
     run(&m1, &["app.rows.insert_one({'_id': 'early'})"]);
@@ -194,18 +193,18 @@ fn member_is_seeded_again_or_cloned_with_an_event() {
     let cluster = rig::start(vec![data("m1"), data("m2")]);
     let m1 = uri(&cluster, "m1", 0);
     run(&m1, &["app.rows.insert_one({})"]);
-    init_repository(&cluster);
+    cluster.add_repository();
     let reinit = |event: &str| {
         let before = clones(&cluster, "m2");
         assert_eq!(standbys(&cluster), ["m2"]);
         cluster.ok(&["reinit", "m2", "--from-backup", "--yes"]);
-        until_event(&cluster, event);
+        cluster.until_event(event);
         until_on(&cluster, "m2", HASH, on(&cluster, "m1", HASH));
         rig::until_electable(&cluster);
         clones(&cluster, "m2") - before
     };
     assert!(reinit("m2 could not be seeded from main: the repository has no backup") > 0);
-    json_of(&cluster, &["backup", "run"]);
+    cluster.json(&["backup", "run"]);
     assert_eq!(reinit("m2 was seeded from main"), 0);
     cluster.ok(&["config", "set", "strict=true"]);
     assert!(reinit("a member that keeps its vote") > 0);

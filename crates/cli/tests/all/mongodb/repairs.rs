@@ -2,7 +2,7 @@
 
 use crate::{
     common::cluster::{Cluster, data},
-    mongodb::rig::{self, on, primary, standbys, successor, until_event, until_on},
+    mongodb::rig::{self, on, standbys, until_on},
 };
 use sempre_model::Condition;
 use serde_json::json;
@@ -45,9 +45,9 @@ fn rolled_back_write_is_salvaged(cluster: &mut Cluster) {
     on(cluster, "m1", &format!("{local}.insert_one({{'_id': 'unreplicated'}}).acknowledged"));
     cluster.kill_members(&["m1"]);
     stop_replication(cluster, "off");
-    successor(cluster, "m1");
+    cluster.until_successor("m1");
     cluster.run("m1");
-    let event = until_event(cluster, "were rolled back");
+    let event = cluster.until_event("were rolled back");
     let dir = event.split(' ').find(|word| word.contains("/salvage/")).unwrap();
     let collection = fs::read_dir(dir).unwrap().next().unwrap().unwrap().path();
     let file = fs::read_dir(collection).unwrap().next().unwrap().unwrap().path();
@@ -65,7 +65,7 @@ fn emptied_member_waits_for_a_primary(cluster: &mut Cluster) {
         Condition::NoCloneSource,
         "m1 has no data, and there is no primary to clone",
     );
-    cluster.until("m2 runs", |c| (c.status()?["members"][1]["role"] == "standby").then_some(()));
+    cluster.until_field("/members/1/role", "standby");
     assert!(!cluster.data_dir("m1").exists());
     cluster.run("m3");
     cluster.until_healthy();
@@ -73,13 +73,13 @@ fn emptied_member_waits_for_a_primary(cluster: &mut Cluster) {
 
     let standby = standbys(cluster).remove(1);
     cluster.ok(&["reinit", &standby, "--yes"]);
-    until_event(cluster, &format!("{standby} was reinitialized"));
+    cluster.until_event(&format!("{standby} was reinitialized"));
     until_on(cluster, &standby, KEPT, 1);
     cluster.until_healthy();
 }
 
 fn stale_member_is_cloned(cluster: &mut Cluster) {
-    let (primary, standbys) = (primary(cluster), standbys(cluster));
+    let (primary, standbys) = (cluster.until_primary(), standbys(cluster));
     let oldest = "client.local['oplog.rs'].find_one()['ts'].time";
     let newest = "client.local['oplog.rs'].find_one(sort=[('$natural', -1)])['ts'].time";
     let local = "client.local.notes.with_options(write_concern=pymongo.WriteConcern(1))";
@@ -94,7 +94,7 @@ fn stale_member_is_cloned(cluster: &mut Cluster) {
         (warns && [&primary, &standbys[0]].into_iter().all(is_past)).then_some(())
     });
     cluster.run(&standbys[1]);
-    let event = until_event(cluster, "cloning it again");
+    let event = cluster.until_event("cloning it again");
     let saved = fs::read(format!("{}/notes.bson", event.rsplit(' ').next().unwrap())).unwrap();
     assert!(String::from_utf8_lossy(&saved).contains("only here"));
     until_on(cluster, &standbys[1], "app.filler.count_documents({})", 1);

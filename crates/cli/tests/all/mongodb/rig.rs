@@ -42,7 +42,7 @@ pub fn init(cluster: &mut Cluster) -> String {
 /// Forms a cluster of all configured members.
 pub fn form(cluster: &mut Cluster) {
     init(cluster);
-    primary(cluster);
+    cluster.until_primary();
     let others: Vec<_> = cluster.members[1..].iter().map(|m| m.spec.name.clone()).collect();
     others.iter().for_each(|name| cluster.join(name));
     cluster.until_healthy();
@@ -110,20 +110,8 @@ pub fn until_on(cluster: &Cluster, name: &str, expression: &str, expected: impl 
     });
 }
 
-pub fn primary(cluster: &Cluster) -> String {
-    cluster.until("a primary serves", |cluster| {
-        let status = cluster.status().filter(|status| status["writable"] == true)?;
-        Some(status["primary"].as_str()?.to_owned())
-    })
-}
-
-/// Waits until a member other than `old` serves.
-pub fn successor(cluster: &Cluster, old: &str) -> String {
-    cluster.until("another primary serves", |c| Some(primary(c)).filter(|new| new != old))
-}
-
 pub fn standbys(cluster: &Cluster) -> Vec<String> {
-    let primary = primary(cluster);
+    let primary = cluster.until_primary();
     let data = cluster.members.iter().map(|member| &member.spec).filter(|spec| !spec.witness);
     data.map(|spec| spec.name.clone()).filter(|name| *name != primary).collect()
 }
@@ -133,22 +121,13 @@ pub fn until_electable(cluster: &Cluster) {
     let electable =
         "sum(m['priority'] > 0 for m in admin.command('replSetGetConfig')['config']['members'])";
     let expected = cluster.members.iter().filter(|member| !member.spec.witness).count();
-    until_on(cluster, &primary(cluster), electable, expected);
+    until_on(cluster, &cluster.until_primary(), electable, expected);
 }
 
 /// The process of a member's server.
 pub fn server(cluster: &Cluster, name: &str) -> Pid {
     let lock = fs::read_to_string(cluster.data_dir(name).join("mongod.lock")).unwrap();
     Pid::from_raw(lock.trim().parse().unwrap())
-}
-
-pub fn until_event(cluster: &Cluster, text: &str) -> String {
-    cluster.until(&format!("an event says `{text}`"), |cluster| {
-        // An agent that has just started does not respond yet.
-        cluster.status()?;
-        let texts = cluster.events().into_iter().map(|e| e["text"].as_str().unwrap().to_owned());
-        texts.rev().find(|event| event.contains(text))
-    })
 }
 
 /// Waits until every load has written for a while. A driver retries only once, so the next fault

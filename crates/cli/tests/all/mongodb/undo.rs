@@ -1,11 +1,9 @@
 //! `backup find`, and the restore of one collection or database.
 
 use crate::{
-    common::cluster::Cluster,
+    common::{cluster::Cluster, text},
     mongodb::{
-        backups::{
-            alone, defaults, init_repository, json_of, run, shared_dir, text, until_archived,
-        },
+        backups::{alone, defaults, run, until_archived},
         rig::{self, eval, uri},
     },
 };
@@ -43,7 +41,7 @@ fn prepared() -> (Cluster, String) {
             "[app.other.insert_one({'b': __import__('os').urandom(1000000)}) for _ in range(20)]",
         ],
     );
-    init_repository(&cluster);
+    cluster.add_repository();
     cluster.ok(&["backup", "run"]);
     run(&primary, &[&format!("{odd}.insert_one({{'_id': -1, 'v': 9999}})")]);
     (cluster, primary)
@@ -62,13 +60,12 @@ fn deleted_documents_are_found_and_restored_under_a_new_name() {
     let (expected, table) = (content(&primary, "app", ODD), format!("--table={ODD}"));
     run(&primary, &[&format!("app[{ODD:?}].delete_many({{}})"), "app.capped.drop()"]);
     until_archived(&cluster, &primary);
-    let found = json_of(&cluster, &["backup", "find"])["found"].clone();
+    let found = cluster.json(&["backup", "find"])["found"].clone();
     let summary = |found: &Value| json!([found["operation"], found["table"], found["rows"]]);
     let listed: Vec<_> = found.as_array().unwrap().iter().map(summary).collect();
     assert_eq!(listed, [json!(["delete", ODD, 1501]), json!(["drop_table", "capped", 1])]);
 
-    let restored =
-        json_of(&cluster, &restore_before(&found[0], &[&table, "--into", "copy", "--yes"]));
+    let restored = cluster.json(&restore_before(&found[0], &[&table, "--into", "copy", "--yes"]));
     assert_eq!(restored["rows"], 1501);
     assert_eq!(content(&primary, "app", "copy"), expected);
     // The oplog and the other collection have 20 MB each, and the journal may have as much.
@@ -82,9 +79,7 @@ fn deleted_documents_are_found_and_restored_under_a_new_name() {
         (&*table, "a$b", "not a valid name"),
         ("--table=typo", "new", "did not exist at the target"),
     ] {
-        let (code, _, error) =
-            cluster.at("m1", &restore_before(&found[0], &[table, "--into", name, "--yes"]));
-        assert!(code != 0 && error.contains(why), "{error}");
+        cluster.fails("m1", &restore_before(&found[0], &[table, "--into", name, "--yes"]), why);
     }
     assert_eq!(names(), before);
 }
@@ -98,13 +93,13 @@ fn dropped_database_is_restored_and_its_dump_loads() {
     let expected = all("app");
     run(&primary, &["client.drop_database('app')"]);
     until_archived(&cluster, &primary);
-    let found = json_of(&cluster, &["backup", "find"])["found"].clone();
+    let found = cluster.json(&["backup", "find"])["found"].clone();
     assert_eq!((&found[0]["operation"], &found[1]), (&json!("drop_database"), &Value::Null));
 
     cluster.ok(&restore_before(&found[0], &["--into", "copy", "--yes"]));
     assert_eq!(all("copy"), expected);
 
-    let file = shared_dir(&cluster, "dumps").join("app.archive");
+    let file = cluster.shared_dir("dumps").join("app.archive");
     cluster.ok(&restore_before(&found[0], &["--dump", text(&file)]));
     let mut load = Command::new(rig::program("mongorestore"));
     load.args(["--quiet", "--bypassDocumentValidation", "--uri", &primary]);
@@ -130,9 +125,9 @@ fn undo_keeps_a_time_series_functions_collations_and_expired_documents() {
     let expected = names.map(|name| content(&primary, "app", name));
     run(&primary, &["app.series.drop()"]);
     until_archived(&cluster, &primary);
-    let found = json_of(&cluster, &["backup", "find", "--table", "series"])["found"].take();
+    let found = cluster.json(&["backup", "find", "--table", "series"])["found"].take();
     assert!(found.as_array().unwrap().len() == 1 && found[0]["rows"].is_null(), "{found}");
-    let result = json_of(&cluster, &restore_before(&found[0], &["--into", "back", "--yes"]));
+    let result = cluster.json(&restore_before(&found[0], &["--into", "back", "--yes"]));
     assert_eq!(names.map(|name| content(&primary, "back", name)), expected);
     assert!(result["notes"].to_string().contains("index at_1 of back.audit"), "{result}");
     assert!(!content(&primary, "back", "audit").to_string().contains("expireAfterSeconds"));

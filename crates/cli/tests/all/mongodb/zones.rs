@@ -28,13 +28,13 @@ fn zones_are_the_sites_of_a_replica_set() {
     cluster.refused(&["site", "failover", "--yes"], "accepts writes");
     for _ in 0..2 {
         assert_eq!(cluster.site(&["switchover", "--to", "west", "--yes"])["site"], "west");
-        assert_eq!(rig::primary(&cluster), "m2");
+        assert_eq!(cluster.until_primary(), "m2");
     }
     cluster.until_healthy();
     cluster.site(&["switchover", "--yes"]);
     load.finish();
     let rows = "sum(app[name].count_documents({}) for name in app.list_collection_names())";
-    let written = on(&cluster, &rig::primary(&cluster), rows);
+    let written = on(&cluster, &cluster.until_primary(), rows);
     rig::until_on(&cluster, "m2", rows, written.clone());
 
     cluster.kill_members(&["m1", "m3"]);
@@ -48,5 +48,5 @@ fn zones_are_the_sites_of_a_replica_set() {
     cluster.stop("m2");
     cluster.ok_at("m2", &["recover", "--yes"]);
     cluster.run("m2");
-    assert_eq!((rig::primary(&cluster), on(&cluster, "m2", rows)), ("m2".into(), written));
+    assert_eq!((cluster.until_primary(), on(&cluster, "m2", rows)), ("m2".into(), written));
 }

@@ -74,9 +74,7 @@ fn witness_outlasts_a_data_node_that_is_shutting_down() {
     let mut cluster = start();
     let (client, survivor) = (writer(&cluster, "a", 1), data_node(&cluster, "a"));
     let mut restart = cluster.member("a").command().args(["restart", "b"]).spawn().unwrap();
-    cluster.until("the data node shuts down", |it| {
-        (it.status()?["ndb"]["data_nodes"][1]["state"] == "restarting").then_some(())
-    });
+    cluster.until_field("/ndb/data_nodes/1/state", "restarting");
     restart.kill().unwrap();
     restart.wait().unwrap();
     cluster.stop_agent("w");
@@ -89,7 +87,7 @@ fn witness_outlasts_a_data_node_that_is_shutting_down() {
     cluster.stop_agent("b");
     cluster.until_condition(Condition::NoLease, "no confirmed lease");
     client.goes_on(20);
-    cluster.until("the status shows that", |it| (it.status()?["writable"] == true).then_some(()));
+    cluster.until_field("/writable", true);
     has_rows(&cluster, "a", &client.stop());
 }
 

@@ -1,6 +1,6 @@
 //! Backups, drills, and a new cluster from a backup.
 
-use super::rig::{self, fails, writer};
+use super::rig::{self, writer};
 use crate::mariadb::rig::{administer, has_rows};
 use sempre_model::Condition;
 use std::{fs, os::unix::fs::PermissionsExt};
@@ -45,19 +45,18 @@ fn deleted_cluster_returns_from_a_backup_that_was_taken_under_writes() {
     assert!(page.contains("Each backup restores the data"), "{page}");
     let content = administer(&cluster, "a", CONTENT);
     assert_eq!(administer(&cluster, "b", CONTENT), content);
-    fails(
-        &cluster,
+    cluster.fails(
         "a",
         &["restore", "--in-place", "--to-latest", "--yes"],
         "no point-in-time recovery",
     );
-    fails(&cluster, "a", &["tie-breaker", "set", "main"], "NDB");
-    fails(&cluster, "a", &["site", "token"], "cannot have a standby site");
+    cluster.fails("a", &["tie-breaker", "set", "main"], "NDB");
+    cluster.fails("a", &["site", "token"], "cannot have a standby site");
 
     // The data node of b writes its part, and no agent is there to send it.
     cluster.kill_agent("b");
     cluster.until_condition(Condition::MemberSilent, "b is silent");
-    fails(&cluster, "a", &["backup", "run", "--member", "a"], "the part of b is missing");
+    cluster.fails("a", &["backup", "run", "--member", "a"], "the part of b is missing");
     assert!(cluster.ok(&["backup", "list"]).contains(" 1 backup"));
     drop(cluster);
 
@@ -67,7 +66,7 @@ fn deleted_cluster_returns_from_a_backup_that_was_taken_under_writes() {
         (["--to-time", "2026-01-01T00:00:00Z"], "no point-in-time recovery"),
         (["--set", "mysql.ndbd.DataMemory=2M"], "of data memory"),
     ] {
-        fails(&cluster, "a", &[&init[..], &options].concat(), text);
+        cluster.fails("a", &[&init[..], &options].concat(), text);
     }
     cluster.ok_at("a", &init);
     rig::form(&mut cluster);

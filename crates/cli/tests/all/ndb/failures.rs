@@ -1,6 +1,6 @@
 //! Failures of nodes, of members, and of a whole node group.
 
-use super::rig::{self, data_node, fails, process, until_event, writer};
+use super::rig::{self, data_node, process, writer};
 use crate::{
     common::cluster::signal,
     mariadb::rig::{administer, connect, has_rows, routed, trust},
@@ -63,10 +63,9 @@ fn lost_node_group_recovers_to_its_checkpoint_and_a_shutdown_loses_nothing() {
     std::thread::sleep(Duration::from_secs(2));
     nodes.into_iter().for_each(|node| signal(node, Signal::SIGKILL));
     let mut written = client.stop();
-    cluster
-        .until("status shows the outage", |it| (it.status()?["writable"] == false).then_some(()));
+    cluster.until_field("/writable", false);
     assert!(cluster.until_healthy()["ndb"]["last_down_unix_ms"].is_u64());
-    until_event(&cluster, "all data nodes have stopped");
+    cluster.until_event("all data nodes have stopped");
     written.rows.truncate(on_disk);
     has_rows(&cluster, "b", &written);
 
@@ -84,12 +83,12 @@ fn outdated_copy_starts_only_when_an_operator_accepts_the_loss() {
     let mut cluster = rig::start();
     administer(&cluster, "a", "INSERT INTO t.w VALUES (1); DO SLEEP(2)");
     cluster.kill_members(&["b"]);
-    until_event(&cluster, "the data nodes continue without b");
+    cluster.until_event("the data nodes continue without b");
     administer(&cluster, "a", "INSERT INTO t.w VALUES (2); DO SLEEP(2)");
 
     // The copy that is known to be the newest restarts alone.
     signal(data_node(&cluster, "a"), Signal::SIGKILL);
-    until_event(&cluster, "recovered from their disks");
+    cluster.until_event("recovered from their disks");
     cluster.primary_is("a");
     assert_eq!(administer(&cluster, "a", "SELECT SUM(id) FROM t.w"), "3\n");
 
@@ -102,12 +101,12 @@ fn outdated_copy_starts_only_when_an_operator_accepts_the_loss() {
             .contains("--allow-data-loss")
             .then_some(())
     });
-    fails(&cluster, "b", &["reinit", "b", "--yes"], "would have no copy");
+    cluster.fails("b", &["reinit", "b", "--yes"], "would have no copy");
     cluster.ok(&["failover", "--to", "b", "--allow-data-loss", "--yes"]);
     cluster.primary_is("b");
     administer(&cluster, "b", "INSERT INTO t.w VALUES (4)");
     cluster.run("a");
-    until_event(&cluster, "all data nodes may start");
+    cluster.until_event("all data nodes may start");
     rig::remove_salvage(&cluster, "a");
     cluster.until_healthy();
     cluster.kill_members(&["b"]);
@@ -121,9 +120,9 @@ fn lost_member_is_replaced_and_empty_volumes_start_no_empty_cluster() {
     let mut cluster = rig::start();
     administer(&cluster, "a", "CREATE VIEW t.v AS SELECT id FROM t.w");
     let client = writer(&cluster, "a", 1);
-    fails(&cluster, "a", &["remove", "b", "--yes"], "odd number of data members");
+    cluster.fails("a", &["remove", "b", "--yes"], "odd number of data members");
     cluster.kill_members(&["b"]);
-    until_event(&cluster, "the data nodes continue without b");
+    cluster.until_event("the data nodes continue without b");
     cluster.ok(&["remove", "b", "--yes"]);
     fs::remove_dir_all(&cluster.member("b").dir).unwrap();
     cluster.join("b");
@@ -173,7 +172,7 @@ fn sql_nodes_do_not_differ_silently() {
 
     assert_eq!(administer(&cluster, "b", "SELECT @@event_scheduler"), "OFF\n");
     cluster.kill_members(&["a"]);
-    until_event(&cluster, "the data nodes continue without a");
+    cluster.until_event("the data nodes continue without a");
     runtime.block_on(session.run([insert])).unwrap();
     cluster.until("events run", |it| {
         (administer(it, "b", "SELECT @@event_scheduler") == "ON\n").then_some(())
@@ -210,7 +209,7 @@ fn sql_nodes_do_not_differ_silently() {
     cluster.until("automation resumes", |it| (it.at("b", &["resume"]).0 == 0).then_some(()));
     cluster.primary_is("b");
     rig::has_trigger(&cluster, "b");
-    until_event(&cluster, "b lacked triggers of the previous primary");
+    cluster.until_event("b lacked triggers of the previous primary");
 }
 
 #[test]
@@ -273,9 +272,8 @@ fn recovery_of_the_quorum_keeps_the_data_directories() {
     let mut cluster = rig::start();
     administer(&cluster, "a", "INSERT INTO t.w VALUES (1), (2); DO SLEEP(2)");
     cluster.kill_members(&["a", "b", "w"]);
-    fails(&cluster, "w", &["recover", "--yes"], "a witness has no data");
-    let (code, _, advice) = cluster.at("a", &["recover", "--yes"]);
-    assert!(code == 0 && advice.contains("do not delete it"), "{advice}");
+    cluster.fails("w", &["recover", "--yes"], "a witness has no data");
+    cluster.exits("a", &["recover", "--yes"], 0, "do not delete it");
     cluster.run("a");
     fs::remove_dir_all(&cluster.member("w").dir).unwrap();
     for entry in fs::read_dir(&cluster.member("b").dir).unwrap().map(|it| it.unwrap().path()) {
@@ -303,10 +301,8 @@ fn cluster_restarts_by_itself_after_a_power_failure_during_a_reinitialization() 
     reinit.kill().unwrap();
     reinit.wait().unwrap();
     ["a", "b", "w"].iter().for_each(|member| cluster.run(member));
-    cluster.until("b has a copy again", |it| {
-        (it.status()?["ndb"]["data_nodes"][1]["state"] == "started").then_some(())
-    });
-    until_event(&cluster, "the data nodes continue without b");
+    cluster.until_field("/ndb/data_nodes/1/state", "started");
+    cluster.until_event("the data nodes continue without b");
     rig::remove_salvage(&cluster, "b");
     cluster.until_healthy();
     assert_eq!(administer(&cluster, "b", "SELECT SUM(id) FROM t.w"), "3\n");

@@ -1,10 +1,9 @@
 //! Planned changes while clients write.
 
-use super::rig::{self, data_node, until_event, writer};
+use super::rig::{self, data_node, writer};
 use crate::{
     common::http_get,
     mariadb::rig::{Written, administer, has_rows, mysql},
-    mongodb::backups::shared_dir,
 };
 use sempre_model::Condition;
 use std::{
@@ -76,7 +75,7 @@ fn install(programs: &Path, bin: &Path) {
 #[ignore = "needs MySQL, an older MySQL and NDB Cluster"]
 fn rolling_restart_upgrades_the_sql_nodes() {
     let (mut cluster, new) = (rig::configure(), mysql().programs.unwrap());
-    let installed = shared_dir(&cluster, "mysql").join("bin");
+    let installed = cluster.shared_dir("mysql").join("bin");
     install(Path::new("/var/tmp/sempre-mysql-8.4/bin"), &installed);
     for (index, name) in ["a", "b"].into_iter().enumerate() {
         let tables = &mut cluster.members[index].spec.more;
@@ -113,10 +112,10 @@ fn second_node_group_is_added_while_clients_write() {
     cluster.until_condition(Condition::NdbMembersMissing, "waits for one more data member");
     cluster.join("d");
     cluster.primary_is("b");
-    until_event(&cluster, "node group 1 was created");
-    until_event(&cluster, "all tables are spread over both node groups");
+    cluster.until_event("node group 1 was created");
+    cluster.until_event("all tables are spread over both node groups");
     assert_eq!(cluster.until_healthy()["ndb"]["node_groups"], 2);
-    until_event(&cluster, "`t`.`doubled` stays in node group 0");
+    cluster.until_event("`t`.`doubled` stays in node group 0");
     rig::has_trigger(&cluster, "b");
     let holders = "SELECT COUNT(DISTINCT node_id) FROM ndbinfo.memory_per_fragment WHERE fq_name = 't/def/w' AND fixed_elem_count > 0";
     assert_eq!(administer(&cluster, "d", holders), "4\n");

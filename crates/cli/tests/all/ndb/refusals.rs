@@ -1,6 +1,6 @@
 //! Layouts and parameters that are refused before anything changes.
 
-use super::rig::{INIT, fails, member};
+use super::rig::{INIT, member};
 use crate::common::cluster::Cluster;
 
 #[test]
@@ -14,7 +14,7 @@ fn unsafe_layouts_and_parameters_are_refused() {
         ("mysql.ndbd.DataMemry=1G", "Unknown parameter: datamemry"),
         ("mysql.ndbd.NoOfReplicas=1", "managed by sempre"),
     ] {
-        fails(&cluster, "a", &[&INIT[..], &["--set", setting]].concat(), text);
+        cluster.fails("a", &[&INIT[..], &["--set", setting]].concat(), text);
     }
     let mut init = cluster.member("a").command();
     let mistyped = sempre_lab::ndb::bin().unwrap().with_file_name("typo");
@@ -27,7 +27,7 @@ fn unsafe_layouts_and_parameters_are_refused() {
         cluster.until("the members vote", |it| {
             it.status().filter(|it| it["raft"]["voters"] == count && it["raft"]["quorum"] == true)
         });
-        fails(cluster, name, &["join", cluster.ok(&["token"]).trim()], text);
+        cluster.fails(name, &["join", cluster.ok(&["token"]).trim()], text);
         assert_eq!(cluster.status().unwrap()["members"].as_array().unwrap().len(), count);
     };
     refuses(&cluster, "w2", 1, "the loss of the arbitrator together with a data node");

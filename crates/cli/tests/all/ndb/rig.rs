@@ -85,18 +85,6 @@ pub fn remove_salvage(cluster: &Cluster, member: &str) {
     }
 }
 
-/// Waits for an event with this text.
-pub fn until_event(cluster: &Cluster, text: &str) {
-    cluster
-        .until(text, |it| it.events().iter().any(|it| it.to_string().contains(text)).then_some(()));
-}
-
-/// Asserts that a command fails with a message that has this text.
-pub fn fails(cluster: &Cluster, member: &str, arguments: &[&str], text: &str) {
-    let (code, _, error) = cluster.at(member, arguments);
-    assert!(code != 0 && error.contains(text), "{arguments:?}: exit {code}, {error}");
-}
-
 /// Creates a table with a trigger.
 pub const TRIGGER: &str = "CREATE TABLE t.doubled (id INT PRIMARY KEY);
     CREATE TRIGGER t.doubles BEFORE INSERT ON t.doubled FOR EACH ROW SET NEW.id = 2 * NEW.id";

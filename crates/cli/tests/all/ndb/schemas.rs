@@ -1,6 +1,6 @@
 //! Tables and stored programs that NDB or its tools treat specially.
 
-use super::rig::{self, fails};
+use super::rig;
 use crate::{
     common::cluster::Cluster,
     mariadb::rig::{administer, try_to_administer},
@@ -26,7 +26,7 @@ fn backup_that_could_not_be_restored_is_not_published() {
     let cluster = rig::start();
     let store = add_repository(&cluster);
     administer(&cluster, "a", "SET NAMES utf8mb4; CREATE TABLE t.`a/é` (id INT, KEY `b/c` (id))");
-    fails(&cluster, "a", &["backup", "run"], "rename t.a/é");
+    cluster.fails("a", &["backup", "run"], "rename t.a/é");
     administer(&cluster, "a", "SET NAMES utf8mb4; RENAME TABLE t.`a/é` TO t.`a é`");
     cluster.ok(&["backup", "run"]);
 
@@ -74,7 +74,7 @@ fn backup_that_could_not_be_restored_is_not_published() {
         "CREATE LOGFILE GROUP g ADD UNDOFILE '../undo' INITIAL_SIZE 8M UNDO_BUFFER_SIZE 1M ENGINE NDB",
     );
     cluster.ok(&["backup", "run"]);
-    fails(&cluster, "a", &["drill", "restore"], "outside its directory: ../undo");
+    cluster.fails("a", &["drill", "restore"], "outside its directory: ../undo");
 }
 
 #[test]

@@ -2,7 +2,6 @@
 
 use super::{ADD_COPY, COPY, Machine, copies::kill_a_copy};
 use crate::{
-    backup::backups::archived,
     common::{
         cluster::{Cluster, data, query, witness},
         writer::Writer,
@@ -24,7 +23,7 @@ fn killed_copy_of_postgresql_restores_across_a_switchover_and_is_taken_over() {
     for round in 0..10 {
         if round == 5 {
             machine.cluster.switchover(&["--to", "m2"]);
-            archived(&machine.cluster);
+            machine.cluster.until_wal_archived();
         }
         (0..3).for_each(|_| drop(query(&routed, noise).unwrap()));
         kills += usize::from(kill_a_copy(
@@ -36,7 +35,7 @@ fn killed_copy_of_postgresql_restores_across_a_switchover_and_is_taken_over() {
     }
     assert!(kills > 0);
     let rows = writer.stop();
-    archived(&machine.cluster);
+    machine.cluster.until_wal_archived();
     machine.sh(&format!(
         "{COPY}
         flip $(find a/wal -type f | sort | tail -1); rm -r a/packs/*
@@ -105,8 +104,8 @@ fn copy_alone_restores_mongodb() {
 fn archiving_continues_after_a_repair_and_a_gap_fails_the_copy() {
     let machine = super::stores::with_database();
     let commit = |sql: &str| {
-        query(&machine.cluster.member("m1").direct(), sql).unwrap();
-        archived(&machine.cluster);
+        machine.cluster.sql("m1", sql);
+        machine.cluster.until_wal_archived();
     };
     machine.sh(&format!("sempre backup init main --dir $PWD/a; sempre backup run; {ADD_COPY}"));
     for (n, loss) in ["rm -r a/*", "find a -type f -exec shred -xn1 {} +"].iter().enumerate() {
@@ -146,8 +145,7 @@ fn verification_tells_lost_database_backups_from_removed_ones() {
 fn with_abandoned_backups() -> (super::Machine, String) {
     let machine = super::stores::with_database();
     machine.sh("sempre backup init main --dir $PWD/a; sempre backup run");
-    query(&machine.cluster.member("m1").direct(), "select pg_create_restore_point('before')")
-        .unwrap();
+    machine.cluster.sql("m1", "select pg_create_restore_point('before')");
     let first = machine.sh("ls a/backups");
     machine.sh("sempre backup run; sempre backup run
         sempre restore --in-place --to-name before --yes

@@ -8,12 +8,9 @@ mod machine;
 mod smoke;
 mod stores;
 
-use crate::{
-    common::{
-        cluster::{Cluster, Spec, data},
-        told,
-    },
-    mongodb::backups::shared_dir,
+use crate::common::{
+    cluster::{Cluster, Spec, data},
+    told,
 };
 use serde_json::Value;
 use std::{
@@ -52,7 +49,7 @@ struct Machine {
 
 impl Machine {
     fn of(cluster: Cluster) -> Self {
-        let machine = Self { dir: shared_dir(&cluster, "work"), cluster };
+        let machine = Self { dir: cluster.shared_dir("work"), cluster };
         machine.sh("mkdir src; mkdir -m 777 a b; truncate -s 8M disk.img; fill 100K");
         machine
     }

@@ -1,10 +1,7 @@
 //! Each store keeps the contract, holds a repository, and holds a copy.
 
 use super::{COPY, Machine, gcs_mock};
-use crate::{
-    backup::backups::archived,
-    common::cluster::{Cluster, data, query},
-};
+use crate::common::cluster::{Cluster, data};
 use sempre_backup_jobs::RepositoryLocation;
 use sempre_test_support::{free_port, s3, store_contract::check_store_contract};
 use std::{net::TcpStream, process::Child};
@@ -32,8 +29,7 @@ impl Drop for Server {
 }
 
 pub fn with_database() -> Machine {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&[]);
+    let cluster = Cluster::formed(vec![data("m1")], &[]);
     Machine::of(cluster)
 }
 
@@ -41,8 +37,8 @@ pub fn with_database() -> Machine {
 fn check_copy(machine: &Machine, store: &str) {
     machine.sh(&format!("sempre backup init off --copy-of main {store}
         fill 20M; sempre backup run; sempre backup run --files set; sempre backup run --images disk; {COPY}"));
-    query(&machine.cluster.member("m1").direct(), "create table late as select 1").unwrap();
-    archived(&machine.cluster);
+    machine.cluster.sql("m1", "create table late as select 1");
+    machine.cluster.until_wal_archived();
     machine.sh(&format!(
         "{COPY}
         for name in main off; do

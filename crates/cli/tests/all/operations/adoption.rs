@@ -7,7 +7,7 @@ use crate::{
     },
     operations::configuration::{PATIENT, shared, show, until_shown},
 };
-use nix::unistd::{User, chown, geteuid};
+use sempre_test_support::user::{give, instead_of_root};
 use std::{
     fs,
     os::unix::process::CommandExt,
@@ -15,14 +15,9 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// The user that members run as, if it is not the current one.
-fn member_user() -> Option<User> {
-    geteuid().is_root().then(|| User::from_name("postgres").unwrap().unwrap())
-}
-
 fn run(name: &str, data_dir: &Path, arguments: &[&str]) {
     let mut command = Command::new(program(name));
-    if let Some(user) = member_user() {
+    if let Some(user) = instead_of_root("postgres") {
         command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
     }
     command.arg("-D").arg(data_dir).args(arguments).current_dir("/");
@@ -36,9 +31,7 @@ fn members_that_join_an_adopted_debian_server_have_its_configuration() {
     let home = cluster.folder.path().join("old");
     let (old, etc) = (home.join("data"), home.join("etc"));
     fs::create_dir_all(etc.join("conf.d")).unwrap();
-    if let Some(user) = member_user() {
-        chown(&home, Some(user.uid), Some(user.gid)).unwrap();
-    }
+    give(&home, "postgres");
     run("initdb", &old, &["-U", "postgres", "--no-sync"]);
     for name in ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"] {
         fs::remove_file(old.join(name)).unwrap();
@@ -78,8 +71,7 @@ fn members_that_join_an_adopted_debian_server_have_its_configuration() {
     // A server that would not start again is not stopped.
     let broken = etc.join("conf.d/b.conf");
     fs::write(&broken, "shared_preload_libraries = 'removed_library'\n").unwrap();
-    let (code, _, error) = cluster.at("m1", &init);
-    assert!(code != 0 && error.contains("removed_library"), "{error}");
+    cluster.fails("m1", &init, "removed_library");
     fs::remove_file(broken).unwrap();
 
     let (code, _, printed) = cluster.at("m1", &init);
@@ -116,8 +108,7 @@ fn members_that_join_an_adopted_debian_server_have_its_configuration() {
     assert_eq!(query(&server, slots).unwrap(), "cdc");
 
     // The server would not start with a lower level.
-    let (code, _, error) = cluster.at("m1", &["config", "set", "postgresql.wal_level=replica"]);
-    assert!(code == 2 && error.contains("drop cdc first"), "{error}");
+    cluster.exits("m1", &["config", "set", "postgresql.wal_level=replica"], 2, "drop cdc first");
     assert_eq!(shared(&cluster)["parameters"]["wal_level"], "logical");
     // An imported ALTER SYSTEM does not override later changes.
     cluster.ok(&["config", "set", "postgresql.maintenance_work_mem=80MB"]);

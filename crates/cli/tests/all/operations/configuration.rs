@@ -21,21 +21,17 @@ fn set_ok(cluster: &Cluster, member: &str, settings: &[&str]) {
 }
 
 pub fn shared(cluster: &Cluster) -> Value {
-    serde_json::from_str(&cluster.ok(&["--json", "config", "show"])).unwrap()
+    cluster.json(&["config", "show"])
 }
 
 pub fn show(cluster: &Cluster, member: &str, name: &str) -> Option<String> {
-    query(&cluster.member(member).direct(), &format!("show {name}")).ok()
+    cluster.try_sql(member, &format!("show {name}")).ok()
 }
 
 pub fn until_shown(cluster: &Cluster, member: &str, name: &str, value: &str) {
     cluster.until(&format!("{name} is {value} on {member}"), |cluster| {
         (show(cluster, member, name)? == value).then_some(())
     });
-}
-
-fn until_logged(cluster: &Cluster, member: &str, text: &str) {
-    cluster.until(text, |cluster| cluster.member(member).log().contains(text).then_some(()));
 }
 
 fn changes_that_the_server_rejects_are_refused(cluster: &Cluster) {
@@ -85,16 +81,13 @@ fn member_that_lacks_a_file_keeps_its_last_configuration(cluster: &mut Cluster) 
     install(cluster, "m1");
     set_ok(cluster, "m1", &["ssl_ca_file=clients.pem", "work_mem=10MB"]);
     until_shown(cluster, "m1", "work_mem", "10MB");
-    until_logged(cluster, "m2", "could not load root certificate file");
+    cluster.until_logged("m2", "could not load root certificate file");
 
     // The last configuration survives a restart of the whole member.
     cluster.stop("m2");
     cluster.run("m2");
     until_shown(cluster, "m2", "work_mem", "4MB");
-    cluster.until("m2 streams", |cluster| {
-        let sql = "select status from pg_stat_wal_receiver";
-        (query(&cluster.member("m2").direct(), sql).ok()? == "streaming").then_some(())
-    });
+    cluster.until_sql("m2", "select status from pg_stat_wal_receiver", "streaming");
 
     install(cluster, "m2");
     cluster.ok_at("m2", &["reload"]);
@@ -105,8 +98,7 @@ fn member_that_lacks_a_file_keeps_its_last_configuration(cluster: &mut Cluster) 
 /// A trial start has no data, so it cannot know that a prepared transaction needs the parameter.
 #[test]
 fn server_that_fails_to_start_uses_the_parameters_of_its_last_start() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&PATIENT);
+    let mut cluster = Cluster::formed(vec![data("m1")], &PATIENT);
     let restart = |cluster: &mut Cluster| {
         cluster.stop("m1");
         cluster.run("m1");
@@ -119,7 +111,7 @@ fn server_that_fails_to_start_uses_the_parameters_of_its_last_start() {
 
     set_ok(&cluster, "m1", &["max_prepared_transactions=0"]);
     restart(&mut cluster);
-    until_logged(&cluster, "m1", "the next start uses the last parameters that worked");
+    cluster.until_logged("m1", "the next start uses the last parameters that worked");
     until_shown(&cluster, "m1", "max_prepared_transactions", "2");
     query(&server, "commit prepared 'kept'").unwrap();
 

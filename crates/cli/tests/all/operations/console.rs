@@ -1,13 +1,12 @@
 //! The web console in headless Chromium. `console.cjs` drives the browser, and asks this test for
 //! each fault with a line on its standard output.
 
-use crate::common::cluster::{Cluster, Spec, data, query, signal};
+use crate::common::cluster::{Cluster, Spec, data, signal};
 use nix::sys::signal::Signal;
 use serde_json::json;
 use std::{
     fs,
     io::{BufRead, BufReader, Write},
-    os::unix::fs::PermissionsExt,
     process::{Command, Stdio},
 };
 
@@ -17,13 +16,11 @@ fn console_follows_a_failover_and_acts_by_keyboard() {
     let members = [("db1", "east"), ("db2", "west"), ("db3", "west")];
     let members: Vec<Spec> = members.map(|(name, zone)| data(name).zone(zone)).into();
     let mut cluster = Cluster::start(members, &[]);
-    let shared = cluster.folder.path().join("shared");
-    fs::create_dir(&shared).unwrap();
-    fs::set_permissions(&shared, fs::Permissions::from_mode(0o777)).unwrap();
+    let shared = cluster.shared_dir("shared");
     let path = |name: &str| shared.join(name).to_str().unwrap().to_owned();
     cluster.ok(&["backup", "init", "main", "--dir", &path("repository")]);
     cluster.ok(&["backup", "run"]);
-    query(&cluster.member("db1").direct(), r#"create database "<b>shop""#).unwrap();
+    cluster.sql("db1", r#"create database "<b>shop""#);
     let member = cluster.member("db3");
     let settings = json!({
         "rest": member.rest(),

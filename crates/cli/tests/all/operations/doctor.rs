@@ -5,7 +5,7 @@ use crate::common::{
     doctor::{Report, passes_before_and_after_init},
     told,
 };
-use std::{fs, os::unix::fs::PermissionsExt, process::Command};
+use std::{fs, process::Command};
 
 /// Runs the doctor of a member through another program.
 fn through(wrapper: &[&str], cluster: &Cluster, name: &str, arguments: &[&str]) -> Report {
@@ -72,10 +72,7 @@ mod smoke {
         }
         through(&["faketime", "-f", "+10m"], &cluster, "m1", &[]).has("clocks", "problem", "m2 is");
 
-        let repository = cluster.folder.path().join("repository");
-        fs::create_dir(&repository).unwrap();
-        fs::set_permissions(&repository, fs::Permissions::from_mode(0o777)).unwrap();
-        cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
+        cluster.add_repository();
         Report::at(&cluster, "m1", &[]).has("backups", "problem", "no base backup");
         cluster.ok(&["backup", "run"]);
         cluster.until("the backup is in the status", |cluster| {

@@ -168,8 +168,7 @@ fn printed_steps_lead_to_sempre_and_back_without_losing_a_row() {
         let (file, dir) = (rig.file(&format!("{name}.yml")), &rig.cluster.member(name).dir);
         let import = ["import", "patroni", file.to_str().unwrap(), "--dir", dir.to_str().unwrap()];
         let report = rig.cluster.ok_at(name, &import);
-        let (code, _, error) = rig.cluster.at(name, &import);
-        assert!(code == 2 && error.contains("exists"), "{error}");
+        rig.cluster.exits(name, &import, 2, "exists");
         rig.reports.insert(name, report);
     }
 

@@ -1,16 +1,15 @@
 //! The alert rules and the dashboard in `packaging/monitoring`, with a real Prometheus.
 
 use crate::common::{
-    base_port,
+    Background, base_port,
     cluster::{Cluster, data, witness},
     told, until,
 };
 use serde_json::{Value, json};
 use std::{
     fs,
-    os::unix::fs::PermissionsExt,
     path::PathBuf,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging/monitoring");
@@ -27,7 +26,10 @@ fn read(name: &str) -> String {
 }
 
 /// A Prometheus server and its address. It is stopped when dropped.
-struct Prometheus(Child, String);
+struct Prometheus {
+    address: String,
+    _process: Background,
+}
 
 impl Prometheus {
     fn scraping(cluster: &Cluster) -> Self {
@@ -43,26 +45,22 @@ impl Prometheus {
         let mut command = program("prometheus");
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=samples"]);
         command.args(["--web.listen-address", &address]).current_dir(dir).stderr(Stdio::null());
-        Self(command.spawn().unwrap(), format!("http://{address}"))
+        Self {
+            address: format!("http://{address}"),
+            _process: Background(command.spawn().unwrap()),
+        }
     }
 
     /// Waits until the query has a result, and returns its labels.
     fn until(&self, query: &str) -> Vec<Value> {
         until(&format!("`{query}` has a result"), || {
             let mut promtool = program("promtool");
-            promtool.args(["query", "-o", "json", "instant", &self.1, query]);
+            promtool.args(["query", "-o", "json", "instant", &self.address, query]);
             let (_, out, err) = told(promtool.output().unwrap());
             assert!(!err.contains("bad_data"), "{query}: {err}");
             let samples: Vec<Value> = serde_json::from_str(&out).ok()?;
             (!samples.is_empty()).then(|| samples.iter().map(|s| s["metric"].clone()).collect())
         })
-    }
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 
@@ -84,13 +82,8 @@ fn alert_rules_pass_their_unit_tests() {
 fn dashboard_and_alerts_work_with_a_real_cluster() {
     let mut cluster = Cluster::start(vec![data("m1"), data("m2"), witness("w1")], &[]);
     let prometheus = Prometheus::scraping(&cluster);
-    let [repository, uploads] = ["repository", "uploads"].map(|name| {
-        let dir = cluster.folder.path().join(name);
-        fs::create_dir(&dir).unwrap();
-        fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
-        dir.to_str().unwrap().to_owned()
-    });
-    cluster.ok(&["backup", "init", "main", "--dir", &repository]);
+    cluster.add_repository();
+    let uploads = cluster.shared_dir("uploads").display().to_string();
     cluster.ok(&["backup", "run"]);
     cluster.ok(&["backup", "files", "add", "uploads", "--member", "w1", "--path", &uploads]);
     cluster.ok(&["backup", "run", "--files", "uploads"]);

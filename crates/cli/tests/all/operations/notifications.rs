@@ -76,8 +76,7 @@ fn hooks_get_patroni_arguments_and_delay_no_failover() {
     };
 
     let missing = Cluster::configure(vec![Spec { more: table("/no/such"), ..data("m1") }]);
-    let (code, _, error) = missing.at("m1", &["init"]);
-    assert!(code == 2 && error.contains("`on_start` (/no/such) cannot run"), "{code}: {error}");
+    missing.exits("m1", &["init"], 2, "`on_start` (/no/such) cannot run");
 
     let never = spec("m3").tags("never_primary = true");
     let mut cluster = Cluster::start(vec![spec("m1"), spec("m2"), never], &[]);
@@ -132,15 +131,10 @@ mod full {
         let port = base_port();
         let receiver = receive(port);
         receiver.lock().unwrap().script = vec![400, 429];
-        cluster.until("the feature level has risen", |c| {
-            (c.status()?["feature_level"] == 3).then_some(())
-        });
+        cluster.until_field("/feature_level", 3);
         cluster.ok(&["webhook", "add", "ops", &format!("http://127.0.0.1:{port}/")]);
         cluster.switchover(&["--to", "m2"]);
-        cluster.until("the status shows the refusal", |cluster| {
-            let warnings = cluster.status()?["oddities"].to_string();
-            warnings.contains("400 Bad Request, so a notification was dropped").then_some(())
-        });
+        cluster.until_warning("400 Bad Request, so a notification was dropped");
         assert!(cluster.ok(&["events"]).contains("was dropped for webhook ops"));
         // That warning is a later notification.
         let next = until("a notification", || receiver.lock().unwrap().accepted.first().cloned());
@@ -174,9 +168,7 @@ mod smoke {
             let (code, _, error) = cluster.at("m1", &["webhook", "add", name, url]);
             assert!(code == 2 && !error.contains("s3cret"), "{code}: {error}");
         }
-        cluster.until("the feature level has risen", |c| {
-            (c.status()?["feature_level"] == 3).then_some(())
-        });
+        cluster.until_field("/feature_level", 3);
         cluster.ok(&["webhook", "add", "ops", &url]);
         cluster.ok(&["webhook", "test", "ops"]);
         assert_eq!(received("test", "[test]").len(), 1);
@@ -191,10 +183,7 @@ mod smoke {
             cluster.until_healthy();
         }
         cluster.kill_members(&[leader]);
-        cluster.until("the status shows the failures", |cluster| {
-            let warnings = cluster.status()?["oddities"].to_string();
-            warnings.contains("webhook ops does not accept").then_some(())
-        });
+        cluster.until_warning("webhook ops does not accept");
         let shown = cluster.ok(&["webhook", "list"]) + &cluster.ok(&["status"]);
         assert!(shown.contains("503") && !shown.contains("s3cret"), "{shown}");
         receiver.lock().unwrap().is_broken = false;
@@ -212,10 +201,7 @@ mod smoke {
         wait("warning_cleared", "has no Raft quorum");
         cluster.until_healthy();
 
-        let folder = cluster.folder.path().join("repository");
-        fs::create_dir(&folder).unwrap();
-        fs::set_permissions(&folder, Permissions::from_mode(0o777)).unwrap();
-        cluster.ok(&["backup", "init", "main", "--dir", folder.to_str().unwrap()]);
+        let folder = cluster.add_repository();
         fs::rename(&folder, folder.with_extension("moved")).unwrap();
         fs::write(&folder, "").unwrap();
         assert_ne!(cluster.at("m1", &["backup", "run"]).0, 0);

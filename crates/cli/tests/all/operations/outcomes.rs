@@ -132,10 +132,9 @@ fn strict_primary_without_standbys_is_not_writable() {
     let mut cluster = Cluster::start(specs, &[]);
     cluster.ok(&["config", "set", "strict=true"]);
     cluster.kill_members(&["m2"]);
-    cluster.until("the status says that commits wait", |cluster| {
-        let status = cluster.status()?;
+    cluster.until_status("the status says that commits wait", |status| {
         let is_explained = status["oddities"].to_string().contains("writes are blocked");
-        (is_explained && status["writable"] == false && !status["lease"].is_null()).then_some(())
+        is_explained && status["writable"] == false && !status["lease"].is_null()
     });
     cluster.run("m2");
     assert_eq!(cluster.until_healthy()["writable"], true);
@@ -149,8 +148,7 @@ fn primary_whose_commits_wait_for_a_paused_replay_is_not_writable() {
     sql(&standby, "select pg_wal_replay_pause()");
     let write = "set synchronous_commit = remote_apply; insert into w values (1)";
     let writer = std::thread::spawn(move || sql(&primary, write));
-    let status =
-        cluster.until("it is not writable", |c| c.status().filter(|s| s["writable"] == false));
+    let status = cluster.until_field("/writable", false);
     assert!(status["oddities"].to_string().contains("remote_apply"), "{status}");
     sql(&standby, "select pg_wal_replay_resume()");
     writer.join().unwrap();

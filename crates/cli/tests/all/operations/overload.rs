@@ -10,8 +10,7 @@ use std::{fs, thread, time::Duration};
 #[test]
 fn overloaded_primary_is_not_taken_for_hung() {
     let sessions = 4 * thread::available_parallelism().unwrap().get() + 2;
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&[]);
+    let cluster = Cluster::formed(vec![data("m1")], &[]);
     cluster.ok(&["config", "set", &format!("parameters.max_connections={}", sessions + 100)]);
     cluster.until("a restart is pending", |cluster| {
         cluster.status()?["members"][0]["database"]["pending_restart"].get(0).map(drop)
@@ -56,16 +55,14 @@ fn overloaded_primary_is_not_taken_for_hung() {
         for pid in of_agent {
             let _ = nix::sys::signal::kill(Pid::from_raw(pid), Signal::SIGSTOP);
         }
-        cluster.until("the status names the cause", |cluster| {
-            cluster.status()?.to_string().contains("overloaded").then_some(())
-        });
+        cluster.until_status_says("overloaded");
         thread::sleep(Duration::from_secs(5));
         assert_eq!(cluster.status().unwrap()["generation"], generation);
 
         fs::write(cluster.data_dir("m1").join("postgresql.auto.conf"), "").unwrap();
         busy.iter().for_each(|pid| signal(Pid::from_raw(*pid), Signal::SIGINT));
-        cluster.until("the idle server counts as hung", |cluster| {
-            (cluster.status()?["generation"] != generation).then_some(())
+        cluster.until_status("the idle server counts as hung", |status| {
+            status["generation"] != generation
         });
     });
     until("the restarted server answers", || query(&direct, "select 'x'").ok());

@@ -4,20 +4,14 @@ pub mod container;
 mod systemd;
 mod upgrade;
 
-use crate::common::{run, told};
+use crate::common::{run, succeeds};
 use std::{fs, path::Path, process::Command};
-
-fn ok(command: &mut Command) -> String {
-    let (code, out, err) = told(command.output().unwrap());
-    assert_eq!(code, 0, "{command:?}: {out}{err}");
-    out
-}
 
 /// Packs the binary under test, and returns the paths of the .deb and the tarball.
 pub fn pack(dir: &Path, revision: &str) -> [String; 2] {
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/package.sh"));
     script.arg(env!("CARGO_BIN_EXE_sempre")).arg(dir).env("SEMPRE_PACKAGE_REVISION", revision);
-    ok(&mut script).lines().map(str::to_owned).collect::<Vec<_>>().try_into().unwrap()
+    succeeds(&mut script).lines().map(str::to_owned).collect::<Vec<_>>().try_into().unwrap()
 }
 
 mod smoke {
@@ -29,13 +23,15 @@ mod smoke {
         let dir = tempfile::tempdir().unwrap();
         let [deb, tarball] = pack(dir.path(), "1");
         let at = |path: &str| dir.path().join(path);
-        ok(Command::new("dpkg-deb").args(["-x", &deb]).arg(at("deb")));
+        succeeds(Command::new("dpkg-deb").args(["-x", &deb]).arg(at("deb")));
         fs::create_dir(at("local")).unwrap();
-        ok(Command::new("tar")
-            .args(["--strip-components=1", "-xf", &tarball, "-C"])
-            .arg(at("local")));
+        succeeds(
+            Command::new("tar")
+                .args(["--strip-components=1", "-xf", &tarball, "-C"])
+                .arg(at("local")),
+        );
         for (root, prefix) in [(at("deb/usr"), "/usr"), (at("local"), "/usr/local")] {
-            assert_eq!(ok(Command::new(root.join("bin/sempre")).arg("-V")), run(&["-V"]).1);
+            assert_eq!(succeeds(Command::new(root.join("bin/sempre")).arg("-V")), run(&["-V"]).1);
             for unit in ["sempre.service", "sempre-router.service"] {
                 let text = fs::read_to_string(root.join("lib/systemd/system").join(unit)).unwrap();
                 assert!(text.contains(&format!("ExecStart={prefix}/bin/sempre ")), "{text}");
@@ -65,9 +61,10 @@ mod smoke {
             sempre_member::Config::parse(text).unwrap();
         }
         assert!(
-            ok(Command::new("dpkg-deb").args(["-f", &deb, "Depends"])).starts_with("libc6 (>= 2.")
+            succeeds(Command::new("dpkg-deb").args(["-f", &deb, "Depends"]))
+                .starts_with("libc6 (>= 2.")
         );
-        let symbols = ok(Command::new("objdump").arg("-T").arg(at("local/bin/sempre")));
+        let symbols = succeeds(Command::new("objdump").arg("-T").arg(at("local/bin/sempre")));
         assert!(!symbols.contains("close_range"), "this function would require glibc 2.34");
     }
 }

@@ -1,7 +1,7 @@
 //! Patroni's REST API and the input of its users.
 
 use crate::common::{
-    cluster::{Cluster, data, query},
+    cluster::{Cluster, data},
     told,
 };
 use nix::unistd::Uid;
@@ -37,13 +37,9 @@ fn rest(cluster: &Cluster, method: &str, path: &str, body: &Value) -> Value {
     serde_json::from_str(body).unwrap()
 }
 
-fn sql(cluster: &Cluster, statement: &str) -> String {
-    query(&cluster.member("m1").direct(), statement).unwrap()
-}
-
 fn wait_for_work_mem(cluster: &Cluster, value: &str) {
     cluster.until(&format!("work_mem is {value}"), |cluster| {
-        (sql(cluster, "show work_mem") == value).then_some(())
+        (cluster.sql("m1", "show work_mem") == value).then_some(())
     });
 }
 
@@ -54,7 +50,8 @@ fn patroni_documents_configure_the_server(cluster: &Cluster) {
     assert_eq!(response["ttl"], 20);
     assert!(response["ignored"]["loop_wait"].is_string(), "{response}");
     let pending = "select pending_restart from pg_settings where name = 'max_connections'";
-    cluster.until("a restart is pending", |cluster| (sql(cluster, pending) == "t").then_some(()));
+    cluster
+        .until("a restart is pending", |cluster| (cluster.sql("m1", pending) == "t").then_some(()));
 
     let put = json!({
         "ttl": 30, "loop_wait": 10, "retry_timeout": 10, "maximum_lag_on_failover": 1_048_576,
@@ -66,7 +63,7 @@ fn patroni_documents_configure_the_server(cluster: &Cluster) {
     });
     assert_eq!(rest(cluster, "PUT", "/config", &put)["synchronous_mode"], "quorum");
     wait_for_work_mem(cluster, "7MB");
-    assert_eq!(sql(cluster, "show fsync; show synchronous_commit"), "on\non");
+    assert_eq!(cluster.sql("m1", "show fsync; show synchronous_commit"), "on\non");
 
     let reset = json!({"postgresql": {"parameters": {"work_mem": null}}});
     rest(cluster, "PATCH", "/config", &reset);
@@ -75,13 +72,11 @@ fn patroni_documents_configure_the_server(cluster: &Cluster) {
 
 fn config_set_accepts_patroni_spellings(cluster: &Cluster) {
     let set = ["config", "set", "postgresql.parameters.work_mem=8MB", "loop_wait=5"];
-    let (code, _, err) = cluster.at("m1", &set);
-    assert!(code == 0 && err.contains("ignored loop_wait"), "{code}: {err}");
+    cluster.exits("m1", &set, 0, "ignored loop_wait");
     wait_for_work_mem(cluster, "8MB");
     cluster.ok(&["config", "set", "postgresql.parameters.work_mem=null"]);
     wait_for_work_mem(cluster, "4MB");
-    let (code, _, err) = cluster.at("m1", &["config", "set", "mysql.max_connections=50"]);
-    assert!(code == 2 && err.contains("runs PostgreSQL"), "{code}: {err}");
+    cluster.exits("m1", &["config", "set", "mysql.max_connections=50"], 2, "runs PostgreSQL");
 }
 
 fn times_printed_by_psql_schedule_a_restart(cluster: &Cluster) {
@@ -93,8 +88,8 @@ fn times_printed_by_psql_schedule_a_restart(cluster: &Cluster) {
         ("German", "Europe/Berlin"),
     ] {
         let select = "select timestamptz '2099-07-20 12:00:00.123456Z'";
-        let time =
-            sql(cluster, &format!("set datestyle = {style}; set timezone = '{zone}'; {select}"));
+        let time = cluster
+            .sql("m1", &format!("set datestyle = {style}; set timezone = '{zone}'; {select}"));
         let said = cluster.ok(&["restart", "m1", "--at", &time]);
         assert!(said.contains("2099-07-20T12:00:00.123Z"), "{time}: {said}");
         cluster.ok(&["restart", "m1", "--cancel"]);
@@ -139,8 +134,7 @@ mod smoke {
 
     #[test]
     fn cluster_accepts_the_input_of_patroni_and_psql_users() {
-        let mut cluster = Cluster::configure(vec![data("m1")]);
-        cluster.form(&PATIENT);
+        let cluster = Cluster::formed(vec![data("m1")], &PATIENT);
         patroni_documents_configure_the_server(&cluster);
         config_set_accepts_patroni_spellings(&cluster);
         times_printed_by_psql_schedule_a_restart(&cluster);

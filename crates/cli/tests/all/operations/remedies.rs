@@ -1,11 +1,11 @@
 //! The most common conditions, each ended by the command that its warning names.
 
 use crate::common::{
-    cluster::{Cluster, data, query, witness},
+    cluster::{Cluster, data, witness},
     conditions::warning,
 };
 use sempre_model::Condition::{self, *};
-use std::{fs, os::unix::fs::PermissionsExt};
+use std::fs;
 
 /// The commands in the advice of a condition, without the word `sempre`.
 fn advice(cluster: &Cluster, condition: Condition, subject: &str) -> Vec<String> {
@@ -73,20 +73,14 @@ fn named_commands_end_the_conditions_of_members() {
     cluster.ok(&["config", "set", "strict=true"]);
     cluster.stop("m2");
     follow(&cluster, (WritesBlocked, "cluster"), "config set strict=false");
-    query(&cluster.member("m1").direct(), "insert into w values (1)").unwrap();
+    cluster.sql("m1", "insert into w values (1)");
 }
 
 #[test]
 fn named_commands_end_the_conditions_of_backups() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&[]);
-    let [repository, uploads] = ["repository", "uploads"].map(|name| {
-        let dir = cluster.folder.path().join(name);
-        fs::create_dir(&dir).unwrap();
-        fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
-        dir.to_str().unwrap().to_owned()
-    });
-    cluster.ok(&["backup", "init", "main", "--dir", &repository]);
+    let cluster = Cluster::formed(vec![data("m1")], &[]);
+    cluster.add_repository();
+    let uploads = cluster.shared_dir("uploads").display().to_string();
     cluster.ok(&["backup", "run"]);
     cluster.ok(&["config", "set", "backup_rto_ms=1h"]);
     follow(&cluster, (RestoreUntested, "main"), "drill restore");

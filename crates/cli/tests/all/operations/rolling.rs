@@ -94,8 +94,7 @@ fn rolling_restart_runs_replaced_binaries_when_no_standby_may_be_promoted() {
     }
     cluster.form(&[&PATIENT[..], &[DRAIN]].concat());
     cluster.join("m2");
-    cluster
-        .until("m2 streams", |c| (c.status()?["members"][1]["state"] == "streaming").then_some(()));
+    cluster.until_field("/members/1/state", "streaming");
     install("new");
     // A session of the read-only port leaves each server between two transactions.
     let (address, stop) = (cluster.member("m1").read_only(), AtomicBool::new(false));

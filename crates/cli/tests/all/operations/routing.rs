@@ -1,12 +1,10 @@
 //! Routed clients are treated as the server would treat them: access rules, pooling and TLS.
 
 use crate::common::{
-    base_port,
+    Background, base_port,
     cluster::{Cluster, data, query},
-    sempre, until,
+    route, until,
 };
-use serde_json::Value;
-use std::process::{Child, Stdio};
 use tokio::{io::AsyncWriteExt, net::TcpSocket, runtime::Runtime};
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
@@ -74,27 +72,9 @@ fn routed<'a>(cluster: &'a Cluster, member: &str) -> (&'a str, u16) {
     (&member.address, member.port + 1)
 }
 
-/// `sempre route run`; killed when dropped.
-struct Standalone(Child);
-
-impl Drop for Standalone {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn standalone(cluster: &Cluster, port: u16, more: &[&str]) -> Standalone {
-    let child = sempre()
-        .args(["route", "run", "--members", &cluster.member("m1").rest()])
-        .args(["--read-write", &format!("127.0.0.1:{port}")])
-        .args(["--read-only", &format!("127.0.0.1:{}", port + 1)])
-        .args(["--proxy-protocol-from", "127.0.9.1"])
-        .args(more)
-        .stdin(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    let router = Standalone(child.unwrap());
+fn standalone(cluster: &Cluster, port: u16, more: &[&str]) -> Background {
+    let more = [&["--proxy-protocol-from", "127.0.9.1"], more].concat();
+    let router = route(&cluster.member("m1").rest(), "127.0.0.1", port, &more);
     let dsn = crate::common::cluster::dsn("127.0.0.1", port);
     until("the router serves", || query(&dsn, "select 1").ok());
     router
@@ -176,7 +156,7 @@ fn access_rules_see_the_client_and_not_the_router() {
     assert!(user(direct, Source::Local([127, 115, 101, 109]), "user=postgres").is_err());
 
     let pid = value(&runtime, &sessions[4], "select pg_backend_pid()").unwrap();
-    let listed: Value = serde_json::from_str(&cluster.ok(&["--json", "clients"])).unwrap();
+    let listed = cluster.json(&["clients"]);
     let of_m2 = listed["routers"][1]["clients"].as_array().unwrap();
     let pid: u64 = pid.parse().unwrap();
     let ann = of_m2.iter().find(|client| client["backend_id"] == pid).unwrap();
@@ -199,8 +179,7 @@ fn access_rules_see_the_client_and_not_the_router() {
 #[test]
 fn pools_follow_changes_of_roles_defaults_and_rules() {
     let pools = "pool.mode = 'transaction'\npool.read_only.mode = 'session'";
-    let mut cluster = Cluster::configure(vec![data("m1").route(pools)]);
-    cluster.form(&[]);
+    let cluster = Cluster::formed(vec![data("m1").route(pools)], &[]);
     let admin = cluster.member("m1").direct();
     let sql = |statement: &str| query(&admin, statement).unwrap();
     let runtime = Runtime::new().unwrap();

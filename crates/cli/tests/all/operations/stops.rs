@@ -1,9 +1,9 @@
 //! Planned stops, short pauses and servers that were started by hand.
 
 use crate::common::{
-    base_port,
+    Background, base_port,
     cluster::{Cluster, data, dsn, query, signal},
-    program, sempre, until,
+    program, route, sempre, until,
     writer::Writer,
 };
 use nix::{sys::signal::Signal, unistd::Pid};
@@ -14,7 +14,7 @@ use std::{
         fs::{MetadataExt, PermissionsExt},
         process::CommandExt,
     },
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 use tokio::runtime::Runtime;
 
@@ -35,28 +35,12 @@ impl Session {
     }
 }
 
-/// A process that is killed when the test ends.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Starts `sempre route run`. Returns it with the address of its read-write port.
-fn standalone_router(cluster: &Cluster) -> (Process, String) {
+fn standalone_router(cluster: &Cluster) -> (Background, String) {
     let members: Vec<_> = cluster.members.iter().map(|member| member.rest()).collect();
     let port = base_port();
-    let child = sempre()
-        .args(["route", "run", "--members", &members.join(",")])
-        .args(["--read-write", &format!("127.0.0.1:{port}")])
-        .args(["--read-only", &format!("127.0.0.1:{}", port + 1)])
-        .stdin(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    let (router, address) = (Process(child.unwrap()), dsn("127.0.0.1", port));
+    let router = route(&members.join(","), "127.0.0.1", port, &[]);
+    let address = dsn("127.0.0.1", port);
     until("the router leads to the primary", || query(&address, "select 1").ok());
     (router, address)
 }
@@ -67,14 +51,14 @@ fn member<'a>(status: &'a Value, name: &str) -> &'a Value {
 
 /// Waits until a member has been silent for longer than both the lease and the router's wait.
 fn until_long_silent(cluster: &Cluster, name: &str) -> Value {
-    cluster.until("the agent has been silent for 6 s", |cluster| {
-        cluster.status().filter(|status| member(status, name)["age_ms"].as_u64() > Some(6_000))
+    cluster.until_status("the agent has been silent for 6 s", |status| {
+        member(status, name)["age_ms"].as_u64() > Some(6_000)
     })
 }
 
 fn start(names: &[&str]) -> Cluster {
     let cluster = Cluster::start(names.iter().map(|name| data(name)).collect(), &[]);
-    cluster.until("the feature level rises", |c| c.status().filter(|s| s["feature_level"] == 3));
+    cluster.until_field("/feature_level", 3);
     cluster
 }
 
@@ -102,9 +86,8 @@ fn agent_that_does_not_return_ends_in_a_clean_shutdown_and_a_failover() {
     cluster.ok(&["config", "set", "agent_restart_ms=3s"]);
     let writer = Writer::start(&cluster.member("m2").read_write(), 0);
     cluster.stop_agent("m1");
-    let status = cluster.until("another member serves", |c| {
-        c.status().filter(|s| s["primary"] != "m1" && s["writable"] == true)
-    });
+    let status = cluster
+        .until_status("another member serves", |s| s["primary"] != "m1" && s["writable"] == true);
     assert!(database_log(&cluster, "m1").trim_end().ends_with("database system is shut down"));
     cluster.run("m1");
     cluster.until_healthy();
@@ -116,8 +99,8 @@ fn agent_that_does_not_return_ends_in_a_clean_shutdown_and_a_failover() {
     cluster.kill_members(&[primary]);
     assert_eq!(until_long_silent(&cluster, primary)["primary"], primary);
     cluster.ok(&["maintenance", "off", "--force"]);
-    cluster.until("another member serves", |c| {
-        c.status().filter(|s| s["primary"] != primary && s["writable"] == true)
+    cluster.until_status("another member serves", |s| {
+        s["primary"] != primary && s["writable"] == true
     });
     cluster.has_rows(&rows);
 }
@@ -147,7 +130,7 @@ fn machine_shutdown_switches_over_and_stops_the_database_cleanly() {
     let mut agent = sempre();
     agent.arg("--config").arg(&cluster.member("m1").config).arg("run").stderr(Stdio::null());
     agent.env("PATH", format!("{}:{}", bin.display(), std::env::var("PATH").unwrap()));
-    let mut agent = Process(agent.spawn().unwrap());
+    let mut agent = Background(agent.spawn().unwrap());
     assert_eq!(cluster.until_healthy()["primary"], "m1");
 
     let session = Session::open(&cluster.member("m2").read_write());
@@ -233,9 +216,8 @@ mod smoke {
         for name in ["m1", "m2", "m3"] {
             cluster.run(name);
         }
-        cluster.until("the agents are back", |cluster| {
-            let status = cluster.status()?;
-            (status["writable"] == true && status["raft"]["quorum"] == true).then_some(())
+        cluster.until_status("the agents are back", |status| {
+            status["writable"] == true && status["raft"]["quorum"] == true
         });
         cluster.ok(&["maintenance", "off"]);
         assert_eq!(cluster.until_healthy()["generation"], generation);
@@ -243,9 +225,7 @@ mod smoke {
 
         // The lease needs renewals again: without its agent, the primary is stopped and replaced.
         cluster.kill_agent("m1");
-        cluster.until("another member serves", |c| {
-            c.status().filter(|s| s["primary"] != "m1" && s["writable"] == true)
-        });
+        cluster.until_successor("m1");
         assert_eq!(cluster.postmaster("m1"), None);
         cluster.has_rows(&[-1, -2, -3, -4]);
     }

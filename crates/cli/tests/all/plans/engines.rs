@@ -2,7 +2,7 @@
 
 use crate::{
     common::cluster::{Cluster, Spec, data},
-    plans::{PlanFile, open_dir, states, until_archived},
+    plans::{PlanFile, states, until_archived},
 };
 use std::{env, path::PathBuf, process::Command};
 
@@ -14,7 +14,7 @@ fn cluster(engine: &str, bin_dir: Option<PathBuf>) -> Cluster {
     cluster.ok_at("m1", &["init", "--engine", engine]);
     cluster.run("m1");
     cluster.primary_is("m1");
-    cluster.ok(&["backup", "init", "main", "--dir", &open_dir(&cluster, "repository")]);
+    cluster.add_repository();
     cluster.ok(&["backup", "run"]);
     cluster
 }

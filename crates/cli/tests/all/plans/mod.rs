@@ -96,10 +96,7 @@ fn states(report: &Value) -> String {
 
 /// A directory that the members can write.
 fn open_dir(cluster: &Cluster, name: &str) -> String {
-    let dir = cluster.folder.path().join(name);
-    fs::create_dir(&dir).unwrap();
-    fs::set_permissions(&dir, Permissions::from_mode(0o777)).unwrap();
-    dir.to_str().unwrap().to_owned()
+    cluster.shared_dir(name).to_str().unwrap().to_owned()
 }
 
 /// Waits until the repository has everything that the primary had at the time of the call.

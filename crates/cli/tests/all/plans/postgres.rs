@@ -2,11 +2,7 @@
 
 use super::{PlanFile, common, open_dir, states, until_archived};
 use crate::common::cluster::{Cluster, data, query, witness};
-use std::{
-    fs,
-    io::{Read, Write},
-    net::TcpStream,
-};
+use std::{fs, net::TcpStream};
 
 const RESTORES: [&str; 2] = [
     "do = 'restore-files'\nfiles = 'uploads'\ntarget = 'uploads'",
@@ -14,14 +10,6 @@ const RESTORES: [&str; 2] = [
 ];
 const UNSAFE: &str = "do = 'command'\nrun = 'touch dns'";
 const QUERY: &str = "do = 'wait-query'\nuser = 'postgres'\nquery = 'select count(*) from w'";
-
-fn get(cluster: &Cluster, member: &str, path: &str) -> String {
-    let mut stream = TcpStream::connect(cluster.member(member).rest()).unwrap();
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    response
-}
 
 mod smoke {
     use super::*;
@@ -80,7 +68,7 @@ mod smoke {
         // A run that is killed during its switchover does not switch back when it is resumed.
         let mut run = plan.spawn("run");
         common::until("the switchover is requested", || {
-            let text = get(&cluster, "m1", "/v1/status");
+            let text = cluster.get("m1", "/v1/status");
             (!text.contains("\"switchover\":null") || text.contains("\"primary\":\"m2\""))
                 .then_some(())
         });
@@ -102,8 +90,8 @@ mod smoke {
         cluster.run("w1");
         cluster.until("w1 listens", |cluster| TcpStream::connect(cluster.member("w1").rest()).ok());
         cluster.until_healthy();
-        assert!(get(&cluster, "w1", "/v1/plans").contains(report["id"].as_str().unwrap()));
-        let page = get(&cluster, "w1", "/ui/plans");
+        assert!(cluster.get("w1", "/v1/plans").contains(report["id"].as_str().unwrap()));
+        let page = cluster.get("w1", "/ui/plans");
         assert!(
             page.contains("6 of 7 steps passed, 1 skipped") && page.contains("7 of 7"),
             "{page}"
@@ -139,6 +127,6 @@ fn check_warns_of_a_user_who_cannot_log_in() {
         PlanFile::new(&cluster.member("m1").config, &[&QUERY.replace("postgres", "monitor")]);
     let warnings = plan.ok("check")["warnings"].to_string();
     assert!(warnings.contains("could not log in") && warnings.contains("monitor"), "{warnings}");
-    query(&cluster.member("m1").direct(), "create role monitor login").unwrap();
+    cluster.sql("m1", "create role monitor login");
     assert_eq!(plan.ok("check")["warnings"], serde_json::json!([]));
 }

@@ -14,15 +14,14 @@ const NOBODY: u32 = 65534;
 
 #[test]
 fn killed_restores_resume_without_a_member() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&[]);
+    let mut cluster = Cluster::formed(vec![data("m1")], &[]);
     let (repository, source) = (open_dir(&cluster, "repository"), open_dir(&cluster, "source"));
     let (disk, mut content) = (format!("{source}/disk"), vec![0; 16 << 20]);
     rand::fill(&mut content[..]);
     fs::write(&disk, &content).unwrap();
     let line = |line: &str| cluster.ok(&Vec::from_iter(line.split(' ')));
     line(&format!("backup init main --dir {repository}"));
-    cluster.until("images are allowed", |c| (c.status()?["feature_level"] != 1).then_some(()));
+    cluster.until_status("images are allowed", |status| status["feature_level"] != 1);
     line(&format!("backup files add uploads --member m1 --path {source}"));
     line(&format!("backup images add vm --member m1 --path {disk}"));
     for what in ["", " --files uploads", " --images vm"] {

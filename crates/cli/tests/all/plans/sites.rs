@@ -1,8 +1,8 @@
 //! Plans with two sites.
 
 use crate::{
-    common::cluster::{Cluster, data, query},
-    plans::{PlanFile, open_dir, states, until_archived},
+    common::cluster::{Cluster, data},
+    plans::{PlanFile, states, until_archived},
 };
 use std::fs;
 
@@ -10,9 +10,9 @@ use std::fs;
 fn site_failover_is_rehearsed_and_run() {
     let mut east = Cluster::start(vec![data("a1")], &["durability=async"]);
     let west = east.standby_site(vec![data("b1")], &["durability=async"]);
-    east.ok(&["backup", "init", "main", "--dir", &open_dir(&east, "repository")]);
+    east.add_repository();
     east.ok(&["backup", "run"]);
-    query(&east.member("a1").direct(), "insert into w values (1)").unwrap();
+    east.sql("a1", "insert into w values (1)");
     until_archived(&east);
 
     let count = "do = 'wait-query'\nuser = 'postgres'\nquery = 'select count(*) = 1 from w'";

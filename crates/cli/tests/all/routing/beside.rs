@@ -4,41 +4,15 @@ use crate::{
     common::{
         base_port,
         cluster::{Cluster, data, dsn, query},
-        psql, sempre, until,
+        psql, route, until,
         writer::Writer,
     },
     routing::measured::{metrics, of_pool},
 };
 use std::{
     io::{BufRead, BufReader, Write},
-    process::{Child, Stdio},
+    process::Stdio,
 };
-
-/// `sempre route run`; killed when dropped.
-pub struct StandaloneRouter(pub Child);
-
-impl Drop for StandaloneRouter {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-impl StandaloneRouter {
-    /// Starts a router on the first member's address, with these additional arguments.
-    pub fn start(cluster: &Cluster, port: u16, more: &[&str]) -> Self {
-        let first = cluster.member("m1");
-        let child = sempre()
-            .args(["route", "run", "--members", &first.rest()])
-            .args(["--read-write", &format!("{}:{port}", first.address)])
-            .args(["--read-only", &format!("{}:{}", first.address, port + 1)])
-            .args(more)
-            .stdin(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn();
-        StandaloneRouter(child.unwrap())
-    }
-}
 
 #[test]
 fn standalone_router_follows_the_primary() {
@@ -47,14 +21,7 @@ fn standalone_router_follows_the_primary() {
     let (read_write, read_only) = (port, port + 1);
     // The router is given two members and discovers the third.
     let members = format!("{},{}", cluster.member("m1").rest(), cluster.member("m2").rest());
-    let child = sempre()
-        .args(["route", "run", "--members", &members])
-        .args(["--read-write", &format!("127.0.0.1:{read_write}")])
-        .args(["--read-only", &format!("127.0.0.1:{read_only}")])
-        .stdin(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    let _beside = StandaloneRouter(child.unwrap());
+    let _beside = route(&members, "127.0.0.1", port, &[]);
     let (write, read) = (dsn("127.0.0.1", read_write), dsn("127.0.0.1", read_only));
     until("it leads to the primary", || query(&write, "select 1").ok());
     let led = |address: &str| query(address, "show port").unwrap();
@@ -72,11 +39,7 @@ fn standalone_router_follows_the_primary() {
     // Fail over, then lose a member that the router was given.
     cluster.kill_members(&["m3"]);
     writer.goes_on();
-    let primary = cluster.until("another is primary", |cluster| {
-        let status = cluster.status()?;
-        let primary = status["primary"].as_str()?.to_owned();
-        (primary != "m3" && status["writable"] == true).then_some(primary)
-    });
+    let primary = cluster.until_successor("m3");
     assert_eq!(led(&write), port_of(&cluster, &primary));
     cluster.run("m3");
     cluster.until_healthy();
@@ -107,8 +70,7 @@ mod smoke {
         let pool = ["--pool-mode", "transaction", "--pool-size", "1", "--admin-user", "postgres"];
         let shown = format!("{}:{}", first.address, port + 2);
         let show = ["--metrics", &shown];
-        let _beside =
-            StandaloneRouter::start(&cluster, port, &[&tls[..], &pool[..], &show[..]].concat());
+        let _beside = cluster.start_router(port, &[&tls[..], &pool[..], &show[..]].concat());
         let address = |database: &str, port: u16, mode: &str| {
             format!(
                 "host={} port={port} user=postgres dbname={database} gssencmode=disable \

@@ -1,13 +1,10 @@
 //! Cancel requests through each kind of router. A router consults the primary's agent before it
 //! forwards one.
 
-use crate::{
-    common::{
-        base_port,
-        cluster::{Cluster, data, dsn, query, signal},
-        psql, told, until,
-    },
-    routing::beside::StandaloneRouter,
+use crate::common::{
+    base_port,
+    cluster::{Cluster, data, dsn, query, signal},
+    psql, told, until,
 };
 use nix::{sys::signal::Signal, unistd::Pid};
 use std::{
@@ -38,7 +35,7 @@ fn cancel_ends_query_but_not_synchronous_commit_wait() {
     let cluster = Cluster::start(vec![data("m1"), data("m2")], &[]);
     cluster.ok(&["config", "set", "strict=true"]);
     let (primary, port) = (cluster.member("m1"), base_port());
-    let _beside = StandaloneRouter::start(&cluster, port, &[]);
+    let _beside = cluster.start_router(port, &[]);
     let ways =
         [primary.read_write(), cluster.member("m2").read_write(), dsn(&primary.address, port)];
     let direct = primary.direct();

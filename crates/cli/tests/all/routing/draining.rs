@@ -20,9 +20,7 @@ fn drain_waits_for_short_transactions_and_aborts_long_ones() {
     let slow = runtime.block_on(begins(&address, 2));
     std::thread::scope(|scope| {
         let change = scope.spawn(|| cluster.switchover(&["--to", "m2"]));
-        cluster.until("the primary drains", |cluster| {
-            (cluster.status()?["phase"] != "serving").then_some(())
-        });
+        cluster.until_status("the primary drains", |status| status["phase"] != "serving");
         // A new transaction waits for the new primary.
         let new = scope.spawn(|| query(&address, "select current_setting('cluster_name')"));
         runtime.block_on(quick.batch_execute("commit")).unwrap();

@@ -5,8 +5,7 @@ use tokio_postgres::NoTls;
 
 #[test]
 fn router_uses_local_socket_when_access_rules_allow() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&[]);
+    let mut cluster = Cluster::formed(vec![data("m1")], &[]);
     let (routed, direct) =
         (cluster.member("m1").read_write() + "&sslmode=disable", cluster.member("m1").direct());
     let way = "select coalesce(host(client_addr), 'socket') from pg_stat_activity \

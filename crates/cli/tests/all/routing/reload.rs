@@ -6,8 +6,7 @@ use nix::sys::signal::Signal;
 #[test]
 fn reload_applies_routing_settings() {
     let admin = "admin_users = [\"postgres\"]\n";
-    let mut cluster = Cluster::configure(vec![data("m1").route(admin)]);
-    cluster.form(&[]);
+    let mut cluster = Cluster::formed(vec![data("m1").route(admin)], &[]);
     let pools = cluster.member("m1").read_write().replace("/postgres?", "/sempre?");
     let size = || {
         let config = query(&pools, "show config").unwrap();

@@ -1,12 +1,9 @@
 //! Warm-up: sessions open their next server connection before a switchover closes the old one.
 
-use crate::{
-    common::{
-        base_port,
-        cluster::{Cluster, data, dsn, query},
-        until,
-    },
-    routing::beside::StandaloneRouter,
+use crate::common::{
+    base_port,
+    cluster::{Cluster, data, dsn, query},
+    until,
 };
 use tokio_postgres::{Client, NoTls};
 
@@ -44,7 +41,7 @@ fn sessions_use_connections_opened_before_promotion() {
     let cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], patient);
     let port = base_port();
     let first = cluster.member("m1");
-    let _beside = StandaloneRouter::start(&cluster, port, &[]);
+    let _beside = cluster.start_router(port, &[]);
     let beside = dsn(&first.address, port);
     until("it leads to the primary", || query(&beside, "select 1").ok());
     query(&beside, "create table t (a int)").unwrap();

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     common::{cluster::Cluster, preload::Preload, until},
-    mongodb::rig::{primary, standbys},
+    mongodb::rig::standbys,
 };
 use jiff::{Timestamp, tz::TimeZone};
 use sempre_net::Identity;
@@ -43,7 +43,7 @@ fn days_ago(step: u32) -> u32 {
 
 /// The ID and the year of each backup in the repository, oldest first.
 fn listed(cluster: &Cluster) -> Vec<(String, i16)> {
-    let list: Value = serde_json::from_str(&cluster.ok(&["--json", "backup", "list"])).unwrap();
+    let list = cluster.json(&["backup", "list"]);
     let describe = |backup: &Value| {
         let ended = Timestamp::from_millisecond(backup["ended_unix_ms"].as_i64().unwrap()).unwrap();
         (backup["id"].as_str().unwrap().to_owned(), ended.to_zoned_datetime(TimeZone::UTC).year())
@@ -113,7 +113,7 @@ fn run(database: &Database) {
     until_replicated_and_archived(database, &cluster, &rows);
     cluster.switchover(&["--to", &others[1]]);
     cluster.until_healthy();
-    assert_eq!(primary(&cluster), others[1]);
+    assert_eq!(cluster.until_primary(), others[1]);
     let writer = database.writer(&cluster, &others[0], 1_000);
     writer.until_progress();
     let acknowledged = writer.stop();

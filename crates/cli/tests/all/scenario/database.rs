@@ -2,7 +2,7 @@
 
 use crate::{
     common::{
-        cluster::{Cluster, Spec, data, query},
+        cluster::{Cluster, Spec, data},
         writer,
     },
     mariadb::rig::{self as mysql, EngineSetup},
@@ -41,7 +41,7 @@ impl Database {
             Self::Postgresql => cluster.form(&[]),
             _ => drop(mongodb::init(&mut cluster)),
         }
-        mongodb::primary(&cluster);
+        cluster.until_primary();
         cluster
     }
 
@@ -79,11 +79,10 @@ impl Database {
 
     /// Inserts a row on the primary, without TLS.
     pub fn insert(&self, cluster: &Cluster, key: u32) {
-        let primary = mongodb::primary(cluster);
+        let primary = cluster.until_primary();
         match self {
             Self::Postgresql => {
-                query(&cluster.member(&primary).direct(), &format!("insert into w values ({key})"))
-                    .unwrap();
+                cluster.sql(&primary, &format!("insert into w values ({key})"));
             }
             Self::Mysql(..) => {
                 mysql::administer(cluster, &primary, &format!("INSERT INTO t.w VALUES ({key})"));
@@ -95,7 +94,7 @@ impl Database {
     /// The rows of a member's own server.
     pub fn rows(&self, cluster: &Cluster, member: &str) -> Result<Rows, String> {
         let lines = match self {
-            Self::Postgresql => query(&cluster.member(member).direct(), "select id from w")?,
+            Self::Postgresql => cluster.try_sql(member, "select id from w")?,
             Self::Mysql(..) => mysql::try_to_administer(cluster, member, "SELECT id FROM t.w")?,
             Self::Mongodb => {
                 let keys = mongodb::eval(&mongodb::uri(cluster, member, 0), ledger::STORED)?;

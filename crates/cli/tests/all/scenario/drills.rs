@@ -2,9 +2,9 @@
 
 use super::{Database, start_archiving};
 use crate::{
-    common::cluster::{Cluster, query},
+    common::cluster::Cluster,
     mariadb::rig::{MARIADB, administer, mysql},
-    mongodb::{backups::json_of, rig::on},
+    mongodb::rig::on,
 };
 use serde_json::Value;
 use std::{
@@ -26,7 +26,7 @@ fn failed_drill(cluster: &Cluster) -> String {
 
 fn until_backups(cluster: &Cluster, count: usize) -> Value {
     cluster.until("a new base backup is taken", |cluster| {
-        let listing = json_of(cluster, &["backup", "list"])["repositories"][0].take();
+        let listing = cluster.json(&["backup", "list"])["repositories"][0].take();
         (listing["backups"].as_array()?.len() == count).then_some(listing)
     })
 }
@@ -78,7 +78,7 @@ fn unlogged_changes_fail_the_drill(database: &Database) {
     assert_eq!(listing["failed_replays"][0], backups[1]["id"]);
     assert_eq!(windows[0]["to_unix_ms"], backups[1]["ended_unix_ms"], "{listing}");
     assert_eq!(windows[1]["from_unix_ms"], backups[2]["ended_unix_ms"], "{listing}");
-    let comparison = json_of(&cluster, &["drill", "restore"])["comparison"].take();
+    let comparison = cluster.json(&["drill", "restore"])["comparison"].take();
     assert_eq!(comparison["not_compared"].to_string(), "[]");
 
     // The log that failed now follows the first backup.
@@ -95,7 +95,7 @@ fn drill_finds_values_that_each_replay_generates_differently() {
     assert!(failed_drill(&cluster).contains("the rows of t.w"));
     let first = until_backups(&cluster, 2)["backups"][0]["id"].take();
     let restore = ["restore", "--yes", "--database", "t", "--into", "again", "--backup"];
-    let restored = json_of(&cluster, &[&restore[..], &[first.as_str().unwrap()]].concat());
+    let restored = cluster.json(&[&restore[..], &[first.as_str().unwrap()]].concat());
     assert!(restored["notes"].to_string().contains("UUID() was added to t.w"), "{restored}");
 }
 
@@ -117,7 +117,7 @@ fn drill_names_an_index_whose_function_needs_a_search_path() {
     let statements = "create function g(n int) returns int immutable return n;
         create function f(n int) returns int immutable language sql as 'select\n\ng(n)';
         create table t as select 1 n; create index i on t (f(n))";
-    query(&cluster.member("a").direct(), statements).unwrap();
+    cluster.sql("a", statements);
     cluster.ok(&["backup", "run"]);
     let said = cluster.ok(&["drill", "restore"]);
     assert!(said.contains("search path (postgres.public.i)"), "{said}");
@@ -126,7 +126,7 @@ fn drill_names_an_index_whose_function_needs_a_search_path() {
 #[test]
 fn drill_finds_a_truncated_file_of_postgresql() {
     let cluster = archiving(&Database::Postgresql);
-    let sql = |statements: &str| query(&cluster.member("a").direct(), statements).unwrap();
+    let sql = |statements: &str| cluster.sql("a", statements);
     sql("create table queue (n int); create unlogged table cache (n int); \
         create table kept with (autovacuum_enabled = off) as select generate_series(1, 5000) n");
     cluster.ok(&["backup", "run"]);
@@ -169,7 +169,7 @@ fn drill_of_mongodb_passes_under_writes() {
 
 fn damaged_backup_is_avoided(database: &Database) {
     let cluster = archiving(database);
-    let first = json_of(&cluster, &["backup", "run"]);
+    let first = cluster.json(&["backup", "run"]);
     let packs = || {
         let mut find = std::process::Command::new("find");
         find.arg(cluster.folder.path().join("repository")).args(["-type", "f", "-path", "*pack*"]);
@@ -181,7 +181,7 @@ fn damaged_backup_is_avoided(database: &Database) {
     cluster.ok(&["backup", "run", "--full"]);
     fs::remove_file(packs().difference(&old).next().unwrap()).unwrap();
     assert_ne!(cluster.at("a", &["backup", "verify"]).0, 0);
-    let used = json_of(&cluster, &["drill", "restore"])["backup"].take();
+    let used = cluster.json(&["drill", "restore"])["backup"].take();
     assert!(first.to_string().contains(used.as_str().unwrap()), "{first} {used}");
 }
 

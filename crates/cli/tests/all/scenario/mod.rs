@@ -13,17 +13,12 @@ mod unrestorable;
 use crate::{
     common::{
         cluster::{Cluster, Spec},
-        until,
+        text, until,
     },
     mariadb::rig::{MARIADB, mysql},
-    mongodb::{
-        backups::{shared_dir, text},
-        rig::successor,
-    },
 };
 use database::{Database, Rows};
 use jiff::{SignedDuration, Timestamp};
-use std::fs;
 
 const MEMBERS: [&str; 3] = ["a", "b", "c"];
 /// This is longer than the resolution of times in MariaDB's binary log, and than the age of the
@@ -37,7 +32,7 @@ fn later_time() -> Timestamp {
 
 /// The rows of the primary, which must include the acknowledged ones.
 fn checked_rows(database: &Database, cluster: &Cluster, acknowledged: &Rows) -> Rows {
-    let rows = database.rows(cluster, &successor(cluster, "b")).unwrap();
+    let rows = database.rows(cluster, &cluster.until_successor("b")).unwrap();
     assert!(!acknowledged.is_empty());
     assert_eq!(acknowledged - &rows, Rows::new(), "acknowledged rows are lost");
     rows
@@ -45,8 +40,8 @@ fn checked_rows(database: &Database, cluster: &Cluster, acknowledged: &Rows) -> 
 
 /// Creates a repository, and saves its key.
 fn start_archiving(cluster: &Cluster) {
-    cluster.ok(&["backup", "init", "main", "--dir", text(&shared_dir(cluster, "repository"))]);
-    fs::write(cluster.folder.path().join("key"), cluster.ok(&["backup", "key"])).unwrap();
+    cluster.add_repository();
+    cluster.save_key();
 }
 
 /// Waits until all members have these rows, and the repository has the primary's log.
@@ -100,7 +95,7 @@ fn run_on(database: &Database, mut cluster: Cluster) {
 
     cluster.until_healthy();
     cluster.kill_members(&["b"]);
-    successor(&cluster, "b");
+    cluster.until_successor("b");
     writer.until_progress();
     cluster.run("b");
     let at_target = checked_rows(database, &cluster, &writer.stop());

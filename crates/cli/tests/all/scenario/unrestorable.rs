@@ -52,8 +52,12 @@ fn target_and_backup_are_checked_without_a_drill_directory() {
     let cluster = backed_up(database);
     symlink("absent", sempre_backup_jobs::drill_dir(&cluster.data_dir("a"))).unwrap();
     in_place_fails(database, &cluster, &["--to-name", "mistyped"], "mistyped");
-    let (exit, _, error) = cluster.at("a", &["restore", "--in-place", "--yes", "--to-backup"]);
-    assert!(exit == 0 && error.contains("without a trial restore"), "{error}");
+    cluster.exits(
+        "a",
+        &["restore", "--in-place", "--yes", "--to-backup"],
+        0,
+        "without a trial restore",
+    );
     damage_all_packs(&cluster);
     in_place_fails(database, &cluster, &["--to-backup"], "damaged");
 }
@@ -67,9 +71,11 @@ fn in_place_restore_does_not_replace_values_that_the_log_lacks() {
         cluster.ok(&["backup", "run"]);
         sql("INSERT INTO t.w VALUES (1); ALTER TABLE t.w ADD u CHAR(36) DEFAULT UUID()");
         let (rows, time) = (sql("SELECT * FROM t.w"), later_time().to_string());
-        let (exit, _, error) =
-            cluster.at("a", &["restore", "--in-place", "--yes", "--to-time", &time]);
-        assert!(exit != 0 && error.contains("UUID() was added to t.w"), "{error}");
+        cluster.fails(
+            "a",
+            &["restore", "--in-place", "--yes", "--to-time", &time],
+            "UUID() was added to t.w",
+        );
         assert_eq!(sql("SELECT * FROM t.w"), rows);
     }
 }

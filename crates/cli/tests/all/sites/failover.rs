@@ -4,7 +4,7 @@ use crate::{
     common::{
         cluster::{Cluster, data, dsn, query, witness},
         site::SiteRouter,
-        told, until,
+        told,
         writer::Writer,
     },
     sites::{two_sites, until_equal},
@@ -24,7 +24,7 @@ fn old_site_saves_its_diverged_log_and_becomes_the_standby() {
 
     // The standby site misses a commit, and starts again when the primary site is gone.
     west.kill_site();
-    query(&east.member("a1").direct(), "insert into w values (-1)").unwrap();
+    east.sql("a1", "insert into w values (-1)");
     east.until("the primary site shows the lag", |east| {
         let site = east.site_status()?;
         (site["lag_bytes"].as_u64()? > 0 && site["other"]["reachable"] == false).then_some(())
@@ -54,17 +54,14 @@ fn old_site_saves_its_diverged_log_and_becomes_the_standby() {
 
     east.run_site();
     east.until("the old site follows", |east| {
-        let insert = query(&east.member("a1").direct(), "insert into w values (-2)");
+        let insert = east.try_sql("a1", "insert into w values (-2)");
         assert!(insert.is_err(), "the old site accepted a write");
         (east.status()?["phase"] == "following").then_some(())
     });
     east.until_following();
     let saved = |event: &serde_json::Value| event["text"].as_str().unwrap().contains("saved in");
     assert!(east.events().iter().any(saved), "{:?}", east.events());
-    until("the diverged row is gone", || {
-        let found = query(&east.member("a1").direct(), "select count(*) from w where id < 0");
-        (found.ok()? == "0").then_some(())
-    });
+    east.until_sql("a1", "select count(*) from w where id < 0", "0");
 
     west.until_healthy();
     assert_eq!(west.site(&["switchover", "--yes"])["epoch"], 3);
@@ -89,9 +86,7 @@ fn only_database_of_an_old_site_takes_over_before_it_has_rejoined() {
     east.run_site();
     east.until("the old site yields", |east| (east.site_status()?["epoch"] == 2).then_some(()));
     west.kill_members(&["w1", "w2"]);
-    east.until("its database runs as a standby", |east| {
-        (east.status()?["members"][0]["role"] == "standby").then_some(())
-    });
+    east.until_field("/members/0/role", "standby");
     assert_eq!(east.site(&["failover", "--yes"])["epoch"], 3);
     east.primary_is("a1");
     east.has_rows(&rows);
@@ -101,12 +96,10 @@ fn only_database_of_an_old_site_takes_over_before_it_has_rejoined() {
 fn site_takes_over_after_the_reinitialization_of_its_only_member_is_cancelled() {
     let mut east = Cluster::start(vec![data("a1")], &["durability=async"]);
     let west = east.standby_site(vec![data("b1")], &[]);
-    query(&east.member("a1").direct(), "insert into w values (1)").unwrap();
+    east.sql("a1", "insert into w values (1)");
     until_equal(&east, &west);
     east.kill_site();
-    west.until("east is unreachable", |west| {
-        (west.site_status()?["other"]["reachable"] == false).then_some(())
-    });
+    west.until_field("/site/other/reachable", false);
     let mut reinit = west.member("b1").command();
     let reinit =
         reinit.args(["reinit", "b1", "--yes", "--wait"]).stderr(Stdio::piped()).spawn().unwrap();

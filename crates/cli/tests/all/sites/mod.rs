@@ -26,7 +26,7 @@ fn two_sites() -> (Cluster, Cluster) {
 fn until_equal(source: &Cluster, site: &Cluster) {
     let sql = "select count(*), sum(id) from w";
     let primary = source.status().unwrap()["primary"].as_str().unwrap().to_owned();
-    let expected = query(&source.member(&primary).direct(), sql).unwrap();
+    let expected = source.sql(&primary, sql);
     for member in site.members.iter().filter(|member| !member.spec.witness) {
         site.until("the rows are equal", |_| {
             (query(&member.direct(), sql).ok()? == expected).then_some(())

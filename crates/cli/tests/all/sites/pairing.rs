@@ -1,18 +1,9 @@
 //! Pairing, the settings that the sites share, and the removal of a site.
 
-use crate::common::cluster::{Cluster, data, query};
-use std::{
-    io::{Read, Write},
-    net::TcpStream,
-};
+use crate::common::cluster::{Cluster, data};
 
 fn health(cluster: &Cluster, name: &str, path: &str) -> String {
-    let member = cluster.member(name);
-    let mut stream = TcpStream::connect((member.address.as_str(), member.port + 3)).unwrap();
-    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer.split(' ').nth(1).unwrap().to_owned()
+    cluster.get(name, path).split(' ').nth(1).unwrap().to_owned()
 }
 
 #[test]
@@ -24,8 +15,7 @@ fn bad_input_is_refused_and_a_pair_shares_its_settings() {
     let newer = data("v1").postgres("bin_dir = \"/var/tmp/sempre-postgresql-18/bin\"");
     let tried = Cluster::configure(vec![data("b1"), data("a1"), newer]);
     let fails = |name: &str, arguments: &[&str], text: &str| {
-        let (code, _, error) = tried.at(name, arguments);
-        assert!(code != 0 && error.contains(text), "{arguments:?}: {error}");
+        tried.fails(name, arguments, text);
         assert!(!tried.member(name).dir.join("tls/member.pem").exists());
     };
     let init = ["init", "--standby-of", &token];
@@ -42,8 +32,7 @@ fn bad_input_is_refused_and_a_pair_shares_its_settings() {
     let mut west = east.standby_site(vec![data("b1"), data("b2")], &[]);
     fails("b1", &init, "already paired");
     east.refused(&["site", "token"], "already paired");
-    let (code, _, error) = tried.at("a1", &["join", west.ok(&["token"]).trim()]);
-    assert!(code != 0 && error.contains("the other site has a member"), "{error}");
+    tried.fails("a1", &["join", west.ok(&["token"]).trim()], "the other site has a member");
 
     let leader = west.site(&["status"])["leader"].as_str().unwrap().to_owned();
     let other = if leader == "b1" { "b2" } else { "b1" };
@@ -55,9 +44,7 @@ fn bad_input_is_refused_and_a_pair_shares_its_settings() {
     assert_eq!(codes(&east, "a1"), ["503", "200", "503", "200"]);
 
     east.ok(&["config", "set", "postgresql.work_mem=9MB"]);
-    west.until("the standby site has the parameter", |west| {
-        (query(&west.member(other).direct(), "show work_mem").ok()? == "9MB").then_some(())
-    });
+    west.until_sql(other, "show work_mem", "9MB");
     west.refused(&["config", "set", "postgresql.work_mem=5MB"], "change them there");
     west.refused(&["switchover", "--yes"], "sempre site switchover");
     west.refused(&["failover", "--to", "b1", "--allow-data-loss", "--yes"], "standby site");
@@ -71,8 +58,5 @@ fn bad_input_is_refused_and_a_pair_shares_its_settings() {
     west.kill_site();
     east.ok(&["site", "remove", "--yes"]);
     east.until_healthy();
-    east.until("the slots of the removed site are dropped", |east| {
-        let slots = query(&east.member("a1").direct(), "select count(*) from pg_replication_slots");
-        (slots.ok()? == "0").then_some(())
-    });
+    east.until_sql("a1", "select count(*) from pg_replication_slots", "0");
 }

@@ -1,23 +1,20 @@
 //! A repository that both sites use.
 
 use crate::{
-    common::cluster::{Cluster, data, query},
+    common::{
+        cluster::{Cluster, data, query},
+        text,
+    },
     sites::until_equal,
 };
 use sempre_model::{Lsn, backup::ArchiveView};
-use std::{fs, os::unix::fs::PermissionsExt};
 
 /// Makes the first backup, and returns the command with which the other site attaches the repository.
 fn create_repository(east: &Cluster) -> [String; 7] {
-    let folder = east.folder.path().join("repository");
-    fs::create_dir(&folder).unwrap();
-    fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).unwrap();
-    let (dir, key) = (folder.to_str().unwrap(), east.folder.path().join("key"));
-    east.ok(&["backup", "init", "main", "--dir", dir]);
+    let dir = east.add_repository();
     east.ok(&["backup", "run"]);
-    fs::write(&key, east.ok(&["backup", "key"])).unwrap();
-    ["backup", "attach", "main", "--dir", dir, "--key-file", key.to_str().unwrap()]
-        .map(str::to_owned)
+    let key = east.save_key();
+    ["backup", "attach", "main", "--dir", text(&dir), "--key-file", text(&key)].map(str::to_owned)
 }
 
 #[test]
@@ -38,9 +35,7 @@ fn keeps_archived_commits(mut east: Cluster) {
     let sql = |statement: &str| query(&east.member("a1").read_write(), statement).unwrap();
     for statement in ["select pg_switch_wal()", "select pg_switch_wal()", "select 1"] {
         if east.members.len() > 1 {
-            east.until("a standby is synchronous", |east| {
-                east.status().filter(|status| status["sync"]["record"]["k"] == 1)
-            });
+            east.until_field("/sync/record/k", 1);
             east.ok(&["switchover", "--yes"]);
         }
         sql("insert into w select count(*) from w");
@@ -119,13 +114,12 @@ fn standby_site_catches_up_from_the_repository_and_fences_the_old_site_out_of_it
     // The old site is down during the failover, and cannot learn of it afterwards.
     east.kill_site();
     west.site(&["failover", "--yes"]);
-    query(&west.member("b1").direct(), "insert into w values (100)").unwrap();
+    west.sql("b1", "insert into w values (100)");
     west.ok(&["backup", "run"]);
     west.kill_site();
     east.run_site();
     east.primary_is("a1");
-    let (code, _, error) = east.at("a1", &["backup", "run"]);
-    assert!(code != 0 && error.contains("used by the other site since site epoch 2"), "{error}");
+    east.fails("a1", &["backup", "run"], "used by the other site since site epoch 2");
 }
 
 #[test]

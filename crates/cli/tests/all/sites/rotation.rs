@@ -33,9 +33,7 @@ fn both_sites_replace_their_secrets_or_neither() {
     assert!(!accepts(&west, "b2", old[0].trim()));
 
     west.kill_site();
-    east.until("the site is unreachable", |east| {
-        (east.site_status()?["other"]["reachable"] == false).then_some(())
-    });
+    east.until_field("/site/other/reachable", false);
     east.refused(&["rotate", "--yes"], "the site west is unreachable");
     west.run_site();
     west.until_following();

@@ -66,25 +66,20 @@ fn standby_site_survives_failovers_at_both_sites() {
     east.kill_members(&["a1"]);
     east.primary_is("a2");
     writer.goes_on();
-    west.until("the standby site follows a2", |west| {
-        (west.site_status()?["other"]["leader"] == "a2").then_some(())
-    });
+    west.until_field("/site/other/leader", "a2");
     let leader = west.until_following()["site"]["leader"].as_str().unwrap().to_owned();
     let other = if leader == "b1" { "b2" } else { "b1" };
     let upstream_of = |status: &serde_json::Value, name: &str| {
         let members = status["members"].as_array().unwrap();
         members.iter().find(|m| m["name"] == name).unwrap()["database"]["streaming_from"].clone()
     };
-    west.until("the members cascade", |west| {
-        let status = west.status()?;
-        (upstream_of(&status, &leader) == "a2" && upstream_of(&status, other) == *leader)
-            .then_some(())
+    west.until_status("the members cascade", |status| {
+        upstream_of(status, &leader) == "a2" && upstream_of(status, other) == *leader
     });
 
     west.kill_members(&[&leader]);
-    west.until("the other member leads", |west| {
-        let status = west.status()?;
-        (status["site"]["leader"] == other && upstream_of(&status, other) == "a2").then_some(())
+    west.until_status("the other member leads", |status| {
+        status["site"]["leader"] == other && upstream_of(status, other) == "a2"
     });
     east.run("a1");
     west.run(&leader);
@@ -142,11 +137,9 @@ fn delayed_standby_keeps_its_delay_after_a_site_switchover() {
         "select count(*) from pg_stat_activity where wait_event = 'RecoveryApplyDelay'",
     );
     west.until_following();
-    query(&east.member("a1").direct(), "insert into w values (1)").unwrap();
+    east.sql("a1", "insert into w values (1)");
     west.until("b2 holds the row back", |_| (query(&delayed, waits).ok()? == "1").then_some(()));
     east.site(&["switchover", "--yes"]);
-    west.until("b2 follows b1", |west| {
-        (west.status()?["members"][1]["state"] == "delayed").then_some(())
-    });
+    west.until_field("/members/1/state", "delayed");
     assert_eq!(query(&delayed, "select count(*) from w").unwrap(), "0");
 }

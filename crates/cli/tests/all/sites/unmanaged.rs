@@ -41,7 +41,7 @@ fn unmanaged_server_is_migrated_without_loss() {
     site.join("m2");
     let status = site.until_following();
     assert_eq!(status["site"]["other"]["writable"], true);
-    assert_eq!(query(&site.member("m2").direct(), "show work_mem").unwrap(), "7MB");
+    assert_eq!(site.sql("m2", "show work_mem"), "7MB");
     site.refused(&["site", "switchover", "--yes"], "Shut the source down");
     site.refused(&["site", "failover", "--yes"], "Shut the source down");
 

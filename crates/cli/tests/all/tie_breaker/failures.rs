@@ -2,23 +2,18 @@
 
 use super::{SET, paired, stays_standby, until_paired};
 use crate::{
-    common::cluster::{Cluster, query},
+    common::{cluster::Cluster, copy_dir},
     upgrade::rolling::start_writer,
 };
 use sempre_model::Condition;
 use sempre_test_support::s3::Fault;
-use std::{fs, path::Path, process::Command, thread::sleep, time::Duration};
+use std::{fs, thread::sleep, time::Duration};
 
 /// Commits a row that only `a` has.
 fn commit_alone(cluster: &Cluster, row: i64) {
     cluster.until_condition(Condition::OnlyVoter, "a is the only voter");
     cluster.primary_is("a");
-    query(&cluster.member("a").direct(), &format!("insert into w values ({row})")).unwrap();
-}
-
-fn copy(from: &Path, to: &Path) {
-    let _ = fs::remove_dir_all(to);
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+    cluster.sql("a", &format!("insert into w values ({row})"));
 }
 
 #[test]
@@ -97,28 +92,28 @@ fn member_from_a_snapshot_neither_claims_an_old_pairing_nor_stays_the_only_voter
     let [a, b, old_a, old_b] =
         ["a", "b", "old-a", "old-b"].map(|it| cluster.folder.path().join(it));
     cluster.kill_members(&["a", "b"]);
-    copy(&b, &old_b);
+    copy_dir(&b, &old_b);
     cluster.run("b");
     cluster.run("a");
     until_paired(&cluster);
     cluster.kill_members(&["b"]);
     commit_alone(&cluster, 1);
     cluster.kill_members(&["a"]);
-    copy(&a, &old_a);
-    copy(&old_b, &b);
+    copy_dir(&a, &old_a);
+    copy_dir(&old_b, &b);
     cluster.run("b");
     stays_standby(&cluster, "b", "the other member has continued");
 
     cluster.run("a");
     until_paired(&cluster);
-    query(&cluster.member("a").direct(), "insert into w values (2)").unwrap();
+    cluster.sql("a", "insert into w values (2)");
     cluster.kill_members(&["a"]);
     cluster.primary_is("b");
     cluster.ok(&["tie-breaker", "check"]);
     // First the other member tells it, then the repository.
     for refusals in [1, 2] {
         bucket.server.always((refusals == 1).then_some(Fault::Busy));
-        copy(&old_a, &a);
+        copy_dir(&old_a, &a);
         cluster.run("a");
         cluster.until("a stops", |cluster| {
             (cluster.member("a").log().matches("but b has continued the cluster").count()
@@ -131,10 +126,7 @@ fn member_from_a_snapshot_neither_claims_an_old_pairing_nor_stays_the_only_voter
     cluster.run("b");
     cluster.primary_is("b");
     assert_eq!(
-        query(&cluster.member("b").direct(), "insert into w values (3); select sum(id) from w")
-            .unwrap()
-            .lines()
-            .last(),
+        cluster.sql("b", "insert into w values (3); select sum(id) from w").lines().last(),
         Some("6")
     );
 }

@@ -8,7 +8,7 @@ mod stores;
 
 use crate::common::{
     bucket::Bucket,
-    cluster::{Cluster, Spec, data, query},
+    cluster::{Cluster, Spec, data},
 };
 
 const SET: [&str; 3] = ["tie-breaker", "set", "main"];
@@ -51,5 +51,5 @@ fn stays_standby(cluster: &Cluster, member: &str, why: &str) {
         (&status["raft"]["voters"], &status["tie_breaker"]["state"]),
         (&2.into(), &"waiting".into())
     );
-    assert!(query(&cluster.member(member).direct(), "insert into w values (-1)").is_err());
+    assert!(cluster.try_sql(member, "insert into w values (-1)").is_err());
 }

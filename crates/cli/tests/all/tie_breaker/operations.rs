@@ -96,10 +96,8 @@ fn clean_stops_in_quick_succession_need_no_repository() {
     let writer = start_writer(&cluster);
     bucket.server.always(Some(sempre_test_support::s3::Fault::Busy));
     let until_synchronous = |cluster: &crate::common::cluster::Cluster| {
-        cluster.until("commits wait for the standby", |cluster| {
-            cluster
-                .status()
-                .filter(|it| it["sync"]["record"]["k"] == 1 && it["raft"]["voters"] == 2)
+        cluster.until_status("commits wait for the standby", |it| {
+            it["sync"]["record"]["k"] == 1 && it["raft"]["voters"] == 2
         })
     };
     for (stopped, other) in [("b", "a"), ("a", "b")] {
@@ -130,9 +128,7 @@ fn recover_on_the_loser_stops_the_winner() {
     cluster.kill_members(&["a"]);
     cluster.ok_at("b", &["recover", "--yes"]);
     cluster.run("a");
-    cluster.until("a stops", |cluster| {
-        cluster.member("a").log().contains("but b has continued the cluster").then_some(())
-    });
+    cluster.until_logged("a", "but b has continued the cluster");
     cluster.kill_members(&["a"]);
     cluster.run("b");
     assert!(cluster.primary_is("b")["tie_breaker"].is_null());

@@ -14,9 +14,7 @@ use sempre_test_support::s3::Behaviour;
 #[test]
 fn unsuitable_repository_is_refused_and_nothing_changes() {
     let (cluster, bucket) = two_members(&[]);
-    let dir = cluster.folder.path().join("own");
-    std::fs::create_dir(&dir).unwrap();
-    std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
+    let dir = cluster.shared_dir("own");
     cluster.ok(&["backup", "init", "own", "--dir", dir.to_str().unwrap(), "--member", "a"]);
     bucket.server.behave(Behaviour { ignores_conditions: true, ..Behaviour::default() });
     for (name, why) in [

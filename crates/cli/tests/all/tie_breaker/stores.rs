@@ -77,8 +77,6 @@ fn second_winner_stops_when_it_meets_the_first() {
     cluster.run("b");
     cluster.primary_is("b");
     cluster.run("a");
-    cluster.until("b stops", |cluster| {
-        cluster.member("b").log().contains("but a has continued the cluster").then_some(())
-    });
+    cluster.until_logged("b", "but a has continued the cluster");
     assert_eq!(cluster.postmaster("b"), None);
 }

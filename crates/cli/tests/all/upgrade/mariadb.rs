@@ -8,7 +8,6 @@ use crate::{
         wait_for_sync_set,
     },
 };
-use std::{fs, os::unix::fs::PermissionsExt};
 
 #[test]
 #[ignore = "needs release 0.1.0"]
@@ -83,10 +82,9 @@ fn galera_group_of_0_1_0_is_backed_up_after_a_restart() {
         upgrade(&mut cluster, name);
     }
     wait_for_level(&cluster, CURRENT_LEVEL);
-    create_repository(&cluster);
+    cluster.add_repository();
     // The servers still run without a binary log.
-    let (code, _, error) = cluster.at("m1", &["backup", "run"]);
-    assert!(code != 0 && error.contains("restart"), "{error}");
+    cluster.fails("m1", &["backup", "run"], "restart");
 
     let writer = Writer::start(&cluster, 1);
     for name in members {
@@ -114,7 +112,7 @@ fn upgrade_galera_while_it_archives(release: Release) {
     let members = ["m1", "m2", "m3"];
     let mut cluster = rig::cluster_with(&MARIADB, "group", release.members(members.map(data)));
     cluster.ok(&["config", "set", POLICY[0], POLICY[1]]);
-    create_repository(&cluster);
+    cluster.add_repository();
     cluster.ok(&["backup", "run"]);
     let writer = Writer::start(&cluster, 1);
     for name in members.into_iter().rev() {
@@ -122,13 +120,6 @@ fn upgrade_galera_while_it_archives(release: Release) {
         upgrade(&mut cluster, name);
     }
     assert_members_and_restore_have_rows(&cluster, writer);
-}
-
-fn create_repository(cluster: &Cluster) {
-    let repository = cluster.folder.path().join("repository");
-    fs::create_dir(&repository).unwrap();
-    fs::set_permissions(&repository, fs::Permissions::from_mode(0o777)).unwrap();
-    cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
 }
 
 fn assert_members_and_restore_have_rows(cluster: &Cluster, writer: Writer) {

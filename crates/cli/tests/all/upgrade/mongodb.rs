@@ -20,7 +20,7 @@ fn upgrade_from_0_3_0_with_mixed_failover_causes_no_client_error() {
 
 fn upgrade_with_mixed_failover(release: Release) {
     let mut cluster = rig::start(release.members(["m1", "m2", "m3"].map(data)));
-    let old_primary = rig::primary(&cluster);
+    let old_primary = cluster.until_primary();
     let [first, second] = &rig::standbys(&cluster)[..] else { panic!("two standbys") };
 
     // An agent that stops closes its router's connections, so each load uses another member.
@@ -35,7 +35,7 @@ fn upgrade_with_mixed_failover(release: Release) {
     rig::until_electable(&cluster);
     until_loads_progress(&routed);
     cluster.kill_members(&[&old_primary]);
-    rig::successor(&cluster, &old_primary);
+    cluster.until_successor(&old_primary);
     until_loads_progress(&routed);
 
     // The old member rejoins below a new primary.

@@ -3,9 +3,9 @@
 use crate::{
     common::{
         cluster::{Cluster, Spec, data, query},
+        text,
         writer::Writer,
     },
-    mongodb::backups::{shared_dir, text},
     upgrade::released::{Release, V0_1_0, V0_2_0, V0_3_0},
 };
 use serde_json::Value;
@@ -15,27 +15,18 @@ use std::{
 };
 
 fn single_member(member: Spec) -> Cluster {
-    let mut cluster = Cluster::configure(vec![member]);
-    cluster.form(&[]);
-    cluster
-}
-
-fn back_up(cluster: &Cluster) -> Value {
-    serde_json::from_str(&cluster.ok(&["--json", "backup", "run"])).unwrap()
+    Cluster::formed(vec![member], &[])
 }
 
 /// Writes rows before and after a base backup, and kills the member once all WAL is archived.
 fn back_up_and_crash(cluster: &mut Cluster, first_row: i64) -> (Value, Vec<i64>) {
     let direct = cluster.member("m1").direct();
     let writer = Writer::start(&direct, first_row);
-    let backup = back_up(cluster);
+    let backup = cluster.json(&["backup", "run"]);
     writer.goes_on();
     let rows = writer.stop();
     let end = query(&direct, "select pg_current_wal_flush_lsn() - '0/0'").unwrap();
-    cluster.until("the last commit is archived", |cluster| {
-        let archived = cluster.status()?["repositories"][0]["archive"]["flushed"].as_u64();
-        (archived >= end.parse().ok()).then_some(())
-    });
+    cluster.until_flushed(end.parse().unwrap());
     cluster.kill_members(&["m1"]);
     (backup, rows)
 }
@@ -104,7 +95,7 @@ fn release_0_3_0_rotates_and_restores_the_file_backups_of_a_newer_member() {
 fn rotate_and_restore_newer_file_backups(release: Release) {
     let cluster = Cluster::start(vec![release.member(data("m1")), data("m2")], &[]);
     let [repository, source, target] =
-        ["repository", "source", "target"].map(|name| shared_dir(&cluster, name));
+        ["repository", "source", "target"].map(|name| cluster.shared_dir(name));
     fs::write(source.join("file"), "content").unwrap();
     cluster.ok(&["backup", "init", "main", "--dir", text(&repository)]);
     cluster.ok(&["backup", "files", "add", "set", "--member", "m2", "--path", text(&source)]);

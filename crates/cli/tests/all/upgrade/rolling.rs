@@ -2,7 +2,7 @@
 
 use crate::{
     common::{
-        cluster::{Cluster, data, query, witness},
+        cluster::{Cluster, data, witness},
         writer::Writer,
     },
     upgrade::released::{
@@ -27,10 +27,7 @@ pub fn start_writer(cluster: &Cluster) -> Writer {
 fn fail_over(cluster: &mut Cluster, primary: &str, writer: &Writer) -> String {
     wait_for_sync_set(cluster, 2);
     cluster.kill_members(&[primary]);
-    let successor = cluster.until("a standby is promoted", |cluster| {
-        let status = cluster.status().filter(|status| status["writable"] == true)?;
-        status["primary"].as_str().filter(|name| *name != primary).map(str::to_owned)
-    });
+    let successor = cluster.until_successor(primary);
     writer.goes_on();
     cluster.run(primary);
     cluster.until_healthy();
@@ -40,8 +37,7 @@ fn fail_over(cluster: &mut Cluster, primary: &str, writer: &Writer) -> String {
 /// At `asked`, the level is 1, and a command of level 2 names exactly the members in `old`.
 fn assert_mixed(cluster: &Cluster, asked: &str, old: &[&str]) {
     assert_eq!(cluster.status_at(asked).unwrap()["feature_level"], 1);
-    let (code, _, error) = cluster.at(asked, &["maintenance", "on"]);
-    assert!(code == 3 && error.contains("feature level 2"), "{code}: {error}");
+    let error = cluster.exits(asked, &["maintenance", "on"], 3, "feature level 2");
     for name in cluster.members.iter().map(|member| member.spec.name.as_str()) {
         assert_eq!(error.contains(name), old.contains(&name), "{name}: {error}");
     }
@@ -65,8 +61,7 @@ fn assert_downgrade_is_refused(cluster: &mut Cluster, name: &str) {
     let before = files(&cluster.member(name).dir);
     cluster.member_mut(name).spec.binary = Some(V0_1_0.binary());
     for command in [["run", "--stop-with-input"], ["recover", "--yes"]] {
-        let (code, _, error) = cluster.at(name, &command);
-        assert!(code != 0 && error.contains("needs a newer sempre"), "{command:?}: {error}");
+        cluster.fails(name, &command, "needs a newer sempre");
     }
     assert!(files(&cluster.member(name).dir) == before, "the member directory was changed");
     cluster.member_mut(name).spec.binary = None;
@@ -77,8 +72,7 @@ fn assert_downgrade_is_refused(cluster: &mut Cluster, name: &str) {
 fn assert_old_binary_cannot_join(cluster: &mut Cluster) {
     let token = cluster.ok(&["token"]);
     cluster.place(V0_1_0.member(data("m4")));
-    let (code, _, error) = cluster.at("m4", &["join", token.trim()]);
-    assert!(code != 0 && error.contains("feature level"), "{code}: {error}");
+    cluster.fails("m4", &["join", token.trim()], "feature level");
     assert_eq!(cluster.until_healthy()["members"].as_array().unwrap().len(), 3);
 }
 
@@ -161,7 +155,7 @@ fn upgrade_with_failovers_and_a_downgrade(release: Release) {
     let migrated = "select count(*) from pg_stat_replication join pg_replication_slots \
         on active_pid = pid where 'sempre_' || application_name = slot_name";
     cluster.until("every standby streams as its first incarnation", |cluster| {
-        query(&cluster.member(&primary).direct(), migrated).ok().filter(|count| count == "3")
+        cluster.try_sql(&primary, migrated).ok().filter(|count| count == "3")
     });
     fail_over(&mut cluster, &primary, &writer);
     writer.goes_on();

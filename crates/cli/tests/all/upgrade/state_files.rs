@@ -50,7 +50,7 @@ fn mysql_standby_completes_a_clone_of_0_2_0() {
 fn mongodb_keeps_the_running_settings_of_0_2_0_and_falls_back_to_its_working_ones() {
     let mut cluster = Cluster::configure(vec![data("m1")]);
     mongodb::rig::init(&mut cluster);
-    mongodb::rig::primary(&cluster);
+    cluster.until_primary();
     let root = &cluster.member("m1").dir;
     for file in ["mongodb/running.json", "mongodb/working.json"] {
         let text = stored("members", &format!("members/mongodb/{file}"));

@@ -204,8 +204,7 @@ fn file_system_that_the_member_needs_is_not_frozen() {
     // The tables run commands as root, so the member's user must not be able to edit them.
     host.cluster.stop("m1");
     host.sh("chown postgres m1.toml");
-    let (code, _, err) = host.cluster.at("m1", &["run", "--stop-with-input"]);
-    assert!(code == 2 && err.contains("another user can change"), "{err}");
+    host.cluster.exits("m1", &["run", "--stop-with-input"], 2, "another user can change");
 }
 
 #[test]

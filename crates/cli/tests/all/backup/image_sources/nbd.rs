@@ -112,8 +112,7 @@ fn image_file_is_refused_only_if_it_needs_another_file() {
     }
     let path = format!("{}/qcow2-top", host.dir);
     let add = ["backup", "images", "add", "again", "--member", "m1", "--path", &path];
-    let (exit, _, error) = host.cluster.at("m1", &add);
-    assert!(exit == 3 && error.contains("needs a backing file"), "{error}");
+    host.cluster.exits("m1", &add, 3, "needs a backing file");
 }
 
 #[test]

@@ -130,9 +130,7 @@ fn dropped_database_is_restored_and_dumped() {
     let shop = Shop::alone(None);
     shop.sql("create table t as select 42 n");
     databases(&shop);
-    let (code, _, error) =
-        shop.cluster.at("m1", &["restore", "--database", "shop", "--into", "new"]);
-    assert!(code == 2 && error.contains("--yes"), "{error}");
+    shop.cluster.exits("m1", &["restore", "--database", "shop", "--into", "new"], 2, "--yes");
 
     // A dump needs no cluster, but it needs `pg_dump`.
     let (location, file, bin) = (shop.location(), shop.path("shop.sql"), shop.path("bin"));

@@ -181,7 +181,7 @@ fn search_reports_missing_wal_and_continues_at_the_next_backup() {
     shop.sql("create table filler (); commit; select pg_switch_wal()");
     shop.cluster.ok(&["backup", "run"]);
     shop.sql("drop table c");
-    super::archived(&shop.cluster);
+    shop.cluster.until_wal_archived();
     assert!(remove(Path::new(&shop.path("repository")), &lost[8..]) > 0);
     let found = shop.find(&[]);
     assert_eq!(lines(&found), ["drop_table shop public.a", "drop_table shop public.c"]);

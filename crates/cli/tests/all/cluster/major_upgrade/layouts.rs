@@ -42,7 +42,7 @@ fn upgrade_keeps_volumes_and_tablespaces() {
     // The members share a machine, so each one's tablespace is moved to a place of its own.
     cluster.ok(&["config", "set", "postgresql.allow_in_place_tablespaces=on"]);
     until("the tablespace exists", || {
-        query(&cluster.member("m1").direct(), "create tablespace fast location ''").ok()
+        cluster.try_sql("m1", "create tablespace fast location ''").ok()
     });
     sql(&cluster, "alter table w set tablespace fast");
     sql(&cluster, "create database far tablespace fast");
@@ -60,7 +60,7 @@ fn upgrade_keeps_volumes_and_tablespaces() {
         others.take(&dir.join("pg_stat_tmp"), &format!("{name}-statistics"));
         disk.take(&dir, name);
         cluster.run(name);
-        cluster.until("it runs", |c| query(&c.member(name).direct(), "select 1").ok());
+        cluster.until("it runs", |c| c.try_sql(name, "select 1").ok());
         cluster.until_healthy();
     }
     let session = Session::start(&cluster);
@@ -108,10 +108,9 @@ fn upgrade_includes_cascaded_and_delayed_standbys() {
         member("m4", "replay_delay_ms = 3600000"),
     ];
     let cluster = Cluster::start(specs, &["route_hold_timeout_ms=300000"]);
-    let rows = |name| query(&cluster.member(name).direct(), "select count(*) from w").ok();
+    let rows = |name| cluster.try_sql(name, "select count(*) from w").ok();
     sql(&cluster, "insert into w values (1)");
-    let (code, _, error) = cluster.at("m3", &["upgrade", "--check", "--bin-dir", V18]);
-    assert!(code == 0 && error.contains("delayed standby m4"), "{error}");
+    cluster.exits("m3", &["upgrade", "--check", "--bin-dir", V18], 0, "delayed standby m4");
     assert_ne!(rows("m4").as_deref(), Some("1"));
 
     upgrade(&cluster, V18);
@@ -120,7 +119,7 @@ fn upgrade_includes_cascaded_and_delayed_standbys() {
     until("the cascade has both rows", || rows("m3").filter(|rows| rows == "2"));
     let state =
         "select count(*), current_setting('recovery_min_apply_delay'), left(version(), 13) from w";
-    assert_eq!(query(&cluster.member("m4").direct(), state).unwrap(), "1|1h|PostgreSQL 18");
+    assert_eq!(cluster.sql("m4", state), "1|1h|PostgreSQL 18");
 }
 
 #[test]
@@ -175,13 +174,10 @@ fn mounted_wal_directory_loses_lost_and_found_and_is_not_stopped_for_a_clone() {
     run(Command::new("mount").arg("--bind").args([&volume, &wal]));
     fs::create_dir(wal.join("lost+found")).unwrap();
     cluster.run("m2");
-    let started =
-        || query(&cluster.member("m2").direct(), "select pg_postmaster_start_time()").ok();
+    let started = || cluster.try_sql("m2", "select pg_postmaster_start_time()").ok();
     let before = until("it runs", started);
     cluster.ok(&["reinit", "m2", "--yes"]);
-    cluster.until("the cause is shown", |cluster| {
-        cluster.status().filter(|status| status["oddities"].to_string().contains("mount point"))
-    });
+    cluster.until_warning("mount point");
     assert_eq!((started(), wal.join("lost+found").exists()), (Some(before), false));
     cluster.stop("m2");
     run(Command::new("umount").arg(&wal));

@@ -1,9 +1,7 @@
 //! The tables that are compared.
 
 use crate::{
-    common::cluster::{Cluster, query},
-    mariadb::rig::administer,
-    mongodb::rig::on,
+    common::cluster::Cluster, mariadb::rig::administer, mongodb::rig::on,
     scenario::database::Database,
 };
 
@@ -46,7 +44,7 @@ const MONGODB: &str = "len([app.missing.insert_many([{'_id': i} for i in (1, 2, 
 /// Runs statements, or a Python expression, on the primary `a`.
 pub fn execute(database: &Database, cluster: &Cluster, text: &str) {
     match database {
-        Database::Postgresql => drop(query(&cluster.member("a").direct(), text).unwrap()),
+        Database::Postgresql => drop(cluster.sql("a", text)),
         Database::Mysql(..) => drop(administer(cluster, "a", &format!("USE t; {text}"))),
         Database::Mongodb => drop(on(cluster, "a", text)),
     }

@@ -62,7 +62,7 @@ fn postgresql_unread_member_is_never_equal_and_a_failover_ends_the_comparison() 
     cluster.kill_members(&["a"]);
     let (code, out, err) = told(running.unwrap().wait_with_output().unwrap());
     assert!(code == 1 && err.contains("a change of primary began"), "{out}{err}");
-    crate::mongodb::rig::successor(&cluster, "a");
+    cluster.until_successor("a");
     assert!(findings(&stored(&cluster), "differences").is_empty());
     until("the reader has ended", || query(&standby, waiting).ok().filter(|n| n == "0"));
 }

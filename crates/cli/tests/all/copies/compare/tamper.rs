@@ -5,7 +5,7 @@ use super::{assert_equal, data::execute, server_pid};
 use crate::{
     common::{
         self,
-        cluster::{Cluster, query, signal},
+        cluster::{Cluster, signal},
         told,
     },
     mariadb::rig::administer,
@@ -63,7 +63,7 @@ fn postgresql(cluster: &mut Cluster, member: &str) {
     assert_eq!(code, 0, "{err}");
     for relation in ["changed", "missing", "by_v", "keyless", "pg_authid"] {
         let sql = format!("SELECT pg_relation_filepath('{relation}')");
-        let file = data.join(query(&cluster.member("a").direct(), &sql).unwrap());
+        let file = data.join(cluster.sql("a", &sql));
         let mut bytes = fs::read(&file).unwrap();
         if relation == "missing" {
             // The first line pointer follows the page header.

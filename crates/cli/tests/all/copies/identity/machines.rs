@@ -55,8 +55,7 @@ fn copies_and_removed_member_stop(database: &Database) {
     // The refusal lasts, even when no member can repeat it.
     cluster.kill_members(&["a", "b"]);
     for (label, code) in [("copy-a", DUPLICATE), ("c", REMOVED)] {
-        let (exit, _, error) = cluster.at(label, &["run", "--stop-with-input"]);
-        assert!(exit != 0 && error.contains(code), "{error}");
+        cluster.fails(label, &["run", "--stop-with-input"], code);
     }
 }
 
@@ -89,8 +88,7 @@ fn mongodb_copies_and_removed_member_stop() {
 
 #[test]
 fn copies_of_an_only_member_and_of_a_witness_are_refused() {
-    let mut cluster = Cluster::configure(vec![data("a"), witness("w")]);
-    cluster.form(&[]);
+    let mut cluster = Cluster::formed(vec![data("a"), witness("w")], &[]);
     assert_copy_is_refused(&mut cluster, "a");
     cluster.join("w");
     cluster.until("w votes", |c| c.status_at("w").filter(|s| s["raft"]["voters"] == 2));

@@ -2,16 +2,18 @@
 
 use super::{place_as, until_refused};
 use crate::{
-    common::cluster::{Cluster, data, query, witness},
+    common::{
+        Background,
+        cluster::{Cluster, data, query, witness},
+    },
     mariadb::rig::{MARIADB, mysql},
-    mongodb::rig::successor,
     scenario::database::Database,
     upgrade::released::{wait_for_level, wait_for_sync_set},
 };
 use sempre_model::Condition;
 use std::{
     fs,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
 /// The old machine has no agent, so only the primary can keep its server out.
@@ -28,7 +30,7 @@ fn replaced_server_receives_nothing(database: &Database) {
     let writer = database.writer(&cluster, "b", 0);
     writer.until_progress();
     cluster.kill_members(&["a"]);
-    successor(&cluster, "a");
+    cluster.until_successor("a");
     writer.until_progress();
     let acknowledged = writer.stop();
     cluster.until("the new machine has every row", |cluster| {
@@ -56,25 +58,16 @@ fn mysql_replaced_server_receives_nothing() {
 }
 
 /// `pg_receivewal`, which acknowledges and reconnects like a standby.
-struct Receiver(Child);
-
-impl Receiver {
-    fn start(cluster: &Cluster, name: &str, options: &[&str]) -> Self {
-        let primary = cluster.member("a").direct();
-        let bin = query(&primary, "select setting from pg_config where name = 'BINDIR'").unwrap();
-        let directory = cluster.folder.path().join(format!("wal-{name}"));
-        fs::create_dir(&directory).unwrap();
-        let mut command = Command::new(format!("{bin}/pg_receivewal"));
-        command.args(["--synchronous", "-s1", "-d", &format!("{primary}&application_name={name}")]);
-        Self(command.args(options).arg("-D").arg(directory).stderr(Stdio::null()).spawn().unwrap())
-    }
-}
-
-impl Drop for Receiver {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+fn start_receiver(cluster: &Cluster, name: &str, options: &[&str]) -> Background {
+    let primary = cluster.member("a").direct();
+    let bin = query(&primary, "select setting from pg_config where name = 'BINDIR'").unwrap();
+    let directory = cluster.folder.path().join(format!("wal-{name}"));
+    fs::create_dir(&directory).unwrap();
+    let mut command = Command::new(format!("{bin}/pg_receivewal"));
+    command.args(["--synchronous", "-s1", "-d", &format!("{primary}&application_name={name}")]);
+    Background(
+        command.args(options).arg("-D").arg(directory).stderr(Stdio::null()).spawn().unwrap(),
+    )
 }
 
 #[test]
@@ -88,14 +81,14 @@ fn outside_replica_with_the_name_of_a_member_is_named_and_not_waited_for() {
         cluster.until(expected, |_| query(&primary, sql).ok().filter(|found| found == expected));
     };
     until_senders(&cluster, "b quorum");
-    let plain = Receiver::start(&cluster, "b", &[]);
+    let plain = start_receiver(&cluster, "b", &[]);
     until_senders(&cluster, "b async, b.2 quorum");
     cluster.until_warning("the replica `b` at");
     drop(plain);
 
     // With the slot too, only the member itself can tell that the replica is another.
     cluster.stop("b");
-    let _with_slot = Receiver::start(&cluster, "b.2", &["--slot=sempre_b__2"]);
+    let _with_slot = start_receiver(&cluster, "b.2", &["--slot=sempre_b__2"]);
     until_senders(&cluster, "b.2 async");
     cluster.run("b");
     cluster.until_condition(Condition::DuplicateReplica, "replicated as b");

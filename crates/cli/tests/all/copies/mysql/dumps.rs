@@ -1,13 +1,12 @@
 //! Loading the dump of another server.
 
-use super::{fail_over, outside_server, protected_by};
+use super::{fail_over, outside_server};
 use crate::{
     common::{cluster::Cluster, told, until},
     mariadb::{
         operations::{LockHolder, patient, wait_for_event, wait_for_value},
         rig::{EngineSetup, MARIADB, Writer, administer, cluster_of, mysql},
     },
-    mongodb::backups::shared_dir,
 };
 use sempre_model::Condition;
 use std::{fs::File, process::Command};
@@ -98,7 +97,7 @@ fn crash_before_repair(make: &EngineSetup) {
 #[ignore = "needs MySQL"]
 fn mysql_dump_with_gtids_is_cloned_after_its_load_and_survives_a_failover() {
     let mut cluster = patient(&mysql(), &["a", "b", "c"]);
-    protected_by(&cluster, 2);
+    cluster.until_protected_by(2);
     let load = LockHolder::start(
         &cluster,
         &mysql(),
@@ -106,13 +105,12 @@ fn mysql_dump_with_gtids_is_cloned_after_its_load_and_survives_a_failover() {
         &format!("{WITH_GTIDS}; INSERT INTO t.w VALUES (1)"),
     );
     cluster.until_condition(Condition::DumpLoading, "a dump is being loaded into a");
-    let (code, _, error) = cluster.at("a", &["switchover", "--to", "b", "--yes"]);
-    assert!(code != 0 && error.contains("loaded"), "{error}");
+    cluster.fails("a", &["switchover", "--to", "b", "--yes"], "loaded");
     load.release(&cluster, "a");
     for standby in ["b", "c"] {
         wait_for_value(&cluster, standby, "SELECT id FROM t.w", "1");
     }
-    protected_by(&cluster, 2);
+    cluster.until_protected_by(2);
 
     let second = format!("{}; INSERT INTO t.w VALUES (2)", WITH_GTIDS.replace("1-3", "4-6"));
     let _load = LockHolder::start(&cluster, &mysql(), "a", &second);
@@ -128,12 +126,10 @@ fn mysql_dump_with_gtids_is_cloned_after_its_load_and_survives_a_failover() {
 #[ignore = "needs MySQL"]
 fn mysql_backup_is_refused_during_a_load_with_gtids() {
     let cluster = patient(&mysql(), &["a"]);
-    let repository = shared_dir(&cluster, "repository");
-    cluster.ok(&["backup", "init", "main", "--dir", repository.to_str().unwrap()]);
+    cluster.add_repository();
     cluster.ok(&["backup", "run"]);
     let load = LockHolder::start(&cluster, &mysql(), "a", WITH_GTIDS);
-    let (code, _, error) = cluster.at("a", &["backup", "run"]);
-    assert!(code != 0 && error.contains("a dump is being loaded"), "{error}");
+    cluster.fails("a", &["backup", "run"], "a dump is being loaded");
     load.release(&cluster, "a");
     wait_for_event(&cluster, "a", "a dump was loaded");
     cluster.ok(&["backup", "run"]);

@@ -1,6 +1,6 @@
 //! Transactions that the position of a standby does not count.
 
-use super::{fail_over, next_primary, protected_by};
+use super::fail_over;
 use crate::{
     common::cluster::{data, signal},
     mariadb::{
@@ -26,7 +26,7 @@ fn mysql_flush_on_standbys_causes_no_clone() {
 
 fn flush_on_standbys(make: &EngineSetup) {
     let mut cluster = patient(make, &["a", "b", "c"]);
-    protected_by(&cluster, 2);
+    cluster.until_protected_by(2);
     let writer = Writer::paced(vec![routed(&cluster, "b")], trust(&cluster), 0, PAUSE);
     for standby in ["b", "c"] {
         administer(&cluster, standby, "FLUSH PRIVILEGES; FLUSH TABLES");
@@ -35,7 +35,7 @@ fn flush_on_standbys(make: &EngineSetup) {
         wait_for_event(&cluster, standby, "removed from its history");
     }
     writer.goes_on(20);
-    protected_by(&cluster, 2);
+    cluster.until_protected_by(2);
 
     // The primary fails before the agents have removed the statements.
     let agents = ["b", "c"].map(|standby| cluster.agent(standby));
@@ -48,14 +48,14 @@ fn flush_on_standbys(make: &EngineSetup) {
     for agent in agents {
         signal(agent, Signal::SIGCONT);
     }
-    next_primary(&cluster, "a");
+    cluster.until_successor("a");
     writer.goes_on(20);
     let written = writer.stop();
     for member in ["b", "c"] {
         wait_for_value(&cluster, member, "SELECT MIN(id) FROM t.w", "-1");
         assert_eq!(count_events(&cluster, member, "cloned"), 0);
     }
-    administer(&cluster, &next_primary(&cluster, "a"), "DELETE FROM t.w WHERE id < 0");
+    administer(&cluster, &cluster.until_successor("a"), "DELETE FROM t.w WHERE id < 0");
     for member in ["b", "c"] {
         wait_for_value(&cluster, member, "SELECT MIN(id) >= 0 FROM t.w", "1");
         has_rows(&cluster, member, &written);
@@ -85,7 +85,7 @@ fn mysql_cascading_standby_forgets_a_flush_that_it_received() {
 #[test]
 fn failover_keeps_a_commit_in_another_gtid_domain() {
     let mut cluster = patient(&MARIADB, &["a", "b", "c"]);
-    protected_by(&cluster, 2);
+    cluster.until_protected_by(2);
     let pid = std::fs::read_to_string(cluster.member("b").dir.join("run/mariadb.pid")).unwrap();
     let stalled = Pid::from_raw(pid.trim().parse().unwrap());
     // The agent would follow the commit with a transaction in the main domain.
@@ -126,9 +126,9 @@ fn removed_primary_that_joins_with_its_old_data_saves_its_commits() {
     cluster.run("b");
     cluster.run("c");
     // The restarted agents do not know how far the standbys were behind.
-    cluster.until("b is fenced", |c| c.status().filter(|s| s["members"][1]["state"] == "fenced"));
+    cluster.until_field("/members/1/state", "fenced");
     cluster.ok_at("b", &["failover", "--to", "b", "--allow-data-loss", "--yes"]);
-    let primary = next_primary(&cluster, "a");
+    let primary = cluster.until_successor("a");
     cluster.ok_at(&primary, &["remove", "a", "--yes"]);
     let dir = cluster.member("a").dir.clone();
     for entry in std::fs::read_dir(&dir).unwrap().flatten().filter(|e| e.file_name() != "data") {

@@ -1,6 +1,6 @@
 //! Replicas that are not members.
 
-use super::{outside_server, protected_by};
+use super::outside_server;
 use crate::{
     common::until,
     mariadb::{
@@ -23,7 +23,7 @@ fn mysql_outside_replica_is_stopped_only_if_it_acknowledges() {
 
 fn outside_replica(make: &EngineSetup) {
     let cluster = patient(make, &["a", "b"]);
-    protected_by(&cluster, 1);
+    cluster.until_protected_by(1);
     administer(
         &cluster,
         "a",

@@ -1,6 +1,6 @@
 //! Tables that replication or a clone leaves out.
 
-use super::{fail_over, protected_by};
+use super::fail_over;
 use crate::{
     common::cluster::{Cluster, Spec, data},
     mariadb::{
@@ -24,7 +24,7 @@ fn mysql_unlogged_tables_abort_a_switchover_and_prevent_a_clone() {
 
 fn unlogged_tables(make: &EngineSetup) {
     let mut cluster = patient(make, &["a", "b", "c"]);
-    protected_by(&cluster, 2);
+    cluster.until_protected_by(2);
     administer(
         &cluster,
         "a",

@@ -1,6 +1,6 @@
 //! Loading the output of `pg_dumpall`.
 
-use super::{PATIENT, sql};
+use super::PATIENT;
 use crate::common::{
     cluster::{Cluster, data},
     program, psql, told,
@@ -9,10 +9,9 @@ use std::process::Command;
 
 #[test]
 fn dump_of_another_cluster_loads_and_leaves_the_agents_in_control() {
-    let mut other = Cluster::configure(vec![data("o1")]);
-    other.form(&PATIENT);
-    sql(&other, "o1", "create table moved as select 1; create role app login");
-    sql(&other, "o1", "create database shop owner app");
+    let other = Cluster::formed(vec![data("o1")], &PATIENT);
+    other.sql("o1", "create table moved as select 1; create role app login");
+    other.sql("o1", "create database shop owner app");
     let cluster = Cluster::start(vec![data("m1"), data("m2")], &PATIENT);
     let file = other.folder.path().join("dump.sql");
     for (options, next) in [(&[][..], "m2"), (&["--clean", "--if-exists"], "m1")] {
@@ -29,7 +28,7 @@ fn dump_of_another_cluster_loads_and_leaves_the_agents_in_control() {
         cluster.switchover(&["--to", next]);
         cluster.until_healthy();
         // A database that was not dropped would have the row twice.
-        assert_eq!(sql(&cluster, next, "select count(*) from moved"), "1");
+        assert_eq!(cluster.sql(next, "select count(*) from moved"), "1");
     }
 }
 

@@ -17,7 +17,7 @@ use std::process::Command;
 fn dump_with_users_loads_and_a_switchover_names_local_collections() {
     let mut other = Cluster::configure(vec![data("o1")]);
     rig::init(&mut other);
-    rig::primary(&other);
+    other.until_primary();
     on(&other, "o1", "app.rows.insert_one({'n': 1}).acknowledged and app.rows.create_index('n')");
     on(&other, "o1", "app.command('createUser', 'app', pwd='app', roles=['read'])['ok']");
     let archive = format!("--archive={}", other.folder.path().join("dump").display());

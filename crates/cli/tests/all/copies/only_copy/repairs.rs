@@ -1,15 +1,12 @@
 //! Automatic rewinds save what they discard, and take one member at a time.
 
-use super::{PATIENT, sql};
-use crate::{
-    common::cluster::{Cluster, data, query},
-    mongodb::rig::until_event,
-};
+use super::PATIENT;
+use crate::common::cluster::{Cluster, data};
 use std::fs;
 
 /// Makes a standby diverge.
 fn promote(cluster: &Cluster, name: &str) {
-    sql(cluster, name, "select pg_promote(false)");
+    cluster.sql(name, "select pg_promote(false)");
 }
 
 #[test]
@@ -17,29 +14,24 @@ fn diverged_members_are_repaired_in_turn_and_only_if_their_wal_is_saved() {
     let mut cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &PATIENT);
     promote(&cluster, "m2");
     promote(&cluster, "m3");
-    cluster.until("one standby waits for the other", |cluster| {
-        cluster.status()?.to_string().contains("waiting for the repair of").then_some(())
-    });
-    until_event(&cluster, "m2: rewound");
-    until_event(&cluster, "m3: rewound");
+    cluster.until_status_says("waiting for the repair of");
+    cluster.until_event("m2: rewound");
+    cluster.until_event("m3: rewound");
     cluster.until_healthy();
 
     // Without its agent, m3 is written to until its first diverged segment is gone.
     cluster.kill_agent("m3");
-    sql(&cluster, "m3", "select pg_promote()");
-    let first = sql(&cluster, "m3", "select pg_walfile_name(pg_current_wal_lsn())");
-    sql(&cluster, "m3", "set synchronous_commit = local; create table only_here as select 1");
-    let table = cluster.data_dir("m3").join(sql(
-        &cluster,
-        "m3",
-        "select pg_relation_filepath('only_here')",
-    ));
-    sql(&cluster, "m3", "select pg_switch_wal(); checkpoint");
+    cluster.sql("m3", "select pg_promote()");
+    let first = cluster.sql("m3", "select pg_walfile_name(pg_current_wal_lsn())");
+    cluster.sql("m3", "set synchronous_commit = local; create table only_here as select 1");
+    let table =
+        cluster.data_dir("m3").join(cluster.sql("m3", "select pg_relation_filepath('only_here')"));
+    cluster.sql("m3", "select pg_switch_wal(); checkpoint");
     fs::remove_file(cluster.data_dir("m3").join("pg_wal").join(first)).unwrap();
     cluster.run("m3");
     cluster.until_warning("m3 keeps its data");
     assert!(table.exists());
     cluster.ok(&["reinit", "m3", "--yes"]);
     cluster.until_healthy();
-    assert!(query(&cluster.member("m3").direct(), "table only_here").is_err());
+    assert!(cluster.try_sql("m3", "table only_here").is_err());
 }

@@ -1,6 +1,6 @@
 //! Unlogged tables and sequences are named before they are lost.
 
-use super::{PATIENT, messages, sql};
+use super::{PATIENT, messages};
 use crate::common::{
     base_port,
     cluster::{Cluster, data, dsn, query},
@@ -10,9 +10,8 @@ use sempre_model::Condition;
 
 #[test]
 fn join_status_and_switchover_name_unlogged_tables_and_a_rolling_restart_keeps_them() {
-    let mut cluster = Cluster::configure(vec![data("m1"), data("m2")]);
-    cluster.form(&PATIENT);
-    sql(&cluster, "m1", "create database shop");
+    let mut cluster = Cluster::formed(vec![data("m1"), data("m2")], &PATIENT);
+    cluster.sql("m1", "create database shop");
     let shop = cluster.member("m1").direct().replace("/postgres?", "/shop?");
     let tables = r#"create unlogged table "Cart's" (id serial); insert into "Cart's" default values;
         create unlogged table empty (id int); create unlogged table cache as select 1;
@@ -26,14 +25,13 @@ fn join_status_and_switchover_name_unlogged_tables_and_a_rolling_restart_keeps_t
         Condition::UnreplicatedObjects,
         "only m1 has the contents of unlogged table shop",
     );
-    cluster
-        .until("m2 streams", |c| (c.status()?["members"][1]["state"] == "streaming").then_some(()));
+    cluster.until_field("/members/1/state", "streaming");
 
     let restarted = messages(&cluster, "m1", &["restart", "--rolling"]);
     assert!(restarted.contains("Cart's"), "{restarted}");
     assert_eq!(query(&shop, r#"select count(*) from "Cart's""#).unwrap(), "1");
 
-    sql(&cluster, "m1", "create unlogged table recent as select 1");
+    cluster.sql("m1", "create unlogged table recent as select 1");
     let switched = messages(&cluster, "m2", &["switchover", "--yes"]);
     assert!(switched.contains("postgres.public.recent"), "{switched}");
     assert!(cluster.last_change()["evidence"].to_string().contains("Cart's"));
@@ -67,7 +65,7 @@ fn adoption_and_migration_name_unlogged_tables() {
     let paired = messages(&site, "m1", &["init", "--standby-of", &source]);
     assert!(paired.contains("postgres.public.carts"), "{paired}");
     site.run("m1");
-    site.until("m1 streams", |c| (c.status()?["members"][0]["state"] == "streaming").then_some(()));
+    site.until_field("/members/0/state", "streaming");
     site.until_condition(Condition::UnreplicatedObjects, "only source has the contents of");
     done(postgres("pg_ctl").arg("-D").arg(&old).args(["stop", "-w", "-s", "-m", "fast"]));
     let moved = messages(&site, "m1", &["site", "failover", "--yes"]);

@@ -3,20 +3,13 @@
 use crate::{
     common::{
         cluster::{Cluster, Spec, data},
-        until,
+        copy_dir, text, until,
     },
-    mongodb::{
-        backups::{shared_dir, text},
-        rig::{self, primary},
-    },
+    mongodb::rig,
     scenario::database::{Database, Rows},
 };
 use serde_json::Value;
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{fs, path::PathBuf};
 
 /// What a rollback takes back.
 #[derive(Clone, Copy)]
@@ -30,13 +23,6 @@ pub struct Machines {
     pub database: Database,
     pub cluster: Cluster,
     next_key: u32,
-}
-
-fn copy(from: &Path, to: &Path) {
-    if to.exists() {
-        fs::remove_dir_all(to).unwrap();
-    }
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
 impl Machines {
@@ -72,7 +58,7 @@ impl Machines {
     pub fn snapshot(&mut self, names: &[&str]) {
         self.cluster.kill_members(names);
         for name in names {
-            copy(&self.cluster.member(name).dir, &self.path(&format!("snapshot-{name}")));
+            copy_dir(&self.cluster.member(name).dir, &self.path(&format!("snapshot-{name}")));
         }
         self.run(names);
     }
@@ -80,8 +66,8 @@ impl Machines {
     pub fn roll_back(&self, name: &str, volume: Volume) {
         let snapshot = self.path(&format!("snapshot-{name}"));
         match volume {
-            Volume::Data => copy(&snapshot.join("data"), &self.cluster.data_dir(name)),
-            Volume::Member => copy(&snapshot, &self.cluster.member(name).dir),
+            Volume::Data => copy_dir(&snapshot.join("data"), &self.cluster.data_dir(name)),
+            Volume::Member => copy_dir(&snapshot, &self.cluster.member(name).dir),
         }
     }
 
@@ -93,7 +79,7 @@ impl Machines {
 
     /// Writes until the primary's watermark has moved twice, and returns all rows.
     pub fn write(&mut self) -> Rows {
-        let primary = primary(&self.cluster);
+        let primary = self.cluster.until_primary();
         if matches!(self.database, Database::Mongodb) {
             // The writers need the cluster time, which a server sends once it has loaded its keys.
             rig::until_on(
@@ -120,7 +106,7 @@ impl Machines {
     /// The rows of the primary, once there is one.
     pub fn rows(&self) -> Rows {
         until("the primary answers", || {
-            self.database.rows(&self.cluster, &primary(&self.cluster)).ok()
+            self.database.rows(&self.cluster, &self.cluster.until_primary()).ok()
         })
     }
 
@@ -153,8 +139,7 @@ impl Machines {
     }
 
     pub fn add_repository(&self) {
-        let repository = shared_dir(&self.cluster, "repository");
-        self.cluster.ok(&["backup", "init", "main", "--dir", text(&repository)]);
+        self.cluster.add_repository();
         fs::write(self.path("key"), self.cluster.ok(&["backup", "key"])).unwrap();
         self.cluster.ok(&["backup", "run"]);
     }

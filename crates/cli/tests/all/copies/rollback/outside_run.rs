@@ -5,29 +5,19 @@ use super::{
     machines::{Machines, Volume},
 };
 use crate::{
-    common::until,
+    common::{Background, until},
     mariadb::{
         operations::wait_for_event,
         rig::{EngineSetup, MARIADB, administer, mysql, try_to_administer},
     },
-    mongodb::rig::primary,
     scenario::database::Database,
 };
 use std::{
     fs,
     os::unix::fs::MetadataExt,
     path::PathBuf,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
-
-struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Runs the server with the member's own option file, and commits this many transactions.
 fn run_by_hand(machines: &Machines, make: &EngineSetup, member: &str, commits: usize) {
@@ -41,7 +31,7 @@ fn run_by_hand(machines: &Machines, make: &EngineSetup, member: &str, commits: u
         .args(["--skip-networking", "--init-connect=", "--loose-rpl-semi-sync-master-enabled=0"])
         .args(["--loose-rpl-semi-sync-source-enabled=0", "--sync-binlog=0"])
         .arg("--innodb-flush-log-at-trx-commit=0");
-    let mut server = Server(server.stderr(Stdio::null()).spawn().unwrap());
+    let mut server = Background(server.stderr(Stdio::null()).spawn().unwrap());
     until("the server answers", || {
         try_to_administer(cluster, member, "SET GLOBAL read_only = 0").ok()
     });
@@ -59,7 +49,7 @@ fn old_copy_does_not_serve(make: fn() -> EngineSetup) {
     let mut machines = Machines::of(database, cluster);
     machines.snapshot(&ALL);
     machines.cluster.until_healthy();
-    let (rows, lost) = (machines.write(), primary(&machines.cluster));
+    let (rows, lost) = (machines.write(), machines.cluster.until_primary());
     machines.cluster.kill_members(&ALL);
     machines.roll_back(&lost, Volume::Data);
     run_by_hand(&machines, &make(), &lost, rows.len() + 100);
@@ -73,7 +63,7 @@ fn old_copy_does_not_serve(make: fn() -> EngineSetup) {
     assert!(saved.any(|text| String::from_utf8_lossy(&text).contains("CREATE TABLE t.by_hand")));
 
     // A primary that has every commit may have run by hand.
-    let (rows, current) = (machines.write(), primary(&machines.cluster));
+    let (rows, current) = (machines.write(), machines.cluster.until_primary());
     machines.cluster.kill_members(&ALL);
     run_by_hand(&machines, &make(), &current, 1);
     machines.run(&ALL);

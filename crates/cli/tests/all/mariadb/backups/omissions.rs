@@ -15,9 +15,11 @@ fn uncopied_table_is_named_and_blocks_no_other(make: &EngineSetup, engine: &str)
     drop(copy);
 
     if engine != "MEMORY" {
-        let (exit, _, error) =
-            rig.cluster.at("a", &["restore", "--in-place", "--to-latest", "--yes"]);
-        assert!(exit != 0 && error.contains("would lose rows"), "{error}");
+        rig.cluster.fails(
+            "a",
+            &["restore", "--in-place", "--to-latest", "--yes"],
+            "would lose rows",
+        );
         assert_eq!(rig.sql("SELECT id FROM t.visits").trim(), "3");
     }
 
@@ -25,16 +27,17 @@ fn uncopied_table_is_named_and_blocks_no_other(make: &EngineSetup, engine: &str)
     rig.sql("SET sql_log_bin = 0; INSERT INTO t.w VALUES (2)");
     rig.commit("DELETE FROM t.w WHERE id = 2");
     let target = rig.path("diverged");
-    let (exit, _, error) = rig.cluster.at("a", &["restore", "--target", target.to_str().unwrap()]);
-    assert!(exit != 0 && error.contains("a change of t.w"), "{error}");
+    rig.cluster.fails("a", &["restore", "--target", target.to_str().unwrap()], "a change of t.w");
     assert_eq!(rig.json(&["backup", "run"])["alarms"].to_string(), "[]");
 
     if engine == "MEMORY" {
         rig.commit("ALTER TABLE t.visits ENGINE = InnoDB");
         let target = rig.path("converted");
-        let (exit, _, error) =
-            rig.cluster.at("a", &["restore", "--target", target.to_str().unwrap()]);
-        assert!(exit != 0 && error.contains("a change of t.visits"), "{error}");
+        rig.cluster.fails(
+            "a",
+            &["restore", "--target", target.to_str().unwrap()],
+            "a change of t.visits",
+        );
     }
 }
 
@@ -116,8 +119,11 @@ fn failed_definitions_are_named_and_block_no_other(make: &EngineSetup) {
         DROP PROCEDURE p",
     );
     let target = rig.path("copy");
-    let (exit, _, error) = rig.cluster.at("a", &["restore", "--target", target.to_str().unwrap()]);
-    assert!(exit != 0 && error.contains("a change of t.bad, t.p, the accounts could"), "{error}");
+    let error = rig.cluster.fails(
+        "a",
+        &["restore", "--target", target.to_str().unwrap()],
+        "a change of t.bad, t.p, the accounts could",
+    );
     assert!(error.contains("Can't DROP") && !error.contains("made-up"), "{error}");
     let query = "SELECT * FROM t.w; SHOW CREATE USER later";
     assert_eq!(Plain::start(make, &target).sql(query), rig.sql(query));
@@ -178,8 +184,7 @@ fn failed_replay_of_mysql_names_its_cause() {
     rig.json(&["backup", "run"]);
     rig.commit("SET sql_log_bin = 0; DROP TABLE t.w; SET sql_log_bin = 1; CREATE TABLE t.w (n INT PRIMARY KEY)");
     let target = rig.path("copy");
-    let (exit, _, error) = rig.cluster.at("a", &["restore", "--target", target.to_str().unwrap()]);
-    assert!(exit != 0 && error.contains("CREATE TABLE t.w"), "{error}");
+    rig.cluster.fails("a", &["restore", "--target", target.to_str().unwrap()], "CREATE TABLE t.w");
 }
 
 #[test]

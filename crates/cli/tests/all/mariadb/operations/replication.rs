@@ -15,18 +15,12 @@ fn reset(make: &EngineSetup) -> &'static str {
     if make.name == "mysql" { "RESET BINARY LOGS AND GTIDS" } else { "RESET MASTER" }
 }
 
-fn all_stream(cluster: &Cluster) {
-    until("commits wait for either standby", || {
-        (cluster.until_healthy()["sync"]["record"]["members"].as_array()?.len() == 2).then_some(())
-    });
-}
-
 /// The primary has been a standby, so MariaDB still has its position from that time.
 pub fn reset_of_the_primary_loses_no_row(cluster: &Cluster, make: &EngineSetup) {
     let writer = Writer::start(cluster, 0);
     writer.goes_on(50);
     cluster.switchover(&["--to", "b"]);
-    all_stream(cluster);
+    cluster.until_protected_by(2);
     writer.goes_on(20);
     administer(cluster, "b", &format!("FLUSH LOCAL BINARY LOGS; {}", reset(make)));
     wait_for_event(cluster, "b", "binary log of the primary was reset");
@@ -35,7 +29,7 @@ pub fn reset_of_the_primary_loses_no_row(cluster: &Cluster, make: &EngineSetup) 
     }
     writer.goes_on(20);
     let written = writer.stop();
-    all_stream(cluster);
+    cluster.until_protected_by(2);
     for member in ["a", "b", "c"] {
         has_rows(cluster, member, &written);
     }
@@ -44,7 +38,7 @@ pub fn reset_of_the_primary_loses_no_row(cluster: &Cluster, make: &EngineSetup) 
 pub fn damaged_standbys_are_cloned_again(cluster: &Cluster, make: &EngineSetup) {
     administer(cluster, "a", reset(make));
     wait_for_event(cluster, "a", "its binary log was reset");
-    all_stream(cluster);
+    cluster.until_protected_by(2);
 
     // The primary purges what c has not received. The agent of c is paused meanwhile.
     let agent = cluster.agent("c");
@@ -61,7 +55,7 @@ pub fn damaged_standbys_are_cloned_again(cluster: &Cluster, make: &EngineSetup) 
     signal(agent, Signal::SIGCONT);
     wait_for_event(cluster, "c", "no longer has");
     wait_for_value(cluster, "c", "SELECT MIN(id) FROM t.w", "-1");
-    all_stream(cluster);
+    cluster.until_protected_by(2);
 }
 
 /// Both standbys have acknowledged a row that they cannot apply, and both must be fenced.
@@ -78,10 +72,7 @@ pub fn failover_removes_what_blocks_the_applier(cluster: &mut Cluster, make: &En
     administer(cluster, "b", "INSERT INTO t.w VALUES (-2)");
 
     cluster.kill_members(&["b"]);
-    until("another member serves", || {
-        let status = cluster.status()?;
-        (status["writable"] == true && status["primary"] != "b").then_some(())
-    });
+    cluster.until_successor("b");
     for member in ["a", "c"] {
         wait_for_value(cluster, member, "SELECT MIN(id) FROM t.w", "-2");
     }

@@ -34,9 +34,7 @@ pub fn parameters_are_checked_and_reset(cluster: &Cluster) {
         ("default_storage_engine=paper", "paper"),
     ];
     for (parameter, why) in refused {
-        let (code, _, said) =
-            cluster.at("a", &["config", "set", &format!("postgresql.{parameter}")]);
-        assert!(code != 0 && said.contains(why), "{parameter}: exit {code}: {said}");
+        cluster.fails("a", &["config", "set", &format!("postgresql.{parameter}")], why);
     }
 
     // These would break the agent's sessions if they inherited them. The later checks run with them.

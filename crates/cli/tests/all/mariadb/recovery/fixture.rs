@@ -1,17 +1,15 @@
 //! A cluster with a repository, and the rows of its members and of restored directories.
 
 use crate::{
-    common::cluster::{Cluster, Spec, data},
+    common::{
+        cluster::{Cluster, Spec, data},
+        text,
+    },
     mariadb::rig::{EngineSetup, administer, cluster_of, try_to_administer},
 };
 use sempre_member::clock::now_unix_ms;
 use serde_json::Value;
-use std::{
-    collections::BTreeSet,
-    fs,
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt, path::PathBuf};
 use tempfile::TempDir;
 
 pub type Rows = BTreeSet<i64>;
@@ -29,10 +27,6 @@ pub struct Setup {
     pub outside: TempDir,
     /// The rows at the end of the log, once the cluster is gone.
     pub expected: Rows,
-}
-
-pub fn text(path: &Path) -> &str {
-    path.to_str().unwrap()
 }
 
 fn parse_rows(lines: &str) -> Rows {
@@ -80,10 +74,7 @@ impl Setup {
 
     /// The serving primary.
     pub fn primary(&self) -> String {
-        self.cluster.until("a primary serves", |cluster| {
-            let status = cluster.status().filter(|status| status["writable"] == true)?;
-            Some(status["primary"].as_str()?.to_owned())
-        })
+        self.cluster.until_primary()
     }
 
     /// Runs statements on the primary.

@@ -18,9 +18,11 @@ pub fn while_a_member_is_down(mut setup: Setup) {
     setup.archived();
     setup.cluster.kill_members(&["c"]);
 
-    let (code, _, err) =
-        setup.cluster.at("a", &["restore", "--in-place", "--yes", "--to-gtid", "0-9-9"]);
-    assert!(code != 0 && err.contains("has no transaction"), "{err}");
+    setup.cluster.fails(
+        "a",
+        &["restore", "--in-place", "--yes", "--to-gtid", "0-9-9"],
+        "has no transaction",
+    );
     let result = setup.restore_in_place(&["--to-gtid", &gtid, "--member", "b"]);
     assert_eq!((setup.primary().as_str(), setup.rows()), ("b", [1, 2, 3].into()));
     assert_eq!(setup.cluster.last_change()["cause"], "restored_in_place");
@@ -57,8 +59,7 @@ pub fn fails_and_is_cancelled(mut setup: Setup) {
     let (packs, away) = (setup.repository().join("packs"), setup.outside.path().join("packs"));
     let rename = |from: &Path, to: &Path| fs::rename(from, to).unwrap();
     rename(&packs, &away);
-    let (code, _, err) = setup.cluster.at("a", &words);
-    assert!(code != 0 && err.contains("c is not restored in place"), "{err}");
+    setup.cluster.fails("a", &words, "c is not restored in place");
     rename(&away, &packs);
     setup.until_streaming();
 

@@ -131,10 +131,7 @@ pub fn without_discarded_transaction(mut setup: Setup) {
         kill_database(&setup.cluster, standby);
     }
     setup.cluster.until("the cluster resumes", |c| (c.at("b", &["resume"]).0 == 0).then_some(()));
-    let primary = setup.cluster.until("another member serves", |cluster| {
-        let status = cluster.status().filter(|status| status["writable"] == true)?;
-        status["primary"].as_str().filter(|primary| *primary != "a").map(str::to_owned)
-    });
+    let primary = setup.cluster.until_successor("a");
     administer(&setup.cluster, &primary, "INSERT INTO t.w VALUES (2)");
     setup.archived();
     setup.cluster.kill_members(&["b", "c"]);
@@ -145,9 +142,7 @@ pub fn without_discarded_transaction(mut setup: Setup) {
     let mut copy = setup.configure(&["r"]);
     setup.init_from_backup(&copy, "r", &[]);
     copy.run("r");
-    copy.until("the status advises strict=false", |copy| {
-        copy.status()?.to_string().contains("config set strict=false").then_some(())
-    });
+    copy.until_status_says("config set strict=false");
     copy.ok(&["config", "set", "strict=false"]);
     copy.primary_is("r");
     assert_eq!(administer(&copy, "r", "SELECT id FROM t.w ORDER BY id").trim(), "1\n2");

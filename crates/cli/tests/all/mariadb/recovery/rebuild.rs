@@ -1,7 +1,10 @@
 //! Clusters and members that are built from a repository.
 
-use super::fixture::{Setup, text};
-use crate::mariadb::rig::{Writer, administer};
+use super::fixture::Setup;
+use crate::{
+    common::text,
+    mariadb::rig::{Writer, administer},
+};
 
 /// Deletes the cluster, and builds it again from the repository and its key. One member joins from
 /// the backup.

@@ -1,7 +1,7 @@
 //! The longer tests of a pair of sites.
 
 use super::{
-    databases, events, fail_over, lose_primary_site, members, primary, return_old_site, saved_rows,
+    databases, fail_over, lose_primary_site, members, primary, return_old_site, saved_rows,
     switch_over_and_back, two_sites, until_equal,
 };
 use crate::{
@@ -67,9 +67,7 @@ fn failovers_at_both_sites(make: &EngineSetup) {
     east.kill_members(&["a1"]);
     east.primary_is("a2");
     writer.goes_on(20);
-    west.until("the standby site follows a2", |west| {
-        (west.site_status()?["other"]["leader"] == "a2").then_some(())
-    });
+    west.until_field("/site/other/leader", "a2");
     let first = leader(&west);
     let second = if first == "b1" { "b2" } else { "b1" };
     until_streams(&west, &first, "a2");
@@ -122,7 +120,7 @@ fn missed_primaries(make: &EngineSetup) {
     west.until_following();
     assert_eq!(administer(&east, &primary(&east), "SELECT COUNT(*), MIN(id) FROM t.w"), "12\t1\n");
     until_equal(&east, &west);
-    assert_eq!(events(&east, &["rejoin"]).len(), 2);
+    assert_eq!(east.events_of(&["rejoin"]).len(), 2);
 }
 
 #[test]
@@ -185,9 +183,7 @@ fn purged_logs(make: &EngineSetup) {
     west.run_site();
     fail_over(&west);
     east.run_site();
-    east.until("the old site reports that it cannot save its commits", |east| {
-        east.status()?.to_string().contains("no longer in its binary logs").then_some(())
-    });
+    east.until_status_says("no longer in its binary logs");
     assert_eq!(administer(&east, "a1", "SELECT id FROM t.w ORDER BY id"), "-1\n1\n");
     east.ok(&["reinit", "a1", "--yes"]);
     until_equal(&west, &east);
@@ -244,7 +240,7 @@ fn standby_site_of_another_mariadb_version_is_refused() {
 #[test]
 fn mariadb_standby_site_catches_up_from_a_shared_repository() {
     let (east, mut west) = two_sites(&MARIADB, &["a1"], &["b1"]);
-    share_repository(&east, &west);
+    east.share_repository(&west);
     west.kill_site();
     administer(&east, "a1", "INSERT INTO t.w VALUES (1)");
     east.ok(&["backup", "run"]);
@@ -253,7 +249,7 @@ fn mariadb_standby_site_catches_up_from_a_shared_repository() {
     west.run_site();
     until_equal(&east, &west);
     let events = west.until("the rejoin is recorded", |west| {
-        Some(events(west, &["rejoin"])).filter(|events| !events.is_empty())
+        Some(west.events_of(&["rejoin"])).filter(|events| !events.is_empty())
     });
     let is_expected = |text: &String| text.ends_with("took them from the repository main");
     assert!(matches!(&events[..], [text] if is_expected(text)), "{events:?}");
@@ -269,19 +265,8 @@ fn name_that_is_too_long_for_a_mysql_account_is_refused() {
     for arguments in
         [&["init", "--cluster", "west", "--standby-of", &site][..], &["join", join.trim()]]
     {
-        let (code, _, error) = west.at(long, arguments);
-        assert!(code != 0 && error.contains("at most 19 characters"), "{error}");
+        west.fails(long, arguments, "at most 19 characters");
     }
-}
-
-fn share_repository(east: &Cluster, west: &Cluster) {
-    let folder = east.folder.path().join("repository");
-    fs::create_dir(&folder).unwrap();
-    fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).unwrap();
-    let (dir, key) = (folder.to_str().unwrap(), east.folder.path().join("key"));
-    east.ok(&["backup", "init", "main", "--dir", dir]);
-    fs::write(&key, east.ok(&["backup", "key"])).unwrap();
-    west.ok(&["backup", "attach", "main", "--dir", dir, "--key-file", key.to_str().unwrap()]);
 }
 
 #[test]
@@ -297,7 +282,7 @@ fn mysql_site_failover_keeps_the_archived_commits() {
 
 fn keeps_archived_commits(make: &EngineSetup) {
     let (mut east, mut west) = two_sites(make, &["a1", "a2"], &["b1", "b2"]);
-    share_repository(&east, &west);
+    east.share_repository(&west);
     east.ok(&["backup", "run"]);
     administer(&east, "a1", "INSERT INTO t.w VALUES (1)");
     until_equal(&east, &west);

@@ -15,7 +15,7 @@ fn oplog_is_batched_and_restored_from_s3() {
         run(&primary, &[inserts]);
         until_archived(&cluster, &primary);
     });
-    let target = shared_dir(&cluster, "restores").join("data");
+    let target = cluster.shared_dir("restores").join("data");
     restore(&cluster, &target, &[]);
     assert_eq!(Plain::start(&target, &[]).eval("app.c.count_documents({})"), 301);
 }

@@ -1,6 +1,6 @@
 //! The server keeps a client that does not read, and gives up one that is unreachable.
 
-use super::{PATIENT, until_sql};
+use super::PATIENT;
 use crate::common::{
     cluster::{Cluster, data},
     psql,
@@ -13,8 +13,7 @@ const DROP_ALL: SockFilter = SockFilter::new(0x06, 0, 0, 0);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn paused_export_outlasts_the_session_of_a_lost_client() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&PATIENT);
+    let cluster = Cluster::formed(vec![data("m1")], &PATIENT);
     let member = cluster.member("m1");
     let copy = "copy (select repeat('x', 999) from generate_series(1, 80000)) to stdout";
     let export =
@@ -23,7 +22,7 @@ async fn paused_export_outlasts_the_session_of_a_lost_client() {
         let query = format!(
             "select count(*) from pg_stat_activity where wait_event = 'ClientWrite' and query_start < now() - interval '{seconds} s'"
         );
-        until_sql(&cluster, "m1", &query, "1");
+        cluster.until_sql("m1", &query, "1");
     };
     paused_for(0);
 
@@ -36,8 +35,8 @@ async fn paused_export_outlasts_the_session_of_a_lost_client() {
     SockRef::from(&socket).attach_filter(&[DROP_ALL]).unwrap();
     tokio::spawn(async move { client.batch_execute("select pg_advisory_lock(1)").await });
     let locks = "select count(*) from pg_locks where locktype = 'advisory'";
-    until_sql(&cluster, "m1", locks, "1");
-    until_sql(&cluster, "m1", locks, "0");
+    cluster.until_sql("m1", locks, "1");
+    cluster.until_sql("m1", locks, "0");
 
     paused_for(25);
     assert_eq!(export.wait_with_output().unwrap().stdout.len(), 80_000_000);

@@ -1,6 +1,6 @@
 //! A delayed standby keeps its delay, and nothing waits for it.
 
-use super::{PATIENT, sql, until_event, until_sql};
+use super::PATIENT;
 use crate::common::{
     cluster::{Cluster, data, query, signal},
     has_no_warnings,
@@ -9,15 +9,15 @@ use crate::common::{
 use nix::{sys::signal::Signal, unistd::Pid};
 
 fn until_received(cluster: &Cluster) {
-    let end = sql(cluster, "m1", "select pg_current_wal_flush_lsn()");
-    until_sql(cluster, "m3", &format!("select pg_last_wal_receive_lsn() >= '{end}'"), "t");
+    let end = cluster.sql("m1", "select pg_current_wal_flush_lsn()");
+    cluster.until_sql("m3", &format!("select pg_last_wal_receive_lsn() >= '{end}'"), "t");
 }
 
 fn is_still_delayed(cluster: &Cluster) {
-    cluster.until("m3 is delayed, without a warning", |cluster| {
-        cluster.status().filter(|s| has_no_warnings(s) && s["members"][2]["state"] == "delayed")
+    cluster.until_status("m3 is delayed, without a warning", |s| {
+        has_no_warnings(s) && s["members"][2]["state"] == "delayed"
     });
-    assert_eq!(sql(cluster, "m3", "select n from precious"), "42");
+    assert_eq!(cluster.sql("m3", "select n from precious"), "42");
 }
 
 mod smoke {
@@ -32,7 +32,7 @@ mod smoke {
         ]);
         cluster
             .form(&[&PATIENT[..], &["route_max_lag_bytes=1MB", "sync_timeout_ms=1min"]].concat());
-        sql(&cluster, "m1", "create table precious as select 42 n");
+        cluster.sql("m1", "create table precious as select 42 n");
         cluster.join("m3");
         until_received(&cluster);
         cluster.join("m2");
@@ -41,8 +41,8 @@ mod smoke {
 
         // The mistake, and more lag than other standbys may have. Replay stops at the earlier commit,
         // before the lock of DROP TABLE.
-        sql(&cluster, "m1", "insert into w values (-2)");
-        sql(&cluster, "m1", "drop table precious");
+        cluster.sql("m1", "insert into w values (-2)");
+        cluster.sql("m1", "drop table precious");
         cluster.write_local("m1", 3_000);
         until_received(&cluster);
         assert_eq!(cluster.until_healthy()["sync"]["record"]["members"], serde_json::json!(["m2"]));
@@ -52,18 +52,17 @@ mod smoke {
             assert_ne!(port, cluster.member("m3").port.to_string());
         }
         for command in ["switchover", "failover"] {
-            let (code, _, error) = cluster.at("m1", &[command, "--to", "m3", "--yes"]);
-            assert!(code == 3 && error.contains("replay_delay_ms"), "{error}");
+            cluster.exits("m1", &[command, "--to", "m3", "--yes"], 3, "replay_delay_ms");
         }
 
         // Only the delayed standby receives the last WAL of the primary.
         let sender = "select pid from pg_stat_replication where application_name = 'm2'";
-        signal(Pid::from_raw(sql(&cluster, "m1", sender).parse().unwrap()), Signal::SIGSTOP);
+        signal(Pid::from_raw(cluster.sql("m1", sender).parse().unwrap()), Signal::SIGSTOP);
         cluster.write_local("m1", 6_000);
         until_received(&cluster);
         cluster.kill_members(&["m1"]);
         cluster.primary_is("m2");
-        until_event(&cluster, "and keeps its delay");
+        cluster.until_event("and keeps its delay");
         cluster.run("m1");
         is_still_delayed(&cluster);
 
@@ -75,18 +74,18 @@ mod smoke {
         let rows = writer.stop();
         cluster.has_rows(&rows);
 
-        sql(&cluster, "m3", "alter system set recovery_min_apply_delay = '2h'");
-        until_event(&cluster, "set recovery_min_apply_delay back");
-        until_sql(&cluster, "m3", "show recovery_min_apply_delay", "1h");
+        cluster.sql("m3", "alter system set recovery_min_apply_delay = '2h'");
+        cluster.until_event("set recovery_min_apply_delay back");
+        cluster.until_sql("m3", "show recovery_min_apply_delay", "1h");
 
         // With a short delay, it follows both new timelines without a clone.
         cluster.member_mut("m3").spec.tags = "replay_delay_ms = 200".into();
         cluster.rewrite_config("m3");
         cluster.stop_agent("m3");
         cluster.run("m3");
-        sql(&cluster, "m1", "insert into w values (-1)");
+        cluster.sql("m1", "insert into w values (-1)");
         let state = "select (select count(*) from w), (select count(*) from filler), to_regclass('precious')";
-        until_sql(&cluster, "m3", state, &sql(&cluster, "m1", state));
+        cluster.until_sql("m3", state, &cluster.sql("m1", state));
         cluster.until_healthy();
         assert_eq!(cluster.member("m3").log().matches("step=Clone").count(), 1);
     }

@@ -1,6 +1,6 @@
 //! Nothing that blocks an ordinary login blocks the agent.
 
-use super::{Client, primary, sql, start, until_event, until_sql};
+use super::{Client, primary, start};
 use crate::common::{
     cluster::{Cluster, query, witness},
     demo::Demo,
@@ -43,19 +43,19 @@ fn roles_are_repaired(cluster: &Cluster) {
     ] {
         // Without its open sessions the agent has to log in again first.
         let local = "set synchronous_commit = local; begin";
-        sql(cluster, "m1", &format!("{local}; {change}; commit; {END_SESSIONS}"));
-        until_event(cluster, event);
+        cluster.sql("m1", &format!("{local}; {change}; commit; {END_SESSIONS}"));
+        cluster.until_event(event);
     }
     let template = cluster.member("m1").direct().replace("/postgres?", "/template1?");
     let close = "set synchronous_commit = local; alter database postgres allow_connections false";
     query(&template, close).unwrap();
     query(&template, END_SESSIONS).unwrap();
-    until_event(cluster, "database postgres did not allow connections");
+    cluster.until_event("database postgres did not allow connections");
     let in_template = "select count(*) from pg_stat_activity where datname = 'template1'";
-    until_sql(cluster, "m1", in_template, "0");
+    cluster.until_sql("m1", in_template, "0");
     cluster.until_healthy();
     assert_eq!(primary(cluster), "m1");
-    let rules = std::fs::read_to_string(sql(cluster, "m1", "show hba_file")).unwrap();
+    let rules = std::fs::read_to_string(cluster.sql("m1", "show hba_file")).unwrap();
     assert!(!rules.contains("temporary"), "{rules}");
 }
 
@@ -70,10 +70,10 @@ fn role_and_server_settings_do_not_reach_the_agent(cluster: &Cluster) {
         "search_path = nowhere",
         "client_encoding = 'EUC_JP'",
     ] {
-        sql(cluster, "m1", &format!("alter role sempre set {setting}"));
+        cluster.sql("m1", &format!("alter role sempre set {setting}"));
     }
-    until_sql(cluster, "m2", "select cardinality(setconfig) from pg_db_role_setting", "8");
-    sql(cluster, "m2", END_SESSIONS);
+    cluster.until_sql("m2", "select cardinality(setconfig) from pg_db_role_setting", "8");
+    cluster.sql("m2", END_SESSIONS);
     cluster.switchover(&[]);
     cluster.primary_is("m2");
     cluster.until_healthy();

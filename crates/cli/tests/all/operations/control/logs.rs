@@ -1,16 +1,19 @@
 //! PostgreSQL's log settings are honored, and the agent still finds the cause of a failed start.
 
-use super::{sql, start, until_sql};
+use super::start;
 use std::fs;
 
 #[test]
 fn failed_start_is_explained_with_every_log_destination() {
     let settings = ["postgresql.logging_collector=on", "postgresql.log_filename=server.log"];
     let mut cluster = start(&["m1", "m2"], &settings);
-    let (code, _, error) =
-        cluster.at("m1", &["config", "set", "postgresql.log_directory=/nonexistent/log"]);
-    assert!(code == 2 && error.contains("log_directory"), "{error}");
-    let has_json = sql(&cluster, "m1", "show server_version_num").as_str() >= "150000";
+    cluster.exits(
+        "m1",
+        &["config", "set", "postgresql.log_directory=/nonexistent/log"],
+        2,
+        "log_directory",
+    );
+    let has_json = cluster.sql("m1", "show server_version_num").as_str() >= "150000";
 
     // Each missing directory fails the start after the collector has begun.
     for (destination, shown, file, missing) in [
@@ -22,10 +25,10 @@ fn failed_start_is_explained_with_every_log_destination() {
             continue;
         }
         cluster.ok(&["config", "set", &format!("postgresql.log_destination={destination}")]);
-        until_sql(&cluster, "m2", "show log_destination", shown);
+        cluster.until_sql("m2", "show log_destination", shown);
         let data = cluster.data_dir("m2");
         cluster.until("the message is in the collector's file", |cluster| {
-            sql(cluster, "m2", "do $$ begin raise log 'marker'; end $$");
+            cluster.sql("m2", "do $$ begin raise log 'marker'; end $$");
             fs::read_to_string(data.join("log").join(file)).ok()?.contains("marker").then_some(())
         });
         cluster.stop("m2");
@@ -34,7 +37,7 @@ fn failed_start_is_explained_with_every_log_destination() {
         cluster.until_warning(&format!("FATAL:  could not open directory \\\"{missing}"));
         fs::rename(data.join("moved"), data.join(missing)).unwrap();
         // The agent has suspected the changed parameter. A reload tries it again.
-        until_sql(&cluster, "m2", "select 1", "1");
+        cluster.until_sql("m2", "select 1", "1");
         cluster.ok_at("m2", &["reload"]);
         cluster.until_healthy();
     }

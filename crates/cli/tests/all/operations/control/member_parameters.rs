@@ -1,6 +1,6 @@
 //! The `[parameters]` table overrides the cluster's parameters on one member.
 
-use super::{PATIENT, sql, until_sql};
+use super::PATIENT;
 use crate::common::cluster::{Cluster, data};
 use sempre_model::Condition;
 
@@ -13,8 +13,7 @@ fn reload(cluster: &mut Cluster, member: &str, lines: &str) -> (i32, String, Str
 
 #[test]
 fn member_parameters_are_checked_applied_shown_and_not_cloned() {
-    let mut cluster = Cluster::configure(vec![data("m1"), data("m2")]);
-    cluster.form(&PATIENT);
+    let mut cluster = Cluster::formed(vec![data("m1"), data("m2")], &PATIENT);
     let own = "Work_Mem = '9MB'\nenable_seqscan = false\nrandom_page_cost = 1.5\napp.shard = 7";
     assert_eq!(reload(&mut cluster, "m1", own).0, 0);
     for (name, value) in [
@@ -23,7 +22,7 @@ fn member_parameters_are_checked_applied_shown_and_not_cloned() {
         ("random_page_cost", "1.5"),
         ("app.shard", "7"),
     ] {
-        until_sql(&cluster, "m1", &format!("show {name}"), value);
+        cluster.until_sql("m1", &format!("show {name}"), value);
     }
     for (lines, why) in [
         ("work_men = '1MB'", "work_men"),
@@ -38,31 +37,29 @@ fn member_parameters_are_checked_applied_shown_and_not_cloned() {
         let (code, _, error) = reload(&mut cluster, "m1", lines);
         assert!(code != 0 && error.contains(why), "{lines}: {error}");
     }
-    assert_eq!(sql(&cluster, "m1", "show work_mem"), "9MB");
+    assert_eq!(cluster.sql("m1", "show work_mem"), "9MB");
     assert_eq!(reload(&mut cluster, "m1", own).0, 0);
 
     cluster.member_mut("m2").spec.more = "[parameters]\nwal_level = 'logical'".into();
     cluster.rewrite_config("m2");
-    let (code, _, error) = cluster.at("m2", &["join", cluster.ok(&["token"]).trim()]);
-    assert!(code != 0 && error.contains("same on all members"), "{error}");
+    cluster.fails("m2", &["join", cluster.ok(&["token"]).trim()], "same on all members");
     cluster.member_mut("m2").spec.more = "[parameters]\nshared_buffers = '20MB'".into();
     cluster.rewrite_config("m2");
     cluster.join("m2");
     cluster.until_healthy();
-    assert_eq!(sql(&cluster, "m2", "show work_mem; show shared_buffers"), "4MB\n20MB");
+    assert_eq!(cluster.sql("m2", "show work_mem; show shared_buffers"), "4MB\n20MB");
 
-    let (code, _, note) = cluster.at("m2", &["config", "set", "postgresql.work_mem=5MB"]);
-    assert!(code == 0 && note.contains("m1 overrides work_mem"), "{note}");
+    cluster.exits("m2", &["config", "set", "postgresql.work_mem=5MB"], 0, "m1 overrides work_mem");
     assert_ne!(cluster.at("m1", &["config", "set", "postgresql.work_mem=much"]).0, 0);
-    until_sql(&cluster, "m2", "show work_mem", "5MB");
-    assert_eq!(sql(&cluster, "m1", "show work_mem"), "9MB");
+    cluster.until_sql("m2", "show work_mem", "5MB");
+    assert_eq!(cluster.sql("m1", "show work_mem"), "9MB");
     assert!(cluster.ok(&["config", "show"]).contains("m2 overrides shared_buffers"));
 
     assert_eq!(reload(&mut cluster, "m1", "").0, 0);
-    until_sql(&cluster, "m1", "show work_mem", "5MB");
+    cluster.until_sql("m1", "show work_mem", "5MB");
     assert_eq!(reload(&mut cluster, "m2", "shared_buffers = '24MB'").0, 0);
     cluster.until_condition(Condition::RestartNeeded, "m2 waits for a restart");
     cluster.ok(&["restart", "m2"]);
-    until_sql(&cluster, "m2", "show shared_buffers", "24MB");
+    cluster.until_sql("m2", "show shared_buffers", "24MB");
     cluster.until_healthy();
 }

@@ -1,6 +1,6 @@
 //! Users' physical replication slots survive a change of primary.
 
-use super::{Client, PATIENT, sql, until_sql};
+use super::{Client, PATIENT};
 use crate::common::{
     cluster::{Cluster, data, witness},
     program, told,
@@ -18,31 +18,31 @@ fn pg_receivewal_has_no_gap_after_a_failover_and_a_switchover() {
     cluster.add_hba(r#""host replication all 127.0.0.0/8 trust""#);
     let (code, _, error) = cluster.at("m1", &["config", "set", "physical_slots=a-b"]);
     assert!(code == 2 && error.contains("not a slot name"), "{error}");
-    sql(&cluster, "m1", "select pg_create_physical_replication_slot('archive', true)");
+    cluster.sql("m1", "select pg_create_physical_replication_slot('archive', true)");
     cluster.until_condition(
         Condition::PhysicalSlotUndeclared,
         "slot archive on m1 will not survive a failover",
     );
-    sql(&cluster, "m2", "select pg_create_physical_replication_slot('local')");
+    cluster.sql("m2", "select pg_create_physical_replication_slot('local')");
     cluster.ok(&["config", "set", "physical_slots=archive", "postgresql.wal_keep_size=0"]);
-    until_sql(&cluster, "m2", SLOTS, "archive,local");
+    cluster.until_sql("m2", SLOTS, "archive,local");
 
     let dir = cluster.folder.path().join("received");
     fs::create_dir(&dir).unwrap();
-    let first = sql(&cluster, "m1", "select pg_current_wal_lsn()");
+    let first = cluster.sql("m1", "select pg_current_wal_lsn()");
     receive(&cluster, "m1", &dir);
-    let position = sql(&cluster, "m1", POSITION);
-    until_sql(&cluster, "m2", POSITION, &position);
+    let position = cluster.sql("m1", POSITION);
+    cluster.until_sql("m2", POSITION, &position);
 
     // Without the copy, the standby would remove this WAL.
     outrun_consumer(&cluster, "m1", "m2");
-    assert_eq!(sql(&cluster, "m2", POSITION), position);
+    assert_eq!(cluster.sql("m2", POSITION), position);
     cluster.kill_members(&["m1"]);
     cluster.primary_is("m2");
     cluster.until_condition(Condition::PhysicalSlotUndeclared, "slot local on m2 will not survive");
     cluster.run("m1");
     receive(&cluster, "m2", &dir);
-    until_sql(&cluster, "m1", POSITION, &sql(&cluster, "m2", POSITION));
+    cluster.until_sql("m1", POSITION, &cluster.sql("m2", POSITION));
 
     outrun_consumer(&cluster, "m2", "m1");
     cluster.switchover(&["--to", "m1"]);
@@ -50,8 +50,7 @@ fn pg_receivewal_has_no_gap_after_a_failover_and_a_switchover() {
     let last = receive(&cluster, "m1", &dir);
 
     // Each timeline is complete up to the start of the next one.
-    let history: serde_json::Value =
-        serde_json::from_str(&cluster.ok(&["--json", "history"])).unwrap();
+    let history = cluster.json(&["history"]);
     let newest =
         history["history"].as_array().unwrap().last().unwrap()["timeline"].as_u64().unwrap();
     let forks = fs::read_to_string(dir.join(format!("{newest:08X}.history"))).unwrap();
@@ -74,9 +73,9 @@ fn pg_receivewal_has_no_gap_after_a_failover_and_a_switchover() {
     }
 
     // Only the copy goes when the declaration does.
-    until_sql(&cluster, "m2", POSITION, &sql(&cluster, "m1", POSITION));
+    cluster.until_sql("m2", POSITION, &cluster.sql("m1", POSITION));
     cluster.ok(&["config", "set", "physical_slots="]);
-    until_sql(&cluster, "m2", SLOTS, "local");
+    cluster.until_sql("m2", SLOTS, "local");
     cluster.until_condition(
         Condition::PhysicalSlotUndeclared,
         "slot archive on m1 will not survive a failover",
@@ -90,24 +89,24 @@ fn receive(cluster: &Cluster, primary: &str, dir: &Path) -> String {
     let receiver = Client(command.arg("-D").arg(dir).spawn().unwrap());
     let slot =
         |what: &str| format!("select {what} from pg_replication_slots where slot_name = 'archive'");
-    until_sql(cluster, primary, &slot("active"), "t");
+    cluster.until_sql(primary, &slot("active"), "t");
     cluster.write_local(primary, 10);
-    let end = sql(cluster, primary, "select pg_current_wal_lsn()");
-    until_sql(cluster, primary, &slot(&format!("restart_lsn >= '{end}'")), "t");
+    let end = cluster.sql(primary, "select pg_current_wal_lsn()");
+    cluster.until_sql(primary, &slot(&format!("restart_lsn >= '{end}'")), "t");
     drop(receiver);
-    until_sql(cluster, primary, &slot("active"), "f");
+    cluster.until_sql(primary, &slot("active"), "f");
     end
 }
 
 /// Writes several segments, and has the standby remove all WAL that no slot retains.
 fn outrun_consumer(cluster: &Cluster, primary: &str, standby: &str) {
     for _ in 0..3 {
-        sql(cluster, primary, "select txid_current(), pg_switch_wal(); checkpoint");
+        cluster.sql(primary, "select txid_current(), pg_switch_wal(); checkpoint");
     }
-    let end = sql(cluster, primary, "select pg_current_wal_lsn()");
+    let end = cluster.sql(primary, "select pg_current_wal_lsn()");
     let passed = format!(
         "select min(restart_lsn) >= '{end}' from pg_replication_slots where slot_name ~ '^sempre_'"
     );
-    until_sql(cluster, standby, &passed, "t");
-    sql(cluster, standby, "checkpoint");
+    cluster.until_sql(standby, &passed, "t");
+    cluster.sql(standby, "checkpoint");
 }

@@ -1,10 +1,7 @@
 //! Standbys that cannot replay, or cannot get their WAL, do not hold up the cluster.
 
-use super::{Client, primary, sql, standbys, start, until_event, until_sql};
-use crate::{
-    backup::backups::{json, shared_folder},
-    common::{cluster::Cluster, writer::Writer},
-};
+use super::{Client, primary, standbys, start};
+use crate::common::{cluster::Cluster, writer::Writer};
 use sempre_model::Condition;
 
 pub(super) const REPLAY_WAIT: &str =
@@ -19,49 +16,49 @@ fn failover_removes_what_holds_up_replay() {
     let writer = Writer::start(&cluster.member("m1").read_write(), 0);
 
     // A report blocks replay on each standby.
-    sql(&cluster, "m1", "create table report as select generate_series(1, 1000) n");
+    cluster.sql("m1", "create table report as select generate_series(1, 1000) n");
     let mut reports = ["m2", "m3"].map(|standby| {
-        until_sql(&cluster, standby, "select count(*) from report", "1000");
+        cluster.until_sql(standby, "select count(*) from report", "1000");
         let report =
             "begin isolation level repeatable read; select count(*), pg_sleep(600) from report";
         let client = Client::start(&cluster.member(standby).direct(), report);
         let running = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
-        until_sql(&cluster, standby, running, "1");
+        cluster.until_sql(standby, running, "1");
         client
     });
-    sql(&cluster, "m1", "delete from report");
-    sql(&cluster, "m1", "vacuum (truncate false) report");
+    cluster.sql("m1", "delete from report");
+    cluster.sql("m1", "vacuum (truncate false) report");
     for standby in ["m2", "m3"] {
-        until_sql(&cluster, standby, REPLAY_WAIT, "RecoveryConflictSnapshot");
+        cluster.until_sql(standby, REPLAY_WAIT, "RecoveryConflictSnapshot");
     }
     crash_primary(&cluster);
     writer.goes_on();
     cluster.until("both reports have ended", |_| {
         reports.iter_mut().all(Client::has_ended).then_some(())
     });
-    until_event(&cluster, "cancelled the queries that held up replay");
+    cluster.until_event("cancelled the queries that held up replay");
     cluster.until_healthy();
 
     // Replay is paused on one standby, and delayed on the other.
     let [paused, delayed] = <[String; 2]>::try_from(standbys(&cluster)).unwrap();
-    sql(&cluster, &paused, "select pg_wal_replay_pause()");
-    sql(&cluster, &delayed, "alter system set recovery_min_apply_delay = '1h'");
-    sql(&cluster, &delayed, "select pg_reload_conf()");
-    until_sql(&cluster, &delayed, REPLAY_WAIT, "RecoveryApplyDelay");
+    cluster.sql(&paused, "select pg_wal_replay_pause()");
+    cluster.sql(&delayed, "alter system set recovery_min_apply_delay = '1h'");
+    cluster.sql(&delayed, "select pg_reload_conf()");
+    cluster.until_sql(&delayed, REPLAY_WAIT, "RecoveryApplyDelay");
     crash_primary(&cluster);
     writer.goes_on();
-    until_event(&cluster, &format!("{paused}: resumed paused replay"));
-    until_sql(&cluster, &delayed, "show recovery_min_apply_delay", "1h");
+    cluster.until_event(&format!("{paused}: resumed paused replay"));
+    cluster.until_sql(&delayed, "show recovery_min_apply_delay", "1h");
     cluster.has_rows(&writer.stop());
 }
 
 #[test]
 fn switchover_avoids_a_standby_that_has_not_applied_its_wal() {
     let cluster = start(&["m1", "m2", "m3"], &["sync_count=1"]);
-    sql(&cluster, "m2", "alter system set recovery_min_apply_delay = '1h'");
-    sql(&cluster, "m2", "select pg_reload_conf()");
-    until_sql(&cluster, "m2", "show recovery_min_apply_delay", "1h");
-    sql(&cluster, "m1", "create table t ()");
+    cluster.sql("m2", "alter system set recovery_min_apply_delay = '1h'");
+    cluster.sql("m2", "select pg_reload_conf()");
+    cluster.until_sql("m2", "show recovery_min_apply_delay", "1h");
+    cluster.sql("m1", "create table t ()");
     cluster.until_condition(Condition::ReplayLag, "a setting delays it");
     let refusal = cluster.refused(&["switchover", "--yes", "--to", "m2"], "SEMPRE-0023");
     assert!(refusal.contains("m2 has not applied the log"), "{refusal}");
@@ -73,9 +70,7 @@ fn switchover_avoids_a_standby_that_has_not_applied_its_wal() {
 fn crash_primary(cluster: &Cluster) {
     let old = primary(cluster);
     cluster.kill_database(&old);
-    cluster.until("another member is primary", |cluster| {
-        cluster.status().filter(|status| status["writable"] == true && status["primary"] != *old)
-    });
+    cluster.until_successor(&old);
 }
 
 #[test]
@@ -86,60 +81,55 @@ fn members_whose_wal_was_removed_are_cloned_again() {
         let oldest =
             "select min(substr(name, 9)) > '{}' from pg_ls_waldir() where length(name) = 24";
         let segment =
-            sql(cluster, member, "select substr(pg_walfile_name(pg_current_wal_lsn()), 9)");
+            cluster.sql(member, "select substr(pg_walfile_name(pg_current_wal_lsn()), 9)");
         cluster.until("the WAL is removed", |cluster| {
-            sql(cluster, member, "select txid_current(), pg_switch_wal(); checkpoint");
-            (sql(cluster, member, &oldest.replace("{}", &segment)) == "t").then_some(())
+            cluster.sql(member, "select txid_current(), pg_switch_wal(); checkpoint");
+            (cluster.sql(member, &oldest.replace("{}", &segment)) == "t").then_some(())
         });
     };
-    sql(&cluster, "m1", "insert into w values (1)");
+    cluster.sql("m1", "insert into w values (1)");
 
     // A standby.
     cluster.stop("m3");
-    sql(&cluster, "m1", "select txid_current(), pg_switch_wal()");
+    cluster.sql("m1", "select txid_current(), pg_switch_wal()");
     remove_wal(&cluster, "m1");
     cluster.run("m3");
-    until_event(&cluster, "m3 is cloned again");
+    cluster.until_event("m3 is cloned again");
     cluster.until_healthy();
-    until_sql(&cluster, "m3", "select id from w", "1");
+    cluster.until_sql("m3", "select id from w", "1");
 
     // A former primary with WAL that no standby has received.
     for standby in ["m2", "m3"] {
         let sender =
             format!("select pid from pg_stat_replication where application_name = '{standby}'");
-        let sender = nix::unistd::Pid::from_raw(sql(&cluster, "m1", &sender).parse().unwrap());
+        let sender = nix::unistd::Pid::from_raw(cluster.sql("m1", &sender).parse().unwrap());
         crate::common::cluster::signal(sender, nix::sys::signal::Signal::SIGSTOP);
     }
     cluster.write_local("m1", 1);
     cluster.kill_members(&["m1"]);
-    let next = cluster.until("a standby is promoted", |cluster| {
-        let status = cluster.status().filter(|s| s["writable"] == true && s["primary"] != "m1")?;
-        Some(status["primary"].as_str()?.to_owned())
-    });
+    let next = cluster.until_successor("m1");
     remove_wal(&cluster, &next);
     cluster.run("m1");
-    until_event(&cluster, &format!("{next} has removed the WAL at"));
+    cluster.until_event(&format!("{next} has removed the WAL at"));
     cluster.until_healthy();
-    until_sql(&cluster, "m1", "select id from w", "1");
+    cluster.until_sql("m1", "select id from w", "1");
 }
 
 #[test]
 fn standby_with_paused_replay_takes_no_backup_and_is_accepted_only_by_a_failover() {
     let cluster = start(&["m1", "m2"], &["sync_count=1"]);
-    let folder = shared_folder(&cluster, "repository");
-    cluster.ok(&["backup", "init", "main", "--dir", folder.to_str().unwrap()]);
-    sql(&cluster, "m2", "select pg_wal_replay_pause()");
-    sql(&cluster, "m1", "create table t as select 7 as n");
+    cluster.add_repository();
+    cluster.sql("m2", "select pg_wal_replay_pause()");
+    cluster.sql("m1", "create table t as select 7 as n");
     cluster.until_condition(Condition::ReplayPaused, "replay is paused on m2");
-    let (exit, _, error) = cluster.at("m1", &["backup", "run", "--member", "m2"]);
-    assert!(exit == 3 && error.contains("paused or far behind"), "{error}");
+    cluster.exits("m1", &["backup", "run", "--member", "m2"], 3, "paused or far behind");
     cluster.ok(&["backup", "run"]);
-    let listed = json(&cluster.ok(&["--json", "backup", "list"]));
+    let listed = cluster.json(&["backup", "list"]);
     assert_eq!(listed["repositories"][0]["backups"][0]["member"], "m1", "{listed}");
     cluster.until("the replay of m2 is too late for a switchover", |cluster| {
         (cluster.status_at("m1")?["members"][1]["database"]["replay_is_late"] == true).then_some(())
     });
     cluster.refused(&["switchover", "--to", "m2", "--yes"], "SEMPRE-0023");
     cluster.ok(&["failover", "--to", "m2", "--yes"]);
-    assert_eq!(sql(&cluster, "m2", "table t"), "7");
+    assert_eq!(cluster.sql("m2", "table t"), "7");
 }

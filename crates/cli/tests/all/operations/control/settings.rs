@@ -1,6 +1,6 @@
 //! Settings that safety depends on are set back, and other risks are reported.
 
-use super::{sql, start, until_event, until_sql};
+use super::start;
 use crate::common::cluster::Cluster;
 use std::{fs::OpenOptions, io::Write, path::Path};
 
@@ -31,21 +31,21 @@ fn overrides_are_set_back(cluster: &Cluster) {
         ("m2", "primary_conninfo", "''"),
     ];
     for (member, name, value) in overrides {
-        let before = sql(cluster, member, &format!("show {name}"));
-        sql(cluster, member, &format!("alter system set {name} = {value}"));
-        sql(cluster, member, "select pg_reload_conf()");
-        until_event(cluster, &format!("{member}: set {name} back"));
-        until_sql(cluster, member, &format!("show {name}"), &before);
+        let before = cluster.sql(member, &format!("show {name}"));
+        cluster.sql(member, &format!("alter system set {name} = {value}"));
+        cluster.sql(member, "select pg_reload_conf()");
+        cluster.until_event(&format!("{member}: set {name} back"));
+        cluster.until_sql(member, &format!("show {name}"), &before);
     }
-    append(sql(cluster, "m1", "show config_file").as_ref(), "fsync = off");
-    sql(cluster, "m1", "select pg_reload_conf()");
-    until_event(cluster, "m1: set the generated configuration back");
-    until_sql(cluster, "m1", "show fsync", "on");
+    append(cluster.sql("m1", "show config_file").as_ref(), "fsync = off");
+    cluster.sql("m1", "select pg_reload_conf()");
+    cluster.until_event("m1: set the generated configuration back");
+    cluster.until_sql("m1", "show fsync", "on");
 
-    let hba = sql(cluster, "m2", "show hba_file");
+    let hba = cluster.sql("m2", "show hba_file");
     let rules = std::fs::read_to_string(&hba).unwrap();
     std::fs::write(&hba, format!("local all all reject\n{rules}")).unwrap();
-    until_event(cluster, "m2: set the generated configuration back");
+    cluster.until_event("m2: set the generated configuration back");
     assert_eq!(std::fs::read_to_string(&hba).unwrap(), rules);
 }
 
@@ -58,7 +58,7 @@ fn override_is_removed_before_a_start(cluster: &mut Cluster) {
     let direct = cluster.member("m2").direct();
     let first = cluster.until("m2 answers", |_| crate::common::cluster::query(&direct, show).ok());
     assert_eq!(first, "on|on");
-    until_event(cluster, "m2: set synchronous_commit back");
+    cluster.until_event("m2: set synchronous_commit back");
     cluster.until_healthy();
 }
 
@@ -77,7 +77,7 @@ fn risks_are_warnings(cluster: &Cluster) {
         "alter database template1 set synchronous_commit = local",
         "select pg_create_physical_replication_slot('forgotten', true)",
     ] {
-        sql(cluster, "m1", statement);
+        cluster.sql("m1", statement);
     }
     cluster.write_local("m1", 12_000);
     for warning in [
@@ -95,21 +95,21 @@ fn risks_are_warnings(cluster: &Cluster) {
         "alter database template1 reset all",
         "select pg_drop_replication_slot('forgotten')",
     ] {
-        sql(cluster, "m1", statement);
+        cluster.sql("m1", statement);
     }
     cluster.ok(&["config", "set", "postgresql.archive_command=true"]);
-    until_sql(cluster, "m1", "show archive_command", "true");
-    sql(cluster, "m1", "select pg_switch_wal()");
+    cluster.until_sql("m1", "show archive_command", "true");
+    cluster.sql("m1", "select pg_switch_wal()");
     cluster.until_healthy();
 }
 
 fn hanging_archiver_does_not_hold_up_a_switchover(cluster: &Cluster) {
     cluster.ok(&["config", "set", "postgresql.archive_command=sleep 600"]);
-    until_sql(cluster, "m1", "show archive_command", "sleep 600");
-    sql(cluster, "m1", "insert into w values (1)");
+    cluster.until_sql("m1", "show archive_command", "sleep 600");
+    cluster.sql("m1", "insert into w values (1)");
     cluster.switchover(&[]);
     cluster.primary_is("m2");
     // A shutdown that runs into its time limit has no such event.
-    until_event(cluster, "m1: stopped without waiting for the archiver");
+    cluster.until_event("m1: stopped without waiting for the archiver");
     cluster.has_rows(&[1]);
 }

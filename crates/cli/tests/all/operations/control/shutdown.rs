@@ -1,6 +1,6 @@
 //! A restart waits for a shutdown that advances, and reports one that it had to force.
 
-use super::{PATIENT, sql, start, until_sql};
+use super::{PATIENT, start};
 use crate::common::cluster::{Cluster, data, signal};
 use nix::{sys::signal::Signal, unistd::Pid};
 use std::{
@@ -11,11 +11,10 @@ use std::{
 #[test]
 #[ignore = "needs strace"]
 fn restart_waits_for_a_slow_checkpoint_and_reports_a_stuck_one() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    cluster.form(&PATIENT);
+    let cluster = Cluster::formed(vec![data("m1")], &PATIENT);
     let fill =
         "create unlogged table carts as select ''::char(1000) from generate_series(1, 10000)";
-    sql(&cluster, "m1", fill);
+    cluster.sql("m1", fill);
     let checkpointer =
         || cluster.until("the checkpointer runs", |c| c.backend("m1", "checkpointer"));
     let pid = checkpointer().to_string();
@@ -32,7 +31,7 @@ fn restart_waits_for_a_slow_checkpoint_and_reports_a_stuck_one() {
     cluster.ok(&["restart", "m1"]);
     tracer.wait().unwrap();
     assert!(began.elapsed() > Duration::from_secs(12), "the checkpoint was not slow");
-    until_sql(&cluster, "m1", "select count(*) from carts", "10000");
+    cluster.until_sql("m1", "select count(*) from carts", "10000");
 
     signal(checkpointer(), Signal::SIGSTOP);
     let (_, _, messages) = cluster.at("m1", &["restart", "m1"]);
@@ -42,24 +41,24 @@ fn restart_waits_for_a_slow_checkpoint_and_reports_a_stuck_one() {
 #[test]
 fn silent_consumer_stays_connected_and_does_not_force_a_shutdown() {
     let cluster = start(&["m1", "m2"], &["postgresql.wal_level=logical"]);
-    sql(&cluster, "m1", "select pg_create_logical_replication_slot('feed', 'test_decoding')");
+    cluster.sql("m1", "select pg_create_logical_replication_slot('feed', 'test_decoding')");
     let dsn = cluster.member("m1").direct();
     let mut consumer = Command::new("pg_recvlogical")
         .args(["-d", &dsn, "-S", "feed", "--start", "--no-loop", "-f", "/dev/null"])
         .spawn()
         .unwrap();
     let active = "select active from pg_replication_slots where slot_name = 'feed'";
-    until_sql(&cluster, "m1", active, "t");
+    cluster.until_sql("m1", active, "t");
     signal(Pid::from_raw(consumer.id().try_into().unwrap()), Signal::SIGSTOP);
-    sql(&cluster, "m1", "create unlogged table carts as select 1; insert into w values (1)");
+    cluster.sql("m1", "create unlogged table carts as select 1; insert into w values (1)");
     // A member is disconnected after 5 s.
     std::thread::sleep(Duration::from_secs(7));
-    let is_active = sql(&cluster, "m1", active);
+    let is_active = cluster.sql("m1", active);
     let (exit, _, messages) = cluster.at("m1", &["restart", "m1"]);
     consumer.kill().unwrap();
     consumer.wait().unwrap();
     assert_eq!((is_active.as_str(), exit), ("t", 0), "{messages}");
-    until_sql(&cluster, "m1", "select count(*) from carts", "1");
+    cluster.until_sql("m1", "select count(*) from carts", "1");
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! The upgrade of a cluster from the .deb of 0.2.0, under a real systemd.
 
-use super::{container::Container, ok, pack};
+use super::{container::Container, pack};
 use crate::{
     common::{
         cluster::{Cluster, data, query},
-        until,
+        succeeds, until,
         writer::Writer,
     },
     manual::machine::until_streaming,
@@ -18,7 +18,7 @@ fn pack_release(dir: &Path) {
         scripts/package.sh "$2" out
         mv out/*.deb old.deb"#;
     let arguments = ["-ec", script, env!("CARGO_MANIFEST_DIR"), V0_2_0.commit];
-    ok(Command::new("sh").current_dir(dir).args(arguments).arg(V0_2_0.binary()));
+    succeeds(Command::new("sh").current_dir(dir).args(arguments).arg(V0_2_0.binary()));
 }
 
 #[test]

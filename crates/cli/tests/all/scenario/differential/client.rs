@@ -4,7 +4,7 @@ use super::Database;
 use crate::{
     common::{
         cluster::{Cluster, query},
-        program, psql, told, until,
+        program, psql, succeeds, until,
     },
     mariadb::rig::administer,
     mongodb::rig::on,
@@ -19,12 +19,6 @@ pub struct Client<'a> {
     database: &'a Database,
     cluster: &'a Cluster,
     member: &'a str,
-}
-
-fn output(command: &mut Command) -> String {
-    let (exit, out, error) = told(command.output().unwrap());
-    assert_eq!(exit, 0, "{error}");
-    out
 }
 
 fn without_lines(text: &str, marks: &[&str]) -> String {
@@ -82,7 +76,9 @@ impl<'a> Client<'a> {
             _ if steps.is_empty() => {}
             Database::Postgresql => {
                 let commands = steps.iter().flat_map(|step| ["-c", step]);
-                output(psql().args([&self.dsn(DATABASE), "-bv", "ON_ERROR_STOP=1"]).args(commands));
+                succeeds(
+                    psql().args([&self.dsn(DATABASE), "-bv", "ON_ERROR_STOP=1"]).args(commands),
+                );
             }
             Database::Mysql(..) => {
                 for step in steps {
@@ -126,7 +122,7 @@ impl<'a> Client<'a> {
     pub fn dump(&self, name: &str) -> String {
         match self.database {
             Database::Postgresql => {
-                let dump = output(
+                let dump = succeeds(
                     Command::new(program("pg_dump"))
                         .args(["--no-unlogged-table-data", &self.dsn(name)]),
                 );
@@ -171,7 +167,7 @@ impl<'a> Client<'a> {
             "--skip-extended-insert",
             "--no-tablespaces",
         ]);
-        output(
+        succeeds(
             command.args(["--loose-set-gtid-purged=OFF", "--socket"]).arg(socket).args(arguments),
         )
     }

@@ -7,10 +7,7 @@ mod client;
 mod workload;
 
 use super::{Database, later_time, restored_cluster, start_archiving};
-use crate::{
-    mariadb::rig::{MARIADB, mysql},
-    mongodb::backups::json_of,
-};
+use crate::mariadb::rig::{MARIADB, mysql};
 use client::{Client, DATABASE};
 use rand::{prelude::*, rngs::StdRng};
 use std::ops::Range;
@@ -54,7 +51,7 @@ fn run_seed(database: &Database, seed: u64) {
     live.run(&steps[done..]);
 
     // The drill compares the end, and waits until it is archived.
-    let comparison = json_of(&cluster, &["drill", "restore"])["comparison"].take();
+    let comparison = cluster.json(&["drill", "restore"])["comparison"].take();
     assert!(comparison["equal_tables"].as_u64() > Some(10), "{comparison}");
     assert!(!comparison.to_string().contains("could not be read"), "{comparison}");
     for (number, (time, dump, rows, table)) in points.iter().enumerate() {
