@@ -1,6 +1,6 @@
 //! Connects commands to the cluster: config file, member addresses, REST token, TLS and runtimes.
 
-use crate::terminal::fail::Fail;
+use crate::terminal::{fail::Fail, output};
 use rustls::ClientConfig;
 use sempre_api::{ActionError, Client, ClientError, codes};
 use sempre_fs_util::{read_input, read_input_no_follow};
@@ -11,6 +11,7 @@ use sempre_member::{
 };
 use sempre_model::Member;
 use sempre_net::{CA_FILE, https_client};
+use serde::Serialize;
 use std::{
     fs,
     future::Future,
@@ -41,6 +42,16 @@ pub struct GlobalOptions {
 }
 
 impl GlobalOptions {
+    /// Prints the result of a command: `value` with `--json`, and otherwise `text`.
+    pub fn print(&self, value: &impl Serialize, text: &str) {
+        if self.json { output::print_json(value) } else { output::print(text) }
+    }
+
+    /// The same for a text without a final line break.
+    pub fn print_line(&self, value: &impl Serialize, text: &str) {
+        self.print(value, &format!("{text}\n"));
+    }
+
     /// Reads the config file.
     pub fn read_config(&self) -> Result<Config, Fail> {
         self.read_config_for(None)

@@ -32,10 +32,10 @@ pub fn explain(global: &GlobalOptions, code: Option<&str>) -> Result<(), Fail> {
         return Ok(());
     };
     if let Some(condition) = Condition::parse(&typed.trim().to_ascii_lowercase()) {
-        match global.json {
-            true => output::print_json(&condition_json(condition)),
-            false => output::print(&format!("{}\n\n{}", condition.id(), describe(condition))),
-        }
+        global.print(
+            &condition_json(condition),
+            &format!("{}\n\n{}", condition.id(), describe(condition)),
+        );
         return Ok(());
     }
     let code = parse(typed).ok_or_else(|| {
@@ -46,12 +46,10 @@ pub fn explain(global: &GlobalOptions, code: Option<&str>) -> Result<(), Fail> {
         )
     })?;
     let (entry, text) = (code.entry(), page(code));
-    match global.json {
-        true => output::print_json(
-            &json!({"code": code, "title": entry.title, "next": entry.next, "text": text}),
-        ),
-        false => output::print(&text),
-    }
+    global.print(
+        &json!({"code": code, "title": entry.title, "next": entry.next, "text": text}),
+        &text,
+    );
     Ok(())
 }
 

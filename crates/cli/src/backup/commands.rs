@@ -38,10 +38,7 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
         BackupTask::Show { backup, repository, location } => {
             let listings = listings(global, repository.clone(), location).await?;
             let (place, found) = find(&listings, backup)?;
-            match global.json {
-                true => output::print_json(&found),
-                false => output::print(&found.describe(place)),
-            }
+            global.print(&found, &found.describe(place));
             return Ok(());
         }
         _ => global.client()?,

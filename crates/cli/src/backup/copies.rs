@@ -5,7 +5,7 @@ use crate::{
     backup::requests::{REQUEST_TIMEOUT, ask},
     cluster::wait::{Limit, Wait},
     connect::GlobalOptions,
-    terminal::{Bar, fail::Fail, output},
+    terminal::{Bar, fail::Fail,},
 };
 use sempre_api::{
     BackupRequest, Client, Status,
@@ -93,15 +93,11 @@ async fn follow(global: &GlobalOptions, client: &Client, request: CopyRequest) -
             Fail::coded(codes::NOT_BACKED_UP, format!("{work} is incomplete"), why).next(next)
         );
     }
-    match global.json {
-        true => output::print_json(
-            &serde_json::json!({"copy": name, "objects": report.objects, "bytes": report.bytes}),
-        ),
-        false => output::print(&format!(
+    let text = format!(
             "{work} is complete: {} objects, {} sent\n",
             report.objects,
             show_bytes(report.bytes)
-        )),
-    }
+        );
+global.print(&serde_json::json!({"copy": name, "objects": report.objects, "bytes": report.bytes}), &text);
     Ok(())
 }

@@ -225,20 +225,19 @@ async fn of_source(
     let DrillReport { backup, rto_ms, bytes, checks, .. } =
         outcome.map_err(|why| Fail::coded(codes::NOT_RESTORED, "the restore drill failed", why))?;
     let key = if is_files { "files" } else { "image" };
-    match global.json {
-        true => output::print_json(&json!({
-            "repository": repository,
-            key: name,
-            "backup": backup,
-            "rto_ms": rto_ms,
-            "bytes": bytes,
-            "checks": checks,
-        })),
-        false => output::print(&format!(
-            "drill passed: backup {backup} of {source} was restored in {}; checked by {}\n",
-            show_ms(rto_ms),
-            if checks.is_empty() { "its checksums only".to_owned() } else { checks.join(", ") }
-        )),
-    }
+    let result = json!({
+        "repository": repository,
+        key: name,
+        "backup": backup,
+        "rto_ms": rto_ms,
+        "bytes": bytes,
+        "checks": checks,
+    });
+    let text = format!(
+        "drill passed: backup {backup} of {source} was restored in {}; checked by {}\n",
+        show_ms(rto_ms),
+        if checks.is_empty() { "its checksums only".to_owned() } else { checks.join(", ") }
+    );
+    global.print(&result, &text);
     recorded.map_err(Fail::from)
 }

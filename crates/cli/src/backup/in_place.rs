@@ -4,7 +4,7 @@ use crate::{
     arguments::RestoreArgs,
     cluster::wait::{Before, Limit, Outcome, Request, SILENCE_TIMEOUT, Subject, Wait, too_long},
     connect::GlobalOptions,
-    terminal::{self, Progress, fail::Fail, output},
+    terminal::{self, Progress, fail::Fail},
 };
 use sempre_api::{
     BackupRequest, Client, Status,
@@ -36,11 +36,9 @@ pub async fn run(
     if how.cancel {
         terminal::confirm(how.yes, "Cancel the restore in place?")?;
         let _: Value = client.backups(&BackupRequest::CancelRestore {}, REQUEST_TIMEOUT).await?;
-        return done(
-            global,
-            json!({"cancelled": true}),
-            "the restore was cancelled; the cluster keeps its current data",
-        );
+        let text = "the restore was cancelled; the cluster keeps its current data";
+        global.print_line(&json!({"cancelled": true}), text);
+        return Ok(());
     }
     if moment.goal == TargetPoint::Latest && !how.target_point.to_latest {
         return Err(Fail::usage(
@@ -165,14 +163,7 @@ async fn print_result(
          the discarded commits are still in the repository: {advice}",
         show_ms(stall_ms)
     );
-    done(global, result, &text)
-}
-
-fn done(global: &GlobalOptions, value: Value, text: &str) -> Result<(), Fail> {
-    match global.json {
-        true => output::print_json(&value),
-        false => output::print(&format!("{text}\n")),
-    }
+    global.print_line(&result, &text);
     Ok(())
 }
 

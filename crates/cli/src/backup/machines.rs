@@ -2,11 +2,8 @@
 //! cluster can admit a machine.
 
 use crate::{
-    arguments::copies::MachinesTask,
-    backup::stores,
-    connect::GlobalOptions,
-    privileges,
-    terminal::{fail::Fail, output},
+    arguments::copies::MachinesTask, backup::stores, connect::GlobalOptions, privileges,
+    terminal::fail::Fail,
 };
 use sempre_backup::serve::machines;
 use sempre_member::MemberDir;
@@ -53,10 +50,6 @@ pub fn run(global: &GlobalOptions, task: MachinesTask) -> Result<(), Fail> {
     };
     let (json, text) = done()
         .map_err(|why| Fail::agent(format!("nothing was done in {}", dir.display()), &why))?;
-    if global.json {
-        output::print_json(&json)
-    } else {
-        output::print(&(text + "\n"))
-    }
+    global.print_line(&json, &text);
     Ok(())
 }

@@ -263,10 +263,7 @@ pub fn prune(
         // A dry run is refused too, because an operator could act on its wrong list.
         let listed = prune.plan().await.map_err(failed)?;
         if dry_run {
-            match global.json {
-                true => output::print_json(&Vec::from_iter(listed.verdicts())),
-                false => output::print(&plan_text(&listed)),
-            }
+            global.print(&Vec::from_iter(listed.verdicts()), &plan_text(&listed));
             return Ok(());
         }
         eprint!("{}", plan_text(&listed));

@@ -3,7 +3,7 @@
 use crate::{
     cluster::wait::{Limit, Wait},
     connect::GlobalOptions,
-    terminal::{Bar, fail::Fail, output},
+    terminal::{Bar, fail::Fail},
 };
 use sempre_api::{
     BackupRequest, Client, Status,
@@ -33,10 +33,7 @@ pub async fn send<T: DeserializeOwned>(
     let response = T::deserialize(&json).map_err(|why| {
         Fail::coded(codes::BAD_ANSWER, "cannot parse the response of the member", why.to_string())
     })?;
-    match global.json {
-        true => output::print_json(&json),
-        false => output::print(&format!("{}\n", message(&response))),
-    }
+    global.print_line(&json, &message(&response));
     Ok(response)
 }
 
@@ -122,15 +119,13 @@ pub async fn follow(
         SourceId::Files(name) => format!("snapshot {} of {name}", short_id(&made.id)),
         SourceId::Image(_) => format!("backup {} of {source}", made.id),
     };
-    match global.json {
-        true => output::print_json(&made),
-        false => output::print(&format!(
-            "{subject}: {} in {}, {} stored\n",
-            show_bytes(made.bytes),
-            show_ms(made.took_ms),
-            show_bytes(made.stored_bytes)
-        )),
-    }
+    let text = format!(
+        "{subject}: {} in {}, {} stored\n",
+        show_bytes(made.bytes),
+        show_ms(made.took_ms),
+        show_bytes(made.stored_bytes)
+    );
+    global.print(&made, &text);
     notes.iter().for_each(|note| eprintln!("note: {note}"));
     print_findings(&made);
     Ok(())

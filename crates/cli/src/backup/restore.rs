@@ -278,11 +278,8 @@ async fn instantly(
     }
     drop(bar);
     server.finish().await.map_err(failed)?;
-    if global.json {
-        output::print_json(&json!({"local": true}));
-    } else {
-        output::print("all files are copied; the server now runs on the local files\n");
-    }
+    let text = "all files are copied; the server now runs on the local files\n";
+    global.print(&json!({"local": true}), text);
     Ok(())
 }
 

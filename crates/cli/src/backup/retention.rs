@@ -1,10 +1,6 @@
 //! `sempre backup retention`: edits one entry of the policy key `backup_retention`.
 
-use crate::{
-    backup::requests::policy,
-    connect::GlobalOptions,
-    terminal::{fail::Fail, output},
-};
+use crate::{backup::requests::policy, connect::GlobalOptions, terminal::fail::Fail};
 use sempre_api::{Action, Client};
 use sempre_model::backup::SourceId;
 use std::collections::BTreeMap;
@@ -63,11 +59,7 @@ pub async fn run(
     }
     defaults.extend(all);
     defaults.retain(|known, _| name.iter().all(|name| name == known));
-    match global.json {
-        true => output::print_json(&defaults),
-        false => defaults
-            .iter()
-            .for_each(|(name, rules)| output::print(&format!("{name:<24} {rules}\n"))),
-    }
+    let lines = defaults.iter().map(|(name, rules)| format!("{name:<24} {rules}\n"));
+    global.print(&defaults, &String::from_iter(lines));
     Ok(())
 }

@@ -35,14 +35,10 @@ pub async fn run(global: &GlobalOptions, task: AccessTask) -> Result<(), Fail> {
         }
         AccessTask::List => {
             let list: TokenList = client.get("/v1/access", READ_TIMEOUT).await?;
-            match global.json {
-                true => output::print_json(&list),
-                false => output::print(&render::render_tokens(
-                    &list,
-                    terminal::colours(),
-                    terminal::width(),
-                )),
-            }
+            global.print(
+                &list,
+                &render::render_tokens(&list, terminal::colours(), terminal::width()),
+            );
         }
     }
     Ok(())
@@ -51,9 +47,6 @@ pub async fn run(global: &GlobalOptions, task: AccessTask) -> Result<(), Fail> {
 /// `sempre audit`.
 pub async fn audit(global: &GlobalOptions) -> Result<(), Fail> {
     let log: AuditLog = private_client(global)?.get("/v1/audit", READ_TIMEOUT).await?;
-    match global.json {
-        true => output::print_json(&log),
-        false => output::print(&render::render_audit(&log)),
-    }
+    global.print(&log, &render::render_audit(&log));
     Ok(())
 }

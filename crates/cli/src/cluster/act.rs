@@ -113,11 +113,7 @@ async fn simple(global: &GlobalOptions, client: &Client, action: Action) -> Resu
 
 /// Prints the result of an action.
 pub fn say(global: &GlobalOptions, done: &Done) {
-    if global.json {
-        output::print_json(done);
-    } else {
-        output::print(&format!("{}\n", done.message));
-    }
+    global.print_line(done, &done.message);
 }
 
 fn webhook(task: WebhookTask) -> Result<WebhookRequest, Fail> {

@@ -3,7 +3,7 @@
 use crate::{
     arguments::cluster::CompareArgs,
     connect::GlobalOptions,
-    terminal::{Progress, fail::Fail, output},
+    terminal::{Progress, fail::Fail},
 };
 use sempre_api::{
     codes,
@@ -18,10 +18,7 @@ pub async fn run(global: &GlobalOptions, arguments: CompareArgs) -> Result<(), F
     let CompareArgs { database, table, quick, duty } = arguments;
     let options = CompareOptions { database, table, quick, duty_percent: Some(duty) };
     let report = wait(global, options).await?;
-    match global.json {
-        true => output::print_json(&report),
-        false => output::print(&render(&report)),
-    }
+    global.print(&report, &render(&report));
     match (report.differences.first(), report.undecided.first()) {
         (Some(first), _) => {
             Err(Fail::coded(codes::DATA_DIFFERS, "the members differ", line(first)))

@@ -6,7 +6,7 @@ use crate::{
     connect::{self, GlobalOptions},
     engines,
     member::{daemon, random_password},
-    terminal::{self, fail::Fail, output},
+    terminal::{self, fail::Fail},
 };
 use sempre_api::{
     Action, Client, Status,
@@ -230,16 +230,14 @@ fn print(global: &GlobalOptions, report: &Report, drivers_reconnect: bool) -> Re
         format!("{from} to {to}")
     };
     let note = if drivers_reconnect { " (a driver reconnects and retries by itself)" } else { "" };
-    match global.json {
-        true => output::print_json(report),
-        false => output::print(&format!(
-            "primary:           {change}\nlongest stall:     {}\n\
+    let text = format!(
+        "primary:           {change}\nlongest stall:     {}\n\
              rows lost:         {rows_lost} of {rows_acknowledged} acknowledged\n\
              sessions ended:    {sessions_ended} of {SESSIONS}{note}\n\
              statements failed: {statements_failed}\n",
-            show_ms(report.stall_ms)
-        )),
-    }
+        show_ms(report.stall_ms)
+    );
+    global.print(report, &text);
     match rows_lost {
         0 => Ok(()),
         _ => Err(Fail::new(

@@ -7,7 +7,7 @@ use crate::{
         wait::{Limit, Outcome, Poll, SILENCE_TIMEOUT, Wait, too_long},
     },
     connect::GlobalOptions,
-    terminal::{self, Progress, fail::Fail, output},
+    terminal::{self, Progress, fail::Fail},
 };
 use sempre_api::{
     Action, Client, codes,
@@ -30,14 +30,9 @@ pub async fn run(global: &GlobalOptions, how: OperationsArgs) -> Result<(), Fail
         act::say(global, &client.act(&Action::Operation(OperationRequest::Cancel { id })).await?);
     } else if let Some(id) = how.wait {
         let ended = wait(&client, list, id).await?;
-        match global.json {
-            true => output::print_json(&ended),
-            false => output::print(&format!("the {} has succeeded\n", clean(&ended.title()))),
-        }
-    } else if global.json {
-        output::print_json(&list);
+        global.print(&ended, &format!("the {} has succeeded\n", clean(&ended.title())));
     } else {
-        output::print(&render_operations(&list, terminal::colours(), terminal::width()));
+        global.print(&list, &render_operations(&list, terminal::colours(), terminal::width()));
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use crate::{
     arguments::cluster::{RotateArgs, SecretName},
     cluster::wait::{Limit, Poll, Wait},
     connect::GlobalOptions,
-    terminal::{self, Progress, fail::Fail, output},
+    terminal::{self, Progress, fail::Fail},
 };
 use sempre_api::{
     Action, codes,
@@ -56,10 +56,7 @@ pub async fn run(global: &GlobalOptions, how: RotateArgs) -> Result<(), Fail> {
 }
 
 fn say(global: &GlobalOptions, status: &RotationStatus, text: &str) -> Result<(), Fail> {
-    match global.json {
-        true => output::print_json(status),
-        false => output::print(&format!("{text}\n")),
-    }
+    global.print_line(status, text);
     Ok(())
 }
 

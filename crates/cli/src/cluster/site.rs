@@ -7,7 +7,7 @@ use crate::{
     cluster::wait::{Poll, Wait, too_long},
     connect::{self, GlobalOptions},
     engines, member, privileges,
-    terminal::{self, Progress, fail::Fail, output},
+    terminal::{self, Progress, fail::Fail},
 };
 use sempre_agent::setup::standby_site;
 use sempre_api::{
@@ -117,7 +117,7 @@ pub async fn run(global: &GlobalOptions, task: SiteTask) -> Result<(), Fail> {
         SiteTask::Token { ttl } => token(global, &client, &ttl).await,
         SiteTask::Status => {
             let status = client.site_status().await?;
-            print(global, &json!(status), &status_text(&status));
+            global.print_line(&json!(status), &status_text(&status));
             Ok(())
         }
         SiteTask::Switchover { to, yes } => switchover(global, &client, to.as_deref(), yes).await,
@@ -128,7 +128,7 @@ pub async fn run(global: &GlobalOptions, task: SiteTask) -> Result<(), Fail> {
             terminal::confirm(yes, question)?;
             let status = client.site(&SiteRequest::Remove, REQUEST_TIMEOUT).await?.status;
             let text = "the other site was removed\nnext: delete its members, and run `sempre rotate`, because they have this cluster's secrets";
-            print(global, &json!(status), text);
+            global.print_line(&json!(status), text);
             Ok(())
         }
     }
@@ -141,7 +141,7 @@ async fn token(global: &GlobalOptions, client: &Client, ttl: &str) -> Result<(),
     })?;
     let answer = client.site(&SiteRequest::Token { ttl_seconds }, REQUEST_TIMEOUT).await?;
     let token = answer.token.ok_or_else(unexpected)?;
-    print(global, &json!({"token": token}), &token);
+    global.print_line(&json!({"token": token}), &token);
     if !global.json {
         eprintln!(
             "next: `sempre init --cluster NAME --standby-of TOKEN` on the first member of the second site"
@@ -172,7 +172,7 @@ async fn switchover(
     match to {
         Some(to) if to == old && (before.writable || other.writable) => {
             let text = format!("{} is already the primary site", clean(old));
-            print(global, &outcome(old, &before, &before), &text);
+            global.print_line(&outcome(old, &before, &before), &text);
             return Ok(());
         }
         Some(to) if to != new => {
@@ -191,8 +191,7 @@ async fn switchover(
     if before.engine.default_topology().spans_sites() {
         replica_set::switch(client, &before, new).await?;
         let after = SiteStatus { lag_seconds: Some(0.0), ..client.site_status().await? };
-        print(
-            global,
+        global.print_line(
             &outcome(new, &after, &after),
             &format!("{} is the primary site", clean(new)),
         );
@@ -226,7 +225,7 @@ async fn switchover(
         if unreplicated.is_empty() { "" } else { "that is replicated " }
     );
     let nothing_lost = SiteStatus { lag_bytes: Some(0), lag_seconds: Some(0.0), ..after.clone() };
-    print(global, &outcome(new, &after, &nothing_lost), &text);
+    global.print_line(&outcome(new, &after, &nothing_lost), &text);
     Ok(())
 }
 
@@ -333,7 +332,7 @@ async fn failover(global: &GlobalOptions, client: &Client, yes: bool) -> Result<
         ),
     };
     let before = SiteStatus { position: Some(position), ..before };
-    print(global, &outcome(&after.name, &after, &before), &text);
+    global.print_line(&outcome(&after.name, &after, &before), &text);
     Ok(())
 }
 
@@ -411,11 +410,4 @@ fn status_text(status: &SiteStatus) -> String {
 
 fn unexpected() -> Fail {
     Fail::coded(codes::BAD_ANSWER, "the request failed", "the response is unexpected")
-}
-
-fn print(global: &GlobalOptions, value: &Value, text: &str) {
-    match global.json {
-        true => output::print_json(value),
-        false => output::print(&format!("{text}\n")),
-    }
 }

@@ -4,7 +4,7 @@ use crate::{
     arguments::cluster::UpgradeArgs,
     cluster::wait::{Limit, Poll, SILENCE_TIMEOUT, Wait, too_long},
     connect::GlobalOptions,
-    terminal::{self, Progress, fail::Fail, output},
+    terminal::{self, Progress, fail::Fail},
 };
 use sempre_api::{
     Client, ClientError, Status, codes,
@@ -12,7 +12,7 @@ use sempre_api::{
     units::show_ms,
     upgrade::{UpgradeRequest, UpgradeState},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use std::{
     hash::{BuildHasher, RandomState},
     time::Duration,
@@ -42,7 +42,8 @@ pub async fn run(global: &GlobalOptions, how: UpgradeArgs) -> Result<(), Fail> {
     let rehearsal = format!("pg_upgrade took {} on a copy of the schema", show_ms(rehearsal_ms));
     if how.check {
         let text = format!("the cluster can be upgraded to PostgreSQL {release}; {rehearsal}");
-        return print(global, &json!({"release": release, "rehearsal_ms": rehearsal_ms}), &text);
+        global.print_line(&json!({"release": release, "rehearsal_ms": rehearsal_ms}), &text);
+        return Ok(());
     }
     let question = format!(
         "Upgrade to PostgreSQL {release}? Clients are held meanwhile ({rehearsal}). A completed upgrade cannot be undone"
@@ -72,7 +73,8 @@ pub async fn run(global: &GlobalOptions, how: UpgradeArgs) -> Result<(), Fail> {
          next: change `bin_dir` to {bin_dir} in the config files that set it, and update your extensions",
         show_ms(stall_ms)
     );
-    print(global, &json!({"release": release, "stall_ms": stall_ms}), &text)
+    global.print_line(&json!({"release": release, "stall_ms": stall_ms}), &text);
+    Ok(())
 }
 
 /// Repeats a request while the members work on it. They stop when the command does.
@@ -130,12 +132,4 @@ async fn wait_until_serving(
 
 fn unexpected() -> Fail {
     Fail::coded(codes::BAD_ANSWER, "the upgrade failed", "the response is unexpected")
-}
-
-fn print(global: &GlobalOptions, value: &Value, text: &str) -> Result<(), Fail> {
-    match global.json {
-        true => output::print_json(value),
-        false => output::print(&format!("{text}\n")),
-    }
-    Ok(())
 }

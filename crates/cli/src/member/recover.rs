@@ -3,7 +3,7 @@
 use crate::{
     connect::{self, GlobalOptions},
     privileges,
-    terminal::{self, fail::Fail, output},
+    terminal::{self, fail::Fail},
 };
 use sempre_agent::setup::recover::{RecoveryPreview, preview, recover};
 use sempre_api::codes;
@@ -21,16 +21,11 @@ pub fn run(global: &GlobalOptions, yes: bool) -> Result<(), Fail> {
     eprint!("{}", describe(&config.name, &seen));
     terminal::confirm(yes, &format!("Re-form the cluster from {} alone?", config.name))?;
     let generation = connect::block_on(async { recover(&config, &seen).await.map_err(failed) })?;
-    if global.json {
-        output::print_json(&json!({
-            "generation": generation, "member": config.name, "dropped": seen.dropped,
-        }));
-    } else {
-        output::print(&format!(
-            "the cluster was re-formed from {}, at generation {generation}\n",
-            config.name
-        ));
-    }
+    let name = &config.name;
+    global.print(
+        &json!({"generation": generation, "member": name, "dropped": seen.dropped}),
+        &format!("the cluster was re-formed from {name}, at generation {generation}\n"),
+    );
     let others = match seen.record.topology().has_separate_nodes() {
         true => {
             "join a witness and the data members at their old addresses, as docs/engines/ndb.md describes"

@@ -174,7 +174,7 @@ async fn execute(
     drop(steps);
     ran.map_err(|error| journal_failed("the plan was stopped", error))?;
     report::publish(plan, &record.report).await;
-    report::print(global, &record.report);
+    global.print(&record.report, &report::text(&record.report));
     let index = record.position();
     let Some(step) = record.report.steps.get(index) else { return Ok(()) };
     let verb = if step.state == PlanState::Failed { "failed" } else { "was interrupted" };
@@ -199,7 +199,7 @@ fn show_reports(global: &GlobalOptions, how: &PlanFile, all: bool) -> Result<(),
             let next = "`sempre plan test FILE` and `sempre plan run FILE` leave one.";
             return Err(Fail::new(what, format!("{} has none", dir.display()), next));
         }
-        Some(latest) if !all => report::print(global, latest),
+        Some(latest) if !all => global.print(latest, &report::text(latest)),
         Some(_) if global.json => output::print_json(&json!({"reports": reports})),
         Some(_) => output::print(&Vec::from_iter(reports.iter().map(report::text)).join("\n")),
     }

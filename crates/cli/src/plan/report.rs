@@ -2,8 +2,8 @@
 
 use super::child::options;
 use crate::{
-    connect::{self, GlobalOptions},
-    terminal::{fail::Fail, output},
+    connect::{self,},
+    terminal::{fail::Fail,},
 };
 use sempre_api::{
     plan::{PlanReport, PlanState},
@@ -14,9 +14,7 @@ use sempre_plan::{Plan, say};
 use std::collections::BTreeSet;
 use tokio::task::JoinSet;
 
-pub fn print(global: &GlobalOptions, report: &PlanReport) {
-    if global.json { output::print_json(report) } else { output::print(&text(report)) }
-}
+
 
 pub fn text(report: &PlanReport) -> String {
     let (mode, began) = (report.mode.name(), show_time_zoned(report.began_unix_ms));

@@ -9,7 +9,7 @@ use crate::{
     arguments::FilesTask,
     backup::requests::{self, ask},
     connect::GlobalOptions,
-    terminal::{fail::Fail, output},
+    terminal::fail::Fail,
 };
 use sempre_api::{
     BackupRequest,
@@ -47,10 +47,7 @@ pub async fn run(global: &GlobalOptions, task: FilesTask) -> Result<(), Fail> {
             let status = global.client()?.status().await?;
             let all: Vec<FilesStatus> =
                 status.repositories.into_iter().flat_map(|repository| repository.files).collect();
-            match global.json {
-                true => output::print_json(&json!({"files": all})),
-                false => output::print(&table(&all)),
-            }
+            global.print(&json!({"files": all}), &table(&all));
             Ok(())
         }
     }

@@ -10,7 +10,7 @@ use crate::{
         restore::{failed, with_progress_bar},
     },
     connect::{self, GlobalOptions},
-    terminal::{fail::Fail, output},
+    terminal::fail::Fail,
 };
 use nix::unistd::Uid;
 use sempre_api::{
@@ -73,22 +73,21 @@ pub fn restore(global: &GlobalOptions, how: &RestoreArgs, name: &str) -> Result<
             DamageReport::new(global, how, &place.name).send(&damage).await;
         }
         let restored = restored.map_err(incomplete)?;
-        match global.json {
-            true => output::print_json(&json!({
-                "target": target.to_string_lossy(),
-                "snapshot": snapshot,
-                "entries": restored.entries,
-                "bytes": restored.bytes,
-            })),
-            false => output::print(&format!(
-                "restored snapshot {} of {}: {} files and directories, {}, under {}\n",
-                short_id(&snapshot.id),
-                show_time(snapshot.at_unix_ms),
-                restored.entries,
-                show_bytes(restored.bytes),
-                target.display()
-            )),
-        }
+        let result = json!({
+            "target": target.to_string_lossy(),
+            "snapshot": snapshot,
+            "entries": restored.entries,
+            "bytes": restored.bytes,
+        });
+        let text = format!(
+            "restored snapshot {} of {}: {} files and directories, {}, under {}\n",
+            short_id(&snapshot.id),
+            show_time(snapshot.at_unix_ms),
+            restored.entries,
+            show_bytes(restored.bytes),
+            target.display()
+        );
+        global.print(&result, &text);
         restored.note.iter().for_each(|note| eprintln!("note: {note}"));
         if !Uid::effective().is_root() {
             eprintln!(

@@ -5,7 +5,7 @@ use crate::{
     backup::restore::failed,
     connect::GlobalOptions,
     logs,
-    terminal::{fail::Fail, output},
+    terminal::{fail::Fail,},
 };
 use sempre_api::units::{show_bytes, show_time};
 use sempre_image_backup::{ImageBackup, ImageReader, InstantImage};
@@ -35,18 +35,17 @@ pub async fn serve(
     let reader = ImageReader::new(backup, Handle::current());
     let image = block_in_place(|| InstantImage::mount(reader, path)).map_err(failed)?;
     let shown = image.path().display();
-    match global.json {
-        true => output::print_json(&json!({
-            "target": shown.to_string(), "image": name, "backup": id, "at_unix_ms": at, "bytes": bytes,
-        })),
-        false => output::print(&format!(
-            "{shown} is ready: backup {id} of image {name}, as of {}, {}\n\
-             Writes go to a temporary overlay. To keep the image, copy the file with `cp --sparse=always`.\n\
-             Keep this command running. Ctrl-C removes the file and discards the overlay.\n",
-            show_time(at),
-            show_bytes(bytes)
-        )),
-    }
+    let result = json!({
+        "target": shown.to_string(), "image": name, "backup": id, "at_unix_ms": at, "bytes": bytes,
+    });
+let text = format!(
+        "{shown} is ready: backup {id} of image {name}, as of {}, {}\n\
+         Writes go to a temporary overlay. To keep the image, copy the file with `cp --sparse=always`.\n\
+         Keep this command running. Ctrl-C removes the file and discards the overlay.\n",
+        show_time(at),
+        show_bytes(bytes)
+    );
+global.print(&result, &text);
     let mut received = 0;
     loop {
         let is_new = tokio::time::timeout(POLL_INTERVAL, signals.recv()).await.is_ok();

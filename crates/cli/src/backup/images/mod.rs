@@ -12,7 +12,7 @@ use crate::{
         requests::{self, ask},
     },
     connect::GlobalOptions,
-    terminal::{fail::Fail, output},
+    terminal::fail::Fail,
 };
 use sempre_api::{
     BackupRequest, Client,
@@ -42,13 +42,11 @@ pub async fn run(global: &GlobalOptions, client: &Client, task: ImagesTask) -> R
         ImagesTask::List => {
             let repositories = client.status().await?.repositories;
             let all = Vec::from_iter(repositories.into_iter().flat_map(|it| it.images));
-            match (global.json, all.is_empty()) {
-                (true, _) => output::print_json(&json!({"images": all})),
-                (false, true) => output::print(
-                    "no images are backed up: `sempre backup images add NAME --path PATH --member MEMBER` adds one\n",
-                ),
-                (false, false) => output::print(&String::from_iter(all.iter().map(describe))),
-            }
+            let text = match all.is_empty() {
+                true => "no images are backed up: `sempre backup images add NAME --path PATH --member MEMBER` adds one\n".to_owned(),
+                false => String::from_iter(all.iter().map(describe)),
+            };
+            global.print(&json!({"images": all}), &text);
             Ok(())
         }
     }

@@ -9,7 +9,7 @@ use crate::{
         restore::{failed, with_progress_bar},
     },
     connect::{self, GlobalOptions},
-    terminal::{self, fail::Fail, output},
+    terminal::{self, fail::Fail},
 };
 use sempre_api::{
     codes,
@@ -84,22 +84,21 @@ async fn copy(
         false => failed(error),
     })?;
     let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-    match global.json {
-        true => output::print_json(&json!({
-            "target": path.to_string_lossy(),
-            "image": name,
-            "backup": backup.id(),
-            "at_unix_ms": backup.manifest.began_unix_ms,
-            "bytes": backup.bytes(),
-            "data_bytes": backup.data_bytes(),
-            "took_ms": took_ms,
-        })),
-        false => output::print(&format!(
-            "restored backup {} of image {name}, as of {at}, to {shown}: {size} in {}\n",
-            backup.id(),
-            show_ms(took_ms)
-        )),
-    }
+    let result = json!({
+        "target": path.to_string_lossy(),
+        "image": name,
+        "backup": backup.id(),
+        "at_unix_ms": backup.manifest.began_unix_ms,
+        "bytes": backup.bytes(),
+        "data_bytes": backup.data_bytes(),
+        "took_ms": took_ms,
+    });
+    let text = format!(
+        "restored backup {} of image {name}, as of {at}, to {shown}: {size} in {}\n",
+        backup.id(),
+        show_ms(took_ms)
+    );
+    global.print(&result, &text);
     Ok(())
 }
 
