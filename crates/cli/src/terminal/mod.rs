@@ -77,7 +77,13 @@ pub fn warn_unreplicated(receiver: &str, objects: &[sempre_model::unreplicated::
     }
 }
 
-/// Progress on standard error: a spinner on a terminal, lines otherwise.
+/// Whether standard error is a terminal on which a line can be redrawn.
+fn can_redraw() -> bool {
+    io::stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
+}
+
+/// Progress on standard error: a spinner on a terminal, lines otherwise. Dropping it clears the
+/// spinner.
 #[derive(Debug)]
 pub struct Progress {
     bar: Option<ProgressBar>,
@@ -87,8 +93,7 @@ impl Progress {
     /// Shows the first step.
     pub fn start(message: impl Into<String>) -> Self {
         let message = message.into();
-        if io::stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
-        {
+        if can_redraw() {
             let bar = ProgressBar::new_spinner();
             if let Ok(style) = ProgressStyle::with_template("{spinner} {msg} {elapsed:.dim}") {
                 bar.set_style(style);
@@ -130,16 +135,10 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
-    fn drop(&mut self) {
-        if let Some(bar) = &self.bar {
-            bar.finish_and_clear();
-        }
-    }
-}
+
 
 /// A progress bar for bytes on standard error, with rate and remaining time. Without a terminal it
-/// prints a line for every 10 %.
+/// prints a line for every 10 %. Dropping it clears the bar.
 #[derive(Debug)]
 pub struct Bar {
     bar: Option<ProgressBar>,
@@ -151,9 +150,7 @@ impl Bar {
     /// Shows the bar.
     pub fn start(what: impl Into<String>) -> Self {
         let what = what.into();
-        let terminal = io::stderr().is_terminal()
-            && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
-        let bar = terminal.then(|| {
+        let bar = can_redraw().then(|| {
             let bar = ProgressBar::new(0);
             let template = "{msg} {wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta} left";
             if let Ok(style) = ProgressStyle::with_template(template) {
@@ -187,10 +184,4 @@ impl Bar {
     }
 }
 
-impl Drop for Bar {
-    fn drop(&mut self) {
-        if let Some(bar) = &self.bar {
-            bar.finish_and_clear();
-        }
-    }
-}
+
