@@ -20,6 +20,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use tokio::runtime::{Builder, Runtime};
 
 /// The file in the member directory that holds the REST token.
 pub const TOKEN_FILE: &str = "rest.token";
@@ -240,33 +241,30 @@ pub fn authority(host: &str, port: u16) -> String {
 
 /// Runs a short-lived command on the current thread.
 pub fn block_on<T>(work: impl Future<Output = Result<T, Fail>>) -> Result<T, Fail> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Fail::new("cannot start the async runtime", error.to_string(), ""))?;
-    runtime.block_on(work)
+    runtime(&mut Builder::new_current_thread())?.block_on(work)
+}
+
+fn runtime(builder: &mut Builder) -> Result<Runtime, Fail> {
+    let built = builder.enable_all().build();
+    built.map_err(|error| Fail::caused("cannot start the async runtime", error))
 }
 
 /// Runs a daemon on a multi-threaded runtime.
 pub fn block_on_threads<T>(work: impl Future<Output = Result<T, Fail>>) -> Result<T, Fail> {
     let threads = std::thread::available_parallelism().map_or(1, |n| n.get().min(THREADS_MAX));
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    block_on_long(builder.worker_threads(threads), work)
+    block_on_long(Builder::new_multi_thread().worker_threads(threads), work)
 }
 
 /// Runs a latency-sensitive daemon on the current thread, which avoids handoffs between threads.
 pub fn block_on_one_thread<T>(work: impl Future<Output = Result<T, Fail>>) -> Result<T, Fail> {
-    block_on_long(&mut tokio::runtime::Builder::new_current_thread(), work)
+    block_on_long(&mut Builder::new_current_thread(), work)
 }
 
 fn block_on_long<T>(
-    builder: &mut tokio::runtime::Builder,
+    builder: &mut Builder,
     work: impl Future<Output = Result<T, Fail>>,
 ) -> Result<T, Fail> {
-    let runtime = builder
-        .enable_all()
-        .build()
-        .map_err(|error| Fail::new("cannot start the async runtime", error.to_string(), ""))?;
+    let runtime = runtime(builder)?;
     let done = runtime.block_on(work);
     // An unresponsive disk must not keep the process alive.
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);

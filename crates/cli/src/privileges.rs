@@ -24,7 +24,7 @@ pub fn become_agent(config: &Config) -> Result<HelperProcess, Fail> {
     let (uid, gid) = user.map_or((Uid::effective(), unistd::getegid()), |u| (u.uid, u.gid));
     let helper = HelperProcess::spawn(uid.as_raw(), gid.as_raw());
     sempre_virtual_ip::drop_network_capabilities().map_err(|error| {
-        Fail::new("cannot drop the network capabilities", error.to_string(), "")
+        Fail::caused("cannot drop the network capabilities", error)
     })?;
     become_member(config)?;
     Ok(helper)
@@ -57,11 +57,7 @@ pub fn become_member(config: &Config) -> Result<(), Fail> {
     // Do this as the user: the path may have been replaced, and root would expose the replacement.
     for sockets in &missing {
         fs::set_permissions(sockets, Permissions::from_mode(0o755)).map_err(|error| {
-            Fail::new(
-                format!("cannot make {} accessible to all users", sockets.display()),
-                error.to_string(),
-                "",
-            )
+            Fail::caused(format!("cannot make {} accessible to all users", sockets.display()), error)
         })?;
     }
     Ok(())
@@ -168,11 +164,7 @@ pub fn become_user(user: &User) -> Result<(), Fail> {
         unistd::setresuid(user.uid, user.uid, user.uid)
     };
     change().map_err(|error| {
-        Fail::new(
-            format!("cannot switch to the system user `{}`", user.name),
-            error.to_string(),
-            "",
-        )
+        Fail::caused(format!("cannot switch to the system user `{}`", user.name), error)
     })?;
     // The user may have no access to the working directory, and PostgreSQL's binaries need to read
     // it.

@@ -76,7 +76,7 @@ impl Agents {
             exits: AtomicUsize::new(0),
         });
         let child = spawn(member).map_err(|error| {
-            Fail::new(format!("cannot start the agent of {}", agent.name), error.to_string(), "")
+            Fail::caused(format!("cannot start the agent of {}", agent.name), error)
         })?;
         self.agents.push(agent.clone());
         self.tasks.spawn(supervise(member.clone(), agent, child, self.stop.subscribe()));

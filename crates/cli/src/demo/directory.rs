@@ -49,9 +49,8 @@ impl Directory {
         if !self.temporary {
             return Ok(());
         }
-        fs::remove_dir_all(&self.path).map_err(|error| {
-            Fail::new(format!("cannot remove {}", self.path.display()), error.to_string(), "")
-        })
+        fs::remove_dir_all(&self.path)
+            .map_err(|error| Fail::caused(format!("cannot remove {}", self.path.display()), error))
     }
 
     /// Keeps the directory, and prints its path if it is temporary.
@@ -62,9 +61,8 @@ impl Directory {
     }
 
     fn named(dir: &Path, user: Option<&User>) -> Result<PathBuf, Fail> {
-        let failed = |error: std::io::Error| {
-            Fail::new(format!("cannot use {}", dir.display()), error.to_string(), "")
-        };
+        let failed =
+            |error: std::io::Error| Fail::caused(format!("cannot use {}", dir.display()), error);
         let path = std::path::absolute(dir).map_err(failed)?;
         match user {
             Some(user) => privileges::make(&path, user)?,
@@ -89,9 +87,8 @@ impl Directory {
     fn elsewhere(named: &Path, user: &User) -> Result<PathBuf, Fail> {
         let path = Self::temporary(Some(user))?;
         let link = named.join(LINK);
-        std::os::unix::fs::symlink(&path, &link).map_err(|error| {
-            Fail::new(format!("cannot create {}", link.display()), error.to_string(), "")
-        })?;
+        std::os::unix::fs::symlink(&path, &link)
+            .map_err(|error| Fail::caused(format!("cannot create {}", link.display()), error))?;
         eprintln!(
             "the system user `{}` cannot access {}: the cluster is in {}, and {} links to it",
             user.name,
@@ -108,7 +105,7 @@ impl Directory {
         let path = tempfile::Builder::new()
             .prefix("sempre-demo-")
             .tempdir_in("/tmp")
-            .map_err(|error| Fail::new("cannot create a directory in /tmp", error.to_string(), ""))?
+            .map_err(|error| Fail::caused("cannot create a directory in /tmp", error))?
             .keep();
         if let Some(user) = user {
             privileges::make(&path, user)?;

@@ -196,7 +196,7 @@ fn client(member: &DemoMember) -> Result<Client, Fail> {
 async fn join(first: &DemoMember, member: &DemoMember) -> Result<(), Fail> {
     let done = client(first)?.act(&Action::IssueToken { ttl_seconds: 600 }).await?;
     let token = done.data["token"].as_str().unwrap_or_default().parse().map_err(
-        |error: sempre_net::BadToken| Fail::new("no token was issued", error.to_string(), ""),
+        |error: sempre_net::BadToken| Fail::caused("no token was issued", error),
     )?;
     sempre_agent::setup::join(&member.config, &token, None)
         .await

@@ -136,7 +136,7 @@ impl Plan {
     pub fn write(&self) -> Result<(), Fail> {
         for member in &self.members {
             fs::write(&member.file, &member.text).map_err(|error| {
-                Fail::new(format!("cannot write {}", member.file.display()), error.to_string(), "")
+                Fail::caused(format!("cannot write {}", member.file.display()), error)
             })?;
         }
         Ok(())

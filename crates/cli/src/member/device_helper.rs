@@ -38,7 +38,7 @@ pub fn start(config: &Config, file: &Path) -> Result<Option<HelperProcess>, Fail
         journals,
     };
     let helper = HelperProcess::spawn(&settings)
-        .map_err(|error| Fail::new("cannot start the device helper", error.to_string(), ""))?;
+        .map_err(|error| Fail::caused("cannot start the device helper", error))?;
     // SAFETY: the process has one thread.
     unsafe { env::set_var(SOCKET_VARIABLE, &helper.socket) };
     Ok(Some(helper))

@@ -108,7 +108,7 @@ impl Drop for Server {
 
 /// `sempre plan serve-copy`.
 pub fn serve(global: &GlobalOptions, how: CopyArgs) -> Result<(), Fail> {
-    let io_failed = |error: io::Error| Fail::new("no copy was made", error.to_string(), "");
+    let io_failed = |error: io::Error| Fail::caused("no copy was made", error);
     let source = Source { repository: how.repository, repository_file: how.repository_file };
     let config = global.read_config().ok();
     let (place, engine, primary) = connect::block_on(async {

@@ -59,8 +59,8 @@ impl Routing {
         }
         let reader = reader.map(|(user, password)| Reader { user, password, table: table.clone() });
         let frontend = engines::driver(engine).required()?.frontend(options, reader);
-        let threads = Threads::start()
-            .map_err(|error| Fail::new("could not start the router", error.to_string(), ""))?;
+        let threads =
+            Threads::start().map_err(|error| Fail::caused("could not start the router", error))?;
         let start = |address, mode| {
             let (verifier, table) = (verifier.clone(), table.clone());
             let listen = Listen { addresses: vec![address], ..listen.clone() };
@@ -107,7 +107,7 @@ fn failed(error: RouteError) -> Fail {
         RouteError::Listen { address, source } if source.kind() == io::ErrorKind::AddrInUse => {
             in_use(*address, source)
         }
-        _ => Fail::new("could not start the router", error.to_string(), ""),
+        _ => Fail::caused("could not start the router", error),
     }
 }
 
@@ -122,7 +122,7 @@ fn metrics_failed(error: ApiError) -> Fail {
             "Name an address of this machine and a free port, such as 127.0.0.1:9127.",
         ),
         ApiError::NoAddress | ApiError::NoRuntime => {
-            Fail::new("could not serve the metrics", error.to_string(), "")
+            Fail::caused("could not serve the metrics", error)
         }
     }
 }

@@ -34,6 +34,11 @@ impl Fail {
         Self { exit: FAILED, code: None, what: what.into(), why: why.into(), next: next.into() }
     }
 
+    /// The same without advice, for the error of a library or of the system.
+    pub fn caused(what: impl Into<String>, cause: impl Display) -> Self {
+        Self::new(what, cause.to_string(), "")
+    }
+
     /// An error in the command line.
     pub fn usage(what: impl Into<String>, why: impl Into<String>, next: impl Into<String>) -> Self {
         Self { exit: USAGE, ..Self::new(what, why, next) }
@@ -177,13 +182,11 @@ fn next_of(error: &anyhow::Error) -> &'static str {
 
 fn code_of(error: &anyhow::Error) -> Option<Code> {
     error.chain().find_map(|cause| {
-        let in_use = |e: &io::Error| e.kind() == io::ErrorKind::AddrInUse;
-        let full = |e: &io::Error| e.kind() == io::ErrorKind::StorageFull;
         if let Some(e) = cause.downcast_ref::<io::Error>() {
-            return match () {
-                () if in_use(e) => Some(codes::PORT_IN_USE),
-                () if full(e) => Some(codes::DISK_FULL),
-                () => None,
+            return match e.kind() {
+                io::ErrorKind::AddrInUse => Some(codes::PORT_IN_USE),
+                io::ErrorKind::StorageFull => Some(codes::DISK_FULL),
+                _ => None,
             };
         }
         if let Some(sempre_net::ServerError::InUse { .. }) = cause.downcast_ref() {

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use std::fmt::Display;
 
 fn failed(error: impl Display) -> Fail {
-    Fail::new("the log could not be searched", error.to_string(), "")
+    Fail::caused("the log could not be searched", error)
 }
 
 /// Runs the command.
