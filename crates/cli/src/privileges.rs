@@ -23,9 +23,8 @@ pub fn become_agent(config: &Config) -> Result<HelperProcess, Fail> {
     let user = Uid::effective().is_root().then(|| find(&config.user)).transpose()?;
     let (uid, gid) = user.map_or((Uid::effective(), unistd::getegid()), |u| (u.uid, u.gid));
     let helper = HelperProcess::spawn(uid.as_raw(), gid.as_raw());
-    sempre_virtual_ip::drop_network_capabilities().map_err(|error| {
-        Fail::caused("cannot drop the network capabilities", error)
-    })?;
+    sempre_virtual_ip::drop_network_capabilities()
+        .map_err(|error| Fail::caused("cannot drop the network capabilities", error))?;
     become_member(config)?;
     Ok(helper)
 }
@@ -57,7 +56,10 @@ pub fn become_member(config: &Config) -> Result<(), Fail> {
     // Do this as the user: the path may have been replaced, and root would expose the replacement.
     for sockets in &missing {
         fs::set_permissions(sockets, Permissions::from_mode(0o755)).map_err(|error| {
-            Fail::caused(format!("cannot make {} accessible to all users", sockets.display()), error)
+            Fail::caused(
+                format!("cannot make {} accessible to all users", sockets.display()),
+                error,
+            )
         })?;
     }
     Ok(())
@@ -139,11 +141,8 @@ pub fn make(dir: &Path, user: &User) -> Result<(), Fail> {
 
 /// Refuses a member directory that another user owns.
 fn refuse_foreign(dir: &Path, user: &User) -> Result<(), Fail> {
-    let owner = match fs::metadata(dir) {
-        Ok(found) => found.uid(),
-        // The error is reported when the directory is used.
-        Err(_) => return Ok(()),
-    };
+    // An error is reported when the directory is used.
+    let Ok(owner) = fs::metadata(dir).map(|found| found.uid()) else { return Ok(()) };
     if owner == user.uid.as_raw() {
         return Ok(());
     }

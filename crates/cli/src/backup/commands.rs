@@ -22,9 +22,9 @@ use sempre_api::{
     render::render_backups,
 };
 use sempre_backup_jobs::{RepositoryKey, RepositoryLocation};
+use sempre_member::clock::now_unix_ms;
 use sempre_model::backup::{OnMember, SourceId, StoreAt};
 use serde_json::json;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Runs a subcommand.
 pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
@@ -33,7 +33,8 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
     }
     let client = match &task {
         BackupTask::List { repository, location } => {
-            return list(global, listings(global, repository.clone(), location).await?);
+            list(global, &listings(global, repository.clone(), location).await?);
+            return Ok(());
         }
         BackupTask::Show { backup, repository, location } => {
             let listings = listings(global, repository.clone(), location).await?;
@@ -46,18 +47,20 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
     match task {
         BackupTask::Init { name, folder, on, copy_of, bucket, members } => {
             let store = bucket.read()?.unwrap_or(StoreAt::Folder(folder.unwrap_or_default()));
+            let store = served_by(on, store);
             match copy_of {
                 Some(from) => {
-                    copies::add(
-                        global,
-                        &client,
-                        (name, from),
-                        (served_by(on, store), None),
-                        members,
-                    )
-                    .await
+                    copies::add(global, &client, (name, from), (store, None), members).await
                 }
-                None => init(global, &client, name, served_by(on, store), members).await,
+                None => {
+                    let message = format!("repository {name} was created in {store}");
+                    let request = BackupRequest::Init { name, store, members };
+                    ask(global, &client, &request, &message).await?;
+                    output::advise(
+                        "next: `sempre backup run` takes the first backup; `sempre backup key` prints the key, which you should store off-site",
+                    );
+                    Ok(())
+                }
             }
         }
         BackupTask::Attach { name, on, members, take_over, copy_of, location } => {
@@ -171,21 +174,6 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
     }
 }
 
-async fn init(
-    global: &GlobalOptions,
-    client: &Client,
-    name: String,
-    store: StoreAt,
-    members: Vec<sempre_model::MemberId>,
-) -> Result<(), Fail> {
-    let message = format!("repository {name} was created in {store}");
-    ask(global, client, &BackupRequest::Init { name, store, members }, &message).await?;
-    output::advise(
-        "next: `sempre backup run` takes the first backup; `sempre backup key` prints the key, which you should store off-site",
-    );
-    Ok(())
-}
-
 /// Turns a directory into one that `member` serves, if a member is named.
 fn served_by(member: Option<sempre_model::MemberId>, store: StoreAt) -> StoreAt {
     match (member, store) {
@@ -248,21 +236,13 @@ async fn cluster_listings(
     Ok(listed.repositories)
 }
 
-fn list(global: &GlobalOptions, listings: Vec<Listing>) -> Result<(), Fail> {
-    if global.json {
-        output::print_json(&json!({"repositories": listings}));
-        return Ok(());
-    }
-    if listings.is_empty() {
-        output::print(
-            "the cluster has no repository: `sempre backup init NAME --dir PATH` creates one\n",
-        );
-        return Ok(());
-    }
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-    let now = u64::try_from(now).unwrap_or(0);
-    output::print(&render_backups(&listings, now, terminal::colours(), terminal::width()));
-    Ok(())
+fn list(global: &GlobalOptions, listings: &[Listing]) {
+    let text = match listings {
+        [] => "the cluster has no repository: `sempre backup init NAME --dir PATH` creates one\n"
+            .into(),
+        _ => render_backups(listings, now_unix_ms(), terminal::colours(), terminal::width()),
+    };
+    global.print(&json!({"repositories": listings}), &text);
 }
 
 async fn forget(

@@ -5,7 +5,7 @@ use crate::{
     backup::requests::{REQUEST_TIMEOUT, ask},
     cluster::wait::{Limit, Wait},
     connect::GlobalOptions,
-    terminal::{Bar, fail::Fail,},
+    terminal::{Bar, fail::Fail},
 };
 use sempre_api::{
     BackupRequest, Client, Status,
@@ -34,13 +34,8 @@ pub async fn add(
     let next = format!(
         "next: `sempre backup copy --from {from} --to {name} --continuous` fills it. It has a key of its own: store the output of `sempre --json backup key --repository {name}` off-site"
     );
-    ask(
-        global,
-        client,
-        &BackupRequest::Copy(CopyRequest::Add { name, from, store, key, members }),
-        &message,
-    )
-    .await?;
+    let request = BackupRequest::Copy(CopyRequest::Add { name, from, store, key, members });
+    ask(global, client, &request, &message).await?;
     eprintln!("{next}");
     Ok(())
 }
@@ -94,10 +89,13 @@ async fn follow(global: &GlobalOptions, client: &Client, request: CopyRequest) -
         );
     }
     let text = format!(
-            "{work} is complete: {} objects, {} sent\n",
-            report.objects,
-            show_bytes(report.bytes)
-        );
-global.print(&serde_json::json!({"copy": name, "objects": report.objects, "bytes": report.bytes}), &text);
+        "{work} is complete: {} objects, {} sent\n",
+        report.objects,
+        show_bytes(report.bytes)
+    );
+    global.print(
+        &serde_json::json!({"copy": name, "objects": report.objects, "bytes": report.bytes}),
+        &text,
+    );
     Ok(())
 }

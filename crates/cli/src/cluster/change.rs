@@ -3,7 +3,7 @@
 use crate::{
     cluster::wait::{Before, Limit, Outcome, Request, Subject, Wait, too_long},
     connect::GlobalOptions,
-    terminal::{Progress, fail::Fail, output},
+    terminal::{Progress, fail::Fail},
 };
 use sempre_api::{Action, Client, Status, codes, progress::Tracker, status::ClusterPhase, units};
 use sempre_model::{legacy, unreplicated::missing_on};
@@ -24,7 +24,23 @@ pub async fn ask_and_wait(
     title: &str,
 ) -> Result<(), Fail> {
     let status = request(client, before, action, title).await?;
-    print_result(global, client, &status).await
+    let history = client.history().await.unwrap_or_default();
+    let entry = history.iter().rfind(|entry| entry.generation.0 == status.generation);
+    let stall_ms = entry.map(|entry| entry.stall_ms);
+    let result = json!({
+        "primary": status.primary,
+        "generation": status.generation,
+        "stall_ms": stall_ms,
+        "writable": status.writable,
+    });
+    let primary = status.primary.as_ref().map_or("(no primary)", |member| member.as_str());
+    let mut text = format!("{primary} is the primary of generation {}", status.generation);
+    text.extend(stall_ms.map(|ms| format!("; writes stalled for {}", units::show_ms(ms))));
+    if !status.writable {
+        text += &format!("\nclients cannot write to {primary}; `sempre status` shows the reason");
+    }
+    global.print_line(&result, &text);
+    Ok(())
 }
 
 /// Like [`ask_and_wait`], but returns the status with the new primary instead of printing it.
@@ -97,37 +113,4 @@ fn check_primary(
     };
     let failed = Fail::coded(codes::REFUSED, what, why);
     Err(failed.next("`sempre status` shows the state of the standbys."))
-}
-
-async fn print_result(
-    global: &GlobalOptions,
-    client: &Client,
-    status: &Status,
-) -> Result<(), Fail> {
-    let entry = client.history().await.ok().and_then(|history| {
-        history.into_iter().rev().find(|e| e.generation.0 == status.generation)
-    });
-    let primary = status.primary.as_ref().map_or("(no primary)", |member| member.as_str());
-    let stall_ms = entry.as_ref().map(|entry| entry.stall_ms);
-    if global.json {
-        output::print_json(&json!({
-            "primary": status.primary,
-            "generation": status.generation,
-            "stall_ms": stall_ms,
-            "writable": status.writable,
-        }));
-        return Ok(());
-    }
-    let stall = stall_ms.map(|ms| format!("; writes stalled for {}", units::show_ms(ms)));
-    output::print(&format!(
-        "{primary} is the primary of generation {}{}\n",
-        status.generation,
-        stall.unwrap_or_default()
-    ));
-    if !status.writable {
-        output::print(&format!(
-            "clients cannot write to {primary}; `sempre status` shows the reason\n"
-        ));
-    }
-    Ok(())
 }

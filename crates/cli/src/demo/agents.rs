@@ -1,10 +1,7 @@
 //! Supervisor of the demo's agents. It restarts an agent that exits, as systemd would.
 
-use super::{
-    hangup::notice,
-    plan::{DemoMember, Plan},
-};
-use crate::terminal::fail::Fail;
+use super::plan::{DemoMember, Plan};
+use crate::terminal::{fail::Fail, notice};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -54,7 +51,7 @@ struct AgentState {
 }
 
 /// All agents.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Agents {
     agents: Vec<Arc<AgentState>>,
     tasks: JoinSet<()>,
@@ -62,11 +59,6 @@ pub struct Agents {
 }
 
 impl Agents {
-    /// Creates a supervisor without agents.
-    pub fn new() -> Self {
-        Self { agents: Vec::new(), tasks: JoinSet::new(), stop: watch::Sender::new(false) }
-    }
-
     /// Starts the agent of a member, and restarts it whenever it exits.
     pub fn start(&mut self, member: &DemoMember) -> Result<(), Fail> {
         let agent = Arc::new(AgentState {

@@ -1,9 +1,6 @@
 //! Handles the loss of the demo's terminal.
 
-use std::{
-    fs,
-    io::{self, Write},
-};
+use std::fs;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Returns at the first SIGHUP, unless the caller ignores that signal, as `nohup` does.
@@ -22,9 +19,4 @@ fn is_ignored() -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap_or_default();
     // SIGHUP is the lowest bit.
     u128::from_str_radix(mask.trim(), 16).is_ok_and(|mask| mask & 1 == 1)
-}
-
-/// Prints a line to standard error. `eprintln!` would panic if the terminal or pipe is closed.
-pub fn notice(line: &str) {
-    let _ = writeln!(io::stderr(), "{line}");
 }

@@ -22,7 +22,7 @@ use crate::{
     logs,
     member::daemon,
     route::Routing,
-    terminal::{Progress, fail::Fail, output},
+    terminal::{Progress, fail::Fail, notice, output},
 };
 use agents::Agents;
 use client::Login;
@@ -64,14 +64,14 @@ pub fn run(global: &GlobalOptions, how: &DemoArgs) -> Result<(), Fail> {
     };
     logs::start_with(crate::arguments::LogFormat::Text, logs::QUIET);
     let done = connect::block_on_threads(async {
-        let mut agents = Agents::new();
+        let mut agents = Agents::default();
         let ended = tokio::select! {
             biased;
             () = daemon::signalled() => Ok(()),
             () = hangup::received() => Ok(()),
             ended = run_cluster(global, how, &plan, &programs, &mut agents) => ended,
         };
-        hangup::notice("stopping");
+        notice("stopping");
         agents.stop(&plan).await?;
         ended
     });

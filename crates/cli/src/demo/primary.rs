@@ -6,6 +6,7 @@ use crate::{
     connect::GlobalOptions,
     terminal::{fail::Fail, output},
 };
+use sempre_member::Config;
 use serde_json::json;
 use std::{
     path::{Path, PathBuf},
@@ -48,20 +49,16 @@ pub async fn print(global: &GlobalOptions, dir: &Path, fact: PrimaryFact) -> Res
     Err(Fail::new("the demo has no primary", "no member accepts writes", next))
 }
 
-fn options(file: &Path) -> GlobalOptions {
-    GlobalOptions { config: file.to_owned(), json: false }
-}
-
 /// Whether the demo of this member has a process. If not, another demo may have taken its ports.
 fn is_running(file: &Path) -> bool {
-    let Ok(config) = options(file).read_config() else { return false };
+    let Ok(config) = Config::read(file) else { return false };
     config.dir.parent().is_some_and(|dir| !agents::processes_below(dir).is_empty())
 }
 
 /// The process IDs of a member's database and agent, if the member itself says that it is the
 /// primary. The others may not have noticed a change yet.
 async fn processes_if_primary(file: &Path) -> Option<(u32, u32)> {
-    let config = options(file).read_config().ok()?;
+    let config = Config::read(file).ok()?;
     let status = crate::connect::client_of(&config).ok()?.status().await.ok()?;
     let is_primary = status.writable && status.primary.as_ref() == Some(&config.name);
     let member = status.members.iter().find(|member| member.name == config.name)?;

@@ -50,33 +50,22 @@ pub fn policy(engine: Engine, set: &[String]) -> Result<Policy, Fail> {
         .map_err(|error| policy_error(&error))
 }
 
-/// Database parameters by name. `None` resets one.
-type ParameterChanges = BTreeMap<String, Option<String>>;
 
-/// Separates the policy keys among `set` from the database parameters.
-fn split_settings(engine: Engine, set: &[String]) -> Result<(Vec<String>, ParameterChanges), Fail> {
+
+/// The policy of a new cluster, and the change that sets the database parameters among `set`.
+pub fn settings(engine: Engine, set: &[String]) -> Result<(Policy, Option<Change>), Fail> {
     let (mut keys, mut parameters) = (Vec::new(), BTreeMap::new());
+    let is_prefix = |prefix: &str| prefix == "parameters" || engine.accepts_prefix(prefix);
     for text in set {
         let (key, value) = pair(text)?;
-        match key.split_once('.').filter(|(it, _)| *it == "parameters" || engine.accepts_prefix(it))
-        {
+        match key.split_once('.').filter(|(prefix, _)| is_prefix(prefix)) {
             Some((_, name)) => drop(parameters.insert(name.to_owned(), Some(value))),
             None => keys.push(text.clone()),
         }
     }
-    Ok((keys, parameters))
-}
-
-/// The policy of a new cluster, and the change that sets the database parameters among `set`.
-pub fn settings(engine: Engine, set: &[String]) -> Result<(Policy, Option<Change>), Fail> {
-    let (keys, parameters) = split_settings(engine, set)?;
-    let change = (!parameters.is_empty()).then(|| {
-        configuration(
-            engines::driver(engine),
-            &Default::default(),
-            Action::SetParameters(parameters),
-        )
-    });
+    let driver = engines::driver(engine);
+    let change = (!parameters.is_empty())
+        .then(|| configuration(driver, &Default::default(), Action::SetParameters(parameters)));
     Ok((policy(engine, &keys)?, change.transpose()?.map(|(change, _)| change)))
 }
 

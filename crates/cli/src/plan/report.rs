@@ -1,10 +1,7 @@
 //! Prints the report of a plan, and sends it to the members for their consoles.
 
 use super::child::options;
-use crate::{
-    connect::{self,},
-    terminal::{fail::Fail,},
-};
+use crate::{connect, terminal::fail::Fail};
 use sempre_api::{
     plan::{PlanReport, PlanState},
     units::{show_ms, show_time_zoned},
@@ -13,8 +10,6 @@ use sempre_member::MemberDir;
 use sempre_plan::{Plan, say};
 use std::collections::BTreeSet;
 use tokio::task::JoinSet;
-
-
 
 pub fn text(report: &PlanReport) -> String {
     let (mode, began) = (report.mode.name(), show_time_zoned(report.began_unix_ms));

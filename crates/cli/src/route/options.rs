@@ -43,16 +43,16 @@ pub fn load(how: &RouteArgs) -> Result<RouteOptions, Fail> {
 fn check_flags(how: &RouteArgs) -> Result<(), Fail> {
     let passes = how.style == RouteStyle::Pass;
     let flags = [
-        ("--auth-user", how.auth_user.is_some(), Some(RouteOption::Reader)),
-        ("--pool-mode", how.pool_mode.is_some(), Some(RouteOption::Pool)),
-        ("--pool-size", how.pool_size.is_some(), Some(RouteOption::Pool)),
-        ("--pool-setting", !how.pool_setting.is_empty(), Some(RouteOption::Pool)),
-        ("--admin-user", !how.admin_user.is_empty(), Some(RouteOption::AdminUsers)),
-        ("--split", how.split.is_some(), Some(RouteOption::Split)),
-        ("--resolve-autocommit", how.resolve_autocommit, Some(RouteOption::ResolveAutocommit)),
-        ("--prepare-threshold", how.prepare_threshold > 0, Some(RouteOption::PrepareThreshold)),
-        ("--ask-passwords", how.ask_passwords, Some(RouteOption::AskPasswords)),
-        ("--cert", how.cert.is_some(), Some(RouteOption::Tls)),
+        ("--auth-user", how.auth_user.is_some(), RouteOption::Reader),
+        ("--pool-mode", how.pool_mode.is_some(), RouteOption::Pool),
+        ("--pool-size", how.pool_size.is_some(), RouteOption::Pool),
+        ("--pool-setting", !how.pool_setting.is_empty(), RouteOption::Pool),
+        ("--admin-user", !how.admin_user.is_empty(), RouteOption::AdminUsers),
+        ("--split", how.split.is_some(), RouteOption::Split),
+        ("--resolve-autocommit", how.resolve_autocommit, RouteOption::ResolveAutocommit),
+        ("--prepare-threshold", how.prepare_threshold > 0, RouteOption::PrepareThreshold),
+        ("--ask-passwords", how.ask_passwords, RouteOption::AskPasswords),
+        ("--cert", how.cert.is_some(), RouteOption::Tls),
     ];
     let mut given = flags.into_iter().filter(|(_, is_given, _)| *is_given);
     if passes && let Some((flag, ..)) = given.next() {
@@ -64,9 +64,9 @@ fn check_flags(how: &RouteArgs) -> Result<(), Fail> {
     }
     let driver = engines::driver(how.engine);
     for (flag, _, option) in
-        given.chain(passes.then_some(("--style pass", true, Some(RouteOption::PassThrough))))
+        given.chain(passes.then_some(("--style pass", true, RouteOption::PassThrough)))
     {
-        if let Some(why) = option.and_then(|option| driver.unsupported_route_option(option)) {
+        if let Some(why) = driver.unsupported_route_option(option) {
             return Err(Fail::usage(
                 format!("{flag} cannot be used with --engine {}", how.engine.capabilities().key),
                 why,

@@ -35,6 +35,11 @@ pub fn width() -> u16 {
     Term::stdout().size_checked().map_or(WIDTH, |(_, columns)| columns)
 }
 
+/// Prints a line to standard error. `eprintln!` would panic if the terminal or pipe is closed.
+pub fn notice(line: &str) {
+    let _ = writeln!(io::stderr(), "{line}");
+}
+
 /// Asks for confirmation unless `yes` is set. Fails if there is no terminal to prompt on.
 pub fn confirm(yes: bool, question: &str) -> Result<(), crate::terminal::fail::Fail> {
     use crate::terminal::fail::Fail;
@@ -135,8 +140,6 @@ impl Progress {
     }
 }
 
-
-
 /// A progress bar for bytes on standard error, with rate and remaining time. Without a terminal it
 /// prints a line for every 10 %. Dropping it clears the bar.
 #[derive(Debug)]
@@ -183,5 +186,3 @@ impl Bar {
         }
     }
 }
-
-

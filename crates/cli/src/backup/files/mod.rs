@@ -9,7 +9,7 @@ use crate::{
     arguments::FilesTask,
     backup::requests::{self, ask},
     connect::GlobalOptions,
-    terminal::fail::Fail,
+    terminal::{fail::Fail, output},
 };
 use sempre_api::{
     BackupRequest,

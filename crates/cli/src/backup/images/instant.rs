@@ -5,12 +5,12 @@ use crate::{
     backup::restore::failed,
     connect::GlobalOptions,
     logs,
-    terminal::{fail::Fail,},
+    terminal::{fail::Fail, notice},
 };
 use sempre_api::units::{show_bytes, show_time};
 use sempre_image_backup::{ImageBackup, ImageReader, InstantImage};
 use serde_json::json;
-use std::{io::Write, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 use tokio::{
     runtime::Handle,
     signal::unix::{SignalKind, signal},
@@ -38,14 +38,14 @@ pub async fn serve(
     let result = json!({
         "target": shown.to_string(), "image": name, "backup": id, "at_unix_ms": at, "bytes": bytes,
     });
-let text = format!(
+    let text = format!(
         "{shown} is ready: backup {id} of image {name}, as of {}, {}\n\
          Writes go to a temporary overlay. To keep the image, copy the file with `cp --sparse=always`.\n\
          Keep this command running. Ctrl-C removes the file and discards the overlay.\n",
         show_time(at),
         show_bytes(bytes)
     );
-global.print(&result, &text);
+    global.print(&result, &text);
     let mut received = 0;
     loop {
         let is_new = tokio::time::timeout(POLL_INTERVAL, signals.recv()).await.is_ok();
@@ -54,19 +54,14 @@ global.print(&result, &text);
             break;
         }
         if is_new {
-            say(&format!(
+            notice(&format!(
                 "{shown} is in use; it is removed when its guest has stopped and its loop devices are detached. A second Ctrl-C removes it immediately"
             ));
         }
     }
     let written = show_bytes(image.written_bytes());
-    say(&format!("{shown} was removed, and its overlay of {written} was discarded"));
+    notice(&format!("{shown} was removed, and its overlay of {written} was discarded"));
     Ok(())
-}
-
-/// Prints to a terminal that may have hung up.
-fn say(line: &str) {
-    let _ = writeln!(std::io::stderr(), "{line}");
 }
 
 /// Receives the signals that stop the command. `nohup` keeps its effect.
