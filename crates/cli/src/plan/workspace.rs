@@ -1,23 +1,19 @@
 //! The temporary directory of a test. The test holds a lock on it, so an unlocked one was left by a
 //! test that was killed.
 
+use crate::backup::undo::scratch::{is_marked, until_nearly_full};
 use nix::unistd::Uid;
-use sempre_api::units::show_bytes;
 use sempre_plan::{Failure, say};
 use std::{
     fs::{self, DirBuilder, File, Permissions},
     io,
-    os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 const PREFIX: &str = "sempre-plan-";
 /// The file that is created once the lock is held.
 const MARKER: &str = "locked";
-/// A test stops below this much free space, because production may use the same disk.
-const FREE_BYTES_MIN: u64 = 256 << 20;
-const FREE_BYTES_POLL: Duration = Duration::from_millis(50);
 
 /// A directory that is removed when the value is dropped.
 pub struct Workspace {
@@ -29,7 +25,7 @@ impl Workspace {
     /// Removes the leftovers in `parent`, and creates a directory there.
     pub fn create(parent: &Path) -> io::Result<Self> {
         let parent = parent.canonicalize()?;
-        for entry in fs::read_dir(&parent)?.flatten().filter(is_workspace) {
+        for entry in fs::read_dir(&parent)?.flatten().filter(|it| is_marked(it, PREFIX, MARKER)) {
             if File::open(entry.path()).is_ok_and(|lock| lock.try_lock().is_ok()) {
                 remove(&entry.path());
             }
@@ -58,13 +54,7 @@ impl Workspace {
     /// Returns when the disk is nearly full.
     pub fn runs_out_of_space(&self) -> impl Future<Output = Failure> + use<> {
         let dir = self.dir.clone();
-        async move {
-            while sempre_fs_util::free_bytes(&dir).unwrap_or(u64::MAX) >= FREE_BYTES_MIN {
-                tokio::time::sleep(FREE_BYTES_POLL).await;
-            }
-            let (dir, least) = (dir.display(), show_bytes(FREE_BYTES_MIN));
-            Failure(format!("the disk of {dir} has less than {least} free; use --scratch-dir"))
-        }
+        async move { Failure(until_nearly_full(&dir).await + "; use --scratch-dir") }
     }
 }
 
@@ -72,13 +62,6 @@ impl Drop for Workspace {
     fn drop(&mut self) {
         remove(&self.dir);
     }
-}
-
-fn is_workspace(entry: &fs::DirEntry) -> bool {
-    let is_own = |found: fs::Metadata| found.is_dir() && found.uid() == Uid::effective().as_raw();
-    entry.file_name().to_string_lossy().starts_with(PREFIX)
-        && entry.metadata().is_ok_and(is_own)
-        && entry.path().join(MARKER).exists()
 }
 
 fn remove(dir: &Path) {

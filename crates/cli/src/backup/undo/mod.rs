@@ -4,7 +4,7 @@
 mod dump_file;
 mod extract;
 mod find;
-mod scratch;
+pub mod scratch;
 
 pub use extract::extract;
 pub use find::find;

@@ -83,11 +83,7 @@ impl Scratch {
 
     /// Returns when the disk is nearly full.
     pub async fn runs_out_of_space(&self) -> Fail {
-        while !free_bytes(&self.dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
-            tokio::time::sleep(POLL).await;
-        }
-        let (dir, least) = (self.dir.display(), show_bytes(FREE_BYTES_MIN));
-        let why = format!("the disk of {dir} has less than {least} free");
+        let why = until_nearly_full(&self.dir).await;
         refused(why, "Name a directory on a larger disk with --scratch-dir.")
     }
 }
@@ -98,14 +94,26 @@ impl Drop for Scratch {
     }
 }
 
+/// Waits until the disk of a directory is nearly full, and says so.
+pub async fn until_nearly_full(dir: &Path) -> String {
+    while !free_bytes(dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
+        tokio::time::sleep(POLL).await;
+    }
+    format!("the disk of {} has less than {} free", dir.display(), show_bytes(FREE_BYTES_MIN))
+}
+
+/// Whether an entry is a directory of this user with this prefix and this marker file.
+pub fn is_marked(entry: &fs::DirEntry, prefix: &str, marker: &str) -> bool {
+    let is_own = |found: fs::Metadata| found.is_dir() && found.uid() == Uid::effective().as_raw();
+    entry.file_name().to_string_lossy().starts_with(prefix)
+        && entry.metadata().is_ok_and(is_own)
+        && entry.path().join(marker).exists()
+}
+
 fn remove_leftovers(parent: &Path) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let dir = entry.path();
-        let is_own =
-            |found: fs::Metadata| found.is_dir() && found.uid() == Uid::effective().as_raw();
-        if entry.file_name().to_string_lossy().starts_with(PREFIX)
-            && entry.metadata().is_ok_and(is_own)
-            && dir.join(MARKER).exists()
+        if is_marked(&entry, PREFIX, MARKER)
             && let Ok(lock) = File::open(&dir)
             && lock.try_lock().is_ok()
         {
