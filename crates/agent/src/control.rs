@@ -25,10 +25,8 @@ use membership::MembershipReconciler;
 use sempre_consensus::Consensus;
 use sempre_decide::{Millis, leader, member};
 use sempre_engine::{AgentSnapshot, Hint, Host, Instance, Job};
-use sempre_guard::GuardClient;
 use sempre_member::{MemberIdentity, clock};
 use sempre_model::{Command, MemberId, command::Change};
-use sempre_net::Peers;
 use sempre_route::Table;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +34,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{Semaphore, mpsc, watch},
     task::AbortHandle,
     time::MissedTickBehavior,
 };
@@ -58,8 +56,9 @@ const HEARTBEAT_TIMEOUT_FACTOR: u32 = 3;
 /// would kill the database without renewals.
 const RENEW_WITHIN: Duration = Duration::from_secs(3);
 
-/// The parts of the daemon with which the control loop works.
-pub struct Parts {
+/// The control loop, and the parts of the daemon with which it works.
+pub struct ControlLoop {
+    pub state: State,
     pub member_identity: MemberIdentity,
     pub notices: Notices,
     pub consensus: Arc<dyn Consensus>,
@@ -68,24 +67,14 @@ pub struct Parts {
     pub events: mpsc::Sender<Event>,
     pub snapshot: watch::Sender<Arc<AgentSnapshot>>,
     pub table: watch::Sender<Arc<Table>>,
-    pub drain_acks: DrainAcks,
+    pub drain_acks: Arc<DrainAcks>,
     pub warm_up: WarmUpTracker,
+    pub work: Work,
 }
 
-/// The control loop.
-pub struct ControlLoop {
-    state: State,
-    member_identity: MemberIdentity,
-    notices: Notices,
-    consensus: Arc<dyn Consensus>,
-    peers: Arc<Peers>,
-    guard: GuardClient,
-    host: Arc<Host>,
-    instance: Option<Arc<dyn Instance>>,
-    drain_acks: Arc<DrainAcks>,
-    events: mpsc::Sender<Event>,
-    snapshot: watch::Sender<Arc<AgentSnapshot>>,
-    table: watch::Sender<Arc<Table>>,
+/// The work that the loop has started, and what it last sent.
+#[derive(Default)]
+pub struct Work {
     job: Option<(Job, AbortHandle)>,
     promising: bool,
     writing_longest: bool,
@@ -100,57 +89,12 @@ pub struct ControlLoop {
     acted: Millis,
     reconnecting: bool,
     table_key: Option<Table>,
-    warm_up: WarmUpTracker,
     liveness_log: LivenessLog,
-    site_sender: site::SiteSender,
+    /// Limits the reports in flight to each member of the other site.
+    site_reports: BTreeMap<MemberId, Arc<Semaphore>>,
 }
 
 impl ControlLoop {
-    pub fn new(state: State, parts: Parts) -> Self {
-        let Parts {
-            member_identity,
-            notices,
-            consensus,
-            host,
-            instance,
-            events,
-            snapshot,
-            table,
-            drain_acks,
-            warm_up,
-        } = parts;
-        Self {
-            state,
-            member_identity,
-            notices,
-            consensus,
-            peers: host.peers.clone(),
-            guard: host.guard.clone(),
-            host,
-            instance,
-            drain_acks: Arc::new(drain_acks),
-            events,
-            snapshot,
-            table,
-            job: None,
-            promising: false,
-            writing_longest: false,
-            proposing: false,
-            changing_hold: false,
-            preparing: false,
-            membership: MembershipReconciler::default(),
-            in_flight: BTreeMap::new(),
-            missed: BTreeSet::new(),
-            last_heartbeat: 0,
-            acted: 0,
-            reconnecting: false,
-            table_key: None,
-            warm_up,
-            liveness_log: LivenessLog::default(),
-            site_sender: site::SiteSender::default(),
-        }
-    }
-
     /// Runs until the events end or `stop` fires.
     pub async fn run(
         mut self,
@@ -159,7 +103,7 @@ impl ControlLoop {
     ) -> State {
         let mut record = self.consensus.record();
         let mut standing = self.consensus.standing();
-        let mut guard = self.guard.status();
+        let mut guard = self.host.guard.status();
         self.state.standing = standing.borrow_and_update().clone();
         self.handle_guard_status(guard.borrow_and_update().clone());
         // The first heartbeat must say whether evidence is missing, and the rules read that heartbeat.
@@ -174,7 +118,7 @@ impl ControlLoop {
                         let routine = event.is_routine();
                         self.handle(event);
                         // Routine events are frequent, so they are processed in batches.
-                        let is_early = clock::now_ms() < self.acted + ROUTINE_MS;
+                        let is_early = clock::now_ms() < self.work.acted + ROUTINE_MS;
                         if routine && !self.state.changed && is_early {
                             continue;
                         }
@@ -214,7 +158,7 @@ impl ControlLoop {
 
     /// The time until the next heartbeat may be sent.
     fn change_pause(&self) -> Duration {
-        let next = self.last_heartbeat + CHANGE_PAUSE_MS;
+        let next = self.work.last_heartbeat + CHANGE_PAUSE_MS;
         Duration::from_millis(next.saturating_sub(clock::now_ms()))
     }
 
@@ -225,18 +169,18 @@ impl ControlLoop {
                 let _ = reply.send(self.receive_heartbeat(&from, *heartbeat, now));
             }
             Event::Answered { from, path, rtt_us, answer } => {
-                if let Some(count) = self.in_flight.get_mut(&(from.clone(), path)) {
+                if let Some(count) = self.work.in_flight.get_mut(&(from.clone(), path)) {
                     *count = count.saturating_sub(1);
                 }
                 // Only after an answer. Otherwise a dead member would cause endless resends to all.
-                self.state.changed |= answer.is_some() && self.missed.remove(&from);
+                self.state.changed |= answer.is_some() && self.work.missed.remove(&from);
                 let Some(answer) = answer else { return };
                 let held = self.state.lease_until(now).is_some();
                 if let Some(until) = self.state.receive_answer(&from, path, rtt_us, &answer, now) {
                     self.extend_lease(until);
                     if !held {
                         // A promotion may be waiting only for this lease, so act immediately.
-                        self.acted = 0;
+                        self.work.acted = 0;
                     }
                 }
             }
@@ -264,7 +208,7 @@ impl ControlLoop {
                 self.state.changed = true;
             }
             Event::HoldChanged { began, error } => {
-                self.changing_hold = false;
+                self.work.changing_hold = false;
                 self.state.changed = true;
                 if let Some(error) = &error {
                     tracing::warn!(%error, "could not begin or end the lease hold");
@@ -272,12 +216,12 @@ impl ControlLoop {
                 self.state.backoff.note(hold::HOLD, error.as_deref(), began, now);
                 // The next step must see this step's effect on the cluster state and on the guard.
                 let record = self.consensus.record().borrow().clone();
-                let guard = self.guard.status().borrow().clone();
+                let guard = self.host.guard.status().borrow().clone();
                 self.handle_record(record);
                 self.handle_guard_status(guard);
             }
             Event::Prepared(marked) => {
-                self.preparing = false;
+                self.work.preparing = false;
                 self.state.changed = true;
                 let error = marked.as_ref().err().map(String::as_str);
                 self.state.backoff.note(side_tasks::PREPARE, error, now, now);
@@ -286,19 +230,19 @@ impl ControlLoop {
             Event::Unmanaged(pid) => self.handle_unmanaged(pid),
             Event::Crashed(why) => self.state.crash_log = Some(why),
             Event::Proposed { rule, began, error } => {
-                self.proposing = false;
+                self.work.proposing = false;
                 self.state.proposal_ended(rule, error.as_deref(), began, now);
                 if let Some(error) = error {
                     tracing::warn!(rule, %error, "the proposal was not accepted");
                 }
             }
             Event::Promised(generation) => {
-                self.promising = false;
+                self.work.promising = false;
                 self.state.voter.promise(generation);
                 self.state.changed = true;
             }
             Event::LongestWritten(longest_ms) => {
-                self.writing_longest = false;
+                self.work.writing_longest = false;
                 self.state.voter.written(longest_ms);
             }
             Event::Backups(view) => {
@@ -326,18 +270,18 @@ impl ControlLoop {
     /// Makes the decisions that are due and starts their work.
     fn act(&mut self) {
         let now = clock::now_ms();
-        self.acted = now;
+        self.work.acted = now;
         self.state.now_unix_ms = clock::now_unix_ms();
         self.state.configuration_error =
             self.instance.as_ref().and_then(|it| it.configuration_error());
         self.state.ndb = self.instance.as_ref().and_then(|it| it.ndb_report());
-        self.liveness_log.update(&self.state, now);
+        self.work.liveness_log.update(&self.state, now);
         self.advance_repair_turn(now);
         self.warm_up(now);
-        if self.state.changed && now >= self.last_heartbeat + CHANGE_PAUSE_MS {
+        if self.state.changed && now >= self.work.last_heartbeat + CHANGE_PAUSE_MS {
             self.send_heartbeats();
         }
-        self.state.changed |= self.state.track_history(now, self.job.is_none());
+        self.state.changed |= self.state.track_history(now, self.work.job.is_none());
         self.state.changed |= self.state.track_vacancy(now);
         self.store_promise();
         self.store_longest_grant(now);
@@ -377,10 +321,10 @@ impl ControlLoop {
     /// disk.
     fn store_promise(&mut self) {
         let generation = self.state.record.generation;
-        if self.promising || generation <= self.state.voter.promised() {
+        if self.work.promising || generation <= self.state.voter.promised() {
             return;
         }
-        self.promising = true;
+        self.work.promising = true;
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
         tokio::spawn(async move {
             while let Err(error) = consensus.promise(generation).await {
@@ -394,11 +338,11 @@ impl ControlLoop {
     /// Stores the longest lease that the policy allows, because no grant may exceed the stored
     /// value.
     fn store_longest_grant(&mut self, now: Millis) {
-        if self.writing_longest {
+        if self.work.writing_longest {
             return;
         }
         let Some(longest_ms) = self.state.grant_limit_to_write(now) else { return };
-        self.writing_longest = true;
+        self.work.writing_longest = true;
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
         tokio::spawn(async move {
             while let Err(error) = consensus.set_longest_grant_ms(longest_ms).await {
@@ -410,14 +354,14 @@ impl ControlLoop {
     }
 
     fn reconnect_guard(&mut self) {
-        if self.state.guard.connected || self.reconnecting {
+        if self.state.guard.connected || self.work.reconnecting {
             if self.state.guard.connected {
-                self.reconnecting = false;
+                self.work.reconnecting = false;
             }
             return;
         }
-        self.reconnecting = true;
-        let guard = self.guard.clone();
+        self.work.reconnecting = true;
+        let guard = self.host.guard.clone();
         tokio::spawn(async move {
             while let Err(error) = guard.reconnect_or_spawn().await {
                 tracing::error!(%error, "could not connect to the guard or start it; retrying");
@@ -443,7 +387,7 @@ impl ControlLoop {
         }
         if let Some(next) = next {
             let job = Job::Step(next.step.clone());
-            if self.job.is_some() || self.state.inspect_due {
+            if self.work.job.is_some() || self.state.inspect_due {
                 self.abort_obsolete_step(&next.step, now);
             } else if self.state.may_start(&job, now) {
                 let step = self.state.record.engine().debug_text(&next.step);
@@ -454,7 +398,7 @@ impl ControlLoop {
             return;
         }
         self.inspect(now);
-        if self.job.is_none()
+        if self.work.job.is_none()
             && let Some(job) = self
                 .state
                 .maintenance_job(self.host.upstream_host(), now)
@@ -465,7 +409,7 @@ impl ControlLoop {
     }
 
     fn inspect(&mut self, now: Millis) {
-        if self.state.takes_inspection(self.job.is_none(), now) {
+        if self.state.takes_inspection(self.work.job.is_none(), now) {
             self.start(Job::Inspect);
         }
     }
@@ -480,7 +424,7 @@ impl ControlLoop {
         // A new leader decides only after it has applied all earlier log entries.
         let standing = &self.state.standing;
         let caught_up = standing.applied_index >= standing.last_log_index;
-        if !self.proposing && caught_up {
+        if !self.work.proposing && caught_up {
             let decision = leader::decide(&self.state.view(now, &voters));
             self.state.why_not = decision.why_not;
             let is_due =
@@ -491,11 +435,11 @@ impl ControlLoop {
                 self.propose(proposal.rule, proposal.change);
             }
         }
-        self.membership.check(&self.state, &self.consensus, now);
+        self.work.membership.check(&self.state, &self.consensus, now);
     }
 
     fn propose(&mut self, rule: &'static str, change: Change) {
-        self.proposing = true;
+        self.work.proposing = true;
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
         tokio::spawn(async move {
             let command = Command { at_unix_ms: clock::now_unix_ms(), change };
@@ -511,8 +455,8 @@ impl ControlLoop {
         let mut table =
             routing::table::table(&self.state, presents_certificate, &self.hosts(), now);
         table.dead_hosts = self.dead_hosts(now);
-        if self.table_key.as_ref() != Some(&table) {
-            self.table_key = Some(table.clone());
+        if self.work.table_key.as_ref() != Some(&table) {
+            self.work.table_key = Some(table.clone());
             let version = self.table.borrow().version + 1;
             self.table.send_replace(Arc::new(Table { version, ..table }));
         }

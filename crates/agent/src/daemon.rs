@@ -14,7 +14,7 @@ pub use stop::Stop;
 use crate::{
     backups::{BackupSupervisor, RepositoryAccess, serve_spec},
     compare::Comparer,
-    control::{ControlLoop, EVENTS_MAX, Parts},
+    control::{ControlLoop, EVENTS_MAX},
     hooks::{self, HookRunner},
     identity::{Admission, Refusal, SelfCheck, send_claims, watch_other_machines},
     monitor::{audit, database::Watcher, database_log, disk, source, unmanaged},
@@ -175,9 +175,7 @@ pub async fn run(
         ),
         upgrade_checks: crate::service::UpgradeChecks::new(host.clone(), instance.clone()),
         config_file: ConfigFile::new(file, config.clone()),
-        plan_reports: crate::service::PlanReportStore::open(&sempre_member::MemberDir::new(
-            &config,
-        )),
+        plan_reports: crate::service::PlanReportStore::open(&dir),
         virtual_ips,
         audit: crate::service::AuditStore::open(host.clone()),
         tie_breaker: TieBreaker::new(host.peers.clone(), consensus.clone(), snapshot.clone()),
@@ -216,7 +214,8 @@ pub async fn run(
         consensus: consensus.clone(),
         events: events_in.clone(),
     };
-    let parts = Parts {
+    let control_loop = ControlLoop {
+        state,
         member_identity: me.clone(),
         notices,
         consensus: consensus.clone(),
@@ -225,10 +224,10 @@ pub async fn run(
         events: events_in,
         snapshot: snapshot_in,
         table: table_in,
-        drain_acks: DrainAcks { snapshot, table, standalone_routers },
+        drain_acks: Arc::new(DrainAcks { snapshot, table, standalone_routers }),
         warm_up,
+        work: Default::default(),
     };
-    let control_loop = ControlLoop::new(state, parts);
     let (stop_loop, loop_stop) = watch::channel(false);
     let loop_task = tokio::spawn(control_loop.run(events, loop_stop));
     let manager = Arc::new(Manager::from_env());

@@ -19,19 +19,19 @@ impl ControlLoop {
     /// Starts the next step. Steps run one at a time.
     pub(super) fn reconcile_hold(&mut self, now: Millis) {
         let state = &self.state;
-        if self.changing_hold || !state.guard.connected || !state.backoff.allows(HOLD, now) {
+        if self.work.changing_hold || !state.guard.connected || !state.backoff.allows(HOLD, now) {
             return;
         }
         let (generation, policy) = (state.record.generation, &state.record.policy);
         let Some((step, until)) = state.hold_step(now) else { return };
         let task = Task {
             consensus: self.consensus.clone(),
-            guard: self.guard.clone(),
+            guard: self.host.guard.clone(),
             generation,
             counted_from: now.saturating_sub(policy.lease_margin_ms),
             lease: until.map(|until| self.lease(generation, until)),
         };
-        self.changing_hold = true;
+        self.work.changing_hold = true;
         let events = self.events.clone();
         tokio::spawn(async move {
             let error = task.run(step).await.err().map(|error| format!("{error:#}"));

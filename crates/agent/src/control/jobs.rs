@@ -40,7 +40,7 @@ impl ControlLoop {
         self.state.begin_job(&job, rand::random(), now);
         let running = tokio::spawn(task);
         if !job.is_fence() {
-            self.job = Some((job.clone(), running.abort_handle()));
+            self.work.job = Some((job.clone(), running.abort_handle()));
         }
         let events = self.events.clone();
         tokio::spawn(async move {
@@ -56,7 +56,7 @@ impl ControlLoop {
     /// it.
     pub(super) fn abort_obsolete_step(&self, next: &member::Step, now: Millis) {
         let waited = now.saturating_sub(self.state.since);
-        if let Some((Job::Step(running), handle)) = &self.job
+        if let Some((Job::Step(running), handle)) = &self.work.job
             && interrupts_join(running, next, waited)
         {
             handle.abort();
@@ -66,7 +66,7 @@ impl ControlLoop {
     /// Handles a job that was aborted and has stopped.
     pub(super) fn handle_aborted(&mut self, job: &Job) {
         if !job.is_fence() {
-            self.job = None;
+            self.work.job = None;
         }
         self.state.job_aborted(job, || self.host.dir.applied());
     }

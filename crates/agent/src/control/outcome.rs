@@ -13,12 +13,12 @@ impl ControlLoop {
         now: Millis,
     ) {
         if !job.is_fence() {
-            self.job = None;
+            self.work.job = None;
         }
         crate::compare::note_job(&self.host.dir, &job);
         self.state.end_job(&job, result.as_ref().err(), now);
         // The next step must see the job's effect on the guard.
-        let status = self.guard.status().borrow().clone();
+        let status = self.host.guard.status().borrow().clone();
         self.handle_guard_status(status);
         match result {
             Ok(done) => {

@@ -5,7 +5,7 @@ use sempre_decide::{Millis, repair::Turn};
 
 impl ControlLoop {
     pub(super) fn advance_repair_turn(&mut self, now: Millis) {
-        let (state, job_runs) = (&self.state, self.job.is_some());
+        let (state, job_runs) = (&self.state, self.work.job.is_some());
         self.host.repair_turn.send_if_modified(|turn| {
             let before = turn.clone();
             if before != Turn::default() {

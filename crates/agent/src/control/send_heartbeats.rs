@@ -40,7 +40,7 @@ impl ControlLoop {
     /// is the primary.
     pub(super) fn send_heartbeats(&mut self) {
         let now = clock::now_ms();
-        self.last_heartbeat = now;
+        self.work.last_heartbeat = now;
         self.state.now_unix_ms = clock::now_unix_ms();
         let complete = |state: &State, own: &mut Observation| self.notices.add_to(own, state, now);
         let (whole, until) = self.state.next_heartbeat(now, self.consensus.promised(), complete);
@@ -72,14 +72,15 @@ impl ControlLoop {
                     serde_json::to_vec(heartbeat).ok().map(Bytes::from)
                 });
                 let Some(body) = body.clone() else { continue };
-                let in_flight = self.in_flight.entry((to.clone(), path)).or_default();
+                let in_flight = self.work.in_flight.entry((to.clone(), path)).or_default();
                 if *in_flight >= HEARTBEATS_IN_FLIGHT_MAX {
                     continue;
                 }
                 *in_flight += 1;
                 sent_whole |= is_whole;
                 self.state.unanswered_since.entry((to.clone(), path)).or_insert(now);
-                let (peers, events, to) = (self.peers.clone(), self.events.clone(), to.clone());
+                let (peers, events, to) =
+                    (self.host.peers.clone(), self.events.clone(), to.clone());
                 tokio::spawn(async move {
                     let sent = std::time::Instant::now();
                     let answer = peers
@@ -92,10 +93,10 @@ impl ControlLoop {
                 });
             }
             if state_changed && sent_whole {
-                self.missed.remove(&to);
+                self.work.missed.remove(&to);
             } else if state_changed {
                 // The change is sent again as soon as a heartbeat in flight is answered.
-                self.missed.insert(to);
+                self.work.missed.insert(to);
             }
         }
     }

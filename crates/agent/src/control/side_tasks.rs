@@ -14,7 +14,7 @@ impl ControlLoop {
     /// Marks the member directory with the level that the cluster is about to have.
     pub(super) fn prepare_level(&mut self, now: Millis) {
         let state = &self.state;
-        let is_due = state.prepared < FeatureLevel::SUPPORTED && !self.preparing;
+        let is_due = state.prepared < FeatureLevel::SUPPORTED && !self.work.preparing;
         if !is_due || !state.backoff.allows(PREPARE, now) {
             return;
         }
@@ -22,7 +22,7 @@ impl ControlLoop {
         if level <= state.prepared {
             return;
         }
-        self.preparing = true;
+        self.work.preparing = true;
         let member_identity = MemberIdentity { format: level, ..self.member_identity.clone() };
         let (dir, events) = (self.host.dir.clone(), self.events.clone());
         tokio::task::spawn_blocking(move || {
@@ -44,7 +44,7 @@ impl ControlLoop {
             return;
         }
         self.state.hangs_since = None;
-        let guard = self.guard.clone();
+        let guard = self.host.guard.clone();
         tokio::spawn(async move {
             if let Err(error) = guard.stop(StopMode::Kill, RENEW_WITHIN).await {
                 tracing::warn!(%error, "could not kill the hung standby");

@@ -15,7 +15,7 @@ impl ControlLoop {
         if expects_switchover(&record) && !expects_switchover(&self.state.record) {
             self.notify(Hint::DemotionImminent);
         }
-        self.peers.set_members(record.members_of_all_sites());
+        self.host.peers.set_members(record.members_of_all_sites());
         self.host.set_record(record.clone());
         if self.state.apply_record(record, self.host.has_database(), clock::now_ms()) {
             tracing::info!(
@@ -31,7 +31,7 @@ impl ControlLoop {
                 self.notify(Hint::DemotionImminent);
             }
         }
-        if let Some((job, handle)) = &self.job
+        if let Some((job, handle)) = &self.work.job
             && job.is_obsolete(generation, &self.state.record)
         {
             handle.abort();
