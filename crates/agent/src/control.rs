@@ -26,7 +26,7 @@ use sempre_consensus::Consensus;
 use sempre_decide::{Millis, leader, member};
 use sempre_engine::{AgentSnapshot, Hint, Host, Instance, Job};
 use sempre_member::{MemberIdentity, clock};
-use sempre_model::{Command, MemberId, command::Change};
+use sempre_model::{MemberId, command::Change};
 use sempre_route::Table;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -442,7 +442,7 @@ impl ControlLoop {
         self.work.proposing = true;
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
         tokio::spawn(async move {
-            let command = Command { at_unix_ms: clock::now_unix_ms(), change };
+            let command = clock::stamp(change);
             let began = clock::now_ms();
             let error = consensus.propose(command).await.err().map(|e| e.to_string());
             let _ = events.send(Event::Proposed { rule, began, error }).await;

@@ -13,7 +13,7 @@ use sempre_member::{
     config::Hooks,
     member_dir::{read_json, write_json},
 };
-use sempre_model::{Command, Condition, Warning, command::Change};
+use sempre_model::{Condition, Warning, command::Change};
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, watch},
@@ -132,9 +132,7 @@ impl HookRunner {
         let change = Change::Note { rule: "hook".into(), text: format!("{what}: {why}") };
         let consensus = self.consensus.clone();
         // Without a quorum the proposal waits, and the next hook must not wait for it.
-        tokio::spawn(async move {
-            consensus.propose(Command { at_unix_ms: clock::now_unix_ms(), change }).await
-        });
+        tokio::spawn(async move { consensus.propose(clock::stamp(change)).await });
         let advice = "the hook is not repeated: fix it, do its work by hand, and run `sempre reload` on that member";
         Some(Err(Condition::HookFailed.of_part(me, hook).warning(what, why, advice)))
     }

@@ -15,8 +15,7 @@ use sempre_engine::{
     validate::{unsupported_policy, unsupported_topology},
 };
 use sempre_member::{Config, MemberDir, MemberIdentity, clock};
-use sempre_model::{
-    Command, Engine, NodeId, Policy, Topology,
+use sempre_model::{ Engine, NodeId, Policy, Topology,
     cluster_state::{Cluster, Secrets},
     command::Change,
 };
@@ -165,7 +164,7 @@ async fn create(
     consensus.form().await?;
     let member_identity =
         MemberIdentity::new(config.name.clone(), 1, cluster.id.clone(), true).with(cluster.engine);
-    let propose = |change| consensus.propose(Command { at_unix_ms: clock::now_unix_ms(), change });
+    let propose = |change| consensus.propose(clock::stamp(change));
     let (cluster, policy, member) = (Box::new(cluster), Box::new(policy), Box::new(member));
     let mut record = propose(Change::Init { cluster, policy, member }).await?;
     for change in changes {

@@ -16,7 +16,7 @@ use sempre_decide::{
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
 use sempre_model::{
-    ClusterState, Command, MemberId,
+    ClusterState, MemberId,
     backup::StoreAt,
     command::Change,
     tie_breaker::{LogTail, Loss, Place, TieChange, TieReport},
@@ -186,11 +186,7 @@ impl TieBreaker {
                 },
                 Step::ContinueAlone => {
                     let change = Change::TieBreaker(TieChange::Won { node, why: why.clone() });
-                    if self
-                        .consensus
-                        .continue_alone(&tail, Command { at_unix_ms: clock::now_unix_ms(), change })
-                        .await
-                    {
+                    if self.consensus.continue_alone(&tail, clock::stamp(change)).await {
                         tracing::warn!(why, "this member continues as the only voter");
                         wait_until(&self.snapshot, SLOW_TICK, |view| missed_voter(view).is_none())
                             .await;

@@ -11,7 +11,7 @@ use holder::Holder;
 use sempre_decide::virtual_ip::{Placer, candidate};
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
-use sempre_model::{Command, command::Change, virtual_ip::AddressReport};
+use sempre_model::{command::Change, virtual_ip::AddressReport};
 use sempre_virtual_ip::Client;
 use std::{
     collections::BTreeMap,
@@ -80,8 +80,7 @@ impl VirtualIps {
                 let leads = snapshot.standing.leader == Some(consensus.node());
                 if let Some(place) = place.filter(|_| leads && snapshot.hears_majority()) {
                     let change = Change::PlaceVirtualIp(place);
-                    let command = Command { at_unix_ms: clock::now_unix_ms(), change };
-                    if let Err(error) = consensus.propose(command).await {
+                    if let Err(error) = consensus.propose(clock::stamp(change)).await {
                         tracing::debug!(%address, %error, "could not place the virtual IP");
                     }
                 }

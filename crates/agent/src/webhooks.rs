@@ -11,7 +11,7 @@ mod warnings;
 use sempre_api::{Backend, Snapshot, status::status};
 use sempre_consensus::Consensus;
 use sempre_member::clock;
-use sempre_model::{Command, command::Change};
+use sempre_model::command::Change;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     task::{AbortHandle, JoinSet},
@@ -66,8 +66,7 @@ impl Notifier {
 
     /// The callers repeat a change that is not applied.
     async fn propose(&self, change: Change) {
-        let command = Command { at_unix_ms: clock::now_unix_ms(), change };
-        if let Err(error) = self.consensus.propose(command).await {
+        if let Err(error) = self.consensus.propose(clock::stamp(change)).await {
             tracing::debug!(%error, "could not update the webhook queue");
         }
     }

@@ -1,6 +1,7 @@
 //! The boot clock and the wall clock. Decisions use only the boot clock.
 
 use sempre_guard::{BootTime, boot_now};
+use sempre_model::{Command, command::Change};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Milliseconds since the machine booted, including time spent suspended.
@@ -11,6 +12,11 @@ pub fn now_ms() -> u64 {
 /// Converts a value of [`now_ms`] to the guard's clock.
 pub fn boot_time(at: u64) -> BootTime {
     BootTime(at.saturating_mul(1_000_000))
+}
+
+/// The command that proposes `change` now.
+pub fn stamp(change: Change) -> Command {
+    Command { at_unix_ms: now_unix_ms(), change }
 }
 
 /// Milliseconds since the Unix epoch, for display.

@@ -11,7 +11,6 @@ use sempre_engine::{
 };
 use sempre_member::clock;
 use sempre_model::{
-    Command,
     backup::{BackupChange, BackupKey},
     command::Change,
 };
@@ -81,6 +80,6 @@ pub async fn answer(consensus: &dyn Consensus, (hash, step): (String, KeyStep)) 
         KeyStep::Ask | KeyStep::Begin(_) => return Ok(true),
     };
     let change = Change::Backup(Box::new(change));
-    consensus.propose(Command { at_unix_ms: clock::now_unix_ms(), change }).await?;
+    consensus.propose(clock::stamp(change)).await?;
     Ok(true)
 }

@@ -20,8 +20,7 @@ use sempre_consensus::Consensus;
 use sempre_decide::{archive, drill, rollback::forked_repositories, sources};
 use sempre_engine::{AgentSnapshot, Host, Instance};
 use sempre_member::clock;
-use sempre_model::{
-    Command, FeatureLevel,
+use sempre_model::{ FeatureLevel,
     backup::{
         BackupChange, InPlaceChange, SourceId,
         copies::{CopyChange, RepositoryReport},
@@ -308,8 +307,7 @@ impl BackupSupervisor {
     /// tries again.
     async fn propose(&self, change: BackupChange, failure: &str) {
         let change = Change::Backup(Box::new(change));
-        let command = Command { at_unix_ms: clock::now_unix_ms(), change };
-        if let Err(error) = self.consensus.propose(command).await {
+        if let Err(error) = self.consensus.propose(clock::stamp(change)).await {
             tracing::warn!(%error, "{failure}");
         }
     }

@@ -9,7 +9,7 @@ use sempre_decide::{
 };
 use sempre_guard::{GuardClient, Hold, Lease, Request};
 use sempre_member::clock;
-use sempre_model::{Command, Generation, command::Change};
+use sempre_model::{Generation, command::Change};
 use std::sync::Arc;
 
 /// The name under which failures are backed off.
@@ -84,8 +84,7 @@ impl Task {
 
     /// Proposes a change, and waits until this member has applied it.
     async fn propose(&self, change: Change) -> Result<()> {
-        let command = Command { at_unix_ms: clock::now_unix_ms(), change };
-        let version = self.consensus.propose(command).await?.version;
+        let version = self.consensus.propose(clock::stamp(change)).await?.version;
         let mut record = self.consensus.record();
         let applied = record.wait_for(|record| record.version >= version);
         // The change is committed, so the step continues even if this member applies it late.

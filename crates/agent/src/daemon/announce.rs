@@ -5,7 +5,7 @@ use anyhow::Result;
 use sempre_consensus::{Consensus, ProposeError};
 use sempre_engine::peer_call::write;
 use sempre_member::clock;
-use sempre_model::{ClusterState, Command, Member, command::Change};
+use sempre_model::{ClusterState, Member, command::Change};
 use sempre_net::Peers;
 use std::{sync::Arc, time::Duration};
 
@@ -42,8 +42,7 @@ async fn announce(
     peers: &Peers,
 ) -> Result<()> {
     let change = Change::PutMember { member: Box::new(configured.clone()), token_hash: None };
-    let command = Command { at_unix_ms: clock::now_unix_ms(), change };
-    let Err(error) = consensus.propose(command).await else { return Ok(()) };
+    let Err(error) = consensus.propose(clock::stamp(change)).await else { return Ok(()) };
     if matches!(error, ProposeError::Rejected(_)) {
         return Err(error.into());
     }

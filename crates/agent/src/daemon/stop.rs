@@ -6,8 +6,7 @@ use sempre_decide::{hold, leader, tie_breaker::pairing};
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
 use sempre_model::{
-    Command, Phase, cluster_state::Switchover, command::Change, observation::Stopping,
-    tie_breaker::Pairing,
+    Phase, cluster_state::Switchover, command::Change, observation::Stopping, tie_breaker::Pairing,
 };
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -168,8 +167,7 @@ impl Preparation {
 
     /// Returns the version of the cluster state that has the change.
     async fn propose(&self, change: Change) -> Option<u64> {
-        let command = Command { at_unix_ms: clock::now_unix_ms(), change };
-        let applied = self.consensus.propose(command).await;
+        let applied = self.consensus.propose(clock::stamp(change)).await;
         let applied = applied.inspect_err(|error| tracing::warn!(%error, "the switchover failed"));
         applied.ok().map(|record| record.version)
     }

@@ -5,7 +5,7 @@ use crate::event::Event;
 use sempre_decide::{Millis, identity::replica_in_my_place};
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
-use sempre_model::{Command, Condition, Warning, command::Change};
+use sempre_model::{Condition, Warning, command::Change};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::{mpsc, watch};
 
@@ -55,8 +55,7 @@ pub async fn watch_other_machines(
             return;
         }
         for change in changes {
-            let command = Command { at_unix_ms: clock::now_unix_ms(), change };
-            if let Err(error) = admission.consensus.propose(command).await {
+            if let Err(error) = admission.consensus.propose(clock::stamp(change)).await {
                 tracing::warn!(%error, "could not record a machine that uses a member's identity");
             }
         }

@@ -6,7 +6,7 @@ use crate::event::Event;
 use sempre_consensus::Consensus;
 use sempre_engine::{Auditor, Findings, Host, disk};
 use sempre_member::clock;
-use sempre_model::{Command, Condition, MemberId, command::Change};
+use sempre_model::{Condition, MemberId, command::Change};
 use std::{
     sync::Arc,
     time::{Duration, Instant, SystemTime},
@@ -100,8 +100,7 @@ pub async fn run(
             changes.push(Change::Note { rule: rule.into(), text });
         }
         for change in changes {
-            let command = Command { at_unix_ms: clock::now_unix_ms(), change };
-            if let Err(error) = consensus.propose(command).await {
+            if let Err(error) = consensus.propose(clock::stamp(change)).await {
                 tracing::warn!(%error, "could not store the event");
             }
         }

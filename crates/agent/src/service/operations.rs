@@ -8,7 +8,7 @@ use sempre_api::{
 use sempre_decide::operations::{abandoned_backup, cancel_refusal};
 use sempre_member::clock;
 use sempre_model::{
-    ClusterState, Command,
+    ClusterState,
     command::Change,
     operation::{Kind, OperationChange, RENEW_WITHIN_MS},
 };
@@ -107,8 +107,7 @@ impl Service {
     }
 
     async fn report(&self, change: Change) {
-        let command = Command { at_unix_ms: clock::now_unix_ms(), change };
-        if let Err(error) = self.consensus.propose(command).await {
+        if let Err(error) = self.consensus.propose(clock::stamp(change)).await {
             tracing::debug!(%error, "could not store the outcome of an operation");
         }
     }

@@ -29,7 +29,7 @@ use sempre_engine::{
 };
 use sempre_member::clock;
 use sempre_model::{
-    ClusterState, Command, Generation, Member, MemberId, claim::Inquiry, command::Change,
+    ClusterState, Generation, Member, MemberId, claim::Inquiry, command::Change,
 };
 use sempre_net::{
     Authority, Caller, Handler, MEMBER_LIFETIME, METHOD_JOIN, Origin, RpcError, Streamed,
@@ -258,9 +258,8 @@ impl PeerHandler {
             Some(fill) => Change::Together(vec![put, fill]),
             None => put,
         };
-        let command = Command { at_unix_ms: clock::now_unix_ms(), change };
         let missing_members =
-            consensus.propose(command).await.map_err(refused)?.ndb_missing_members();
+            consensus.propose(clock::stamp(change)).await.map_err(refused)?.ndb_missing_members();
         let unreplicated = match self.service() {
             Ok(service) => service.unreplicated().await,
             Err(_) => Vec::new(),
@@ -316,8 +315,7 @@ impl PeerHandler {
 
     async fn put_member(&self, member: Member) -> Result<(), RpcError> {
         let change = Change::PutMember { member: Box::new(member), token_hash: None };
-        let command = Command { at_unix_ms: clock::now_unix_ms(), change };
-        self.consensus.propose(command).await.map(drop).map_err(failed)
+        self.consensus.propose(clock::stamp(change)).await.map(drop).map_err(failed)
     }
 }
 

@@ -7,7 +7,7 @@ use sempre_api::{ActionError, Done, codes, rotation::RotateBody};
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
 use sempre_model::{
-    ClusterState, Command,
+    ClusterState,
     command::Change,
     observation::ProcessState,
     operation::Kind,
@@ -113,8 +113,7 @@ impl Service {
                     let member = self.host.config.name.clone();
                     let report = RotationChange::Report { member, version, waiting };
                     let change = Change::Rotation(Box::new(report));
-                    let command = Command { at_unix_ms: clock::now_unix_ms(), change };
-                    if let Err(error) = self.consensus.propose(command).await {
+                    if let Err(error) = self.consensus.propose(clock::stamp(change)).await {
                         tracing::info!(%error, "could not report the rotation's progress; retrying");
                     }
                 }

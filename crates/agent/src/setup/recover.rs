@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use sempre_consensus::{Consensus, ConsensusConfig, RaftConsensus, StoreSummary};
 use sempre_member::{Config, MemberDir, MemberIdentity, clock};
 use sempre_model::{
-    ClusterState, Command, Generation, MemberId, MemberKind, NodeId, Topology,
+    ClusterState, Generation, MemberId, MemberKind, NodeId, Topology,
     cluster_state::{Cause, Phase},
     command::Change,
     replica_set::SetChange,
@@ -139,9 +139,7 @@ pub async fn recover(config: &Config, preview: &RecoveryPreview) -> Result<Gener
     let consensus =
         RaftConsensus::open(ConsensusConfig::new(dir.record(), node), Arc::new(NoPeers)).await?;
     wait_for_leader(&consensus).await?;
-    let propose = async |change: Change| {
-        consensus.propose(Command { at_unix_ms: clock::now_unix_ms(), change }).await
-    };
+    let propose = async |change: Change| consensus.propose(clock::stamp(change)).await;
     let mut me = before
         .member(&member_identity.name)
         .cloned()
