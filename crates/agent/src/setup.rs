@@ -15,7 +15,8 @@ use sempre_engine::{
     validate::{unsupported_policy, unsupported_topology},
 };
 use sempre_member::{Config, MemberDir, MemberIdentity, clock};
-use sempre_model::{ Engine, NodeId, Policy, Topology,
+use sempre_model::{
+    Engine, NodeId, Policy, Topology,
     cluster_state::{Cluster, Secrets},
     command::Change,
 };
@@ -45,19 +46,6 @@ pub async fn inherited(
     Some(driver.0?.applications().existing_server(config).await.ok()??.inherited)
 }
 
-/// Creates a cluster with this member as the first. The daemon creates or adopts the database.
-///
-/// Returns the generated passwords. Only the demo uses them, and no other caller prints them.
-pub async fn init(
-    config: &Config,
-    cluster: &str,
-    driver: OptionalDriver,
-    topology: Topology,
-    policy: Policy,
-) -> Result<Secrets> {
-    init_with(config, (cluster, new_cluster_id()), (driver, topology), policy, Vec::new()).await
-}
-
 /// A random cluster ID. It is part of host names in certificates, so it is hexadecimal.
 pub fn new_cluster_id() -> String {
     (0..8).map(|_| format!("{:02x}", rand::random::<u8>())).collect()
@@ -78,8 +66,11 @@ pub fn check_first(config: &Config) -> Result<()> {
     Ok(())
 }
 
-/// Like [`init`], with a given cluster ID and further changes to the new cluster's state.
-pub async fn init_with(
+/// Creates a cluster with this member as the first, and applies `changes` to its state. The daemon
+/// creates or adopts the database.
+///
+/// Returns the generated passwords. Only the demo uses them, and no other caller prints them.
+pub async fn init(
     config: &Config,
     (cluster, id): (&str, String),
     (driver, topology): (OptionalDriver, Topology),
@@ -162,8 +153,7 @@ async fn create(
     let consensus =
         RaftConsensus::open(ConsensusConfig::new(dir.record(), 1), Arc::new(NoPeers)).await?;
     consensus.form().await?;
-    let member_identity =
-        MemberIdentity::new(config.name.clone(), 1, cluster.id.clone(), true).with(cluster.engine);
+    let (name, cluster_id, engine) = (config.name.clone(), cluster.id.clone(), cluster.engine);
     let propose = |change| consensus.propose(clock::stamp(change));
     let (cluster, policy, member) = (Box::new(cluster), Box::new(policy), Box::new(member));
     let mut record = propose(Change::Init { cluster, policy, member }).await?;
@@ -176,7 +166,8 @@ async fn create(
     }
     consensus.shutdown().await;
     // The identity is written last, because it marks the member as complete.
-    dir.set_identity(&MemberIdentity { format: record.feature_level, ..member_identity })?;
+    let format = record.feature_level;
+    dir.set_identity(&MemberIdentity { format, name, node: 1, cluster_id, first: true, engine })?;
     Ok(())
 }
 
@@ -210,12 +201,9 @@ pub async fn join(
     )?;
     let identity = Identity::new(&key, &answer.certificate, &answer.ca_certificate)?;
     identity.save(&dir.tls())?;
-    let member_identity =
-        MemberIdentity::new(config.name.clone(), answer.node, answer.cluster_id, false);
-    dir.set_identity(&MemberIdentity {
-        format: answer.feature_level,
-        ..member_identity.with(answer.engine)
-    })?;
+    let JoinAnswer { feature_level: format, node, cluster_id, engine, .. } = answer;
+    let name = config.name.clone();
+    dir.set_identity(&MemberIdentity { format, name, node, cluster_id, first: false, engine })?;
     Ok((answer.unreplicated, answer.missing_members))
 }
 

@@ -53,11 +53,9 @@ pub struct Config {
     #[serde(default)]
     pub kind: MemberKind,
     /// The member's failure domain, such as a rack or an availability zone.
-    #[serde(default)]
     pub zone: Option<String>,
     /// Where local programs find the database: PostgreSQL's socket directory, or the socket file of
     /// MariaDB or MySQL. If it is not set, an adopted server keeps its socket.
-    #[serde(default)]
     pub socket: Option<PathBuf>,
     /// The number of days after which the agent removes an entry of
     /// [the salvage directory](../concepts/unreplicated-data.md). 0 keeps every entry.

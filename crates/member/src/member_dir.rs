@@ -65,26 +65,6 @@ pub struct MemberIdentity {
     pub engine: Engine,
 }
 
-impl MemberIdentity {
-    /// Creates an identity with the first feature level, which every release supports.
-    pub fn new(name: MemberId, node: NodeId, cluster_id: String, first: bool) -> Self {
-        Self {
-            format: FeatureLevel::FIRST,
-            name,
-            node,
-            cluster_id,
-            first,
-            engine: Engine::default(),
-        }
-    }
-
-    /// Sets the engine.
-    #[must_use]
-    pub fn with(self, engine: Engine) -> Self {
-        Self { engine, ..self }
-    }
-}
-
 /// An error in accessing a file of the member directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DirError {
@@ -320,7 +300,14 @@ mod tests {
     fn json_file_round_trips_and_damage_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("member.json");
-        let identity = MemberIdentity::new(MemberId::new("m1").unwrap(), 1, "x".into(), true);
+        let identity = MemberIdentity {
+            format: FeatureLevel::FIRST,
+            name: MemberId::new("m1").unwrap(),
+            node: 1,
+            cluster_id: "x".into(),
+            first: true,
+            engine: Engine::default(),
+        };
         assert_eq!(read_json::<MemberIdentity>(&path).unwrap(), None);
         write_json(&path, &identity).unwrap();
         assert_eq!(read_json(&path).unwrap(), Some(identity));

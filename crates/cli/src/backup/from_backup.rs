@@ -119,7 +119,7 @@ pub fn init(
             print_remaining_steps(&new.settings, &place);
         }
         let engine = (driver, new.settings.topology);
-        setup::init_with(&config, (&name, id), engine, policy, first).await.map_err(failed)?;
+        setup::init(&config, (&name, id), engine, policy, first).await.map_err(failed)?;
         if driver.engine().default_topology().loads_backups() {
             eprintln!(
                 "the backup is loaded when the other data members and a witness have joined; `sempre status` names them"

@@ -29,6 +29,7 @@ use client::Login;
 use commands::Programs;
 use directory::Directory;
 use plan::{DemoMember, Plan};
+use sempre_agent::setup;
 use sempre_api::{
     Action, ActionError, Client, Status,
     status::{MemberState, Warning},
@@ -124,15 +125,12 @@ async fn run_cluster(
     let sites = plan.sites();
     let (first, mut others) =
         sites[0].members.split_first().ok_or_else(|| Fail::new("no members", "", ""))?;
-    let secrets = sempre_agent::setup::init(
-        &first.config,
-        sites[0].name,
-        crate::engines::driver(how.engine),
-        how.topology,
-        crate::member::policy(how.engine, &[])?,
-    )
-    .await
-    .map_err(|error| Fail::agent("cannot create the first member", &error))?;
+    let cluster = (sites[0].name, setup::new_cluster_id());
+    let engine = (crate::engines::driver(how.engine), how.topology);
+    let policy = crate::member::policy(how.engine, &[])?;
+    let secrets = setup::init(&first.config, cluster, engine, policy, Vec::new())
+        .await
+        .map_err(|error| Fail::agent("cannot create the first member", &error))?;
     agents.start(first)?;
     if how.engine.default_topology().forms_with_all_members() {
         progress.step("starting the NDB nodes");
@@ -195,10 +193,12 @@ fn client(member: &DemoMember) -> Result<Client, Fail> {
 
 async fn join(first: &DemoMember, member: &DemoMember) -> Result<(), Fail> {
     let done = client(first)?.act(&Action::IssueToken { ttl_seconds: 600 }).await?;
-    let token = done.data["token"].as_str().unwrap_or_default().parse().map_err(
-        |error: sempre_net::BadToken| Fail::caused("no token was issued", error),
-    )?;
-    sempre_agent::setup::join(&member.config, &token, None)
+    let token = done.data["token"]
+        .as_str()
+        .unwrap_or_default()
+        .parse()
+        .map_err(|error: sempre_net::BadToken| Fail::caused("no token was issued", error))?;
+    setup::join(&member.config, &token, None)
         .await
         .map(drop)
         .map_err(|error| Fail::agent(format!("{} could not join", member.config.name), &error))

@@ -50,8 +50,6 @@ pub fn policy(engine: Engine, set: &[String]) -> Result<Policy, Fail> {
         .map_err(|error| policy_error(&error))
 }
 
-
-
 /// The policy of a new cluster, and the change that sets the database parameters among `set`.
 pub fn settings(engine: Engine, set: &[String]) -> Result<(Policy, Option<Change>), Fail> {
     let (mut keys, mut parameters) = (Vec::new(), BTreeMap::new());
@@ -126,7 +124,7 @@ pub fn init(
         let fixed = (!fixed.is_empty()).then_some(Change::SetParameters { parameters: fixed });
         let (id, changes) =
             (setup::new_cluster_id(), parameters.into_iter().chain(fixed).collect());
-        setup::init_with(&config, (cluster, id), (driver, topology), policy, changes)
+        setup::init(&config, (cluster, id), (driver, topology), policy, changes)
             .await
             .map_err(failed)?;
         inherited.write(&config).map_err(|error| failed(error.into()))?;

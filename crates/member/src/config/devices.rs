@@ -21,14 +21,11 @@ pub struct Device {
     #[serde(default = "default_timeout_ms")]
     pub freeze_timeout_ms: u64,
     /// A shell command that creates a snapshot before each backup.
-    #[serde(default)]
     pub snapshot_create: Option<String>,
     /// The device or file that `snapshot_create` creates, which is read instead of `path`. It is
     /// not used with an NBD URL.
-    #[serde(default)]
     pub snapshot_path: Option<PathBuf>,
     /// A shell command that removes the snapshot. It also runs after a failed `snapshot_create`.
-    #[serde(default)]
     pub snapshot_remove: Option<String>,
     /// A snapshot command that runs longer is killed.
     #[serde(default = "default_timeout_ms")]

@@ -11,20 +11,15 @@ pub struct FileSource {
     /// A directory or a file. File backups read everything below it as root.
     pub path: PathBuf,
     /// A shell command that runs before each backup that reads there. Its failure fails the backup.
-    #[serde(default)]
     pub before: Option<String>,
     /// A shell command that runs after `snapshot_create`, or else after the backup. It also runs after a
     /// failure.
-    #[serde(default)]
     pub after: Option<String>,
     /// A shell command that creates a snapshot and mounts it.
-    #[serde(default)]
     pub snapshot_create: Option<String>,
     /// The place where the snapshot shows the contents of `path`. The files keep their original paths.
-    #[serde(default)]
     pub snapshot_path: Option<PathBuf>,
     /// A shell command that removes the snapshot. It also runs after a failed `snapshot_create`.
-    #[serde(default)]
     pub snapshot_remove: Option<String>,
     /// A command that runs longer is killed.
     #[serde(default = "default_timeout_ms", alias = "snapshot_timeout_ms")]
