@@ -38,15 +38,16 @@ pub async fn listing(
     is_archived: bool,
 ) -> Result<Listing, ActionError> {
     let opened = open(location).await?;
+    let failed = |error: sempre_backup_jobs::Error| unusable(location, error);
     // An old segment may be unreadable, as in an archive tier, although it can be listed.
     if let Ok(Some((brief, at))) = opened.with_inventory(clock::now_unix_ms()).await {
-        let listing = contents(engine, location, brief, is_archived).await?;
+        let listing = contents(engine, location, brief, is_archived).await.map_err(failed)?;
         // Only a complete listing can confirm a gap.
         if listing.gaps.is_empty() {
             return Ok(Listing { log_checked_unix_ms: Some(at), ..listing });
         }
     }
-    contents(engine, location, opened, is_archived).await
+    contents(engine, location, opened, is_archived).await.map_err(failed)
 }
 
 async fn contents(
@@ -54,34 +55,27 @@ async fn contents(
     location: &RepositoryLocation,
     opened: sempre_backup::Repository,
     is_archived: bool,
-) -> Result<Listing, ActionError> {
-    let read = async {
-        let backups = opened.backups().await?;
-        let coverage = engine.coverage(&opened, &backups).await?;
-        let held = opened.held().await?;
-        let accepted = opened.accepted().await?;
-        let protection = opened.protection(&backups).await?;
-        let now = is_archived.then(clock::now_unix_ms);
-        let windows = coverage.windows(&opened, &backups, now).await?;
-        Ok::<_, sempre_backup_jobs::Error>((backups, coverage, held, accepted, protection, windows))
-    };
-    let (backups, coverage, held, accepted, protection, windows) =
-        read.await.map_err(|error| unusable(location, error))?;
-    let failed_replays =
-        opened.failed_replays(&backups).await.map_err(|error| unusable(location, error))?;
+) -> sempre_backup_jobs::Result<Listing> {
+    let backups = opened.backups().await?;
+    let coverage = engine.coverage(&opened, &backups).await?;
+    let held = opened.held().await?;
+    let accepted = opened.accepted().await?;
+    let protection = opened.protection(&backups).await?;
+    let now = is_archived.then(clock::now_unix_ms);
+    let windows = coverage.windows(&opened, &backups, now).await?;
+    let failed_replays = opened.failed_replays(&backups).await?;
     let ends = backups.iter().map(|b| (b.ended_unix_ms, failed_replays.contains(&b.id)));
     let windows = without_failed_replays(windows, &Vec::from_iter(ends));
     // Damage to the file backups must not hide the other backups.
     let snapshots = snapshots(&opened, location).await;
     let files_error = snapshots.as_ref().err().map(ToString::to_string);
     let (files, unreadable) = snapshots.unwrap_or_default();
-    let damage = opened.known_damage().await.map_err(|error| unusable(location, error))?;
-    let images = image_backups(&opened).await.map_err(|error| unusable(location, error))?;
+    let damage = opened.known_damage().await?;
+    let images = image_backups(&opened).await?;
     let sizes = backups.iter().map(|backup| backup.stats.stored_bytes);
     let sizes = sizes.chain(images.iter().map(|image| image.stored_bytes));
     let backup_bytes = sizes.sum();
-    let usage = opened.usage(backup_bytes, coverage.stored_bytes()).await;
-    let usage = usage.map_err(|error| unusable(location, error))?;
+    let usage = opened.usage(backup_bytes, coverage.stored_bytes()).await?;
     let gaps = coverage.gaps(&backups).into_keys().collect();
     let listed = |backup: sempre_backup::Backup| ListedBackup {
         protected_until_unix_ms: protection

@@ -20,7 +20,8 @@ use sempre_consensus::Consensus;
 use sempre_decide::{archive, drill, rollback::forked_repositories, sources};
 use sempre_engine::{AgentSnapshot, Host, Instance};
 use sempre_member::clock;
-use sempre_model::{ FeatureLevel,
+use sempre_model::{
+    FeatureLevel,
     backup::{
         BackupChange, InPlaceChange, SourceId,
         copies::{CopyChange, RepositoryReport},
@@ -354,10 +355,9 @@ impl BackupSupervisor {
                 self.finish(key, Ok(result)).await
             }
             (key, Report::Message(WorkerMessage::Failed(why)) | Report::Exited(why)) => {
-                if !self.running.contains_key(&key) {
+                if self.running.remove(&key).is_none() {
                     return;
                 }
-                self.running.remove(&key);
                 let pause = match key {
                     JobKey::Archive(_) if why.code == Some(OTHER_HISTORY) => COMPARE_AGAIN_AFTER,
                     JobKey::End(_) => COMPARE_AGAIN_AFTER,

@@ -28,9 +28,7 @@ use sempre_engine::{
     validate,
 };
 use sempre_member::clock;
-use sempre_model::{
-    ClusterState, Generation, Member, MemberId, claim::Inquiry, command::Change,
-};
+use sempre_model::{ClusterState, Generation, Member, MemberId, claim::Inquiry, command::Change};
 use sempre_net::{
     Authority, Caller, Handler, MEMBER_LIFETIME, METHOD_JOIN, Origin, RpcError, Streamed,
 };
@@ -109,7 +107,7 @@ impl Handler for PeerHandler {
                 write(&())
             }
             (SITE_SWITCHOVER, _) if is_remote => {
-                write(&self.service()?.switchover_for_standby_site(read(&body)?).await?)
+                write(&self.service()?.hand_over_site(read(&body)?).await?)
             }
             (SITE_BACKUP_KEY, _) if is_remote => {
                 let answer = backups::shared_key::answer(&**consensus, read(&body)?).await;

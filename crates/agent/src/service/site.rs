@@ -133,7 +133,7 @@ impl Service {
     }
 
     /// Requests the switchover on the primary site. Returns the version that has the request.
-    async fn hand_over_site(&self, epoch: u64) -> Result<u64, ActionError> {
+    pub(super) async fn hand_over_site(&self, epoch: u64) -> Result<u64, ActionError> {
         let check = |snapshot: &AgentSnapshot| {
             let record = &snapshot.record;
             paired(record, NO_SWITCHOVER)?;
@@ -168,10 +168,6 @@ impl Service {
             _ => state.switchover.as_ref().and_then(|request| request.to.as_ref()),
         };
         if target == to.as_ref() { Ok(state.version) } else { Err(error) }
-    }
-
-    pub(super) async fn switchover_for_standby_site(&self, epoch: u64) -> Result<u64, RpcError> {
-        self.hand_over_site(epoch).await.map_err(refusal)
     }
 
     /// Asks the primary site for the switchover, and waits until its reports show the request.

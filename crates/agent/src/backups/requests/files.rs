@@ -40,17 +40,11 @@ impl BackupRequestHandler {
             FilesRequest::Run { name, full } => {
                 let Some(kept) = record.backups.files.get(&name) else {
                     let known: Vec<_> = record.backups.files.keys().map(String::as_str).collect();
-                    let why = match known.is_empty() {
-                        true => format!(
-                            "file set `{name}` does not exist; the cluster has no file sets"
-                        ),
-                        false => {
-                            format!(
-                                "file set `{name}` does not exist; the file sets are {}",
-                                known.join(", ")
-                            )
-                        }
+                    let others = match known.is_empty() {
+                        true => "the cluster has no file sets".to_owned(),
+                        false => format!("the file sets are {}", known.join(", ")),
                     };
+                    let why = format!("file set `{name}` does not exist; {others}");
                     return Err(codes::REFUSED
                         .error("the backup was not started", why)
                         .next("Name an existing file set, or add the file set first."));

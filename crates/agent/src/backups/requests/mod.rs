@@ -22,8 +22,11 @@ use super::{
 use crate::proposal;
 use sempre_api::{
     ActionError, BackupRequest,
-    backup::responses::{
-        Accepted, BackupList, Changed, Forgotten, HoldChanged, JobStarted, Unforgotten,
+    backup::{
+        Listing,
+        responses::{
+            Accepted, BackupList, Changed, Forgotten, HoldChanged, JobStarted, Unforgotten,
+        },
     },
     codes,
 };
@@ -134,18 +137,11 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
                 };
                 let mut listings = Vec::new();
                 for name in names {
-                    listings.push(
-                        listing(
-                            self.engine,
-                            &self.location(record, name)?,
-                            is_archived(&snapshot, name),
-                        )
-                        .await?,
-                    );
-                }
-                for listing in &mut listings {
-                    listing.never_drilled =
-                        !record.backups.proved.contains_key(&listing.repository);
+                    let location = self.location(record, name)?;
+                    let listed =
+                        listing(self.engine, &location, is_archived(&snapshot, name)).await?;
+                    let never_drilled = !record.backups.proved.contains_key(&listed.repository);
+                    listings.push(Listing { never_drilled, ..listed });
                 }
                 respond(BackupList { repositories: listings })
             }

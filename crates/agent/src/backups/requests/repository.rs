@@ -147,17 +147,12 @@ impl BackupRequestHandler {
         let (store, endpoint) = self.access.store(record, location.store);
         let location = RepositoryLocation { store, endpoint, ..location };
         let repository = open(&location).await?;
-        let probed = new_store(&location.store, location.endpoint.as_ref()).await;
-        match probed {
+        let is_copy = record.backups.copies.contains_key(&location.name);
+        match new_store(&location.store, location.endpoint.as_ref()).await {
+            Ok(_) => Ok(repository),
             // A copy needs no conditional writes.
-            Err(sempre_backup::Error::Refused(_))
-                if record.backups.copies.contains_key(&location.name) =>
-            {
-                Ok(repository)
-            }
-            probed => probed
-                .map(|_| repository)
-                .map_err(|error| codes::REPOSITORY.error(what, error.to_string())),
+            Err(sempre_backup::Error::Refused(_)) if is_copy => Ok(repository),
+            Err(error) => Err(codes::REPOSITORY.error(what, error.to_string())),
         }
     }
 
