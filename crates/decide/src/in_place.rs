@@ -59,11 +59,8 @@ pub(crate) fn advance(view: &LeaderView, why_not: &mut Reasons) -> Option<Change
         }
         (Phase::Fencing { cause: Cause::RestoredInPlace, .. }, Stage::Beside) => {
             let waited = view.now.saturating_sub(view.since);
-            (waited >= TAKE_OVER_MS).then(|| {
-                let why = format!("it could not take over within {waited} ms");
-                let change = InPlaceChange::GiveUp { version: Some(order.version), why };
-                Change::Backup(Box::new(BackupChange::InPlace(change)))
-            })
+            let why = format!("it could not take over within {waited} ms");
+            (waited >= TAKE_OVER_MS).then(|| give_up(order, why))
         }
         _ => None,
     }
@@ -79,6 +76,11 @@ fn relied_on(view: &LeaderView, member: &MemberId) -> bool {
 
 pub(crate) fn begin(order: &InPlace, stage: Stage) -> Change {
     let change = InPlaceChange::Begin { version: order.version, stage };
+    Change::Backup(Box::new(BackupChange::InPlace(change)))
+}
+
+pub(crate) fn give_up(order: &InPlace, why: String) -> Change {
+    let change = InPlaceChange::GiveUp { version: Some(order.version), why };
     Change::Backup(Box::new(BackupChange::InPlace(change)))
 }
 

@@ -90,7 +90,7 @@ pub fn decide(view: &LeaderView) -> Decision {
         return between_sites;
     }
     let mut decision = match view.record.topology() {
-        Topology::Group => group::leader::decide(view),
+        Topology::Group => first_proposal(view, &group::leader::RULES),
         Topology::ReplicaSet => first_proposal(view, &replica_set::leader::RULES),
         Topology::Ndb => first_proposal(view, &crate::ndb::leader::RULES),
         Topology::Standbys => first_proposal(view, &RULES),
@@ -248,7 +248,7 @@ fn outdated(view: &LeaderView, member: &MemberId) -> bool {
 }
 
 /// The number of members of `sync` that have flushed `lsn`, according to the primary.
-fn flushed(database: &Database, sync: &SyncSet, lsn: Lsn) -> usize {
+pub(crate) fn flushed(database: &Database, sync: &SyncSet, lsn: Lsn) -> usize {
     sync.members
         .iter()
         .filter(|m| database.downstreams.get(*m).is_some_and(|d| d.flush_lsn >= lsn))

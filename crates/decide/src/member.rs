@@ -213,7 +213,7 @@ pub struct Next {
     pub step: Step,
 }
 
-type Rule = fn(&Local) -> Option<Step>;
+pub(crate) type Rule = fn(&Local) -> Option<Step>;
 
 /// The rule table: safety first, then the role, then maintenance.
 pub const RULES: [(&str, Rule); 12] = [
@@ -479,16 +479,8 @@ fn serve(local: &Local, sync: SyncSet) -> Option<Step> {
 /// Rule 3: k of the sync set have flushed the end of recovery, so no data that a client reads can
 /// be lost. For a promoted primary that has not restarted, the cluster state already confirms this.
 fn confirmed(local: &Local, sync: &SyncSet) -> bool {
-    if local.database.promoted {
-        return true;
-    }
-    let end = local.database.recovered_lsn;
-    let flushed = sync
-        .members
-        .iter()
-        .filter(|m| local.database.downstreams.get(*m).is_some_and(|d| d.flush_lsn >= end))
-        .count();
-    flushed >= sync.k
+    let database = local.database;
+    database.promoted || leader::flushed(database, sync, database.recovered_lsn) >= sync.k
 }
 
 pub(crate) fn restart_on_request(local: &Local) -> Option<Step> {

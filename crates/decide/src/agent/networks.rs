@@ -53,10 +53,8 @@ impl State {
             paths.iter().enumerate().any(|(i, p)| i != path && p.outlives(silent, limit, now))
         });
         // A path that never carried a message is lost as well.
-        let silent = paths.get(path).is_some_and(|p| match p.silent_ms(now) {
-            Some(_) => p.over(limit, now),
-            None => true,
-        });
+        let silent =
+            paths.get(path).is_some_and(|p| p.silent_ms(now).is_none() || p.over(limit, now));
         let unanswered = self
             .unanswered_since
             .get(&(member.clone(), path))

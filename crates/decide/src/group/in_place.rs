@@ -11,12 +11,12 @@ use super::{
 };
 use crate::{
     LeaderView, Reasons,
-    in_place::{begin, restored, take_over},
+    in_place::{begin, give_up, restored, take_over},
     member::{Local, Step},
 };
 use sempre_model::{
     MemberId, Phase, SyncSet, Timeline,
-    backup::{BackupChange, InPlace, InPlaceChange, Stage},
+    backup::{InPlace, Stage},
     cluster_state::{Cause, Fenced},
     command::Change,
     legacy::stored::RESTORED,
@@ -68,11 +68,6 @@ pub(super) fn advance(view: &LeaderView, why_not: &mut Reasons) -> Option<Change
         }
         _ => None,
     }
-}
-
-fn give_up(order: &InPlace, why: String) -> Change {
-    let change = InPlaceChange::GiveUp { version: Some(order.version), why };
-    Change::Backup(Box::new(BackupChange::InPlace(change)))
 }
 
 /// Lets the restored member form a group, once no member of the old group can accept writes.

@@ -3,7 +3,7 @@
 use super::{REMERGE_MS, able, in_place, is_out, part};
 use crate::{
     LeaderView, Reasons, detect,
-    leader::{self, Decision, Proposal},
+    leader::{self, Rule},
     restart,
 };
 use sempre_model::{
@@ -22,8 +22,6 @@ const AGENT_BACK_MS: u64 = 5_000;
 /// which the member reports.
 const FORM_MS: u64 = 60_000;
 
-type Rule = fn(&LeaderView, &mut Reasons) -> Option<Change>;
-
 /// The rule table. The first rule that fires determines the proposal.
 pub const RULES: [(&str, Rule); 11] = [
     ("choose-member", choose),
@@ -38,17 +36,6 @@ pub const RULES: [(&str, Rule); 11] = [
     ("restart-on-schedule", restart::on_schedule),
     ("keep-group", keep_group),
 ];
-
-/// Decides what to propose now.
-pub fn decide(view: &LeaderView) -> Decision {
-    let mut why_not = Reasons::default();
-    for (rule, fires) in RULES {
-        if let Some(change) = fires(view, &mut why_not) {
-            return Decision { proposal: Some(Proposal { rule, change }), why_not };
-        }
-    }
-    Decision { proposal: None, why_not }
-}
 
 /// Chooses a primary among the members of the group. Without a group, chooses the member that
 /// bootstraps one.

@@ -1,7 +1,7 @@
 //! The rule table of a member for its own database in the group topology.
 
 use super::{REMERGE_MS, in_place, is_out, part};
-use crate::member::{self, DataDir, Local, Next};
+use crate::member::{self, DataDir, Local, Next, Rule};
 use sempre_model::{
     Generation, GroupView, Lsn, Member, MemberId, Phase,
     cluster_state::Cause,
@@ -53,8 +53,6 @@ pub enum Step {
     /// Let transactions in progress finish, then refuse writes.
     HandOver,
 }
-
-type Rule = fn(&Local) -> Option<member::Step>;
 
 /// The rule table. The first rule that fires gives the next step.
 pub const RULES: [(&str, Rule); 8] = [

@@ -4,7 +4,7 @@ use super::{
     can_write, is_started, is_up, leader::planned_target, node::manager_is_current, report, stop,
     stop_refusal,
 };
-use crate::member::{self, DataDir, Local, Next};
+use crate::member::{self, DataDir, Local, Next, Rule};
 use sempre_model::{ClusterState, MemberId, Phase, ndb::partner, observation::ProcessState};
 
 /// One action on the member's nodes.
@@ -21,8 +21,6 @@ pub enum Step {
     /// Stop both nodes and set their files aside, for `reinit`.
     Discard,
 }
-
-type Rule = fn(&Local) -> Option<member::Step>;
 
 const RULES: [(&str, Rule); 6] = [
     ("open", open),

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     LeaderView, Millis,
-    member::{self, DataDir, Local, Next},
+    member::{self, DataDir, Local, Next, Rule},
 };
 use sempre_model::{
     Member, MemberId, Phase,
@@ -76,8 +76,6 @@ pub enum Step {
     /// Delete the files of a restore that was abandoned.
     RemoveStaged,
 }
-
-type Rule = fn(&Local) -> Option<member::Step>;
 
 /// The rule table. The first rule that fires gives the next step.
 pub const RULES: [(&str, Rule); 11] = [

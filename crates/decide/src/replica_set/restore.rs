@@ -7,12 +7,13 @@
 
 use super::{member::Step, primary_view, reports};
 use crate::{
-    LeaderView, Reasons, in_place,
+    LeaderView, Reasons,
+    in_place::{begin, give_up},
     member::{self, Local, Next},
 };
 use sempre_model::{
     ClusterState, Generation, Member, Phase,
-    backup::{BackupChange, InPlace, InPlaceChange, Stage},
+    backup::{InPlace, Stage},
     command::Change,
     observation::{Database, DiskState},
     operation::Kind,
@@ -55,7 +56,7 @@ pub(super) fn advance(view: &LeaderView, why_not: &mut Reasons) -> Option<Change
         return Some(give_up(order, why));
     }
     if order.stage == Stage::Ordered {
-        return Some(in_place::begin(order, Stage::Beside));
+        return Some(begin(order, Stage::Beside));
     }
     restored_term(view, order)?;
     if record.paused {
@@ -75,11 +76,6 @@ fn obstacle(view: &LeaderView) -> Option<String> {
     Some(format!(
         "{unmanaged} is not a member of the cluster, and would keep the old data; adopt it with `sempre join TOKEN`, or remove it with rs.remove()"
     ))
-}
-
-fn give_up(order: &InPlace, why: String) -> Change {
-    let change = InPlaceChange::GiveUp { version: Some(order.version), why };
-    Change::Backup(Box::new(BackupChange::InPlace(change)))
 }
 
 /// The term of the restored data, once they are complete and their member is healthy.
