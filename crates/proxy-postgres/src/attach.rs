@@ -240,6 +240,7 @@ impl Session<'_> {
                 continue;
             }
             if self.parameters.set(name, value) {
+                self.tracker.set_parameter(name, value);
                 write::parameter_status(self.client.output(), name, value);
             }
         }

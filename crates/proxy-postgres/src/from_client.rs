@@ -350,9 +350,9 @@ impl Session<'_> {
             _ if !whole => Text::UNKNOWN,
             b'P' => {
                 let name = Parse::name_of(body).map_or(0, |name| name.len() + 1);
-                Text::of(string(&body[name..]), true)
+                self.tracker.text(string(&body[name..]))
             }
-            _ => Text::of(string(body), true),
+            _ => self.tracker.text(string(body)),
         };
         if !commits.hints.any(Hints::COMMITS | Hints::TWO_PHASE) {
             return None;

@@ -259,6 +259,7 @@ impl Session<'_> {
         for (name, value) in parameters {
             write::parameter_status(self.client.output(), &name, &value);
             self.parameters.set(&name, &value);
+            self.tracker.set_parameter(&name, &value);
         }
         write::backend_key_data(self.client.output(), self.key.process, &self.key.secret);
         write::ready_for_query(self.client.output(), TransactionStatus::Idle);

@@ -84,9 +84,9 @@ impl Session<'_> {
     /// Whether the statement would behave differently on a standby, or leave state there.
     fn is_unsuited(&self, tag: u8, body: &[u8]) -> bool {
         let (text, sql) = match tag {
-            b'Q' => (Text::of(string(body), true), string(body)),
+            b'Q' => (self.tracker.text(string(body)), string(body)),
             b'P' => match Parse::decode(body) {
-                Ok(parse) => (Text::of(parse.text, true), parse.text),
+                Ok(parse) => (self.tracker.text(parse.text), parse.text),
                 Err(_) => return false,
             },
             b'B' => match BindNames::decode(body) {

@@ -98,6 +98,26 @@ async fn pipelined_transaction_is_resolved_once_commit_has_started() {
     }
 }
 
+/// With standard strings, the COMMIT would be part of the string constant.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commit_after_escaped_quote_is_not_reported_as_rolled_back() {
+    let cluster = Cluster::start(ProxySettings::default()).await;
+    let setting = "alter role all set standard_conforming_strings = off";
+    direct(&cluster.primary).await.batch_execute(setting).await.unwrap();
+    let (client, _connection) = connect(&cluster.routed.plain()).await.unwrap();
+    client.batch_execute("begin").await.unwrap();
+    cluster.commits_wait(true).await;
+    let statements = r"insert into t select length('\''); commit";
+    let commit = tokio::spawn(async move { client.batch_execute(statements).await });
+    cluster.until_waiting("%commit").await;
+    cluster.caught_up().await;
+    let admin = cluster.promote().await;
+    moves_to(&cluster.routed, &cluster.standby);
+    let error = commit.await.unwrap().unwrap_err();
+    assert_eq!(error.code(), Some(&SqlState::TRANSACTION_RESOLUTION_UNKNOWN), "{error:?}");
+    assert_eq!(simple(&admin, "select count(*) from t").await, "1");
+}
+
 /// The COMMIT was sent, but it is unknown whether the server reached it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pipelined_transaction_before_its_commit_is_unknown() {

@@ -308,6 +308,18 @@ impl Tracker {
         self.copy_broken
     }
 
+    /// Records a parameter that the proxy itself reports to the client, as it does after a login.
+    pub fn set_parameter(&mut self, name: &[u8], value: &[u8]) {
+        if name == b"standard_conforming_strings" {
+            self.standard_strings = value == b"on";
+        }
+    }
+
+    /// Classifies a text with this session's rules for string constants.
+    pub fn text(&self, text: &[u8]) -> Text {
+        Text::of(text, self.standard_strings)
+    }
+
     /// Records a piece that goes to the server; `originator` is its sender. The proxy's messages go
     /// between the client's messages, never inside one.
     #[inline]
