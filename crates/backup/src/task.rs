@@ -1,5 +1,6 @@
 //! Runs requests concurrently, and passes the failure of a task on to its caller.
 
+use sempre_fs_util::locked;
 use futures_util::{
     StreamExt, TryStreamExt,
     stream::{self, Buffered, Iter, TryCollect},
@@ -43,14 +44,13 @@ pub fn share<W: Send, J, E: Send>(
     work: impl Fn(&mut W, J) -> Result<(), E> + Sync,
 ) -> Result<(), E> {
     let queue = Mutex::new(Ok(jobs));
-    let lock = || queue.lock().unwrap_or_else(PoisonError::into_inner);
-    let next = || lock().as_mut().ok().and_then(Iterator::next);
+    let next = || locked(&queue).as_mut().ok().and_then(Iterator::next);
     std::thread::scope(|scope| {
         for worker in workers {
             scope.spawn(|| {
                 while let Some(job) = next() {
                     if let Err(error) = job.and_then(|job| work(worker, job)) {
-                        let mut queue = lock();
+                        let mut queue = locked(&queue);
                         if queue.is_ok() {
                             *queue = Err(error);
                         }

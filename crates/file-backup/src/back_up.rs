@@ -1,5 +1,6 @@
 //! File backup: creates a snapshot of a file set.
 
+use sempre_fs_util::locked;
 use crate::{
     Error, Files, Result, Snapshot, Snapshots,
     format::{FileType, Index, Listing, Objects, Time},
@@ -9,15 +10,7 @@ use crate::{
 use jiff::Timestamp;
 use sempre_backup::{Baseline, Progress, Stats};
 use serde::{Deserialize, Serialize};
-use std::{
-    path::PathBuf,
-    sync::{
-        Arc, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
-    thread,
-    time::Instant,
-};
+use std::{path::PathBuf, sync::{Arc, atomic::{AtomicBool, Ordering}}, thread, time::Instant};
 
 /// A file set: the paths that are backed up together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,7 +128,7 @@ impl Files {
 /// Removes the packs of a backup that failed for lack of space. They would keep the repository full
 /// for a day, and stop the archiver.
 fn discard_packs(objects: &Objects) -> Result<()> {
-    let own = objects.written.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let own = locked(&objects.written).clone();
     let index = Index::load(objects, &Default::default())?;
     let unlisted = index.packs.iter().filter(|pack| pack.listing == Listing::Unlisted);
     for pack in unlisted.filter(|pack| own.contains(&pack.entry.id)) {

@@ -29,15 +29,7 @@ pub use space::{bytes_below, free_bytes, has_space_for_copy, space_missing_for_c
 pub use write::{TEMPORARY_EXTENSION, write_durably, write_unsynced};
 
 use rustix::fs::{Access, AtFlags, CWD, StatxAttributes, StatxFlags, access, statx, syncfs};
-use std::{
-    ffi::{OsStr, OsString},
-    fs::{self, File},
-    io::{self, ErrorKind},
-    os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
-    thread::sleep,
-    time::Duration,
-};
+use std::{ffi::{OsStr, OsString}, fs::{self, File}, io::{self, ErrorKind}, os::unix::fs::MetadataExt, path::{Path, PathBuf}, thread::sleep, time::Duration, sync::{Mutex, MutexGuard, PoisonError}};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     task::block_in_place,
@@ -53,6 +45,11 @@ pub const LOST_AND_FOUND: &str = "lost+found";
 /// Attempts to remove a directory to which another process is still writing.
 const REMOVE_TRIES: usize = 20;
 const REMOVE_PAUSE: Duration = Duration::from_millis(20);
+
+/// Locks a mutex, even if a thread has panicked while it held it.
+pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Runs blocking work that may take minutes, such as removing a database. The other tasks of this
 /// thread move to another thread, because one of them may be renewing leases. The work stays in the

@@ -1,14 +1,12 @@
 //! Reads a backup of an image at any offset.
 
+use sempre_fs_util::locked;
 use crate::{
     Error, ImageBackup, Result,
     catalog::{BLOCK_BYTES, BlockList, PAGE_BYTES, block_range, page_range},
 };
 use sempre_backup::{Block, Fetcher};
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::VecDeque, sync::{Arc, Mutex}};
 use tokio::runtime::Handle;
 
 /// The number of cached pages of the block list, at most 18 KiB each.
@@ -27,10 +25,6 @@ pub struct ImageReader {
     blocks: Cache<[u8]>,
     /// The fetchers that no thread uses. Each holds the blocks that it has read ahead.
     fetchers: Mutex<Vec<Fetcher>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl ImageReader {
@@ -68,7 +62,7 @@ impl ImageReader {
     fn block(&self, offset: u64) -> Result<Option<Arc<[u8]>>> {
         let (page, index) = (offset / PAGE_BYTES, (offset % PAGE_BYTES) as usize / BLOCK_BYTES);
         let blocks = self.pages.get(page, || {
-            let found = lock(&self.list).page(page)?;
+            let found = locked(&self.list).page(page)?;
             Ok(found.ok_or_else(|| self.backup.wrong_length())?.blocks.into())
         })?;
         if blocks[index] == Block::Zero {
@@ -77,10 +71,10 @@ impl ImageReader {
         let range = block_range(&page_range(page, self.bytes()), index);
         let fetch = || {
             let new = || Fetcher::new(self.backup.repository.clone(), self.runtime.clone());
-            let mut fetcher = lock(&self.fetchers).pop().unwrap_or_else(new);
+            let mut fetcher = locked(&self.fetchers).pop().unwrap_or_else(new);
             let ahead = &blocks[index..blocks.len().min(index + READ_AHEAD_BLOCKS)];
             let content: Arc<[u8]> = fetcher.block(ahead, 0)?.into();
-            lock(&self.fetchers).push(fetcher);
+            locked(&self.fetchers).push(fetcher);
             match content.len() as u64 == range.end - range.start {
                 true => Ok(content),
                 false => Err(self.backup.wrong_length()),
@@ -103,14 +97,14 @@ impl<T: ?Sized> Cache<T> {
 
     /// The cached value, or else the result of `load`, which runs without the lock.
     fn get(&self, key: u64, load: impl FnOnce() -> Result<Arc<T>>) -> Result<Arc<T>> {
-        let mut entries = lock(&self.entries);
+        let mut entries = locked(&self.entries);
         let at = entries.iter().position(|(known, _)| *known == key);
         let value = match at.and_then(|at| entries.remove(at)) {
             Some((_, value)) => value,
             None => {
                 drop(entries);
                 let value = load()?;
-                entries = lock(&self.entries);
+                entries = locked(&self.entries);
                 value
             }
         };

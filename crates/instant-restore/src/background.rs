@@ -1,6 +1,7 @@
 //! Background fetch: several threads fetch the blocks that the database has not requested yet, in
 //! repository order. Foreground reads have priority.
 
+use sempre_fs_util::locked;
 use crate::{Error, Options, Result, file::PartialFile, shared::Shared, state::files::FileRecord};
 use std::{
     fs::{self, File},
@@ -122,10 +123,10 @@ pub(crate) fn fetch(shared: &Arc<Shared>, options: &Options, selection: Scope) -
                     let _ = rustix::process::setpriority_process(None, NICENESS);
                 }
                 let failed = |error| {
-                    failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
+                    locked(&failure).get_or_insert(error);
                 };
                 while !shared.is_stopped() {
-                    let job = jobs.lock().unwrap_or_else(PoisonError::into_inner).next();
+                    let job = locked(&jobs).next();
                     let job = match job {
                         Ok(None) => return,
                         Err(error) => return failed(error),

@@ -1,17 +1,8 @@
 //! A partially restored file: blocks are fetched before they are accessed.
 
+use sempre_fs_util::locked;
 use crate::{Error, Result, shared::Shared, source::Priority, state::files::FileRecord};
-use std::{
-    collections::BTreeSet,
-    fs::File,
-    io,
-    ops::Range,
-    os::unix::fs::FileExt,
-    sync::{
-        Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock,
-        atomic::{AtomicU32, Ordering},
-    },
-};
+use std::{collections::BTreeSet, fs::File, io, ops::Range, os::unix::fs::FileExt, sync::{Arc, Condvar, Mutex, PoisonError, RwLock, atomic::{AtomicU32, Ordering}}};
 
 /// Blocks fetched together for a sequential reader.
 const READ_AHEAD_BLOCKS: u32 = 8;
@@ -53,10 +44,6 @@ impl PartialFile {
             return Ok(());
         }
         self.set_len(shared, length)
-    }
-
-    fn in_flight(&self) -> MutexGuard<'_, BTreeSet<u32>> {
-        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn is_local(&self, shared: &Shared) -> bool {
@@ -186,7 +173,7 @@ impl PartialFile {
     /// Claims the first of `blocks` and the free blocks that follow it, for the caller to fetch.
     /// Returns `None` if another thread has fetched the first block in the meantime.
     fn claim(&self, shared: &Shared, blocks: Range<u32>) -> Option<Claim<'_>> {
-        let mut in_flight = self.in_flight();
+        let mut in_flight = locked(&self.in_flight);
         if in_flight.contains(&blocks.start) {
             while in_flight.contains(&blocks.start) {
                 in_flight = self.fetched.wait(in_flight).unwrap_or_else(PoisonError::into_inner);
@@ -218,7 +205,7 @@ struct Claim<'a> {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        let mut in_flight = self.file.in_flight();
+        let mut in_flight = locked(&self.file.in_flight);
         for block in self.blocks.clone() {
             in_flight.remove(&block);
         }

@@ -1,19 +1,12 @@
 //! The public interface of an instant restore: mount, progress, switch and stop.
 
+use sempre_fs_util::locked;
 use crate::{
     Error, Result, background, interlock, mounts::Mount, shared::Shared, source::Source, startup,
     state,
 };
 use sempre_backup::{Backup, Repository};
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    sync::{
-        Arc, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::{Path, PathBuf}, sync::{Arc, atomic::{AtomicBool, Ordering}}, time::Duration};
 use tokio::runtime::Handle;
 
 /// Polling interval of the waiting methods.
@@ -127,7 +120,7 @@ impl Instant {
 impl Serving {
     /// Why a block could not be fetched, and whether the backup is damaged.
     pub fn failure(&self) -> Option<(String, bool)> {
-        self.shared.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.shared.last_error).clone()
     }
 
     /// The current progress.

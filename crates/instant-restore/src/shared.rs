@@ -1,5 +1,6 @@
 //! State shared by the FUSE handlers and the background threads.
 
+use sempre_fs_util::locked;
 use crate::{
     Error, Result,
     file::PartialFile,
@@ -8,16 +9,7 @@ use crate::{
     state::{State, bits::Snapshot, files::FileRecord},
 };
 use rustix::fs::{AtFlags, Mode, OFlags, openat, statat, syncfs};
-use std::{
-    collections::HashMap,
-    fs::File,
-    io,
-    path::PathBuf,
-    sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-};
+use std::{collections::HashMap, fs::File, io, path::PathBuf, sync::{Arc, Mutex, OnceLock, RwLock, Weak, atomic::{AtomicBool, AtomicU64, Ordering}}};
 
 /// With more files than this, the whole file system is synced instead of each file.
 const SYNC_SINGLY_MAX: usize = 64;
@@ -45,10 +37,6 @@ pub(crate) struct Shared {
     broken: OnceLock<String>,
     /// Its text, and whether the backup is damaged.
     pub(crate) last_error: Mutex<Option<(String, bool)>>,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Shared {

@@ -1,16 +1,9 @@
 //! Block source: reads blocks from the repository, foreground requests first.
 
+use sempre_fs_util::locked;
 use crate::{Error, Result, parts::PartIndex, state::files::FileRecord};
 use sempre_backup::{Backup, Block, Entry, EntryContent, Fetcher, Part, Repository, Segment};
-use std::{
-    collections::VecDeque,
-    ops::Range,
-    sync::{
-        Arc, Condvar, Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::VecDeque, ops::Range, sync::{Arc, Condvar, Mutex, atomic::{AtomicU64, Ordering}}, time::Duration};
 use tokio::runtime::Handle;
 
 /// Segments of the backup's file list that are cached in memory, about 3 MiB each.
@@ -47,10 +40,6 @@ pub(crate) struct Source {
     none_waiting: Condvar,
     /// Bytes fetched for foreground requests.
     pub(crate) waited_for_bytes: AtomicU64,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Source {

@@ -7,17 +7,14 @@
 mod backups;
 mod identity;
 
+use sempre_fs_util::locked;
 use crate::{
     Error, Listed, Progress, Repository, Result, names,
     seal::{self, Kind},
     wal,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::{Arc, Mutex, MutexGuard}, time::Duration};
 use tokio::{sync::Semaphore, time::Instant};
 
 /// The size of the objects in memory, MiB. A larger object is sent alone.
@@ -169,7 +166,7 @@ impl Transfer {
 
     /// The progress so far.
     pub fn sent(&self) -> MutexGuard<'_, Sent> {
-        self.sent.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.sent)
     }
 
     /// Notes a part of the source that is left out.

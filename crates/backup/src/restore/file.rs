@@ -1,21 +1,13 @@
 //! Restores a file in chunks, so that a large file keeps all threads busy.
 
+use sempre_fs_util::locked;
 use super::{Shared, fetch::Fetcher};
 use crate::{
     Entry, Error, Result,
     manifest::{Block, EntryContent, Part},
     write::BLOCK_BYTES,
 };
-use std::{
-    fs::{File, OpenOptions, Permissions},
-    ops::Range,
-    os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt},
-    path::PathBuf,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicUsize, Ordering},
-    },
-};
+use std::{fs::{File, OpenOptions, Permissions}, ops::Range, os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt}, path::PathBuf, sync::{Arc, Mutex, atomic::{AtomicUsize, Ordering}}};
 
 /// The number of blocks in a chunk: 64 MiB, enough for long sequential reads of packs.
 const CHUNK_BLOCKS: usize = 512;
@@ -162,12 +154,12 @@ impl Shared {
             }
             self.progress.advance(length as u64);
         }
-        self.done.lock().unwrap_or_else(PoisonError::into_inner).fetched_bytes += written;
+        locked(&self.done).fetched_bytes += written;
         Ok((written >= SYNC_BYTES).then_some(opened))
     }
 
     fn open(&self, target: &Target, part: Part, bytes: u64) -> Result<Arc<Opened>> {
-        let mut opened = target.opened.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut opened = locked(&target.opened);
         if let Some(opened) = &*opened {
             return Ok(opened.clone());
         }
@@ -189,7 +181,7 @@ impl Shared {
             file.set_len(end).map_err(Error::io("set the length of", &at))?;
         }
         let there = if self.options.delta { length } else { 0 };
-        let mut done = self.done.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut done = locked(&self.done);
         done.files += u64::from(part.offset == 0);
         done.bytes += bytes;
         Ok(opened.insert(Arc::new(Opened { at, file, there })).clone())

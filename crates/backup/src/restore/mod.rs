@@ -4,6 +4,7 @@
 mod fetch;
 mod file;
 
+use sempre_fs_util::locked;
 use crate::{
     Backup, Entry, Error, Progress, Repository, Result,
     manifest::{EntryContent, Segment},
@@ -114,14 +115,14 @@ impl Repository {
             restored.await.unwrap_or_else(crate::resume_panic)?;
         }
         if shared.options.delta {
-            let roots = shared.roots.lock().unwrap_or_else(PoisonError::into_inner);
+            let roots = locked(&shared.roots);
             let places: Vec<_> = roots.iter().skip(1).map(|(place, _)| place.as_path()).collect();
             remove_others(target, "", &listed, &places)?;
         }
-        for (at, dir) in &*shared.roots.lock().unwrap_or_else(PoisonError::into_inner) {
+        for (at, dir) in &*locked(&shared.roots) {
             rustix::fs::syncfs(dir).map_err(|e| Error::io("sync", at)(e.into()))?;
         }
-        let done = *shared.done.lock().unwrap_or_else(PoisonError::into_inner);
+        let done = *locked(&shared.done);
         Ok(done)
     }
 }
@@ -271,7 +272,7 @@ impl Shared {
                 place.display()
             )));
         }
-        self.roots.lock().unwrap_or_else(PoisonError::into_inner).push(root(&place)?);
+        locked(&self.roots).push(root(&place)?);
         self.clear_other(at, |_| false)?;
         symlink(&place, at).map_err(Error::io("link", at))
     }
@@ -281,7 +282,7 @@ impl Shared {
         let failure = Mutex::new(None);
         let fail = |error: Error| {
             self.stopped.store(true, Ordering::Relaxed);
-            failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
+            locked(&failure).get_or_insert(error);
         };
         let (written, to_sync) = sync_channel::<Arc<file::Opened>>(TO_SYNC_MAX);
         std::thread::scope(|scope| {
@@ -297,9 +298,7 @@ impl Shared {
                     let mut fetcher = Fetcher::new(self.repository.clone(), self.runtime.clone());
                     let (mut old, mut last) = (Vec::new(), None);
                     while !self.stopped.load(Ordering::Relaxed) {
-                        let mut chunks = chunks.lock().unwrap_or_else(PoisonError::into_inner);
-                        let next = chunks.next(last.as_ref());
-                        drop(chunks);
+                        let next = locked(chunks).next(last.as_ref());
                         let Some(chunk) = next else { return };
                         let worked = self.progress.check();
                         let worked = worked

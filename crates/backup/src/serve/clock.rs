@@ -6,13 +6,9 @@
 //! reboot can therefore hide a jump of less than a day. A jump backwards is safe, because all
 //! objects then appear younger, but objects written meanwhile get the wrong time.
 
+use sempre_fs_util::locked;
 use serde::{Deserialize, Serialize};
-use std::{
-    fs,
-    path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{fs, path::PathBuf, sync::{Arc, Mutex}, time::{SystemTime, UNIX_EPOCH}};
 
 /// The largest clock change that is tolerated.
 const JUMP_MS: i64 = 24 * 3600 * 1000;
@@ -123,7 +119,7 @@ impl Clock {
     /// The time in ms since 1970, or the reason why it is not trusted.
     pub(super) fn wall_ms(&self) -> Result<u64, String> {
         let now = (self.now)();
-        let mut noted = self.noted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut noted = locked(&self.noted);
         let code = format!("{:08x}", rand::random::<u32>());
         let next = look(noted.clone(), &now, self.confirmed.as_deref(), &code);
         let is_due = noted.as_ref().is_none_or(|before| {

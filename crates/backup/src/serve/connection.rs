@@ -1,5 +1,6 @@
 //! Handles the requests of one connection to the repository server.
 
+use sempre_fs_util::locked;
 use super::{
     Served, Server,
     files::{Files, Growing},
@@ -22,14 +23,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use sempre_model::MemberId;
 use sempre_net::{STREAMED, Streamed, StreamedBody};
-use std::{
-    collections::VecDeque,
-    fs::File,
-    io::{self, ErrorKind},
-    os::unix::fs::FileExt,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::VecDeque, fs::File, io::{self, ErrorKind}, os::unix::fs::FileExt, sync::{Arc, Mutex}, time::Duration};
 use tokio::time::timeout;
 
 /// The number of a connection's objects that stay appendable. Older ones are closed.
@@ -139,7 +133,7 @@ impl Connection {
         let (files, key) = (files.clone(), ask.key.clone());
         let begun = blocking(move || files.begin_growing(&key)).await;
         let begun = begun.map_err(|error| failed(&ask, "begin", &error))?;
-        let mut growing = self.growing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut growing = locked(&self.growing);
         growing.push_back((ask, Arc::new(Mutex::new(Some(begun)))));
         if growing.len() > GROWING_MAX {
             growing.pop_front();
@@ -150,7 +144,7 @@ impl Connection {
     async fn append(&self, ask: Ask, body: Incoming) -> Result<StreamedBody> {
         let refused = |why: &str| Err(Error::Refused(format!("nothing was appended: {why}")));
         let begun = {
-            let growing = self.growing.lock().unwrap_or_else(PoisonError::into_inner);
+            let growing = locked(&self.growing);
             let ours = |(a, _): &&(Ask, Shared)| a.key == ask.key && a.folder == ask.folder;
             growing.iter().rev().find(ours).map(|(_, begun)| begun.clone())
         };
@@ -167,7 +161,7 @@ impl Connection {
         }
         let at = ask.at;
         let appended = blocking(move || {
-            let mut slot = begun.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut slot = locked(&begun);
             // It is unavailable after an error, and during a concurrent append.
             let Some(mut growing) = slot.take() else { return Ok(false) };
             if at != Some(growing.bytes()) {

@@ -1,17 +1,11 @@
 //! The files of one served directory. All functions block.
 
+use sempre_fs_util::locked;
 use crate::store::{
     dir::{UNFINISHED, put_in_place},
     tail::Tail,
 };
-use std::{
-    collections::HashSet,
-    fs::{self, DirBuilder, File, OpenOptions},
-    io::{self, ErrorKind, Write},
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::HashSet, fs::{self, DirBuilder, File, OpenOptions}, io::{self, ErrorKind, Write}, os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt}, path::{Path, PathBuf}, sync::{Arc, Mutex}};
 
 /// Shared between the server and the objects that are being written.
 #[derive(Clone)]
@@ -126,10 +120,7 @@ impl Inner {
         let Some(parent) = path.parent().filter(|parent| *parent != self.root) else {
             return Ok(());
         };
-        let is_durable = |parent: &Path| {
-            self.durable.lock().unwrap_or_else(PoisonError::into_inner).contains(parent)
-        };
-        if is_durable(parent) {
+        if locked(&self.durable).contains(parent) {
             return Ok(());
         }
         self.make_parents(parent)?;
@@ -139,7 +130,7 @@ impl Inner {
         }
         // This includes a directory that another request has just created.
         self.sync_entry(parent)?;
-        self.durable.lock().unwrap_or_else(PoisonError::into_inner).insert(parent.to_owned());
+        locked(&self.durable).insert(parent.to_owned());
         Ok(())
     }
 
@@ -154,7 +145,7 @@ impl Inner {
     /// Charges `bytes` to the quota.
     fn take(&self, bytes: u64) -> io::Result<()> {
         let Some(quota) = self.quota_bytes else { return Ok(()) };
-        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = locked(&self.used);
         let now = match *used {
             Some(used) => used,
             None => count(&self.root)?,
@@ -168,7 +159,7 @@ impl Inner {
     }
 
     fn give_back(&self, bytes: u64) {
-        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = locked(&self.used);
         *used = used.map(|used| used.saturating_sub(bytes));
     }
 }

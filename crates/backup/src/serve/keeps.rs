@@ -6,14 +6,9 @@
 //! 20260131T030000Z-0a1b2c3d 0-57,60
 //! ```
 
+use sempre_fs_util::locked;
 use crate::names::{self, KEEPS};
-use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
-    fmt::Write as _,
-    fs,
-    path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::{BTreeMap, BTreeSet, HashMap}, fmt::Write as _, fs, path::{Path, PathBuf}, sync::Mutex};
 
 /// A larger list is not read, and retains every pack. The list for 10 TB of scattered packs is
 /// smaller.
@@ -104,7 +99,7 @@ impl KeepsCache {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             entries => entries?,
         };
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = locked(&self.0);
         for entry in entries {
             let name = entry?.file_name().to_string_lossy().into_owned();
             let path = root.join(KEEPS).join(&name);

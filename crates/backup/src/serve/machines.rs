@@ -1,14 +1,11 @@
 //! The repositories of machines outside the cluster. Each has the directory `NAME`, and the file
 //! `NAME.token` with the hash of its secret. Only a command on this host writes that file.
 
+use sempre_fs_util::locked;
 use super::{Rule, Served, Server};
 use crate::{Error, Result, store::wire::Ask};
 use sempre_model::MemberId;
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-    sync::{Arc, PoisonError},
-};
+use std::{fs, io, path::{Path, PathBuf}, sync::Arc};
 
 fn token_file(dir: &Path, name: &MemberId) -> PathBuf {
     dir.join(format!("{name}.token"))
@@ -57,7 +54,7 @@ impl Server {
             is_valid.then(|| Rule { folder: rule.folder.join(name.as_str()), ..rule.clone() })
         };
         let rule = admitted.await.ok_or_else(|| Error::Refused("the token is not valid for this directory, or the server's disk is not mounted; `sempre backup machines add NAME` on the server prints a new one".into()))?;
-        let mut all = self.machines.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = locked(&self.machines);
         Ok(all
             .entry(rule.folder.clone())
             .or_insert_with(|| Served::new(rule, &self.notes, &self.now))

@@ -1,20 +1,13 @@
 //! A store in a directory, on a local disk or a network file system.
 
+use sempre_fs_util::locked;
 use super::{Append, Listed, Recent, Store, tail::Tail};
 use crate::{Error, Result};
 use async_trait::async_trait;
 use bytes::Bytes;
 use rand::RngExt;
 use rustix::fs::{CWD, RenameFlags};
-use std::{
-    collections::BTreeSet,
-    fs::{self, DirBuilder, File, OpenOptions},
-    io::{self, ErrorKind, Read, Write},
-    ops::Range,
-    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeSet, fs::{self, DirBuilder, File, OpenOptions}, io::{self, ErrorKind, Read, Write}, ops::Range, os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt}, path::{Path, PathBuf}, sync::{Arc, Mutex}};
 
 /// New objects are written here first. Files that a crashed writer left are [`Store::leftovers`].
 pub(crate) const UNFINISHED: &str = "tmp/";
@@ -100,7 +93,7 @@ impl Inner {
 
     fn touched(&self, path: &Path) {
         if let Some(parent) = path.parent() {
-            let mut unsynced = self.unsynced.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut unsynced = locked(&self.unsynced);
             unsynced.insert(parent.to_owned());
         }
     }
@@ -126,11 +119,11 @@ impl Inner {
 
     fn barrier(&self) -> io::Result<()> {
         let unsynced =
-            std::mem::take(&mut *self.unsynced.lock().unwrap_or_else(PoisonError::into_inner));
+            std::mem::take(&mut *locked(&self.unsynced));
         let mut left = unsynced.iter();
         let done = left.try_for_each(|dir| File::open(dir)?.sync_all());
         if done.is_err() {
-            self.unsynced.lock().unwrap_or_else(PoisonError::into_inner).extend(unsynced);
+            locked(&self.unsynced).extend(unsynced);
         }
         done
     }

@@ -1,10 +1,8 @@
 //! When a failed request to a store on the network is repeated.
 
+use sempre_fs_util::locked;
 use crate::Progress;
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use std::{sync::{Arc, Mutex}, time::{Duration, Instant}};
 
 /// The outage of a store that a backup or a restore outlasts.
 pub(super) const OUTAGE: Duration = Duration::from_secs(600);
@@ -50,12 +48,12 @@ impl Retries {
     }
 
     pub fn begin_transfer(&self, progress: &Arc<Progress>) {
-        *self.transfer.lock().unwrap_or_else(PoisonError::into_inner) = Some(progress.clone());
+        *locked(&self.transfer) = Some(progress.clone());
     }
 
     /// Whether an operation that began at this time gets another attempt.
     pub fn allows(&self, tried: u32, began: Instant) -> bool {
-        let transfer = self.transfer.lock().unwrap_or_else(PoisonError::into_inner);
+        let transfer = locked(&self.transfer);
         let is_waiting = transfer.as_ref().is_some_and(|progress| !progress.is_cancelled());
         tried < self.policy.tries || is_waiting && began.elapsed() < self.policy.outage
     }

@@ -1,5 +1,6 @@
 //! A thread that copies files into a backup.
 
+use sempre_fs_util::locked;
 use super::{
     BLOCK_BYTES, Shared,
     order::{Job, Jobs, Order},
@@ -10,14 +11,7 @@ use crate::{
     manifest::{Block, EntryContent, Part, Stamp, Stats},
     source::{Source, SourceContent, stamp},
 };
-use std::{
-    fs::File,
-    io,
-    os::unix::fs::FileExt,
-    sync::{Arc, Mutex, PoisonError},
-    thread,
-    time::Duration,
-};
+use std::{fs::File, io, os::unix::fs::FileExt, sync::{Arc, Mutex}, thread, time::Duration};
 
 /// The interval at which a throttled thread checks whether it was stopped.
 const THROTTLE_STEP: Duration = Duration::from_millis(200);
@@ -41,7 +35,7 @@ impl Copier {
             if self.shared.is_stopped() {
                 return Ok(());
             }
-            let next = jobs.lock().unwrap_or_else(PoisonError::into_inner).next(&self.shared)?;
+            let next = locked(jobs).next(&self.shared)?;
             let Some(job) = next else { break };
             order.done(job.number, self.entry(job)?)?;
         }

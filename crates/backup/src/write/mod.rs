@@ -12,6 +12,7 @@ mod packer;
 mod rules;
 mod stream;
 
+use sempre_fs_util::locked;
 use crate::{
     Adopted, Backup, Error, Repository, Result,
     manifest::{Files, Outcome, SegmentBuilder, Stats},
@@ -149,7 +150,7 @@ impl Writing {
 
     /// The statistics so far.
     pub fn stats(&self) -> Stats {
-        let mut stats = *self.shared.stats.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stats = *locked(&self.shared.stats);
         stats.took_ms = u64::try_from(self.shared.began.elapsed().as_millis()).unwrap_or(u64::MAX);
         stats
     }
@@ -201,7 +202,7 @@ fn copy_all(shared: &Arc<Shared>, sources: Vec<Source>, first_segment: u32) -> R
                 if let Err(error) = worked {
                     shared.stopped.store(true, Ordering::Relaxed);
                     order.wake();
-                    failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
+                    locked(&failure).get_or_insert(error);
                 }
             });
         }
@@ -223,13 +224,13 @@ impl Shared {
     }
 
     fn count(&self, add: impl FnOnce(&mut Stats)) {
-        add(&mut self.stats.lock().unwrap_or_else(PoisonError::into_inner));
+        add(&mut locked(&self.stats));
     }
 
     /// Stores the pack references, if the store needs them to retain older packs for this backup.
     async fn renew(&self) -> Result<()> {
         let text = {
-            let keeps = self.keeps.lock().unwrap_or_else(PoisonError::into_inner);
+            let keeps = locked(&self.keeps);
             let is_wanted = self.repository.store.wants_renewals() && !keeps.is_empty();
             is_wanted.then(|| keeps.to_text())
         };
@@ -241,7 +242,7 @@ impl Shared {
 
     /// Starts the upload of a finished file list segment.
     fn close_segment(&self, builder: &SegmentBuilder, number: u32) -> Result<()> {
-        let mut keeps = self.keeps.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keeps = locked(&self.keeps);
         for pack in builder.packs().iter().filter(|pack| pack.backup != self.id) {
             keeps.add(&pack.backup, pack.number);
         }

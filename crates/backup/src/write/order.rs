@@ -1,17 +1,14 @@
 //! Hands out files in path order, and restores that order in the file list after they finish in any
 //! order.
 
+use sempre_fs_util::locked;
 use super::Shared;
 use crate::{
     Entry, Error, Result,
     manifest::{EntryContent, Files, PART_BYTES, Part, SegmentBuilder},
     source::{Source, SourceContent},
 };
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
-    time::Instant,
-};
+use std::{collections::BTreeMap, sync::{Arc, Condvar, Mutex, PoisonError}, time::Instant};
 
 /// The limits on files that finish before an earlier one, and on their blocks.
 const AHEAD_FILES: usize = 20_000;
@@ -125,13 +122,9 @@ impl Order {
         Self { shared, state: Mutex::new(state), moved: Condvar::new() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a finished file. Blocks while too many files are ahead of a slower one.
     pub(super) fn done(&self, number: usize, entry: Option<Entry>) -> Result<()> {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         while number != state.next
             && (state.ahead.len() >= AHEAD_FILES || state.ahead_blocks >= AHEAD_BLOCKS)
             && !self.shared.is_stopped()
@@ -161,7 +154,7 @@ impl Order {
     pub(super) fn wake(&self) {
         // A thread that is about to wait holds the lock, so it either checks before this or is
         // woken.
-        drop(self.state());
+        drop(locked(&self.state));
         self.moved.notify_all();
     }
 
@@ -175,7 +168,7 @@ impl Order {
 
     /// Writes the last segment, and returns the number of segments.
     pub(super) fn finish(self) -> Result<u32> {
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         if !state.builder.is_empty() {
             self.close(&mut state)?;
         }

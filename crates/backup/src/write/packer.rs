@@ -1,5 +1,6 @@
 //! Packs: each thread appends its new blocks to a pack until that is large enough to upload.
 
+use sempre_fs_util::locked;
 use super::Shared;
 use crate::{
     Error, Result, Store,
@@ -7,10 +8,7 @@ use crate::{
     seal::{Compressor, Kind, Sealer},
 };
 use bytes::Bytes;
-use std::{
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
-    time::Instant,
-};
+use std::{sync::{Arc, Mutex, atomic::Ordering}, time::Instant};
 use tokio::{runtime::Handle, sync::Semaphore, task::JoinSet};
 
 /// A pack is closed at this size, at which disks and object stores reach their full throughput.
@@ -37,7 +35,7 @@ impl Uploads {
     pub(super) fn put(&self, name: String, object: Bytes) -> Result<()> {
         let permit = self.runtime.block_on(self.permits.clone().acquire_owned());
         let store = self.store.clone();
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = locked(&self.running);
         while let Some(done) = running.try_join_next() {
             joined(done)?;
         }
@@ -54,7 +52,7 @@ impl Uploads {
     /// Waits for all uploads.
     pub(super) async fn finish(&self) -> Result<()> {
         let mut running =
-            std::mem::take(&mut *self.running.lock().unwrap_or_else(PoisonError::into_inner));
+            std::mem::take(&mut *locked(&self.running));
         while let Some(done) = running.join_next().await {
             joined(done)?;
         }
@@ -64,7 +62,7 @@ impl Uploads {
     /// Waits for all uploads, even if some fail.
     pub(super) async fn drain(&self) {
         let mut running =
-            std::mem::take(&mut *self.running.lock().unwrap_or_else(PoisonError::into_inner));
+            std::mem::take(&mut *locked(&self.running));
         while running.join_next().await.is_some() {}
     }
 }

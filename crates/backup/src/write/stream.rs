@@ -3,6 +3,7 @@
 //! The caller's thread collects blocks in batches, and worker threads store them. The file list is
 //! in the order in which the files end, so its segments count as `late_segments`.
 
+use sempre_fs_util::locked;
 use super::{
     BLOCK_BYTES, Shared, Writing,
     copy::{Fresh, is_zero},
@@ -14,15 +15,7 @@ use crate::{
     manifest::{Block, EntryContent, PART_BYTES, Part, Stamp},
     unless_damaged,
 };
-use std::{
-    collections::{HashMap, HashSet},
-    io::Read,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
-        mpsc::{Receiver, SyncSender, sync_channel},
-    },
-};
+use std::{collections::{HashMap, HashSet}, io::Read, sync::{Arc, Mutex, PoisonError, atomic::{AtomicBool, AtomicUsize, Ordering}, mpsc::{Receiver, SyncSender, sync_channel}}};
 
 /// The size of a batch. Its new blocks are adjacent in a pack, so a restore reads them together.
 const BATCH_BYTES: usize = 32 * BLOCK_BYTES as usize;
@@ -87,10 +80,6 @@ impl Writing {
         self.segments += copied;
         Ok(copied)
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn copy_all(

@@ -1,16 +1,12 @@
 //! Reads and writes the objects of an open repository, under the names that `restic` uses.
 
+use sempre_fs_util::locked;
 use super::{COMPRESSION, Cipher, Id, hash};
 use crate::{Error, PREFIX, Result};
 use bytes::Bytes;
 use sempre_backup::{Error as StoreError, Listed, Store};
 use serde::{Serialize, de::DeserializeOwned};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io,
-    ops::Range,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::{BTreeMap, BTreeSet}, io, ops::Range, sync::{Arc, Mutex}};
 use tokio::runtime::Handle;
 
 /// The first byte of a compressed JSON document.
@@ -123,7 +119,7 @@ impl Objects {
     /// Stores an object under its hash.
     pub(crate) fn write(&self, kind: FileType, content: Bytes) -> Result<Id> {
         let id = hash(&content);
-        self.written.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
+        locked(&self.written).insert(id);
         match self.runtime.block_on(self.store.put_new(&key(kind, &id), content)) {
             // The response to an earlier request was lost.
             Ok(()) | Err(StoreError::Exists { .. }) => Ok(id),

@@ -1,5 +1,6 @@
 //! Stores the blobs of a backup, unless the repository has an intact copy.
 
+use sempre_fs_util::locked;
 use crate::{
     Error, Result,
     format::{
@@ -8,21 +9,10 @@ use crate::{
     },
 };
 use sempre_backup::{Stats, is_incompressible};
-use std::{
-    collections::{BTreeSet, HashSet},
-    sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
-        mpsc::{Receiver, SyncSender, sync_channel},
-    },
-    thread,
-};
+use std::{collections::{BTreeSet, HashSet}, sync::{Arc, Mutex, OnceLock, mpsc::{Receiver, SyncSender, sync_channel}}, thread};
 
 /// The number of chunks that wait for each thread.
 const QUEUED: usize = 2;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The ID of a chunk that a thread will hash.
 #[derive(Clone, Default)]
@@ -82,17 +72,17 @@ impl<'a> Sink<'a> {
     pub(super) fn reuse(&self, key: BlobKey) -> bool {
         let best = self.index.copies(key).next().map(|(pack, _)| pack);
         let best = best.filter(|pack| !self.is_full && self.index.packs[*pack].is_reusable());
-        lock(&self.reused).extend(best);
+        locked(&self.reused).extend(best);
         best.is_some()
     }
 
     /// Whether the caller is the first of this backup to store a blob.
     pub(super) fn claim(&self, key: BlobKey) -> bool {
-        lock(&self.new_blobs).insert(key)
+        locked(&self.new_blobs).insert(key)
     }
 
     pub(super) fn finish(&self, builder: PackBuilder) -> Result<()> {
-        builder.finish().map(|packs| lock(&self.new_packs).extend(packs))
+        builder.finish().map(|packs| locked(&self.new_packs).extend(packs))
     }
 
     /// Runs `walk`, while threads store the chunks that it queues.
@@ -109,18 +99,18 @@ impl<'a> Sink<'a> {
             for chunks in std::iter::repeat_n(Arc::new(Mutex::new(chunks)), threads) {
                 scope.spawn(move || {
                     if let Err(error) = self.store_chunks(&chunks) {
-                        lock(&self.failure).get_or_insert(error);
+                        locked(&self.failure).get_or_insert(error);
                     }
                 });
             }
             walk(Queue(queue))
         });
-        lock(&self.failure).take().map_or(walked, Err)
+        locked(&self.failure).take().map_or(walked, Err)
     }
 
     fn store_chunks(&self, chunks: &Mutex<Receiver<Chunk>>) -> Result<()> {
         let mut builder = PackBuilder::new(self.index.objects, BlobType::Data)?;
-        let next = || lock(chunks).recv().ok().filter(|_| lock(&self.failure).is_none());
+        let next = || locked(chunks).recv().ok().filter(|_| locked(&self.failure).is_none());
         while let Some(chunk) = next() {
             let key = (BlobType::Data, hash(&chunk.content));
             chunk.id.0.get_or_init(|| Some(key.1));
@@ -135,7 +125,7 @@ impl<'a> Sink<'a> {
     /// of the new data.
     pub(crate) fn publish(&self) -> Result<Stats> {
         let (objects, mut packs) =
-            (self.index.objects, std::mem::take(&mut *lock(&self.new_packs)));
+            (self.index.objects, std::mem::take(&mut *locked(&self.new_packs)));
         let mut stats = Stats::default();
         for blob in packs.iter().flat_map(|pack| &pack.blobs) {
             let bytes = blob.content_bytes();
@@ -147,7 +137,7 @@ impl<'a> Sink<'a> {
                 stats.noise_bytes += if is_noise { bytes } else { 0 };
             }
         }
-        let reused = Vec::from_iter(lock(&self.reused).iter().map(|n| &self.index.packs[*n]));
+        let reused = Vec::from_iter(locked(&self.reused).iter().map(|n| &self.index.packs[*n]));
         let needed = packs.iter().chain(reused.iter().map(|pack| &pack.entry));
         let needed = Vec::from_iter(needed.map(|pack| pack.id));
         let expect_stored = || {

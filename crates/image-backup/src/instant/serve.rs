@@ -1,16 +1,13 @@
 //! A FUSE file system whose root is the image file.
 
+use sempre_fs_util::locked;
 use super::overlay::Overlay;
 use crate::Error;
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, INodeNo, InitFlags, KernelConfig, LockOwner,
     OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyWrite, Request, SetAttr, WriteFlags,
 };
-use std::{
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, SystemTime},
-};
+use std::{io, sync::{Arc, Mutex}, time::{Duration, SystemTime}};
 
 /// The longest write request. It bounds the memory that each thread touches.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
@@ -46,10 +43,6 @@ impl ImageFile {
         Self { overlay, attributes: Mutex::new(attributes) }
     }
 
-    fn attributes(&self) -> MutexGuard<'_, FileAttr> {
-        self.attributes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// How many of `bytes` at `offset` are inside the image.
     fn inside(&self, offset: u64, bytes: usize) -> usize {
         self.overlay.bytes.saturating_sub(offset).min(bytes as u64) as usize
@@ -74,7 +67,7 @@ impl Filesystem for ImageFile {
     }
 
     fn getattr(&self, _: &Request, _: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        reply.attr(&ATTRIBUTE_TTL, &self.attributes());
+        reply.attr(&ATTRIBUTE_TTL, &locked(&self.attributes));
     }
 
     fn setattr(
@@ -86,7 +79,7 @@ impl Filesystem for ImageFile {
         _: bool,
         reply: ReplyAttr,
     ) {
-        let mut attributes = self.attributes();
+        let mut attributes = locked(&self.attributes);
         if size.is_some_and(|size| size != attributes.size) {
             return reply.error(Errno::EPERM);
         }
@@ -132,7 +125,7 @@ impl Filesystem for ImageFile {
             return reply.error(Errno::ENOSPC);
         }
         // A backup of this file detects changes by its times.
-        self.attributes().mtime = SystemTime::now();
+        locked(&self.attributes).mtime = SystemTime::now();
         match self.overlay.write(offset, data) {
             Ok(()) => reply.written(data.len() as u32),
             Err(error) => reply.error(errno(offset, &error)),

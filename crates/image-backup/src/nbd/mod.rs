@@ -11,13 +11,10 @@ mod url;
 
 pub(crate) use url::Url;
 
+use sempre_fs_util::locked;
 use crate::{Error, Extent, ExtentState, ImageSource, OpenSource, Result, SourceSettings};
 use connection::{Connection, Status, explain, number};
-use std::{
-    fs::File,
-    io::{self, BufRead, BufReader, BufWriter, Seek, Write},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{fs::File, io::{self, BufRead, BufReader, BufWriter, Seek, Write}, sync::Mutex};
 
 /// The most that the second pass reads at once to check for zeros.
 const ZEROS_BYTES_MAX: u64 = 4 << 20;
@@ -39,10 +36,6 @@ pub(crate) struct Export {
     is_bitmap_trusted: bool,
     /// A temporary file with five numbers for each range: state, offset, length and digest.
     log: Mutex<BufWriter<File>>,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn failed(url: &str) -> impl Fn(io::Error) -> Error {

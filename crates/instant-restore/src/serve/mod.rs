@@ -12,19 +12,11 @@ mod kernel;
 mod names;
 mod nodes;
 
+use sempre_fs_util::locked;
 use crate::{location::Location, shared::Shared};
 use fuser::{BackingId, Errno};
 use nodes::Nodes;
-use std::{
-    collections::HashMap,
-    fs::File,
-    io,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::HashMap, fs::File, io, sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak, atomic::{AtomicBool, AtomicU64, Ordering}}, time::Duration};
 
 /// How long the kernel may cache a lookup. All name changes go through the kernel.
 const NAME_TTL: Duration = Duration::from_secs(3600);
@@ -85,10 +77,6 @@ struct Handle {
     backing: Option<Arc<BackingId>>,
     /// The kernel has used the handle, so it has received the reply to the open.
     used: AtomicBool,
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl FileSystem {

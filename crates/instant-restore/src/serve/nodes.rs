@@ -1,13 +1,8 @@
 //! Inode table: holds a descriptor for each inode that the kernel caches, so that an inode number
 //! stays valid after a rename or unlink. The size is limited by the process's open file limit.
 
-use std::{
-    collections::HashMap,
-    io,
-    os::fd::OwnedFd,
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use sempre_fs_util::locked;
+use std::{collections::HashMap, io, os::fd::OwnedFd, path::PathBuf, sync::{Arc, Mutex}};
 
 /// An inode, opened with `O_PATH`.
 pub(crate) struct Node {
@@ -21,20 +16,16 @@ pub(crate) struct Node {
 pub(crate) struct Nodes(Mutex<HashMap<u64, Node>>);
 
 impl Nodes {
-    fn map(&self) -> MutexGuard<'_, HashMap<u64, Node>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Counts one lookup by the kernel.
     pub(crate) fn remember(&self, inode: u64, fd: OwnedFd, is_dir: bool) {
-        let mut map = self.map();
+        let mut map = locked(&self.0);
         let node =
             map.entry(inode).or_insert_with(|| Node { fd: Arc::new(fd), is_dir, lookups: 0 });
         node.lookups += 1;
     }
 
     pub(crate) fn forget(&self, inode: u64, lookups: u64) {
-        let mut map = self.map();
+        let mut map = locked(&self.0);
         if let Some(node) = map.get_mut(&inode) {
             node.lookups = node.lookups.saturating_sub(lookups);
             if node.lookups == 0 {
@@ -47,13 +38,13 @@ impl Nodes {
     /// whose working directory is in the mount can still open files, which are then looked up
     /// again.
     pub(crate) fn keep_only(&self, kept: impl Fn(u64) -> bool) {
-        self.map().retain(|inode, node| node.is_dir || kept(*inode));
+        locked(&self.0).retain(|inode, node| node.is_dir || kept(*inode));
     }
 
     pub(crate) fn get(&self, inode: u64) -> io::Result<Arc<OwnedFd>> {
         // ESTALE makes the kernel repeat the lookup.
         let stale = || io::Error::from(rustix::io::Errno::STALE);
-        self.map().get(&inode).map(|node| node.fd.clone()).ok_or_else(stale)
+        locked(&self.0).get(&inode).map(|node| node.fd.clone()).ok_or_else(stale)
     }
 }
 

@@ -4,19 +4,10 @@
 //! A bit may be set on disk only when its block is durable. To save bits, take a snapshot of them,
 //! sync the file that they describe, then save the snapshot.
 
+use sempre_fs_util::locked;
 use super::files::{FileRecord, WORD_BLOCKS};
 use crate::{Error, Result};
-use std::{
-    fs::File,
-    io::{self, Read},
-    ops::Range,
-    os::unix::fs::FileExt,
-    path::{Path, PathBuf},
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+use std::{fs::File, io::{self, Read}, ops::Range, os::unix::fs::FileExt, path::{Path, PathBuf}, sync::{Mutex, atomic::{AtomicU64, Ordering}}};
 
 /// The bits of all files.
 #[derive(Debug)]
@@ -103,7 +94,7 @@ impl Bitmap {
     /// Durably merges the snapshots into the bitmap on disk. The blocks that they describe must
     /// already be durable.
     pub(crate) fn save(&self, snapshots: &[Snapshot]) -> Result<()> {
-        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut saved = locked(&self.saved);
         let written = self.write(&mut saved, snapshots);
         written.map_err(Error::io("write", &self.path))
     }
