@@ -63,7 +63,7 @@ pub use store::{
     Append, Credentials, DirStore, Listed, ObjectLock, Recent, Remote, RetryPolicy, S3, S3Config,
     Sftp, StaticKey, Store,
 };
-pub use task::{at_most, concurrently, resume_panic, share};
+pub use task::{at_most, blocking, concurrently, resume_panic, share};
 pub use usage::Usage;
 pub use verify::{AffectedBackup, Damage, Verified, VerifyOptions};
 pub use wal::{Fetched, PartialSegment, SegmentName, WalList, WalWriter, segment_name};

@@ -37,6 +37,11 @@ pub fn resume_panic<T>(error: JoinError) -> T {
     std::panic::resume_unwind(error.try_into_panic().unwrap_or_else(|error| Box::new(error)))
 }
 
+/// Runs `work` on the blocking pool of the runtime.
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(resume_panic)
+}
+
 /// Gives each worker a thread, which takes jobs until none is left or any job has failed.
 pub fn share<W: Send, J, E: Send>(
     workers: &mut [W],

@@ -4,9 +4,8 @@ use crate::{
     Error, ImageBackup, OpenSource, Result,
     catalog::{BLOCK_BYTES, Description, FORMAT},
     copy::copy,
-    threads::blocking,
 };
-use sempre_backup::{Backup, Options, Progress, Repository, Writer, Writing, shrinkage};
+use sempre_backup::{Backup, Options, Progress, Repository, Writer, Writing, shrinkage, blocking};
 use sempre_model::{Lsn, MemberId};
 use std::{sync::Arc, time::Duration};
 use tokio::runtime::Handle;

@@ -7,9 +7,8 @@ use crate::{
         BLOCK_BYTES, BlockList, PAGE_BYTES, Page, SEGMENT_PAGES, block_count, block_range,
         page_range,
     },
-    threads::share,
 };
-use sempre_backup::{Block, BlockWriter, Writing};
+use sempre_backup::{Block, BlockWriter, Writing, share};
 use std::{collections::BTreeSet, ops::Range};
 
 /// The number of blocks in one read: 1 MiB, which stays in the processor's cache until it is stored.

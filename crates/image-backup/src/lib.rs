@@ -15,7 +15,6 @@ mod reader;
 mod restore;
 mod source;
 mod target;
-mod threads;
 
 pub use back_up::{BackupSettings, back_up};
 pub use catalog::{ImageBackup, backups, select};

@@ -3,9 +3,8 @@
 use crate::{
     Error, ImageBackup, Result, Target,
     catalog::{PAGE_BYTES, block_range, page_range},
-    threads::{blocking, share},
 };
-use sempre_backup::{Block, Fetcher, Progress};
+use sempre_backup::{Block, Fetcher, Progress, blocking, share};
 use std::{ops::Range, sync::Arc};
 use tokio::runtime::Handle;
 

@@ -5,7 +5,7 @@ use crate::{
     Error, Result, background, interlock, mounts::Mount, shared::Shared, source::Source, startup,
     state,
 };
-use sempre_backup::{Backup, Repository};
+use sempre_backup::{Backup, Repository, blocking};
 use std::{collections::BTreeMap, path::{Path, PathBuf}, sync::{Arc, atomic::{AtomicBool, Ordering}}, time::Duration};
 use tokio::runtime::Handle;
 
@@ -112,8 +112,7 @@ impl Instant {
     ) -> Result<Serving> {
         let source = Source::new(repository, backup, Handle::current());
         let target = target.to_owned();
-        let mounted = tokio::task::spawn_blocking(move || startup::mount(source, &target, options));
-        mounted.await.unwrap_or_else(sempre_backup::resume_panic)
+        blocking(move || startup::mount(source, &target, options)).await
     }
 }
 
@@ -186,13 +185,13 @@ impl Serving {
     pub async fn switch(&mut self) -> Result<()> {
         self.local().await;
         let shared = self.shared.clone();
-        let prepared = tokio::task::spawn_blocking(move || {
+        let prepared = blocking(move || {
             shared.check_locations()?;
             // The marker says that the repository is no longer needed, so sync all data first.
             shared.sync_locations()?;
             shared.state.set_complete()
         });
-        prepared.await.unwrap_or_else(sempre_backup::resume_panic)?;
+        prepared.await?;
         // The interlock is detached last. Once it is open, the database can be restarted.
         for mount in &self.mounts {
             mount.detach()?;
@@ -201,8 +200,7 @@ impl Serving {
         self.switched = true;
         self.shared.stopped.store(true, Ordering::Release);
         let shared = self.shared.clone();
-        let cleaned = tokio::task::spawn_blocking(move || clean_up(&shared));
-        cleaned.await.unwrap_or_else(sempre_backup::resume_panic)
+        blocking(move || clean_up(&shared)).await
     }
 
     /// Suspends an unfinished restore after the database was stopped: detaches the mounts and waits
@@ -226,15 +224,13 @@ impl Serving {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         let mounts = self.mounts;
-        let closed = tokio::task::spawn_blocking(move || mounts.iter().for_each(Mount::close));
-        closed.await.unwrap_or_else(sempre_backup::resume_panic);
+        blocking(move || mounts.iter().for_each(Mount::close)).await;
         self.shared.stopped.store(true, Ordering::Release);
         // The threads poll that flag. Dropping the last reference releases the lock.
         while Arc::strong_count(&self.shared) > 1 {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let saved = tokio::task::spawn_blocking(move || self.shared.save());
-        saved.await.unwrap_or_else(sempre_backup::resume_panic)
+        blocking(move || self.shared.save()).await
     }
 
     /// Waits, after the switch, until no file is open through the mounts. Only then may the process

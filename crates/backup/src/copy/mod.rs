@@ -8,11 +8,7 @@ mod backups;
 mod identity;
 
 use sempre_fs_util::locked;
-use crate::{
-    Error, Listed, Progress, Repository, Result, names,
-    seal::{self, Kind},
-    wal,
-};
+use crate::{Error, Listed, Progress, Repository, Result, names, seal::{self, Kind}, wal, blocking};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::{collections::BTreeMap, sync::{Arc, Mutex, MutexGuard}, time::Duration};
 use tokio::{sync::Semaphore, time::Instant};
@@ -94,9 +90,7 @@ async fn read_checked(
         object => object,
     };
     let (key, check) = (key.to_owned(), check.clone());
-    let checked =
-        tokio::task::spawn_blocking(move || object.and_then(|it| check(&key, &it).map(|()| it)));
-    Ok(checked.await.unwrap_or_else(crate::resume_panic))
+    Ok(blocking(move || object.and_then(|it| check(&key, &it).map(|()| it))).await)
 }
 
 impl Repository {

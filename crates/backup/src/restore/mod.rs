@@ -5,10 +5,7 @@ mod fetch;
 mod file;
 
 use sempre_fs_util::locked;
-use crate::{
-    Backup, Entry, Error, Progress, Repository, Result,
-    manifest::{EntryContent, Segment},
-};
+use crate::{Backup, Entry, Error, Progress, Repository, Result, manifest::{EntryContent, Segment}, blocking};
 pub use fetch::Fetcher;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -108,11 +105,11 @@ impl Repository {
                 }
             }
             let (shared, backup) = (shared.clone(), backup.clone());
-            let restored = tokio::task::spawn_blocking(move || {
+            let restored = blocking(move || {
                 shared.make_directories(&segment, &backup)?;
                 shared.restore_segment(segment)
             });
-            restored.await.unwrap_or_else(crate::resume_panic)?;
+            restored.await?;
         }
         if shared.options.delta {
             let roots = locked(&shared.roots);

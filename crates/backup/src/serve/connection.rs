@@ -6,15 +6,7 @@ use super::{
     files::{Files, Growing},
     window::{Facts, must_stay},
 };
-use crate::{
-    Error, Result,
-    marks::is_set,
-    names::{self, FENCES, HELD, KEYS, MARKS, OF_BACKUPS, PACKS, RELEASED},
-    store::{
-        dir::{UNFINISHED, list},
-        wire::{ASK, Ask, Line, check_key, check_prefix, status_of},
-    },
-};
+use crate::{Error, Result, marks::is_set, names::{self, FENCES, HELD, KEYS, MARKS, OF_BACKUPS, PACKS, RELEASED}, store::{dir::{UNFINISHED, list}, wire::{ASK, Ask, Line, check_key, check_prefix, status_of}}, blocking};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
@@ -41,13 +33,6 @@ pub(super) struct Connection {
     server: Arc<Server>,
     /// The appendable objects that this connection created, the newest last.
     growing: Mutex<VecDeque<(Ask, Shared)>>,
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(crate::resume_panic)
 }
 
 fn whole(bytes: impl Into<Bytes>) -> StreamedBody {
@@ -160,7 +145,7 @@ impl Connection {
             bytes.extend_from_slice(&chunk);
         }
         let at = ask.at;
-        let appended = blocking(move || {
+        let appended = blocking(move || -> io::Result<_> {
             let mut slot = locked(&begun);
             // It is unavailable after an error, and during a concurrent append.
             let Some(mut growing) = slot.take() else { return Ok(false) };
@@ -238,7 +223,7 @@ async fn put(files: &Files, ask: &Ask, body: Incoming) -> Result<StreamedBody> {
 async fn get(files: &Files, ask: Ask) -> Result<StreamedBody> {
     check_key(&ask.key)?;
     let (path, range) = (files.path(&ask.key), ask.range);
-    let opened = blocking(move || {
+    let opened = blocking(move || -> io::Result<_> {
         let file = File::open(path)?;
         let metadata = file.metadata()?;
         if !metadata.is_file() {
@@ -280,7 +265,7 @@ async fn listed(files: &Files, ask: Ask, unfinished: bool) -> Result<StreamedBod
     check_prefix(&ask.key)?;
     let (root, key) = (files.root().to_owned(), ask.key.clone());
     let recent = ask.recent.clone();
-    let found = blocking(move || {
+    let found = blocking(move || -> io::Result<_> {
         // A missing directory must not appear empty.
         std::fs::read_dir(&root)?;
         let mut lines = Vec::new();

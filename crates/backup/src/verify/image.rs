@@ -4,7 +4,7 @@
 //! list. It is therefore enough to look for the last referenced block of each pack.
 
 use super::{AffectedBackup, Damage, Run, Verified, VerifyOptions, references::References};
-use crate::{Backup, Block, Error, PackRef, Pages, Progress, Repository, Result, names};
+use crate::{Backup, Block, Error, PackRef, Pages, Progress, Repository, Result, names, blocking};
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::runtime::Handle;
 
@@ -38,11 +38,11 @@ impl Run {
             for number in 0..backup.sorted_segments {
                 self.progress.check()?;
                 let mut pages = Pages::new(&self.repository, &backup.id, Handle::current());
-                let read = tokio::task::spawn_blocking(move || {
+                let read = blocking(move || {
                     let failure = gather(&mut pages, number, &mut last).err();
                     (last, failure)
                 });
-                let read = read.await.unwrap_or_else(crate::resume_panic);
+                let read = read.await;
                 self.count(0);
                 last = read.0;
                 if let Some(error) = read.1 {

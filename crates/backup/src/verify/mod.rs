@@ -18,11 +18,7 @@ mod pack;
 mod probe;
 mod references;
 
-use crate::{
-    Backup, Error, Progress, Repository, Result,
-    names::{self, BACKUPS, MARKS, WRITERS},
-    seal::Kind,
-};
+use crate::{Backup, Error, Progress, Repository, Result, names::{self, BACKUPS, MARKS, WRITERS}, seal::Kind, blocking};
 use futures_util::{StreamExt, stream};
 use pack::{Bad, check_pack};
 use references::{BlockRefs, References};
@@ -307,11 +303,8 @@ async fn read_pack(
         Err(error) => return Ok(Checked { name, bytes: 0, found: Err(error) }),
     };
     let bytes = object.len() as u64;
-    let checked = tokio::task::spawn_blocking(move || {
-        let found = Ok(check_pack(&repository, &name, &object, &places));
-        Checked { name, bytes, found }
-    });
-    let checked = checked.await.unwrap_or_else(crate::resume_panic);
+    let check = move || (check_pack(&repository, &name, &object, &places), name);
+    let (bad, name) = blocking(check).await;
     progress.advance(bytes);
-    Ok(checked)
+    Ok(Checked { name, bytes, found: Ok(bad) })
 }

@@ -2,7 +2,7 @@
 //! be intact. Only [`Repository::verify`] reads all of them.
 
 use super::{pack::check_pack, references::BlockRefs};
-use crate::{Backup, Error, PackRef, Repository, Result, concurrently, names};
+use crate::{Backup, Error, PackRef, Repository, Result, concurrently, names, blocking};
 use std::collections::{BTreeSet, HashSet};
 
 /// The number of packs in the sample.
@@ -41,11 +41,8 @@ impl Repository {
                 Err(error) => return wrong(error),
             };
             let repository = self.clone();
-            let checked = tokio::task::spawn_blocking(move || {
-                check_pack(&repository, &name, &object, &BlockRefs::default())
-            });
-            let bad = checked.await.unwrap_or_else(crate::resume_panic);
-            if let Some(bad) = bad {
+            let check = move || check_pack(&repository, &name, &object, &BlockRefs::default());
+            if let Some(bad) = blocking(check).await {
                 return Ok(Some(bad.why));
             }
         }

@@ -13,16 +13,7 @@ mod rules;
 mod stream;
 
 use sempre_fs_util::locked;
-use crate::{
-    Adopted, Backup, Error, Repository, Result,
-    manifest::{Files, Outcome, SegmentBuilder, Stats},
-    names,
-    progress::Progress,
-    seal::Kind,
-    serve::Keeps,
-    source::Source,
-    writer::Writer,
-};
+use crate::{Adopted, Backup, Error, Repository, Result, manifest::{Files, Outcome, SegmentBuilder, Stats}, names, progress::Progress, seal::Kind, serve::Keeps, source::Source, writer::Writer, blocking};
 use copy::Copier;
 pub use image::BlockWriter;
 use order::{Jobs, Order};
@@ -137,8 +128,7 @@ impl Writing {
     /// written. Any read error fails the backup.
     pub async fn copy(&mut self, sources: Vec<Source>) -> Result<u32> {
         let (shared, first) = (self.shared.clone(), self.segments);
-        let copied = tokio::task::spawn_blocking(move || copy_all(&shared, sources, first));
-        let copied = copied.await.unwrap_or_else(crate::resume_panic)?;
+        let copied = blocking(move || copy_all(&shared, sources, first)).await?;
         self.segments += copied;
         Ok(copied)
     }

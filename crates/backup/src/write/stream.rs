@@ -10,11 +10,7 @@ use super::{
     order::Order,
     packer::Packer,
 };
-use crate::{
-    Entry, Error, Result,
-    manifest::{Block, EntryContent, PART_BYTES, Part, Stamp},
-    unless_damaged,
-};
+use crate::{Entry, Error, Result, manifest::{Block, EntryContent, PART_BYTES, Part, Stamp}, unless_damaged, blocking};
 use std::{collections::{HashMap, HashSet}, io::Read, sync::{Arc, Mutex, PoisonError, atomic::{AtomicBool, AtomicUsize, Ordering}, mpsc::{Receiver, SyncSender, sync_channel}}};
 
 /// The size of a batch. Its new blocks are adjacent in a pack, so a restore reads them together.
@@ -75,8 +71,7 @@ impl Writing {
         fill: impl FnOnce(&mut FileSink) -> Result<()> + Send + 'static,
     ) -> Result<u32> {
         let (shared, first) = (self.shared.clone(), self.segments);
-        let copied = tokio::task::spawn_blocking(move || copy_all(&shared, first, fill));
-        let copied = copied.await.unwrap_or_else(crate::resume_panic)?;
+        let copied = blocking(move || copy_all(&shared, first, fill)).await?;
         self.segments += copied;
         Ok(copied)
     }
