@@ -1,7 +1,7 @@
 //! Versions of the configuration, which a restore needs in addition to the data files. They are
 //! never deleted.
 
-use crate::{Error, Progress, Repository, Result, Verified, names::CONFIGURATION, seal::Kind};
+use crate::{Error, Progress, Repository, Result, Verified, names::CONFIGURATION, seal::Kind, unless_exists};
 use sempre_model::Lsn;
 use serde::{
     Serialize,
@@ -62,11 +62,9 @@ impl Repository {
         self.expect_owner().await?;
         let number = newest.map_or(1, |newest| newest.number + 1);
         let key = ConfigurationVersion { number, unix_ms, lsn }.key();
-        match self.put(Kind::Configuration, &key, value).await {
-            // The archiver and a base backup can save the configuration in the same millisecond.
-            Ok(()) | Err(Error::Exists { .. }) => self.store.barrier().await,
-            Err(error) => Err(error),
-        }
+        // The archiver and a base backup can save the configuration in the same millisecond.
+        unless_exists(self.put(Kind::Configuration, &key, value).await)?;
+        self.store.barrier().await
     }
 
     /// Reads every version, and adds the damaged ones to `found`.

@@ -209,3 +209,19 @@ pub fn unless_damaged<T>(read: Result<T>) -> Result<Option<T>> {
         read => read.map(Some),
     }
 }
+
+/// Treats an object that already exists as stored.
+pub fn unless_exists(put: Result<()>) -> Result<()> {
+    match put {
+        Err(Error::Exists { .. }) => Ok(()),
+        put => put,
+    }
+}
+
+/// Returns `None` for an object that is missing.
+pub fn unless_missing<T>(read: Result<T>) -> Result<Option<T>> {
+    match read {
+        Err(Error::Missing { .. }) => Ok(None),
+        read => read.map(Some),
+    }
+}

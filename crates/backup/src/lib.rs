@@ -42,7 +42,7 @@ pub use catalog::Catalog;
 pub use collect::{Plan, Silent};
 pub use configuration::ConfigurationVersion;
 pub use damage::KnownDamage;
-pub use error::{Error, Result, unless_damaged};
+pub use error::{Error, Result, unless_damaged, unless_exists, unless_missing};
 pub use image::Pages;
 pub use key::{Keys, Secret};
 pub use manifest::{

@@ -1,12 +1,6 @@
 //! Backup flags ("marks"), which are set after publication: forgotten, held, and alarms accepted.
 
-use crate::{
-    Error, Repository, Result,
-    manifest::Outcome,
-    names::{self, ACCEPTED, BACKUPS, FORGOTTEN, HELD, MARKS, RELEASED, REMEMBERED},
-    seal::Kind,
-    store::Listed,
-};
+use crate::{Error, Repository, Result, manifest::Outcome, names::{self, ACCEPTED, BACKUPS, FORGOTTEN, HELD, MARKS, RELEASED, REMEMBERED}, seal::Kind, store::Listed, unless_exists};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -116,10 +110,7 @@ impl Repository {
     /// Accepts the alarms of a backup. Returns its full ID.
     pub async fn accept(&self, backup: &str) -> Result<String> {
         let backup = self.backup(backup).await?;
-        match self.put_using_reserve(Kind::Mark, &names::mark(&backup.id, ACCEPTED), &()).await {
-            Err(Error::Exists { .. }) => {}
-            put => put?,
-        }
+        unless_exists(self.put_using_reserve(Kind::Mark, &names::mark(&backup.id, ACCEPTED), &()).await)?;
         self.store.barrier().await?;
         Ok(backup.id)
     }
@@ -143,10 +134,7 @@ impl Repository {
         self.expect_owner().await?;
         let marks = self.marks(id).await?;
         let what = next(marks.iter().map(String::as_str), word, opposite);
-        match self.put_using_reserve(Kind::Mark, &names::mark(id, &what), value).await {
-            Err(Error::Exists { .. }) => {}
-            put => put?,
-        }
+        unless_exists(self.put_using_reserve(Kind::Mark, &names::mark(id, &what), value).await)?;
         self.store.barrier().await
     }
 

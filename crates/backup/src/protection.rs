@@ -4,14 +4,7 @@
 //! packs, which may belong to an earlier backup, its first WAL segment, and the objects that all
 //! backups need.
 
-use crate::{
-    Backup, Error, ObjectLock, PackRef, Repository, Result, S3, SegmentName,
-    names::{self, IDENTITY, KEYS, REPOSITORY},
-    store::Listed,
-    task::concurrently,
-    unless_damaged,
-    wal::{self, HISTORIES},
-};
+use crate::{Backup, ObjectLock, PackRef, Repository, Result, S3, SegmentName, names::{self, IDENTITY, KEYS, REPOSITORY}, store::Listed, task::concurrently, unless_damaged, wal::{self, HISTORIES}, unless_missing};
 use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,10 +66,7 @@ impl Repository {
 
     /// When an object was written. None if it does not exist.
     async fn written_unix_ms(&self, s3: &S3, key: &str) -> Result<Option<u64>> {
-        match s3.head(&self.store_key(key)).await {
-            Err(Error::Missing { .. }) => Ok(None),
-            listed => Ok(Some(listed?.written_unix_ms)),
-        }
+        Ok(unless_missing(s3.head(&self.store_key(key)).await)?.map(|it| it.written_unix_ms))
     }
 
     /// Writes the small objects that all backups need again, so that they are protected as long as a

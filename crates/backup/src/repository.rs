@@ -1,11 +1,6 @@
 //! An open repository: a store, and the keys that encrypt its objects.
 
-use crate::{
-    Error, Keys, Result, Secret, Store,
-    names::{self, IDENTITY, KEYS, REPOSITORY},
-    seal::{self, FORMAT, Kind},
-    task::REQUESTS_AT_ONCE,
-};
+use crate::{Error, Keys, Result, Secret, Store, names::{self, IDENTITY, KEYS, REPOSITORY}, seal::{self, FORMAT, Kind}, task::REQUESTS_AT_ONCE, unless_missing};
 use bytes::Bytes;
 use sempre_model::Engine;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -157,12 +152,8 @@ impl Repository {
 
     /// Opens a repository.
     pub async fn open(store: Arc<dyn Store>, backup_key: &Secret) -> Result<Self> {
-        let plain = match store.get(REPOSITORY).await {
-            Err(Error::Missing { .. }) => {
-                return Err(Error::NoRepository { repository: store.name().to_owned() });
-            }
-            plain => plain?,
-        };
+        let plain = unless_missing(store.get(REPOSITORY).await)?;
+        let plain = plain.ok_or_else(|| Error::NoRepository { repository: store.name().into() })?;
         let plain: Plain =
             serde_json::from_slice(&plain).map_err(|e| Error::damaged(REPOSITORY, e))?;
         if plain.format > OTHER_ENGINE_FORMAT {

@@ -8,11 +8,7 @@
 //! Limits: a copy of the repository that includes `keys/` stays readable with the old key. A
 //! process that has the repository open continues with the keys that it has read.
 
-use crate::{
-    Error, Keys, Repository, Result, Secret,
-    names::{self, KEYS},
-    repository::unwrap_keys,
-};
+use crate::{Keys, Repository, Result, Secret, names::{self, KEYS}, repository::unwrap_keys, unless_exists};
 use std::sync::Arc;
 
 impl Repository {
@@ -20,7 +16,7 @@ impl Repository {
     /// succeeds.
     pub async fn rotate(&mut self, old: &Secret, new: &Secret) -> Result<()> {
         for (epoch, key) in &self.keys.epochs {
-            self.wrap_once(*epoch, key, new).await?;
+            unless_exists(self.wrap(*epoch, key, new).await)?;
         }
         self.store.barrier().await?;
         let by_old = |epoch: u32| names::key(epoch, &old.fingerprint());
@@ -28,7 +24,7 @@ impl Repository {
         let wrapped = self.store.list(KEYS).await?;
         // An earlier attempt may have created the new epoch.
         if wrapped.iter().any(|listed| listed.key == by_old(newest)) {
-            self.wrap_once(newest + 1, &Secret::random(), new).await?;
+            unless_exists(self.wrap(newest + 1, &Secret::random(), new).await)?;
             self.store.barrier().await?;
         }
         self.keys = Arc::<Keys>::new(unwrap_keys(&*self.store, new).await?);
@@ -38,12 +34,5 @@ impl Repository {
             self.delete_due(&by_old(*epoch)).await?;
         }
         self.store.barrier().await
-    }
-
-    async fn wrap_once(&self, epoch: u32, key: &Secret, backup_key: &Secret) -> Result<()> {
-        match self.wrap(epoch, key, backup_key).await {
-            Err(Error::Exists { .. }) => Ok(()),
-            wrapped => wrapped,
-        }
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use sempre_backup::{Error as StoreError, Secret, unless_damaged};
+use sempre_backup::{Error as StoreError, Secret, unless_damaged, unless_exists};
 use serde_json::json;
 use tokio::runtime::Handle;
 
@@ -91,10 +91,7 @@ impl<'a> Keys<'a> {
     }
 
     fn put(&self, key: &str, content: impl Into<Bytes>) -> Result<()> {
-        match self.runtime.block_on(self.files.store.put_new(key, content.into())) {
-            Ok(()) | Err(StoreError::Exists { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
+        unless_exists(self.runtime.block_on(self.files.store.put_new(key, content.into())))?;
         Ok(self.runtime.block_on(self.files.store.barrier())?)
     }
 

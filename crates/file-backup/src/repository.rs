@@ -5,7 +5,7 @@ use crate::{
     format::{Cipher, FileType, Objects, config, directory},
     keys::Keys,
 };
-use sempre_backup::{Secret, Store};
+use sempre_backup::{Secret, Store, unless_missing};
 use std::{
     collections::BTreeSet,
     sync::{Arc, OnceLock},
@@ -52,11 +52,7 @@ impl Files {
     }
 
     pub(crate) async fn has_config(&self) -> Result<bool> {
-        match self.store.get(&config()).await {
-            Ok(_) => Ok(true),
-            Err(sempre_backup::Error::Missing { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
+        Ok(unless_missing(self.store.get(&config()).await)?.is_some())
     }
 
     /// Whether the repository has been initialized.

@@ -46,6 +46,14 @@ pub const LOST_AND_FOUND: &str = "lost+found";
 const REMOVE_TRIES: usize = 20;
 const REMOVE_PAUSE: Duration = Duration::from_millis(20);
 
+/// Returns `None` if the operation has found no such file.
+pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// Locks a mutex, even if a thread has panicked while it held it.
 pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -110,10 +118,7 @@ fn with(dir: &Path, name: &str) -> PathBuf {
 /// Whether the directory holds no usable data: it is missing, is marked incomplete, or contains
 /// only staging entries and `lost+found`.
 pub fn is_vacant(dir: &Path) -> io::Result<bool> {
-    let names = match names(dir) {
-        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(true),
-        names => names?,
-    };
+    let Some(names) = if_found(names(dir))? else { return Ok(true) };
     let is_data = |name: &OsString| !is_staging(name) && name != LOST_AND_FOUND;
     Ok(names.iter().any(|name| name == INCOMPLETE) || !names.iter().any(is_data))
 }

@@ -3,13 +3,8 @@
 //! A server opens its log only at startup and appends to it, so the file is copied and then
 //! truncated. Lines logged in the few microseconds between the two steps are lost.
 
-use super::free_bytes;
-use std::{
-    fs::{self, File},
-    io::{self, ErrorKind, Read, Seek, SeekFrom},
-    os::unix::fs::OpenOptionsExt,
-    path::{Path, PathBuf},
-};
+use super::{free_bytes, if_found};
+use std::{fs::{self, File}, io::{self, Read, Seek, SeekFrom}, os::unix::fs::OpenOptionsExt, path::{Path, PathBuf}};
 
 /// The copy is synced in chunks of this size, which bounds the delay for the database's own syncs.
 const CHUNK_BYTES: u64 = 4 << 20;
@@ -23,11 +18,8 @@ const CHUNK_BYTES: u64 = 4 << 20;
 /// Fails if the log cannot be truncated or copied. After a failed copy it is still truncated,
 /// because a full disk is worse than a lost log.
 pub fn rotate_log(log: &Path, limit: u64) -> io::Result<Option<PathBuf>> {
-    let file = match File::options().read(true).write(true).open(log) {
-        // No server was started yet.
-        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
-        file => file?,
-    };
+    // It is missing until a server is started.
+        let Some(file) = if_found(File::options().read(true).write(true).open(log))? else { return Ok(None) };
     if file.metadata()?.len() <= limit {
         return Ok(None);
     }
@@ -42,10 +34,7 @@ pub fn rotate_log(log: &Path, limit: u64) -> io::Result<Option<PathBuf>> {
 
 fn copy_end(mut log: &File, older: &Path, most: u64) -> io::Result<()> {
     // Remove the old copy first, to free space.
-    match fs::remove_file(older) {
-        Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
-        _ => {}
-    }
+    if_found(fs::remove_file(older))?;
     let mut copy = File::options().write(true).create_new(true).mode(0o600).open(older)?;
     // The copy may grow to twice this size. Half of the free space is left to the database.
     let most = most.min(free_bytes(older)? / 4);

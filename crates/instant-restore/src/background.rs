@@ -1,7 +1,7 @@
 //! Background fetch: several threads fetch the blocks that the database has not requested yet, in
 //! repository order. Foreground reads have priority.
 
-use sempre_fs_util::locked;
+use sempre_fs_util::{locked, if_found};
 use crate::{Error, Options, Result, file::PartialFile, shared::Shared, state::files::FileRecord};
 use std::{
     fs::{self, File},
@@ -234,11 +234,8 @@ pub(crate) fn visit(dir: &Path, each: &mut impl FnMut(File) -> Result<()>) -> Re
 }
 
 fn visit_on(device: u64, dir: &Path, each: &mut impl FnMut(File) -> Result<()>) -> Result<()> {
-    let gone = |e: &std::io::Error| e.kind() == std::io::ErrorKind::NotFound;
-    let entries = match fs::read_dir(dir) {
-        Err(error) if gone(&error) => return Ok(()),
-        entries => entries.map_err(Error::io("list", dir))?,
-    };
+    let entries = if_found(fs::read_dir(dir)).map_err(Error::io("list", dir))?;
+    let Some(entries) = entries else { return Ok(()) };
     for entry in entries {
         let entry = entry.map_err(Error::io("list", dir))?;
         let path = entry.path();
@@ -247,10 +244,8 @@ fn visit_on(device: u64, dir: &Path, each: &mut impl FnMut(File) -> Result<()>) 
             Ok(found) if found.dev() != device => {}
             Ok(found) if found.is_dir() => visit_on(device, &path, each)?,
             Ok(found) if found.is_file() => {
-                match File::options().read(true).write(true).open(&path) {
-                    Err(error) if gone(&error) => {}
-                    file => each(file.map_err(Error::io("open", &path))?)?,
-                }
+                let file = if_found(File::options().read(true).write(true).open(&path));
+                file.map_err(Error::io("open", &path))?.map_or(Ok(()), &mut *each)?;
             }
             _ => {}
         }

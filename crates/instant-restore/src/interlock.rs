@@ -5,6 +5,7 @@
 //! notice instead of a version. The real content is mounted over it last, and becomes unavailable
 //! when the serving process exits.
 
+use sempre_fs_util::if_found;
 use crate::{Error, Result, location::Location, state::STATE_DIR};
 use rustix::fs::{CWD, Mode, OFlags, openat};
 use std::{
@@ -45,10 +46,7 @@ pub(crate) fn close(mut file: File, target: &Path, content: &[u8]) -> Result<()>
 /// running.
 pub(crate) fn is_open(target: &Path) -> Result<bool> {
     let file = target.join(FILE);
-    let content = match fs::read(&file) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
-        content => content.map_err(Error::io("read", &file))?,
-    };
+    let Some(content) = if_found(fs::read(&file)).map_err(Error::io("read", &file))? else { return Ok(false) };
     // A process that died while writing the notice has left a prefix of it.
     Ok(!NOTICE.as_bytes().starts_with(&content))
 }
@@ -57,8 +55,5 @@ pub(crate) fn is_open(target: &Path) -> Result<bool> {
 pub(crate) fn open(target: &Path) -> Result<()> {
     let (kept, file) = (target.join(STATE_DIR).join(FILE), target.join(FILE));
     let moved = fs::rename(&kept, &file).and_then(|()| File::open(target)?.sync_all());
-    match moved {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        moved => moved.map_err(Error::io("replace", &file)),
-    }
+    if_found(moved).map(drop).map_err(Error::io("replace", &file))
 }

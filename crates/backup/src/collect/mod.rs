@@ -233,9 +233,7 @@ impl Repository {
         for packs in concurrently(reads).await? {
             match packs {
                 Ok(packs) => needed.extend(packs.iter().map(|pack| pack.name())),
-                Err(
-                    error @ (Error::Damaged { .. } | Error::Format { .. } | Error::Missing { .. }),
-                ) => roots.unknown.push(error.to_string()),
+                Err(error) if error.is_damage() => roots.unknown.push(error.to_string()),
                 Err(error) => return Err(error),
             }
         }

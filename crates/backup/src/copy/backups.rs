@@ -1,9 +1,7 @@
 //! Copies the backups of the database or of an image, and the flags that protect backups.
 
 use super::Transfer;
-use crate::{
-    Backup, Error, PackRef, Repository, Result, concurrently, names, seal::Kind, serve::Keeps,
-};
+use crate::{Backup, Error, PackRef, Repository, Result, concurrently, names, seal::Kind, serve::Keeps, unless_exists};
 use std::collections::{BTreeMap, BTreeSet};
 
 fn file_lists(backup: &Backup) -> Vec<String> {
@@ -203,8 +201,5 @@ async fn keep_packs(
     if keeps.is_empty() || !target.store.wants_renewals() {
         return Ok(());
     }
-    match target.store.put_new(&names::keeps(&backup.id), keeps.to_text().into()).await {
-        Err(Error::Exists { .. }) => Ok(()),
-        put => put,
-    }
+    unless_exists(target.store.put_new(&names::keeps(&backup.id), keeps.to_text().into()).await)
 }

@@ -8,7 +8,7 @@ mod backups;
 mod identity;
 
 use sempre_fs_util::locked;
-use crate::{Error, Listed, Progress, Repository, Result, names, seal::{self, Kind}, wal, blocking};
+use crate::{Error, Listed, Progress, Repository, Result, names, seal::{self, Kind}, wal, blocking, unless_exists};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::{collections::BTreeMap, sync::{Arc, Mutex, MutexGuard}, time::Duration};
 use tokio::{sync::Semaphore, time::Instant};
@@ -242,11 +242,8 @@ impl Transfer {
             self.target.store.delete(key).await?;
         }
         self.pace(bytes).await;
-        match self.target.store.put_new(key, object).await {
-            // A request of a killed run has arrived late.
-            Err(Error::Exists { .. }) => {}
-            put => put?,
-        }
+        // A request of a killed run has arrived late.
+            unless_exists(self.target.store.put_new(key, object).await)?;
         self.sent().present.insert(key.into(), bytes);
         Ok(None)
     }

@@ -4,7 +4,7 @@
 mod fetch;
 mod file;
 
-use sempre_fs_util::locked;
+use sempre_fs_util::{locked, if_found};
 use crate::{Backup, Entry, Error, Progress, Repository, Result, manifest::{EntryContent, Segment}, blocking};
 pub use fetch::Fetcher;
 use std::{
@@ -136,10 +136,7 @@ fn check_path(path: &str) -> Result<()> {
 
 /// Refuses a target that a restore must not write to. It need not exist.
 pub fn check_target(target: &Path, delta: bool) -> Result<()> {
-    let mut entries = match fs::read_dir(target) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries.map_err(Error::io("list", target))?,
-    };
+    let Some(mut entries) = if_found(fs::read_dir(target)).map_err(Error::io("list", target))? else { return Ok(()) };
     match entries.next() {
         Some(Ok(entry)) if !delta => Err(Error::Refused(format!(
             "{} is not empty (it contains {}): name another directory, or restore over it with --delta",

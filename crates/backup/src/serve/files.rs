@@ -1,6 +1,6 @@
 //! The files of one served directory. All functions block.
 
-use sempre_fs_util::locked;
+use sempre_fs_util::{locked, if_found};
 use crate::store::{
     dir::{UNFINISHED, put_in_place},
     tail::Tail,
@@ -66,32 +66,21 @@ impl Files {
     /// Deletes an object durably. A missing object is not an error.
     pub(super) fn delete(&self, key: &str) -> io::Result<()> {
         let path = self.path(key);
-        let bytes = match fs::symlink_metadata(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            metadata => metadata?.len(),
-        };
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            removed => removed?,
-        }
-        self.inner.give_back(bytes);
+        let Some(metadata) = if_found(fs::symlink_metadata(&path))? else { return Ok(()) };
+        let Some(()) = if_found(fs::remove_file(&path))? else { return Ok(()) };
+        self.inner.give_back(metadata.len());
         self.inner.sync_entry(&path)
     }
 
     /// The time since a file was last changed in any way. None if it does not exist.
     pub(super) fn age_ms(&self, key: &str, now_unix_ms: u64) -> io::Result<Option<u64>> {
-        match fs::symlink_metadata(self.path(key)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            metadata => Ok(Some(now_unix_ms.saturating_sub(changed_unix_ms(&metadata?)))),
-        }
+        let metadata = if_found(fs::symlink_metadata(self.path(key)))?;
+        Ok(metadata.map(|metadata| now_unix_ms.saturating_sub(changed_unix_ms(&metadata))))
     }
 
     /// The names and ages of the files directly in a directory.
     pub(super) fn ages(&self, folder: &str, now_unix_ms: u64) -> io::Result<Vec<(String, u64)>> {
-        let entries = match fs::read_dir(self.path(folder)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?,
-        };
+        let Some(entries) = if_found(fs::read_dir(self.path(folder)))? else { return Ok(Vec::new()) };
         let mut found = Vec::new();
         for entry in entries {
             let name = entry?.file_name().to_string_lossy().into_owned();
@@ -169,10 +158,7 @@ fn count(root: &Path) -> io::Result<u64> {
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
-            let metadata = match entry.metadata() {
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                metadata => metadata?,
-            };
+            let Some(metadata) = if_found(entry.metadata())? else { continue };
             match metadata.is_dir() {
                 true => dirs.push(entry.path()),
                 false => bytes += metadata.len(),

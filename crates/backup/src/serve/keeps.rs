@@ -6,7 +6,7 @@
 //! 20260131T030000Z-0a1b2c3d 0-57,60
 //! ```
 
-use sempre_fs_util::locked;
+use sempre_fs_util::{locked, if_found};
 use crate::names::{self, KEEPS};
 use std::{collections::{BTreeMap, BTreeSet, HashMap}, fmt::Write as _, fs, path::{Path, PathBuf}, sync::Mutex};
 
@@ -95,10 +95,7 @@ impl KeepsCache {
         counts: impl Fn(&str) -> bool,
     ) -> std::io::Result<Option<String>> {
         let Some((owner, number)) = names::pack_of(pack) else { return Ok(None) };
-        let entries = match fs::read_dir(root.join(KEEPS)) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            entries => entries?,
-        };
+        let Some(entries) = if_found(fs::read_dir(root.join(KEEPS)))? else { return Ok(None) };
         let mut known = locked(&self.0);
         for entry in entries {
             let name = entry?.file_name().to_string_lossy().into_owned();

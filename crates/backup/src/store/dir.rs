@@ -1,6 +1,6 @@
 //! A store in a directory, on a local disk or a network file system.
 
-use sempre_fs_util::locked;
+use sempre_fs_util::{locked, if_found};
 use super::{Append, Listed, Recent, Store, tail::Tail};
 use crate::{Error, Result};
 use async_trait::async_trait;
@@ -140,10 +140,7 @@ pub(crate) fn list(
     let mut found = Vec::new();
     let mut dirs = vec![root.join(prefix)];
     while let Some(dir) = dirs.pop() {
-        let entries = match fs::read_dir(&dir) {
-            Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            entries => entries?,
-        };
+        let Some(entries) = if_found(fs::read_dir(&dir))? else { continue };
         for entry in selected(entries.collect::<io::Result<_>>()?, recent) {
             let Ok(relative) = entry.path().strip_prefix(root).map(Path::to_owned) else {
                 continue;
@@ -158,11 +155,8 @@ pub(crate) fn list(
             // Reads follow links too.
             let follow =
                 |it: fs::Metadata| if it.is_symlink() { entry.path().metadata() } else { Ok(it) };
-            let metadata = match entry.metadata().and_then(follow) {
-                // Deleted meanwhile.
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                metadata => metadata?,
-            };
+            // It may have been deleted meanwhile.
+                let Some(metadata) = if_found(entry.metadata().and_then(follow))? else { continue };
             if metadata.is_dir() {
                 dirs.push(entry.path());
             } else if let Some(key) = relative.to_str() {

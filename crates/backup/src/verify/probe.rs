@@ -51,10 +51,5 @@ impl Repository {
 }
 
 fn wrong(error: Error) -> Result<Option<String>> {
-    match error {
-        Error::Damaged { .. } | Error::Missing { .. } | Error::Format { .. } => {
-            Ok(Some(error.to_string()))
-        }
-        error => Err(error),
-    }
+    if error.is_damage() { Ok(Some(error.to_string())) } else { Err(error) }
 }

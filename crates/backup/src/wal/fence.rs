@@ -11,12 +11,7 @@
 //! fence. An archiver that missed the fence has a partial segment that the failover lists, so its
 //! later appends fail.
 
-use crate::{
-    Error, Repository, Result,
-    names::{self, FENCES},
-    store::Listed,
-    task::concurrently,
-};
+use crate::{Error, Repository, Result, names::{self, FENCES}, store::Listed, task::concurrently, unless_exists};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
@@ -36,10 +31,7 @@ impl Repository {
     }
 
     async fn put_fence(&self, key: &str) -> Result<()> {
-        match self.store.put_new(key, Bytes::new()).await {
-            Err(Error::Exists { .. }) => {}
-            put => put?,
-        }
+        unless_exists(self.store.put_new(key, Bytes::new()).await)?;
         // The fence must survive a power failure.
         self.store.barrier().await
     }

@@ -5,10 +5,7 @@ use super::{
     names::{self, OPEN_WAL, SegmentName},
     partial,
 };
-use crate::{
-    Error, Repository, Result,
-    seal::{self, HEADER_BYTES, Kind, Opener},
-};
+use crate::{Error, Repository, Result, seal::{self, HEADER_BYTES, Kind, Opener}, unless_missing};
 use sempre_model::{Lsn, Timeline};
 
 /// A contiguous range of an incomplete segment.
@@ -46,10 +43,7 @@ impl Repository {
             // A copy of a bucket has such names in any store.
             Err(missing @ Error::Missing { .. }) => {
                 name = names::ahead(segment);
-                match self.store.get(&name).await {
-                    Err(Error::Missing { .. }) => return Err(missing),
-                    object => object?,
-                }
+                unless_missing(self.store.get(&name).await)?.ok_or(missing)?
             }
             object => object?,
         };
@@ -124,9 +118,8 @@ impl Repository {
         segment: SegmentName,
         segment_bytes: u64,
     ) -> Result<Option<Fetched>> {
-        let (name, content) = match self.read_whole(segment).await {
-            Err(Error::Missing { .. }) => return Ok(None),
-            read => read?,
+        let Some((name, content)) = unless_missing(self.read_whole(segment).await)? else {
+            return Ok(None);
         };
         if content.len() as u64 != segment_bytes {
             return Err(Error::damaged(&name, "it does not have the length of a segment"));
@@ -165,10 +158,7 @@ impl Repository {
 
     /// The history file of a timeline, if it is archived.
     pub async fn fetch_history(&self, timeline: Timeline) -> Result<Option<String>> {
-        match self.get(Kind::History, &names::history(timeline)).await {
-            Err(Error::Missing { .. }) => Ok(None),
-            history => history.map(Some),
-        }
+        unless_missing(self.get(Kind::History, &names::history(timeline)).await)
     }
 
     /// The position up to which a timeline's WAL is archived without a gap after `from`.

@@ -1,7 +1,7 @@
 //! Removes archived WAL that no backup needs.
 
 use super::names::{self, HISTORIES, OPEN_WAL, WAL};
-use crate::{Backup, Error, Listed, Repository, Result, seal::Kind};
+use crate::{Backup, Error, Listed, Repository, Result, seal::Kind, unless_exists};
 use sempre_model::Lsn;
 
 impl Repository {
@@ -56,10 +56,7 @@ impl Repository {
         let mut marks = self.store.list(HISTORIES).await?;
         marks.retain(|listed| names::trimmed_of(&listed.key).is_some());
         if marks.iter().all(|listed| names::trimmed_of(&listed.key) < Some(at)) {
-            match self.put_using_reserve(Kind::History, &names::trimmed(at), &"").await {
-                Err(Error::Exists { .. }) => {}
-                put => put?,
-            }
+            unless_exists(self.put_using_reserve(Kind::History, &names::trimmed(at), &"").await)?;
             self.store.barrier().await?;
             self.delete_many(&marks).await?;
         }

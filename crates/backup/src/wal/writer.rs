@@ -5,12 +5,7 @@ use super::{
     cleaner::{Cleaner, Obsolete},
     names::{self, SegmentName},
 };
-use crate::{
-    Error, Repository, Result,
-    seal::{self, Compressor, Kind, Sealer},
-    store::Append,
-    unless_damaged,
-};
+use crate::{Error, Repository, Result, seal::{self, Compressor, Kind, Sealer}, store::Append, unless_damaged, unless_exists};
 use bytes::Bytes;
 use futures_util::future::try_join;
 use sempre_model::{Lsn, Timeline};
@@ -359,10 +354,7 @@ impl Repository {
 
     async fn put_marker(&self, key: &str) -> Result<()> {
         // The key holds all the information.
-        match self.put(Kind::History, key, &"").await {
-            Err(Error::Exists { .. }) => {}
-            put => put?,
-        }
+        unless_exists(self.put(Kind::History, key, &"").await)?;
         self.store.barrier().await
     }
 }

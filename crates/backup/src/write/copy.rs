@@ -1,6 +1,6 @@
 //! A thread that copies files into a backup.
 
-use sempre_fs_util::locked;
+use sempre_fs_util::{locked, if_found};
 use super::{
     BLOCK_BYTES, Shared,
     order::{Job, Jobs, Order},
@@ -76,12 +76,8 @@ impl Copier {
                             let stamp = stamp(&file.metadata()?);
                             Ok((file, stamp))
                         });
-                        let (file, stamp) = match copied {
-                            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                                return Ok(None);
-                            }
-                            opened => opened.map_err(Error::io("open", &from))?,
-                        };
+                        let copied = if_found(copied).map_err(Error::io("open", &from))?;
+                        let Some((file, stamp)) = copied else { return Ok(None) };
                         let (bytes, blocks) =
                             self.file(file, (part, bytes), &before, &from, &path)?;
                         EntryContent::File { part, bytes, stamp, blocks }

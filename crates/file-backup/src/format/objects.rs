@@ -4,7 +4,7 @@ use sempre_fs_util::locked;
 use super::{COMPRESSION, Cipher, Id, hash};
 use crate::{Error, PREFIX, Result};
 use bytes::Bytes;
-use sempre_backup::{Error as StoreError, Listed, Store};
+use sempre_backup::{Error as StoreError, Listed, Store, unless_exists};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{collections::{BTreeMap, BTreeSet}, io, ops::Range, sync::{Arc, Mutex}};
 use tokio::runtime::Handle;
@@ -120,11 +120,9 @@ impl Objects {
     pub(crate) fn write(&self, kind: FileType, content: Bytes) -> Result<Id> {
         let id = hash(&content);
         locked(&self.written).insert(id);
-        match self.runtime.block_on(self.store.put_new(&key(kind, &id), content)) {
-            // The response to an earlier request was lost.
-            Ok(()) | Err(StoreError::Exists { .. }) => Ok(id),
-            Err(error) => Err(error.into()),
-        }
+        // It may exist, because the response to an earlier request was lost.
+        unless_exists(self.runtime.block_on(self.store.put_new(&key(kind, &id), content)))?;
+        Ok(id)
     }
 
     /// Stores an index or a snapshot durably, after all objects to which it may refer.

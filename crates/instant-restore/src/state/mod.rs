@@ -16,6 +16,7 @@
 pub(crate) mod bits;
 pub(crate) mod files;
 
+use sempre_fs_util::if_found;
 use crate::{Error, Result};
 use bits::Bitmap;
 use files::Files;
@@ -99,10 +100,7 @@ impl State {
         }
         let lock = lock(&dir.join("lock"))?;
         let path = dir.join("header");
-        let json = match fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Found::Fresh(lock)),
-            json => json.map_err(Error::io("read", &path))?,
-        };
+        let Some(json) = if_found(fs::read(&path)).map_err(Error::io("read", &path))? else { return Ok(Found::Fresh(lock)) };
         let damaged = |why: String| Error::Damaged { path: path.clone(), why };
         let header: Header = serde_json::from_slice(&json).map_err(|e| damaged(e.to_string()))?;
         if header.format > FORMAT {

@@ -28,7 +28,7 @@ pub use lock::ObjectLock;
 pub(crate) use page::{Depth, PAGE_KEYS, Page};
 
 use super::{Append, Listed, RetryPolicy, Store, retry::Retries};
-use crate::{Error, Result, names::PROBE};
+use crate::{Error, Result, names::PROBE, unless_missing};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -261,11 +261,7 @@ impl S3 {
 
     /// Whether the object has this content. None if it does not exist.
     async fn holds(&self, key: &str, bytes: &Bytes) -> Result<Option<bool>> {
-        match self.get(key).await {
-            Ok(there) => Ok(Some(there == *bytes)),
-            Err(Error::Missing { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
+        Ok(unless_missing(self.get(key).await)?.map(|there| there == *bytes))
     }
 
     /// Deletes up to 1,000 objects with one request.
