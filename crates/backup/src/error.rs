@@ -176,6 +176,20 @@ impl Error {
         move |source| Error::Io { doing, path, source }
     }
 
+    pub(crate) fn store(doing: &'static str, key: &str, store: &str, why: impl ToString) -> Error {
+        Error::Store { doing, key: key.into(), repository: store.into(), why: why.to_string() }
+    }
+
+    /// The error of a store that keeps its objects in files.
+    pub(crate) fn of_file(doing: &'static str, key: &str, store: &str, error: &io::Error) -> Error {
+        let (key, repository) = (key.to_owned(), store.to_owned());
+        match error.kind() {
+            io::ErrorKind::NotFound => Error::Missing { key, repository },
+            io::ErrorKind::AlreadyExists => Error::Exists { key, repository },
+            _ => Error::Store { doing, key, repository, why: error.to_string() },
+        }
+    }
+
     /// Whether the store has no space left. A store on another member reports only the text.
     pub fn is_out_of_space(&self) -> bool {
         let Error::Store { why, .. } = self else { return false };

@@ -29,7 +29,7 @@ pub use space::{bytes_below, free_bytes, has_space_for_copy, space_missing_for_c
 pub use write::{TEMPORARY_EXTENSION, write_durably, write_unsynced};
 
 use rustix::fs::{Access, AtFlags, CWD, StatxAttributes, StatxFlags, access, statx, syncfs};
-use std::{ffi::{OsStr, OsString}, fs::{self, File}, io::{self, ErrorKind}, os::unix::fs::MetadataExt, path::{Path, PathBuf}, thread::sleep, time::Duration, sync::{Mutex, MutexGuard, PoisonError}};
+use std::{ffi::{OsStr, OsString}, fs::{self, File}, io::{self, ErrorKind}, os::unix::fs::{MetadataExt, OpenOptionsExt}, path::{Path, PathBuf}, thread::sleep, time::Duration, sync::{Mutex, MutexGuard, PoisonError}};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     task::block_in_place,
@@ -52,6 +52,11 @@ pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// Creates a new file for writing, which only its owner can access.
+pub fn create_private(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
 /// Locks a mutex, even if a thread has panicked while it held it.

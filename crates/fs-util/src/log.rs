@@ -3,8 +3,8 @@
 //! A server opens its log only at startup and appends to it, so the file is copied and then
 //! truncated. Lines logged in the few microseconds between the two steps are lost.
 
-use super::{free_bytes, if_found};
-use std::{fs::{self, File}, io::{self, Read, Seek, SeekFrom}, os::unix::fs::OpenOptionsExt, path::{Path, PathBuf}};
+use super::{free_bytes, if_found, create_private};
+use std::{fs::{self, File}, io::{self, Read, Seek, SeekFrom}, path::{Path, PathBuf}};
 
 /// The copy is synced in chunks of this size, which bounds the delay for the database's own syncs.
 const CHUNK_BYTES: u64 = 4 << 20;
@@ -35,7 +35,7 @@ pub fn rotate_log(log: &Path, limit: u64) -> io::Result<Option<PathBuf>> {
 fn copy_end(mut log: &File, older: &Path, most: u64) -> io::Result<()> {
     // Remove the old copy first, to free space.
     if_found(fs::remove_file(older))?;
-    let mut copy = File::options().write(true).create_new(true).mode(0o600).open(older)?;
+    let mut copy = create_private(older)?;
     // The copy may grow to twice this size. Half of the free space is left to the database.
     let most = most.min(free_bytes(older)? / 4);
     let length = log.metadata()?.len();

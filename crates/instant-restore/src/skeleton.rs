@@ -16,15 +16,7 @@ use crate::{
 };
 use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, Uid, chownat, openat};
 use sempre_backup::{Entry, EntryContent, PART_BYTES, Segment};
-use std::{
-    collections::{BTreeMap, VecDeque},
-    fs::{self, DirBuilder, File, OpenOptions, Permissions},
-    io,
-    ops::Range,
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink},
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{collections::{BTreeMap, VecDeque}, fs::{self, DirBuilder, File, Permissions}, io, ops::Range, os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink}, path::{Path, PathBuf}, sync::Arc};
 
 /// Segments of the file list that are read ahead.
 const SEGMENTS_AHEAD: usize = 4;
@@ -267,9 +259,7 @@ impl Skeleton<'_> {
         let token = self.header.token;
         let number = self.writer.push(record)?;
         let make = || {
-            let mut options = OpenOptions::new();
-            options.write(true).create_new(true).mode(0o600);
-            let file = options.open(&at)?;
+            let file = sempre_fs_util::create_private(&at)?;
             file.set_len(record.bytes)?;
             file.set_permissions(Permissions::from_mode(entry.mode))?;
             if record.blocks > 0 {

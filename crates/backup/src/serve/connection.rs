@@ -41,12 +41,7 @@ fn whole(bytes: impl Into<Bytes>) -> StreamedBody {
 
 /// Converts an I/O error for the response.
 fn failed(ask: &Ask, doing: &'static str, error: &io::Error) -> Error {
-    let (key, repository) = (ask.key.clone(), ask.folder.display().to_string());
-    match error.kind() {
-        ErrorKind::NotFound => Error::Missing { key, repository },
-        ErrorKind::AlreadyExists => Error::Exists { key, repository },
-        _ => Error::Store { doing, key, repository, why: error.to_string() },
-    }
+    Error::of_file(doing, &ask.key, &ask.folder.to_string_lossy(), error)
 }
 
 #[async_trait]
@@ -113,7 +108,7 @@ impl Connection {
         }
     }
 
-    async fn begin(&self, files: &Files, ask: Ask) -> Result<StreamedBody> {
+    async fn begin(&self, files: &Arc<Files>, ask: Ask) -> Result<StreamedBody> {
         check_key(&ask.key)?;
         let (files, key) = (files.clone(), ask.key.clone());
         let begun = blocking(move || files.begin_growing(&key)).await;
@@ -178,8 +173,7 @@ impl<'a> Chunks<'a> {
     }
 
     fn broken(&self, why: String) -> Error {
-        let (key, repository) = (self.ask.key.clone(), self.ask.folder.display().to_string());
-        Error::Store { doing: "receive", key, repository, why }
+        Error::store("receive", &self.ask.key, &self.ask.folder.to_string_lossy(), why)
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>> {
@@ -206,7 +200,7 @@ impl<'a> Chunks<'a> {
     }
 }
 
-async fn put(files: &Files, ask: &Ask, body: Incoming) -> Result<StreamedBody> {
+async fn put(files: &Arc<Files>, ask: &Ask, body: Incoming) -> Result<StreamedBody> {
     check_key(&ask.key)?;
     let (files, key) = (files.clone(), ask.key.clone());
     let failed = |error: io::Error| failed(ask, "write", &error);
@@ -277,10 +271,7 @@ async fn listed(files: &Files, ask: Ask, unfinished: bool) -> Result<StreamedBod
         Ok(lines)
     });
     found.await.map(whole).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => {
-            let (key, repository) = (ask.key.clone(), ask.folder.display().to_string());
-            Error::Store { doing: "list", key, repository, why: error.to_string() }
-        }
+        ErrorKind::NotFound => Error::store("list", &ask.key, &ask.folder.to_string_lossy(), error),
         _ => failed(&ask, "list", &error),
     })
 }

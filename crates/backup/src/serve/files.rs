@@ -1,19 +1,14 @@
 //! The files of one served directory. All functions block.
 
-use sempre_fs_util::{locked, if_found};
+use sempre_fs_util::{locked, if_found, create_private};
 use crate::store::{
     dir::{UNFINISHED, put_in_place},
     tail::Tail,
 };
-use std::{collections::HashSet, fs::{self, DirBuilder, File, OpenOptions}, io::{self, ErrorKind, Write}, os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt}, path::{Path, PathBuf}, sync::{Arc, Mutex}};
+use std::{collections::HashSet, fs::{self, DirBuilder, File}, io::{self, ErrorKind, Write}, os::unix::fs::{DirBuilderExt, MetadataExt}, path::{Path, PathBuf}, sync::{Arc, Mutex}};
 
 /// Shared between the server and the objects that are being written.
-#[derive(Clone)]
 pub(super) struct Files {
-    inner: Arc<Inner>,
-}
-
-struct Inner {
     root: PathBuf,
     quota_bytes: Option<u64>,
     /// The size of all files, or None until it is counted.
@@ -28,38 +23,38 @@ fn no_space(quota: u64) -> io::Error {
 }
 
 impl Files {
-    pub(super) fn new(root: PathBuf, quota_bytes: Option<u64>) -> Self {
+    pub(super) fn new(root: PathBuf, quota_bytes: Option<u64>) -> Arc<Self> {
         let (used, durable) = Default::default();
-        Self { inner: Arc::new(Inner { root, quota_bytes, used, durable }) }
+        Arc::new(Self { root, quota_bytes, used, durable })
     }
 
     pub(super) fn root(&self) -> &Path {
-        &self.inner.root
+        &self.root
     }
 
     pub(super) fn path(&self, key: &str) -> PathBuf {
-        self.inner.root.join(key)
+        self.root.join(key)
     }
 
     /// Creates an object that is written in one request.
-    pub(super) fn begin(&self, key: &str) -> io::Result<Unfinished> {
+    pub(super) fn begin(self: &Arc<Self>, key: &str) -> io::Result<Unfinished> {
         let at = self.path(key);
         if at.exists() {
             return Err(ErrorKind::AlreadyExists.into());
         }
         let name = format!("{:032x}", rand::random::<u128>());
-        let path = self.inner.root.join(UNFINISHED).join(name);
-        self.inner.make_parents(&path)?;
-        let file = create(OpenOptions::new().write(true), &path)?;
+        let path = self.root.join(UNFINISHED).join(name);
+        self.make_parents(&path)?;
+        let file = create_private(&path)?;
         Ok(Unfinished { files: self.clone(), file, path, at, bytes: 0, done: false })
     }
 
     /// Creates an appendable object.
-    pub(super) fn begin_growing(&self, key: &str) -> io::Result<Growing> {
+    pub(super) fn begin_growing(self: &Arc<Self>, key: &str) -> io::Result<Growing> {
         let path = self.path(key);
-        self.inner.make_parents(&path)?;
-        let file = create(OpenOptions::new().write(true), &path)?;
-        self.inner.sync_entry(&path)?;
+        self.make_parents(&path)?;
+        let file = create_private(&path)?;
+        self.sync_entry(&path)?;
         Ok(Growing { files: self.clone(), tail: Tail::of(file) })
     }
 
@@ -68,8 +63,8 @@ impl Files {
         let path = self.path(key);
         let Some(metadata) = if_found(fs::symlink_metadata(&path))? else { return Ok(()) };
         let Some(()) = if_found(fs::remove_file(&path))? else { return Ok(()) };
-        self.inner.give_back(metadata.len());
-        self.inner.sync_entry(&path)
+        self.give_back(metadata.len());
+        self.sync_entry(&path)
     }
 
     /// The time since a file was last changed in any way. None if it does not exist.
@@ -92,10 +87,6 @@ impl Files {
     }
 }
 
-fn create(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
-    options.create_new(true).mode(0o600).open(path)
-}
-
 /// The `ctime`, which only the kernel can set.
 fn changed_unix_ms(metadata: &fs::Metadata) -> u64 {
     let ms =
@@ -103,7 +94,7 @@ fn changed_unix_ms(metadata: &fs::Metadata) -> u64 {
     u64::try_from(ms).unwrap_or(0)
 }
 
-impl Inner {
+impl Files {
     /// Creates the parent directories of `path` durably.
     fn make_parents(&self, path: &Path) -> io::Result<()> {
         let Some(parent) = path.parent().filter(|parent| *parent != self.root) else {
@@ -170,7 +161,7 @@ fn count(root: &Path) -> io::Result<u64> {
 
 /// An object that is being written. Dropping it before it is finished removes its file.
 pub(super) struct Unfinished {
-    files: Files,
+    files: Arc<Files>,
     file: File,
     path: PathBuf,
     at: PathBuf,
@@ -180,7 +171,7 @@ pub(super) struct Unfinished {
 
 impl Unfinished {
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.files.inner.take(bytes.len() as u64)?;
+        self.files.take(bytes.len() as u64)?;
         self.bytes += bytes.len() as u64;
         self.file.write_all(bytes)
     }
@@ -188,11 +179,10 @@ impl Unfinished {
     /// Moves the object into place durably, and fails if the key exists.
     pub(super) fn finish(mut self) -> io::Result<()> {
         self.file.sync_all()?;
-        let inner = &self.files.inner;
-        inner.make_parents(&self.at)?;
+        self.files.make_parents(&self.at)?;
         put_in_place(&self.path, &self.at)?;
         self.done = true;
-        self.files.inner.sync_entry(&self.at)
+        self.files.sync_entry(&self.at)
     }
 }
 
@@ -200,14 +190,14 @@ impl Drop for Unfinished {
     fn drop(&mut self) {
         if !self.done {
             let _ = fs::remove_file(&self.path);
-            self.files.inner.give_back(self.bytes);
+            self.files.give_back(self.bytes);
         }
     }
 }
 
 /// An appendable object.
 pub(super) struct Growing {
-    files: Files,
+    files: Arc<Files>,
     tail: Tail,
 }
 
@@ -218,10 +208,9 @@ impl Growing {
 
     pub(super) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         // If the quota has no space for preallocation, it may still have enough for the data.
-        let inner = &self.files.inner;
-        let ahead = inner.take(self.tail.grows_by(bytes.len(), true)).is_ok();
+        let ahead = self.files.take(self.tail.grows_by(bytes.len(), true)).is_ok();
         if !ahead {
-            inner.take(self.tail.grows_by(bytes.len(), false))?;
+            self.files.take(self.tail.grows_by(bytes.len(), false))?;
         }
         self.tail.append(bytes, ahead)
     }

@@ -99,7 +99,7 @@ impl Rule {
 /// A served directory, shared by all connections.
 struct Served {
     rule: Rule,
-    files: Files,
+    files: Arc<Files>,
     clock: Clock,
     keeps: keeps::KeepsCache,
     places: Semaphore,

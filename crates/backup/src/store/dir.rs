@@ -1,13 +1,13 @@
 //! A store in a directory, on a local disk or a network file system.
 
-use sempre_fs_util::{locked, if_found};
+use sempre_fs_util::{locked, if_found, create_private};
 use super::{Append, Listed, Recent, Store, tail::Tail};
-use crate::{Error, Result};
+use crate::{Error, Result, blocking};
 use async_trait::async_trait;
 use bytes::Bytes;
 use rand::RngExt;
 use rustix::fs::{CWD, RenameFlags};
-use std::{collections::BTreeSet, fs::{self, DirBuilder, File, OpenOptions}, io::{self, ErrorKind, Read, Write}, ops::Range, os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt}, path::{Path, PathBuf}, sync::{Arc, Mutex}};
+use std::{collections::BTreeSet, fs::{self, DirBuilder, File}, io::{self, ErrorKind, Write}, ops::Range, os::unix::fs::{DirBuilderExt, FileExt, MetadataExt}, path::{Path, PathBuf}, sync::{Arc, Mutex}};
 
 /// New objects are written here first. Files that a crashed writer left are [`Store::leftovers`].
 pub(crate) const UNFINISHED: &str = "tmp/";
@@ -43,16 +43,19 @@ impl DirStore {
         Self { here: true, ..self }
     }
 
-    async fn blocking<T: Send + 'static>(
+    async fn run<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Inner) -> Result<T> + Send + 'static,
+        doing: &'static str,
+        key: &str,
+        work: impl FnOnce(&Inner, &str) -> io::Result<T> + Send + 'static,
     ) -> Result<T> {
-        if self.here {
-            return work(&self.inner);
-        }
-        let inner = self.inner.clone();
-        let done = tokio::task::spawn_blocking(move || work(&inner)).await;
-        done.unwrap_or_else(crate::resume_panic)
+        let done = if self.here {
+            work(&self.inner, key)
+        } else {
+            let (inner, key) = (self.inner.clone(), key.to_owned());
+            blocking(move || work(&inner, &key)).await
+        };
+        done.map_err(|error| Error::of_file(doing, key, &self.inner.name, &error))
     }
 }
 
@@ -63,15 +66,6 @@ pub(crate) fn written_unix_ms(metadata: &fs::Metadata) -> u64 {
 }
 
 impl Inner {
-    fn failed(&self, doing: &'static str, key: &str, error: &io::Error) -> Error {
-        let (key, repository) = (key.to_owned(), self.name.clone());
-        match error.kind() {
-            ErrorKind::NotFound => Error::Missing { key, repository },
-            ErrorKind::AlreadyExists => Error::Exists { key, repository },
-            _ => Error::Store { doing, key, repository, why: error.to_string() },
-        }
-    }
-
     fn path(&self, key: &str) -> PathBuf {
         self.root.join(key)
     }
@@ -186,7 +180,7 @@ fn selected(mut entries: Vec<fs::DirEntry>, recent: Option<&Recent>) -> Vec<fs::
 }
 
 fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    let mut file = create_private(path)?;
     file.write_all(bytes)?;
     file.sync_all()
 }
@@ -220,116 +214,60 @@ impl Store for DirStore {
     }
 
     async fn put_new(&self, key: &str, bytes: Bytes) -> Result<()> {
-        let key = key.to_owned();
-        self.blocking(move |inner| {
-            inner.put_new(&key, &bytes).map_err(|e| inner.failed("write", &key, &e))
-        })
-        .await
+        self.run("write", key, move |inner, key| inner.put_new(key, &bytes)).await
     }
 
     async fn get(&self, key: &str) -> Result<Bytes> {
-        let key = key.to_owned();
-        self.blocking(move |inner| match fs::read(inner.path(&key)) {
-            Ok(bytes) => Ok(bytes.into()),
-            Err(error) => Err(inner.failed("read", &key, &error)),
-        })
-        .await
+        self.run("read", key, |inner, key| fs::read(inner.path(key)).map(Bytes::from)).await
     }
 
     async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Bytes> {
-        let key = key.to_owned();
-        self.blocking(move |inner| {
-            let read = || {
-                let file = File::open(inner.path(&key))?;
-                let end = range.end.min(file.metadata()?.len());
-                let length = end.saturating_sub(range.start);
-                let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
-                file.read_exact_at(&mut bytes, range.start)?;
-                Ok(Bytes::from(bytes))
-            };
-            read().map_err(|e: io::Error| inner.failed("read", &key, &e))
+        self.run("read", key, move |inner, key| {
+            let file = File::open(inner.path(key))?;
+            let end = range.end.min(file.metadata()?.len());
+            let length = end.saturating_sub(range.start);
+            let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
+            file.read_exact_at(&mut bytes, range.start)?;
+            Ok(Bytes::from(bytes))
         })
         .await
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<Listed>> {
-        let prefix = prefix.to_owned();
-        self.blocking(move |inner| {
-            list(&inner.root, &prefix, false, None).map_err(|e| inner.failed("list", &prefix, &e))
-        })
-        .await
+        self.run("list", prefix, |inner, key| list(&inner.root, key, false, None)).await
     }
 
     async fn list_recent(&self, prefix: &str, recent: &Recent) -> Result<Vec<Listed>> {
-        let (prefix, recent) = (prefix.to_owned(), recent.clone());
-        self.blocking(move |inner| {
-            let listed = list(&inner.root, &prefix, false, Some(&recent));
-            listed.map_err(|e| inner.failed("list", &prefix, &e))
-        })
-        .await
+        let recent = recent.clone();
+        self.run("list", prefix, move |it, key| list(&it.root, key, false, Some(&recent))).await
     }
 
     async fn leftovers(&self) -> Result<Vec<Listed>> {
-        self.blocking(|inner| {
-            list(&inner.root, UNFINISHED, true, None)
-                .map_err(|e| inner.failed("list", UNFINISHED, &e))
-        })
-        .await
+        self.run("list", UNFINISHED, |inner, key| list(&inner.root, key, true, None)).await
     }
 
     async fn delete(&self, key: &str) -> Result<()> {
-        let key = key.to_owned();
-        self.blocking(move |inner| {
-            let path = inner.path(&key);
-            match fs::remove_file(&path) {
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                removed => removed.map_err(|e| inner.failed("delete", &key, &e))?,
-            }
-            inner.touched(&path);
-            Ok(())
+        self.run("delete", key, |inner, key| {
+            let path = inner.path(key);
+            if_found(fs::remove_file(&path)).map(|_| inner.touched(&path))
         })
         .await
     }
 
     async fn barrier(&self) -> Result<()> {
-        self.blocking(|inner| inner.barrier().map_err(|e| inner.failed("sync", "directories", &e)))
-            .await
+        self.run("sync", "directories", |inner, _| inner.barrier()).await
     }
 
     async fn append_new(&self, key: &str) -> Result<Box<dyn Append>> {
-        let (key, folder) = (key.to_owned(), self.clone());
-        let file = self.blocking({
-            let key = key.clone();
-            move |inner| {
-                let open = || {
-                    let path = inner.path(&key);
-                    inner.make_parents(&path)?;
-                    let mut options = OpenOptions::new();
-                    let file = options.write(true).create_new(true).mode(0o600).open(&path)?;
-                    inner.touched(&path);
-                    inner.barrier()?;
-                    Ok(Tail::of(file))
-                };
-                open().map_err(|e: io::Error| inner.failed("begin", &key, &e))
-            }
+        let begun = self.run("begin", key, |inner, key| {
+            let path = inner.path(key);
+            inner.make_parents(&path)?;
+            let file = create_private(&path)?;
+            inner.touched(&path);
+            inner.barrier().map(|()| Tail::of(file))
         });
-        let tail = Some(file.await?);
-        Ok(Box::new(Growing { folder, key, tail }))
-    }
-
-    async fn get_appended(&self, key: &str) -> Result<Bytes> {
-        let key = key.to_owned();
-        self.blocking(move |inner| {
-            let mut bytes = Vec::new();
-            let read = File::open(inner.path(&key)).and_then(|mut f| f.read_to_end(&mut bytes));
-            read.map_err(|e| inner.failed("read", &key, &e))?;
-            Ok(bytes.into())
-        })
-        .await
-    }
-
-    async fn delete_appended(&self, key: &str) -> Result<()> {
-        self.delete(key).await
+        let tail = Some(begun.await?);
+        Ok(Box::new(Growing { folder: self.clone(), key: key.to_owned(), tail }))
     }
 }
 
@@ -343,17 +281,12 @@ struct Growing {
 #[async_trait]
 impl Append for Growing {
     async fn append(&mut self, bytes: Bytes) -> Result<()> {
-        let key = self.key.clone();
         let Some(mut tail) = self.tail.take() else {
-            let why = "an earlier write failed".to_owned();
-            let repository = self.folder.inner.name.clone();
-            return Err(Error::Store { doing: "append to", key, repository, why });
+            let why = "an earlier write failed";
+            return Err(Error::store("append to", &self.key, self.folder.name(), why));
         };
-        let write = move |inner: &Inner| {
-            tail.append(&bytes, true).map_err(|e| inner.failed("append to", &key, &e))?;
-            Ok(tail)
-        };
-        self.tail = Some(self.folder.blocking(write).await?);
+        let write = move |_: &Inner, _: &str| tail.append(&bytes, true).map(|()| tail);
+        self.tail = Some(self.folder.run("append to", &self.key, write).await?);
         Ok(())
     }
 }

@@ -88,7 +88,9 @@ pub trait Store: Debug + Send + Sync + 'static {
 
     /// Reads an appendable object. If its writer crashed, the last append may be truncated or have
     /// holes. Zeros may follow.
-    async fn get_appended(&self, key: &str) -> Result<Bytes>;
+    async fn get_appended(&self, key: &str) -> Result<Bytes> {
+        self.get(key).await
+    }
 
     /// Whether the store needs to know which older objects a new backup uses, in order to retain
     /// them as long as that backup.
@@ -107,7 +109,9 @@ pub trait Store: Debug + Send + Sync + 'static {
     }
 
     /// Removes an appendable object.
-    async fn delete_appended(&self, key: &str) -> Result<()>;
+    async fn delete_appended(&self, key: &str) -> Result<()> {
+        self.delete(key).await
+    }
 }
 
 /// The handle of an appendable object.

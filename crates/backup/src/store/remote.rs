@@ -92,21 +92,11 @@ impl Remote {
 
     /// This machine's store on a repository server outside the cluster.
     pub fn on_server(at: ServerLocation) -> Self {
-        let (name, retries) = (
-            format!("{}:{}", at.on.member, at.on.folder.display()),
-            Retries::new(RETRY_POLICY, WAIT_MAX),
-        );
-        let link = Link::new(at.on.member, at.hosts, at.port, PathBuf::new())
-            .outside_cluster(at.ca_fingerprint);
-        Self {
-            inner: Arc::new(Inner {
-                link,
-                secret: Some(at.secret),
-                folder: at.on.folder,
-                name,
-                retries,
-            }),
-        }
+        let (folder, retries) = (at.on.folder, Retries::new(RETRY_POLICY, WAIT_MAX));
+        let name = format!("{}:{}", at.on.member, folder.display());
+        let link = Link::new(at.on.member, at.hosts, at.port, PathBuf::new());
+        let link = link.outside_cluster(at.ca_fingerprint);
+        Self { inner: Arc::new(Inner { link, secret: Some(at.secret), folder, name, retries }) }
     }
 
     fn ask(&self, key: &str) -> Ask {
@@ -119,20 +109,7 @@ impl Remote {
     }
 
     fn failed(&self, doing: &'static str, key: &str, error: LinkError) -> Error {
-        let (key, repository) = (key.to_owned(), self.inner.name.clone());
-        Error::Store { doing, key, repository, why: error.why }
-    }
-
-    /// Sends a request once.
-    async fn once(
-        &self,
-        verb: &str,
-        ask: &Ask,
-        body: Bytes,
-        expected: u64,
-    ) -> std::result::Result<(StatusCode, Bytes), LinkError> {
-        let linked = self.inner.link.connection().await?;
-        exchange(&linked, verb, ask, body, expected).await
+        Error::store(doing, key, &self.inner.name, error.why)
     }
 
     fn read(
@@ -156,21 +133,39 @@ impl Remote {
         ask: Ask,
         expected: u64,
     ) -> Result<Bytes> {
-        let (retries, began) = (&self.inner.retries, Instant::now());
+        let (answer, _) = self.send(verb, doing, &ask, Bytes::new(), expected).await?;
+        self.read(answer, doing, &ask.key)
+    }
+
+    /// The same with a body. Also returns whether an earlier attempt may have been executed.
+    async fn send(
+        &self,
+        verb: &'static str,
+        doing: &'static str,
+        ask: &Ask,
+        body: Bytes,
+        expected: u64,
+    ) -> Result<((StatusCode, Bytes), bool)> {
+        let Inner { link, name, retries, .. } = &*self.inner;
+        let (key, began, mut was_sent) = (&ask.key, Instant::now(), false);
         for tried in 1.. {
-            match self.once(verb, &ask, Bytes::new(), expected).await {
+            let answer = match link.connection().await {
+                Ok(linked) => exchange(&linked, verb, ask, body.clone(), expected).await,
+                Err(error) => Err(error),
+            };
+            match answer {
                 // The member is starting or overloaded.
                 Ok((StatusCode::SERVICE_UNAVAILABLE, _)) if retries.allows(tried, began) => {}
-                Ok(answer) => return self.read(answer, doing, &ask.key),
+                Ok(answer) => return Ok((answer, was_sent)),
                 Err(error) if !retries.allows(tried, began) => {
-                    return Err(self.failed(doing, &ask.key, error));
+                    return Err(self.failed(doing, key, error));
                 }
                 Err(error) => {
-                    let (name, key) = (&self.inner.name, &ask.key);
+                    was_sent |= error.sent;
                     tracing::info!("{name}: attempt {tried} to {doing} {key} failed: {error}");
                 }
             }
-            retries.pause(&self.inner.name, tried).await;
+            retries.pause(name, tried).await;
         }
         unreachable!("tries are limited")
     }
@@ -182,10 +177,7 @@ impl Remote {
     }
 
     fn lines(&self, bytes: &[u8]) -> Result<Vec<Listed>> {
-        let damaged = |why: String| {
-            let (key, repository) = ("objects".to_owned(), self.inner.name.clone());
-            Error::Store { doing: "list", key, repository, why }
-        };
+        let damaged = |why: String| Error::store("list", "objects", &self.inner.name, why);
         let line = |line: &[u8]| match serde_json::from_slice::<Line>(line) {
             Ok(line) => Ok(Listed::from(line)),
             Err(error) => Err(damaged(error.to_string())),
@@ -220,36 +212,11 @@ impl Store for Remote {
     }
 
     async fn put_new(&self, key: &str, bytes: Bytes) -> Result<()> {
-        let (ask, mut is_ours_perhaps) = (self.ask(key), false);
-        let (retries, began) = (&self.inner.retries, Instant::now());
-        for tried in 1.. {
-            match self.once("put", &ask, bytes.clone(), 0).await {
-                // An earlier attempt may have succeeded and lost its response.
-                Ok((StatusCode::CONFLICT, _)) if is_ours_perhaps => {
-                    return match self.get(key).await? == bytes {
-                        true => Ok(()),
-                        false => {
-                            let (key, repository) = (key.to_owned(), self.inner.name.clone());
-                            Err(Error::Exists { key, repository })
-                        }
-                    };
-                }
-                Ok((StatusCode::SERVICE_UNAVAILABLE, _)) if retries.allows(tried, began) => {}
-                Ok(answer) => return self.read(answer, "write", key).map(drop),
-                Err(error) if !retries.allows(tried, began) => {
-                    return Err(self.failed("write", key, error));
-                }
-                Err(error) => {
-                    is_ours_perhaps |= error.sent;
-                    tracing::info!(
-                        "{}: attempt {tried} to write {key} failed: {error}",
-                        self.inner.name
-                    );
-                }
-            }
-            retries.pause(&self.inner.name, tried).await;
+        match self.send("put", "write", &self.ask(key), bytes.clone(), 0).await? {
+            // An earlier attempt may have succeeded and lost its response.
+            ((StatusCode::CONFLICT, _), true) if self.get(key).await? == bytes => Ok(()),
+            (answer, _) => self.read(answer, "write", key).map(drop),
         }
-        unreachable!("tries are limited")
     }
 
     async fn get(&self, key: &str) -> Result<Bytes> {
@@ -295,20 +262,12 @@ impl Store for Remote {
         Ok(Box::new(Growing { remote, key, on: Some(linked), length: 0 }))
     }
 
-    async fn get_appended(&self, key: &str) -> Result<Bytes> {
-        self.get(key).await
-    }
-
     fn begin_transfer(&self, progress: &Arc<crate::Progress>) {
         self.inner.retries.begin_transfer(progress);
     }
 
     fn wants_renewals(&self) -> bool {
         true
-    }
-
-    async fn delete_appended(&self, key: &str) -> Result<()> {
-        self.delete(key).await
     }
 }
 

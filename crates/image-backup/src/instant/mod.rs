@@ -9,15 +9,8 @@ mod serve;
 use crate::{Error, ImageReader, Result, mounts};
 use fuser::{Config, Session, SessionACL};
 use overlay::Overlay;
-use sempre_fs_util::fuse;
-use std::{
-    fs::{self, File},
-    io::{self, ErrorKind},
-    os::unix::fs::OpenOptionsExt,
-    path::{Path, PathBuf},
-    sync::Arc,
-    thread::{self, JoinHandle},
-};
+use sempre_fs_util::{fuse, create_private};
+use std::{fs::{self, File}, io::{self, ErrorKind}, path::{Path, PathBuf}, sync::Arc, thread::{self, JoinHandle}};
 
 /// The source name of the mount in the mount table.
 const SOURCE: &str = "sempre-image";
@@ -92,7 +85,7 @@ fn create_mount_point(path: &Path) -> Result<()> {
         detach(path, true)?;
         remove_mount_point(path)?;
     }
-    match File::options().write(true).create_new(true).mode(0o600).open(path) {
+    match create_private(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Err(Error::Refused(format!(
             "{} exists; an instant restore creates a new file, so choose another path or remove it",
             path.display()

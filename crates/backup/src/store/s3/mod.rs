@@ -335,8 +335,7 @@ impl Store for S3 {
                 is_ours_perhaps = true;
             }
             if !self.retries.allows(tried, began) || (is_final(&error) && !is_conflict) {
-                let (key, repository) = (key.to_owned(), self.name.to_string());
-                return Err(Error::Store { doing: "write", key, repository, why: in_full(&error) });
+                return Err(Error::store("write", key, &self.name, in_full(&error)));
             }
             tracing::info!("{}: attempt {tried} to write {key} failed: {error}", self.name);
             self.retries.pause(&self.name, tried).await;

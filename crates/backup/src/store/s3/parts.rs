@@ -153,9 +153,8 @@ pub(super) async fn begin(store: &S3, key: &str) -> Result<Box<dyn Append>> {
 impl Append for Growing {
     async fn append(&mut self, bytes: Bytes) -> Result<()> {
         if self.failed {
-            let (key, repository) = (self.key.clone(), self.store.name().to_owned());
-            let why = "an earlier write failed".to_owned();
-            return Err(Error::Store { doing: "append to", key, repository, why });
+            let why = "an earlier write failed";
+            return Err(Error::store("append to", &self.key, self.store.name(), why));
         }
         if bytes.is_empty() {
             // An empty part would be a seal.

@@ -130,12 +130,7 @@ impl Sftp {
             };
             tried += 1;
             if !may_pass || !self.retries.allows(tried, began) {
-                return Err(Error::Store {
-                    doing,
-                    key: key.into(),
-                    repository: self.name.clone(),
-                    why,
-                });
+                return Err(Error::store(doing, key, &self.name, why));
             }
             self.retries.pause(&self.name, tried).await;
         }
@@ -279,10 +274,6 @@ impl Store for Sftp {
             path: path.clone(),
             length: Some(0),
         }))
-    }
-
-    async fn get_appended(&self, key: &str) -> Result<Bytes> {
-        self.get(key).await
     }
 
     fn begin_transfer(&self, progress: &Arc<Progress>) {
