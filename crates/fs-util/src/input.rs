@@ -8,13 +8,7 @@ use rustix::{
     fs::{Mode, OFlags, open},
     io::Errno,
 };
-use std::{
-    fs::File,
-    io::{self, ErrorKind, Read},
-    os::unix::fs::FileTypeExt,
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::{fs::File, io::{self, ErrorKind, Read}, os::unix::fs::{FileTypeExt, FileExt}, path::Path, time::{Duration, Instant}};
 
 /// The largest input file. A bundle of all public certificate authorities takes a quarter of it.
 pub const INPUT_MAX_BYTES: u64 = 1 << 20;
@@ -99,6 +93,20 @@ fn decode(bytes: Vec<u8>) -> io::Result<String> {
     let text =
         text.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the file is not UTF-8 text"))?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Fills `buffer` from `offset` on, unless the file ends.
+pub fn read_full(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+    let mut filled = 0;
+    while filled < buffer.len() {
+        match file.read_at(&mut buffer[filled..], offset + filled as u64) {
+            Ok(0) => break,
+            Ok(read) => filled += read,
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(filled)
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ pub mod tcp;
 mod write;
 
 pub use held::Held;
-pub use input::{INPUT_MAX_BYTES, read_input, read_input_no_follow};
+pub use input::{INPUT_MAX_BYTES, read_full, read_input, read_input_no_follow};
 pub use log::{log_tail, rotate_log};
 pub use memory::{available_memory_bytes, total_memory_bytes};
 pub use progress::{makes_progress, while_progressing};

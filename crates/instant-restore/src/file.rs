@@ -216,15 +216,7 @@ impl Drop for Claim<'_> {
 /// Reads up to `length` bytes, fewer at the end of the file.
 pub(crate) fn read_at(file: &File, offset: u64, length: usize) -> io::Result<Vec<u8>> {
     let mut content = vec![0; length];
-    let mut filled = 0;
-    while filled < length {
-        match file.read_at(&mut content[filled..], offset + filled as u64) {
-            Ok(0) => break,
-            Ok(more) => filled += more,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
+    let filled = sempre_fs_util::read_full(file, offset, &mut content)?;
     content.truncate(filled);
     Ok(content)
 }

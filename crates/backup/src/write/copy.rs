@@ -1,6 +1,6 @@
 //! A thread that copies files into a backup.
 
-use sempre_fs_util::{locked, if_found};
+use sempre_fs_util::{locked, if_found, read_full};
 use super::{
     BLOCK_BYTES, Shared,
     order::{Job, Jobs, Order},
@@ -11,7 +11,7 @@ use crate::{
     manifest::{Block, EntryContent, Part, Stamp, Stats},
     source::{Source, SourceContent, stamp},
 };
-use std::{fs::File, io, os::unix::fs::FileExt, sync::{Arc, Mutex}, thread, time::Duration};
+use std::{fs::File, sync::{Arc, Mutex}, thread, time::Duration};
 
 /// The interval at which a throttled thread checks whether it was stopped.
 const THROTTLE_STEP: Duration = Duration::from_millis(200);
@@ -161,28 +161,9 @@ impl Copier {
             if let Some(inspector) = &mut inspector {
                 inspector.inspect(bytes, block);
             }
-            let id = self.shared.repository.block_id(block);
-            let is_it = |known: &&Block| matches!(known, Block::Stored { id: of, .. } if *of == id);
-            let known = there.filter(is_it);
-            let stored = before.attempt.get(blocks.len()).filter(is_it);
-            let stored = stored.filter(|stored| self.is_adopted(stored));
-            blocks.push(if is_zero(block) {
-                Block::Zero
-            } else if let Some(known) = known {
-                known.clone()
-            } else {
-                let (pack, offset, packed) = match stored {
-                    Some(Block::Stored { pack, offset, bytes, .. }) => {
-                        fresh.adopted += read as u64;
-                        (pack.clone(), *offset, *bytes)
-                    }
-                    _ => self.packer.push(block)?,
-                };
-                // The parent's last block may have been a partial one.
-                let there = there.filter(|_| bytes + u64::from(BLOCK_BYTES) <= before.bytes);
-                fresh.count(read, packed, there);
-                Block::Stored { id, pack, offset, bytes: packed }
-            });
+            let is_full = bytes + u64::from(BLOCK_BYTES) <= before.bytes;
+            let attempt = before.attempt.get(blocks.len());
+            blocks.push(self.packer.store(block, (there, is_full), attempt, &mut fresh)?);
             bytes += read as u64;
             self.shared.progress.advance(read as u64);
             self.shared.throttle(read as u64);
@@ -201,11 +182,6 @@ impl Copier {
             fresh.add_to(stats);
         });
         Ok((bytes, blocks))
-    }
-
-    /// Whether the block is in an adopted pack.
-    fn is_adopted(&self, block: &Block) -> bool {
-        matches!(block, Block::Stored { pack, .. } if self.shared.adopted.has(pack))
     }
 }
 
@@ -241,7 +217,7 @@ pub(super) struct Fresh {
     rewritten: u64,
     noise: u64,
     turned: u64,
-    adopted: u64,
+    pub(super) adopted: u64,
 }
 
 impl Fresh {
@@ -275,20 +251,6 @@ fn next_data(file: &File, from: u64) -> u64 {
         Err(rustix::io::Errno::NXIO) => u64::MAX,
         found => found.unwrap_or(from),
     }
-}
-
-/// Fills `buffer` from `offset` on, unless the file ends.
-fn read_full(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-    let mut filled = 0;
-    while filled < buffer.len() {
-        match file.read_at(&mut buffer[filled..], offset + filled as u64) {
-            Ok(0) => break,
-            Ok(read) => filled += read,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(filled)
 }
 
 pub(super) fn is_zero(block: &[u8]) -> bool {

@@ -1,10 +1,6 @@
 //! Writes the blocks, pages and segments of an image. All methods block.
 
-use super::{
-    Shared, Writing,
-    copy::{Fresh, is_zero},
-    packer::Packer,
-};
+use super::{Shared, Writing, copy::Fresh, packer::Packer};
 use crate::{Block, PackRef, Result, image::encode_page, manifest::SegmentBuilder};
 use std::sync::Arc;
 
@@ -50,14 +46,7 @@ impl Writing {
 impl BlockWriter {
     /// Stores a block, unless it is zero or equal to the parent's block at the same offset.
     pub fn block(&mut self, content: &[u8], parent: Option<&Block>) -> Result<Block> {
-        if is_zero(content) {
-            return Ok(Block::Zero);
-        }
-        let block = self.store(content, parent)?;
-        if let (Block::Stored { bytes, .. }, true) = (&block, Some(&block) != parent) {
-            self.fresh.count(content.len(), *bytes, parent);
-        }
-        Ok(block)
+        self.packer.store(content, (parent, true), None, &mut self.fresh)
     }
 
     /// The same for a page of the block list.
@@ -65,20 +54,8 @@ impl BlockWriter {
         if blocks.iter().all(|block| *block == Block::Zero) {
             return Ok(Block::Zero);
         }
-        self.store(&encode_page(blocks), parent)
-    }
-
-    fn store(&mut self, content: &[u8], parent: Option<&Block>) -> Result<Block> {
-        let id = self.shared.repository.block_id(content);
-        match parent {
-            Some(known @ Block::Stored { id: known_id, .. }) if *known_id == id => {
-                Ok(known.clone())
-            }
-            _ => {
-                let (pack, offset, bytes) = self.packer.push(content)?;
-                Ok(Block::Stored { id, pack, offset, bytes })
-            }
-        }
+        // A page is not data of the image, so it is not counted.
+        self.packer.store(&encode_page(blocks), (parent, true), None, &mut Fresh::default())
     }
 
     /// Counts bytes of the image as done, and applies the rate limit to those that were read. Fails

@@ -1,12 +1,8 @@
 //! Packs: each thread appends its new blocks to a pack until that is large enough to upload.
 
 use sempre_fs_util::locked;
-use super::Shared;
-use crate::{
-    Error, Result, Store,
-    manifest::PackRef,
-    seal::{Compressor, Kind, Sealer},
-};
+use super::{Shared, copy::{Fresh, is_zero}};
+use crate::{Error, Result, Store, manifest::PackRef, seal::{Compressor, Kind, Sealer}, Block};
 use bytes::Bytes;
 use std::{sync::{Arc, Mutex, atomic::Ordering}, time::Instant};
 use tokio::{runtime::Handle, sync::Semaphore, task::JoinSet};
@@ -92,8 +88,37 @@ impl Packer {
         Self { limit: bytes.min(PACK_BYTES), ..self }
     }
 
+    /// Stores a block, unless it is zero, or equal to the block at the same offset in the parent or
+    /// in an adopted pack of a failed attempt. The parent's last block may have been a partial one,
+    /// so `is_full` says whether their sizes can be compared.
+    pub(super) fn store(
+        &mut self,
+        block: &[u8],
+        (parent, is_full): (Option<&Block>, bool),
+        attempt: Option<&Block>,
+        fresh: &mut Fresh,
+    ) -> Result<Block> {
+        if is_zero(block) {
+            return Ok(Block::Zero);
+        }
+        let id = self.shared.repository.block_id(block);
+        let is_it = |known: &&Block| matches!(known, Block::Stored { id: of, .. } if *of == id);
+        if let Some(known) = parent.filter(is_it) {
+            return Ok(known.clone());
+        }
+        let (pack, offset, bytes) = match attempt.filter(is_it) {
+            Some(Block::Stored { pack, offset, bytes, .. }) if self.shared.adopted.has(pack) => {
+                fresh.adopted += block.len() as u64;
+                (pack.clone(), *offset, *bytes)
+            }
+            _ => self.push(block)?,
+        };
+        fresh.count(block.len(), bytes, parent.filter(|_| is_full));
+        Ok(Block::Stored { id, pack, offset, bytes })
+    }
+
     /// Adds a block. Returns its pack, and its offset and size there.
-    pub(super) fn push(&mut self, block: &[u8]) -> Result<(PackRef, u64, u32)> {
+    fn push(&mut self, block: &[u8]) -> Result<(PackRef, u64, u32)> {
         let shared = &self.shared;
         let (pack, sealer) = self.open.get_or_insert_with(|| {
             let number = shared.next_pack.fetch_add(1, Ordering::Relaxed);

@@ -4,12 +4,7 @@
 //! in the order in which the files end, so its segments count as `late_segments`.
 
 use sempre_fs_util::locked;
-use super::{
-    BLOCK_BYTES, Shared, Writing,
-    copy::{Fresh, is_zero},
-    order::Order,
-    packer::Packer,
-};
+use super::{BLOCK_BYTES, Shared, Writing, copy::Fresh, order::Order, packer::Packer};
 use crate::{Entry, Error, Result, manifest::{Block, EntryContent, PART_BYTES, Part, Stamp}, unless_damaged, blocking};
 use std::{collections::{HashMap, HashSet}, io::Read, sync::{Arc, Mutex, PoisonError, atomic::{AtomicBool, AtomicUsize, Ordering}, mpsc::{Receiver, SyncSender, sync_channel}}};
 
@@ -239,39 +234,17 @@ impl List<'_> {
     fn store(&self, batch: Batch, packer: &mut Packer) -> Result<()> {
         let Batch { file, offset, mut data } = batch;
         let (first, mut fresh) = ((offset / u64::from(BLOCK_BYTES)) as usize, Fresh::default());
-        let (mut blocks, mut adopted) = (Vec::new(), 0);
+        let mut blocks = Vec::new();
         for (index, block) in (first..).zip(data.chunks(BLOCK_BYTES as usize)) {
-            if is_zero(block) {
-                blocks.push(Block::Zero);
-                continue;
-            }
-            let id = self.shared.repository.block_id(block);
-            let is_it = |known: &&Block| matches!(known, Block::Stored { id: of, .. } if *of == id);
-            let there = file.parent.1.get(index);
-            if let Some(known) = there.filter(is_it) {
-                blocks.push(known.clone());
-                continue;
-            }
-            let (pack, offset, bytes) = match file.attempt.get(index).filter(is_it) {
-                Some(Block::Stored { pack, offset, bytes, .. })
-                    if self.shared.adopted.has(pack) =>
-                {
-                    adopted += block.len() as u64;
-                    (pack.clone(), *offset, *bytes)
-                }
-                _ => packer.push(block)?,
-            };
-            // The parent's last block may have been a partial one.
             let is_full = (index as u64 + 1) * u64::from(BLOCK_BYTES) <= file.parent.0;
-            fresh.count(block.len(), bytes, there.filter(|_| is_full));
-            blocks.push(Block::Stored { id, pack, offset, bytes });
+            let parent = (file.parent.1.get(index), is_full);
+            blocks.push(packer.store(block, parent, file.attempt.get(index), &mut fresh)?);
         }
         let bytes = data.len() as u64;
         self.shared.progress.advance(bytes);
         self.shared.count(|stats| {
             stats.bytes += bytes;
             stats.read_bytes += bytes;
-            stats.adopted_bytes += adopted;
             fresh.add_to(stats);
         });
         data.clear();
