@@ -168,12 +168,6 @@ async fn with_progress<F: Future>(
 async fn report_progress(progress: Arc<Progress>, send: Reporter) {
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
-        let now = progress.snapshot();
-        send(WorkerMessage::Progress(BackupProgress {
-            done_bytes: now.done_bytes,
-            total_bytes: now.total_bytes,
-            bytes_per_s: now.bytes_per_s,
-            left_ms: now.left_ms,
-        }));
+        send(WorkerMessage::Progress(progress.snapshot()));
     }
 }

@@ -29,6 +29,7 @@ pub mod serve;
 mod source;
 mod store;
 mod task;
+mod throttle;
 mod usage;
 mod verify;
 mod versioned;
@@ -50,7 +51,7 @@ pub use manifest::{
 };
 pub use mass_deletion::{mass_deletion_alarm, mass_expiry_refusal, mass_trim_refusal};
 pub use names::TIE_BREAKER;
-pub use progress::{Progress, Snapshot};
+pub use progress::Progress;
 pub use protection::Protection;
 pub use repository::{Identity, Repository};
 pub use restore::{Fetcher, RestoreOptions, Restored, check_target};
@@ -64,6 +65,7 @@ pub use store::{
     Sftp, StaticKey, Store,
 };
 pub use task::{at_most, blocking, concurrently, resume_panic, share};
+pub use throttle::Throttle;
 pub use usage::Usage;
 pub use verify::{AffectedBackup, Damage, Verified, VerifyOptions};
 pub use wal::{Fetched, PartialSegment, SegmentName, WalList, WalWriter, segment_name};

@@ -1,20 +1,10 @@
 //! Background fetch: several threads fetch the blocks that the database has not requested yet, in
 //! repository order. Foreground reads have priority.
 
+use sempre_backup::Throttle;
 use sempre_fs_util::{locked, if_found};
 use crate::{Error, Options, Result, file::PartialFile, shared::Shared, state::files::FileRecord};
-use std::{
-    fs::{self, File},
-    ops::Range,
-    os::unix::fs::MetadataExt,
-    path::Path,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
-    thread,
-    time::{Duration, Instant},
-};
+use std::{fs::{self, File}, ops::Range, os::unix::fs::MetadataExt, path::Path, sync::{Arc, Mutex, PoisonError, atomic::Ordering}, thread, time::{Duration, Instant}};
 
 /// Blocks that one thread fetches at a time (2 MiB). A foreground read waits for at most this much.
 const RUN_BLOCKS: u32 = 16;
@@ -43,24 +33,6 @@ pub(crate) enum Scope {
 struct Job {
     file: Arc<PartialFile>,
     blocks: Range<u32>,
-}
-
-/// A rate limiter.
-struct Throttle {
-    begun: Instant,
-    bytes: AtomicU64,
-    max_per_s: Option<u64>,
-}
-
-impl Throttle {
-    fn wait(&self, shared: &Shared, bytes: u64) {
-        let Some(max) = self.max_per_s else { return };
-        let total = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let due = Duration::from_secs_f64(total as f64 / max.max(1) as f64);
-        while !shared.is_stopped() && self.begun.elapsed() < due {
-            thread::sleep(POLL_INTERVAL.min(due - self.begun.elapsed().min(due)));
-        }
-    }
 }
 
 /// Fetches all files. Returns when all blocks are local and the bitmap is durable, or when stopped.
@@ -108,11 +80,7 @@ pub(crate) fn save_regularly(shared: &Arc<Shared>) {
 
 /// Fetches the files that still have the path recorded in the backup.
 pub(crate) fn fetch(shared: &Arc<Shared>, options: &Options, selection: Scope) -> Result<()> {
-    let throttle = Throttle {
-        begun: Instant::now(),
-        bytes: AtomicU64::new(0),
-        max_per_s: options.max_bytes_per_s.filter(|_| selection == Scope::All),
-    };
+    let throttle = Throttle::new(options.max_bytes_per_s.filter(|_| selection == Scope::All));
     let jobs = Mutex::new(Jobs { shared, selection, next: 0, current: None });
     let failure = Mutex::new(None);
     thread::scope(|scope| {
@@ -133,7 +101,7 @@ pub(crate) fn fetch(shared: &Arc<Shared>, options: &Options, selection: Scope) -
                         Ok(Some(job)) => job,
                     };
                     let length = u64::from(job.blocks.end - job.blocks.start);
-                    throttle.wait(shared, length * shared.source.block_bytes());
+                    throttle.wait(length * shared.source.block_bytes(), || shared.is_stopped());
                     // One corrupt object must not keep other blocks from being fetched.
                     if let Err(error) = job.file.fetch_in_background(shared, job.blocks) {
                         failed(error);

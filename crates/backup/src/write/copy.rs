@@ -11,10 +11,7 @@ use crate::{
     manifest::{Block, EntryContent, Part, Stamp, Stats},
     source::{Source, SourceContent, stamp},
 };
-use std::{fs::File, sync::{Arc, Mutex}, thread, time::Duration};
-
-/// The interval at which a throttled thread checks whether it was stopped.
-const THROTTLE_STEP: Duration = Duration::from_millis(200);
+use std::{fs::File, sync::{Arc, Mutex}};
 
 pub(super) struct Copier {
     shared: Arc<Shared>,
@@ -182,22 +179,6 @@ impl Copier {
             fresh.add_to(stats);
         });
         Ok((bytes, blocks))
-    }
-}
-
-impl Shared {
-    /// Waits until the rate limit allows that `bytes` more were read.
-    pub(super) fn throttle(&self, bytes: u64) {
-        let Some(rate) = self.options.max_bytes_per_s else { return };
-        let read = self.progress.throttled(bytes);
-        let due = Duration::from_secs_f64(read as f64 / rate.max(1) as f64);
-        while !self.is_stopped() {
-            let early = due.saturating_sub(self.began.elapsed());
-            if early.is_zero() {
-                break;
-            }
-            thread::sleep(early.min(THROTTLE_STEP));
-        }
     }
 }
 

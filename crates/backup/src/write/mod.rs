@@ -13,7 +13,7 @@ mod rules;
 mod stream;
 
 use sempre_fs_util::locked;
-use crate::{Adopted, Backup, Error, Repository, Result, manifest::{Files, Outcome, SegmentBuilder, Stats}, names, progress::Progress, seal::Kind, serve::Keeps, source::Source, writer::Writer, blocking};
+use crate::{Adopted, Backup, Error, Repository, Result, manifest::{Files, Outcome, SegmentBuilder, Stats}, names, progress::Progress, seal::Kind, serve::Keeps, source::Source, writer::Writer, blocking, Throttle};
 use copy::Copier;
 pub use image::BlockWriter;
 use order::{Jobs, Order};
@@ -77,6 +77,7 @@ struct Shared {
     adopted: Adopted,
     progress: Arc<Progress>,
     uploads: Uploads,
+    throttle: Throttle,
     next_pack: AtomicU32,
     /// Set when a thread has failed, to stop all others.
     stopped: AtomicBool,
@@ -102,6 +103,7 @@ impl Writing {
         let uploads = Uploads::new(repository.store.clone(), Handle::current(), options.threads);
         let shared = Shared {
             id: writer.id.as_str().into(),
+            throttle: Throttle::new(options.max_bytes_per_s),
             options,
             parent: writer.parent.clone(),
             rules: OnceLock::new(),
@@ -206,6 +208,11 @@ fn copy_all(shared: &Arc<Shared>, sources: Vec<Source>, first_segment: u32) -> R
 impl Shared {
     fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::Relaxed) || self.progress.is_cancelled()
+    }
+
+    /// Waits until the rate limit allows that `bytes` more were read.
+    fn throttle(&self, bytes: u64) {
+        self.throttle.wait(bytes, || self.is_stopped());
     }
 
     /// Whether a file is stored in parts if it is large.

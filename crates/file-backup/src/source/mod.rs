@@ -6,7 +6,6 @@ mod metadata;
 mod read;
 mod selection;
 mod sink;
-mod throttle;
 mod walk;
 
 pub(crate) use metadata::mode_from_go;

@@ -1,16 +1,13 @@
 //! Cuts a file into chunks at positions that its content defines, so that moved data are found.
 
-use super::{
-    sink::{Pending, Queue},
-    throttle::Throttle,
-};
+use super::sink::{Pending, Queue};
 use crate::Result;
 use fastcdc::v2020::{FastCDC, Normalization};
 use rustix::{
     fs::{SeekFrom, seek},
     io::Errno,
 };
-use sempre_backup::Progress;
+use sempre_backup::{Progress, Throttle};
 use std::{
     fs::File,
     io::{self, ErrorKind},
@@ -43,7 +40,7 @@ pub(super) struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub(super) fn new(queue: Queue, seed: u64, rate: Option<u64>, progress: &'a Progress) -> Self {
-        let (buffer, throttle) = (vec![0; 2 * CHUNK_MAX], Throttle::new(rate));
+        let (buffer, throttle) = (vec![0; 2 * CHUNK_MAX], Throttle::new(rate.filter(|it| *it > 0)));
         Self { queue, seed, buffer, zeros: None, throttle, progress }
     }
 
@@ -78,7 +75,7 @@ impl<'a> Reader<'a> {
                     }
                     Ok(count) => {
                         end += count;
-                        self.throttle.passed(count as u64);
+                        self.throttle.wait(count as u64, || false);
                     }
                     Err(error) if error.kind() == ErrorKind::Interrupted => {}
                     Err(error) => return Ok(Err(error)),
