@@ -70,7 +70,8 @@ impl SourceDrill {
         let path = self.directory.join(format!("{name}.files"));
         fs::DirBuilder::new().mode(0o700).create(&path).map_err(Error::io("create", &path))?;
         let how = RestoreSettings { threads: self.threads, contents_only: true };
-        let restore = async { Ok(files.restore(snapshot, &path, how, progress).await?.bytes) };
+        let restore = files.restore_paths(snapshot, Vec::new(), &path, how, progress);
+        let restore = async { Ok(restore.await?.bytes) };
         let outcome = self.measure(&snapshot.id, restore, FILES_VARIABLE, &path).await;
         if !self.keep {
             let _ = fs::remove_dir_all(&path);

@@ -170,7 +170,7 @@ mod tests {
 
     /// Publishes the `n`th backup, without files.
     async fn publish(repository: &Repository, n: u64) -> String {
-        let writer = Writer::announce(repository, n, false).await.unwrap();
+        let writer = Writer::announce_of(repository, n, false, None).await.unwrap();
         let writing = Writing::begin(writer, Options::default(), Arc::default());
         let id = writing.id().to_owned();
         writing.publish(Backup { id: id.clone(), ..backup(n, n) }).await.unwrap();

@@ -48,13 +48,8 @@ impl Drop for Writer {
 }
 
 impl Writer {
-    /// Announces a writer. If `parent` is set, the newest backup becomes its parent.
-    pub async fn announce(repository: &Repository, now_unix_ms: u64, parent: bool) -> Result<Self> {
-        Self::announce_of(repository, now_unix_ms, parent, None).await
-    }
-
-    /// Announces a writer that resumes the failed attempts of `owner`, which must take one backup
-    /// at a time.
+    /// Announces a writer. If `parent` is set, the newest backup becomes its parent. It resumes the
+    /// failed attempts of `owner`, which must take one backup at a time.
     pub async fn announce_of(
         repository: &Repository,
         now_unix_ms: u64,

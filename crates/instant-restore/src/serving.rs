@@ -28,8 +28,6 @@ pub struct Options {
     /// Mount the target itself, so that nothing is fetched in advance and the database can rename
     /// and remove its directories. It suits a temporary server, which never needs the switch.
     pub mount_target: bool,
-    /// Concurrent requests per mount.
-    pub serving_threads: Option<usize>,
     /// Start the background fetch immediately, instead of at [`Serving::start_background_fetch`].
     pub background_fetch: bool,
     /// Puts the backup into this directory of the target. Only directories are mounted, so a
@@ -46,7 +44,6 @@ impl Default for Options {
             owner: None,
             mount_above_bytes: 8 << 20,
             mount_target: false,
-            serving_threads: None,
             background_fetch: true,
             subdirectory: None,
         }

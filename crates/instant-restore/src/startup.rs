@@ -48,9 +48,8 @@ pub(crate) fn mount(source: Source, target: &Path, options: Options) -> Result<S
         serving.shared.left_bytes.store(0, Ordering::Relaxed);
         return Ok(serving);
     }
-    let threads = serving.options.serving_threads.unwrap_or(mounts::THREADS);
     for location in serving.shared.places.iter().filter(|location| location.mounted) {
-        serving.mounts.push(Mount::new(&serving.shared, location.clone(), threads)?);
+        serving.mounts.push(Mount::new(&serving.shared, location.clone(), mounts::THREADS)?);
     }
     if let Some(interlock) = interlock::location(&serving.shared.target)? {
         serving.mounts.push(Mount::new(&serving.shared, Arc::new(interlock), 1)?);

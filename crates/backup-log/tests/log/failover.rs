@@ -54,7 +54,7 @@ async fn restarts_failovers_and_pruning_keep_every_transaction() {
         if choice == 2 {
             let backup = rig.back_up(&primary.last()).await.unwrap();
             let oldest = oldest_needed_wal(std::slice::from_ref(&backup), &[]).unwrap();
-            rig.repository.trim_wal(oldest, backup.wal_segment_bytes).await.unwrap();
+            rig.repository.trim_wal_except(oldest, &[], backup.wal_segment_bytes).await.unwrap();
             assert_eq!(backup.alarms, [""; 0]);
             from = primary.log.len();
         }

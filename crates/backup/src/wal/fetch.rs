@@ -161,29 +161,6 @@ impl Repository {
         unless_missing(self.get(Kind::History, &names::history(timeline)).await)
     }
 
-    /// The position up to which a timeline's WAL is archived without a gap after `from`.
-    pub async fn wal_end(&self, timeline: Timeline, from: Lsn, segment_bytes: u64) -> Result<Lsn> {
-        let mut number = from.0 / segment_bytes;
-        let list = self.list_wal_from(number).await?;
-        let whole = list.whole.get(&timeline);
-        loop {
-            let next = SegmentName { timeline, number };
-            let start = next.start(segment_bytes);
-            let end = if whole.is_some_and(|whole| whole.contains_key(&number)) {
-                Lsn(start.0 + segment_bytes)
-            } else if list.open.contains(&next) {
-                // Its partial objects may contain all of it.
-                self.segment_end(next, segment_bytes).await?.unwrap_or(start)
-            } else {
-                start
-            };
-            if end.0 < start.0 + segment_bytes {
-                return Ok(end.max(from));
-            }
-            number += 1;
-        }
-    }
-
     pub(super) async fn partials_of(&self, segment: SegmentName) -> Result<Vec<String>> {
         let listed = self.store.list(&names::partials(segment)).await?;
         let mut names = Vec::from_iter(listed.iter().map(|l| names::partial_object(&l.key)));

@@ -5,14 +5,9 @@ use crate::{Backup, Error, Listed, Repository, Result, seal::Kind, unless_exists
 use sempre_model::Lsn;
 
 impl Repository {
-    /// Removes the complete and partial segments that end at or before `oldest`, on every timeline.
-    /// Returns their number. Histories stay, because they are small and are always needed to
-    /// distinguish timelines.
-    pub async fn trim_wal(&self, oldest: Lsn, segment_bytes: u64) -> Result<usize> {
-        self.trim_wal_except(oldest, &[], segment_bytes).await
-    }
-
-    /// The same, but the segments from the start to the end of each of these backups stay.
+    /// Removes the complete and partial segments that end at or before `oldest`, on every timeline,
+    /// except those from the start to the end of each of these backups. Returns their number.
+    /// Histories stay, because they are small and are always needed to distinguish timelines.
     pub async fn trim_wal_except(
         &self,
         oldest: Lsn,

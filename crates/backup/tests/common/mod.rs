@@ -8,10 +8,7 @@ pub mod proxy;
 pub use sempre_test_support::{s3, wrapped};
 
 use anyhow::{Result, ensure};
-use sempre_backup::{
-    Backup, DirStore, Identity, Options, Progress, Repository, RestoreOptions, S3, Secret, Stats,
-    Store, Writer, Writing, list,
-};
+use sempre_backup::{Backup, DirStore, Identity, Options, Progress, Repository, RestoreOptions, S3, Secret, Stats, Store, Writer, Writing, list, SegmentName};
 use sempre_model::{Lsn, MemberId, Timeline};
 use std::{
     collections::BTreeMap,
@@ -100,7 +97,7 @@ impl Fixture {
 
     pub async fn announce(&mut self) -> Result<Writer> {
         self.now += 3_600_000;
-        Ok(Writer::announce(&self.repository, self.now, true).await?)
+        Ok(Writer::announce_of(&self.repository, self.now, true, None).await?)
     }
 
     /// Copies and publishes.
@@ -230,4 +227,33 @@ pub fn noise(seed: u64, bytes: usize) -> Vec<u8> {
     // Tests are not optimized, but blake3 is, and megabytes are needed.
     blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut noise);
     noise
+}
+
+pub trait WalEnd {
+    /// The position up to which a timeline's WAL is archived without a gap after `from`.
+    async fn wal_end(&self, timeline: Timeline, from: Lsn, segment_bytes: u64) -> Result<Lsn>;
+}
+
+impl WalEnd for Repository {
+    async fn wal_end(&self, timeline: Timeline, from: Lsn, segment_bytes: u64) -> Result<Lsn> {
+        let mut number = from.0 / segment_bytes;
+        let list = self.list_wal_from(number).await?;
+        let whole = list.whole.get(&timeline);
+        loop {
+            let next = SegmentName { timeline, number };
+            let start = next.start(segment_bytes);
+            let end = if whole.is_some_and(|whole| whole.contains_key(&number)) {
+                Lsn(start.0 + segment_bytes)
+            } else if list.open.contains(&next) {
+                // Its partial objects may contain all of it.
+                self.segment_end(next, segment_bytes).await?.unwrap_or(start)
+            } else {
+                start
+            };
+            if end.0 < start.0 + segment_bytes {
+                return Ok(end.max(from));
+            }
+            number += 1;
+        }
+    }
 }

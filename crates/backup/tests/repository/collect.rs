@@ -163,7 +163,7 @@ async fn backup_taken_at_any_point_of_a_collection_is_complete() -> Result<()> {
             |repository, (), data, now| {
                 let data = data.to_owned();
                 async move {
-                    let writer = Writer::announce(&repository, now, true).await?;
+                    let writer = Writer::announce_of(&repository, now, true, None).await?;
                     write(writer, &data, now).await
                 }
             },
@@ -192,7 +192,7 @@ async fn a_writer_that_begins_at_any_point_of_a_collection_and_publishes_after_i
             let (repository, slot) = (fixture.repository.clone(), begun.clone());
             let (data, now) = (fixture.data(), fixture.now);
             let wrapped = Wrapped::before(fixture.repository.store.clone(), at, async move {
-                let writer = Writer::announce(&repository, now, true).await.unwrap();
+                let writer = Writer::announce_of(&repository, now, true, None).await.unwrap();
                 *slot.lock().unwrap() = Some(copy(writer, &data, now).await.unwrap());
                 repository.forget(&first.id).await.unwrap();
                 repository.forget(&second.id).await.unwrap();
@@ -290,7 +290,7 @@ async fn collection_at_any_point_of_a_backup_is_safe() -> Result<()> {
             let through = fixture.through(wrapped.clone()).await?;
             fixture.now += 3_600_000;
             let written = async {
-                let writer = Writer::announce(&through, fixture.now, true).await?;
+                let writer = Writer::announce_of(&through, fixture.now, true, None).await?;
                 write(writer, &fixture.data(), fixture.now).await
             };
             let written = written.await;

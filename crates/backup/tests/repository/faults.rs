@@ -32,7 +32,7 @@ async fn with_one_backup(mut fixture: Fixture) -> Result<Fixture> {
 }
 
 async fn back_up(repository: &Repository, data: &Path, now: u64) -> sempre_backup::Result<Backup> {
-    let writer = Writer::announce(repository, now, true).await?;
+    let writer = Writer::announce_of(repository, now, true, None).await?;
     write(writer, data, now).await
 }
 

@@ -41,7 +41,7 @@ async fn listing_has_the_wanted_range_and_the_end_of_each_timeline() -> Result<(
             assert_eq!(list.whole[&Timeline(2)].keys().next_back(), Some(&6_199));
             assert_eq!(list.open, [SegmentName { timeline: Timeline(2), number: 6_200 }].into());
         }
-        assert_eq!(repository.trim_wal(Lsn(6_099 * SEGMENT), SEGMENT).await?, first.len() - 1);
+        assert_eq!(repository.trim_wal_except(Lsn(6_099 * SEGMENT), &[], SEGMENT).await?, first.len() - 1);
         Ok(())
     })
     .await
@@ -111,7 +111,7 @@ async fn concurrent_uploads_count_only_up_to_the_first_missing_segment() -> Resu
     // Once the segments are acknowledged, the missing one is a gap.
     assert_eq!(writer.flush().await?, Lsn(3 * SEGMENT));
     assert_eq!(listed().await, [0, 2]);
-    assert_eq!(repository.trim_wal(Lsn(3 * SEGMENT), SEGMENT).await?, 2);
+    assert_eq!(repository.trim_wal_except(Lsn(3 * SEGMENT), &[], SEGMENT).await?, 2);
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! The requests that WAL takes on S3, and keys that may not delete.
 
-use crate::common::s3::{Behaviour, HASTE, Server};
+use crate::common::{s3::{Behaviour, HASTE, Server}, WalEnd};
 use anyhow::Result;
 use sempre_backup::{Error, Identity, Repository, S3, Secret, SegmentName, WalWriter};
 use sempre_model::{Lsn, Timeline};
@@ -46,7 +46,7 @@ async fn segment_is_completed_without_reading_its_parts() -> Result<()> {
         );
         assert_eq!(repository.wal_end(Timeline(1), Lsn(SEGMENT), SEGMENT).await?, end);
 
-        let removed = repository.trim_wal(Lsn(9 * SEGMENT), SEGMENT).await?;
+        let removed = repository.trim_wal_except(Lsn(9 * SEGMENT), &[], SEGMENT).await?;
         assert_eq!(removed, if denies_deletes { 0 } else { 2 });
         assert_eq!(repository.store.list("open-wal/").await?.is_empty(), !denies_deletes);
         let deleted = repository.store.delete("identity").await;

@@ -1,5 +1,6 @@
 //! The WAL archive: everything that was flushed can be read back, wherever the writer crashed.
 
+use crate::common::WalEnd;
 use anyhow::Result;
 use sempre_backup::{DirStore, Identity, Repository, Secret, SegmentName, Verified, WalWriter};
 use sempre_model::{Lsn, Timeline};
@@ -242,10 +243,10 @@ async fn wal_damage_is_detected_and_unneeded_wal_is_trimmed() -> Result<()> {
         fs::write(&file, &whole)?;
     }
     // Segments that end at or before the position are removed. The one that contains it stays.
-    assert_eq!(repository.trim_wal(Lsn(2 * SEGMENT + 1), SEGMENT).await?, 2);
+    assert_eq!(repository.trim_wal_except(Lsn(2 * SEGMENT + 1), &[], SEGMENT).await?, 2);
     let list = repository.list_wal().await?;
     assert_eq!(list.whole[&Timeline(1)].keys().collect::<Vec<_>>(), [&2]);
     assert_eq!((list.open.len(), list.histories.len()), (1, 1));
-    assert_eq!(repository.trim_wal(Lsn(9 * SEGMENT), SEGMENT).await?, 2);
+    assert_eq!(repository.trim_wal_except(Lsn(9 * SEGMENT), &[], SEGMENT).await?, 2);
     Ok(())
 }

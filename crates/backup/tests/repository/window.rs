@@ -1,10 +1,6 @@
 //! The immutability period: no request with any credential can destroy recent data.
 
-use crate::common::{
-    Fixture,
-    member::{DAY, Serving},
-    noise, real_now, without_room,
-};
+use crate::common::{Fixture, member::{DAY, Serving}, noise, real_now, without_room, WalEnd};
 use anyhow::Result;
 use bytes::Bytes;
 use http::StatusCode;
@@ -306,7 +302,7 @@ async fn wal_is_archived_although_partials_are_retained() -> Result<()> {
         (end, end)
     );
     assert_eq!(fixture.keys("open-wal/").await?.len(), 3);
-    assert_eq!(repository.trim_wal(Lsn(SEGMENT * 3), SEGMENT).await?, 0);
+    assert_eq!(repository.trim_wal_except(Lsn(SEGMENT * 3), &[], SEGMENT).await?, 0);
     let here = fixture.through(Arc::new(DirStore::new(folder))).await?;
     for number in 1..4 {
         let name = sempre_backup::SegmentName { timeline: Timeline(1), number };
@@ -316,7 +312,7 @@ async fn wal_is_archived_although_partials_are_retained() -> Result<()> {
         assert!(fetched.content.starts_with(expected), "{number}");
     }
     serving.pass(WINDOW + DAY);
-    assert_eq!(repository.trim_wal(Lsn(SEGMENT * 3), SEGMENT).await?, 4);
+    assert_eq!(repository.trim_wal_except(Lsn(SEGMENT * 3), &[], SEGMENT).await?, 4);
     assert!(fs::read_dir(serving.rule.folder.join("wal/00000001"))?.next().is_none());
     Ok(())
 }

@@ -48,18 +48,8 @@ pub struct Restored {
 }
 
 impl Files {
-    /// Restores a snapshot into an empty directory. Ownership is restored only by root.
-    pub async fn restore(
-        &self,
-        snapshot: &Snapshot,
-        target: &Path,
-        how: RestoreSettings,
-        progress: Arc<Progress>,
-    ) -> Result<Restored> {
-        self.restore_paths(snapshot, Vec::new(), target, how, progress).await
-    }
-
-    /// The same for these paths, with the directories above them. Without a path, it restores all.
+    /// Restores these paths of a snapshot, with the directories above them, into an empty
+    /// directory. Without a path, it restores all. Ownership is restored only by root.
     pub async fn restore_paths(
         &self,
         snapshot: &Snapshot,

@@ -34,7 +34,8 @@ pub async fn restore(
     target: &Path,
 ) -> sempre_file_backup::Result<Restored> {
     let how = RestoreSettings { threads: 3, contents_only: false };
-    files.restore(files.snapshots().await?.select(set, wanted)?, target, how, progress()).await
+    let snapshots = files.snapshots().await?;
+    files.restore_paths(snapshots.select(set, wanted)?, Vec::new(), target, how, progress()).await
 }
 
 /// The place at which a restore to `target` puts `path`.

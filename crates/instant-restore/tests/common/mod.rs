@@ -62,7 +62,7 @@ impl Drop for Scratch {
 /// Backs up a directory that is not being modified.
 pub async fn back_up(repository: &Repository, data: &Path) -> Result<Backup> {
     let now = 1_700_000_000_000;
-    let writer = Writer::announce(repository, now, true).await?;
+    let writer = Writer::announce_of(repository, now, true, None).await?;
     let mut writing = Writing::begin(
         writer,
         BackupOptions { splits_files: true, ..BackupOptions::default() },
