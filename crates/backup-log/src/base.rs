@@ -156,28 +156,21 @@ impl BaseBackup {
         }
         let label = Label { start: start.commit, stop: stop.commit, engine: copied.engine };
         let backup = Backup {
-            id: self.writing.id().to_owned(),
             parent: self.parent,
-            member: self.member,
             from_standby: copied.from_standby,
             version_num: copied.version_num,
-            began_unix_ms: self.began_unix_ms,
             ended_unix_ms,
             timeline: stop.timeline,
             start: start.offset,
             stop: stop.offset,
             wal_segment_bytes: segment_bytes,
             label: serde_json::to_string(&label)?,
-            tablespaces: Vec::new(),
             block_bytes: BLOCK_BYTES,
             sorted_segments: copied.sorted_segments,
             late_segments: copied.late_segments,
-            stats,
             alarms,
-            data_checksums: None,
-            relied_on_summaries: 0,
             notes: copied.notes,
-            compared_because: None,
+            ..Backup::without_log(self.writing.id().into(), self.member, self.began_unix_ms, stats)
         };
         Ok(self.writing.publish(backup).await?)
     }

@@ -194,6 +194,14 @@ pub struct Entry {
     pub what: EntryContent,
 }
 
+impl Backup {
+    /// The keys of the segments of its file list.
+    pub(crate) fn file_lists(&self) -> Vec<String> {
+        let numbers = 0..self.sorted_segments.saturating_add(self.late_segments);
+        numbers.map(|number| names::segment(&self.id, number)).collect()
+    }
+}
+
 impl Repository {
     /// The outcome of a backup's writer.
     pub(crate) async fn outcome(&self, backup: &str) -> Result<Outcome> {

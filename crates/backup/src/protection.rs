@@ -49,8 +49,7 @@ impl Repository {
     /// The keys among which a backup's oldest object is: its first WAL segment, the first part of its
     /// file list, and the first pack that it uses of each backup.
     async fn oldest_objects(&self, backup: &Backup) -> Result<Vec<String>> {
-        let numbers = 0..backup.sorted_segments + backup.late_segments;
-        let lists = Vec::from_iter(numbers.map(|number| names::segment(&backup.id, number)));
+        let lists = backup.file_lists();
         let packs = concurrently(lists.iter().map(|list| self.packs_of(list).map(unless_damaged)));
         let mut packs = Vec::from_iter(packs.await?.into_iter().flatten().flatten());
         packs.sort_unstable();

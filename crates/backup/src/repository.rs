@@ -112,20 +112,7 @@ impl Repository {
             )));
         }
         let epoch = Secret::random();
-        let keys = Arc::new(Keys::single(1, epoch.clone()));
-        let (identity, namespace) = (Arc::new(identity), Arc::default());
-        let mut repository = Self {
-            keys,
-            identity,
-            store,
-            writer: None,
-            site_epoch: 0,
-            namespace,
-            deletions: REQUESTS_AT_ONCE,
-            root: None,
-            inventory: None,
-            snapshots: None,
-        };
+        let mut repository = Self::new(store, Keys::single(1, epoch.clone()), identity);
         match repository.wrap(1, &epoch, backup_key).await {
             Err(Error::Exists { .. }) => {
                 repository.keys = Arc::new(unwrap_keys(&*repository.store, backup_key).await?);
@@ -163,12 +150,14 @@ impl Repository {
         let keys = unwrap_keys(&*store, backup_key).await?;
         let identity = store.get(IDENTITY).await?;
         let identity = seal::open(&keys, Kind::Identity, IDENTITY, &identity)?;
-        let identity = from_json(IDENTITY, &identity)?;
-        let (keys, identity) = (Arc::new(keys), Arc::new(identity));
-        Ok(Self {
+        Ok(Self::new(store, keys, from_json(IDENTITY, &identity)?))
+    }
+
+    fn new(store: Arc<dyn Store>, keys: Keys, identity: Identity) -> Self {
+        Self {
             store,
-            keys,
-            identity,
+            keys: Arc::new(keys),
+            identity: Arc::new(identity),
             writer: None,
             site_epoch: 0,
             namespace: Arc::default(),
@@ -176,7 +165,7 @@ impl Repository {
             root: None,
             inventory: None,
             snapshots: None,
-        })
+        }
     }
 
     /// The repository's identity.
@@ -233,6 +222,10 @@ impl Repository {
     pub(crate) async fn get<T: DeserializeOwned>(&self, kind: Kind, name: &str) -> Result<T> {
         let object = self.store.get(name).await?;
         from_json(name, &seal::open(&self.keys, kind, name, &object)?)
+    }
+
+    pub(crate) fn missing(&self, key: &str) -> Error {
+        Error::Missing { key: key.to_owned(), repository: self.store.name().to_owned() }
     }
 
     /// The ID of a block: a keyed hash of its content.

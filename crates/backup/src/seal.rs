@@ -282,6 +282,15 @@ impl Opener {
         Ok(Some(LENGTH_BYTES + sealed))
     }
 
+    /// Opens the frame at `at`, with which the object must end.
+    pub fn open_last(&self, at: usize, object: &[u8]) -> Result<Vec<u8>> {
+        match self.open(at as u64, &object[at..])? {
+            Some((content, bytes)) if at + bytes == object.len() => Ok(content),
+            Some(_) => Err(self.damaged("it has trailing data")),
+            None => Err(self.damaged("it is truncated")),
+        }
+    }
+
     fn damaged(&self, why: &str) -> Error {
         Error::damaged(&self.name, why)
     }
@@ -306,12 +315,7 @@ pub fn authenticate(keys: &Keys, kind: Kind, name: &str, object: &[u8]) -> Resul
 
 /// Opens an object with one frame.
 pub fn open(keys: &Keys, kind: Kind, name: &str, object: &[u8]) -> Result<Vec<u8>> {
-    let opener = Opener::new(keys, kind, name, object)?;
-    match opener.open(HEADER_BYTES as u64, &object[HEADER_BYTES..])? {
-        Some((content, bytes)) if HEADER_BYTES + bytes == object.len() => Ok(content),
-        Some(_) => Err(Error::damaged(name, "it has trailing data")),
-        None => Err(Error::damaged(name, "it is truncated")),
-    }
+    Opener::new(keys, kind, name, object)?.open_last(HEADER_BYTES, object)
 }
 
 #[cfg(test)]

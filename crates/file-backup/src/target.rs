@@ -2,7 +2,7 @@
 
 use crate::{Error, Result};
 use nix::unistd::Uid;
-use sempre_fs_util::Held;
+use sempre_fs_util::{Held, LOST_AND_FOUND};
 use std::{
     fs::{self, Metadata, Permissions},
     io,
@@ -10,8 +10,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The directory that a new file system already has.
-pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 /// Accessible only to the owner.
 const CLOSED: u32 = 0o700;
 /// Writable by the group or by others.

@@ -203,7 +203,7 @@ impl Skeleton<'_> {
             .map_err(Error::io("set the owner of", at))
     }
 
-    fn make_link(&self, path: &str, target: &str) -> Result<()> {
+    fn make_link(&self, path: &str, target: impl AsRef<Path>) -> Result<()> {
         let at = self.target.join(path);
         symlink(target, &at).map_err(Error::io("create the link", &at))?;
         self.own(&at)
@@ -226,9 +226,7 @@ impl Skeleton<'_> {
                 location.display()
             )));
         }
-        let at = self.target.join(path);
-        symlink(&location, &at).map_err(Error::io("create the link", &at))?;
-        self.own(&at)
+        self.make_link(path, location)
     }
 
     fn make_interlock(&self, entry: &Entry, record: &FileRecord) -> Result<()> {

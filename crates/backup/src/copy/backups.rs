@@ -4,12 +4,6 @@ use super::Transfer;
 use crate::{Backup, Error, PackRef, Repository, Result, concurrently, names, seal::Kind, serve::Keeps, unless_exists};
 use std::collections::{BTreeMap, BTreeSet};
 
-fn file_lists(backup: &Backup) -> Vec<String> {
-    (0..backup.sorted_segments + backup.late_segments)
-        .map(|number| names::segment(&backup.id, number))
-        .collect()
-}
-
 /// The packs that a backup uses, by the file lists of whichever repository has them intact.
 async fn packs_of(
     repositories: [&Repository; 2],
@@ -23,7 +17,7 @@ async fn packs_of(
             packs => packs,
         }
     };
-    match concurrently(file_lists(backup).into_iter().map(read)).await {
+    match concurrently(backup.file_lists().into_iter().map(read)).await {
         Err(error) if !error.is_damage() => Err(error),
         packs => Ok(packs.map(|all| all.into_iter().flatten().collect())),
     }
@@ -124,7 +118,7 @@ impl Transfer {
         failed.extend(self.send(keys, &source.check(Kind::Pack)).await?);
         failed.extend(
             self.send(
-                stored(all.iter().flat_map(file_lists).collect()),
+                stored(all.iter().flat_map(Backup::file_lists).collect()),
                 &source.check(Kind::Segment),
             )
             .await?,
@@ -144,7 +138,7 @@ impl Transfer {
         let mut complete = Vec::new();
         for (backup, packs) in all.iter().zip(&packs) {
             let needed = stored(
-                packs.iter().flatten().map(PackRef::name).chain(file_lists(backup)).collect(),
+                packs.iter().flatten().map(PackRef::name).chain(backup.file_lists()).collect(),
             );
             match packs.as_ref().err().or(needed.iter().find_map(|key| failed.get(key))) {
                 // Retention may have removed it meanwhile.

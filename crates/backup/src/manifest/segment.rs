@@ -186,12 +186,7 @@ impl Repository {
         let opener = Opener::new(&self.keys, Kind::Segment, name, &object)?;
         let (packs, at) = first_frame(&opener, name, &object)?
             .ok_or_else(|| Error::damaged(name, "it is truncated"))?;
-        let stored: Vec<StoredEntry> = match opener.open(at as u64, &object[at..])? {
-            Some((content, bytes)) if at + bytes == object.len() => decoded(name, &content)?,
-            Some(_) => return Err(Error::damaged(name, "it has trailing data")),
-            None => return Err(Error::damaged(name, "it is truncated")),
-        };
-        Segment::resolve(name, packs, stored)
+        Segment::resolve(name, packs, decoded(name, &opener.open_last(at, &object)?)?)
     }
 
     /// The packs that a segment uses. It reads only as much of the segment as needed.

@@ -3,12 +3,11 @@
 //! The period protects *backups*, not objects. An object that a recent or held backup uses stays as
 //! long as that backup, however old the object is.
 
-use crate::names::{self, IDENTITY, KEYS, MARKS, OF_BACKUPS, REPOSITORY};
+use crate::{names::{self, IDENTITY, KEYS, MARKS, OF_BACKUPS, REPOSITORY}, wal::HISTORIES};
 use std::time::Duration;
 
 /// A half-written object may be deleted once it has been unchanged for this long.
 const UNFINISHED_MS: u64 = 3600 * 1000;
-const HISTORIES: &str = "history/";
 
 /// The facts about an object that is to be deleted.
 #[derive(Clone, Debug, Default)]

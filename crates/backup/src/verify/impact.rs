@@ -1,11 +1,7 @@
 //! Finds the backups affected by corrupt packs.
 
 use super::{AffectedBackup, Bad, Damage, Run};
-use crate::{
-    Backup, Result,
-    manifest::{Block, EntryContent, Part},
-    names,
-};
+use crate::{Backup, Result, manifest::{Block, EntryContent, Part}};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Run {
@@ -22,8 +18,7 @@ impl Run {
         for backup in backups {
             // A file counts once, also if several of its parts are affected.
             let mut large = std::collections::BTreeSet::new();
-            for number in 0..backup.sorted_segments + backup.late_segments {
-                let key = names::segment(&backup.id, number);
+            for key in backup.file_lists() {
                 // An unreadable segment has already been reported.
                 let Ok(segment) = self.repository.segment_at(&key).await else { continue };
                 for entry in segment.entries {

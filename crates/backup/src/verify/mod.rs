@@ -142,10 +142,11 @@ impl Run {
         self.find_affected_backups(backups, bad).await
     }
 
-    fn damaged(&mut self, key: &str, why: &Error, affected: Vec<AffectedBackup>) {
+    fn damaged(&mut self, key: &str, why: &Error, backup: Option<&str>) {
         let (key, why) = (key.to_owned(), why.to_string());
         if !self.found.damages.iter().any(|known| known.key == key) {
-            self.found.damages.push(Damage { key, why, affected });
+            let affected = backup.map(|id| AffectedBackup { backup: id.to_owned(), files: None });
+            self.found.damages.push(Damage { key, why, affected: Vec::from_iter(affected) });
         }
     }
 
@@ -172,7 +173,7 @@ impl Run {
             Ok(_) => self.count(0),
             Err(error) => {
                 let error = self.count_failure(error)?;
-                self.damaged(key, &error, Vec::new());
+                self.damaged(key, &error, None);
             }
         }
         Ok(())
@@ -183,11 +184,7 @@ impl Run {
         let repository = self.repository.clone();
         let catalog = repository.catalog().await?;
         for (id, error) in catalog.unreadable {
-            self.damaged(
-                &names::backup(&id),
-                &error,
-                vec![AffectedBackup { backup: id, files: None }],
-            );
+            self.damaged(&names::backup(&id), &error, Some(&id));
         }
         let forgotten = repository.forgotten().await?;
         let writers = repository.store.list(WRITERS).await?;
@@ -205,26 +202,14 @@ impl Run {
             self.small(kind, &listed.key).await?;
             let name = names::backup(id);
             if listed.key == copy && !backups.iter().any(|l| l.key == name) {
-                let lost = Error::Missing {
-                    key: name.clone(),
-                    repository: repository.store.name().to_owned(),
-                };
-                self.damaged(
-                    &name,
-                    &lost,
-                    vec![AffectedBackup { backup: id.to_owned(), files: None }],
-                );
+                self.damaged(&name, &repository.missing(&name), Some(id));
             }
         }
         for backup in &catalog.backups {
             for key in [names::writer(&backup.id, 0), names::published(&backup.id)] {
                 // A copy gets these after the manifest, and may be interrupted before.
                 if !writers.iter().any(|l| l.key == key) && !repository.is_copy().await {
-                    let lost = Error::Missing {
-                        key: key.clone(),
-                        repository: repository.store.name().to_owned(),
-                    };
-                    self.damaged(&key, &lost, Vec::new());
+                    self.damaged(&key, &repository.missing(&key), None);
                 }
             }
         }

@@ -11,16 +11,15 @@ const READ: usize = 4;
 impl Repository {
     /// The keys of the packs that a backup uses. It fails if one is missing.
     pub(crate) async fn existing_packs(&self, backup: &Backup) -> Result<BTreeSet<String>> {
-        let numbers = 0..backup.sorted_segments.saturating_add(backup.late_segments);
-        let lists = Vec::from_iter(numbers.map(|number| names::segment(&backup.id, number)));
+        let lists = backup.file_lists();
         let used = concurrently(lists.iter().map(|list| self.packs_of(list))).await?.concat();
         let prefix = |pack: &PackRef| format!("{}{}/", names::PACKS, pack.backup);
         let prefixes = BTreeSet::from_iter(used.iter().map(prefix));
         let listed = concurrently(prefixes.iter().map(|prefix| self.store.list(prefix))).await?;
         let there: HashSet<&str> = listed.iter().flatten().map(|l| l.key.as_str()).collect();
         let used: BTreeSet<String> = used.iter().map(PackRef::name).collect();
-        match used.iter().find(|name| !there.contains(name.as_str())).cloned() {
-            Some(key) => Err(Error::Missing { key, repository: self.store.name().to_owned() }),
+        match used.iter().find(|name| !there.contains(name.as_str())) {
+            Some(key) => Err(self.missing(key)),
             None => Ok(used),
         }
     }

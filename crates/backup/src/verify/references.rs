@@ -1,11 +1,7 @@
 //! Collects the blocks that backups reference in each pack.
 
-use super::{AffectedBackup, Run};
-use crate::{
-    Backup, Result,
-    manifest::{Block, EntryContent, PackRef},
-    names,
-};
+use super::Run;
+use crate::{Backup, Result, manifest::{Block, EntryContent, PackRef}};
 use std::collections::BTreeMap;
 
 /// The expected block IDs by offset and length. There is one ID each, unless two backups disagree.
@@ -30,16 +26,13 @@ impl References {
     ) -> Result<Self> {
         let mut references = Self::default();
         for backup in backups {
-            for number in 0..backup.sorted_segments + backup.late_segments {
+            for key in backup.file_lists() {
                 run.progress.check()?;
-                let key = names::segment(&backup.id, number);
                 let segment = match run.repository.segment_at(&key).await {
                     Ok(segment) => segment,
                     Err(error) => {
                         let error = run.count_failure(error)?;
-                        let affected_backup =
-                            AffectedBackup { backup: backup.id.clone(), files: None };
-                        run.damaged(&key, &error, vec![affected_backup]);
+                        run.damaged(&key, &error, Some(&backup.id));
                         continue;
                     }
                 };

@@ -38,12 +38,7 @@ impl Repository {
 
     /// The position before which the log between backups has been removed.
     pub async fn trimmed_before(&self) -> Result<Lsn> {
-        let marks = self.store.list(HISTORIES).await?;
-        Ok(marks
-            .iter()
-            .filter_map(|listed| names::trimmed_of(&listed.key))
-            .max()
-            .unwrap_or_default())
+        Ok(self.list_histories().await?.trimmed)
     }
 
     /// Records that the gaps between backups before this position are no damage.

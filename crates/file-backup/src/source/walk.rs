@@ -326,7 +326,7 @@ impl<'a> Walk<'a> {
 fn is_closed_lost_and_found(directory: &Selected, error: &io::Error) -> bool {
     error.kind() == ErrorKind::PermissionDenied
         && !directory.is_required
-        && directory.path.ends_with(crate::target::LOST_AND_FOUND)
+        && directory.path.ends_with(sempre_fs_util::LOST_AND_FOUND)
 }
 
 /// A write through a mapping changes the file's times only if its page was clean. Writeback cleans the

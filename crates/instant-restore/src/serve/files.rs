@@ -1,6 +1,6 @@
 //! FUSE operations on open files: read, write, truncate and sync.
 
-use super::{FileSystem, Handle, locked};
+use super::{FileSystem, Handle, locked, nodes::path_of};
 use crate::file::read_at;
 use fuser::{BackingId, FileHandle, FopenFlags, INodeNo, TimeOrNow};
 use rustix::fs::{
@@ -33,7 +33,7 @@ impl FileSystem {
     pub(super) fn open_node(&self, inode: INodeNo) -> io::Result<File> {
         // The path is valid only while `at` is alive.
         let at = self.at(inode)?;
-        let path = at.path();
+        let path = path_of(&at);
         match File::options().read(true).write(true).open(&path) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => File::open(&path),
             opened => opened,
@@ -192,7 +192,7 @@ impl FileSystem {
 
     pub(super) fn set_mode(&self, inode: INodeNo, mode: u32) -> io::Result<()> {
         let permissions = fs::Permissions::from_mode(mode & 0o7777);
-        fs::set_permissions(self.at(inode)?.path(), permissions)
+        fs::set_permissions(path_of(&self.at(inode)?), permissions)
     }
 
     pub(super) fn set_owner(
@@ -213,7 +213,7 @@ impl FileSystem {
         modified: Option<TimeOrNow>,
     ) -> io::Result<()> {
         let times = Timestamps { last_access: time(accessed), last_modification: time(modified) };
-        Ok(utimensat(rustix::fs::CWD, self.at(inode)?.path(), &times, AtFlags::empty())?)
+        Ok(utimensat(rustix::fs::CWD, path_of(&self.at(inode)?), &times, AtFlags::empty())?)
     }
 }
 

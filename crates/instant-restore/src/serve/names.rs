@@ -6,52 +6,18 @@ use rustix::fs::{
     AtFlags, CWD, Mode, OFlags, RenameFlags, Stat, chownat, fstat, linkat, mkdirat, openat,
     readlinkat, renameat_with, symlinkat, unlinkat,
 };
-use std::{
-    ffi::{OsStr, OsString},
-    fs::{self, File},
-    io,
-    os::{
-        fd::{AsFd, OwnedFd},
-        unix::fs::{DirEntryExt, PermissionsExt},
-    },
-    path::Path,
-    sync::{Arc, PoisonError},
-};
+use std::{ffi::{OsStr, OsString}, fs::{self, File}, io, os::{fd::OwnedFd, unix::fs::{DirEntryExt, PermissionsExt}}, path::Path, sync::{Arc, PoisonError}};
 
 /// A directory's entries (inode, type, name) at the time when reading began.
 pub(super) type Listing = Vec<(u64, FileType, OsString)>;
 
 const PATH_ONLY: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-/// The descriptor of the inode in a request.
-pub(super) enum InodeFd {
-    Root(OwnedFd),
-    Node(Arc<OwnedFd>),
-}
-
-impl AsFd for InodeFd {
-    fn as_fd(&self) -> std::os::fd::BorrowedFd<'_> {
-        match self {
-            InodeFd::Root(fd) => fd.as_fd(),
-            InodeFd::Node(fd) => fd.as_fd(),
-        }
-    }
-}
-
-impl InodeFd {
-    pub(super) fn path(&self) -> std::path::PathBuf {
-        match self {
-            InodeFd::Root(fd) => path_of(fd),
-            InodeFd::Node(fd) => path_of(&**fd),
-        }
-    }
-}
-
 impl FileSystem {
-    pub(super) fn at(&self, inode: INodeNo) -> io::Result<InodeFd> {
+    pub(super) fn at(&self, inode: INodeNo) -> io::Result<Arc<OwnedFd>> {
         match inode {
-            INodeNo::ROOT => Ok(InodeFd::Root(self.location.dir.try_clone()?)),
-            INodeNo(inode) => Ok(InodeFd::Node(self.nodes.get(inode)?)),
+            INodeNo::ROOT => Ok(Arc::new(self.location.dir.try_clone()?)),
+            INodeNo(inode) => self.nodes.get(inode),
         }
     }
 
@@ -72,7 +38,7 @@ impl FileSystem {
     fn give(
         &self,
         owner: Owner,
-        parent: &InodeFd,
+        parent: &OwnedFd,
         name: &OsStr,
         mode: Option<u32>,
     ) -> io::Result<()> {
@@ -85,7 +51,7 @@ impl FileSystem {
         Ok(())
     }
 
-    fn give_owner(&self, owner: Owner, parent: &InodeFd, name: &OsStr) -> io::Result<()> {
+    fn give_owner(&self, owner: Owner, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
         if self.shared.privileged {
             let user = Some(rustix::fs::Uid::from_raw(owner.uid));
             let group = Some(rustix::fs::Gid::from_raw(owner.gid));
@@ -179,7 +145,7 @@ impl FileSystem {
     ) -> io::Result<FileAttr> {
         let (node, at) = (self.at(inode)?, self.at(parent)?);
         let _naming = self.shared.naming.read().unwrap_or_else(PoisonError::into_inner);
-        linkat(CWD, node.path(), at, name, AtFlags::SYMLINK_FOLLOW)?;
+        linkat(CWD, path_of(&node), at, name, AtFlags::SYMLINK_FOLLOW)?;
         self.look_up(parent, name)
     }
 
@@ -208,7 +174,7 @@ impl FileSystem {
             (inode.0, FileType::Directory, ".".into()),
             (inode.0, FileType::Directory, "..".into()),
         ];
-        for entry in fs::read_dir(at.path())? {
+        for entry in fs::read_dir(path_of(&at))? {
             let entry = entry?;
             let kind = FileType::from_std(entry.file_type()?).unwrap_or(FileType::RegularFile);
             found.push((entry.ino(), kind, entry.file_name()));
@@ -217,7 +183,7 @@ impl FileSystem {
     }
 
     pub(super) fn sync_dir(&self, inode: INodeNo) -> io::Result<()> {
-        File::open(self.at(inode)?.path())?.sync_all()
+        File::open(path_of(&self.at(inode)?))?.sync_all()
     }
 
     /// Refreshes the listing when it is read from offset 0.
