@@ -23,7 +23,7 @@ pub fn rotate_log(log: &Path, limit: u64) -> io::Result<Option<PathBuf>> {
     if file.metadata()?.len() <= limit {
         return Ok(None);
     }
-    let older = older(log);
+    let older = log.with_added_extension("1");
     let copied = copy_end(&file, &older, 2 * limit);
     file.set_len(0)?;
     match copied {
@@ -53,7 +53,7 @@ fn copy_end(mut log: &File, older: &Path, most: u64) -> io::Result<()> {
 /// The last `most` bytes that were logged, including those in the rotated file.
 pub fn log_tail(log: &Path, most: u64) -> io::Result<Vec<u8>> {
     let newest = end(log, most)?;
-    let before = end(&older(log), most - newest.len() as u64).unwrap_or_default();
+    let before = end(&log.with_added_extension("1"), most - newest.len() as u64).unwrap_or_default();
     Ok([before, newest].concat())
 }
 
@@ -64,12 +64,6 @@ fn end(file: &Path, most: u64) -> io::Result<Vec<u8>> {
     let mut end = Vec::new();
     file.take(most).read_to_end(&mut end)?;
     Ok(end)
-}
-
-fn older(log: &Path) -> PathBuf {
-    let mut name = log.as_os_str().to_owned();
-    name.push(".1");
-    name.into()
 }
 
 #[cfg(test)]

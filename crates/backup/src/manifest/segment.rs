@@ -37,18 +37,11 @@ struct StoredEntry {
     what: StoredContent,
 }
 
-/// The stored form of a segment. It has two frames, so that its packs can be read without its
-/// entries.
-#[derive(Default)]
-struct StoredSegment {
-    packs: Vec<PackRef>,
-    entries: Vec<StoredEntry>,
-}
-
 /// Gathers entries into segments.
 #[derive(Default)]
 pub(crate) struct SegmentBuilder {
-    segment: StoredSegment,
+    packs: Vec<PackRef>,
+    entries: Vec<StoredEntry>,
     known: HashMap<PackRef, u32>,
     blocks: usize,
 }
@@ -72,7 +65,7 @@ impl SegmentBuilder {
                 }
             }
         };
-        self.segment.entries.push(StoredEntry { path: entry.path, mode: entry.mode, what });
+        self.entries.push(StoredEntry { path: entry.path, mode: entry.mode, what });
     }
 
     fn stored(&mut self, block: Block) -> StoredBlock {
@@ -83,8 +76,8 @@ impl SegmentBuilder {
     /// Adds a pack to those that the segment uses, and returns its index.
     pub(crate) fn add_pack(&mut self, pack: PackRef) -> u32 {
         *self.known.entry(pack).or_insert_with_key(|pack| {
-            self.segment.packs.push(pack.clone());
-            u32::try_from(self.segment.packs.len() - 1).expect("a segment is small")
+            self.packs.push(pack.clone());
+            u32::try_from(self.packs.len() - 1).expect("a segment is small")
         })
     }
 
@@ -99,27 +92,27 @@ impl SegmentBuilder {
 
     /// The unencrypted form, for storage in a pack.
     pub(crate) fn to_plain(&self) -> Vec<u8> {
-        let StoredSegment { packs, entries } = &self.segment;
-        postcard::to_stdvec(&(packs, entries)).expect("it has only plain data")
+        postcard::to_stdvec(&(&self.packs, &self.entries)).expect("it has only plain data")
     }
 
     /// The packs that are used so far.
     pub(crate) fn packs(&self) -> &[PackRef] {
-        &self.segment.packs
+        &self.packs
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.blocks >= SEGMENT_BLOCKS || self.segment.entries.len() >= SEGMENT_ENTRIES
+        self.blocks >= SEGMENT_BLOCKS || self.entries.len() >= SEGMENT_ENTRIES
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.segment.entries.is_empty()
+        self.entries.is_empty()
     }
 
-    /// Encrypts the segment as the object `name`.
+    /// Encrypts the segment as the object `name`. It has two frames, so that its packs can be read
+    /// without its entries.
     pub(crate) fn seal(&self, repository: &Repository, name: &str) -> Bytes {
-        let packs = postcard::to_stdvec(&self.segment.packs).expect("it has only plain data");
-        let entries = postcard::to_stdvec(&self.segment.entries).expect("it has only plain data");
+        let packs = postcard::to_stdvec(&self.packs).expect("it has only plain data");
+        let entries = postcard::to_stdvec(&self.entries).expect("it has only plain data");
         let mut sealer = Sealer::new(&repository.keys, Kind::Segment, name);
         let mut compressor = Compressor::new(1);
         sealer.push(&packs, &mut compressor);

@@ -234,7 +234,8 @@ fn next_data(file: &File, from: u64) -> u64 {
     }
 }
 
-pub(super) fn is_zero(block: &[u8]) -> bool {
+/// Whether all bytes are zero.
+pub fn is_zero(block: &[u8]) -> bool {
     static ZEROS: [u8; 4096] = [0; 4096];
     block.chunks(ZEROS.len()).all(|part| part == &ZEROS[..part.len()])
 }

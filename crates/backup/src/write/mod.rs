@@ -13,19 +13,14 @@ mod rules;
 mod stream;
 
 use sempre_fs_util::locked;
-use crate::{Adopted, Backup, Error, Repository, Result, manifest::{Files, Outcome, SegmentBuilder, Stats}, names, progress::Progress, seal::Kind, serve::Keeps, source::Source, writer::Writer, blocking, Throttle};
+use crate::{Adopted, Backup, Error, Repository, Result, manifest::{Files, Outcome, SegmentBuilder, Stats}, names, progress::Progress, seal::Kind, serve::Keeps, source::Source, writer::Writer, blocking, Throttle, share};
 use copy::Copier;
+pub use copy::is_zero;
 pub use image::BlockWriter;
 use order::{Jobs, Order};
 use packer::Uploads;
 pub use rules::{FileInspector, FileRules};
-use std::{
-    sync::{
-        Arc, Mutex, OnceLock, PoisonError,
-        atomic::{AtomicBool, AtomicU32, Ordering},
-    },
-    time::{Duration, Instant},
-};
+use std::{sync::{Arc, Mutex, OnceLock, atomic::{AtomicBool, AtomicU32, Ordering}}, time::{Duration, Instant}};
 pub use stream::FileSink;
 use tokio::runtime::Handle;
 
@@ -186,23 +181,14 @@ fn copy_all(shared: &Arc<Shared>, sources: Vec<Source>, first_segment: u32) -> R
     let attempt = shared.adopted.files(&shared.repository);
     let jobs = Mutex::new(Jobs::new(sources, parent, attempt));
     let order = Order::new(shared.clone(), first_segment);
-    let failure = Mutex::new(None);
-    std::thread::scope(|scope| {
-        for _ in 0..shared.options.threads.max(1) {
-            scope.spawn(|| {
-                let worked = Copier::new(shared.clone()).run(&jobs, &order);
-                if let Err(error) = worked {
-                    shared.stopped.store(true, Ordering::Relaxed);
-                    order.wake();
-                    locked(&failure).get_or_insert(error);
-                }
-            });
-        }
-    });
-    match failure.into_inner().unwrap_or_else(PoisonError::into_inner) {
-        Some(error) => Err(error),
-        None => order.finish(),
-    }
+    let threads = shared.options.threads.max(1);
+    share(&mut vec![(); threads], (0..threads).map(Ok), |(), _| {
+        Copier::new(shared.clone()).run(&jobs, &order).inspect_err(|_| {
+            shared.stopped.store(true, Ordering::Relaxed);
+            order.wake();
+        })
+    })?;
+    order.finish()
 }
 
 impl Shared {

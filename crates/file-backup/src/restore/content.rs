@@ -6,7 +6,7 @@ use crate::{
     format::{BlobType, Entry, Id, Index, hash},
     source::CHUNK_MAX,
 };
-use sempre_backup::Progress;
+use sempre_backup::{Progress, is_zero};
 use std::{
     fs::{self, File},
     io,
@@ -92,7 +92,7 @@ impl Output {
                 continue;
             }
             let Some(content) = index.read((BlobType::Data, run[0].1))? else { continue };
-            let is_hole = self.is_sparse && content.chunks(BLOCK_BYTES).all(is_zero);
+            let is_hole = self.is_sparse && is_zero(&content);
             for (offset, _) in run.iter().filter(|_| !is_hole) {
                 match self.is_sparse {
                     true => write_sparse(&file, &content, *offset).map_err(failed)?,
@@ -139,10 +139,6 @@ impl Output {
             kept.file_name().unwrap_or_default().display()
         )
     }
-}
-
-fn is_zero(block: &[u8]) -> bool {
-    *block == [0; BLOCK_BYTES][..block.len()]
 }
 
 /// Writes the blocks of the file that are not all zeros.

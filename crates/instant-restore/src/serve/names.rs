@@ -42,20 +42,15 @@ impl FileSystem {
         name: &OsStr,
         mode: Option<u32>,
     ) -> io::Result<()> {
-        self.give_owner(owner, parent, name)?;
-        if let Some(mode) = mode {
-            // `fchmod` does not accept an `O_PATH` descriptor.
-            let fd = openat(parent, name, PATH_ONLY, Mode::empty())?;
-            fs::set_permissions(path_of(&fd), fs::Permissions::from_mode(mode & 0o7777))?;
-        }
-        Ok(())
-    }
-
-    fn give_owner(&self, owner: Owner, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
         if self.shared.privileged {
             let user = Some(rustix::fs::Uid::from_raw(owner.uid));
             let group = Some(rustix::fs::Gid::from_raw(owner.gid));
             chownat(parent, name, user, group, AtFlags::SYMLINK_NOFOLLOW)?;
+        }
+        if let Some(mode) = mode {
+            // `fchmod` does not accept an `O_PATH` descriptor.
+            let fd = openat(parent, name, PATH_ONLY, Mode::empty())?;
+            fs::set_permissions(path_of(&fd), fs::Permissions::from_mode(mode & 0o7777))?;
         }
         Ok(())
     }
