@@ -207,7 +207,7 @@ impl Error {
     }
 
     /// The error for a corrupt object.
-    pub(crate) fn damaged(key: &str, why: impl std::fmt::Display) -> Error {
+    pub fn damaged(key: &str, why: impl std::fmt::Display) -> Error {
         Error::Damaged { key: key.to_owned(), why: why.to_string() }
     }
 }

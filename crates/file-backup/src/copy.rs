@@ -98,9 +98,7 @@ impl Run<'_> {
             (self.walk(wanted.iter().map(|it| it.tree).collect())?, &self.to.objects.runtime);
         let check: Check = Arc::new(|key, object| match key.ends_with(&hash(object).to_string()) {
             true => Ok(()),
-            false => {
-                Err(StoreError::Damaged { key: key.into(), why: "its checksum is wrong".into() })
-            }
+            false => Err(StoreError::damaged(key, "its checksum is wrong")),
         });
         let all = BTreeSet::from_iter(trees.values().flat_map(|(_, needs)| needs));
         let sent = |need: &Need| match need {

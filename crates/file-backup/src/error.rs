@@ -73,16 +73,6 @@ pub enum Error {
     /// A restore stopped before all files were written.
     #[error("{0}. The files in the target are complete, but others and all metadata are missing")]
     Interrupted(Box<Error>),
-    /// A file operation failed.
-    #[error("could not {doing} {}: {source}", .path.display())]
-    Io {
-        /// The operation, as a verb.
-        doing: &'static str,
-        /// The file or directory.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
     /// The request is invalid.
     #[error("{0}")]
     Refused(String),
@@ -104,6 +94,6 @@ impl Error {
         path: impl Into<PathBuf>,
     ) -> impl FnOnce(io::Error) -> Error {
         let path = path.into();
-        move |source| Error::Io { doing, path, source }
+        move |source| sempre_backup::Error::Io { doing, path, source }.into()
     }
 }

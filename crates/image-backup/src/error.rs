@@ -11,16 +11,6 @@ pub enum Error {
     /// A repository operation failed.
     #[error(transparent)]
     Repository(#[from] sempre_backup::Error),
-    /// A file operation failed.
-    #[error("could not {doing} {}: {source}", .path.display())]
-    Io {
-        /// The operation, as a verb.
-        doing: &'static str,
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
     /// A restore has written all but these ranges.
     #[error(
         "{} bytes of the backup are damaged or missing, and are zeros in {}: {why}",
@@ -44,6 +34,6 @@ impl Error {
     /// For `map_err` on a file operation.
     pub fn io(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Error {
         let path = path.into();
-        move |source| Error::Io { doing, path, source }
+        move |source| sempre_backup::Error::Io { doing, path, source }.into()
     }
 }

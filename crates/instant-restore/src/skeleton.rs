@@ -321,8 +321,7 @@ fn check_path(path: &str) -> Result<()> {
     if fine && !path.starts_with(STATE_DIR) {
         return Ok(());
     }
-    let (key, why) = (path.to_owned(), "the path is not valid in a data directory".to_owned());
-    Err(sempre_backup::Error::Damaged { key, why }.into())
+    Err(sempre_backup::Error::damaged(path, "the path is not valid in a data directory").into())
 }
 
 fn too_long(entry: &Entry) -> Error {

@@ -1,5 +1,6 @@
 //! A FUSE file system whose root is the image file.
 
+use sempre_backup::Error::Io;
 use sempre_fs_util::locked;
 use super::overlay::Overlay;
 use crate::Error;
@@ -7,7 +8,7 @@ use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, INodeNo, InitFlags, KernelConfig, LockOwner,
     OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyWrite, Request, SetAttr, WriteFlags,
 };
-use std::{io, sync::{Arc, Mutex}, time::{Duration, SystemTime}};
+use std::{io::{self, ErrorKind::StorageFull}, sync::{Arc, Mutex}, time::{Duration, SystemTime}};
 
 /// The longest write request. It bounds the memory that each thread touches.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
@@ -53,7 +54,7 @@ impl ImageFile {
 fn errno(offset: u64, error: &Error) -> Errno {
     tracing::error!("I/O error at offset {offset} of the image: {error}");
     match error {
-        Error::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => Errno::ENOSPC,
+        Error::Repository(Io { source, .. }) if source.kind() == StorageFull => Errno::ENOSPC,
         _ => Errno::EIO,
     }
 }
