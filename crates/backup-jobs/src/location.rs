@@ -151,7 +151,7 @@ fn remote(at: &StoreAt, endpoint: Option<&PeerEndpoint>) -> Result<Remote> {
         )));
     };
     let PeerEndpoint { hosts, port, tls } = endpoint.clone();
-    Ok(Remote::new(on.member.clone(), hosts, port, tls, on.folder.clone()))
+    Ok(Remote::new(on.member.clone(), hosts, port, tls, on.folder.clone(), Remote::RETRY_POLICY))
 }
 
 fn s3(at: &Bucket) -> Result<S3> {

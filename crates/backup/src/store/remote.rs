@@ -26,14 +26,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The pauses add up to about 20 s, which covers the restart of a member.
-const RETRY_POLICY: RetryPolicy = RetryPolicy {
-    tries: 9,
-    first_wait: Duration::from_millis(200),
-    connect: Duration::from_secs(3),
-    timeout: Duration::from_secs(20),
-    outage: OUTAGE,
-};
 /// The longest pause between two attempts.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The size of a listing that its timeout allows for.
@@ -62,20 +54,19 @@ impl fmt::Debug for Remote {
 }
 
 impl Remote {
-    /// The store in `folder` on the member at `hosts` and its peer port. The caller's certificate
-    /// is in the directory `tls`. No request is sent yet.
-    pub fn new(
-        member: MemberId,
-        hosts: Vec<String>,
-        port: u16,
-        tls: PathBuf,
-        folder: PathBuf,
-    ) -> Self {
-        Self::with_retry_policy(member, hosts, port, tls, folder, RETRY_POLICY)
-    }
+    /// The pauses add up to about 20 s, which covers the restart of a member.
+    pub const RETRY_POLICY: RetryPolicy = RetryPolicy {
+        tries: 9,
+        first_wait: Duration::from_millis(200),
+        connect: Duration::from_secs(3),
+        timeout: Duration::from_secs(20),
+        outage: OUTAGE,
+    };
 
-    /// The same with a retry policy, whose `timeout` limits the wait for any response.
-    pub fn with_retry_policy(
+    /// The store in `folder` on the member at `hosts` and its peer port. The caller's certificate
+    /// is in the directory `tls`. No request is sent yet. The policy's `timeout` limits the wait for
+    /// any response.
+    pub fn new(
         member: MemberId,
         hosts: Vec<String>,
         port: u16,
@@ -92,7 +83,7 @@ impl Remote {
 
     /// This machine's store on a repository server outside the cluster.
     pub fn on_server(at: ServerLocation) -> Self {
-        let (folder, retries) = (at.on.folder, Retries::new(RETRY_POLICY, WAIT_MAX));
+        let (folder, retries) = (at.on.folder, Retries::new(Self::RETRY_POLICY, WAIT_MAX));
         let name = format!("{}:{}", at.on.member, folder.display());
         let link = Link::new(at.on.member, at.hosts, at.port, PathBuf::new());
         let link = link.outside_cluster(at.ca_fingerprint);

@@ -168,7 +168,7 @@ impl Serving {
     pub fn store_at(&self, name: &str, folder: &Path) -> Arc<Remote> {
         let (hosts, port) = (vec!["127.0.0.1".to_owned()], self.proxy.port());
         let (tls, folder) = (self.tls(name), folder.to_owned());
-        Arc::new(Remote::with_retry_policy(id("w1"), hosts, port, tls, folder, HASTE))
+        Arc::new(Remote::new(id("w1"), hosts, port, tls, folder, HASTE))
     }
 
     /// A raw connection, for requests that no store would send.

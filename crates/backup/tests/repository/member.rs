@@ -170,7 +170,7 @@ async fn restarting_member_is_awaited_and_silent_member_times_out() -> Result<()
     serving.kill().await;
     let error = store.get("a").await.unwrap_err().to_string();
     assert!(error.contains("w1:") && error.contains("read a"), "{error}");
-    let waiting = Remote::with_retry_policy(
+    let waiting = Remote::new(
         id("w1"),
         vec!["127.0.0.1".to_owned()],
         serving.proxy.port(),
