@@ -1,7 +1,9 @@
 //! Versions of the configuration, which a restore needs in addition to the data files. They are
 //! never deleted.
 
-use crate::{Error, Progress, Repository, Result, Verified, names::CONFIGURATION, seal::Kind, unless_exists};
+use crate::{
+    Error, Progress, Repository, Result, Verified, names::CONFIGURATION, seal::Kind, unless_exists,
+};
 use sempre_model::Lsn;
 use serde::{
     Serialize,

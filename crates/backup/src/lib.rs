@@ -69,5 +69,7 @@ pub use throttle::Throttle;
 pub use usage::Usage;
 pub use verify::{AffectedBackup, Damage, Verified, VerifyOptions};
 pub use wal::{Fetched, PartialSegment, SegmentName, WalList, WalWriter, segment_name};
-pub use write::{BLOCK_BYTES, BlockWriter, FileInspector, FileRules, FileSink, Options, Writing, is_zero};
+pub use write::{
+    BLOCK_BYTES, BlockWriter, FileInspector, FileRules, FileSink, Options, Writing, is_zero,
+};
 pub use writer::{LEASE, Writer};

@@ -1,6 +1,13 @@
 //! Backup flags ("marks"), which are set after publication: forgotten, held, and alarms accepted.
 
-use crate::{Error, Repository, Result, manifest::Outcome, names::{self, ACCEPTED, BACKUPS, FORGOTTEN, HELD, MARKS, RELEASED, REMEMBERED}, seal::Kind, store::Listed, unless_exists};
+use crate::{
+    Error, Repository, Result,
+    manifest::Outcome,
+    names::{self, ACCEPTED, BACKUPS, FORGOTTEN, HELD, MARKS, RELEASED, REMEMBERED},
+    seal::Kind,
+    store::Listed,
+    unless_exists,
+};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -110,7 +117,9 @@ impl Repository {
     /// Accepts the alarms of a backup. Returns its full ID.
     pub async fn accept(&self, backup: &str) -> Result<String> {
         let backup = self.backup(backup).await?;
-        unless_exists(self.put_using_reserve(Kind::Mark, &names::mark(&backup.id, ACCEPTED), &()).await)?;
+        unless_exists(
+            self.put_using_reserve(Kind::Mark, &names::mark(&backup.id, ACCEPTED), &()).await,
+        )?;
         self.store.barrier().await?;
         Ok(backup.id)
     }

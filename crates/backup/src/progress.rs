@@ -1,7 +1,7 @@
 //! The progress of a long task, shared between its threads and its observers.
 
-use sempre_model::backup::BackupProgress;
 use crate::{Error, Result};
+use sempre_model::backup::BackupProgress;
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Instant,

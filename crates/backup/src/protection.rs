@@ -4,7 +4,14 @@
 //! packs, which may belong to an earlier backup, its first WAL segment, and the objects that all
 //! backups need.
 
-use crate::{Backup, ObjectLock, PackRef, Repository, Result, S3, SegmentName, names::{self, IDENTITY, KEYS, REPOSITORY}, store::Listed, task::concurrently, unless_damaged, wal::{self, HISTORIES}, unless_missing};
+use crate::{
+    Backup, ObjectLock, PackRef, Repository, Result, S3, SegmentName,
+    names::{self, IDENTITY, KEYS, REPOSITORY},
+    store::Listed,
+    task::concurrently,
+    unless_damaged, unless_missing,
+    wal::{self, HISTORIES},
+};
 use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,12 @@
 //! An open repository: a store, and the keys that encrypt its objects.
 
-use crate::{Error, Keys, Result, Secret, Store, names::{self, IDENTITY, KEYS, REPOSITORY}, seal::{self, FORMAT, Kind}, task::REQUESTS_AT_ONCE, unless_missing};
+use crate::{
+    Error, Keys, Result, Secret, Store,
+    names::{self, IDENTITY, KEYS, REPOSITORY},
+    seal::{self, FORMAT, Kind},
+    task::REQUESTS_AT_ONCE,
+    unless_missing,
+};
 use bytes::Bytes;
 use sempre_model::Engine;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};

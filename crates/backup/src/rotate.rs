@@ -8,7 +8,12 @@
 //! Limits: a copy of the repository that includes `keys/` stays readable with the old key. A
 //! process that has the repository open continues with the keys that it has read.
 
-use crate::{Keys, Repository, Result, Secret, names::{self, KEYS}, repository::unwrap_keys, unless_exists};
+use crate::{
+    Keys, Repository, Result, Secret,
+    names::{self, KEYS},
+    repository::unwrap_keys,
+    unless_exists,
+};
 use std::sync::Arc;
 
 impl Repository {

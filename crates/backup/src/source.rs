@@ -1,8 +1,13 @@
 //! Lists the files of a PostgreSQL data directory to back up, by the rules of `pg_basebackup`.
 
-use sempre_fs_util::if_found;
 use crate::{Error, Result, manifest::Stamp};
-use std::{collections::BTreeSet, fs, os::unix::fs::{MetadataExt, PermissionsExt}, path::{Path, PathBuf}};
+use sempre_fs_util::if_found;
+use std::{
+    collections::BTreeSet,
+    fs,
+    os::unix::fs::{MetadataExt, PermissionsExt},
+    path::{Path, PathBuf},
+};
 
 /// The control file. It is copied last, so that it is never older than the other files.
 pub const CONTROL_FILE: &str = "global/pg_control";
@@ -100,7 +105,9 @@ fn walk(dir: &Path, below: &str, found: &mut Vec<Source>) -> Result<()> {
         let mut from = entry.path();
         // Data that were moved behind a link are copied, and restored in the link's place.
         let look = if holds_data(&path) { fs::metadata } else { fs::symlink_metadata };
-        let Some(metadata) = if_found(look(from.clone())).map_err(Error::io("stat", &from))? else { continue };
+        let Some(metadata) = if_found(look(from.clone())).map_err(Error::io("stat", &from))? else {
+            continue;
+        };
         let mode = metadata.permissions().mode() & 0o7777;
         let what = if metadata.is_dir() {
             SourceContent::Dir

@@ -1,10 +1,10 @@
 //! Runs requests concurrently, and passes the failure of a task on to its caller.
 
-use sempre_fs_util::locked;
 use futures_util::{
     StreamExt, TryStreamExt,
     stream::{self, Buffered, Iter, TryCollect},
 };
+use sempre_fs_util::locked;
 use std::sync::{Mutex, PoisonError};
 use tokio::task::JoinError;
 

@@ -1,6 +1,5 @@
 //! File backup: creates a snapshot of a file set.
 
-use sempre_fs_util::locked;
 use crate::{
     Error, Files, Result, Snapshot, Snapshots,
     format::{FileType, Index, Listing, Objects, Time},
@@ -9,8 +8,17 @@ use crate::{
 };
 use jiff::Timestamp;
 use sempre_backup::{Baseline, Progress, Stats};
+use sempre_fs_util::locked;
 use serde::{Deserialize, Serialize};
-use std::{path::PathBuf, sync::{Arc, atomic::{AtomicBool, Ordering}}, thread, time::Instant};
+use std::{
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Instant,
+};
 
 /// A file set: the paths that are backed up together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,13 @@ use rustix::{
     fs::{Mode, OFlags, open},
     io::Errno,
 };
-use std::{fs::File, io::{self, ErrorKind, Read}, os::unix::fs::{FileTypeExt, FileExt}, path::Path, time::{Duration, Instant}};
+use std::{
+    fs::File,
+    io::{self, ErrorKind, Read},
+    os::unix::fs::{FileExt, FileTypeExt},
+    path::Path,
+    time::{Duration, Instant},
+};
 
 /// The largest input file. A bundle of all public certificate authorities takes a quarter of it.
 pub const INPUT_MAX_BYTES: u64 = 1 << 20;

@@ -29,7 +29,16 @@ pub use space::{bytes_below, free_bytes, has_space_for_copy, space_missing_for_c
 pub use write::{TEMPORARY_EXTENSION, write_durably, write_unsynced};
 
 use rustix::fs::{Access, AtFlags, CWD, StatxAttributes, StatxFlags, access, statx, syncfs};
-use std::{ffi::{OsStr, OsString}, fs::{self, File}, io::{self, ErrorKind}, os::unix::fs::{MetadataExt, OpenOptionsExt}, path::{Path, PathBuf}, thread::sleep, time::Duration, sync::{Mutex, MutexGuard, PoisonError}};
+use std::{
+    ffi::{OsStr, OsString},
+    fs::{self, File},
+    io::{self, ErrorKind},
+    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
+    thread::sleep,
+    time::Duration,
+};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     task::block_in_place,

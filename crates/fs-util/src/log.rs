@@ -3,8 +3,12 @@
 //! A server opens its log only at startup and appends to it, so the file is copied and then
 //! truncated. Lines logged in the few microseconds between the two steps are lost.
 
-use super::{free_bytes, if_found, create_private};
-use std::{fs::{self, File}, io::{self, Read, Seek, SeekFrom}, path::{Path, PathBuf}};
+use super::{create_private, free_bytes, if_found};
+use std::{
+    fs::{self, File},
+    io::{self, Read, Seek, SeekFrom},
+    path::{Path, PathBuf},
+};
 
 /// The copy is synced in chunks of this size, which bounds the delay for the database's own syncs.
 const CHUNK_BYTES: u64 = 4 << 20;
@@ -19,7 +23,9 @@ const CHUNK_BYTES: u64 = 4 << 20;
 /// because a full disk is worse than a lost log.
 pub fn rotate_log(log: &Path, limit: u64) -> io::Result<Option<PathBuf>> {
     // It is missing until a server is started.
-        let Some(file) = if_found(File::options().read(true).write(true).open(log))? else { return Ok(None) };
+    let Some(file) = if_found(File::options().read(true).write(true).open(log))? else {
+        return Ok(None);
+    };
     if file.metadata()?.len() <= limit {
         return Ok(None);
     }
@@ -53,7 +59,8 @@ fn copy_end(mut log: &File, older: &Path, most: u64) -> io::Result<()> {
 /// The last `most` bytes that were logged, including those in the rotated file.
 pub fn log_tail(log: &Path, most: u64) -> io::Result<Vec<u8>> {
     let newest = end(log, most)?;
-    let before = end(&log.with_added_extension("1"), most - newest.len() as u64).unwrap_or_default();
+    let before =
+        end(&log.with_added_extension("1"), most - newest.len() as u64).unwrap_or_default();
     Ok([before, newest].concat())
 }
 

@@ -5,7 +5,7 @@ use crate::{
     catalog::{BLOCK_BYTES, Description, FORMAT},
     copy::copy,
 };
-use sempre_backup::{Backup, Options, Progress, Repository, Writer, Writing, shrinkage, blocking};
+use sempre_backup::{Backup, Options, Progress, Repository, Writer, Writing, blocking, shrinkage};
 use sempre_model::{Lsn, MemberId};
 use std::{sync::Arc, time::Duration};
 use tokio::runtime::Handle;

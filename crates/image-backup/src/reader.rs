@@ -1,12 +1,15 @@
 //! Reads a backup of an image at any offset.
 
-use sempre_fs_util::locked;
 use crate::{
     Error, ImageBackup, Result,
     catalog::{BLOCK_BYTES, BlockList, PAGE_BYTES, block_range, page_range},
 };
 use sempre_backup::{Block, Fetcher};
-use std::{collections::VecDeque, sync::{Arc, Mutex}};
+use sempre_fs_util::locked;
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex},
+};
 use tokio::runtime::Handle;
 
 /// The number of cached pages of the block list, at most 18 KiB each.

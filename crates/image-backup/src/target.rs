@@ -80,8 +80,7 @@ impl Target {
         let mut partial = path.as_os_str().to_owned();
         partial.push(PARTIAL);
         let partial = PathBuf::from(partial);
-        let file = match sempre_fs_util::create_private(&partial)
-        {
+        let file = match sempre_fs_util::create_private(&partial) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
                 return refused(
                     &partial,

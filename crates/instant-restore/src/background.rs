@@ -1,10 +1,18 @@
 //! Background fetch: several threads fetch the blocks that the database has not requested yet, in
 //! repository order. Foreground reads have priority.
 
-use sempre_backup::Throttle;
-use sempre_fs_util::{locked, if_found};
 use crate::{Error, Options, Result, file::PartialFile, shared::Shared, state::files::FileRecord};
-use std::{fs::{self, File}, ops::Range, os::unix::fs::MetadataExt, path::Path, sync::{Arc, Mutex, PoisonError, atomic::Ordering}, thread, time::{Duration, Instant}};
+use sempre_backup::Throttle;
+use sempre_fs_util::{if_found, locked};
+use std::{
+    fs::{self, File},
+    ops::Range,
+    os::unix::fs::MetadataExt,
+    path::Path,
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
+    thread,
+    time::{Duration, Instant},
+};
 
 /// Blocks that one thread fetches at a time (2 MiB). A foreground read waits for at most this much.
 const RUN_BLOCKS: u32 = 16;

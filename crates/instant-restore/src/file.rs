@@ -1,8 +1,18 @@
 //! A partially restored file: blocks are fetched before they are accessed.
 
-use sempre_fs_util::locked;
 use crate::{Error, Result, shared::Shared, source::Priority, state::files::FileRecord};
-use std::{collections::BTreeSet, fs::File, io, ops::Range, os::unix::fs::FileExt, sync::{Arc, Condvar, Mutex, PoisonError, RwLock, atomic::{AtomicU32, Ordering}}};
+use sempre_fs_util::locked;
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io,
+    ops::Range,
+    os::unix::fs::FileExt,
+    sync::{
+        Arc, Condvar, Mutex, PoisonError, RwLock,
+        atomic::{AtomicU32, Ordering},
+    },
+};
 
 /// Blocks fetched together for a sequential reader.
 const READ_AHEAD_BLOCKS: u32 = 8;

@@ -5,9 +5,9 @@
 //! notice instead of a version. The real content is mounted over it last, and becomes unavailable
 //! when the serving process exits.
 
-use sempre_fs_util::if_found;
 use crate::{Error, Result, location::Location, state::STATE_DIR};
 use rustix::fs::{CWD, Mode, OFlags, openat};
+use sempre_fs_util::if_found;
 use std::{
     fs::{self, File},
     io::Write,
@@ -46,7 +46,9 @@ pub(crate) fn close(mut file: File, target: &Path, content: &[u8]) -> Result<()>
 /// running.
 pub(crate) fn is_open(target: &Path) -> Result<bool> {
     let file = target.join(FILE);
-    let Some(content) = if_found(fs::read(&file)).map_err(Error::io("read", &file))? else { return Ok(false) };
+    let Some(content) = if_found(fs::read(&file)).map_err(Error::io("read", &file))? else {
+        return Ok(false);
+    };
     // A process that died while writing the notice has left a prefix of it.
     Ok(!NOTICE.as_bytes().starts_with(&content))
 }

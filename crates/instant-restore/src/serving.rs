@@ -1,12 +1,20 @@
 //! The public interface of an instant restore: mount, progress, switch and stop.
 
-use sempre_fs_util::locked;
 use crate::{
     Error, Result, background, interlock, mounts::Mount, shared::Shared, source::Source, startup,
     state,
 };
 use sempre_backup::{Backup, Repository, blocking};
-use std::{collections::BTreeMap, path::{Path, PathBuf}, sync::{Arc, atomic::{AtomicBool, Ordering}}, time::Duration};
+use sempre_fs_util::locked;
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 use tokio::runtime::Handle;
 
 /// Polling interval of the waiting methods.

@@ -1,6 +1,5 @@
 //! State shared by the FUSE handlers and the background threads.
 
-use sempre_fs_util::locked;
 use crate::{
     Error, Result,
     file::PartialFile,
@@ -9,7 +8,17 @@ use crate::{
     state::{State, bits::Snapshot, files::FileRecord},
 };
 use rustix::fs::{AtFlags, Mode, OFlags, openat, statat, syncfs};
-use std::{collections::HashMap, fs::File, io, path::PathBuf, sync::{Arc, Mutex, OnceLock, RwLock, Weak, atomic::{AtomicBool, AtomicU64, Ordering}}};
+use sempre_fs_util::locked;
+use std::{
+    collections::HashMap,
+    fs::File,
+    io,
+    path::PathBuf,
+    sync::{
+        Arc, Mutex, OnceLock, RwLock, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
 
 /// With more files than this, the whole file system is synced instead of each file.
 const SYNC_SINGLY_MAX: usize = 64;

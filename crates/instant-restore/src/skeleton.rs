@@ -16,7 +16,15 @@ use crate::{
 };
 use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, Uid, chownat, openat};
 use sempre_backup::{Entry, EntryContent, PART_BYTES, Segment};
-use std::{collections::{BTreeMap, VecDeque}, fs::{self, DirBuilder, File, Permissions}, io, ops::Range, os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink}, path::{Path, PathBuf}, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fs::{self, DirBuilder, File, Permissions},
+    io,
+    ops::Range,
+    os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// Segments of the file list that are read ahead.
 const SEGMENTS_AHEAD: usize = 4;

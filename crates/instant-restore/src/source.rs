@@ -1,9 +1,17 @@
 //! Block source: reads blocks from the repository, foreground requests first.
 
-use sempre_fs_util::locked;
 use crate::{Error, Result, parts::PartIndex, state::files::FileRecord};
 use sempre_backup::{Backup, Block, Entry, EntryContent, Fetcher, Part, Repository, Segment};
-use std::{collections::VecDeque, ops::Range, sync::{Arc, Condvar, Mutex, atomic::{AtomicU64, Ordering}}, time::Duration};
+use sempre_fs_util::locked;
+use std::{
+    collections::VecDeque,
+    ops::Range,
+    sync::{
+        Arc, Condvar, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 use tokio::runtime::Handle;
 
 /// Segments of the backup's file list that are cached in memory, about 3 MiB each.

@@ -1,7 +1,10 @@
 //! Copies the backups of the database or of an image, and the flags that protect backups.
 
 use super::Transfer;
-use crate::{Backup, Error, PackRef, Repository, Result, concurrently, names, seal::Kind, serve::Keeps, unless_exists};
+use crate::{
+    Backup, Error, PackRef, Repository, Result, concurrently, names, seal::Kind, serve::Keeps,
+    unless_exists,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The packs that a backup uses, by the file lists of whichever repository has them intact.

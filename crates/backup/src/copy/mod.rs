@@ -7,10 +7,18 @@
 mod backups;
 mod identity;
 
-use sempre_fs_util::locked;
-use crate::{Error, Listed, Progress, Repository, Result, names, seal::{self, Kind}, wal, blocking, unless_exists};
+use crate::{
+    Error, Listed, Progress, Repository, Result, blocking, names,
+    seal::{self, Kind},
+    unless_exists, wal,
+};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use std::{collections::BTreeMap, sync::{Arc, Mutex, MutexGuard}, time::Duration};
+use sempre_fs_util::locked;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
 use tokio::{sync::Semaphore, time::Instant};
 
 /// The size of the objects in memory, MiB. A larger object is sent alone.
@@ -243,7 +251,7 @@ impl Transfer {
         }
         self.pace(bytes).await;
         // A request of a killed run has arrived late.
-            unless_exists(self.target.store.put_new(key, object).await)?;
+        unless_exists(self.target.store.put_new(key, object).await)?;
         self.sent().present.insert(key.into(), bytes);
         Ok(None)
     }

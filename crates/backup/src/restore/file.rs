@@ -1,13 +1,22 @@
 //! Restores a file in chunks, so that a large file keeps all threads busy.
 
-use sempre_fs_util::locked;
 use super::{Shared, fetch::Fetcher};
 use crate::{
     Entry, Error, Result,
     manifest::{Block, EntryContent, Part},
     write::BLOCK_BYTES,
 };
-use std::{fs::{File, OpenOptions, Permissions}, ops::Range, os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt}, path::PathBuf, sync::{Arc, Mutex, atomic::{AtomicUsize, Ordering}}};
+use sempre_fs_util::locked;
+use std::{
+    fs::{File, OpenOptions, Permissions},
+    ops::Range,
+    os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt},
+    path::PathBuf,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 /// The number of blocks in a chunk: 64 MiB, enough for long sequential reads of packs.
 const CHUNK_BLOCKS: usize = 512;

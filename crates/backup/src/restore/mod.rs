@@ -4,9 +4,12 @@
 mod fetch;
 mod file;
 
-use sempre_fs_util::{locked, if_found};
-use crate::{Backup, Entry, Error, Progress, Repository, Result, manifest::{EntryContent, Segment}, blocking};
+use crate::{
+    Backup, Entry, Error, Progress, Repository, Result, blocking,
+    manifest::{EntryContent, Segment},
+};
 pub use fetch::Fetcher;
+use sempre_fs_util::{if_found, locked};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, DirBuilder, File, Permissions},
@@ -136,7 +139,10 @@ fn check_path(path: &str) -> Result<()> {
 
 /// Refuses a target that a restore must not write to. It need not exist.
 pub fn check_target(target: &Path, delta: bool) -> Result<()> {
-    let Some(mut entries) = if_found(fs::read_dir(target)).map_err(Error::io("list", target))? else { return Ok(()) };
+    let Some(mut entries) = if_found(fs::read_dir(target)).map_err(Error::io("list", target))?
+    else {
+        return Ok(());
+    };
     match entries.next() {
         Some(Ok(entry)) if !delta => Err(Error::Refused(format!(
             "{} is not empty (it contains {}): name another directory, or restore over it with --delta",

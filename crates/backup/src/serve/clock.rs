@@ -8,7 +8,12 @@
 
 use sempre_fs_util::locked;
 use serde::{Deserialize, Serialize};
-use std::{fs, path::PathBuf, sync::{Arc, Mutex}, time::{SystemTime, UNIX_EPOCH}};
+use std::{
+    fs,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 /// The largest clock change that is tolerated.
 const JUMP_MS: i64 = 24 * 3600 * 1000;

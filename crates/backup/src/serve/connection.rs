@@ -1,21 +1,36 @@
 //! Handles the requests of one connection to the repository server.
 
-use sempre_fs_util::locked;
 use super::{
     Served, Server,
     files::{Files, Growing},
     window::{Facts, must_stay},
 };
-use crate::{Error, Result, marks::is_set, names::{self, FENCES, HELD, KEYS, MARKS, OF_BACKUPS, PACKS, RELEASED}, store::{dir::{UNFINISHED, list}, wire::{ASK, Ask, Line, check_key, check_prefix, status_of}}, blocking};
+use crate::{
+    Error, Result, blocking,
+    marks::is_set,
+    names::{self, FENCES, HELD, KEYS, MARKS, OF_BACKUPS, PACKS, RELEASED},
+    store::{
+        dir::{UNFINISHED, list},
+        wire::{ASK, Ask, Line, check_key, check_prefix, status_of},
+    },
+};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
+use sempre_fs_util::locked;
 use sempre_model::MemberId;
 use sempre_net::{STREAMED, Streamed, StreamedBody};
-use std::{collections::VecDeque, fs::File, io::{self, ErrorKind}, os::unix::fs::FileExt, sync::{Arc, Mutex}, time::Duration};
+use std::{
+    collections::VecDeque,
+    fs::File,
+    io::{self, ErrorKind},
+    os::unix::fs::FileExt,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 use tokio::time::timeout;
 
 /// The number of a connection's objects that stay appendable. Older ones are closed.

@@ -1,11 +1,18 @@
 //! The files of one served directory. All functions block.
 
-use sempre_fs_util::{locked, if_found, create_private};
 use crate::store::{
     dir::{UNFINISHED, put_in_place},
     tail::Tail,
 };
-use std::{collections::HashSet, fs::{self, DirBuilder, File}, io::{self, ErrorKind, Write}, os::unix::fs::{DirBuilderExt, MetadataExt}, path::{Path, PathBuf}, sync::{Arc, Mutex}};
+use sempre_fs_util::{create_private, if_found, locked};
+use std::{
+    collections::HashSet,
+    fs::{self, DirBuilder, File},
+    io::{self, ErrorKind, Write},
+    os::unix::fs::{DirBuilderExt, MetadataExt},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+};
 
 /// Shared between the server and the objects that are being written.
 pub(super) struct Files {
@@ -75,7 +82,9 @@ impl Files {
 
     /// The names and ages of the files directly in a directory.
     pub(super) fn ages(&self, folder: &str, now_unix_ms: u64) -> io::Result<Vec<(String, u64)>> {
-        let Some(entries) = if_found(fs::read_dir(self.path(folder)))? else { return Ok(Vec::new()) };
+        let Some(entries) = if_found(fs::read_dir(self.path(folder)))? else {
+            return Ok(Vec::new());
+        };
         let mut found = Vec::new();
         for entry in entries {
             let name = entry?.file_name().to_string_lossy().into_owned();

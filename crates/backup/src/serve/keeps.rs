@@ -6,9 +6,15 @@
 //! 20260131T030000Z-0a1b2c3d 0-57,60
 //! ```
 
-use sempre_fs_util::{locked, if_found};
 use crate::names::{self, KEEPS};
-use std::{collections::{BTreeMap, BTreeSet, HashMap}, fmt::Write as _, fs, path::{Path, PathBuf}, sync::Mutex};
+use sempre_fs_util::{if_found, locked};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    fmt::Write as _,
+    fs,
+    path::{Path, PathBuf},
+    sync::Mutex,
+};
 
 /// A larger list is not read, and retains every pack. The list for 10 TB of scattered packs is
 /// smaller.

@@ -1,11 +1,15 @@
 //! The repositories of machines outside the cluster. Each has the directory `NAME`, and the file
 //! `NAME.token` with the hash of its secret. Only a command on this host writes that file.
 
-use sempre_fs_util::locked;
 use super::{Rule, Served, Server};
 use crate::{Error, Result, store::wire::Ask};
+use sempre_fs_util::locked;
 use sempre_model::MemberId;
-use std::{fs, io, path::{Path, PathBuf}, sync::Arc};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 fn token_file(dir: &Path, name: &MemberId) -> PathBuf {
     dir.join(format!("{name}.token"))

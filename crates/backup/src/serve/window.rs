@@ -3,7 +3,10 @@
 //! The period protects *backups*, not objects. An object that a recent or held backup uses stays as
 //! long as that backup, however old the object is.
 
-use crate::{names::{self, IDENTITY, KEYS, MARKS, OF_BACKUPS, REPOSITORY}, wal::HISTORIES};
+use crate::{
+    names::{self, IDENTITY, KEYS, MARKS, OF_BACKUPS, REPOSITORY},
+    wal::HISTORIES,
+};
 use std::time::Duration;
 
 /// A half-written object may be deleted once it has been unchanged for this long.

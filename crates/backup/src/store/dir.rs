@@ -1,13 +1,21 @@
 //! A store in a directory, on a local disk or a network file system.
 
-use sempre_fs_util::{locked, if_found, create_private};
 use super::{Append, Listed, Recent, Store, tail::Tail};
 use crate::{Error, Result, blocking};
 use async_trait::async_trait;
 use bytes::Bytes;
 use rand::RngExt;
 use rustix::fs::{CWD, RenameFlags};
-use std::{collections::BTreeSet, fs::{self, DirBuilder, File}, io::{self, ErrorKind, Write}, ops::Range, os::unix::fs::{DirBuilderExt, FileExt, MetadataExt}, path::{Path, PathBuf}, sync::{Arc, Mutex}};
+use sempre_fs_util::{create_private, if_found, locked};
+use std::{
+    collections::BTreeSet,
+    fs::{self, DirBuilder, File},
+    io::{self, ErrorKind, Write},
+    ops::Range,
+    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+};
 
 /// New objects are written here first. Files that a crashed writer left are [`Store::leftovers`].
 pub(crate) const UNFINISHED: &str = "tmp/";
@@ -112,8 +120,7 @@ impl Inner {
     }
 
     fn barrier(&self) -> io::Result<()> {
-        let unsynced =
-            std::mem::take(&mut *locked(&self.unsynced));
+        let unsynced = std::mem::take(&mut *locked(&self.unsynced));
         let mut left = unsynced.iter();
         let done = left.try_for_each(|dir| File::open(dir)?.sync_all());
         if done.is_err() {
@@ -150,7 +157,7 @@ pub(crate) fn list(
             let follow =
                 |it: fs::Metadata| if it.is_symlink() { entry.path().metadata() } else { Ok(it) };
             // It may have been deleted meanwhile.
-                let Some(metadata) = if_found(entry.metadata().and_then(follow))? else { continue };
+            let Some(metadata) = if_found(entry.metadata().and_then(follow))? else { continue };
             if metadata.is_dir() {
                 dirs.push(entry.path());
             } else if let Some(key) = relative.to_str() {

@@ -1,8 +1,11 @@
 //! When a failed request to a store on the network is repeated.
 
-use sempre_fs_util::locked;
 use crate::Progress;
-use std::{sync::{Arc, Mutex}, time::{Duration, Instant}};
+use sempre_fs_util::locked;
+use std::{
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
 
 /// The outage of a store that a backup or a restore outlasts.
 pub(super) const OUTAGE: Duration = Duration::from_secs(600);

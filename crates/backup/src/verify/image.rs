@@ -4,7 +4,7 @@
 //! list. It is therefore enough to look for the last referenced block of each pack.
 
 use super::{AffectedBackup, Damage, Run, Verified, VerifyOptions, references::References};
-use crate::{Backup, Block, Error, PackRef, Pages, Progress, Repository, Result, names, blocking};
+use crate::{Backup, Block, Error, PackRef, Pages, Progress, Repository, Result, blocking, names};
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::runtime::Handle;
 

@@ -1,7 +1,10 @@
 //! Finds the backups affected by corrupt packs.
 
 use super::{AffectedBackup, Bad, Damage, Run};
-use crate::{Backup, Result, manifest::{Block, EntryContent, Part}};
+use crate::{
+    Backup, Result,
+    manifest::{Block, EntryContent, Part},
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Run {

@@ -18,7 +18,11 @@ mod pack;
 mod probe;
 mod references;
 
-use crate::{Backup, Error, Progress, Repository, Result, names::{self, BACKUPS, MARKS, WRITERS}, seal::Kind, blocking};
+use crate::{
+    Backup, Error, Progress, Repository, Result, blocking,
+    names::{self, BACKUPS, MARKS, WRITERS},
+    seal::Kind,
+};
 use futures_util::{StreamExt, stream};
 use pack::{Bad, check_pack};
 use references::{BlockRefs, References};

@@ -2,7 +2,7 @@
 //! be intact. Only [`Repository::verify`] reads all of them.
 
 use super::{pack::check_pack, references::BlockRefs};
-use crate::{Backup, Error, PackRef, Repository, Result, concurrently, names, blocking};
+use crate::{Backup, Error, PackRef, Repository, Result, blocking, concurrently, names};
 use std::collections::{BTreeSet, HashSet};
 
 /// The number of packs in the sample.

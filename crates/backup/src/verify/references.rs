@@ -1,7 +1,10 @@
 //! Collects the blocks that backups reference in each pack.
 
 use super::Run;
-use crate::{Backup, Result, manifest::{Block, EntryContent, PackRef}};
+use crate::{
+    Backup, Result,
+    manifest::{Block, EntryContent, PackRef},
+};
 use std::collections::BTreeMap;
 
 /// The expected block IDs by offset and length. There is one ID each, unless two backups disagree.

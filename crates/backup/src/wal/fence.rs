@@ -11,7 +11,13 @@
 //! fence. An archiver that missed the fence has a partial segment that the failover lists, so its
 //! later appends fail.
 
-use crate::{Error, Repository, Result, names::{self, FENCES}, store::Listed, task::concurrently, unless_exists};
+use crate::{
+    Error, Repository, Result,
+    names::{self, FENCES},
+    store::Listed,
+    task::concurrently,
+    unless_exists,
+};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 

@@ -5,7 +5,11 @@ use super::{
     names::{self, OPEN_WAL, SegmentName},
     partial,
 };
-use crate::{Error, Repository, Result, seal::{self, HEADER_BYTES, Kind, Opener}, unless_missing};
+use crate::{
+    Error, Repository, Result,
+    seal::{self, HEADER_BYTES, Kind, Opener},
+    unless_missing,
+};
 use sempre_model::{Lsn, Timeline};
 
 /// A contiguous range of an incomplete segment.

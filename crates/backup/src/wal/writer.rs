@@ -5,7 +5,12 @@ use super::{
     cleaner::{Cleaner, Obsolete},
     names::{self, SegmentName},
 };
-use crate::{Error, Repository, Result, seal::{self, Compressor, Kind, Sealer}, store::Append, unless_damaged, unless_exists};
+use crate::{
+    Error, Repository, Result,
+    seal::{self, Compressor, Kind, Sealer},
+    store::Append,
+    unless_damaged, unless_exists,
+};
 use bytes::Bytes;
 use futures_util::future::try_join;
 use sempre_model::{Lsn, Timeline};

@@ -1,6 +1,5 @@
 //! A thread that copies files into a backup.
 
-use sempre_fs_util::{locked, if_found, read_full};
 use super::{
     BLOCK_BYTES, Shared,
     order::{Job, Jobs, Order},
@@ -11,7 +10,11 @@ use crate::{
     manifest::{Block, EntryContent, Part, Stamp, Stats},
     source::{Source, SourceContent, stamp},
 };
-use std::{fs::File, sync::{Arc, Mutex}};
+use sempre_fs_util::{if_found, locked, read_full};
+use std::{
+    fs::File,
+    sync::{Arc, Mutex},
+};
 
 pub(super) struct Copier {
     shared: Arc<Shared>,

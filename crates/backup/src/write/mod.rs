@@ -12,15 +12,31 @@ mod packer;
 mod rules;
 mod stream;
 
-use sempre_fs_util::locked;
-use crate::{Adopted, Backup, Error, Repository, Result, manifest::{Files, Outcome, SegmentBuilder, Stats}, names, progress::Progress, seal::Kind, serve::Keeps, source::Source, writer::Writer, blocking, Throttle, share};
+use crate::{
+    Adopted, Backup, Error, Repository, Result, Throttle, blocking,
+    manifest::{Files, Outcome, SegmentBuilder, Stats},
+    names,
+    progress::Progress,
+    seal::Kind,
+    serve::Keeps,
+    share,
+    source::Source,
+    writer::Writer,
+};
 use copy::Copier;
 pub use copy::is_zero;
 pub use image::BlockWriter;
 use order::{Jobs, Order};
 use packer::Uploads;
 pub use rules::{FileInspector, FileRules};
-use std::{sync::{Arc, Mutex, OnceLock, atomic::{AtomicBool, AtomicU32, Ordering}}, time::{Duration, Instant}};
+use sempre_fs_util::locked;
+use std::{
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicBool, AtomicU32, Ordering},
+    },
+    time::{Duration, Instant},
+};
 pub use stream::FileSink;
 use tokio::runtime::Handle;
 

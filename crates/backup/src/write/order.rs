@@ -1,14 +1,18 @@
 //! Hands out files in path order, and restores that order in the file list after they finish in any
 //! order.
 
-use sempre_fs_util::locked;
 use super::Shared;
 use crate::{
     Entry, Error, Result,
     manifest::{EntryContent, Files, PART_BYTES, Part, SegmentBuilder},
     source::{Source, SourceContent},
 };
-use std::{collections::BTreeMap, sync::{Arc, Condvar, Mutex, PoisonError}, time::Instant};
+use sempre_fs_util::locked;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Condvar, Mutex, PoisonError},
+    time::Instant,
+};
 
 /// The limits on files that finish before an earlier one, and on their blocks.
 const AHEAD_FILES: usize = 20_000;

@@ -1,10 +1,20 @@
 //! Packs: each thread appends its new blocks to a pack until that is large enough to upload.
 
-use sempre_fs_util::locked;
-use super::{Shared, copy::{Fresh, is_zero}};
-use crate::{Error, Result, Store, manifest::PackRef, seal::{Compressor, Kind, Sealer}, Block};
+use super::{
+    Shared,
+    copy::{Fresh, is_zero},
+};
+use crate::{
+    Block, Error, Result, Store,
+    manifest::PackRef,
+    seal::{Compressor, Kind, Sealer},
+};
 use bytes::Bytes;
-use std::{sync::{Arc, Mutex, atomic::Ordering}, time::Instant};
+use sempre_fs_util::locked;
+use std::{
+    sync::{Arc, Mutex, atomic::Ordering},
+    time::Instant,
+};
 use tokio::{runtime::Handle, sync::Semaphore, task::JoinSet};
 
 /// A pack is closed at this size, at which disks and object stores reach their full throughput.
@@ -47,8 +57,7 @@ impl Uploads {
 
     /// Waits for all uploads.
     pub(super) async fn finish(&self) -> Result<()> {
-        let mut running =
-            std::mem::take(&mut *locked(&self.running));
+        let mut running = std::mem::take(&mut *locked(&self.running));
         while let Some(done) = running.join_next().await {
             joined(done)?;
         }
@@ -57,8 +66,7 @@ impl Uploads {
 
     /// Waits for all uploads, even if some fail.
     pub(super) async fn drain(&self) {
-        let mut running =
-            std::mem::take(&mut *locked(&self.running));
+        let mut running = std::mem::take(&mut *locked(&self.running));
         while running.join_next().await.is_some() {}
     }
 }

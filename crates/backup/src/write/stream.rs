@@ -3,10 +3,22 @@
 //! The caller's thread collects blocks in batches, and worker threads store them. The file list is
 //! in the order in which the files end, so its segments count as `late_segments`.
 
-use sempre_fs_util::locked;
 use super::{BLOCK_BYTES, Shared, Writing, copy::Fresh, order::Order, packer::Packer};
-use crate::{Entry, Error, Result, manifest::{Block, EntryContent, PART_BYTES, Part, Stamp}, unless_damaged, blocking};
-use std::{collections::{HashMap, HashSet}, io::Read, sync::{Arc, Mutex, PoisonError, atomic::{AtomicBool, AtomicUsize, Ordering}, mpsc::{Receiver, SyncSender, sync_channel}}};
+use crate::{
+    Entry, Error, Result, blocking,
+    manifest::{Block, EntryContent, PART_BYTES, Part, Stamp},
+    unless_damaged,
+};
+use sempre_fs_util::locked;
+use std::{
+    collections::{HashMap, HashSet},
+    io::Read,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+        mpsc::{Receiver, SyncSender, sync_channel},
+    },
+};
 
 /// The size of a batch. Its new blocks are adjacent in a pack, so a restore reads them together.
 const BATCH_BYTES: usize = 32 * BLOCK_BYTES as usize;

@@ -8,7 +8,10 @@ pub mod proxy;
 pub use sempre_test_support::{s3, wrapped};
 
 use anyhow::{Result, ensure};
-use sempre_backup::{Backup, DirStore, Identity, Options, Progress, Repository, RestoreOptions, S3, Secret, Stats, Store, Writer, Writing, list, SegmentName};
+use sempre_backup::{
+    Backup, DirStore, Identity, Options, Progress, Repository, RestoreOptions, S3, Secret,
+    SegmentName, Stats, Store, Writer, Writing, list,
+};
 use sempre_model::{Lsn, MemberId, Timeline};
 use std::{
     collections::BTreeMap,

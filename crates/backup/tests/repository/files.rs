@@ -1,6 +1,6 @@
 //! Backs up directories into each kind of store, and restores them.
 
-use crate::common::{Fixture, noise, tree, WalEnd};
+use crate::common::{Fixture, WalEnd, noise, tree};
 use anyhow::Result;
 use sempre_backup::{
     Backup, Repository, RestoreOptions, Retention, Secret, SegmentName, VerifyOptions, WalWriter,

@@ -41,7 +41,10 @@ async fn listing_has_the_wanted_range_and_the_end_of_each_timeline() -> Result<(
             assert_eq!(list.whole[&Timeline(2)].keys().next_back(), Some(&6_199));
             assert_eq!(list.open, [SegmentName { timeline: Timeline(2), number: 6_200 }].into());
         }
-        assert_eq!(repository.trim_wal_except(Lsn(6_099 * SEGMENT), &[], SEGMENT).await?, first.len() - 1);
+        assert_eq!(
+            repository.trim_wal_except(Lsn(6_099 * SEGMENT), &[], SEGMENT).await?,
+            first.len() - 1
+        );
         Ok(())
     })
     .await

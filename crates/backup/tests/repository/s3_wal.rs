@@ -1,6 +1,9 @@
 //! The requests that WAL takes on S3, and keys that may not delete.
 
-use crate::common::{s3::{Behaviour, HASTE, Server}, WalEnd};
+use crate::common::{
+    WalEnd,
+    s3::{Behaviour, HASTE, Server},
+};
 use anyhow::Result;
 use sempre_backup::{Error, Identity, Repository, S3, Secret, SegmentName, WalWriter};
 use sempre_model::{Lsn, Timeline};

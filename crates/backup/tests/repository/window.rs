@@ -1,6 +1,10 @@
 //! The immutability period: no request with any credential can destroy recent data.
 
-use crate::common::{Fixture, member::{DAY, Serving}, noise, real_now, without_room, WalEnd};
+use crate::common::{
+    Fixture, WalEnd,
+    member::{DAY, Serving},
+    noise, real_now, without_room,
+};
 use anyhow::Result;
 use bytes::Bytes;
 use http::StatusCode;

@@ -1,12 +1,17 @@
 //! Reads and writes the objects of an open repository, under the names that `restic` uses.
 
-use sempre_fs_util::locked;
 use super::{COMPRESSION, Cipher, Id, hash};
 use crate::{Error, PREFIX, Result};
 use bytes::Bytes;
 use sempre_backup::{Error as StoreError, Listed, Store, unless_exists};
+use sempre_fs_util::locked;
 use serde::{Serialize, de::DeserializeOwned};
-use std::{collections::{BTreeMap, BTreeSet}, io, ops::Range, sync::{Arc, Mutex}};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    ops::Range,
+    sync::{Arc, Mutex},
+};
 use tokio::runtime::Handle;
 
 /// The first byte of a compressed JSON document.

@@ -1,6 +1,5 @@
 //! Stores the blobs of a backup, unless the repository has an intact copy.
 
-use sempre_fs_util::locked;
 use crate::{
     Error, Result,
     format::{
@@ -9,7 +8,15 @@ use crate::{
     },
 };
 use sempre_backup::{Stats, is_incompressible};
-use std::{collections::{BTreeSet, HashSet}, sync::{Arc, Mutex, OnceLock, mpsc::{Receiver, SyncSender, sync_channel}}, thread};
+use sempre_fs_util::locked;
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::{
+        Arc, Mutex, OnceLock,
+        mpsc::{Receiver, SyncSender, sync_channel},
+    },
+    thread,
+};
 
 /// The number of chunks that wait for each thread.
 const QUEUED: usize = 2;

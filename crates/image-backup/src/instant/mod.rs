@@ -9,8 +9,14 @@ mod serve;
 use crate::{Error, ImageReader, Result, mounts};
 use fuser::{Config, Session, SessionACL};
 use overlay::Overlay;
-use sempre_fs_util::{fuse, create_private};
-use std::{fs::{self, File}, io::{self, ErrorKind}, path::{Path, PathBuf}, sync::Arc, thread::{self, JoinHandle}};
+use sempre_fs_util::{create_private, fuse};
+use std::{
+    fs::{self, File},
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread::{self, JoinHandle},
+};
 
 /// The source name of the mount in the mount table.
 const SOURCE: &str = "sempre-image";

@@ -1,14 +1,18 @@
 //! A FUSE file system whose root is the image file.
 
-use sempre_backup::Error::Io;
-use sempre_fs_util::locked;
 use super::overlay::Overlay;
 use crate::Error;
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, INodeNo, InitFlags, KernelConfig, LockOwner,
     OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyWrite, Request, SetAttr, WriteFlags,
 };
-use std::{io::{self, ErrorKind::StorageFull}, sync::{Arc, Mutex}, time::{Duration, SystemTime}};
+use sempre_backup::Error::Io;
+use sempre_fs_util::locked;
+use std::{
+    io::{self, ErrorKind::StorageFull},
+    sync::{Arc, Mutex},
+    time::{Duration, SystemTime},
+};
 
 /// The longest write request. It bounds the memory that each thread touches.
 const WRITE_BYTES_MAX: u32 = 1 << 20;

@@ -11,10 +11,14 @@ mod url;
 
 pub(crate) use url::Url;
 
-use sempre_fs_util::locked;
 use crate::{Error, Extent, ExtentState, ImageSource, OpenSource, Result, SourceSettings};
 use connection::{Connection, Status, explain, number};
-use std::{fs::File, io::{self, BufRead, BufReader, BufWriter, Seek, Write}, sync::Mutex};
+use sempre_fs_util::locked;
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, BufWriter, Seek, Write},
+    sync::Mutex,
+};
 
 /// The most that the second pass reads at once to check for zeros.
 const ZEROS_BYTES_MAX: u64 = 4 << 20;

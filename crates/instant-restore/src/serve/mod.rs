@@ -12,11 +12,20 @@ mod kernel;
 mod names;
 mod nodes;
 
-use sempre_fs_util::locked;
 use crate::{location::Location, shared::Shared};
 use fuser::{BackingId, Errno};
 use nodes::Nodes;
-use std::{collections::HashMap, fs::File, io, sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak, atomic::{AtomicBool, AtomicU64, Ordering}}, time::Duration};
+use sempre_fs_util::locked;
+use std::{
+    collections::HashMap,
+    fs::File,
+    io,
+    sync::{
+        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 /// How long the kernel may cache a lookup. All name changes go through the kernel.
 const NAME_TTL: Duration = Duration::from_secs(3600);

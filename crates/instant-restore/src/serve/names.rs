@@ -6,7 +6,17 @@ use rustix::fs::{
     AtFlags, CWD, Mode, OFlags, RenameFlags, Stat, chownat, fstat, linkat, mkdirat, openat,
     readlinkat, renameat_with, symlinkat, unlinkat,
 };
-use std::{ffi::{OsStr, OsString}, fs::{self, File}, io, os::{fd::OwnedFd, unix::fs::{DirEntryExt, PermissionsExt}}, path::Path, sync::{Arc, PoisonError}};
+use std::{
+    ffi::{OsStr, OsString},
+    fs::{self, File},
+    io,
+    os::{
+        fd::OwnedFd,
+        unix::fs::{DirEntryExt, PermissionsExt},
+    },
+    path::Path,
+    sync::{Arc, PoisonError},
+};
 
 /// A directory's entries (inode, type, name) at the time when reading began.
 pub(super) type Listing = Vec<(u64, FileType, OsString)>;

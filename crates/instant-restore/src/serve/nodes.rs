@@ -2,7 +2,13 @@
 //! stays valid after a rename or unlink. The size is limited by the process's open file limit.
 
 use sempre_fs_util::locked;
-use std::{collections::HashMap, io, os::fd::OwnedFd, path::PathBuf, sync::{Arc, Mutex}};
+use std::{
+    collections::HashMap,
+    io,
+    os::fd::OwnedFd,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+};
 
 /// An inode, opened with `O_PATH`.
 pub(crate) struct Node {

@@ -4,10 +4,20 @@
 //! A bit may be set on disk only when its block is durable. To save bits, take a snapshot of them,
 //! sync the file that they describe, then save the snapshot.
 
-use sempre_fs_util::locked;
 use super::files::{FileRecord, WORD_BLOCKS};
 use crate::{Error, Result};
-use std::{fs::File, io::{self, Read}, ops::Range, os::unix::fs::FileExt, path::{Path, PathBuf}, sync::{Mutex, atomic::{AtomicU64, Ordering}}};
+use sempre_fs_util::locked;
+use std::{
+    fs::File,
+    io::{self, Read},
+    ops::Range,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    sync::{
+        Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 /// The bits of all files.
 #[derive(Debug)]

@@ -16,11 +16,11 @@
 pub(crate) mod bits;
 pub(crate) mod files;
 
-use sempre_fs_util::if_found;
 use crate::{Error, Result};
 use bits::Bitmap;
 use files::Files;
 use rustix::fs::{FlockOperation, XattrFlags, fgetxattr, flock, fremovexattr, fsetxattr};
+use sempre_fs_util::if_found;
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, File},
@@ -100,7 +100,9 @@ impl State {
         }
         let lock = lock(&dir.join("lock"))?;
         let path = dir.join("header");
-        let Some(json) = if_found(fs::read(&path)).map_err(Error::io("read", &path))? else { return Ok(Found::Fresh(lock)) };
+        let Some(json) = if_found(fs::read(&path)).map_err(Error::io("read", &path))? else {
+            return Ok(Found::Fresh(lock));
+        };
         let damaged = |why: String| Error::Damaged { path: path.clone(), why };
         let header: Header = serde_json::from_slice(&json).map_err(|e| damaged(e.to_string()))?;
         if header.format > FORMAT {

@@ -103,7 +103,14 @@ async fn delete_pack(root: &Path, number: u32, code: Option<&str>) -> Result<(),
     let server = server.await.unwrap();
 
     let port = server.local_addresses()[0].port();
-    let store = Remote::new(member("w1"), vec!["127.0.0.1".into()], port, root.join("tls"), folder, Remote::RETRY_POLICY);
+    let store = Remote::new(
+        member("w1"),
+        vec!["127.0.0.1".into()],
+        port,
+        root.join("tls"),
+        folder,
+        Remote::RETRY_POLICY,
+    );
     let pack = format!("images/vm/packs/{RELEASED}/{number:08}");
     store.delete(&pack).await.map_err(|error| error.to_string())
 }
