@@ -12,7 +12,6 @@ mod page;
 mod store;
 
 pub use page::Pages;
-pub(crate) use page::encode_page;
 
 use crate::{
     Error, Keys, Repository, Result, Secret,

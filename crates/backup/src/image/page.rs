@@ -1,16 +1,7 @@
 //! Pages of an image's block list.
 
-use crate::{
-    Block, Entry, EntryContent, Error, Fetcher, Repository, Result,
-    manifest::{Segment, SegmentBuilder},
-    names,
-};
+use crate::{Block, Entry, EntryContent, Error, Fetcher, Repository, Result, Segment, names};
 use tokio::runtime::Handle;
-
-/// The stored form of a page. Equal blocks give equal bytes.
-pub(crate) fn encode_page(blocks: Vec<Block>) -> Vec<u8> {
-    SegmentBuilder::of_blocks(blocks).to_plain()
-}
 
 /// Reads the pages of a backup of an image. It holds one segment, and reads ahead in it.
 pub struct Pages {

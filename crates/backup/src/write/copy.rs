@@ -6,8 +6,8 @@ use super::{
     packer::Packer,
 };
 use crate::{
-    Entry, Error, Result, alarm,
-    manifest::{Block, EntryContent, Part, Stamp, Stats},
+    Entry, Error, Result,
+    manifest::{Block, EntryContent, Part, Stamp},
     source::{Source, SourceContent, stamp},
 };
 use sempre_fs_util::{if_found, locked, read_full};
@@ -128,7 +128,7 @@ impl Copier {
         }
         let rules = self.shared.rules.get().filter(|_| part == Part::WHOLE);
         let mut inspector = rules.map(|rules| rules.inspector(path, limit, before.bytes));
-        let (mut bytes, mut unread, mut fresh) = (0, 0, Fresh::default());
+        let (mut bytes, mut unread) = (0, 0);
         let mut blocks = Vec::new();
         loop {
             if self.shared.is_stopped() {
@@ -163,7 +163,7 @@ impl Copier {
             }
             let is_full = bytes + u64::from(BLOCK_BYTES) <= before.bytes;
             let attempt = before.attempt.get(blocks.len());
-            blocks.push(self.packer.store(block, (there, is_full), attempt, &mut fresh)?);
+            blocks.push(self.packer.store(block, (there, is_full), attempt)?);
             bytes += read as u64;
             self.shared.progress.advance(read as u64);
             self.shared.throttle(read as u64);
@@ -179,7 +179,6 @@ impl Copier {
             stats.read_bytes += bytes - unread;
             stats.unread_bytes += unread;
             stats.checked_pages += checked;
-            fresh.add_to(stats);
         });
         Ok((bytes, blocks))
     }
@@ -192,41 +191,6 @@ struct Before {
     blocks: Vec<Block>,
     /// The blocks in a failed attempt.
     attempt: Vec<Block>,
-}
-
-/// The sizes of a file's new blocks, by category.
-#[derive(Default)]
-pub(super) struct Fresh {
-    bytes: u64,
-    rewritten: u64,
-    noise: u64,
-    turned: u64,
-    pub(super) adopted: u64,
-}
-
-impl Fresh {
-    pub(super) fn add_to(&self, stats: &mut Stats) {
-        stats.new_bytes += self.bytes;
-        stats.rewritten_bytes += self.rewritten;
-        stats.noise_bytes += self.noise;
-        stats.turned_bytes += self.turned;
-        stats.adopted_bytes += self.adopted;
-    }
-
-    /// `there` is the parent's block at this offset, if it is a full one.
-    pub(super) fn count(&mut self, bytes: usize, packed: u32, there: Option<&Block>) {
-        let is_incompressible = alarm::is_incompressible(bytes, packed);
-        let compressed_well = match there {
-            Some(Block::Stored { bytes: before, .. }) => {
-                self.rewritten += bytes as u64;
-                alarm::compresses_well(bytes, *before)
-            }
-            _ => false,
-        };
-        self.bytes += bytes as u64;
-        self.noise += if is_incompressible { bytes as u64 } else { 0 };
-        self.turned += if is_incompressible && compressed_well { bytes as u64 } else { 0 };
-    }
 }
 
 /// The offset of the first data at or after `from`, as far as the file system knows of holes.

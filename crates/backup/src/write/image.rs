@@ -1,7 +1,7 @@
 //! Writes the blocks, pages and segments of an image. All methods block.
 
-use super::{Shared, Writing, copy::Fresh, packer::Packer};
-use crate::{Block, PackRef, Result, image::encode_page, manifest::SegmentBuilder};
+use super::{Shared, Writing, packer::Packer};
+use crate::{Block, PackRef, Result, manifest::SegmentBuilder};
 use std::sync::Arc;
 
 /// The memory for the open packs of all threads.
@@ -11,7 +11,6 @@ const OPEN_PACKS_BYTES: usize = 64 << 20;
 pub struct BlockWriter {
     shared: Arc<Shared>,
     packer: Packer,
-    fresh: Fresh,
 }
 
 impl Writing {
@@ -19,7 +18,7 @@ impl Writing {
     pub fn block_writer(&self) -> BlockWriter {
         let limit = OPEN_PACKS_BYTES / self.shared.options.threads.max(1);
         let packer = Packer::new(self.shared.clone()).limit(limit);
-        BlockWriter { shared: self.shared.clone(), packer, fresh: Fresh::default() }
+        BlockWriter { shared: self.shared.clone(), packer }
     }
 
     /// Stores the segment `number` of an image. `packs` are those that the pages refer to.
@@ -46,7 +45,7 @@ impl Writing {
 impl BlockWriter {
     /// Stores a block, unless it is zero or equal to the parent's block at the same offset.
     pub fn block(&mut self, content: &[u8], parent: Option<&Block>) -> Result<Block> {
-        self.packer.store(content, (parent, true), None, &mut self.fresh)
+        self.packer.store(content, (parent, true), None)
     }
 
     /// The same for a page of the block list.
@@ -54,8 +53,16 @@ impl BlockWriter {
         if blocks.iter().all(|block| *block == Block::Zero) {
             return Ok(Block::Zero);
         }
-        // A page is not data of the image, so it is not counted.
-        self.packer.store(&encode_page(blocks), (parent, true), None, &mut Fresh::default())
+        // Equal blocks give equal bytes. A page is not counted as data of the image.
+        let content = SegmentBuilder::of_blocks(blocks).to_plain();
+        let id = self.shared.repository.block_id(&content);
+        match parent {
+            Some(known @ Block::Stored { id: of, .. }) if *of == id => Ok(known.clone()),
+            _ => {
+                let (pack, offset, bytes) = self.packer.push(&content)?;
+                Ok(Block::Stored { id, pack, offset, bytes })
+            }
+        }
     }
 
     /// Counts bytes of the image as done, and applies the rate limit to those that were read. Fails
@@ -73,7 +80,6 @@ impl BlockWriter {
 
     /// Starts the upload of the last pack.
     pub fn finish(mut self) -> Result<()> {
-        self.shared.count(|stats| self.fresh.add_to(stats));
         self.packer.close()
     }
 }

@@ -1,11 +1,9 @@
 //! Packs: each thread appends its new blocks to a pack until that is large enough to upload.
 
-use super::{
-    Shared,
-    copy::{Fresh, is_zero},
-};
+use super::{Shared, is_zero};
 use crate::{
     Block, Error, Result, Store,
+    alarm::{compresses_well, is_incompressible},
     manifest::PackRef,
     seal::{Compressor, Kind, Sealer},
 };
@@ -104,7 +102,6 @@ impl Packer {
         block: &[u8],
         (parent, is_full): (Option<&Block>, bool),
         attempt: Option<&Block>,
-        fresh: &mut Fresh,
     ) -> Result<Block> {
         if is_zero(block) {
             return Ok(Block::Zero);
@@ -116,17 +113,26 @@ impl Packer {
         }
         let (pack, offset, bytes) = match attempt.filter(is_it) {
             Some(Block::Stored { pack, offset, bytes, .. }) if self.shared.adopted.has(pack) => {
-                fresh.adopted += block.len() as u64;
+                self.shared.count(|stats| stats.adopted_bytes += block.len() as u64);
                 (pack.clone(), *offset, *bytes)
             }
             _ => self.push(block)?,
         };
-        fresh.count(block.len(), bytes, parent.filter(|_| is_full));
+        let (length, is_noise) = (block.len() as u64, is_incompressible(block.len(), bytes));
+        self.shared.count(|stats| {
+            stats.new_bytes += length;
+            stats.noise_bytes += if is_noise { length } else { 0 };
+            if let Some(Block::Stored { bytes: before, .. }) = parent.filter(|_| is_full) {
+                let has_turned = is_noise && compresses_well(block.len(), *before);
+                stats.rewritten_bytes += length;
+                stats.turned_bytes += if has_turned { length } else { 0 };
+            }
+        });
         Ok(Block::Stored { id, pack, offset, bytes })
     }
 
     /// Adds a block. Returns its pack, and its offset and size there.
-    fn push(&mut self, block: &[u8]) -> Result<(PackRef, u64, u32)> {
+    pub(super) fn push(&mut self, block: &[u8]) -> Result<(PackRef, u64, u32)> {
         let shared = &self.shared;
         let (pack, sealer) = self.open.get_or_insert_with(|| {
             let number = shared.next_pack.fetch_add(1, Ordering::Relaxed);

@@ -3,7 +3,7 @@
 //! The caller's thread collects blocks in batches, and worker threads store them. The file list is
 //! in the order in which the files end, so its segments count as `late_segments`.
 
-use super::{BLOCK_BYTES, Shared, Writing, copy::Fresh, order::Order, packer::Packer};
+use super::{BLOCK_BYTES, Shared, Writing, order::Order, packer::Packer};
 use crate::{
     Entry, Error, Result, blocking,
     manifest::{Block, EntryContent, PART_BYTES, Part, Stamp},
@@ -245,19 +245,18 @@ impl List<'_> {
 
     fn store(&self, batch: Batch, packer: &mut Packer) -> Result<()> {
         let Batch { file, offset, mut data } = batch;
-        let (first, mut fresh) = ((offset / u64::from(BLOCK_BYTES)) as usize, Fresh::default());
+        let first = (offset / u64::from(BLOCK_BYTES)) as usize;
         let mut blocks = Vec::new();
         for (index, block) in (first..).zip(data.chunks(BLOCK_BYTES as usize)) {
             let is_full = (index as u64 + 1) * u64::from(BLOCK_BYTES) <= file.parent.0;
             let parent = (file.parent.1.get(index), is_full);
-            blocks.push(packer.store(block, parent, file.attempt.get(index), &mut fresh)?);
+            blocks.push(packer.store(block, parent, file.attempt.get(index))?);
         }
         let bytes = data.len() as u64;
         self.shared.progress.advance(bytes);
         self.shared.count(|stats| {
             stats.bytes += bytes;
             stats.read_bytes += bytes;
-            fresh.add_to(stats);
         });
         data.clear();
         locked(&self.spare).push(data);
