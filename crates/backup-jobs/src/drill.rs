@@ -110,11 +110,8 @@ pub async fn run_drill(
                 None => expect_success(&output, &name).map(|()| name)?,
             });
         }
-        for (name, mut command) in checks.iter().cloned().map(shell) {
-            server.set_environment(&mut command);
-            run_check(command, &name).await?;
-            passed.push(name);
-        }
+        run_checks(checks, |command| server.set_environment(command)).await?;
+        passed.extend_from_slice(checks);
         server.stop().await?;
         Ok(DrillResult { recovered, rto, checks: passed })
     };
@@ -125,23 +122,14 @@ pub async fn run_drill(
     result
 }
 
-/// Runs the user's checks, each with the path of the restored copy in `variable`.
-pub(crate) async fn run_checks(checks: &[String], variable: &str, path: &Path) -> Result<()> {
-    for (name, mut command) in checks.iter().cloned().map(shell) {
-        command.env(variable, path);
-        run_check(command, &name).await?;
+/// Runs the user's checks. `prepare` tells each of them where the restored copy is.
+pub(crate) async fn run_checks(checks: &[String], prepare: impl Fn(&mut Command)) -> Result<()> {
+    for line in checks {
+        let mut command = Command::new("sh");
+        prepare(command.arg("-c").arg(line));
+        expect_success(&output_of(command, line).await?, line)?;
     }
     Ok(())
-}
-
-fn shell(line: String) -> (String, Command) {
-    let mut command = Command::new("sh");
-    command.arg("-c").arg(&line);
-    (line, command)
-}
-
-async fn run_check(command: Command, name: &str) -> Result<()> {
-    expect_success(&output_of(command, name).await?, name)
 }
 
 async fn output_of(mut command: Command, name: &str) -> Result<Output> {

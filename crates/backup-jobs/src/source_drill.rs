@@ -123,7 +123,7 @@ impl SourceDrill {
         let began = Instant::now();
         let bytes = restore.await?;
         let rto_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        run_checks(&self.checks, variable, path).await?;
+        run_checks(&self.checks, |command| _ = command.env(variable, path)).await?;
         let (backup, checks) = (backup.to_owned(), self.checks.clone());
         Ok(DrillReport { backup, rto_ms, bytes, checks, ..DrillReport::default() })
     }

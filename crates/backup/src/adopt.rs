@@ -71,17 +71,16 @@ impl Adopted {
                 break;
             }
         }
+        let number = |key: &str| key.rsplit('/').next()?.parse::<u32>().ok();
         let mut adopted = Self::default();
         for id in &dead {
             for listed in store.list(&format!("{PACKS}{id}/")).await? {
-                let number = listed.key.rsplit('/').next().and_then(|number| number.parse().ok());
-                let pack = number.map(|number| PackRef { backup: id.as_str().into(), number });
-                adopted.packs.extend(pack);
+                let pack = |number| PackRef { backup: id.as_str().into(), number };
+                adopted.packs.extend(number(&listed.key).map(pack));
             }
         }
         for id in newest {
             let segments = store.list(&format!("{SEGMENTS}{id}/")).await?;
-            let number = |key: &str| key.rsplit('/').next().and_then(|number| number.parse().ok());
             let numbers: Vec<u32> = segments.iter().filter_map(|l| number(&l.key)).collect();
             if !numbers.is_empty() {
                 adopted.listed = Some((id, numbers));

@@ -13,7 +13,7 @@ impl Repository {
         let Some(why) = why else { return Ok(None) };
         let damaged = format!("backup {} is damaged ({why})", parent.id);
         tracing::error!("{damaged}");
-        writer.forsake_parent();
+        writer.parent = None;
         Ok(Some(format!("{damaged}: a full backup was taken instead")))
     }
 

@@ -93,11 +93,6 @@ impl Writer {
         self.parent.as_ref()
     }
 
-    /// Drops the parent, which makes this a full backup.
-    pub fn forsake_parent(&mut self) {
-        self.parent = None;
-    }
-
     pub(crate) fn revoked(&self) -> Error {
         Error::Revoked { id: self.id.clone(), lease_minutes: LEASE.as_secs() / 60 }
     }

@@ -13,8 +13,8 @@
 //! - A backup whose flag was not seen is a root, whichever writers use it as their parent.
 //! - If its flag was seen, then a writer that is *not* seen was announced after the flag was set.
 //!   That writer finds the flag when it checks again after its announcement
-//!   ([`Writer::announce_of`](crate::Writer::announce_of)). A writer that is seen makes its parent a
-//!   root, even a forgotten one.
+//!   ([`Writer::announce_of`](crate::Writer::announce_of)). A writer that is seen makes its parent
+//!   a root, even a forgotten one.
 //! - A writer that published between the two listings is a root through its outcome. So is one that
 //!   published before it could be revoked.
 //! - Objects adopted from a failed attempt ([`crate::Adopted`]) stay while the adopting attempt is

@@ -279,7 +279,8 @@ async fn listed(files: &Files, ask: Ask, unfinished: bool) -> Result<StreamedBod
         std::fs::read_dir(&root)?;
         let mut lines = Vec::new();
         for listed in list(&root, &key, unfinished, recent.as_ref())? {
-            serde_json::to_writer(&mut lines, &Line::from(listed))?;
+            let line = Line(listed.key, listed.bytes, listed.written_unix_ms);
+            serde_json::to_writer(&mut lines, &line)?;
             lines.push(b'\n');
         }
         lines.push(b'\n');

@@ -64,8 +64,8 @@ impl Remote {
     };
 
     /// The store in `folder` on the member at `hosts` and its peer port. The caller's certificate
-    /// is in the directory `tls`. No request is sent yet. The policy's `timeout` limits the wait for
-    /// any response.
+    /// is in the directory `tls`. No request is sent yet. The policy's `timeout` limits the wait
+    /// for any response.
     pub fn new(
         member: MemberId,
         hosts: Vec<String>,
@@ -170,7 +170,7 @@ impl Remote {
     fn lines(&self, bytes: &[u8]) -> Result<Vec<Listed>> {
         let damaged = |why: String| Error::store("list", "objects", &self.inner.name, why);
         let line = |line: &[u8]| match serde_json::from_slice::<Line>(line) {
-            Ok(line) => Ok(Listed::from(line)),
+            Ok(Line(key, bytes, written_unix_ms)) => Ok(Listed { key, bytes, written_unix_ms }),
             Err(error) => Err(damaged(error.to_string())),
         };
         // A listing ends with an empty line, so that truncation is detected.

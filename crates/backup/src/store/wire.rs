@@ -1,7 +1,7 @@
 //! The protocol of the repository server: the verb is in the path, the parameters are in a header,
 //! and the content is in the body.
 
-use crate::{Error, Result, store::Listed};
+use crate::{Error, Result};
 use http::{HeaderName, StatusCode};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -39,18 +39,6 @@ pub(crate) struct Ask {
 /// An entry of a listing, sent as one line of JSON.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Line(pub(crate) String, pub(crate) u64, pub(crate) u64);
-
-impl From<Listed> for Line {
-    fn from(listed: Listed) -> Self {
-        Line(listed.key, listed.bytes, listed.written_unix_ms)
-    }
-}
-
-impl From<Line> for Listed {
-    fn from(Line(key, bytes, written_unix_ms): Line) -> Self {
-        Listed { key, bytes, written_unix_ms }
-    }
-}
 
 /// The HTTP status of an error.
 pub(crate) fn status_of(error: &Error) -> StatusCode {

@@ -3,7 +3,7 @@
 //! Every frame of a pack is authenticated, so only a truncation can go unnoticed without the block
 //! list. It is therefore enough to look for the last referenced block of each pack.
 
-use super::{AffectedBackup, Damage, Run, Verified, VerifyOptions, references::References};
+use super::{Run, Verified, VerifyOptions, references::References};
 use crate::{Backup, Block, Error, PackRef, Pages, Progress, Repository, Result, blocking, names};
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::runtime::Handle;
@@ -62,7 +62,7 @@ impl Run {
                 let packs = self.repository.packs_of(&names::segment(&backup.id, number)).await;
                 for key in packs.unwrap_or_default().iter().map(PackRef::name) {
                     if let Some(bad) = bad.get(&key) {
-                        self.affects(&key, &bad.why, &backup.id);
+                        self.damaged(&key, &bad.why, Some(&backup.id));
                     }
                 }
             }
@@ -72,21 +72,9 @@ impl Run {
                 Error::Damaged { key, .. } | Error::Missing { key, .. } => key.clone(),
                 _ => names::segment(backup, number),
             };
-            self.affects(names::split_namespace(&key).1, &error.to_string(), backup);
+            self.damaged(names::split_namespace(&key).1, &error, Some(backup));
         }
         Ok(())
-    }
-
-    fn affects(&mut self, key: &str, why: &str, backup: &str) {
-        let damages = &mut self.found.damages;
-        let at = damages.iter().position(|known| known.key == key).unwrap_or_else(|| {
-            damages.push(Damage { key: key.to_owned(), why: why.to_owned(), affected: Vec::new() });
-            damages.len() - 1
-        });
-        let affected = AffectedBackup { backup: backup.to_owned(), files: None };
-        if !damages[at].affected.contains(&affected) {
-            damages[at].affected.push(affected);
-        }
     }
 }
 

@@ -146,12 +146,16 @@ impl Run {
         self.find_affected_backups(backups, bad).await
     }
 
-    fn damaged(&mut self, key: &str, why: &Error, backup: Option<&str>) {
-        let (key, why) = (key.to_owned(), why.to_string());
-        if !self.found.damages.iter().any(|known| known.key == key) {
-            let affected = backup.map(|id| AffectedBackup { backup: id.to_owned(), files: None });
-            self.found.damages.push(Damage { key, why, affected: Vec::from_iter(affected) });
-        }
+    fn damaged(&mut self, key: &str, why: &impl ToString, backup: Option<&str>) {
+        let damages = &mut self.found.damages;
+        let at = damages.iter().position(|known| known.key == key).unwrap_or_else(|| {
+            damages.push(Damage { key: key.into(), why: why.to_string(), affected: Vec::new() });
+            damages.len() - 1
+        });
+        let known = &mut damages[at].affected;
+        let affected = backup.map(|id| AffectedBackup { backup: id.to_owned(), files: None });
+        let affected = affected.filter(|it| !known.contains(it));
+        known.extend(affected);
     }
 
     /// Counts an unreadable object as damaged, but returns an error if the store fails repeatedly.

@@ -9,8 +9,7 @@ use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use std::{
     collections::BTreeMap,
     ffi::OsString,
-    fs::{self, Metadata},
-    io,
+    fs, io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -63,10 +62,6 @@ impl Selected {
     /// The path of the entry itself, after any link that is followed.
     pub(super) fn resolved(&self) -> io::Result<PathBuf> {
         if self.is_required { self.path.canonicalize() } else { Ok(self.path.clone()) }
-    }
-
-    fn metadata(&self) -> io::Result<Metadata> {
-        fs::symlink_metadata(self.resolved()?)
     }
 }
 
@@ -145,7 +140,7 @@ impl Selection {
     pub(crate) fn bytes(&self, has_ended: &AtomicBool) -> u64 {
         let (mut left, mut bytes) = (vec![Selected::top()], 0);
         while let Some(entry) = left.pop().filter(|_| !has_ended.load(Ordering::Relaxed)) {
-            match entry.metadata() {
+            match entry.resolved().and_then(fs::symlink_metadata) {
                 Ok(found) if found.is_file() => bytes += found.len(),
                 Ok(found) if found.is_dir() => {
                     left.extend(self.children(&entry).unwrap_or_default().into_values());
