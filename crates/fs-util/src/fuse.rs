@@ -4,7 +4,7 @@
 //! path may hold a newer mount, and removing that one exposes the incomplete files beneath it.
 
 use rustix::{
-    io::Errno,
+    io::{Errno, retry_on_intr},
     mount::{MountFlags, UnmountFlags},
     net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg},
     process::{geteuid, getgid, getuid},
@@ -16,7 +16,7 @@ use std::{
     io::{self, ErrorKind, IoSliceMut},
     mem::MaybeUninit,
     os::{
-        fd::{AsRawFd, OwnedFd},
+        fd::{AsFd, AsRawFd, OwnedFd},
         unix::{fs::MetadataExt, net::UnixStream},
     },
     path::Path,
@@ -65,18 +65,28 @@ fn mount_directly(at: &Path, source: &str, options: &str) -> io::Result<Option<O
     }
 }
 
+/// Receives a message from a Unix socket. Returns its length, and the descriptor that came with it.
+pub fn receive_with_descriptor(
+    socket: &impl AsFd,
+    buffer: &mut [u8],
+    flags: RecvFlags,
+) -> io::Result<(usize, Option<OwnedFd>)> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let (mut parts, flags) = ([IoSliceMut::new(buffer)], flags | RecvFlags::CMSG_CLOEXEC);
+    let received = retry_on_intr(|| recvmsg(socket, &mut parts, &mut control, flags))?;
+    let descriptor = control.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
+        _ => None,
+    });
+    Ok((received.bytes, descriptor))
+}
+
 fn mount_with_helper(at: &Path, options: &str) -> io::Result<OwnedFd> {
     // The helper sends the connection through the socket that `_FUSE_COMMFD` names.
     let (ours, theirs) = UnixStream::pair()?;
     run_helper(&["-o", options], at, OwnedFd::from(theirs).into())?;
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut messages = RecvAncillaryBuffer::new(&mut space);
-    let flags = RecvFlags::CMSG_CLOEXEC | RecvFlags::DONTWAIT;
-    recvmsg(&ours, &mut [IoSliceMut::new(&mut [0])], &mut messages, flags)?;
-    let device = messages.drain().find_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
-        _ => None,
-    });
+    let (_, device) = receive_with_descriptor(&ours, &mut [0], RecvFlags::DONTWAIT)?;
     device.ok_or_else(|| io::Error::other("fusermount3 did not return a connection"))
 }
 

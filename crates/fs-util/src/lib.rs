@@ -26,7 +26,7 @@ pub use log::{log_tail, rotate_log};
 pub use memory::{available_memory_bytes, total_memory_bytes};
 pub use progress::{makes_progress, while_progressing};
 pub use space::{bytes_below, free_bytes, has_space_for_copy, space_missing_for_copy};
-pub use write::{TEMPORARY_EXTENSION, write_durably, write_unsynced};
+pub use write::{TEMPORARY_EXTENSION, rename_new, write_durably, write_unsynced};
 
 use rustix::fs::{Access, AtFlags, CWD, StatxAttributes, StatxFlags, access, statx, syncfs};
 use std::{

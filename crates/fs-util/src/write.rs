@@ -1,10 +1,13 @@
 //! Atomic replacement of a file.
 
-use rustix::fs::{Mode, OFlags, open};
+use rustix::fs::{CWD, Mode, OFlags, RenameFlags, open};
 use std::{
     fs::{self, File},
-    io::{self, Write},
-    os::{fd::OwnedFd, unix::fs::OpenOptionsExt},
+    io::{self, ErrorKind, Write},
+    os::{
+        fd::OwnedFd,
+        unix::fs::{MetadataExt, OpenOptionsExt},
+    },
     path::Path,
 };
 use tokio::runtime::Handle;
@@ -64,6 +67,28 @@ fn write(
     file.write_all(content)?;
     before_rename(&file)?;
     fs::rename(&temporary, path)
+}
+
+/// Renames a file, and fails if the target exists.
+pub fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
+    match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        // Network file systems lack this rename, but creating a hard link never replaces a file
+        // either.
+        Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS | rustix::io::Errno::NOTSUP) => {
+            match fs::hard_link(from, to) {
+                // The file server's reply was lost, and the request was retransmitted.
+                Err(error) if error.kind() == ErrorKind::AlreadyExists && is_same(from, to) => {}
+                linked => linked?,
+            }
+            fs::remove_file(from)
+        }
+        renamed => Ok(renamed?),
+    }
+}
+
+fn is_same(a: &Path, b: &Path) -> bool {
+    let inode = |path| fs::symlink_metadata(path).map(|m| (m.dev(), m.ino())).ok();
+    inode(a).is_some() && inode(a) == inode(b)
 }
 
 #[cfg(test)]

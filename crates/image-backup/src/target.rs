@@ -5,13 +5,11 @@ use nix::{
     fcntl::{FcntlArg, fcntl},
     libc,
 };
-use rustix::{
-    fs::{Advice, CWD, FallocateFlags, RenameFlags},
-    io::Errno,
-};
+use rustix::fs::{Advice, FallocateFlags};
+use sempre_fs_util::rename_new;
 use std::{
     fs::{self, File, OpenOptions},
-    io::{self, ErrorKind, Seek, SeekFrom},
+    io::{ErrorKind, Seek, SeekFrom},
     num::NonZeroU64,
     ops::Range,
     os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt},
@@ -209,15 +207,4 @@ impl Drop for Target {
 
 fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
-/// Renames a file, and fails if the new name exists.
-fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
-    match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
-        // Network file systems lack this rename.
-        Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => {
-            fs::hard_link(from, to).and_then(|()| fs::remove_file(from))
-        }
-        renamed => Ok(renamed?),
-    }
 }

@@ -1,10 +1,7 @@
 //! The files of one served directory. All functions block.
 
-use crate::store::{
-    dir::{UNFINISHED, put_in_place},
-    tail::Tail,
-};
-use sempre_fs_util::{create_private, if_found, locked};
+use crate::store::{dir::UNFINISHED, tail::Tail};
+use sempre_fs_util::{create_private, if_found, locked, rename_new};
 use std::{
     collections::HashSet,
     fs::{self, DirBuilder, File},
@@ -189,7 +186,7 @@ impl Unfinished {
     pub(super) fn finish(mut self) -> io::Result<()> {
         self.file.sync_all()?;
         self.files.make_parents(&self.at)?;
-        put_in_place(&self.path, &self.at)?;
+        rename_new(&self.path, &self.at)?;
         self.done = true;
         self.files.sync_entry(&self.at)
     }

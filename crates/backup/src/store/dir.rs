@@ -5,8 +5,7 @@ use crate::{Error, Result, blocking};
 use async_trait::async_trait;
 use bytes::Bytes;
 use rand::RngExt;
-use rustix::fs::{CWD, RenameFlags};
-use sempre_fs_util::{create_private, if_found, locked};
+use sempre_fs_util::{create_private, if_found, locked, rename_new};
 use std::{
     collections::BTreeSet,
     fs::{self, DirBuilder, File},
@@ -109,8 +108,7 @@ impl Inner {
             self.root.join(UNFINISHED).join(format!("{:032x}", rand::rng().random::<u128>()));
         self.make_parents(&unfinished)?;
         self.make_parents(&path)?;
-        let written =
-            write_synced(&unfinished, bytes).and_then(|()| put_in_place(&unfinished, &path));
+        let written = write_synced(&unfinished, bytes).and_then(|()| rename_new(&unfinished, &path));
         if written.is_err() {
             let _ = fs::remove_file(&unfinished);
         }
@@ -190,28 +188,6 @@ fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = create_private(path)?;
     file.write_all(bytes)?;
     file.sync_all()
-}
-
-/// Renames a file, and fails if the target exists.
-pub(crate) fn put_in_place(from: &Path, to: &Path) -> io::Result<()> {
-    match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
-        // Network file systems lack this rename, but creating a hard link never replaces a file
-        // either.
-        Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS | rustix::io::Errno::NOTSUP) => {
-            match fs::hard_link(from, to) {
-                // The file server's reply was lost, and the request was retransmitted.
-                Err(error) if error.kind() == ErrorKind::AlreadyExists && is_same(from, to) => {}
-                linked => linked?,
-            }
-            fs::remove_file(from)
-        }
-        renamed => Ok(renamed?),
-    }
-}
-
-fn is_same(a: &Path, b: &Path) -> bool {
-    let inode = |path| fs::symlink_metadata(path).map(|m| (m.dev(), m.ino())).ok();
-    inode(a).is_some() && inode(a) == inode(b)
 }
 
 #[async_trait]

@@ -4,21 +4,11 @@ use super::{MESSAGE_BYTES_MAX, Preparation, Request, SOCKET_VARIABLE, listener};
 use crate::{Error, Result};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
-    io::retry_on_intr,
-    net::{
-        self, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendFlags, Shutdown,
-        SocketAddrUnix,
-    },
+    net::{self, RecvFlags, SendFlags, Shutdown, SocketAddrUnix},
 };
+use sempre_fs_util::fuse::receive_with_descriptor;
 use serde::de::DeserializeOwned;
-use std::{
-    fs::File,
-    io::{self, IoSliceMut},
-    mem::MaybeUninit,
-    os::fd::OwnedFd,
-    path::PathBuf,
-    sync::OnceLock,
-};
+use std::{fs::File, io, os::fd::OwnedFd, path::PathBuf, sync::OnceLock};
 
 /// The result of a session's step, as the session sends it.
 type Answer<T> = std::result::Result<T, String>;
@@ -100,20 +90,6 @@ pub(super) fn receive_packet(
     socket: &impl std::os::fd::AsFd,
 ) -> io::Result<(Vec<u8>, Option<File>)> {
     let mut text = [0; MESSAGE_BYTES_MAX];
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut control = RecvAncillaryBuffer::new(&mut space);
-    let received = retry_on_intr(|| {
-        net::recvmsg(
-            socket,
-            &mut [IoSliceMut::new(&mut text)],
-            &mut control,
-            RecvFlags::CMSG_CLOEXEC,
-        )
-    });
-    let length = received?.bytes;
-    let file = control.drain().find_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(mut files) => files.next().map(File::from),
-        _ => None,
-    });
-    Ok((text[..length].to_vec(), file))
+    let (length, file) = receive_with_descriptor(socket, &mut text, RecvFlags::empty())?;
+    Ok((text[..length].to_vec(), file.map(File::from)))
 }
