@@ -1,7 +1,7 @@
 //! Background fetch: several threads fetch the blocks that the database has not requested yet, in
 //! repository order. Foreground reads have priority.
 
-use crate::{Error, Options, Result, file::PartialFile, shared::Shared, state::files::FileRecord};
+use crate::{Error, Options, Result, file::PartialFile, shared::Shared, source::blocks_of};
 use sempre_backup::Throttle;
 use sempre_fs_util::{if_found, locked};
 use std::{
@@ -157,15 +157,11 @@ impl Jobs<'_> {
         if !wanted || self.shared.state.bits.missing(&record) == 0 {
             return Ok(None);
         }
-        let path = self.path(&record)?;
-        let Some(file) = self.shared.local(&record, &path)? else { return Ok(None) };
+        let segment = self.shared.source.segment(record.segment)?;
+        let (path, _) = blocks_of(&segment, &record)?;
+        let Some(file) = self.shared.local(&record, path)? else { return Ok(None) };
         let pending = self.shared.pending(&Arc::new(file))?;
         Ok(pending.filter(|pending| pending.number == number))
-    }
-
-    fn path(&self, record: &FileRecord) -> Result<String> {
-        let segment = self.shared.source.segment(record.segment)?;
-        Ok(crate::source::blocks_of(&segment, record)?.0.to_owned())
     }
 }
 

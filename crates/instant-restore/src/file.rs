@@ -69,34 +69,18 @@ impl PartialFile {
         clip(offset / block_bytes)..clip(offset.saturating_add(length).div_ceil(block_bytes))
     }
 
-    pub(crate) fn read(&self, shared: &Shared, offset: u64, length: usize) -> Result<Vec<u8>> {
-        let _shape = self.shape.read().unwrap_or_else(PoisonError::into_inner);
-        self.fetch(shared, self.blocks(shared, offset, length as u64), Priority::Foreground)?;
-        read_at(&self.file, offset, length).map_err(self.failed(shared, "read"))
-    }
-
-    pub(crate) fn write(&self, shared: &Shared, offset: u64, content: &[u8]) -> Result<()> {
-        let _shape = self.shape.read().unwrap_or_else(PoisonError::into_inner);
-        // A page is smaller than a block, so the rest of the block must be fetched first.
-        self.fetch(
-            shared,
-            self.blocks(shared, offset, content.len() as u64),
-            Priority::Foreground,
-        )?;
-        self.file.write_all_at(content, offset).map_err(self.failed(shared, "write"))
-    }
-
-    /// Applies any other in-place change to this byte range.
-    pub(crate) fn change<T>(
+    /// Reads or changes a byte range in place. A page is smaller than a block, so even a write must
+    /// fetch the rest of the block first.
+    pub(crate) fn access<T>(
         &self,
         shared: &Shared,
-        offset: u64,
-        length: u64,
-        change: impl FnOnce(&File) -> io::Result<T>,
+        doing: &'static str,
+        (offset, length): (u64, u64),
+        work: impl FnOnce(&File) -> io::Result<T>,
     ) -> Result<T> {
         let _shape = self.shape.read().unwrap_or_else(PoisonError::into_inner);
         self.fetch(shared, self.blocks(shared, offset, length), Priority::Foreground)?;
-        change(&self.file).map_err(self.failed(shared, "change"))
+        work(&self.file).map_err(self.failed(shared, doing))
     }
 
     /// Fetches the missing blocks of this range at background priority.

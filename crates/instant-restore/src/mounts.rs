@@ -82,7 +82,7 @@ fn detach(at: &Path) -> Result<()> {
 
 /// Detaches the mounts that dead processes left at this path.
 pub(crate) fn clear(at: &Path) -> Result<()> {
-    while is_mounted(at)? {
+    while mount_points()?.iter().any(|point| point == at) {
         tracing::info!("detaching the stale mount at {}", at.display());
         detach(at)?;
     }
@@ -95,10 +95,6 @@ pub(crate) fn clear(at: &Path) -> Result<()> {
 /// A mount cannot be detached.
 pub fn detach_below(dir: &Path) -> Result<()> {
     mount_points()?.iter().rev().filter(|at| at.starts_with(dir)).try_for_each(|at| detach(at))
-}
-
-fn is_mounted(at: &Path) -> Result<bool> {
-    Ok(mount_points()?.iter().any(|point| point == at))
 }
 
 fn mount_points() -> Result<Vec<PathBuf>> {

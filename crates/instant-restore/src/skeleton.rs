@@ -14,14 +14,14 @@ use crate::{
         files::{FileRecord, FilesWriter},
     },
 };
-use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, Uid, chownat, openat};
+use rustix::fs::{CWD, Mode, OFlags, openat};
 use sempre_backup::{Entry, EntryContent, PART_BYTES, Segment};
 use std::{
     collections::{BTreeMap, VecDeque},
     fs::{self, DirBuilder, File, Permissions},
     io,
     ops::Range,
-    os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink},
+    os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown, symlink},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -206,9 +206,8 @@ impl Skeleton<'_> {
     }
 
     fn own(&self, at: &Path) -> Result<()> {
-        let (user, group) = (Uid::from_raw(self.owner.0), Gid::from_raw(self.owner.1));
-        chownat(CWD, at, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)
-            .map_err(Error::io("set the owner of", at))
+        let (user, group) = self.owner;
+        lchown(at, Some(user), Some(group)).map_err(Error::io("set the owner of", at))
     }
 
     fn make_link(&self, path: &str, target: impl AsRef<Path>) -> Result<()> {

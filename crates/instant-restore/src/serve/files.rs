@@ -122,24 +122,27 @@ impl FileSystem {
         self.nodes.keep_only(|inode| files.values().any(|handle| handle.inode == inode));
     }
 
+    fn access<T>(
+        &self,
+        handle: &Handle,
+        doing: &'static str,
+        range: (u64, u64),
+        work: impl FnOnce(&File) -> io::Result<T>,
+    ) -> Done<T> {
+        let Some(pending) = &handle.pending else { return Ok(work(&handle.file)?) };
+        pending.access(&self.shared, doing, range, work).map_err(|e| self.errno(e))
+    }
+
     pub(super) fn read_file(&self, handle: FileHandle, offset: u64, size: u32) -> Done<Vec<u8>> {
         let handle = self.handle(handle)?;
-        match &handle.pending {
-            Some(pending) => {
-                pending.read(&self.shared, offset, size as usize).map_err(|e| self.errno(e))
-            }
-            None => Ok(read_at(&handle.file, offset, size as usize)?),
-        }
+        let read = |file: &File| read_at(file, offset, size as usize);
+        self.access(&handle, "read", (offset, size.into()), read)
     }
 
     pub(super) fn write_file(&self, handle: FileHandle, offset: u64, content: &[u8]) -> Done<()> {
         let handle = self.handle(handle)?;
-        match &handle.pending {
-            Some(pending) => {
-                pending.write(&self.shared, offset, content).map_err(|e| self.errno(e))
-            }
-            None => Ok(handle.file.write_all_at(content, offset)?),
-        }
+        let write = |file: &File| file.write_all_at(content, offset);
+        self.access(&handle, "write", (offset, content.len() as u64), write)
     }
 
     pub(super) fn sync_file(&self, handle: FileHandle, only_data: bool) -> Done<()> {
@@ -165,12 +168,7 @@ impl FileSystem {
             return Err(fuser::Errno::EOPNOTSUPP);
         }
         let change = |file: &File| Ok(fallocate(file, flags, offset, length)?);
-        match &handle.pending {
-            Some(pending) => {
-                pending.change(&self.shared, offset, length, change).map_err(|e| self.errno(e))
-            }
-            None => Ok(change(&handle.file)?),
-        }
+        self.access(&handle, "change", (offset, length), change)
     }
 
     pub(super) fn set_length(

@@ -61,10 +61,7 @@ impl Bitmap {
             let why = format!("it has {} bytes, not {}", bytes.len(), words * 8);
             return Err(Error::Damaged { path: path.to_owned(), why });
         }
-        let saved: Vec<u64> = bytes
-            .chunks_exact(8)
-            .map(|word| u64::from_le_bytes(word.try_into().expect("8 bytes")))
-            .collect();
+        let saved: Vec<u64> = bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
         let words = saved.iter().map(|word| AtomicU64::new(*word)).collect();
         Ok(Self { words, saved: Mutex::new(saved), file, path: path.to_owned() })
     }
