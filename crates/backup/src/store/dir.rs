@@ -108,7 +108,8 @@ impl Inner {
             self.root.join(UNFINISHED).join(format!("{:032x}", rand::rng().random::<u128>()));
         self.make_parents(&unfinished)?;
         self.make_parents(&path)?;
-        let written = write_synced(&unfinished, bytes).and_then(|()| rename_new(&unfinished, &path));
+        let written =
+            write_synced(&unfinished, bytes).and_then(|()| rename_new(&unfinished, &path));
         if written.is_err() {
             let _ = fs::remove_file(&unfinished);
         }
