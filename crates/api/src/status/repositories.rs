@@ -54,14 +54,16 @@ pub(super) fn repositories(snapshot: &Snapshot) -> Vec<RepositoryStatus> {
     backups.repositories.iter().map(status).collect()
 }
 
-/// The time of the newest base backup, if it is known. A restore resets the stored time.
+/// The time of the newest base backup. A restore resets the stored time to [`BEFORE_RESTORE`],
+/// which remains only if the cluster state has the real time nowhere else.
 fn newest_unix_ms(backups: &Backups, name: &str) -> Option<u64> {
     let stored = backups.newest_unix_ms.get(name).copied()?;
     if stored != BEFORE_RESTORE {
         return Some(stored);
     }
     let succeeded = backups.ended.get(name).filter(|it| it.outcome.is_ok());
-    succeeded.map(|it| it.at_unix_ms).or(backups.newest.get(name).map(|it| it.at_unix_ms))
+    let listed = backups.newest.get(name).map(|it| it.at_unix_ms);
+    Some(succeeded.map(|it| it.at_unix_ms).or(listed).unwrap_or(stored))
 }
 
 /// Adds warnings about archiving, backups and restore drills.

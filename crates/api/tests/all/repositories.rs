@@ -90,7 +90,7 @@ fn backup_from_before_a_restore_has_no_age() {
 }
 
 #[test]
-fn backup_from_before_a_restore_has_its_real_time_or_none() {
+fn backup_from_before_a_restore_has_its_real_time_if_known() {
     let mut snapshot = with_repository();
     let mut time_after = |change: fn(&mut Backups)| {
         change_record(&mut snapshot, |record| change(&mut record.backups));
@@ -102,7 +102,7 @@ fn backup_from_before_a_restore_has_its_real_time_or_none() {
         assert_eq!(seconds.map(|seconds| seconds * 1_000), time);
         time
     };
-    assert_eq!(time_after(|it| _ = it.newest_unix_ms.insert("main".into(), 0)), None);
+    assert_eq!(time_after(|it| _ = it.newest_unix_ms.insert("main".into(), 0)), Some(0));
     let listed = |backups: &mut Backups| {
         backups.newest.insert("main".into(), NewestBackup { id: "b".into(), at_unix_ms: 5_000 });
     };
@@ -114,7 +114,7 @@ fn backup_from_before_a_restore_has_its_real_time_or_none() {
         backups.ended.insert("main".into(), BackupEnded { member, at_unix_ms: 7_000, outcome });
     };
     assert_eq!(time_after(ended), Some(7_000));
-    assert_eq!(time_after(|it| it.ended.get_mut("main").unwrap().outcome = Err("no".into())), None);
+    assert_eq!(time_after(|it| it.ended.get_mut("main").unwrap().outcome = Err("no".into())), Some(0));
 }
 
 #[test]

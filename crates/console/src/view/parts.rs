@@ -64,6 +64,7 @@ pub fn names<'a>(members: impl Iterator<Item = &'a MemberId>) -> String {
 /// The age of a time, in steps of at least a minute, so that the text seldom changes.
 pub fn ago(view: &View, unix_ms: u64) -> String {
     match view.now().saturating_sub(unix_ms) {
+        _ if unix_ms == sempre_api::backup::BEFORE_RESTORE => "before the last restore".into(),
         0..60_000 => "just now".into(),
         ms => format!("{} ago", show_ms(ms)),
     }
