@@ -114,7 +114,10 @@ fn backup_from_before_a_restore_has_its_real_time_if_known() {
         backups.ended.insert("main".into(), BackupEnded { member, at_unix_ms: 7_000, outcome });
     };
     assert_eq!(time_after(ended), Some(7_000));
-    assert_eq!(time_after(|it| it.ended.get_mut("main").unwrap().outcome = Err("no".into())), Some(0));
+    assert_eq!(
+        time_after(|it| it.ended.get_mut("main").unwrap().outcome = Err("no".into())),
+        Some(0)
+    );
 }
 
 #[test]
