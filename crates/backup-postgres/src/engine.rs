@@ -164,7 +164,7 @@ mod tests {
     use super::*;
     use crate::coverage::tests::{SEGMENT, backup};
     use sempre_backup::{
-        DirStore, Identity, Retention, Secret, Verdict, WalWriter, Writer, Writing,
+        DirStore, Identity, Options, Retention, Secret, Verdict, WalWriter, Writer, Writing,
     };
     use sempre_backup_jobs::{OptionalEngine, database_verdicts};
 

@@ -1,7 +1,8 @@
 //! Users' physical replication slots survive a change of primary.
 
-use super::{Client, PATIENT};
+use super::PATIENT;
 use crate::common::{
+    Background,
     cluster::{Cluster, data, witness},
     program, told,
 };
@@ -86,7 +87,7 @@ fn pg_receivewal_has_no_gap_after_a_failover_and_a_switchover() {
 fn receive(cluster: &Cluster, primary: &str, dir: &Path) -> String {
     let mut command = Command::new(program("pg_receivewal"));
     command.args(["--synchronous", "--slot=archive", "-d", &cluster.member(primary).direct()]);
-    let receiver = Client(command.arg("-D").arg(dir).spawn().unwrap());
+    let receiver = Background(command.arg("-D").arg(dir).spawn().unwrap());
     let slot =
         |what: &str| format!("select {what} from pg_replication_slots where slot_name = 'archive'");
     cluster.until_sql(primary, &slot("active"), "t");
