@@ -2,7 +2,7 @@
 
 use crate::{Observation, codes::Code, legacy};
 use serde::{Deserialize, Deserializer, Serialize};
-use std::{borrow::Cow, collections::BTreeSet};
+use std::{borrow::Cow, collections::BTreeMap};
 
 /// The facts behind the texts of an [`Observation`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,9 +23,9 @@ pub struct Diagnostics {
     /// Why `pg_hba.conf` has not taken effect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hba_error: Option<String>,
-    /// The repositories whose archivers fail.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub failing_archivers: BTreeSet<String>,
+    /// The error of each failing archiver, by repository.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub archiver_errors: BTreeMap<String, String>,
     /// Raft leader: what a switchover waits for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub switchover_waits_for: Option<String>,

@@ -31,7 +31,7 @@ fn is_in_doubt(view: &LeaderView) -> bool {
     let late_ms = view.record.policy.archive_flush_interval_ms + FAILING_MS;
     view.record.members.keys().filter_map(|member| view.observation(member)).any(|seen| {
         seen.archives.get(name).is_some_and(|archive| archive.behind_ms > late_ms)
-            || seen.diagnostics().failing_archivers.contains(name)
+            || seen.diagnostics().archiver_errors.contains_key(name)
             || seen.member != *view.me
                 && seen.tie_breaker.as_ref().is_some_and(|it| it.error.is_some())
     })

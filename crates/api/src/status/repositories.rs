@@ -96,11 +96,9 @@ pub(super) fn warnings(
         let made = record.backups.repositories.get(name).map_or(now, |known| known.made_unix_ms);
         match (&repository.archive, repository.rpo_ms) {
             _ if !record.capabilities().log_archive => {}
-            (None, _) if now.saturating_sub(made) > ARCHIVER_MISSED_MS => found.push(Condition::ArchiveStopped.of(name).warning(
-                format!("{log} is not being archived to repository {name}"),
-                format!("no member with access to {} is running the archiver", repository.place),
-                "check the members' notes and logs; until archiving resumes, newer commits cannot be restored",
-            )),
+            (None, _) if now.saturating_sub(made) > ARCHIVER_MISSED_MS => {
+                found.push(stopped_archive(snapshot, repository, log));
+            }
             (Some(_), Some(rpo)) if policy.backup_rpo_ms > 0 && rpo > policy.backup_rpo_ms => {
                 found.push(Condition::ArchiveLag.of(name).warning(
                     format!("repository {name} is {} behind", show_ms(rpo)),
@@ -129,6 +127,21 @@ pub(super) fn warnings(
         found.extend(inconclusive_drill(repository));
         found.extend(unfinished_rotation(repository));
     }
+}
+
+fn stopped_archive(snapshot: &Snapshot, repository: &RepositoryStatus, log: &str) -> Warning {
+    let (name, place) = (&repository.name, &repository.place);
+    let mut heard = snapshot.seen.iter().filter(|(member, _)| !snapshot.is_silent(member));
+    let error = heard.find_map(|(member, seen)| {
+        Some(format!("{member}: {}", seen.observation.diagnostics().archiver_errors.get(name)?))
+    });
+    let advice = if error.is_some() { "remove the cause" } else { "read the members' logs" };
+    Condition::ArchiveStopped.of(name).warning(
+        format!("{log} is not being archived to repository {name}"),
+        error
+            .unwrap_or_else(|| format!("no member with access to {place} is running the archiver")),
+        format!("{advice}; until archiving resumes, newer commits cannot be restored"),
+    )
 }
 
 fn old_report(snapshot: &Snapshot, repository: &RepositoryStatus) -> Option<Warning> {

@@ -165,7 +165,8 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
             },
             unless_no_quorum(status, "wait for a lease renewal or a failover; if this persists, check the warnings about each member"),
         )),
-        Phase::Serving | Phase::Following => {}
+        Phase::Serving => found.extend(stopped_primary(status)),
+        Phase::Following => {}
     }
     if record.paused && record.maintenance.is_none() {
         found.push(Condition::Paused.warning(
@@ -176,6 +177,9 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
     }
     if let Some(order) = &record.backups.in_place {
         let (why, advice) = match order.stage {
+            _ if record.promotes_restored_member() => {
+                ("the member has reached the recovery target, and becomes the primary", "wait")
+            }
             Stage::Ordered if order.needs_trial => (
                 "the member keeps its data until a trial restore has reached the recovery target",
                 WAIT_OR_CANCEL,
@@ -216,6 +220,21 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
         };
         found.push(condition.warning(what, why, unless_no_quorum(status, advice)));
     }
+}
+
+/// The outage of a primary that keeps its role without a database, as in a paused cluster.
+fn stopped_primary(status: &Status) -> Option<Warning> {
+    use MemberState::{Crashed, DoesNotStart, Hung, Stopped};
+    let primary = status.members.iter().find(|it| Some(&it.name) == status.primary.as_ref())?;
+    let is_down = matches!(primary.state, Crashed | DoesNotStart | Hung | Stopped);
+    let is_planned = primary.restart_requested || primary.busy.is_some();
+    (is_down && !is_planned && !status.writable).then(|| {
+        Condition::PrimaryNotServing.warning(
+            "writes are unavailable: the primary does not serve",
+            format!("the database of {}: {}", primary.name, primary.state),
+            format!("follow the advice about {}", primary.name),
+        )
+    })
 }
 
 /// The advice for a cluster without a primary.
@@ -337,7 +356,10 @@ fn sync_set(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
     if is_blocked || super::lacks_acknowledgements(snapshot) {
         found.push(Condition::WritesBlocked.warning(
             "writes are blocked: too few synchronous standbys are available",
-            format!("the size of the sync set is {have}, and `strict` is set"),
+            match is_blocked {
+                true => format!("the size of the sync set is {have}, and `strict` is set"),
+                false => "too few members of the sync set replicate, and `strict` is set".into(),
+            },
             "restore or add standbys, or run `sempre config set strict=false` to continue with fewer copies",
         ));
     } else if sync.record.k < sync.wished_k {
@@ -347,7 +369,7 @@ fn sync_set(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
         };
         found.push(condition.warning(
             format!("commits wait for {} standbys instead of {}", sync.record.k, sync.wished_k),
-            format!("the size of the sync set is {have}"),
+            "too few standbys are connected and have caught up",
             "restore or add standbys; until then, the loss of the primary's disk can lose acknowledged commits",
         ));
     } else if have < sync.wished {

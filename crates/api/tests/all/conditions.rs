@@ -7,6 +7,7 @@ use crate::{
 use sempre_api::{Snapshot, conditions::describe, metrics, render::render_status, status::status};
 use sempre_model::{
     Command, Condition, Phase, SyncSet, Warning,
+    backup::{InPlace, RecoveryTarget, Stage},
     cluster_state::Cause,
     command::Change,
     major_upgrade::UpgradeChange,
@@ -96,6 +97,80 @@ fn standby_is_not_replaced_while_the_cause_may_be_on_the_primary() {
     let advice = advice(&snapshot);
     let (check, rest) = advice.split_once("; only if it does, ").unwrap();
     assert!(check.contains("database port") && rest.ends_with("`sempre reinit m2`"), "{advice}");
+}
+
+#[test]
+fn standby_that_cannot_rejoin_has_a_steady_warning_that_names_the_port_first() {
+    let mut snapshot = snapshot("m1");
+    change_database(&mut snapshot, "m3", |it| {
+        (it.streaming_from, it.replication_error) = (None, Some("timed out".into()));
+    });
+    for busy in [None, Some("rejoining".to_owned())] {
+        change_seen(&mut snapshot, "m3", |it| {
+            (it.notes, it.busy) = (vec!["rejoin: cannot connect".into()], busy);
+        });
+        assert_eq!(outline(&snapshot), ["not_replicating m3"]);
+        let advice = status(&snapshot).oddities.remove(0).what_to_do;
+        assert!(advice.contains("port of the primary; only if it does, "), "{advice}");
+    }
+}
+
+#[test]
+fn stopped_primary_of_a_paused_cluster_is_critical() {
+    let mut snapshot = snapshot("m1");
+    change_record(&mut snapshot, |state| state.paused = true);
+    stop(&mut snapshot, "m1");
+    let expected = ["database_down m1", "  primary_not_serving cluster", "paused cluster"];
+    assert_eq!(outline(&snapshot), expected);
+    change_seen(&mut snapshot, "m1", |it| it.busy = Some("restarting".into()));
+    assert_eq!(outline(&snapshot), ["paused cluster"]);
+}
+
+#[test]
+fn stopped_archive_names_the_error_of_the_archiver() {
+    let mut snapshot = crate::repositories::with_repository();
+    change_seen(&mut snapshot, "m2", |it| {
+        it.archives.clear();
+        it.notes.push("WAL is not being archived in repository main: Permission denied".into());
+    });
+    assert_eq!(outline(&snapshot), ["archive_stopped main"]);
+    assert_eq!(status(&snapshot).oddities[0].why, "m2: Permission denied");
+}
+
+#[test]
+fn restore_in_place_is_the_cause_of_its_own_effects_only() {
+    let mut snapshot = snapshot("m1");
+    change_record(&mut snapshot, |state| {
+        state.backups.in_place = Some(InPlace {
+            member: id("m3"),
+            repository: "main".into(),
+            moment: RecoveryTarget::Latest,
+            version: 1,
+            at_unix_ms: NOW,
+            stage: Stage::Beside,
+            needs_trial: false,
+        });
+    });
+    ["m2", "m3"].into_iter().for_each(|name| stop(&mut snapshot, name));
+    let expected = ["restore_running cluster", "  database_down m3", "database_down m2"];
+    assert_eq!(outline(&snapshot), expected);
+
+    change_record(&mut snapshot, |state| {
+        state.primary = Some(id("m3"));
+        state.phase = Phase::Promoting {
+            from: Some(id("m1")),
+            cause: Cause::RestoredInPlace,
+            fenced: Vec::new(),
+            sync: SyncSet::default(),
+            began_unix_ms: NOW,
+            served_until_unix_ms: NOW,
+            evidence: Vec::new(),
+        };
+    });
+    stop(&mut snapshot, "m1");
+    let warnings = status(&snapshot).oddities;
+    assert!(warnings[0].is(Condition::RestoreRunning) && warnings[0].what_to_do == "wait");
+    assert!(warnings[1..].iter().all(|it| it.caused_by.is_some()), "{warnings:?}");
 }
 
 #[test]

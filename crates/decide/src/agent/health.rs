@@ -32,13 +32,14 @@ impl State {
         let is_failing = matches!(self.process(), ProcessState::Failing(_));
         let error_if =
             |is_it: bool| self.last_failure.as_ref().filter(|_| is_it).map(Failure::to_string);
+        let archivers = self.backups.errors.iter();
         Diagnostics {
             is_restarting: self.busy.is_some() && self.last_job == Some(Job::Step(Step::Restart)),
             failure_code: failure.filter(|_| is_failing).and_then(|failure| failure.code),
             clone_error: error_if(matches!(self.failed_job, Some(Job::Step(Step::Clone { .. })))),
             rejoin_error: error_if(matches!(self.failed_job, Some(Job::Step(Step::Rejoin { .. })))),
             hba_error: self.hba_error.clone(),
-            failing_archivers: self.backups.errors.keys().cloned().collect(),
+            archiver_errors: archivers.map(|(name, why)| (name.clone(), why.to_string())).collect(),
             switchover_waits_for: self.why_not.switchover.clone(),
             restore_waits_for: self.why_not.restore.clone(),
         }

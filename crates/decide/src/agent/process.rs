@@ -49,10 +49,11 @@ impl State {
             if crashed {
                 let why: String =
                     status.last_exit.as_ref().map_or("its guard exited".into(), |e| {
-                        if e.by_lease {
-                            "its lease ended, so the guard killed it".into()
-                        } else {
-                            format!("exit code {:?}, signal {:?}", e.code, e.signal)
+                        match (e.code, e.signal) {
+                            _ if e.by_lease => "its lease ended, so the guard killed it".into(),
+                            (_, Some(signal)) => format!("signal {signal}"),
+                            (Some(code), None) => format!("exit code {code}"),
+                            (None, None) => "its exit status is unknown".into(),
                         }
                     });
                 let generation = had.as_ref().and_then(|h| h.generation);

@@ -1,7 +1,7 @@
 //! The reports of other tasks to the control loop.
 
-use super::State;
-use crate::Millis;
+use super::{Job, State};
+use crate::{Millis, member::Step};
 use sempre_model::{
     MemberId, Warning,
     backup::{ArchiveView, BackupProgress},
@@ -10,6 +10,9 @@ use sempre_model::{
     observation::{Database, Role},
 };
 use std::collections::BTreeMap;
+
+/// A retry that is needed begins within this time after it is due, ms.
+const RETRY_BEGUN_MS: u64 = 1_000;
 
 /// The newest report of the database watcher.
 #[derive(Clone, Debug, Default)]
@@ -107,6 +110,9 @@ impl State {
             self.configuring = true;
             self.schedule_housekeeping(now);
         }
+        if self.has_outlived_failed_rejoin(&report, now) {
+            self.succeeded();
+        }
         // A delayed standby connects only when it has replayed the log that it has.
         let is_delayed = report.database.replays_backlog && self.record.is_delayed(&self.me);
         let streams = report.database.streaming_from.is_some() || is_delayed;
@@ -122,5 +128,53 @@ impl State {
             self.observed_at = now;
         }
         self.report = report;
+    }
+
+    /// Whether the standby has reconnected by itself, or needs no retry although one is due.
+    fn has_outlived_failed_rejoin(&self, report: &Report, now: Millis) -> bool {
+        let database = &report.database;
+        let streams = database.streaming_from.is_some() && database.replication_error.is_none();
+        let has_reconnected = self.report.database.streaming_from.is_none();
+        matches!(self.failed_job, Some(Job::Step(Step::Rejoin { .. })))
+            && self.last_failure.is_some()
+            && report.answers
+            && streams
+            && (has_reconnected || self.busy.is_none() && now > self.retry_at + RETRY_BEGUN_MS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        agent::Identity,
+        fixtures::{name, record},
+    };
+    use sempre_model::{MemberKind, codes::DATABASE_DOES_NOT_START};
+
+    #[test]
+    fn error_of_a_rejoin_ends_when_the_standby_streams() {
+        let cluster = record(&[("a", MemberKind::Data), ("b", MemberKind::Data)]);
+        let (identity, (voter, applied)) = (Identity::new(name("b"), 9, 0), Default::default());
+        let mut state =
+            State::new(identity, cluster.into(), voter, applied, Box::new(|_, _| None), 0);
+        let fail = |state: &mut State, now| {
+            let job = Job::Step(Step::Rejoin { upstream: name("a") });
+            state.failed(Some(job), DATABASE_DOES_NOT_START.failure("timed out"), now);
+        };
+        let has_error_after = |state: &mut State, streams: bool, now| {
+            let streaming_from = streams.then(|| name("a"));
+            let database = Database { role: Role::Standby, streaming_from, ..Database::default() };
+            state.set_report(Report { answers: true, database, ..Report::default() }, now);
+            state.diagnostics().rejoin_error.is_some()
+        };
+        assert!(!has_error_after(&mut state, false, 0));
+        fail(&mut state, 0);
+        assert!(has_error_after(&mut state, false, 100));
+        assert!(!has_error_after(&mut state, true, 200));
+        // This attempt began before the standby reconnected.
+        fail(&mut state, 300);
+        assert!(has_error_after(&mut state, true, 400));
+        assert!(!has_error_after(&mut state, true, 5_000));
     }
 }

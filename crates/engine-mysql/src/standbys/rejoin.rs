@@ -89,6 +89,9 @@ impl MysqlJob {
                 done.propose.extend(supplier.map(text).map(note));
                 return Ok(done);
             }
+            ReplicationState::Connects(why) if why.is_empty() => {
+                bail!("could not connect to {upstream}: its database port does not answer")
+            }
             ReplicationState::Connects(why) => bail!("could not connect to {upstream}: {why}"),
             ReplicationState::Off => bail!("replication did not start"),
         };

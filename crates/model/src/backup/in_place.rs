@@ -123,6 +123,11 @@ impl ClusterState {
         }
     }
 
+    /// Whether the member of an in-place restore is being promoted.
+    pub fn promotes_restored_member(&self) -> bool {
+        matches!(self.phase, Phase::Promoting { cause: Cause::RestoredInPlace, .. })
+    }
+
     /// Whether a member's data may be those of a restore that has not taken over yet.
     pub fn is_restoring(&self, member: &MemberId) -> bool {
         let order = self.backups.in_place.as_ref();

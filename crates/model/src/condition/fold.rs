@@ -1,6 +1,7 @@
 //! The table of causes and consequences, and the order of the warnings.
 
 use super::{
+    CLUSTER,
     Condition::{self, *},
     Warning,
 };
@@ -18,6 +19,10 @@ enum On {
     Primary,
     /// A standby that may be in the sync set.
     Standby,
+    /// Any subject, while an in-place restore has stopped the databases.
+    RestoreSwitch,
+    /// Any subject, if the consequence concerns the cluster or the member that is being restored.
+    Restored,
 }
 
 const OUTAGE: &[Condition] = &[NoPrimary, NoLease, PrimaryNotServing];
@@ -37,6 +42,8 @@ const RULES: &[(&[Condition], On, &[Condition])] = &[
     (&[DataWentBack], On::Any, &[DatabaseDown, NotReplicating]),
     (&[NoQuorum], On::Any, &[VirtualIpUnassigned]),
     (&[UpgradeRunning], On::Any, &[DatabaseDown, DatabaseVersionsDiffer, ReplayDelaySuspended]),
+    (&[RestoreRunning], On::RestoreSwitch, &[NoPrimary, Promoting, DatabaseDown, ArchiveStopped]),
+    (&[RestoreRunning], On::Restored, &[DatabaseDown, NotReplicating]),
     (&[MemberAhead, DiskFailing], On::Same, &[DatabaseDown, NotReplicating, JobFailing]),
     (&[DiskFailing], On::Same, &[DatabaseDoesNotStart, NotWritable]),
     (&[PrimaryUnreachable], On::Any, &[NotReplicating, DatabaseDown, FormerPrimary, JobFailing]),
@@ -44,6 +51,7 @@ const RULES: &[(&[Condition], On, &[Condition])] = &[
     (DOWN, On::Primary, OUTAGE),
     (DOWN, On::Standby, FEWER_COPIES),
     (&[NotReplicating, SecondaryNotReady, ReceiveLag, DataDiffers], On::Standby, FEWER_COPIES),
+    (&[RestoreRunning], On::Restored, FEWER_COPIES),
     (&[MemberSilent], On::Any, &[OnlyVoter, TieBreakerWaiting]),
     (&[MemberSilent], On::Same, &[NdbDataNodeDown, NdbArbitratorDown]),
     (&[MemberSilent, NotReplicating, ReceiveLag], On::Same, &[LogRetained, LogBeyondLimit]),
@@ -52,6 +60,7 @@ const RULES: &[(&[Condition], On, &[Condition])] = &[
     (&[DatabaseDoesNotStart, DatabaseDown, DatabaseLoginFails], On::Same, &[ChecksStalled]),
     (&[ConfigurationRejected], On::Same, &[RestartNeeded]),
     (&[ReplayPaused], On::Same, &[ReplayLag]),
+    (&[ArchiveStopped], On::Same, &[BackupFailed]),
     (&[BackupFailed], On::Same, &[BackupOverdue]),
     (&[CopyFailed], On::Same, &[CopyOutdated]),
     (&[RepositoryDamaged, CopyDamaged], On::Same, &[DrillFailed]),
@@ -78,6 +87,12 @@ impl On {
             Self::Same => cause.owner() == consequence.owner(),
             Self::Primary => is_primary,
             Self::Standby => !is_primary && standbys.any(|it| it.name.as_str() == cause.owner()),
+            Self::RestoreSwitch => {
+                state.decisive_restore().is_some() || state.promotes_restored_member()
+            }
+            Self::Restored => state.backups.in_place.as_ref().is_some_and(|order| {
+                order.has_begun() && [CLUSTER, order.member.as_str()].contains(&consequence.owner())
+            }),
         }
     }
 }
@@ -115,7 +130,7 @@ pub fn fold(warnings: Vec<Warning>, state: &ClusterState) -> Vec<Warning> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{MemberId, condition::CLUSTER};
+    use crate::MemberId;
 
     /// Each warning after folding, as its ID, its subject and the ID of its cause.
     fn folded(found: &[(Condition, &str)]) -> Vec<String> {

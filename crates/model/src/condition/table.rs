@@ -85,7 +85,8 @@ conditions! {
         Promoting = "promoting", Critical, Wait;
         /// The primary has no confirmed lease. It renews the lease, or a failover follows.
         NoLease = "no_lease", Critical, Wait;
-        /// The primary of the replica set is unreachable, has stepped down, or hears no majority.
+        /// The database of the primary is down, and no failover has begun. In a replica set, the
+        /// primary is unreachable, has stepped down, or hears no majority.
         PrimaryNotServing = "primary_not_serving", Critical, Wait;
         /// The primary runs, but no standby replicates from it. The usual cause is a firewall that
         /// closes its database port.
@@ -253,7 +254,8 @@ conditions! {
         ReceiveLag = "receive_lag", Warning;
         /// The standby replays changes too slowly, or a query blocks its replay.
         ReplayLag = "replay_lag", Warning;
-        /// An operator or the server has paused replay on the standby.
+        /// An operator or the server has paused replay on the standby. On that server, run
+        /// `SELECT pg_wal_replay_resume()`, or `START REPLICA SQL_THREAD` for MariaDB and MySQL.
         ReplayPaused = "replay_paused", Warning;
         /// The standby does not replicate from the member that its tag `replicate_from` names.
         UpstreamUnused = "upstream_unused", Warning, Wait;

@@ -18,8 +18,9 @@ pub(crate) fn diagnostics(seen: &Observation) -> Diagnostics {
         clone_error: note(|text| text.starts_with("clone: ")),
         rejoin_error: note(|text| text.starts_with("rejoin: ")),
         hba_error: note(|text| named_in(text) == Some(BAD_HBA)),
-        failing_archivers: after("is not being archived in repository ")
-            .filter_map(|rest| Some(rest.split_once(':')?.0.to_owned()))
+        archiver_errors: after("is not being archived in repository ")
+            .filter_map(|rest| rest.split_once(": "))
+            .map(|(name, error)| (name.to_owned(), error.to_owned()))
             .collect(),
         switchover_waits_for: after("switchover: ").next().map(str::to_owned),
         restore_waits_for: after("in-place restore: ").next().map(str::to_owned),
@@ -50,7 +51,7 @@ mod tests {
             failure_code: Some(WRONG_OWNER),
             clone_error: Some(notes[0].into()),
             hba_error: Some(notes[2].into()),
-            failing_archivers: ["main".to_owned()].into(),
+            archiver_errors: [("main".into(), "timed out: again".into())].into(),
             switchover_waits_for: Some("the other site has not received the whole log".into()),
             ..Diagnostics::default()
         };

@@ -42,8 +42,8 @@ pub(super) fn cannot_rejoin(snapshot: &Snapshot, member: &MemberId) -> bool {
     snapshot.observation(member).is_some_and(|seen| seen.diagnostics().rejoin_error.is_some())
 }
 
-/// Whether another member replicates from the primary. Only then is it known that the cause of a
-/// failed replication is on `member`, and that a clone has a source.
+/// Whether another member replicates from the primary. Otherwise the cause of a failed
+/// replication is probably not on `member`, and a clone has no source.
 pub(super) fn another_replicates(snapshot: &Snapshot, member: &MemberId) -> bool {
     let state = &snapshot.record;
     let others = state.members.keys().filter(|name| *name != member && !snapshot.is_silent(name));

@@ -240,7 +240,7 @@ fn database_warnings(
     if database.role == Role::Standby
         && database.process == ProcessState::Running
         && status.has_writable_source()
-        && member.busy.is_none()
+        && (member.busy.is_none() || advice::cannot_rejoin(snapshot, name))
         && snapshot.record.topology().has_log()
     {
         standby(snapshot, member, database, found);
@@ -261,10 +261,9 @@ fn standby(
     let standbys = state.data_members().filter(|it| state.primary.as_ref() != Some(&it.name));
     let is_only_standby = standbys.count() == 1;
     let check = format!("check that {name} reaches the database port of the primary");
-    let last_resort = |reinit: String| match another_replicates(snapshot, name) {
-        true => reinit,
-        // No other member can show where the cause is.
-        false if is_only_standby => format!("{check}; only if it does, {reinit}"),
+    // Another standby may replicate over a connection that is older than a firewall rule.
+    let last_resort = |reinit: String| match is_only_standby || another_replicates(snapshot, name) {
+        true => format!("{check}; only if it does, {reinit}"),
         false => check.clone(),
     };
     // A failed rejoin explains why the agent does not repair the member.
