@@ -7,7 +7,7 @@ use crate::{
 use sempre_api::{Snapshot, conditions::describe, metrics, render::render_status, status::status};
 use sempre_model::{
     Command, Condition, Phase, SyncSet, Warning,
-    backup::{InPlace, RecoveryTarget, Stage},
+    backup::{InPlace, Stage, TargetPoint},
     cluster_state::Cause,
     command::Change,
     major_upgrade::UpgradeChange,
@@ -144,7 +144,7 @@ fn restore_in_place_is_the_cause_of_its_own_effects_only() {
         state.backups.in_place = Some(InPlace {
             member: id("m3"),
             repository: "main".into(),
-            moment: RecoveryTarget::Latest,
+            moment: TargetPoint::Latest.into(),
             version: 1,
             at_unix_ms: NOW,
             stage: Stage::Beside,
