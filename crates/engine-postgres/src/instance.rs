@@ -150,7 +150,7 @@ impl Instance for PostgresServer {
     }
 
     fn log_tail(&self) -> String {
-        self.instance.tail_log(LOG_LINES).join(" / ")
+        self.instance.exit_log(LOG_LINES).join(" / ")
     }
 
     async fn check_configuration(

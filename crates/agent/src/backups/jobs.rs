@@ -98,6 +98,8 @@ impl BackupSupervisor {
         let record = &snapshot.record;
         // A primary that is being promoted may need the archiver's acknowledgement.
         let primary = match record.phase {
+            // Until its promotion, a restored server is behind the archive on the same timeline.
+            _ if record.promotes_restored_member() && !record.waits_for(name) => return None,
             Phase::Serving | Phase::Promoting { .. } => record.primary.as_ref()?,
             // No later primary has the last WAL of the old version.
             Phase::HandingOver { .. } => &record.upgrades.running()?.primary,

@@ -105,9 +105,10 @@ fn standby_that_cannot_rejoin_has_a_steady_warning_that_names_the_port_first() {
     change_database(&mut snapshot, "m3", |it| {
         (it.streaming_from, it.replication_error) = (None, Some("timed out".into()));
     });
-    for busy in [None, Some("rejoining".to_owned())] {
+    let (busy, failed) = (Some("rejoining"), Some("rejoin: cannot connect"));
+    for (busy, note) in [(busy, None), (None, failed), (busy, failed)] {
         change_seen(&mut snapshot, "m3", |it| {
-            (it.notes, it.busy) = (vec!["rejoin: cannot connect".into()], busy);
+            (it.busy, it.notes) = (busy.map(String::from), Vec::from_iter(note.map(String::from)));
         });
         assert_eq!(outline(&snapshot), ["not_replicating m3"]);
         let advice = status(&snapshot).oddities.remove(0).what_to_do;
@@ -124,6 +125,16 @@ fn stopped_primary_of_a_paused_cluster_is_critical() {
     assert_eq!(outline(&snapshot), expected);
     change_seen(&mut snapshot, "m1", |it| it.busy = Some("restarting".into()));
     assert_eq!(outline(&snapshot), ["paused cluster"]);
+}
+
+#[test]
+fn exhausted_connections_are_the_cause_of_refused_writes() {
+    let mut snapshot = snapshot("m1");
+    change_database(&mut snapshot, "m1", |it| it.not_writable = Some("too many clients".into()));
+    change_seen(&mut snapshot, "m1", |it| {
+        it.warnings.push(Condition::ConnectionsNearlyExhausted.of("m1").warning("a", "b", "c"));
+    });
+    assert_eq!(outline(&snapshot), ["connections_nearly_exhausted m1", "  not_writable m1"]);
 }
 
 #[test]

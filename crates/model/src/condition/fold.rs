@@ -48,6 +48,8 @@ const RULES: &[(&[Condition], On, &[Condition])] = &[
     (&[DiskFailing], On::Same, &[DatabaseDoesNotStart, NotWritable]),
     (&[PrimaryUnreachable], On::Any, &[NotReplicating, DatabaseDown, FormerPrimary, JobFailing]),
     (&[PrimaryUnreachable], On::Any, FEWER_COPIES),
+    (&[PrimaryUnreachable], On::Any, &[ArchiveStopped]),
+    (&[ConnectionsNearlyExhausted], On::Same, &[NotWritable]),
     (DOWN, On::Primary, OUTAGE),
     (DOWN, On::Standby, FEWER_COPIES),
     (&[NotReplicating, SecondaryNotReady, ReceiveLag, DataDiffers], On::Standby, FEWER_COPIES),

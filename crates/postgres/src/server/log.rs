@@ -47,6 +47,22 @@ fn replication_error(lines: &[String]) -> Option<String> {
         .map(str::to_owned)
 }
 
+/// The lines in which the error that ended a server is searched. Those of the shutdown follow it.
+const SHUTDOWN_LINES: usize = 15;
+
+/// The last `count` lines, after the server's last fatal error if that is not among them.
+fn with_fatal_error(mut lines: Vec<String>, count: usize) -> Vec<String> {
+    let is_cause = |line: &String| {
+        let fatal = ["FATAL:  ", "PANIC:  "].iter().find_map(|level| line.split_once(level));
+        let effects = ["terminating ", "the database system is "];
+        fatal.is_some_and(|(_, text)| !effects.iter().any(|effect| text.starts_with(effect)))
+    };
+    let cause = lines.iter().rposition(is_cause);
+    let mut last = lines.split_off(lines.len().saturating_sub(count));
+    last.splice(..0, cause.and_then(|at| lines.get(at).cloned()));
+    last
+}
+
 /// The destinations that sempre can read, in the order of preference.
 const READABLE: [&str; 3] = ["stderr", "jsonlog", "csvlog"];
 
@@ -91,6 +107,11 @@ impl Instance {
         })
     }
 
+    /// The last lines of the server log, with the error that has ended the server.
+    pub fn exit_log(&self, lines: usize) -> Vec<String> {
+        with_fatal_error(self.tail_log(lines + SHUTDOWN_LINES), lines)
+    }
+
     /// The server's own message for the latest failure of replication.
     pub(crate) fn last_replication_error(&self) -> Option<String> {
         replication_error(&self.tail_log(SEARCHED_LINES))
@@ -117,6 +138,19 @@ impl Instance {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fatal_error_precedes_the_lines_of_the_shutdown() {
+        let lines = [
+            "t [2] FATAL:  directory \"/a\" does not exist",
+            "t [2] HINT:  Create this directory",
+            "t [3] FATAL:  terminating connection due to administrator command",
+            "t [1] LOG:  database system is shut down",
+        ]
+        .map(String::from);
+        assert_eq!(with_fatal_error(lines.to_vec(), 1), [lines[0].clone(), lines[3].clone()]);
+        assert_eq!(with_fatal_error(lines.to_vec(), 4), lines);
+    }
 
     #[test]
     fn replication_error_is_the_latest_since_the_start() {

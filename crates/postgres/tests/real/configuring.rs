@@ -115,6 +115,21 @@ async fn managed_settings_take_effect_and_override_others() -> Result<()> {
     assert!(!fs::read_to_string(data.join("postgresql.auto.conf"))?.contains("port"));
     assert!(!server.instance.write_config(&settings).await?.any(), "nothing changed");
 
+    // An invalid value is an error, unlike a value that waits for a restart.
+    let auto_conf = data.join("postgresql.auto.conf");
+    let correct = fs::read_to_string(&auto_conf)?;
+    for (line, expected) in [
+        ("shared_buffers = 128M", Some("invalid value of shared_buffers")),
+        ("maintenance_work_mem = 128M", Some("invalid value of maintenance_work_mem")),
+        ("default_text_search_config = 'public.elsewhere'", None),
+        ("max_files_per_process = 999", None),
+    ] {
+        fs::write(&auto_conf, format!("{correct}\n{line}\n"))?;
+        let errors = session.settings().await?.errors;
+        assert_eq!(errors.first().map(|it| it.error.as_str()), expected, "{line}");
+    }
+    fs::write(&auto_conf, correct)?;
+
     // ALTER SYSTEM on a managed parameter is undone.
     session.execute("ALTER SYSTEM SET synchronous_standby_names = 'nobody'").await?;
     let changed = server.instance.write_config(&settings).await?;

@@ -240,7 +240,9 @@ fn database_warnings(
     if database.role == Role::Standby
         && database.process == ProcessState::Running
         && status.has_writable_source()
-        && (member.busy.is_none() || advice::cannot_rejoin(snapshot, name))
+        && (member.busy.is_none()
+            || database.replication_error.is_some()
+            || advice::cannot_rejoin(snapshot, name))
         && snapshot.record.topology().has_log()
     {
         standby(snapshot, member, database, found);

@@ -150,5 +150,9 @@ mod smoke {
         assert_eq!(rows(&cluster, &now), "3,4");
         cluster.until_healthy();
         assert!(cluster.status().unwrap()["in_place"].is_null());
+        let other_history = sempre_model::codes::OTHER_HISTORY.to_string();
+        for log in cluster.members.iter().map(|member| member.log()) {
+            assert!(!log.contains(&other_history), "{log}");
+        }
     }
 }

@@ -10,7 +10,8 @@ use std::{
 };
 
 /// The session's own values of two parameters hide the server's, so the query resets them for its
-/// transaction. A file that is read later wins. A parameter that waits for a restart is no error.
+/// transaction. A file that is read later wins. A parameter that waits for a restart has the
+/// same message as an invalid value. Some values name objects that exist only in other databases.
 const SETTINGS: &str = "\
 SET LOCAL synchronous_commit TO DEFAULT;
 SET LOCAL default_transaction_read_only TO DEFAULT;
@@ -21,9 +22,12 @@ SELECT json_build_object(
    FROM f WHERE name IS NOT NULL AND setting IS NOT NULL ORDER BY lower(name), seqno DESC),
  'in_effect', ARRAY(SELECT json_build_object('name', lower(name), 'value', setting,
      'file', sourcefile) FROM pg_settings WHERE source = 'configuration file'),
- 'errors', ARRAY(SELECT json_build_object('file', sourcefile, 'line', sourceline, 'error', error)
-   FROM f WHERE error <> 'setting could not be applied'
-   AND error NOT LIKE '%without restarting%' ORDER BY seqno))";
+ 'errors', ARRAY(SELECT json_build_object('file', sourcefile, 'line', sourceline,
+     'error', replace(error, 'setting could not be applied', 'invalid value of ' || coalesce(name, '')))
+   FROM f WHERE error NOT LIKE '%without restarting%' AND (error <> 'setting could not be applied'
+     OR lower(name) IN (SELECT lower(name) FROM pg_settings WHERE NOT pending_restart
+       AND name !~ '^default_(text_search_config|table)|^temp_tablespaces$'))
+   ORDER BY seqno))";
 
 /// One setting, and its source.
 #[derive(Clone, Debug, Deserialize)]
@@ -36,7 +40,7 @@ pub struct Setting {
     pub file: Option<PathBuf>,
 }
 
-/// An error for which the server ignores all of its configuration files at a reload.
+/// An error in a configuration file, with which the server does not start.
 #[derive(Clone, Debug, Deserialize)]
 pub struct FileError {
     /// The file, if the server names one.
