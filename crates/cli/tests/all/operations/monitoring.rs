@@ -93,8 +93,8 @@ fn dashboard_and_alerts_work_with_a_real_cluster() {
     cluster.ok(&["backup", "run", "--images", "disk"]);
 
     // The metric of the conditions has samples only while there is a warning.
-    cluster.ok(&["config", "set", "preferred_zone=none"]);
-    prometheus.until(r#"sempre_condition{id="preferred_zone_unusable",severity="warning"}"#);
+    cluster.ok(&["pause"]);
+    prometheus.until(r#"sempre_condition{id="paused",severity="warning"}"#);
 
     let both = read("alerts.yml") + &read("dashboard.json");
     let words = both.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
@@ -113,6 +113,7 @@ fn dashboard_and_alerts_work_with_a_real_cluster() {
         }
     }
 
+    cluster.ok(&["resume"]);
     cluster.switchover(&["--to", "m2"]);
     prometheus.until(r#"ALERTS{alertname="SemprePrimaryChanged",scope="test"}"#);
     cluster.kill_members(&["w1"]);
