@@ -363,6 +363,9 @@ async fn initial_state(
         instance.initialize().await;
         (state.data, state.system_identifier, state.clean_end) = instance.inspect().await;
     }
+    // REST answers from this state until the control loop has published its own.
+    state.standing = consensus.standing().borrow().clone();
+    state.set_guard_status(host.guard.status().borrow().clone(), String::new, clock::now_ms());
     (state, Notices { config_warnings, ..Notices::default() })
 }
 
