@@ -41,6 +41,11 @@ const FIRST_PROCESS: u32 = 1 << 22;
 /// Process ids have 31 bits, because some clients read them as signed.
 const LAST_PROCESS: u32 = 0x7FFF_FFFF;
 
+/// The length of a secret in protocol 3.0, which allows no other.
+const SHORT_SECRET: usize = 4;
+/// The length of a secret in protocol 3.2. PostgreSQL uses the same.
+const LONG_SECRET: usize = 32;
+
 /// The backend that runs a client's queries.
 #[derive(Clone, Debug)]
 struct Running {
@@ -59,7 +64,7 @@ struct State {
 }
 
 /// A process id and a secret.
-type Key = (u32, [u8; 4]);
+type Key = (u32, Box<[u8]>);
 
 /// The keys of all clients.
 pub(crate) struct Cancels {
@@ -72,7 +77,7 @@ pub(crate) struct Cancels {
 pub(crate) struct CancelKey {
     cancels: Arc<Cancels>,
     pub process: u32,
-    pub secret: [u8; 4],
+    pub secret: Box<[u8]>,
     state: Arc<Mutex<State>>,
 }
 
@@ -82,18 +87,20 @@ impl Cancels {
     }
 
     /// Issues a key. `backend` is the process id to report, if the client has a dedicated backend.
-    pub fn enter(self: &Arc<Self>, backend: Option<u32>) -> CancelKey {
+    /// `minor` is the negotiated version of protocol 3.
+    pub fn enter(self: &Arc<Self>, backend: Option<u32>, minor: u16) -> CancelKey {
+        let length = if minor == 0 { SHORT_SECRET } else { LONG_SECRET };
         let number = || self.next.fetch_add(1, Relaxed) % (LAST_PROCESS - FIRST_PROCESS);
         let process = backend.unwrap_or_else(|| FIRST_PROCESS + 1 + number());
         let state = Arc::new(Mutex::new(State::default()));
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let secret = loop {
-            let secret = rand::random();
-            if !clients.contains_key(&(process, secret)) {
+            let secret: Box<[u8]> = (0..length).map(|_| rand::random::<u8>()).collect();
+            if !clients.contains_key(&(process, secret.clone())) {
                 break secret;
             }
         };
-        clients.insert((process, secret), state.clone());
+        clients.insert((process, secret.clone()), state.clone());
         CancelKey { cancels: self.clone(), process, secret, state }
     }
 
@@ -102,7 +109,7 @@ impl Cancels {
     pub async fn cancel(&self, process: u32, key: &[u8]) -> bool {
         let found = {
             let clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-            key.try_into().ok().and_then(|secret| clients.get(&(process, secret)).cloned())
+            clients.get(&(process, Box::from(key))).cloned()
         };
         let Some(state) = found else { return false };
         let running = {
@@ -252,7 +259,7 @@ impl Session<'_> {
 impl Drop for CancelKey {
     fn drop(&mut self) {
         let mut clients = self.cancels.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        clients.remove(&(self.process, self.secret));
+        clients.remove(&(self.process, std::mem::take(&mut self.secret)));
     }
 }
 

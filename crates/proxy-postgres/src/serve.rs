@@ -212,10 +212,11 @@ async fn begin<'a>(
         );
         return refuse(&mut client, error).await;
     }
-    if startup.minor > 0 || !startup.options.is_empty() {
+    let minor = startup.negotiated_minor();
+    if startup.minor != u32::from(minor) || !startup.options.is_empty() {
         let mut answer = Vec::new();
         let options: Vec<_> = startup.options.iter().map(Vec::as_slice).collect();
-        write::negotiate_protocol_version(&mut answer, 0, &options);
+        write::negotiate_protocol_version(&mut answer, minor, &options);
         client.write_all(&answer).await.ok()?;
     }
     if startup.is_replication() {
@@ -234,7 +235,7 @@ async fn begin<'a>(
         Ok((welcome, from_client)) => {
             // With pooling the backend of a client changes, so the router assigns the process id.
             let own = welcome.link.as_ref().filter(|_| proxy.pools.mode == PoolMode::Off);
-            let key = proxy.cancels.enter(own.map(|link| link.process));
+            let key = proxy.cancels.enter(own.map(|link| link.process), minor);
             let session = Session::new(proxy, client, listing, startup, pool, key, from_client);
             let mut session = Box::new(session);
             session.welcome(welcome);

@@ -53,6 +53,12 @@ impl StartupMessage {
         }
     }
 
+    /// The version of protocol 3 that the router speaks with this client. Version 3.2 differs from
+    /// 3.0 only in the length of cancel keys, so the servers need not support it. 3.1 is unused.
+    pub fn negotiated_minor(&self) -> u16 {
+        if self.minor >= 2 { 2 } else { 0 }
+    }
+
     pub fn parameter(&self, name: &str) -> Option<&[u8]> {
         // The server takes the last of several.
         let found = self.parameters.iter().rfind(|(known, _)| known == name.as_bytes());

@@ -142,11 +142,12 @@ async fn newer_protocol_is_negotiated_down() {
     let pair = pair();
     let routed = Routed::proxy(table(1, Some(pair.old.target())));
     let (user, option) = (("user", "postgres"), ("_pq_.news", "1"));
-    // The response has protocol 3.0, and the number and names of the unknown options.
+    // The response has the version, and the number and names of the unknown options.
     for (minor, asks, told) in [
-        (2, &[user][..], "v|\x03||||||"),
+        (1, &[user][..], "v|\x03||||||"),
+        (9999, &[user], "v|\x03|\x02||||"),
         (0, &[user, option], "v|\x03|||||\x01_pq_.news|"),
-        (2, &[option, user], "v|\x03|||||\x01_pq_.news|"),
+        (2, &[option, user], "v|\x03|\x02|||\x01_pq_.news|"),
     ] {
         let mut client = TcpStream::connect(routed.address).await.unwrap();
         let heard = begin_on(&mut client, minor, asks).await;
@@ -154,6 +155,53 @@ async fn newer_protocol_is_negotiated_down() {
         client.write_all(&query("show cluster_name")).await.unwrap();
         let heard = hear(&mut client).await;
         assert!(heard[1].ends_with("old"), "3.{minor} {asks:?}: {heard:?}");
+    }
+}
+
+/// Logs in with protocol 3.`minor`, which must be accepted. Returns the process id and the secret.
+async fn cancel_key(client: &mut TcpStream, minor: u16) -> (u32, Vec<u8>) {
+    let mut startup = Vec::new();
+    write::startup(&mut startup, minor, [(&b"user"[..], &b"postgres"[..])]);
+    client.write_all(&startup).await.unwrap();
+    loop {
+        let tag = client.read_u8().await.unwrap();
+        let mut body = vec![0; client.read_u32().await.unwrap() as usize - 4];
+        client.read_exact(&mut body).await.unwrap();
+        assert_ne!(tag, b'v', "protocol 3.{minor} was not accepted");
+        if tag == b'K' {
+            assert_eq!(hear(client).await, ["ZI"]);
+            return (u32::from_be_bytes(body[..4].try_into().unwrap()), body[4..].to_vec());
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn protocol_3_2_is_accepted_and_only_its_whole_key_cancels() {
+    let pair = pair();
+    let routed = Routed::proxy(table(1, Some(pair.old.target())));
+    let admin = direct(&pair.old).await;
+    let sleeping = "select count(*)::text from pg_stat_activity \
+                    where wait_event = 'PgSleep' and query = 'select pg_sleep(632)'";
+    for (minor, length) in [(0, 4), (2, 32)] {
+        let mut client = TcpStream::connect(routed.address).await.unwrap();
+        let (process, secret) = timeout(PATIENCE, cancel_key(&mut client, minor)).await.unwrap();
+        assert_eq!(secret.len(), length);
+        client.write_all(&query("select pg_sleep(632)")).await.unwrap();
+        // The first key is a prefix of the long secret, or the short secret with padding.
+        let mut wrong = secret.clone();
+        wrong.resize(if minor == 0 { 32 } else { 4 }, 0);
+        until_answers(&admin, sleeping, "1").await;
+        for key in [wrong, secret] {
+            assert_eq!(simple(&admin, sleeping).await, "1");
+            let mut request = Vec::new();
+            write::cancel_request(&mut request, process, &key);
+            let mut canceller = TcpStream::connect(routed.address).await.unwrap();
+            canceller.write_all(&request).await.unwrap();
+            // The router closes the connection after it has acted.
+            assert_eq!(hear(&mut canceller).await, [""; 0]);
+        }
+        let heard = hear(&mut client).await;
+        assert!(heard.iter().any(|message| message.contains("C57014")), "{heard:?}");
     }
 }
 
