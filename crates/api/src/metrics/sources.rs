@@ -3,7 +3,7 @@
 use super::{Page, seconds};
 use crate::{Status, backup::SourceStatus};
 use Value::{Alarms, DrillDuration, DrillFailed, DrillTime, LastFailed, LastSuccess, Running};
-use sempre_model::backup::SourceId;
+use sempre_model::{backup::SourceId, legacy::stored::is_cancellation};
 
 /// What a gauge measures.
 #[derive(Clone, Copy)]
@@ -22,7 +22,9 @@ impl Value {
         Some(match self {
             LastSuccess => seconds(source.newest_unix_ms?),
             Running => f64::from(source.request.is_some()),
-            LastFailed => f64::from(source.ended?.outcome.is_err()),
+            LastFailed => {
+                f64::from(source.ended?.outcome.as_ref().is_err_and(|why| !is_cancellation(why)))
+            }
             Alarms => source.alarms.len() as f64,
             DrillFailed => f64::from(source.last_drill?.is_err()),
             DrillDuration => seconds(source.last_drill?.as_ref().ok()?.rto_ms),

@@ -58,6 +58,17 @@ fn cancelled_backup_raises_no_warning() {
 }
 
 #[test]
+fn cancelled_backup_is_no_failure_in_the_metrics() {
+    let mut snapshot = with_image();
+    for (why, value) in [("unreadable", " 1"), (sempre_model::operation::BY_OPERATOR, " 0")] {
+        run(&mut snapshot, Err(why.into()));
+        let page = sempre_api::metrics::render(&snapshot, &[]);
+        let line = page.lines().find(|line| line.starts_with("sempre_image_last_failed{"));
+        assert!(line.unwrap().ends_with(value), "{why}: {line:?}");
+    }
+}
+
+#[test]
 fn failures_warn_and_notify_once() {
     let mut snapshot = with_image();
     let webhook = WebhookChange::Put { name: "a".into(), url: Url("secret".into()) };
