@@ -84,7 +84,7 @@ pub(super) fn warnings(
             found.push(Condition::RepositoryDamaged.of(name).warning(
                 format!("repository {name} is damaged"),
                 format!("a verification or a restore found that {damage}"),
-                format!("{repair}take new backups, forget the damaged ones, run `sempre backup prune`, and repeat `sempre backup verify --repository {name}`"),
+                format!("{repair}take new backups, acknowledge their anomalies with `sempre backup accept ID`, forget the damaged backups, run `sempre backup prune`, and repeat `sempre backup verify --repository {name}`"),
             ));
         }
         if record.is_standby_site() || !record.engine().has_database() {

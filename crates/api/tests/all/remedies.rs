@@ -256,3 +256,18 @@ fn each_named_command_is_accepted_and_ends_its_condition() {
         }
     }
 }
+
+/// The first backup after damage has an anomaly, and `backup prune` removes nothing while it is open.
+#[test]
+fn advice_for_a_damaged_repository_accepts_the_anomaly_before_it_prunes() {
+    let mut snapshot = with_repository();
+    change_record(&mut snapshot, |state| {
+        state.backups.damage.insert("main".into(), "a pack is damaged".into());
+    });
+    let warning = status(&snapshot).oddities.into_iter().find(|it| it.is(RepositoryDamaged));
+    let warning = warning.expect("the condition is shown");
+    let expected = ["backup accept ID", "backup prune", "backup verify --repository main"];
+    assert_eq!(commands(&warning.what_to_do), expected);
+    let listed = warning.condition().unwrap().remedies();
+    assert!(listed.iter().any(|it| it.command() == Some("backup accept")));
+}

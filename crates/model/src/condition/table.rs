@@ -343,7 +343,7 @@ conditions! {
         ArchiveGap = "archive_gap", Critical;
         /// A verification or a restore found damaged objects in the repository.
         RepositoryDamaged = "repository_damaged", Critical,
-            Run("backup copy"), Discard("backup prune");
+            Run("backup copy"), Run("backup accept"), Discard("backup prune");
         /// The repository has a history that the database has lost. Nothing is archived to it.
         RepositoryDiverged = "repository_diverged", Critical, Run("restore"), Discard("failover");
         /// Some backups depend on objects whose Object Lock retention has expired.
