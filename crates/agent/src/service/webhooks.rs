@@ -18,9 +18,9 @@ impl Service {
         let webhooks = &snapshot.record.webhooks;
         match request {
             WebhookRequest::Add { name, url } => {
-                let site = check_name(&name).and_then(|()| http::site(&url));
-                let site =
-                    site.map_err(|why| codes::BAD_REQUEST.error("no webhook was added", why))?;
+                let refused = |why: String| codes::BAD_REQUEST.error("no webhook was added", why);
+                check_name(&name).map_err(refused)?;
+                let site = http::checked_site(&url).await.map_err(refused)?;
                 let message = format!(
                     "webhook {name} posts to {site}; `sempre webhook test {name}` sends a test"
                 );

@@ -59,6 +59,15 @@ pub fn site(url: &Url) -> Result<String, String> {
     }
 }
 
+/// Like [`site`], for a new URL. A mail server is also asked whether it accepts the login.
+pub async fn checked_site(url: &Url) -> Result<String, String> {
+    let site = site(url)?;
+    if url.is_mail() {
+        Mail::parse(&url.0)?.check().await?;
+    }
+    Ok(site)
+}
+
 /// Posts one notification. `id` identifies it within the cluster.
 pub async fn post(
     url: &Url,

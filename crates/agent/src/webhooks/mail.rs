@@ -1,5 +1,7 @@
 //! Sends a notification by e-mail. No message contains more of a URL than its host.
 
+mod server;
+
 use super::http::{Failure, TIMEOUT};
 use lettre::{
     Message, SmtpTransport, Transport,
@@ -7,15 +9,19 @@ use lettre::{
     message::{MessageBuilder, header::ContentType},
 };
 use reqwest::Url;
+use std::time::Duration;
 
 /// The number of characters in a subject.
 const SUBJECT_MAX: usize = 150;
+/// How long `webhook add` waits for the server. Its request must not time out.
+const CHECK_WITHIN: Duration = Duration::from_secs(5);
 const FORM: &str = "smtp://USER:PASSWORD@HOST:PORT?from=ADDRESS&to=ADDRESS";
 
 /// A mail server, a sender and the recipients.
 pub struct Mail {
-    /// The URL in the form that `lettre` reads.
     server: Url,
+    /// Whether an `smtp` connection must use STARTTLS.
+    encrypts: bool,
     message: MessageBuilder,
 }
 
@@ -52,8 +58,32 @@ impl Mail {
         if starts_in_clear && !encrypts && !is_local && server.password().is_some() {
             return Err("with `tls=off`, the password would cross the network unencrypted".into());
         }
-        server.set_query((starts_in_clear && encrypts).then_some("tls=required"));
-        Ok(Self { server, message })
+        if server.fragment().is_some() {
+            return Err("the URL contains `#`; write it as `%23`".into());
+        }
+        Ok(Self { server, encrypts, message })
+    }
+
+    /// Refuses a new URL if its server rejects the greeting or the login. A server that does not
+    /// answer passes, because it may be down only for the moment.
+    pub async fn check(self) -> Result<(), String> {
+        server::check_greeting(&self.server)?;
+        let site = self.site();
+        let tried = tokio::task::spawn_blocking(move || {
+            server::transport(&self.server, self.encrypts, CHECK_WITHIN)
+                .ok()?
+                .test_connection()
+                .err()
+        });
+        match tokio::time::timeout(CHECK_WITHIN, tried).await {
+            Ok(Ok(Some(error))) if server::takes_no_password(&error) => {
+                Err(format!("{site} cannot be used: {}", server::NO_PASSWORD))
+            }
+            Ok(Ok(Some(error))) if error.is_permanent() => {
+                Err(format!("{site} rejected the greeting or the login: {error}"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The scheme, the host and the port.
@@ -68,10 +98,8 @@ impl Mail {
             text.chars().take_while(|c| !c.is_control()).take(SUBJECT_MAX).collect();
         let (site, id) = (self.site(), format!("<{id}@sempre.invalid>"));
         let sent = tokio::task::spawn_blocking(move || {
-            let _ = rustls::crypto::ring::default_provider().install_default();
             let message = self.message.subject(subject).message_id(Some(id)).body(text)?;
-            let transport = SmtpTransport::from_url(self.server.as_str())?.timeout(Some(TIMEOUT));
-            deliver(&transport.build(), &message)
+            deliver(&server::transport(&self.server, self.encrypts, TIMEOUT)?, &message)
         });
         match sent.await.unwrap_or_else(|error| Err(error.into())) {
             Ok(None) => Ok(()),
@@ -95,6 +123,7 @@ fn deliver(transport: &SmtpTransport, message: &Message) -> anyhow::Result<Optio
         Err(error) if error.status().is_none() && began.elapsed() >= TIMEOUT => anyhow::bail!(
             "it did not answer in time; a port that begins with TLS, such as 465, needs smtps://"
         ),
+        Err(error) if server::takes_no_password(&error) => anyhow::bail!(server::NO_PASSWORD),
         Err(error) if error.to_string().contains("UnknownIssuer") => {
             anyhow::bail!("{error}; add its CA to the system's certificates on every member")
         }
@@ -111,4 +140,80 @@ fn deliver(transport: &SmtpTransport, message: &Message) -> anyhow::Result<Optio
     }
     anyhow::ensure!(rejected.len() < all.to().len(), error);
     Ok((!rejected.is_empty()).then(|| rejected.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{
+        io::{BufRead, BufReader, Write},
+        net::TcpListener,
+        thread::JoinHandle,
+    };
+
+    const ADDRESSES: &str = "?from=db@example.org&to=ops@example.org";
+
+    /// Serves one connection, and returns the received lines. It offers these mechanisms, and
+    /// rejects every login. Like a strict server, it also rejects a greeting with a bare name.
+    fn mock(host: &str, mechanisms: &'static str) -> (String, JoinHandle<Vec<String>>) {
+        let listener = TcpListener::bind((host, 0)).unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let serve = move || {
+            let (stream, _) = listener.accept().unwrap();
+            let offer = format!("250-hello\r\n250 AUTH {mechanisms}");
+            let _ = write!(&stream, "220 ready\r\n");
+            let mut received = Vec::new();
+            for line in BufReader::new(&stream).lines().map_while(Result::ok) {
+                received.push(line.clone());
+                let reply = match line.split(' ').next().unwrap() {
+                    "EHLO" if !line.contains(['.', '[']) => "504 need a fully-qualified name",
+                    "EHLO" => offer.as_str(),
+                    "AUTH" => "535 basic authentication is disabled",
+                    "MAIL" | "RCPT" | "NOOP" | "." => "250 accepted",
+                    "DATA" => "354 go on",
+                    "QUIT" => "221 bye",
+                    _ => continue,
+                };
+                let _ = write!(&stream, "{reply}\r\n");
+            }
+            received
+        };
+        (address, std::thread::spawn(serve))
+    }
+
+    fn mail(server: &str) -> Mail {
+        Mail::parse(&format!("smtp://{server}{ADDRESSES}")).unwrap()
+    }
+
+    #[tokio::test]
+    async fn strict_server_accepts_mail_over_ipv4_and_ipv6() {
+        for host in ["127.0.0.1", "::1"] {
+            let (address, server) = mock(host, "PLAIN");
+            mail(&address).send("1", "text".into()).await.unwrap();
+            assert!(server.join().unwrap().contains(&"Subject: text".to_owned()), "{host}");
+        }
+    }
+
+    #[tokio::test]
+    async fn path_sets_the_greeting_and_must_be_a_full_name() {
+        let (address, server) = mock("127.0.0.1", "PLAIN");
+        let error = mail(&format!("{address}/db1")).check().await.unwrap_err();
+        assert!(error.contains("fully qualified"), "{error}");
+        mail(&format!("{address}/db1.example.org")).check().await.unwrap();
+        assert_eq!(server.join().unwrap()[0], "EHLO db1.example.org");
+    }
+
+    #[tokio::test]
+    async fn server_that_takes_no_password_is_refused() {
+        for (mechanisms, words) in [("XOAUTH2", "OAuth"), ("LOGIN XOAUTH2", "is disabled")] {
+            let (address, server) = mock("127.0.0.1", mechanisms);
+            let error = mail(&format!("u:secret@{address}")).check().await.unwrap_err();
+            assert!(error.contains(words) && !error.contains("secret"), "{error}");
+            server.join().unwrap();
+        }
+        let (address, server) = mock("127.0.0.1", "XOAUTH2");
+        let failure = mail(&format!("u:secret@{address}")).send("1", "text".into()).await;
+        assert!(failure.unwrap_err().why.contains("OAuth"));
+        assert!(server.join().unwrap().iter().all(|line| !line.starts_with("AUTH")));
+    }
 }

@@ -25,9 +25,11 @@ fn mail_server(port: u16) -> Arc<Mutex<String>> {
                 *received.lock().unwrap() += &format!("{line}\n");
                 let reply = match line.split(' ').next().unwrap() {
                     "EHLO" => "250-hello\r\n250 AUTH PLAIN",
+                    // The login `u` with the password `old`.
+                    "AUTH" if line.ends_with("AHUAb2xk") => "535 wrong password",
                     "AUTH" => "235 accepted",
                     "RCPT" if line.contains("gone@") => "550 no such user",
-                    "MAIL" | "RCPT" | "." => "250 accepted",
+                    "MAIL" | "RCPT" | "NOOP" | "." => "250 accepted",
                     "DATA" => "354 go on",
                     "QUIT" => "221 bye",
                     _ => continue,
@@ -52,6 +54,8 @@ fn switchover_is_reported_by_mail_and_to_discord_and_teams() {
     cluster.ok(&["webhook", "add", "mail", &format!("{url}&tls=required")]);
     cluster.refused(&["webhook", "test", "mail"], "STARTTLS");
     assert!(!mail.lock().unwrap().contains("AUTH"), "the password was sent unencrypted");
+    cluster
+        .refused(&["webhook", "add", "mail", &url.replace("made%40up", "old")], "wrong password");
     cluster.ok(&["webhook", "add", "mail", &format!("{url},gone@example.org")]);
     cluster.refused(&["webhook", "test", "mail"], "except for recipient 3");
     assert_eq!(std::mem::take(&mut *mail.lock().unwrap()).matches("Subject:").count(), 2);
