@@ -2,6 +2,7 @@
 //! members of older releases speak too.
 
 pub mod certificate;
+mod receipt;
 pub mod transport;
 
 use sempre_model::{

@@ -14,7 +14,10 @@ use sempre_engine::{
     OptionalDriver, member_settings,
     validate::{unsupported_policy, unsupported_topology},
 };
-use sempre_member::{Config, MemberDir, MemberIdentity, clock};
+use sempre_member::{
+    Config, MemberDir, MemberIdentity, clock,
+    member_dir::{read_json, write_json},
+};
 use sempre_model::{
     Engine, NodeId, Policy, Topology,
     cluster_state::{Cluster, Secrets},
@@ -24,10 +27,12 @@ use sempre_net::{
     Authority, Identity, JoinToken, MEMBER_LIFETIME, METHOD_JOIN, UnauthenticatedCallError,
     call_unauthenticated, create_request,
 };
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 /// The timeout for each address in a join token.
 const JOIN_WITHIN: Duration = Duration::from_secs(10);
+/// The file of a [`JoinKey`], in the TLS directory.
+const JOIN_KEY_FILE: &str = "join.json";
 
 /// Checks the server that `init` would adopt; see [`sempre_engine::Driver::preview_adoption`].
 pub async fn preview_adoption(config: &Config, driver: OptionalDriver) -> Result<Vec<String>> {
@@ -183,7 +188,8 @@ pub async fn join(
     refuse_existing_member(&dir)?;
     crate::hooks::check(&config.hooks)?;
     dir.create()?;
-    let (key, request) = create_request(&config.name)?;
+    let key_file = dir.tls().join(JOIN_KEY_FILE);
+    let JoinKey { key, request, .. } = JoinKey::for_token(&key_file, config, token)?;
     let body = serde_json::to_vec(&JoinRequest {
         secret_hash: token.secret_hash(),
         member: config.member(0),
@@ -204,7 +210,33 @@ pub async fn join(
     let JoinAnswer { feature_level: format, node, cluster_id, engine, .. } = answer;
     let name = config.name.clone();
     dir.set_identity(&MemberIdentity { format, name, node, cluster_id, first: false, engine })?;
+    // A file that remains has only the key that the identity has too.
+    let _ = std::fs::remove_file(key_file);
     Ok((answer.unreplicated, answer.missing_members))
+}
+
+/// The key and the certificate request of an unfinished join. By these, the cluster recognizes a
+/// repeated command whose first answer was lost.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct JoinKey {
+    secret_hash: String,
+    key: String,
+    request: String,
+}
+
+impl JoinKey {
+    /// Reads the key of an earlier attempt with this token, or stores a new one.
+    fn for_token(file: &Path, config: &Config, token: &JoinToken) -> Result<Self> {
+        let secret_hash = token.secret_hash();
+        let earlier = read_json::<Self>(file).ok().flatten();
+        if let Some(earlier) = earlier.filter(|it| it.secret_hash == secret_hash) {
+            return Ok(earlier);
+        }
+        let (key, request) = create_request(&config.name)?;
+        let new = Self { secret_hash, key, request };
+        write_json(file, &new)?;
+        Ok(new)
+    }
 }
 
 /// Calls the members that a token names, until one answers. For the advice in errors, `issuer` is

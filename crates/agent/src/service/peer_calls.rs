@@ -243,21 +243,29 @@ impl PeerHandler {
                 })
             })
             .map_err(|why| RpcError::Coded { code: sempre_api::codes::CONFIG_FILE, why })?;
-        let mut member = join.member;
-        member.node = record.next_node();
+        let member = Member { node: record.next_node(), ..join.member.clone() };
+        // The certificate does not depend on the node ID.
         let certificate = sign(&record, &member, &join.request)?;
         let (node, ca_certificate, cluster_id) =
             (member.node, record.trusted_cas(), cluster.id.clone());
         let engine = cluster.engine;
-        let fill = join.from_backup.map(|from| backups::seed_request(&member.name, &from));
-        let put =
-            Change::PutMember { member: Box::new(member), token_hash: Some(join.secret_hash) };
-        let change = match fill {
-            Some(fill) => Change::Together(vec![put, fill]),
-            None => put,
+        let fill = join.from_backup.as_ref().map(|from| backups::seed_request(&member.name, from));
+        let token_hash = Some(join.secret_hash.clone());
+        let mut changes = vec![Change::PutMember { member: Box::new(member), token_hash }];
+        changes.extend(fill);
+        changes.extend(join.receipt(&record, node, clock::now_unix_ms()));
+        let (joined, node) = match consensus.propose(clock::stamp(Change::Together(changes))).await
+        {
+            Ok(joined) => (joined, node),
+            // An earlier copy of this request may have succeeded, even after the first read.
+            Err(error @ ProposeError::Rejected(_)) => {
+                let now = consensus.read_barrier().await.map_err(refused)?;
+                let node = join.added_member(&now).ok_or_else(|| refused(error))?.node;
+                (now, node)
+            }
+            Err(error) => return Err(refused(error)),
         };
-        let missing_members =
-            consensus.propose(clock::stamp(change)).await.map_err(refused)?.ndb_missing_members();
+        let missing_members = joined.ndb_missing_members();
         let unreplicated = match self.service() {
             Ok(service) => service.unreplicated().await,
             Err(_) => Vec::new(),

@@ -443,7 +443,11 @@ impl ClusterState {
                     ));
                 }
                 self.tokens.push(token.clone());
-                event("token", "join token issued".into())
+                match &token.used_by {
+                    // The receipt of a join.
+                    Some(by) => event("token", format!("join token used by {by}")),
+                    None => event("token", "join token issued".into()),
+                }
             }
             Change::RaiseFeatureLevel { level, expect_version } => {
                 event("feature-level", self.raise_feature_level(*level, *expect_version)?)

@@ -4,7 +4,10 @@ use crate::{
     bad_input::rig::Member,
     common::{cluster::witness, until},
 };
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    fs,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 fn token(member: &Member, ttl: &str) -> String {
     member.sempre(&["token", "--ttl", ttl]).ok().out.trim().to_owned()
@@ -61,6 +64,33 @@ fn token_admits_exactly_one_member() {
         .map(|member| member["name"].as_str().unwrap().to_owned())
         .collect();
     assert_eq!(names, ["m1", "m2", "m3"]);
+}
+
+#[test]
+fn join_whose_answer_was_lost_is_repeated_only_by_the_same_machine() {
+    let first = Member::new("m1").serving(&[]);
+    let second = Member::with(witness("m2"));
+    let good = token(&first, "10min");
+    let (identity, key) = (second.dir.join("member.json"), second.dir.join("tls/join.json"));
+
+    // An attempt that reaches no member leaves its key. Nothing listens on the port of m2 yet.
+    let mut unreachable: sempre_net::JoinToken = good.parse().unwrap();
+    unreachable.addresses = vec![second.addresses()[3].1.to_string()];
+    assert_ne!(second.sempre(&["join", &unreachable.to_string()]).code, 0);
+    let kept = second.dir.join("tls/kept");
+    fs::hard_link(&key, &kept).unwrap();
+    second.sempre(&["join", &good]).ok();
+    assert!(!key.exists());
+    let joined = fs::read_to_string(&identity).unwrap();
+
+    // Another machine with the same name and addresses lacks the key.
+    fs::remove_file(&identity).unwrap();
+    second.sempre(&["join", &good]).refused(3, "SEMPRE-0041", &["already used by m2"]);
+
+    // A machine that got no answer has the key, and no identity.
+    fs::rename(&kept, &key).unwrap();
+    second.sempre(&["join", &good]).ok();
+    assert_eq!(fs::read_to_string(&identity).unwrap(), joined);
 }
 
 #[test]
