@@ -41,7 +41,7 @@ use crate::{
     routing::{commit_status::CommitStatus, standalone::StandaloneRouters, view},
 };
 use async_trait::async_trait;
-use checks::{check_restart, check_switchover, known, would_lose};
+use checks::{check_clone, check_restart, check_switchover, known, would_lose};
 use sempre_api::{
     Action, ActionError, AgentView, Backend, BackupRequest, PoolView, RaftView, Seen, Snapshot,
     action::Done, codes,
@@ -414,6 +414,10 @@ impl Backend for Service {
                 if record.primary.as_ref() == Some(&member) {
                     let why = format!("{member} is the primary");
                     return Err(codes::IS_PRIMARY.error(what, why));
+                }
+                if from_backup.is_none() {
+                    let snapshot = self.snapshot.borrow();
+                    snapshot.with_view(|view| check_clone(view, self.driver, &member, &what))?;
                 }
                 let message = format!("reinit of {member} requested");
                 let fill = from_backup.map(|from| backups::seed_request(&member, &from));

@@ -4,6 +4,7 @@
 //! in chunks, which the recipient requests one by one.
 
 mod donor;
+pub(crate) mod series;
 
 pub use donor::CloneDonor;
 
@@ -87,6 +88,7 @@ impl MysqlJob {
             upstream.unmanaged.is_none() || self.server.instance.flavour() == Flavour::Mysql,
             "an unmanaged MariaDB server cannot be cloned; if no other member replicates from it, create this cluster again from a new backup"
         );
+        self.refuse_other_series(from).await?;
         self.refuse_incomplete_clone(from).await?;
         self.stop(StopMode::Fast).await?;
         let identifier = self.system_identifier()?;

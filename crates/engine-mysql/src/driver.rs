@@ -94,6 +94,10 @@ impl Driver for MysqlDriver {
         ))
     }
 
+    fn clone_refusal(&self, recipient: u32, donor: u32) -> Option<String> {
+        crate::clone::series::refusal(self.0, recipient, donor)
+    }
+
     fn major_version(&self, version_num: u32) -> Option<u32> {
         Some(version_num / 100)
     }

@@ -2,7 +2,7 @@
 
 use crate::{
     MysqlJob, MysqlServer, audit,
-    clone::{COPY, GROUP, HISTORY},
+    clone::{COPY, GROUP, HISTORY, series::VERSION},
     driver::bad_parameter,
     group::{lineage::LINEAGE, transfer::TRANSFER},
     lacks::{CLONE_OBSTACLE, LACKS},
@@ -189,7 +189,7 @@ impl Instance for MysqlServer {
     }
 
     fn allows_other_site(&self, method: &str) -> bool {
-        [COPY, HISTORY, LACKS, CLONE_OBSTACLE].contains(&method)
+        [COPY, HISTORY, LACKS, CLONE_OBSTACLE, VERSION].contains(&method)
     }
 
     async fn peer_call(
@@ -207,6 +207,7 @@ impl Instance for MysqlServer {
             }
             HISTORY => self.serve_history().await,
             LACKS | CLONE_OBSTACLE => self.serve_lacks(method, body).await,
+            VERSION => self.serve_version().await,
             ADMIT => self.serve_admit(from).await,
             LINEAGE => self.serve_lineage().await,
             TRANSFER => self.serve_transfer(body).await,

@@ -100,7 +100,7 @@ impl MysqlServer {
     }
 
     /// Returns `None` for an unmanaged server, and for a release without the method.
-    async fn ask<T: DeserializeOwned>(
+    pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         member: &MemberId,
         method: &'static str,

@@ -106,6 +106,11 @@ pub trait Driver: Send + Sync {
         Ok(())
     }
 
+    /// Why a server with the version number `recipient` cannot be a clone of one with `donor`.
+    fn clone_refusal(&self, _recipient: u32, _donor: u32) -> Option<String> {
+        None
+    }
+
     /// The major version of a running server, if it can differ from the one that the cluster state
     /// records. It does for an engine that is upgraded one member at a time.
     fn major_version(&self, _version_num: u32) -> Option<u32> {

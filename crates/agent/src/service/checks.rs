@@ -2,10 +2,12 @@
 
 use super::maintenance;
 use sempre_api::{ActionError, Code, codes};
-use sempre_decide::{compare, leader, restart, rollback, sync::fences_needed};
-use sempre_engine::AgentSnapshot;
+use sempre_decide::{LeaderView, compare, leader, restart, rollback, sync::fences_needed};
+use sempre_engine::{AgentSnapshot, OptionalDriver};
 use sempre_member::clock;
-use sempre_model::{ClusterState, MemberId, Phase, cluster_state::Switchover};
+use sempre_model::{
+    ClusterState, MemberId, Phase, cluster_state::Switchover, observation::ProcessState,
+};
 
 pub fn known<'a>(
     record: &'a ClusterState,
@@ -19,6 +21,27 @@ pub fn known<'a>(
             format!("there is no member `{name}`; the members are {}", names.join(", ")),
         )
     })
+}
+
+/// Refuses to clone a member if every running server has a version that its own cannot clone.
+pub fn check_clone(
+    view: &LeaderView,
+    driver: OptionalDriver,
+    member: &MemberId,
+    what: &str,
+) -> Result<(), ActionError> {
+    let version = |name: &MemberId| {
+        view.database(name).filter(|it| it.process == ProcessState::Running)?.version_num
+    };
+    // The source of a standby site is not among its members.
+    let own = version(member).filter(|_| !view.record.is_standby_site());
+    let Some((driver, own)) = driver.0.zip(own) else { return Ok(()) };
+    let others = view.record.data_members().filter(|it| it.name != *member);
+    let refusals: Option<Vec<String>> =
+        others.filter_map(|it| version(&it.name)).map(|it| driver.clone_refusal(own, it)).collect();
+    let Some(why) = refusals.and_then(|mut all| all.pop()) else { return Ok(()) };
+    let next = "Install the same version on every member, and restart those with the older one. Then repeat the command.";
+    Err(codes::REFUSED.error(what, why).next(next))
 }
 
 /// Refuses a change of primary on a standby site.

@@ -87,6 +87,7 @@ impl MysqlJob {
             }
             needs_clone = has_left || is_errant || !donor.purged.is_within(&own);
             if needs_clone {
+                self.refuse_other_series(&donor.member).await?;
                 self.keep_unique_tables(&donor.member).await?;
             }
         }

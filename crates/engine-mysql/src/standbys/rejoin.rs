@@ -132,6 +132,7 @@ impl MysqlJob {
         saved: String,
     ) -> Result<Outcome> {
         // A member that must keep its data takes no turn from the others.
+        self.refuse_other_series(upstream).await?;
         let before = self.own_history().await;
         // A marked fault has a known cause.
         let is_explained = is_disk_full(&saved) || self.server.instance.fault().is_some();

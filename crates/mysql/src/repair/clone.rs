@@ -30,6 +30,8 @@ pub(crate) const MUST_MATCH: [&str; 5] = [
 ];
 /// The error code for a refusal by the donor.
 const REFUSED: u16 = 3862;
+/// The error code for a donor of another release series.
+const OTHER_SERIES: u16 = 3864;
 /// The donor's error code for too many concurrent clones.
 const TOO_MANY: &str = "3634";
 /// The pause before a busy donor is tried again.
@@ -102,6 +104,11 @@ impl Instance {
             match error {
                 Error::Server { code: REFUSED, message } if message.contains(TOO_MANY) => {
                     sleep(RETRY_INTERVAL).await;
+                }
+                Error::Server { code: OTHER_SERIES, message } => {
+                    return Err(Error::InvalidState(format!(
+                        "a clone needs the same release series on both servers; upgrade the older one. The database reported: {message}"
+                    )));
                 }
                 error => return Err(error),
             }
