@@ -15,6 +15,7 @@
 //! retention*), not per object, because the library can set headers only for all requests of a
 //! client.
 
+mod azure;
 mod config;
 mod credentials;
 mod lock;
@@ -85,11 +86,15 @@ fn is_final(error: &object_store::Error) -> bool {
         || !matches!(error, Generic { .. } | JoinError { .. })
 }
 
-/// Whether the key lacks a permission. `DeleteObjects` reports that for each object in a response
-/// with status 200, and the library keeps its code only in the message.
+/// Whether the key lacks a permission, or the object is immutable. A bulk deletion reports that for
+/// each object in a successful response, and the library keeps the code only in the message. Azure's
+/// code is an HTTP status, which is 409 for an immutable blob.
 fn is_denied(error: &object_store::Error) -> bool {
+    let text = error.to_string();
     matches!(error, object_store::Error::PermissionDenied { .. })
-        || error.to_string().ends_with("(code: AccessDenied)")
+        || ["(code: AccessDenied)", "(code: 403)", "(code: 409)"]
+            .iter()
+            .any(|it| text.ends_with(it))
 }
 
 /// The error with its root cause, which the library's message omits.

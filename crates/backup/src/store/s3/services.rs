@@ -1,7 +1,7 @@
 //! The clients of Azure Blob Storage and Google Cloud Storage. Both get an explicit key, so neither
 //! asks a metadata service.
 
-use super::{Client, S3, Tried, config::client_options};
+use super::{Client, S3, Tried, azure::ChecksumClient, config::client_options};
 use crate::{Error, Result, RetryPolicy};
 use object_store::{RetryConfig, azure::MicrosoftAzureBuilder, gcp::GoogleCloudStorageBuilder};
 use sempre_model::backup::{Bucket, BucketService, StoreAt};
@@ -26,6 +26,7 @@ fn client(service: BucketService, at: &Bucket, retry: RetryPolicy) -> Tried<Arc<
             let builder = MicrosoftAzureBuilder::new()
                 .with_account(&at.access_key_id)
                 .with_access_key(key)
+                .with_http_connector(ChecksumClient::new(&at.access_key_id, key, &options)?)
                 .with_container_name(&at.bucket);
             let builder =
                 at.endpoint.iter().cloned().fold(builder, MicrosoftAzureBuilder::with_endpoint);
