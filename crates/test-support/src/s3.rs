@@ -51,6 +51,8 @@ pub enum Fault {
     DoneSilent,
     /// Answers with this status without executing the request.
     Code(u16),
+    /// The same, with this error code of S3.
+    Named(u16, &'static str),
 }
 
 /// How the server differs from a nearby store that allows everything.
@@ -222,14 +224,16 @@ async fn answer(
     state.requests.fetch_add(1, Ordering::SeqCst);
     let next = state.faults.lock().unwrap().pop_front();
     let fault = next.or(*state.always.lock().unwrap()).unwrap_or(Fault::None);
-    let failed = |code: u16| {
-        let mut response = Response::new(Body::from("<Error><Code>Slow</Code></Error>".to_owned()));
+    let named = |code: u16, name: &str| -> Result<Response<Body>, HttpError> {
+        let mut response = Response::new(Body::from(format!("<Error><Code>{name}</Code></Error>")));
         *response.status_mut() = StatusCode::from_u16(code).unwrap();
         Ok(response)
     };
+    let failed = |code: u16| named(code, "Slow");
     match fault {
         Fault::Busy => return failed(503),
         Fault::Code(code) => return failed(code),
+        Fault::Named(code, name) => return named(code, name),
         _ => {}
     }
     let query = request.uri().query().unwrap_or_default().to_owned();

@@ -147,6 +147,21 @@ async fn a_store_without_conditional_writes_is_refused() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn probe_explains_the_refusals_of_alibaba_oss_and_tencent_cos() -> Result<()> {
+    let (_dir, server, store) = s3().await?;
+    for code in ["SecondLevelDomainForbidden", "PathStyleDomainForbidden"] {
+        server.faults([Fault::Named(403, code)]);
+        let error = store.probe().await.unwrap_err();
+        // After `Refused`, the store would be accepted for a copy.
+        assert!(matches!(&error, Error::Store { why, .. } if why.contains("host name")), "{error}");
+    }
+    server.faults([Fault::Named(400, "NotImplemented")]);
+    let error = store.probe().await.unwrap_err();
+    assert!(matches!(&error, Error::Refused(why) if why.contains("--copy-of")), "{error}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn missing_part_is_detected() -> Result<()> {
     let (_dir, _server, store) = s3().await?;
     let mut growing = store.append_new("wal/x").await?;

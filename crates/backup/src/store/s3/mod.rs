@@ -45,8 +45,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The answer of a store that knows a condition, and does not support it.
-const NOT_IMPLEMENTED: &str = "501 Not Implemented";
+/// The answers of a store that knows a condition, and does not support it.
+const NOT_IMPLEMENTED: [&str; 2] = ["501 Not Implemented", "<Code>NotImplemented</Code>"];
+/// The answers of a store that needs the bucket in the host name.
+const PATH_FORBIDDEN: [&str; 2] = ["SecondLevelDomainForbidden", "PathStyleDomainForbidden"];
 /// The longest pause between two attempts.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The lowest transfer rate that timeouts allow for, in bytes per second. A WAL segment may have 1
@@ -81,7 +83,7 @@ type Tried<T> = std::result::Result<T, object_store::Error>;
 /// Whether a retry would be useless.
 fn is_final(error: &object_store::Error) -> bool {
     use object_store::Error::{Generic, JoinError};
-    error.to_string().contains(NOT_IMPLEMENTED)
+    NOT_IMPLEMENTED.iter().any(|it| error.to_string().contains(it))
         || is_denied(error)
         || !matches!(error, Generic { .. } | JoinError { .. })
 }
@@ -145,8 +147,12 @@ impl S3 {
     pub async fn probe(&self) -> Result<()> {
         let key = format!("{PROBE}{:032x}", rand::random::<u128>());
         match self.put_new(&key, Bytes::from_static(b"one")).await {
-            Err(Error::Store { why, .. }) if why.contains(NOT_IMPLEMENTED) => {
+            Err(Error::Store { why, .. }) if NOT_IMPLEMENTED.iter().any(|it| why.contains(it)) => {
                 return Err(self.lacks_conditions());
+            }
+            Err(Error::Store { why, .. }) if PATH_FORBIDDEN.iter().any(|it| why.contains(it)) => {
+                let why = "the store needs the bucket in the host name, which sempre supports only for Alibaba OSS (oss-REGION.aliyuncs.com) and Tencent COS (cos.REGION.myqcloud.com). Name such an endpoint with --s3-endpoint, or allow path-style requests in the store";
+                return Err(Error::store("write", &key, &self.name, why));
             }
             put => put?,
         }
