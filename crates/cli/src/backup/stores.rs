@@ -100,6 +100,13 @@ fn gcs(text: &str, bucket: &mut Bucket) -> Option<()> {
     Some(())
 }
 
+/// Reads the key of a service account. Many organizations forbid such keys, so an error names the remedy.
+fn read_gcs_key(file: Option<&Path>, bucket: &mut Bucket) -> Result<(), Fail> {
+    let next = "Name a file with the JSON key of a service account. sempre cannot use an attached service account, workload identity federation or the credentials of a user. If your organization forbids new keys, have its administrator exempt one project from the constraint iam.disableServiceAccountKeyCreation, or use another store.";
+    read("--gcs-credentials", file, "the JSON key of a service account", |text| gcs(text, bucket))
+        .map_err(|fail| fail.next(next))
+}
+
 impl BucketOptions {
     /// Whether the options name a store.
     pub fn is_given(&self) -> bool {
@@ -151,12 +158,7 @@ impl CredentialOptions {
                     "a connection string that has AccountName and AccountKey",
                     |text| azure(text, bucket),
                 )?,
-                Some(BucketService::Gcs) => read(
-                    "--gcs-credentials",
-                    self.gcs_credentials.as_deref(),
-                    "the JSON key of a service account",
-                    |text| gcs(text, bucket),
-                )?,
+                Some(BucketService::Gcs) => read_gcs_key(self.gcs_credentials.as_deref(), bucket)?,
             }
             bucket.allow_http = bucket.endpoint.iter().any(|url| url.starts_with("http://"));
         }

@@ -91,6 +91,10 @@ fn google_cloud() {
     });
     runtime.spawn(axum::serve(listener, gcs_mock::router()).into_future());
     std::fs::write(machine.dir.join("account"), key.to_string()).unwrap();
+    machine.sh(r#"echo '{"type": "external_account"}' >federated
+        for options in '' '--gcs-credentials federated'; do
+            refused iam.disableServiceAccountKeyCreation backup init main --gcs bucket $options
+        done"#);
     check(&machine, "--gcs-credentials account --gcs bucket");
 }
 
