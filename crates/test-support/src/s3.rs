@@ -55,6 +55,8 @@ pub enum Fault {
     Named(u16, &'static str),
 }
 
+pub type UriFilter = fn(&str) -> bool;
+
 /// How the server differs from a nearby store that allows everything.
 #[derive(Clone, Debug, Default)]
 pub struct Behaviour {
@@ -68,6 +70,8 @@ pub struct Behaviour {
     pub ignores_conditions: bool,
     /// The bucket has a default retention of 30 days, and packs are retained until this date.
     pub packs_retained_until: Option<&'static str>,
+    /// Added to each listing for whose URI the function is true, as by many delete markers.
+    pub slow_listings: Option<(Duration, UriFilter)>,
 }
 
 /// A request that the server got.
@@ -248,6 +252,12 @@ async fn answer(
     state.log.lock().unwrap().push(logged.clone());
     let behaviour = state.behaviour.lock().unwrap().clone();
     tokio::time::sleep(behaviour.latency).await;
+    if let Some((delay, is_slow)) = behaviour.slow_listings
+        && logged.kind == "LIST"
+        && is_slow(&logged.uri)
+    {
+        tokio::time::sleep(delay).await;
+    }
     if behaviour.required_token.is_some_and(|it| logged.session_token.as_deref() != Some(it)) {
         return failed(403);
     }

@@ -2,13 +2,14 @@
 //! of every timeline, so that its cost does not grow with the age of the repository.
 
 use super::{
+    markers,
     names::{self, HISTORIES, OPEN_WAL, SegmentName, WAL},
     search::{LAST_SEGMENTS, Segments},
     writer::UPLOADS_MAX,
 };
 use crate::{
     Listed, Repository, Result, S3,
-    store::{Depth, Recent},
+    store::{Depth, Page, Recent},
     task::concurrently,
 };
 use sempre_model::{Lsn, Timeline};
@@ -54,7 +55,20 @@ pub(super) struct Keys {
     /// The partial objects. On S3, the prefix of each segment that has some.
     pub partial: Vec<Listed>,
     pub complete: Vec<Listed>,
-    listed_from: BTreeMap<Timeline, u64>,
+    pub listed_from: BTreeMap<Timeline, u64>,
+}
+
+impl Keys {
+    /// Joins the keys of several timelines.
+    pub fn join(timelines: Vec<Self>) -> Self {
+        let mut all = Self::default();
+        for keys in timelines {
+            all.partial.extend(keys.partial);
+            all.complete.extend(keys.complete);
+            all.listed_from.extend(keys.listed_from);
+        }
+        all
+    }
 }
 
 impl Repository {
@@ -124,7 +138,10 @@ impl Repository {
     /// one of the listings.
     pub(super) async fn wal_keys(&self, from: u64) -> Result<Keys> {
         if let Some(s3) = self.store.as_s3() {
-            return bucket_keys(s3, from).await;
+            return match tokio::time::timeout(markers::SCAN_TIMEOUT, oldest_partials(s3)).await {
+                Ok(oldest) => bucket_keys(s3, oldest?, from).await,
+                Err(_) => markers::keys(s3, &self.list_histories().await?, from).await,
+            };
         }
         let partial = self.store.list(OPEN_WAL).await?;
         let recent = Recent { from: format!("{from:016X}"), last: LAST_SEGMENTS as usize };
@@ -159,23 +176,25 @@ impl Repository {
     }
 }
 
-async fn bucket_keys(s3: &S3, from: u64) -> Result<Keys> {
-    let mut timelines = timelines_under(s3, OPEN_WAL).await?;
+/// The timelines that have partial segments, and the first page of each.
+type OldestPartials = (BTreeSet<Timeline>, Vec<Page>);
+
+async fn oldest_partials(s3: &S3) -> Result<OldestPartials> {
+    let timelines = timelines_under(s3, OPEN_WAL).await?;
     let first_page = |timeline: &Timeline| Segments::partial(s3, *timeline).page(0, FEW_SEGMENTS);
-    let partial = concurrently(timelines.iter().map(first_page)).await?;
+    let pages = concurrently(timelines.iter().map(first_page)).await?;
+    Ok((timelines, pages))
+}
+
+async fn bucket_keys(s3: &S3, oldest: OldestPartials, from: u64) -> Result<Keys> {
+    let (mut timelines, partial) = oldest;
     let complete = s3.page(WAL, None, FEW_SEGMENTS, Depth::Objects).await?;
     if complete.is_last && partial.iter().all(|page| page.is_last) {
         let partial = partial.into_iter().flat_map(|page| page.entries).collect();
         return Ok(Keys { partial, complete: complete.entries, ..Keys::default() });
     }
     timelines.extend(timelines_under(s3, WAL).await?);
-    let mut all = Keys::default();
-    for keys in concurrently(timelines.iter().map(|t| timeline_keys(s3, *t, from))).await? {
-        all.partial.extend(keys.partial);
-        all.complete.extend(keys.complete);
-        all.listed_from.extend(keys.listed_from);
-    }
-    Ok(all)
+    Ok(Keys::join(concurrently(timelines.iter().map(|t| timeline_keys(s3, *t, from))).await?))
 }
 
 async fn timeline_keys(s3: &S3, timeline: Timeline, from: u64) -> Result<Keys> {
@@ -186,7 +205,7 @@ async fn timeline_keys(s3: &S3, timeline: Timeline, from: u64) -> Result<Keys> {
     Ok(Keys { partial, complete, listed_from })
 }
 
-async fn timelines_under(s3: &S3, root: &str) -> Result<BTreeSet<Timeline>> {
+pub(super) async fn timelines_under(s3: &S3, root: &str) -> Result<BTreeSet<Timeline>> {
     let prefixes = s3.prefixes(root).await?;
     let timeline = |prefix: &String| Some(names::parse_key(prefix.trim_end_matches('/'), root)?.0);
     Ok(prefixes.iter().filter_map(timeline).collect())

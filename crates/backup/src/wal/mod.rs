@@ -12,6 +12,7 @@ mod fence;
 mod fetch;
 mod inventory;
 mod list;
+mod markers;
 mod names;
 mod partial;
 mod search;

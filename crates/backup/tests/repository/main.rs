@@ -19,6 +19,7 @@ mod s3;
 mod s3_wal;
 mod statistics;
 mod verify;
+mod versioning;
 mod wal;
 mod window;
 

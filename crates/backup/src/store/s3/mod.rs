@@ -66,6 +66,8 @@ pub struct S3 {
     /// Only S3 has Object Lock.
     signed: Option<Arc<lock::SignedClient>>,
     is_conditional: bool,
+    /// The time that a page of a listing may take beyond the timeout.
+    scan_time: Duration,
     name: Arc<str>,
     /// Empty, or it ends in `/`.
     prefix: Arc<str>,
@@ -128,6 +130,11 @@ impl S3 {
         Self { is_conditional: false, ..self }
     }
 
+    /// The same store, whose listings may take this much longer for each page.
+    pub(crate) fn with_scan_time(&self, scan_time: Duration) -> Self {
+        Self { scan_time, ..self.clone() }
+    }
+
     fn with_client(client: Arc<dyn Client>, name: &str, prefix: &str, retry: RetryPolicy) -> Self {
         let prefix = prefix.trim_matches('/');
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
@@ -136,6 +143,7 @@ impl S3 {
             client,
             signed: None,
             is_conditional: true,
+            scan_time: Duration::ZERO,
             name: name.into(),
             prefix: prefix.into(),
             retries,
@@ -220,7 +228,12 @@ impl S3 {
 
     /// Waits for a response, with a timeout that grows with the `bytes` to send.
     async fn in_time<T>(&self, bytes: usize, work: impl Future<Output = Tried<T>>) -> Tried<T> {
-        let limit = self.retries.policy.timeout + Duration::from_secs(bytes as u64 / SLOWEST);
+        self.within(Duration::from_secs(bytes as u64 / SLOWEST), work).await
+    }
+
+    /// Waits for a response, for the timeout plus `extra`.
+    async fn within<T>(&self, extra: Duration, work: impl Future<Output = Tried<T>>) -> Tried<T> {
+        let limit = self.retries.policy.timeout + extra;
         let done = tokio::time::timeout(limit, work).await;
         done.unwrap_or_else(|_| {
             let source = format!("no answer within {limit:?}").into();

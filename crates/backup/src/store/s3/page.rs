@@ -56,7 +56,8 @@ impl S3 {
                 page_token: page_token.take(),
                 ..PaginatedListOptions::default()
             };
-            let found = self.in_time(0, self.client.list_paginated(Some(&below), options)).await?;
+            let request = self.client.list_paginated(Some(&below), options);
+            let found = self.within(self.scan_time, request).await?;
             let prefixes = found.result.common_prefixes.iter().filter_map(|path| {
                 let key = format!("{}/", path.as_ref().strip_prefix(&*self.prefix)?);
                 Some(Listed { key, bytes: 0, written_unix_ms: 0 })

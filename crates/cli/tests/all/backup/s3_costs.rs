@@ -22,13 +22,7 @@ fn wal_is_batched_unless_commits_wait_and_credentials_are_replaced() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let server = runtime.block_on(Server::start_tls(&cluster.folder.path().join("s3"))).unwrap();
     let latency = Duration::from_millis(20);
-    let behaviour = Behaviour {
-        ignores_conditions: false,
-        required_token: None,
-        latency,
-        denies_deletes: true,
-        packs_retained_until: None,
-    };
+    let behaviour = Behaviour { latency, denies_deletes: true, ..Behaviour::default() };
     server.behave(behaviour.clone());
     let init = init_s3(&cluster, &server.config(), "TOPSECRET");
     cluster.ok(&init.iter().map(String::as_str).collect::<Vec<_>>());
