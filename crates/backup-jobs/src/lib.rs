@@ -37,7 +37,7 @@ pub use job::{
     ArchiveTask, BaseBackupTask, DrillTask, FenceTask, FilesTask, Job, JobResult, Seeded, Task,
     WorkerMessage, threads,
 };
-pub use location::{PeerEndpoint, RepositoryKey, RepositoryLocation, new_store};
+pub use location::{PeerEndpoint, RepositoryKey, RepositoryLocation, expect_suitable, new_store};
 pub use optional::{NoLog, OptionalEngine};
 pub use prune::{
     MassDeletion, Prune, PrunePlan, PruneReport, Pruned, SourcePlan, database_verdicts, retention,

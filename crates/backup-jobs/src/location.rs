@@ -193,3 +193,12 @@ pub async fn new_store(at: &StoreAt, endpoint: Option<&PeerEndpoint>) -> Result<
     }
     store(at, endpoint)
 }
+
+/// Makes the checks that apply only before a repository or a copy is created. One that exists must
+/// stay usable, above all in a recovery.
+pub async fn expect_suitable(at: &StoreAt, is_copy: bool) -> Result<()> {
+    match at {
+        StoreAt::S3(bucket) => s3(bucket)?.expect_lifecycle_rule(is_copy).await,
+        _ => Ok(()),
+    }
+}

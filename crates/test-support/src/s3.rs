@@ -72,6 +72,8 @@ pub struct Behaviour {
     pub packs_retained_until: Option<&'static str>,
     /// Added to each listing for whose URI the function is true, as by many delete markers.
     pub slow_listings: Option<(Duration, UriFilter)>,
+    /// The bucket has versioning, and these lifecycle rules in XML.
+    pub lifecycle_rules: Option<String>,
 }
 
 /// A request that the server got.
@@ -262,6 +264,17 @@ async fn answer(
         return failed(403);
     }
     let xml = |text: String| Ok(Response::new(Body::from(text)));
+    match (query.as_str(), behaviour.lifecycle_rules.as_deref()) {
+        ("versioning", Some(_)) => {
+            let status = "<Status>Enabled</Status>";
+            return xml(format!("<VersioningConfiguration>{status}</VersioningConfiguration>"));
+        }
+        ("lifecycle", Some("")) => return named(404, "NoSuchLifecycleConfiguration"),
+        ("lifecycle", Some(rules)) => {
+            return xml(format!("<LifecycleConfiguration>{rules}</LifecycleConfiguration>"));
+        }
+        _ => {}
+    }
     match (query.as_str(), behaviour.packs_retained_until) {
         ("object-lock", Some(_)) => {
             let rule =

@@ -64,3 +64,37 @@ async fn fence_avoids_delete_markers_and_a_full_listing_outlasts_them() -> Resul
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bucket_with_versioning_needs_a_lifecycle_rule() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let server = Server::start(dir.path()).await?;
+    let store = S3::new(&server.config(), HASTE)?;
+    store.expect_lifecycle_rule(false).await?;
+
+    let versions = "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>";
+    let markers =
+        "<Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>";
+    let both = format!("{versions}{markers}");
+    let rule = |filter: &str, actions: &str| {
+        format!("<Rule><ID>x</ID>{filter}<Status>Enabled</Status>{actions}</Rule>")
+    };
+    let (own, other) = ("<Filter><Prefix>here/</Prefix></Filter>", "<Prefix>other/</Prefix>");
+    let tagged = "<Filter><And><Prefix/><Tag><Key>k</Key><Value>v</Value></Tag></And></Filter>";
+    for (rules, is_copy, missing) in [
+        (String::new(), true, Some("old versions")),
+        (rule(other, &both), true, Some("old versions")),
+        (rule(tagged, &both), true, Some("old versions")),
+        (rule(own, &both).replace("Enabled", "Disabled"), true, Some("old versions")),
+        (rule(own, versions), true, None),
+        (rule(own, versions), false, Some("delete markers")),
+        (rule("<Filter/>", &both), false, None),
+        ([rule(own, versions), rule("<Prefix></Prefix>", markers)].concat(), false, None),
+    ] {
+        server.behave(Behaviour { lifecycle_rules: Some(rules.clone()), ..Behaviour::default() });
+        let refusal = store.expect_lifecycle_rule(is_copy).await.err().map(|it| it.to_string());
+        assert_eq!(refusal.is_some(), missing.is_some(), "{rules}: {refusal:?}");
+        assert!(refusal.unwrap_or_default().contains(missing.unwrap_or_default()), "{rules}");
+    }
+    Ok(())
+}

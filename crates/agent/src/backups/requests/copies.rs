@@ -11,7 +11,7 @@ use sempre_api::{
     codes,
 };
 use sempre_backup::{Error, Secret};
-use sempre_backup_jobs::{RepositoryLocation, new_store};
+use sempre_backup_jobs::{RepositoryLocation, expect_suitable, new_store};
 use sempre_engine::AgentSnapshot;
 use sempre_model::{
     ClusterState, MemberId,
@@ -142,6 +142,9 @@ impl BackupRequestHandler {
             (Err(Error::Refused(_)), StoreAt::S3(bucket)) => bucket.unconditional = true,
             (Ok(_), _) | (Err(Error::Refused(_)), StoreAt::Sftp(_)) => {}
             (Err(error), _) => return Err(failed(error)),
+        }
+        if !exists {
+            expect_suitable(&store, true).await.map_err(failed)?;
         }
         if let BackupChange::Copy { change: CopyChange::Put(_, copy), .. } = &mut change
             && store.is_unconditional()

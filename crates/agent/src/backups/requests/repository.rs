@@ -4,7 +4,7 @@ use super::{Answer, BackupRequestHandler, open, respond};
 use crate::proposal;
 use sempre_api::{ActionError, backup::responses::RepositoryChanged, codes};
 use sempre_backup::{Identity, Repository, Secret};
-use sempre_backup_jobs::{RepositoryLocation, new_store};
+use sempre_backup_jobs::{RepositoryLocation, expect_suitable, new_store};
 use sempre_member::clock;
 use sempre_model::{
     ClusterState, MemberId,
@@ -32,6 +32,7 @@ impl BackupRequestHandler {
         let made = async {
             let (at, endpoint) = self.access.store(record, location.store.clone());
             let store = new_store(&at, endpoint.as_ref()).await?;
+            expect_suitable(&at, false).await?;
             Repository::create(store, &key, identity).await
         };
         made.await.map_err(|error| codes::REPOSITORY.error(what, error.to_string()))?;

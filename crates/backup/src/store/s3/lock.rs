@@ -58,7 +58,7 @@ struct Retention {
 }
 
 /// The answer to a request for a setting.
-enum Setting<T> {
+pub(super) enum Setting<T> {
     Set(T),
     NotSet,
     /// The store does not support the request, or the key may not make it.
@@ -108,10 +108,13 @@ impl S3 {
         self.retrying("write", key, put).await
     }
 
-    async fn setting<T: DeserializeOwned>(&self, path: &str, name: &str) -> Result<Setting<T>> {
+    pub(super) async fn setting<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        name: &str,
+    ) -> Result<Setting<T>> {
         let request = || self.in_time(0, self.signed_get(path, name));
-        let (status, body) =
-            self.retrying("read the Object Lock setting of", path, request).await?;
+        let (status, body) = self.retrying("read a setting of", path, request).await?;
         let text = String::from_utf8_lossy(&body);
         Ok(match status {
             StatusCode::OK => quick_xml::de::from_str(&text).map_or(Setting::Unknown, Setting::Set),

@@ -11,13 +11,14 @@
 //!   not as a failure.
 //!
 //! Limits: a bucket with versioning or Object Lock keeps deleted objects as old versions, so it
-//! needs a lifecycle rule that expires them. Retention is set on the bucket (its *default
-//! retention*), not per object, because the library can set headers only for all requests of a
-//! client.
+//! needs a lifecycle rule that expires them ([`S3::expect_lifecycle_rule`]). Retention is set on the
+//! bucket (its *default retention*), not per object, because the library can set headers only for
+//! all requests of a client.
 
 mod azure;
 mod config;
 mod credentials;
+mod lifecycle;
 mod lock;
 mod page;
 mod parts;

@@ -131,5 +131,15 @@ fn bucket_without_conditional_writes_holds_only_a_copy() {
         refused conditional backup init main {store}"
     ));
     machine.protect("--dir $PWD/a");
+    // Backblaze B2 keeps every version by default.
+    let with_rules = |rules: &str| s3::Behaviour {
+        ignores_conditions: true,
+        lifecycle_rules: Some(rules.to_owned()),
+        ..s3::Behaviour::default()
+    };
+    server.behave(with_rules(""));
+    machine.sh(&format!("refused 'lifecycle rule' backup init off --copy-of main {store}"));
+    let action = "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>";
+    server.behave(with_rules(&format!("<Rule><Status>Enabled</Status>{action}</Rule>")));
     check_copy(&machine, &store);
 }
