@@ -199,6 +199,9 @@ pub async fn new_store(at: &StoreAt, endpoint: Option<&PeerEndpoint>) -> Result<
 pub async fn expect_suitable(at: &StoreAt, is_copy: bool) -> Result<()> {
     match at {
         StoreAt::S3(bucket) => s3(bucket)?.expect_lifecycle_rule(is_copy).await,
+        StoreAt::Sftp(at) if !is_copy => {
+            Sftp::new((**at).clone(), RetryPolicy::default()).expect_atomic_rename().await
+        }
         _ => Ok(()),
     }
 }

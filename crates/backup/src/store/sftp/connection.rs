@@ -36,6 +36,7 @@ pub type Tried<T> = Result<T, Error>;
 pub struct Connection {
     pub sftp: RawSftpSession,
     pub can_sync: bool,
+    pub can_link: bool,
     _ssh: Child,
 }
 
@@ -90,6 +91,7 @@ impl Connection {
             return Ok(Self {
                 sftp,
                 can_sync: version.extensions.contains_key("fsync@openssh.com"),
+                can_link: version.extensions.contains_key("hardlink@openssh.com"),
                 _ssh: ssh,
             });
         }

@@ -1,9 +1,10 @@
 //! A store in a directory of an SFTP server. It has the layout of a directory store.
 //!
 //! An object is written under a temporary name, synced and renamed. The protocol's own rename fails
-//! if the target exists, which [`Sftp::probe`] tests.
+//! if the target exists, which [`Sftp::probe`] and [`Sftp::expect_atomic_rename`] test.
 
 mod connection;
+mod race;
 
 use super::{Append, Listed, RetryPolicy, Store, dir::UNFINISHED, retry::Retries};
 use crate::{Error, Progress, Result, concurrently, names::PROBE};
@@ -87,10 +88,26 @@ impl Sftp {
             Err(Error::Exists { .. }) => "it cannot sync a file",
             second => second.map(|()| "its rename overwrites a file")?,
         };
-        Err(Error::Refused(format!(
-            "{} can hold only a copy (--copy-of), because {why}",
-            self.name
-        )))
+        Err(self.only_a_copy(why))
+    }
+
+    /// Refuses a server on which two writers can both rename a file to the same name.
+    pub async fn expect_atomic_rename(&self) -> Result<()> {
+        // A server executes the requests of one session in turn.
+        let opened = Connection::open(&self.at).await;
+        let other = &opened.map_err(|why| Error::store("write", UNFINISHED, &self.name, why))?;
+        let fault = self
+            .run("write", UNFINISHED, |on| async move {
+                let stem = self.path(&format!("{UNFINISHED}{:032x}", rand::random::<u128>()));
+                on.create_directory(parent(&stem)).await?;
+                race::find_fault([&on.sftp, &other.sftp], on.can_link, &stem).await
+            })
+            .await?;
+        fault.map_or(Ok(()), |why| Err(self.only_a_copy(why)))
+    }
+
+    fn only_a_copy(&self, why: &str) -> Error {
+        Error::Refused(format!("{} can hold only a copy (--copy-of), because {why}", self.name))
     }
 
     fn path(&self, key: &str) -> String {
