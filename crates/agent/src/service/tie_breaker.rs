@@ -3,7 +3,7 @@
 use super::Service;
 use crate::tie_breaker::{
     claims::Claims,
-    proof::{self, Race, Raced},
+    proof::{self, Race, Raced, TooSlow},
 };
 use anyhow::{Result, anyhow};
 use sempre_api::{Action, ActionError, action::Done, codes, tie_breaker::TieBreakerRequest};
@@ -93,7 +93,11 @@ impl Service {
             self.test_at(member, Some(race)).await?.ok_or_else(|| anyhow!("a member ran no race"))
         };
         let warning = proof::prove(&state, &place, location, ask).await.map_err(|why| {
-            codes::REFUSED.error(what, why.to_string()).next("Use one bucket with conditional writes, or a directory that both members mount from a third machine.")
+            let next = match why.downcast_ref::<TooSlow>() {
+                Some(TooSlow { lease_s, .. }) => format!("Use a nearer repository, or run `sempre config set lease_ttl_ms={lease_s}s` and try again. A longer lease delays a failover."),
+                None => "Use one bucket with conditional writes, or a directory that both members mount from a third machine.".to_owned(),
+            };
+            codes::REFUSED.error(what, why.to_string()).next(next)
         })?;
         message.extend(warning.map(|text| format!("\nwarning: {text}")));
         let mut done = self.replace_place(Some(place), message).await?;

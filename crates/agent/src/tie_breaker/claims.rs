@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use sempre_backup::{Error, Store, TIE_BREAKER};
 use sempre_backup_jobs::RepositoryLocation;
+use sempre_member::clock;
 use sempre_model::{ClusterState, NodeId, backup::StoreAt, tie_breaker::Place};
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -126,6 +127,20 @@ impl Claims {
         self.discard(ANCHOR).await;
     }
 
+    /// The time that a claim takes, ms. None if it fails.
+    pub async fn time_claim(&self, node: NodeId) -> Option<u64> {
+        let (name, began) = (format!("test-{:016x}", rand::random::<u64>()), clock::now_ms());
+        let claimed = self.claim(&name, node, 0, true).await;
+        let took_ms = clock::now_ms() - began;
+        self.discard(&name).await;
+        claimed.ok().map(|_| took_ms)
+    }
+
+    /// Removes the objects of a proof that has failed.
+    pub async fn discard_proof(&self) {
+        tokio::join!(self.discard(ANCHOR), self.discard(PROBE));
+    }
+
     pub async fn has_anchor(&self) -> Result<bool> {
         Ok(self.creator(ANCHOR).await?.is_some())
     }
@@ -155,11 +170,22 @@ impl Claims {
         self.create(&format!("{}-seen", u64::MAX), node).await.map(drop)
     }
 
+    /// Returns false if the probe exists. It need not survive a power failure, and a barrier would take
+    /// three round trips over SFTP.
+    async fn create_probe(&self) -> Result<bool> {
+        let content = rand::random::<NodeId>().to_string();
+        let created = self
+            .request(PROBE, |store, key| async move { store.put_new(&key, content.into()).await });
+        match created.await? {
+            Err(Error::Exists { .. }) => Ok(false),
+            created => Ok(created.map(|()| true)?),
+        }
+    }
+
     /// Fails if the store replaces an object that exists.
     pub async fn expect_conditions(&self) -> Result<()> {
         // The first write succeeds in a new directory.
-        let is_replaced =
-            self.create(PROBE, rand::random()).await? && self.create(PROBE, rand::random()).await?;
+        let is_replaced = self.create_probe().await? && self.create_probe().await?;
         ensure!(
             !is_replaced,
             "{} ignores the conditions of writes, so both members could win",

@@ -1,11 +1,12 @@
-//! Proves that two members see the same store, and that a race between them has one winner.
+//! Proves that two members see the same store, that a race between them has one winner, and that a
+//! claim ends before the lease does.
 
 use super::{claims::Claims, placement};
 use anyhow::{Context, Result, ensure};
 use sempre_backup_jobs::RepositoryLocation;
-use sempre_model::{ClusterState, MemberId, NodeId, backup::StoreAt, tie_breaker::Place};
+use sempre_model::{ClusterState, MemberId, NodeId, Policy, backup::StoreAt, tie_breaker::Place};
 use serde::{Deserialize, Serialize};
-use std::{net::IpAddr, time::Duration};
+use std::{collections::BTreeMap, fmt, net::IpAddr, time::Duration};
 use tokio::{task::spawn_blocking, time::timeout};
 
 /// The number of races. Each has several objects, so that some requests overlap.
@@ -28,6 +29,37 @@ pub struct Raced {
     objects: Vec<(bool, Option<NodeId>)>,
     machine: String,
     has_store: bool,
+    /// The time of a test claim, ms. Release 0.3.0 makes none.
+    #[serde(default)]
+    claim_ms: Option<u64>,
+}
+
+/// The error of a store in which a claim outlasts the primary's lease.
+#[derive(Debug, PartialEq, Eq)]
+pub struct TooSlow {
+    claim_ms: u64,
+    allowed_ms: u64,
+    /// A lease that leaves time for a claim that is twice as slow, seconds.
+    pub lease_s: u64,
+}
+
+impl TooSlow {
+    fn of(claim_ms: u64, policy: &Policy) -> Option<Self> {
+        let used_ms = policy.detect_ms + policy.heartbeat_ms + policy.lease_margin_ms;
+        let allowed_ms = policy.lease_ttl_ms.saturating_sub(used_ms);
+        let lease_s = (used_ms + 2 * claim_ms).div_ceil(1000);
+        (claim_ms > allowed_ms).then_some(Self { claim_ms, allowed_ms, lease_s })
+    }
+}
+
+impl fmt::Display for TooSlow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "a claim takes {} ms in this repository, but the lease leaves {} ms for it, so the primary's database would be killed whenever the standby is lost",
+            self.claim_ms, self.allowed_ms
+        )
+    }
 }
 
 impl Race {
@@ -47,7 +79,8 @@ impl Race {
         let objects = futures_util::future::try_join_all(attempts).await?;
         let at = state.backups.repositories[&self.place.repository].store.clone();
         let has_store = spawn_blocking(move || placement::is_on_this_machine(&at)).await?;
-        Ok(Raced { node, objects, machine: placement::machine_id(), has_store })
+        let claim_ms = claims.time_claim(node).await;
+        Ok(Raced { node, objects, machine: placement::machine_id(), has_store, claim_ms })
     }
 }
 
@@ -67,21 +100,37 @@ pub async fn prove<F: Future<Output = Result<Raced>>>(
     let claims = Claims::open(state, place.clone())?;
     claims.create_anchor(0).await?;
     let mut outcome = Ok(None);
+    // Each member's fastest claim counts, so that a short delay causes no refusal.
+    let mut fastest = BTreeMap::<NodeId, u64>::new();
     for round in 0..ROUNDS {
         let race = Race { place: place.clone(), round };
         let asked: Vec<_> =
             state.members.keys().map(|member| ask(member.clone(), race.clone())).collect();
-        let results: Result<Vec<_>> =
+        let results: Result<Vec<Raced>> =
             futures_util::future::join_all(asked).await.into_iter().collect();
         futures_util::future::join_all(Vec::from_iter(
             race.names().iter().map(|name| claims.discard(name)),
         ))
         .await;
+        for raced in results.iter().flatten() {
+            if let Some(ms) = raced.claim_ms {
+                let known = fastest.entry(raced.node).or_insert(ms);
+                *known = ms.min(*known);
+            }
+        }
         outcome = results.and_then(|results| judge(state, &location.store, &results));
         if outcome.is_err() {
-            claims.discard_anchor().await;
             break;
         }
+    }
+    if outcome.is_ok()
+        && let Some(slow) =
+            fastest.into_values().max().and_then(|ms| TooSlow::of(ms, &state.policy))
+    {
+        outcome = Err(anyhow::Error::msg(slow));
+    }
+    if outcome.is_err() {
+        claims.discard_proof().await;
     }
     outcome
 }
@@ -114,6 +163,15 @@ fn judge(state: &ClusterState, at: &StoreAt, results: &[Raced]) -> Result<Option
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn claim_that_outlasts_the_lease_gets_a_lease_that_suffices() {
+        let policy = Policy::default();
+        assert_eq!(TooSlow::of(1250, &policy), None);
+        let slow = TooSlow::of(1700, &policy);
+        assert_eq!(slow, Some(TooSlow { claim_ms: 1700, allowed_ms: 1250, lease_s: 5 }));
+        assert_eq!(TooSlow::of(3400, &Policy { lease_ttl_ms: 5000, ..policy }), None);
+    }
 
     #[test]
     fn races_of_release_0_3_0_keep_every_field() {

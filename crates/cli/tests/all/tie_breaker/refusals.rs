@@ -10,6 +10,7 @@ use crate::{
     upgrade::released::{POLICY, V0_2_0, upgrade, wait_for_level},
 };
 use sempre_test_support::s3::Behaviour;
+use std::time::Duration;
 
 #[test]
 fn unsuitable_repository_is_refused_and_nothing_changes() {
@@ -26,6 +27,11 @@ fn unsuitable_repository_is_refused_and_nothing_changes() {
         assert!(error.contains(why), "{error}");
         assert!(cluster.status().unwrap()["tie_breaker"].is_null());
     }
+    // A claim takes four requests, and the default lease leaves 1.25 s.
+    bucket.server.behave(Behaviour { latency: Duration::from_millis(330), ..Behaviour::default() });
+    let error = cluster.refused(&SET, "the tie-breaker was not set");
+    assert!(error.contains("lease_ttl_ms="), "{error}");
+    assert!(cluster.status().unwrap()["tie_breaker"].is_null());
     bucket.server.behave(Behaviour::default());
     cluster.ok(&SET);
     cluster.refused(&["backup", "detach", "main", "--yes"], "main is the tie-breaker");
