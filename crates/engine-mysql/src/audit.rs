@@ -5,6 +5,7 @@ mod copies;
 mod events;
 mod leftovers;
 mod repairs;
+mod server_ids;
 mod site;
 mod tables;
 mod warnings;
@@ -97,6 +98,8 @@ impl Auditor {
         }
         if has_standbys {
             findings.warnings.extend(copies::audit(server, session).await?);
+            let generation = audited.record.generation;
+            findings.warnings.extend(server_ids::audit(me, generation, session).await?);
         }
         findings.warnings.extend(self.tables.audit(server));
         findings.warnings.extend(self.leftovers.audit(me, &server.instance.layout));

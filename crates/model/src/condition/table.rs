@@ -268,6 +268,9 @@ conditions! {
         ForeignReplica = "foreign_replica", Warning;
         /// A replica that is not a member could acknowledge commits, and was disconnected.
         ForeignReplicaStopped = "foreign_replica_stopped", Warning;
+        /// A MariaDB or MySQL replica that is not a member has the server ID of the present primary
+        /// or of a later one. It can skip the transactions of that primary without an error.
+        ReplicaServerId = "replica_server_id", Warning;
         /// Only one server has the contents of some objects. They are missing after a change of
         /// primary.
         UnreplicatedObjects = "unreplicated_objects", Warning;

@@ -88,4 +88,8 @@ fn outside_replica(make: &EngineSetup) {
     assert_eq!(connection("report"), before);
     administer(&cluster, "a", "INSERT INTO t.w VALUES (1)");
     until("the row arrives", || (replica.run("SELECT id FROM t.w").ok()? == "1\n").then_some(()));
+
+    // A later primary will have this server id.
+    run("STOP SLAVE; SET GLOBAL server_id = 50; START SLAVE");
+    cluster.until_condition(Condition::ReplicaServerId, "has the server id 50");
 }
