@@ -10,7 +10,8 @@ const SHELL: &str = "shellcheck .ci/run scripts/*.sh packaging/qemu-export.sh \
     packaging/debian/post* packaging/debian/prerm";
 /// mypy checks only programs, not tests. It reads PyMongo's types from the drivers' environment.
 const PYTHON: &str = r#"
-    "$SEMPRE_LINTERS/bin/ruff" check --no-cache lab/src/mongodb crates/cli/tests/all/mongodb
+    "$SEMPRE_LINTERS/bin/ruff" check --no-cache lab/src/mongodb crates/cli/tests/all/mongodb \
+        crates/cli/tests/all/neighbors
     "$SEMPRE_LINTERS/bin/mypy" --strict --cache-dir "${CARGO_TARGET_DIR:-target}/mypy" \
         --python-executable "$SEMPRE_PYMONGO_PYTHON" lab/src/mongodb/client.py"#;
 const JAVASCRIPT: &str = r#"

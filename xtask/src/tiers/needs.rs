@@ -110,6 +110,7 @@ const OF_TESTS: &[Need] = &[
     need("Patroni", r#"test -x "$SEMPRE_PEERS/bin/patroni""#, "scripts/peers.sh"),
     SEAWEEDFS,
     need("Prometheus", r#"test -x "$SEMPRE_PROMETHEUS_BIN/promtool""#, "scripts/prometheus.sh"),
+    need("neighboring tools", "test -e /var/tmp/sempre-neighbors/ready", "scripts/neighbors.sh"),
     need("Azurite", "test -e /var/tmp/sempre-stores/ready", "scripts/stores.sh"),
     need(
         "OpenSSH",

@@ -15,6 +15,7 @@ mod manual;
 mod mariadb;
 mod mongodb;
 mod ndb;
+mod neighbors;
 mod off_site;
 mod operations;
 mod plans;

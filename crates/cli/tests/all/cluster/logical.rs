@@ -37,7 +37,7 @@ impl Reader {
 }
 
 /// Whether this standby has a usable copy of the slot.
-fn has_copy(cluster: &Cluster, name: &str, by_itself: bool) -> bool {
+pub fn has_copy(cluster: &Cluster, name: &str, by_itself: bool) -> bool {
     if by_itself {
         let sql = "select count(*) from pg_replication_slots \
              where slot_name = 'feed' and synced and not temporary";

@@ -6,7 +6,7 @@ mod alone;
 mod disaster;
 mod durability;
 mod encrypted;
-mod logical;
+pub mod logical;
 mod major_upgrade;
 mod restarts;
 mod resumed_clone;
