@@ -5,7 +5,7 @@ use anyhow::{Context, Result, bail, ensure};
 use async_trait::async_trait;
 use sempre_api::application::{Account, DRILL};
 use sempre_engine::applications::{
-    Applications, DrillSession, ExistingServer, InitOptions, Packaging, entries,
+    Applications, DrillSession, ExistingServer, InitOptions, PackageRules, Packaging, entries,
 };
 use sempre_member::{Config, Inherited};
 use sempre_mysql::{Flavour, Installation, Session, quoted};
@@ -34,6 +34,26 @@ impl Applications for MysqlDriver {
             if is_debian { "/run/mysqld/mysqld.sock" } else { "/var/lib/mysql/mysql.sock" };
         let servers = file.exists().then(|| (file, unit.to_owned())).into_iter().collect();
         Packaging { port: 3306, socket: Some(socket), servers }
+    }
+
+    fn package_rules(&self, config: &Config) -> Option<PackageRules> {
+        let installation = Installation::find(self.0, config.mariadb.bin_dir.as_deref()).ok()?;
+        let program = installation.program(self.0.server()).ok()?.canonicalize().ok()?;
+        // A profile applies to one path.
+        program.starts_with("/usr/sbin").then_some(match self.0 {
+            Flavour::Mariadb => PackageRules {
+                profile: "mariadbd",
+                profile_is_new: true,
+                data_dirs: &["/var/lib/mysql", "/var/lib/mariadb"],
+                owner: "mysql",
+            },
+            Flavour::Mysql => PackageRules {
+                profile: "usr.sbin.mysqld",
+                profile_is_new: false,
+                data_dirs: &["/var/lib/mysql"],
+                owner: "mysql",
+            },
+        })
     }
 
     async fn existing_server(&self, config: &Config) -> Result<Option<ExistingServer>> {

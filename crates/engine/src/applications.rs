@@ -17,6 +17,18 @@ pub struct Packaging {
     pub servers: Vec<(PathBuf, String)>,
 }
 
+/// The rules that a distribution's package imposes on its server program.
+pub struct PackageRules {
+    /// The file name of its AppArmor profile.
+    pub profile: &'static str,
+    /// Only newer packages have the profile, so an upgrade can install it.
+    pub profile_is_new: bool,
+    /// The package's data directories, which the profile allows.
+    pub data_dirs: &'static [&'static str],
+    /// The user to whom each upgrade of the package gives the files in those directories.
+    pub owner: &'static str,
+}
+
 /// A server that sempre does not manage yet.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct ExistingServer {
@@ -50,6 +62,11 @@ pub struct InitOptions {
 pub trait Applications: Send + Sync {
     /// The packages' conventions, and their servers on this machine.
     fn packaging(&self) -> Packaging;
+
+    /// The rules of the package, if the member runs a packaged program that has any.
+    fn package_rules(&self, _config: &Config) -> Option<PackageRules> {
+        None
+    }
 
     /// The server of the config file's `data_dir`, or else of its `config_file`.
     async fn existing_server(&self, config: &Config) -> Result<Option<ExistingServer>>;
