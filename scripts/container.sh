@@ -20,6 +20,15 @@ if [ ! -d "$where" ]; then
     rm -f "$where.new"/var/cache/apt/archives/*.deb
     mv "$where.new" "$where"
 fi
+# A test upgrades PostgreSQL to the newest minor version with these packages.
+if [ ! -d "$where/postgresql-upgrade" ]; then
+    mkdir -p "$where/postgresql-upgrade.new/partial"
+    apt-get install --yes --quiet=2 --download-only --reinstall --no-install-recommends \
+        -o Dir::State::status="$where/var/lib/dpkg/status" -o Dir::Cache::pkgcache= \
+        -o Dir::Cache::archives="$where/postgresql-upgrade.new" \
+        postgresql-common "postgresql-$(ls "$where/usr/lib/postgresql")" </dev/null >&2
+    mv "$where/postgresql-upgrade.new" "$where/postgresql-upgrade"
+fi
 # A test installs MariaDB from these packages, without a network.
 if [ ! -d "$where/mariadb" ]; then
     mkdir -p "$where/mariadb.new/partial"

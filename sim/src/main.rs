@@ -216,8 +216,8 @@ fn unreached(stats: &Stats, groups: bool) -> Vec<String> {
     let of_groups = group::leader::RULES.iter().map(|(r, _)| *r);
     let leader = leader.chain(of_groups.filter(|r| *r != "restore-in-place"));
     let member = member::RULES.iter().map(|(r, _)| *r).filter(|_| !groups);
-    // Only a pair of sites reaches this rule.
-    let member = member.filter(|r| *r != "fence-old-site");
+    // Only a pair of sites reaches the first rule, and no simulated program is replaced.
+    let member = member.filter(|r| !["fence-old-site", "restart-for-programs"].contains(r));
     let member = member.chain(group::member::RULES.iter().map(|(r, _)| *r));
     let leader = leader.filter(|rule| !stats.leader_rules.contains_key(rule));
     let member = member.filter(|rule| !stats.member_rules.contains_key(rule));

@@ -193,6 +193,10 @@ impl ControlLoop {
                 self.state.findings = findings;
             }
             Event::Unreplicated(objects) => self.state.unreplicated = objects,
+            Event::Programs(found) => {
+                self.state.changed = true;
+                self.state.programs = found.map(|it| *it);
+            }
             Event::HookFailures(warnings) => self.notices.hook_warnings = warnings,
             Event::Served(warnings) => self.notices.served_warnings = warnings,
             Event::Sessions(found) => self.notices.sessions = *found,

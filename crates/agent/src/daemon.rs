@@ -17,7 +17,7 @@ use crate::{
     control::{ControlLoop, EVENTS_MAX},
     hooks::{self, HookRunner},
     identity::{Admission, Refusal, SelfCheck, send_claims, watch_other_machines},
-    monitor::{audit, database::Watcher, database_log, disk, source, unmanaged},
+    monitor::{audit, database::Watcher, database_log, disk, programs, source, unmanaged},
     peer::{certificate::Renewal, transport::PeerTransport},
     routing::{
         commit_status::CommitStatus, drain_acks::DrainAcks, options, standalone::StandaloneRouters,
@@ -455,6 +455,12 @@ fn start_tasks(
         tasks.spawn(disk::watch_disk(host.dir.data(), data_file, hang.clone(), events.clone()));
         let auditor = instance.clone().auditor();
         tasks.spawn(audit::run(host.clone(), auditor, consensus.clone(), events.clone()));
+        tasks.spawn(programs::run(
+            host.clone(),
+            instance.clone(),
+            snapshot.clone(),
+            events.clone(),
+        ));
         tasks.spawn(service.comparer.clone().run_automatic());
         tasks.spawn(source::run(instance.clone(), snapshot.clone(), events.clone()));
         tasks.spawn(unmanaged::run(host.clone(), instance.clone(), events.clone()));

@@ -28,6 +28,8 @@ pub enum Event {
     Audited(Findings),
     /// The objects whose contents only this server has.
     Unreplicated(Vec<sempre_model::unreplicated::Unreplicated>),
+    /// The findings about the installed programs have changed.
+    Programs(Option<Box<sempre_model::software::Programs>>),
     /// The hooks whose last run failed.
     HookFailures(Vec<Warning>),
     /// The problems of the directories that other machines use.

@@ -5,6 +5,7 @@ pub mod database;
 pub mod database_log;
 pub mod disk;
 mod overload;
+pub mod programs;
 mod salvage;
 pub mod served;
 pub mod site_removal;

@@ -11,6 +11,7 @@ mod operations;
 mod peer_calls;
 mod plan_reports;
 mod reload;
+mod restart;
 mod rotation;
 mod sessions;
 mod site;
@@ -268,6 +269,7 @@ impl Service {
                 "Give a time in the future, or restart now with `sempre restart {member}`."
             )));
         }
+        self.check_return(&member).await?;
         let at = sempre_api::units::show_time(request.at_unix_ms);
         let message = format!("restart of {member} scheduled at {at}");
         self.commit(Change::ScheduleRestart { member, wish: request }, message).await
@@ -392,6 +394,7 @@ impl Backend for Service {
             }
             Action::Restart { member } => {
                 self.with_fresh_state(|snapshot| check_restart(snapshot, &member)).await?;
+                self.check_return(&member).await?;
                 let message = format!("restart of {member} requested");
                 self.commit(Change::RequestRestart(member), message).await
             }

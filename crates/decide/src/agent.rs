@@ -164,6 +164,10 @@ pub struct State {
     pub settings_differ: bool,
     /// The state version of the last restart request that was carried out.
     restarted_for: Option<u64>,
+    /// The last restart began without a request.
+    restarts_unasked: bool,
+    /// The last findings about the installed programs.
+    pub programs: Option<sempre_model::software::Programs>,
     pending_restart: Vec<String>,
     hba_error: Option<String>,
     /// The findings of the last audit of the running database.
@@ -278,6 +282,8 @@ impl State {
             warming: WarmUpStatus::default(),
             settings_differ: false,
             restarted_for: None,
+            restarts_unasked: false,
+            programs: None,
             pending_restart: Vec::new(),
             hba_error: None,
             findings: Default::default(),

@@ -187,7 +187,7 @@ pub enum Step {
     },
     /// Replace the data with that of an earlier point in time. The database is left stopped.
     RestoreInPlace(InPlace),
-    /// Stop and start, on request.
+    /// Stop and start, on request or to load replaced programs.
     Restart,
     /// Start a former primary read-only, without an upstream, so that reads work without a quorum.
     Rest,
@@ -216,7 +216,7 @@ pub struct Next {
 pub(crate) type Rule = fn(&Local) -> Option<Step>;
 
 /// The rule table: safety first, then the role, then maintenance.
-pub const RULES: [(&str, Rule); 12] = [
+pub const RULES: [(&str, Rule); 13] = [
     ("fence-old-primary", fence_old_primary),
     ("fence-old-site", site::member::fence_old_site),
     ("stay-fenced", stay_fenced),
@@ -228,6 +228,7 @@ pub const RULES: [(&str, Rule); 12] = [
     ("get-data", standby::get_data),
     ("be-standby", standby::be_standby),
     ("restart-on-request", restart_on_request),
+    ("restart-for-programs", standby::restart_for_programs),
     ("reload", reload),
 ];
 
@@ -245,12 +246,13 @@ const RULES_AHEAD: [(&str, Rule); 2] =
     [("fence-old-primary", fence_old_primary), ("keep-apart", rollback::keep_apart)];
 
 /// The rule table of a member of a standby site.
-pub const RULES_FOLLOWING: [(&str, Rule); 6] = [
+pub const RULES_FOLLOWING: [(&str, Rule); 7] = [
     ("fence-old-primary", fence_old_primary),
     ("get-data", site::member::get_data),
     ("take-archived", site::member::take_archived),
     ("be-standby", site::member::be_standby),
     ("restart-on-request", restart_on_request),
+    ("restart-for-programs", standby::restart_for_programs),
     ("reload", reload),
 ];
 

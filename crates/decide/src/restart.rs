@@ -153,6 +153,10 @@ fn judge(view: &LeaderView, member: &MemberId, wish: &ScheduledRestart) -> Verdi
     if let Some(why) = wish.only_if.unmet(Some(database), record.standby_leader() == Some(member)) {
         return Verdict::Drop(why);
     }
+    let programs = view.observation(member).and_then(|seen| seen.programs());
+    if let Some(Err(why)) = programs.and_then(|it| it.next_start.as_ref()) {
+        return Verdict::Wait(format!("the database of {member} would not start again: {why}"));
+    }
     match standbys_first(view, member).first() {
         Some(first) => {
             Verdict::Wait(format!("a pending parameter change must take effect on {first} first"))

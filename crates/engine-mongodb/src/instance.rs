@@ -7,9 +7,9 @@ use crate::{
     data_dir::{self, Marker},
     driver::bad_parameter,
     observe::observe,
-    private::Private,
     relay::Relay,
     server::log_summary,
+    trial::Trial,
 };
 use anyhow::Result;
 use async_trait::async_trait;
@@ -22,19 +22,16 @@ use sempre_engine::{
     Outcome, RouteOptions,
     validate::{UNCHANGED, unchecked},
 };
-use sempre_guard::kill_orphans;
 use sempre_member::clock;
 use sempre_model::{ClusterState, MemberId, observation::Database, unreplicated::Unreplicated};
 use sempre_route::Frontend;
 use std::{path::Path, sync::Arc, time::Duration};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// The errors of a server that shuts down.
 const SHUTTING_DOWN: [i64; 2] = [91, 11_600];
 /// The shortest interval between probes, ms. The server logs every connection.
 const PROBE_EVERY_MS: u64 = 10_000;
-/// The timeout of the trial start that checks new parameters.
-const TRIAL_TIMEOUT: Duration = Duration::from_secs(25);
 /// The interval between checks for the end of an adoption.
 const ADOPTION_POLL: Duration = Duration::from_secs(1);
 
@@ -138,21 +135,15 @@ impl Instance for Server {
             return Ok(true);
         }
         let own = self.own_settings().await.map_err(unchecked)?;
-        let _private = self.private.lock().await;
-        let data = self.file("trial");
-        // An agent that was killed during a trial has left its server running.
-        let _ = sempre_fs_util::run_blocking(|| kill_orphans(&data, Duration::ZERO));
-        sempre_fs_util::remove(&data).map_err(unchecked)?;
-        std::fs::create_dir_all(&data).map_err(unchecked)?;
-        let settings = self.settings(&own, &candidate.parameters);
-        let trial = async { Private::start(self, &data, settings).await?.kill().await };
-        let started = timeout(TRIAL_TIMEOUT, trial).await;
-        sempre_fs_util::remove(&data).map_err(unchecked)?;
-        match started {
-            Ok(Ok(())) => Ok(true),
-            Ok(Err(error)) => Err(bad_parameter(UNCHANGED, format!("{error:#}"))),
-            Err(_) => Ok(false),
+        match self.trial(&own, &candidate.parameters).await.map_err(unchecked)? {
+            Trial::Started => Ok(true),
+            Trial::Failed(why) => Err(bad_parameter(UNCHANGED, why)),
+            Trial::TimedOut => Ok(false),
         }
+    }
+
+    async fn check_restart(&self) -> Result<()> {
+        self.check_next_start().await
     }
 
     async fn apply_rotation(&self, state: &ClusterState) -> Result<()> {

@@ -32,6 +32,7 @@ mod start;
 mod steps;
 mod stopped;
 mod tools;
+mod trial;
 
 pub use backup::validate_server;
 pub use client::Connection;

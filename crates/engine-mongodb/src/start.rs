@@ -20,7 +20,7 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// The file with the cluster parameters with which the server last started.
-const WORKING_FILE: &str = "working.json";
+pub const WORKING_FILE: &str = "working.json";
 const POLL: Duration = Duration::from_millis(25);
 /// After this wait for its turn, a member checks again whether it may discard its data.
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -136,6 +136,13 @@ impl Instance for MysqlServer {
         }
     }
 
+    async fn check_restart(&self) -> Result<()> {
+        let mut candidates =
+            vec![self.parameters(&self.record()), self.configuration.started_with()];
+        candidates.dedup();
+        Ok(self.instance.check_restart(&candidates).await?)
+    }
+
     async fn apply_rotation(&self, state: &ClusterState) -> Result<()> {
         crate::rotation::apply(self, state).await
     }

@@ -217,6 +217,12 @@ impl Instance for NdbMember {
         checked.map(|()| true).map_err(|error| refused(format!("{error:#}")))
     }
 
+    async fn check_restart(&self) -> Result<()> {
+        sempre_fs_util::run_blocking(|| self.programs.version(crate::programs::DATA_NODE))?;
+        let parameters = crate::sql_node::parameters(self.parameters(&self.record()));
+        Ok(self.sql.check_restart(&[parameters]).await?)
+    }
+
     fn configuration_error(&self) -> Option<String> {
         None
     }

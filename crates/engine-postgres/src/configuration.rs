@@ -1,10 +1,10 @@
-//! Checks of a configuration with the server binary, before a change or an adoption.
+//! Checks of a configuration with the server binary, before a change, a restart or an adoption.
 
 use crate::{
-    POSTGRESQL,
+    POSTGRESQL, PostgresServer,
     server::{describe, encryption_of},
 };
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use sempre_api::{Action, ActionError, codes};
 use sempre_consensus::COMMAND_BYTES_MAX;
 use sempre_engine::{
@@ -58,6 +58,45 @@ pub async fn check_change(
         return Ok(());
     }
     Err(refusal)
+}
+
+/// Checks the installed programs, and tries the configurations that the next start can use.
+pub async fn check_restart(server: &PostgresServer) -> Result<()> {
+    let instance: &Instance = &server.instance;
+    let record = server.record();
+    let running = &instance.installation;
+    let installed = sempre_fs_util::run_blocking(|| Installation::at(&running.bin_dir))?;
+    ensure!(
+        installed.major == running.major,
+        "{} now has PostgreSQL {}, but the data directory has version {}",
+        running.bin_dir.display(),
+        installed.major,
+        running.major
+    );
+    let last = instance.last_good();
+    let earlier_rules = last.accepted.as_ref().map(|it| it.rules.clone()).unwrap_or_default();
+    let rules = instance.client_rules(&record.hba).unwrap_or_else(|_| earlier_rules.clone());
+    let mut candidates = vec![Configuration { parameters: server.parameters(&record), rules }];
+    candidates.extend(last.accepted);
+    candidates
+        .extend(last.started.map(|parameters| Configuration { parameters, rules: earlier_rules }));
+    candidates.dedup();
+    let mut reason = String::new();
+    for candidate in candidates {
+        let parameters = candidate.parameters.clone();
+        let state = ClusterState { parameters, ..ClusterState::default() };
+        let encryption = encryption_of(&state, server.own_certificate());
+        match instance.check_start(&candidate, encryption, &BTreeSet::new()).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(rejection)) => reason = rejection.reason,
+            // A trial needs disk space and a readable control file. It says nothing without them.
+            Err(error) => {
+                tracing::warn!(%error, "the restart is allowed without a trial start");
+                return Ok(());
+            }
+        }
+    }
+    bail!("PostgreSQL rejects its configuration: {reason}")
 }
 
 /// The names of the PostgreSQL parameters that an action sets or resets.

@@ -164,6 +164,14 @@ impl Instance for PostgresServer {
         configuration::check_change(&self.instance, current, candidate).await.map(|()| true)
     }
 
+    async fn check_restart(&self) -> Result<()> {
+        configuration::check_restart(self).await
+    }
+
+    fn is_load_error(&self, replication_error: &str) -> bool {
+        replication_error.contains(sempre_postgres::RECEIVER_LIBRARY)
+    }
+
     fn override_notes(&self, action: &Action) -> Vec<String> {
         let me = &self.instance.me;
         let note = |name: &String| {

@@ -120,6 +120,16 @@ pub trait Instance: Send + Sync {
         candidate: &Candidate,
     ) -> Result<bool, ActionError>;
 
+    /// Fails if the running server would not start again with the installed programs and its
+    /// configuration files. A server that can fall back to earlier parameters passes. The check
+    /// leaves the running server alone.
+    async fn check_restart(&self) -> Result<()>;
+
+    /// Whether the server's replication error says that it cannot load a part of its programs.
+    fn is_load_error(&self, _replication_error: &str) -> bool {
+        false
+    }
+
     /// Notes about local settings that override the parameters which an action changes.
     fn override_notes(&self, _action: &Action) -> Vec<String> {
         Vec::new()

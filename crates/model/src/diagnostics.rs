@@ -1,6 +1,6 @@
 //! The facts that a heartbeat's `busy`, `notes` and failing process state describe in words.
 
-use crate::{Observation, codes::Code, legacy};
+use crate::{Observation, codes::Code, legacy, software::Programs};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -8,7 +8,7 @@ use std::{borrow::Cow, collections::BTreeMap};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Diagnostics {
-    /// The member stops its database for a requested restart.
+    /// The member stops its database for a restart.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_restarting: bool,
     /// The error code of a database that cannot be started.
@@ -23,6 +23,9 @@ pub struct Diagnostics {
     /// Why `pg_hba.conf` has not taken effect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hba_error: Option<String>,
+    /// The findings about the installed programs, if there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub programs: Option<Programs>,
     /// The error of each failing archiver, by repository.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub archiver_errors: BTreeMap<String, String>,
@@ -40,6 +43,11 @@ fn known_code<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Code>
 }
 
 impl Observation {
+    /// The findings about its installed programs.
+    pub fn programs(&self) -> Option<&Programs> {
+        self.diagnostics.as_ref()?.programs.as_ref()
+    }
+
     /// The facts behind its texts, from a member of any release.
     pub fn diagnostics(&self) -> Cow<'_, Diagnostics> {
         match &self.diagnostics {

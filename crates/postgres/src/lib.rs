@@ -55,6 +55,7 @@ pub use server::in_use::user_of;
 pub use server::inspect::{DataDir, Foreign};
 pub use server::installation::{Installation, VERSIONS};
 pub use server::instance::{Base, Instance, Layout, StartCommand, Upstream};
+pub use server::log::RECEIVER_LIBRARY;
 pub use server::private::PrivateServer;
 pub use server::roles::{ADMIN_ROLE, REPLICATION_ROLE, RoleCheck, RoleFacts, verifier};
 pub use server::session::{ServerEntry, Session, admin_options};

@@ -34,6 +34,7 @@ impl Service {
                 return self.commit(change, format!("operation {id} cancelled")).await;
             }
             OperationRequest::BeginRollingRestart {} => {
+                self.check_return_of_all().await?;
                 (None, OperationChange::BeginRollingRestart)
             }
             OperationRequest::RenewRollingRestart { id } => (Some(id), OperationChange::Renew(id)),

@@ -139,6 +139,7 @@ impl Handler for PeerHandler {
             }
             (ANNOUNCE, Caller::Member(name)) => self.announce(name, read(&body)?).await,
             (CHECK, _) => write(&self.service()?.check_here(&read(&body)?).await),
+            (super::restart::CHECK_RESTART, _) => write(&self.service()?.check_own_restart().await),
             (super::audit::AUDIT_ADD, _) => {
                 self.service()?.audit.merge(read(&body)?);
                 write(&())

@@ -2,6 +2,7 @@
 
 pub(super) mod advice;
 mod member;
+mod programs;
 
 use super::{
     MemberRole, MemberState, MemberStatus, Status, group, health, replica_set, repositories,

@@ -20,6 +20,7 @@ use sempre_model::{
     operation::OperationChange,
     restart::ScheduledRestart,
     site::SiteChange,
+    software::Programs,
     webhook::{Url, Webhook, WebhookChange},
 };
 use serde_json::json;
@@ -59,6 +60,15 @@ const CASES: &[Case] = &[
         apply(it, Change::SetPaused(true));
         apply(it, Change::SetMaintenance(true));
         set_process(it, "m2", ProcessState::Hung);
+    }),
+    (ProgramsReplaced, |it| replace_programs(it, false)),
+    (ProgramsReplaced, |it| {
+        apply(it, Change::SetMaintenance(true));
+        replace_programs(it, false);
+    }),
+    (ProgramsIncompatible, |it| {
+        change_database(it, "m2", |database| database.streaming_from = None);
+        replace_programs(it, true);
     }),
     (DatabaseDoesNotStart, |it| set_process(it, "m1", ProcessState::Failing("error".into()))),
     (DatabaseDoesNotStart, |it| set_process(it, "m2", ProcessState::Failing("error".into()))),
@@ -105,6 +115,13 @@ fn needs_restart(snapshot: &mut Snapshot, names: &[&str], parameter: &str) {
     for name in names {
         change_database(snapshot, name, |it| it.pending_restart = vec![parameter.into()]);
     }
+}
+
+fn replace_programs(snapshot: &mut Snapshot, blocks_replication: bool) {
+    let replaced = Some("/bin/server".to_owned());
+    let programs = Programs { replaced, blocks_replication, ..Programs::default() };
+    let seen = &mut snapshot.seen.get_mut(&id("m2")).unwrap().observation;
+    seen.diagnostics.get_or_insert_default().programs = Some(programs);
 }
 
 fn retains(snapshot: &mut Snapshot, bytes: u64) {
@@ -156,6 +173,9 @@ fn back_up(snapshot: &mut Snapshot, name: &str, alarms: &[&str]) {
 fn start(cluster: &mut Snapshot, name: &str) {
     let healthy = snapshot("m1").database(&id(name)).cloned().unwrap();
     change_database(cluster, name, |database| *database = healthy);
+    if let Some(found) = &mut cluster.seen.get_mut(&id(name)).unwrap().observation.diagnostics {
+        found.programs = None;
+    }
 }
 
 /// Makes the changes of a command, and then those of the agents that execute it.
@@ -170,6 +190,10 @@ fn run(it: &mut Snapshot, command: &str) {
         }
         ["switchover", "--cancel"] => apply(it, Change::CancelSwitchover),
         ["restart", name, "--cancel"] => apply(it, Change::CancelRestart(id(name))),
+        ["restart", "--rolling"] => {
+            assert!(!it.record.paused, "a paused cluster refuses it");
+            ["restart m2", "restart m3", "restart m1"].into_iter().for_each(|step| run(it, step));
+        }
         ["restart", name] => {
             assert_eq!(it.with_view(|view| restart_refusal(view, &id(name))), None);
             // The agent restarts no server that hangs.

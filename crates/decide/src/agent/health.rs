@@ -33,12 +33,14 @@ impl State {
         let error_if =
             |is_it: bool| self.last_failure.as_ref().filter(|_| is_it).map(Failure::to_string);
         let archivers = self.backups.errors.iter();
+        let pid = self.guard.postmaster.as_ref().map(|server| server.pid.unsigned_abs());
         Diagnostics {
             is_restarting: self.busy.is_some() && self.last_job == Some(Job::Step(Step::Restart)),
             failure_code: failure.filter(|_| is_failing).and_then(|failure| failure.code),
             clone_error: error_if(matches!(self.failed_job, Some(Job::Step(Step::Clone { .. })))),
             rejoin_error: error_if(matches!(self.failed_job, Some(Job::Step(Step::Rejoin { .. })))),
             hba_error: self.hba_error.clone(),
+            programs: self.programs.clone().filter(|programs| Some(programs.pid) == pid),
             archiver_errors: archivers.map(|(name, why)| (name.clone(), why.to_string())).collect(),
             switchover_waits_for: self.why_not.switchover.clone(),
             restore_waits_for: self.why_not.restore.clone(),

@@ -107,7 +107,15 @@ impl State {
                 self.retry_at = now + 1_000;
             }
         }
-        done.propose
+        let mut propose = done.propose;
+        if *job == Job::Step(member::Step::Restart) && self.restarts_unasked {
+            // The restart also completes a request that has arrived since it began.
+            let is_requested = self.record.restarts.contains_key(&self.me);
+            propose.retain(|change| is_requested || !matches!(change, Change::RestartDone(_)));
+            let text = format!("{} restarts, because its programs were replaced", self.me);
+            propose.push(Change::Note { rule: "programs".into(), text });
+        }
+        propose
     }
 
     /// Applies the failure of `job`. `stored` reads the applied state from the disk.

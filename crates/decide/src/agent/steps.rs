@@ -55,6 +55,9 @@ impl State {
             let sample = rollback::sample_to_match(&self.view(now, &self.voters()));
             self.history.compared_with = sample;
         }
+        if *job == Job::Step(member::Step::Restart) {
+            self.restarts_unasked = !self.record.restarts.contains_key(&self.me);
+        }
         if let Job::Step(member::Step::SetSync { .. }) = job {
             // A position that was sampled earlier is no longer valid.
             self.applied.sync_since = None;

@@ -248,3 +248,25 @@ pub(super) fn be_standby(local: &Local) -> Option<Step> {
         _ => None,
     }
 }
+
+/// Restarts a standby that cannot replicate with the programs that have replaced its own. The new
+/// process runs those programs, so the rule fires once for each replacement.
+pub(super) fn restart_for_programs(local: &Local) -> Option<Step> {
+    let (record, database) = (record(local), local.database);
+    let programs = local.view.observation(local.view.me)?.programs()?;
+    let helps = programs.blocks_replication
+        && programs.next_start == Some(Ok(()))
+        && database.pid == Some(programs.pid)
+        && database.streaming_from.is_none();
+    let is_standby = local.running
+        && local.armed.is_none()
+        && database.role == Role::Standby
+        && !is_designated_primary(local);
+    // A new primary accepts no clients until enough standbys stream from it.
+    let has_source = record.is_settled() || matches!(record.phase, Phase::Promoting { .. });
+    let may = !record.paused
+        && record.maintenance.is_none()
+        && record.upgrades.running().is_none()
+        && !outdated(local);
+    (helps && is_standby && has_source && may).then_some(Step::Restart)
+}

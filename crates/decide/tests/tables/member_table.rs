@@ -6,7 +6,9 @@ use sempre_decide::member::{DataDir, Local, RULES, Step, next};
 use sempre_model::{
     Engine, Generation, Lsn, MemberId, Phase, SyncSet, Timeline,
     cluster_state::{Cause, Switchover},
+    diagnostics::Diagnostics,
     observation::{Database, ProcessState, Role},
+    software::Programs,
 };
 
 /// The data that a [`Local`] borrows.
@@ -171,8 +173,39 @@ fn table() -> Vec<(&'static str, Situation, Step)> {
         ("get-data", empty, Step::Clone { from: name("m1"), discard: false }),
         ("be-standby", stopped, Step::StartStandby { upstream: Some(name("m0")) }),
         ("restart-on-request", asked, Step::Restart),
+        ("restart-for-programs", with_new_programs(serving("m2"), Some(Ok(()))), Step::Restart),
         ("reload", differs, Step::Reload),
     ]
+}
+
+/// The member cannot replicate, because its programs were replaced.
+fn with_new_programs(mut it: Situation, next_start: Option<Result<(), String>>) -> Situation {
+    let me = it.all.me.to_string();
+    let database = it.all.database(&me);
+    (database.pid, database.streaming_from) = (Some(7), None);
+    let replaced = Some("/bin/server".to_owned());
+    let programs = Some(Programs { pid: 7, replaced, blocks_replication: true, next_start });
+    let diagnostics = Diagnostics { programs, ..Diagnostics::default() };
+    it.all.observation(&me).diagnostics = Some(Box::new(diagnostics));
+    it
+}
+
+#[test]
+fn only_a_standby_that_would_start_is_restarted_for_new_programs() {
+    let restarts = |it: &Situation| it.next() == Some(("restart-for-programs", Step::Restart));
+    let ready = |it: Situation| with_new_programs(it, Some(Ok(())));
+    assert!(!restarts(&ready(serving("m0"))), "a primary");
+    assert!(!restarts(&with_new_programs(serving("m2"), None)), "the installation is incomplete");
+    assert!(!restarts(&with_new_programs(serving("m2"), Some(Err("broken".into())))));
+    assert!(!restarts(&ready(Situation::of(Cluster3::fencing("m2")))));
+    assert!(restarts(&ready(Situation::of(Cluster3::promoting("m2")))), "the primary needs it");
+
+    let mut paused = ready(serving("m2"));
+    paused.all.record.paused = true;
+    assert!(!restarts(&paused));
+    let mut restarted = ready(serving("m2"));
+    restarted.all.database("m2").pid = Some(8);
+    assert!(!restarts(&restarted), "the findings concern the former process");
 }
 
 /// A primary that reaches no other member. Its lease has ended, and its guard has stopped the

@@ -50,6 +50,7 @@ const RULES: &[(&[Condition], On, &[Condition])] = &[
     (&[PrimaryUnreachable], On::Any, FEWER_COPIES),
     (&[PrimaryUnreachable], On::Any, &[ArchiveStopped]),
     (&[ConnectionsNearlyExhausted], On::Same, &[NotWritable]),
+    (&[ProgramsIncompatible], On::Same, &[NotReplicating]),
     (DOWN, On::Primary, OUTAGE),
     (DOWN, On::Standby, FEWER_COPIES),
     (&[NotReplicating, SecondaryNotReady, ReceiveLag, DataDiffers], On::Standby, FEWER_COPIES),

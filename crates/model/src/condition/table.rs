@@ -229,6 +229,13 @@ conditions! {
         SocketMissing = "socket_missing", Warning, Run("restart");
         /// Changed parameters take effect only after a restart of the member's database.
         RestartNeeded = "restart_needed", Warning, Run("restart");
+        /// The programs of the member's database were replaced, usually by a package upgrade. The
+        /// server runs the old version until it is restarted.
+        ProgramsReplaced = "programs_replaced", Warning,
+            Run("maintenance off"), Run("resume"), Run("restart");
+        /// The programs of a standby were replaced, and its running server cannot load the new
+        /// library for replication. The agent restarts it unless the cluster is paused.
+        ProgramsIncompatible = "programs_incompatible", Warning, Wait, Run("restart");
         /// The member's database did not start with the current configuration. It runs with the
         /// last one that worked.
         ConfigurationRejected = "configuration_rejected", Warning, Run("config edit");

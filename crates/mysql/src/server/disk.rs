@@ -240,7 +240,7 @@ impl Instance {
 }
 
 /// The newest MariaDB release recorded in the data directory.
-fn release_of_data(dir: &Path) -> Option<(u32, u32)> {
+pub(crate) fn release_of_data(dir: &Path) -> Option<(u32, u32)> {
     let noted = VERSIONS.iter().filter_map(|name| fs::read_to_string(dir.join(name)).ok());
     noted.filter_map(|version| release_in(&version)).max()
 }

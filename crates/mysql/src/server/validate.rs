@@ -2,7 +2,7 @@
 
 use crate::{
     Error, Flavour, Instance, Result, Session,
-    server::{instance::error_lines, options::PLUGINS, parameters::literal},
+    server::{disk::release_of_data, instance::error_lines, options::PLUGINS, parameters::literal},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,6 +57,42 @@ impl Instance {
     /// Why the server would not start with these options. Unknown names are no error.
     pub async fn rejected_options(&self, all: &BTreeMap<String, String>) -> Result<Option<String>> {
         Ok(self.read_options(all).await?.error)
+    }
+
+    /// Fails if the installed server program cannot run, cannot read the member's files, is too old
+    /// for the data, or rejects each of these sets of options.
+    pub async fn check_restart(&self, candidates: &[BTreeMap<String, String>]) -> Result<()> {
+        let program = self.flavour().server();
+        // AppArmor can forbid the directory. The real option file is written again at each start.
+        let file = self.layout.config_dir.join("check.cnf");
+        if !file.exists() {
+            fs::write(&file, "").map_err(Error::io("write", &file))?;
+        }
+        let mut read = self.installation.command(program)?;
+        read.arg(format!("--defaults-file={}", file.display())).arg("--version");
+        read.stdin(Stdio::null());
+        crate::server::instance::finish(program, read).await?;
+
+        let installed = sempre_fs_util::run_blocking(|| self.installation.release_now())?;
+        let needed = match self.flavour() {
+            Flavour::Mariadb => release_of_data(&self.layout.data_dir).unwrap_or_default(),
+            // MySQL upgrades its data at each start, and has no file that names their release.
+            Flavour::Mysql => self.installation.release,
+        };
+        if installed < needed {
+            return Err(Error::NotInstalled(format!(
+                "`{program}` is now of release {}.{}, but the data need {}.{} or later",
+                installed.0, installed.1, needed.0, needed.1
+            )));
+        }
+        let mut rejection = None;
+        for options in candidates {
+            rejection = self.rejected_options(options).await?;
+            if rejection.is_none() {
+                break;
+            }
+        }
+        rejection.map_or(Ok(()), |why| Err(Error::Program { program, why }))
     }
 
     /// Has the server program read the options and print its help. It opens no data.

@@ -20,8 +20,13 @@ const SEARCHED_LINES: usize = 500;
 /// The agent's own logins cause this message during each start. It would hide why a start fails.
 const REFUSED_LOGIN: &str = "FATAL:  the database system is starting up";
 
+/// The library that each new WAL receiver loads. That of another minor version may not fit the
+/// running server.
+pub const RECEIVER_LIBRARY: &str = "libpqwalreceiver.so";
+
 /// Parts of the messages with which replication fails.
-const REPLICATION_ERRORS: [&str; 11] = [
+const REPLICATION_ERRORS: [&str; 12] = [
+    RECEIVER_LIBRARY,
     "could not connect to the primary server",
     "could not start WAL streaming",
     "could not receive data from WAL stream",

@@ -3,7 +3,7 @@
 use super::{
     WITHOUT_DATA,
     advice::{self, another_replicates, unless_no_quorum},
-    has_no_copy,
+    has_no_copy, programs,
 };
 use crate::{
     codes,
@@ -216,6 +216,7 @@ fn database_warnings(
         _ => {}
     }
     health::database(name, database, found);
+    found.extend(programs::warning(snapshot, name));
     if !database.pending_restart.is_empty() {
         let mut all = snapshot.seen.values().filter_map(|seen| seen.observation.database.as_ref());
         found.push(Condition::RestartNeeded.of(name).warning(
@@ -257,6 +258,14 @@ fn standby(
 ) {
     let (name, is_delayed) = (&member.name, member.tags.is_delayed());
     if is_delayed && database.replays_backlog {
+        return retained_log(snapshot, member, found);
+    }
+    if programs::block_replication(snapshot, name) {
+        found.push(Condition::NotReplicating.of(name).warning(
+            format!("{name} is not replicating"),
+            database.replication_error.as_deref().unwrap_or("its programs were replaced"),
+            "wait until its database has been restarted; its data are intact",
+        ));
         return retained_log(snapshot, member, found);
     }
     let state = &snapshot.record;

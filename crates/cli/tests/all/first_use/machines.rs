@@ -120,6 +120,12 @@ fn packaged_postgresql_becomes_a_cluster_in_six_commands() {
     machines.drill_and_reboot(&format!(
         "psql -q {url} -c 'create temp table a ()'; {psql} -c 'table t'"
     ));
+    // A standby that reconnects loads the new library for replication.
+    let reconnect = format!(
+        "{psql} -c 'select pg_terminate_backend(pid) from pg_stat_replication'
+         psql {url} -c \"create table t$(date +%s%N) ()\""
+    );
+    super::package_upgrade::upgrade(&machines.0, "/postgresql-upgrade/*.deb", &reconnect);
 }
 
 #[test]
@@ -138,4 +144,8 @@ fn packaged_mariadb_becomes_a_cluster_in_six_commands() {
         "mariadb -h 10.0.0.3 -P 6432 -u app -p{password} app -e 'DO 1'; mariadb -h 127.0.0.1 -u old -px -e 'DO 1'
          runuser -u nobody -- mariadb -u old -px -Ne 'SELECT * FROM d.t'"
     ));
+    let write = format!(
+        "mariadb -h 10.0.0.3 -P 6432 -u app -p{password} app -e \"CREATE TABLE t$(date +%s%N) (id int PRIMARY KEY)\""
+    );
+    super::package_upgrade::upgrade(&machines.0, "/mariadb/mariadb-server*.deb", &write);
 }

@@ -6,6 +6,7 @@ mod console;
 mod engines;
 pub mod machines;
 mod mail;
+mod package_upgrade;
 mod smoke;
 mod team;
 
