@@ -115,7 +115,7 @@ fn new_cluster((name, id): (&str, String), engine: Engine, topology: Topology) -
 }
 
 /// Refuses a first member or a policy with which the cluster could not work.
-fn check_new_cluster(
+pub fn check_new_cluster(
     config: &Config,
     (driver, topology): (OptionalDriver, Topology),
     policy: &Policy,

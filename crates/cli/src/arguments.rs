@@ -111,6 +111,9 @@ pub enum Task {
         /// database parameter, such as `parameters.max_connections=200`; may be repeated
         #[arg(long, value_name = "KEY=VALUE")]
         set: Vec<String>,
+        /// Run the checks and list the settings that an adoption changes, but change nothing
+        #[arg(long, conflicts_with_all = ["standby_of", "from_backup"])]
+        dry_run: bool,
         #[command(flatten)]
         database: NewDatabase,
         #[command(flatten)]

@@ -87,17 +87,17 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
         Task::Init { cluster, set, recovery, .. } if recovery.from_backup => {
             from_backup::init(&global, cluster, &set, &recovery)
         }
-        Task::Init { cluster, engine, standby_of, topology, set, database, recovery } => {
+        Task::Init { cluster, engine, standby_of, topology, set, database, dry_run, recovery } => {
             from_backup::refuse_options(&global, &recovery)?;
             let name = |default| cluster.as_deref().unwrap_or(default);
             match standby_of {
                 Some(token) => site::init(&global, (name("standby"), &token), engine, &set),
-                None => member::init(
+                None => member::init::run(
                     &global,
                     name("main"),
                     (engine.unwrap_or_default().in_topology(topology), topology),
-                    &set,
-                    database.options(),
+                    (&set, database.options()),
+                    dry_run,
                 ),
             }
         }

@@ -64,7 +64,7 @@ fn check_host(data: &Path, member: &Member, hosts: &[&str]) -> Result<()> {
 
 /// Checks what can be known without stopping the server. Returns the name of its set, if it has
 /// one, and the servers of that set, if it tells them.
-async fn check(config: &Config, own: &Settings) -> Result<(Option<String>, Vec<String>)> {
+pub async fn check(config: &Config, own: &Settings) -> Result<(Option<String>, Vec<String>)> {
     let data = MemberDir::new(config).data();
     let value = |name: &str| own.get(name).and_then(Value::as_str);
     let mut set_name = value(SET_NAME).map(str::to_owned);

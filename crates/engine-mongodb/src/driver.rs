@@ -11,8 +11,12 @@ use async_trait::async_trait;
 use sempre_api::{ActionError, codes};
 use sempre_engine::{
     BackupEngine, Driver, Host, Instance, Reader, RestoredCluster, RouteOption, RouteOptions,
-    ScratchServer, StoredParameter, compare::DataReader, demo::Demo,
-    member_settings::must_be_equal, tools::Tools,
+    ScratchServer, StoredParameter,
+    compare::DataReader,
+    demo::Demo,
+    member_settings::must_be_equal,
+    server_settings::{NewCluster, SettingsPlan},
+    tools::Tools,
 };
 use sempre_member::{Config, MemberDir};
 use sempre_model::Engine;
@@ -56,6 +60,10 @@ impl Driver for MongoDriver {
 
     async fn preview_adoption(&self, config: &Config) -> Result<Vec<String>> {
         adopt::preview(config).await
+    }
+
+    async fn plan_settings(&self, cluster: &NewCluster<'_>) -> Result<SettingsPlan> {
+        crate::server_settings::plan(cluster).await
     }
 
     async fn prepare_restored(&self, _: &Config, cluster: &RestoredCluster) -> Result<Vec<Change>> {

@@ -26,6 +26,7 @@ mod relay;
 mod rotation;
 mod seeding;
 mod server;
+mod server_settings;
 mod set_config;
 mod settings;
 mod start;

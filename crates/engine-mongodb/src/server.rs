@@ -35,7 +35,7 @@ pub const PASSWORD_FILE: &str = "admin.password";
 /// The file with the settings of the running server.
 pub const RUNNING_FILE: &str = "running.json";
 /// The directory of the server's certificate.
-const TLS_DIR: &str = "tls";
+pub const TLS_DIR: &str = "tls";
 /// How much of the log is searched for the cause of an exit, bytes.
 const LOG_TAIL_BYTES: u64 = 256 << 10;
 /// The longest excerpt of one log entry, in characters.

@@ -61,13 +61,6 @@ impl MysqlJob {
         if !options.is_empty() && old.has_named_hosts().await? {
             parameters.entry("skip_name_resolve".into()).or_insert("0".into());
         }
-        if !options.is_empty() && instance.flavour() == Flavour::Mariadb {
-            keep_mariadb_defaults(
-                &mut parameters,
-                &options,
-                instance.installation.release >= (11, 6),
-            );
-        }
         match self.first_timeline(old.source.as_deref(), &old.history) {
             Ok(timeline) => {
                 old.take(instance, password).await?;
@@ -215,22 +208,6 @@ impl MysqlJob {
             }
         }
         false
-    }
-}
-
-/// Adds the parameters without which the agent's settings would change what applications see.
-fn keep_mariadb_defaults(
-    parameters: &mut BTreeMap<String, String>,
-    options: &Options,
-    has_uca_default: bool,
-) {
-    // With a binary log, only a superuser could create triggers and functions.
-    if !options.contains_key("log_bin") {
-        parameters.entry("log_bin_trust_function_creators".into()).or_insert("1".into());
-    }
-    // The agent's `character_set_server` would select `utf8mb4_general_ci`.
-    if has_uca_default && !options.contains_key("character_set_server") {
-        parameters.entry("collation_server".into()).or_insert("utf8mb4_uca1400_ai_ci".into());
     }
 }
 

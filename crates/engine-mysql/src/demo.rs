@@ -3,7 +3,10 @@
 use crate::driver::MysqlDriver;
 use anyhow::Result;
 use async_trait::async_trait;
-use sempre_engine::demo::{Demo, Login, READER, USER};
+use sempre_engine::{
+    demo::{Demo, Login, READER, USER},
+    member_settings::Parameters,
+};
 use sempre_member::{Config, MemberDir};
 use sempre_mysql::{ADMIN, Flavour, Installation, Session};
 use std::{net::SocketAddr, path::PathBuf};
@@ -13,6 +16,11 @@ use tokio::net::TcpStream;
 impl Demo for MysqlDriver {
     fn needs_tls(&self) -> bool {
         self.0 == Flavour::Mysql
+    }
+
+    fn reduce_memory(&self, parameters: &mut Parameters) {
+        // Without the parameter, the schema is off. It takes about 100 MB in each server.
+        parameters.remove("performance_schema");
     }
 
     fn url(&self, login: &Login, address: SocketAddr) -> String {

@@ -1,13 +1,18 @@
 //! The [`Driver`] implementation for MariaDB and MySQL.
 
-use crate::{MysqlServer, routing, unmanaged};
+use crate::{MysqlServer, routing, server_settings, unmanaged};
 use anyhow::{Result, ensure};
 use async_trait::async_trait;
 use sempre_api::{ActionError, codes};
 use sempre_engine::{
     BackupEngine, Driver, Host, Instance, Reader, RestoredCluster, RouteOption, RouteOptions,
-    ScratchServer, StoredParameter, compare::DataReader, demo::Demo,
-    member_settings::must_be_equal, tools::Tools, unmanaged::PreparedSource,
+    ScratchServer, StoredParameter,
+    compare::DataReader,
+    demo::Demo,
+    member_settings::must_be_equal,
+    server_settings::{Advice, NewCluster, SettingsPlan},
+    tools::Tools,
+    unmanaged::PreparedSource,
 };
 use sempre_model::{Engine, Lsn, Timeline, observation::Database};
 use sempre_model::{Topology, cluster_state::Secrets, command::Change, rotation::Secret};
@@ -113,6 +118,22 @@ impl Driver for MysqlDriver {
     async fn preview_adoption(&self, config: &sempre_member::Config) -> Result<Vec<String>> {
         // A stopped server, or one that requires a password, is checked when the agent runs.
         Ok(crate::unreplicated::before_adoption(self.0, config).await.unwrap_or_default())
+    }
+
+    async fn plan_settings(&self, cluster: &NewCluster<'_>) -> Result<SettingsPlan> {
+        server_settings::plan(self.0, cluster).await
+    }
+
+    fn setting_advice(&self) -> &'static [Advice] {
+        match self.0 {
+            Flavour::Mariadb => &server_settings::MARIADB_ADVICE,
+            Flavour::Mysql => &server_settings::MYSQL_ADVICE,
+        }
+    }
+
+    fn value_after_reset(&self, name: &str) -> Option<&'static str> {
+        let own = sempre_mysql::MYSQL_OWN_DEFAULTS.into_iter().find(|(known, _)| *known == name);
+        own.filter(|_| self.0 == Flavour::Mysql).map(|(_, value)| value)
     }
 
     fn parameter_name(&self, name: &str) -> String {

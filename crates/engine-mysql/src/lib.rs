@@ -25,6 +25,7 @@ mod rotation;
 mod routing;
 mod scheduler;
 mod server;
+mod server_settings;
 mod standbys;
 mod tools;
 mod unblock;

@@ -1,6 +1,6 @@
 //! The [`Driver`] implementation for PostgreSQL.
 
-use crate::{PostgresServer, configuration, routing};
+use crate::{PostgresServer, configuration, routing, server_settings};
 use anyhow::Result;
 use async_trait::async_trait;
 use sempre_api::{ActionError, codes};
@@ -8,7 +8,11 @@ use sempre_backup_jobs::{BackupEngine, ScratchServer};
 use sempre_decide::restart::STANDBYS_FIRST_ON_INCREASE;
 use sempre_engine::{
     Driver, Host, Instance, Reader, RouteOption, RouteOptions, StoredParameter,
-    compare::DataReader, demo::Demo, member_settings::must_be_equal, tools::Tools,
+    compare::DataReader,
+    demo::Demo,
+    member_settings::must_be_equal,
+    server_settings::{Advice, NewCluster, SettingsPlan},
+    tools::Tools,
 };
 use sempre_member::Config;
 use sempre_model::{Engine, Policy};
@@ -69,6 +73,14 @@ impl Driver for PostgresDriver {
 
     async fn preview_adoption(&self, config: &Config) -> Result<Vec<String>> {
         configuration::preview_adoption(config).await
+    }
+
+    async fn plan_settings(&self, cluster: &NewCluster<'_>) -> Result<SettingsPlan> {
+        server_settings::plan(cluster).await
+    }
+
+    fn setting_advice(&self) -> &'static [Advice] {
+        &server_settings::ADVICE
     }
 
     fn initial_policy(&self, names_client_tls: bool) -> Policy {

@@ -16,6 +16,7 @@ mod monitor;
 mod rotation;
 mod routing;
 mod server;
+mod server_settings;
 mod steps;
 mod tools;
 mod unmanaged;

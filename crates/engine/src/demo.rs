@@ -28,6 +28,9 @@ pub trait Demo: Send + Sync {
         false
     }
 
+    /// Adjusts the parameters of a new cluster, so that several servers fit on one machine.
+    fn reduce_memory(&self, _parameters: &mut crate::member_settings::Parameters) {}
+
     /// The `pg_hba.conf` lines, if the engine has such rules.
     fn hba(&self) -> Option<Vec<String>> {
         None

@@ -1,6 +1,7 @@
 //! The part of an engine that needs no running server.
 
 use crate::compare::DataReader;
+use crate::server_settings::{Advice, NewCluster, SettingsPlan};
 use crate::{
     Host, Instance, Reader, RouteOption, RouteOptions, demo::Demo, tools::Tools,
     unmanaged::PreparedSource,
@@ -121,6 +122,23 @@ pub trait Driver: Send + Sync {
     /// The result is empty if there is nothing to report. The server and its files are not changed.
     async fn preview_adoption(&self, _config: &Config) -> Result<Vec<String>> {
         Ok(Vec::new())
+    }
+
+    /// The parameters with which the first server of a new cluster keeps its own values, and the
+    /// settings that its adoption changes. Nothing is changed or created.
+    async fn plan_settings(&self, _cluster: &NewCluster<'_>) -> Result<SettingsPlan> {
+        Ok(SettingsPlan::default())
+    }
+
+    /// The changes of parameters that `sempre doctor` can propose.
+    fn setting_advice(&self) -> &'static [Advice] {
+        &[]
+    }
+
+    /// The value that a parameter gets instead of being removed. Without the parameter, the server
+    /// would have a default of sempre that can harm other programs.
+    fn value_after_reset(&self, _name: &str) -> Option<&'static str> {
+        None
     }
 
     /// Prepares the data directory that `init --from-backup` has restored, so that the first start

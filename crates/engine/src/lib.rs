@@ -22,6 +22,7 @@ pub mod member_settings;
 mod optional;
 pub mod peer_call;
 mod route_options;
+pub mod server_settings;
 mod snapshot;
 pub mod tools;
 pub mod unmanaged;

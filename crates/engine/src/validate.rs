@@ -188,7 +188,16 @@ fn set_parameters(
             }
         }
         let entry = parameters.entry(name.clone()).or_default();
-        let Some(value) = value else { continue };
+        let Some(value) = value else {
+            let own = driver.value_after_reset(&name);
+            if let Some(own) =
+                own.filter(|_| entry.is_none() && record.parameters.contains_key(&name))
+            {
+                *entry = Some(own.to_owned());
+                message += &format!("; {name} is now {own}, the default of {}", engine.name());
+            }
+            continue;
+        };
         let refused = |why| driver.bad_parameter(&format!("`{name}` was not changed"), why);
         let stored = driver.stored_parameter(&name, value).map_err(refused)?;
         if entry.is_some() && *entry != stored.value {

@@ -62,7 +62,7 @@ pub use server::installation::Installation;
 pub use server::instance::{Command, Instance, Layout, error_lines};
 pub use server::observe::{Watch, flushed, version};
 pub use server::options::{Options, filters, outside, shared};
-pub use server::parameters::{Outcome, check_parameter};
+pub use server::parameters::{Outcome, check_parameter, is_same};
 pub use server::process::Process;
 pub use server::resources::{
     data_bytes, open_files_limit, open_files_option, prepare_options, tablespace_count,
@@ -70,6 +70,7 @@ pub use server::resources::{
 };
 pub use server::restore_account::{RESTORE_ACCOUNT, RESTORE_ACCOUNT_CALL};
 pub use server::schedule::{EventPlan, SCHEDULER, scheduler_wanted};
+pub use server::settings::adoption::{AdoptedSettings, MYSQL_OWN_DEFAULTS};
 pub use server::settings::{Recovery, Settings};
 
 use sempre_model::MemberId;

@@ -3,8 +3,10 @@
 mod import;
 mod options;
 pub(crate) mod rules;
+mod settings;
 
 pub use import::{Import, ServerFiles};
+pub use settings::kept_defaults;
 
 use crate::{
     DataDir, Encryption, Error, Instance, Result, Settings, command, files,

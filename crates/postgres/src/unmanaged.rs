@@ -102,7 +102,7 @@ impl Instance {
         }
         let Facts { config_file, hba_file, ident_file, tls, .. } = facts;
         let files = ServerFiles { config_file, hba_file, ident_file };
-        let import = Import::of_remote(files, &facts.values, &facts.hba);
+        let import = Import::of_remote(files, &facts.values, &facts.hba, major);
         let system_identifier = session.system_identifier;
         Ok(Source { session, host, port, major, system_identifier, tls, import })
     }

@@ -42,7 +42,7 @@ pub struct SetupArgs {
     /// Accept every proposal, and ask nothing
     #[arg(long, short)]
     pub yes: bool,
-    /// Run the checks and show the steps, but change nothing
+    /// Run the checks, and show the steps and the settings that an adoption changes, but change nothing
     #[arg(long)]
     pub dry_run: bool,
     /// Do not use systemd. Start `sempre run` yourself, and repeat the command to finish

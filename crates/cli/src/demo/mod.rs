@@ -34,6 +34,7 @@ use sempre_api::{
     Action, ActionError, Client, Status,
     status::{MemberState, Warning},
 };
+use sempre_engine::{member_settings::Parameters, server_settings::NewCluster};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -128,9 +129,19 @@ async fn run_cluster(
     let cluster = (sites[0].name, setup::new_cluster_id());
     let engine = (crate::engines::driver(how.engine), how.topology);
     let policy = crate::member::policy(how.engine, &[])?;
-    let secrets = setup::init(&first.config, cluster, engine, policy, Vec::new())
-        .await
-        .map_err(|error| Fail::agent("cannot create the first member", &error))?;
+    let failed = |error: anyhow::Error| Fail::agent("cannot create the first member", &error);
+    let (driver, chosen) = (engine.0.required()?, Parameters::new());
+    let new = NewCluster {
+        config: &first.config,
+        topology: how.topology,
+        policy: &policy,
+        chosen: &chosen,
+    };
+    let mut parameters = driver.plan_settings(&new).await.map_err(failed)?.kept;
+    driver.demo().reduce_memory(&mut parameters);
+    let changes = Vec::from_iter(crate::member::init::parameter_change(&parameters));
+    let secrets =
+        setup::init(&first.config, cluster, engine, policy, changes).await.map_err(failed)?;
     agents.start(first)?;
     if how.engine.default_topology().forms_with_all_members() {
         progress.step("starting the NDB nodes");

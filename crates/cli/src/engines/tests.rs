@@ -94,6 +94,23 @@ fn parameters_are_set_and_reset_in_any_spelling() {
     );
 }
 
+#[test]
+fn mysql_compresses_its_binary_log_neither_after_a_reset_nor_without_a_warning() {
+    let (name, mysql) = ("binlog_transaction_compression", driver(Engine::Mysql));
+    let warns = |state: &ClusterState| {
+        let mut all = mysql.0.unwrap().setting_advice().iter();
+        all.any(|it| it.set[0].0 == name && it.when.is_none() && it.applies(&state.parameters))
+    };
+    let mut state = ClusterState::default();
+    assert!(warns(&state), "the cluster of an earlier release lacks the parameter");
+    state.parameters.insert(name.into(), "ON".into());
+    let reset = Action::SetParameters([(name.to_owned(), None)].into());
+    let (change, _) = configuration(mysql, &state, reset).unwrap();
+    state.apply(&Command { at_unix_ms: 1, change }).unwrap();
+    assert_eq!(state.parameters[name], "OFF");
+    assert!(!warns(&state));
+}
+
 /// A bad `pg_hba` line leaves the policy and the parameters of the same request as they were.
 #[test]
 fn a_configuration_is_changed_as_a_whole_or_not_at_all() {

@@ -2,6 +2,7 @@
 
 pub mod daemon;
 pub mod device_helper;
+pub mod init;
 pub mod recover;
 
 use crate::{
@@ -11,9 +12,9 @@ use crate::{
 };
 use sempre_agent::setup;
 use sempre_api::{Action, apply_policy_changes, codes};
-use sempre_engine::{applications::InitOptions, validate::configuration};
+use sempre_engine::validate::configuration;
 use sempre_member::{Inherited, MemberDir};
-use sempre_model::{Engine, MemberKind, Policy, Topology, command::Change, policy::PolicyError};
+use sempre_model::{Engine, MemberKind, Policy, command::Change, policy::PolicyError};
 use sempre_net::JoinToken;
 use std::collections::BTreeMap;
 
@@ -77,82 +78,6 @@ pub fn describe(inherited: &Inherited, routed_port: u16) -> Vec<String> {
     ));
     let warnings = inherited.warnings.iter().map(|it| format!("warning: {it}"));
     sockets.chain(addresses).chain(certificate).chain(warnings).collect()
-}
-
-/// `sempre init`.
-pub fn init(
-    global: &GlobalOptions,
-    cluster: &str,
-    (engine, topology): (Engine, Topology),
-    set: &[String],
-    options: Option<InitOptions>,
-) -> Result<(), Fail> {
-    let config = global.read_config_for(Some(engine))?;
-    let (driver, (policy, parameters)) = (engines::driver(engine), settings(engine, set)?);
-    if options.is_some()
-        && MemberDir::new(&config).data().join(engine.capabilities().data_file).exists()
-    {
-        let why =
-            "the locale, the encoding and the case of names of an existing database are fixed";
-        return Err(Fail::usage("no cluster was created", why, "Remove these options."));
-    }
-    if !engine.has_database() {
-        privileges::create_own_user(&config)?;
-    }
-    privileges::become_member(&config)?;
-    let adoption = connect::block_on(async {
-        let failed = |error| Fail::agent("no cluster was created", &error);
-        let mut adoption = setup::preview_adoption(&config, driver).await.map_err(failed)?;
-        let (inherited, fixed) = match &options {
-            None => {
-                (setup::inherited(&config, driver).await.unwrap_or_default(), Default::default())
-            }
-            Some(options) => {
-                driver.required()?.applications().init_settings(&config, options).await.map_err(
-                    |why| {
-                        Fail::usage(
-                            "no cluster was created",
-                            format!("{why:#}"),
-                            "Correct the options.",
-                        )
-                    },
-                )?
-            }
-        };
-        adoption.extend(describe(&inherited, config.ports.read_write));
-        let fixed: BTreeMap<_, _> = fixed.into_iter().map(|(name, it)| (name, Some(it))).collect();
-        let fixed = (!fixed.is_empty()).then_some(Change::SetParameters { parameters: fixed });
-        let (id, changes) =
-            (setup::new_cluster_id(), parameters.into_iter().chain(fixed).collect());
-        setup::init(&config, (cluster, id), (driver, topology), policy, changes)
-            .await
-            .map_err(failed)?;
-        inherited.write(&config).map_err(|error| failed(error.into()))?;
-        Ok(adoption)
-    })?;
-    if !engine.has_database() {
-        advise(&format!(
-            "{} is ready; next: `sempre run` here (or `systemctl start sempre`), then `sempre backup init NAME --dir PATH`",
-            config.name
-        ));
-        return Ok(());
-    }
-    eprintln!("created cluster `{cluster}` with {} as its first member", config.name);
-    if !adoption.is_empty() {
-        eprintln!(
-            "`sempre run` will stop the existing server, adopt it, and start it on port {} of {}:",
-            config.ports.database,
-            config.addresses.join(", ")
-        );
-        adoption.iter().for_each(|line| eprintln!("  {line}"));
-    }
-    if let Some(advice) = driver.required()?.login_advice(&config) {
-        eprintln!("{advice}");
-    }
-    advise(
-        "next: `sempre run` here (or `systemctl start sempre`), then `sempre token` for each further member",
-    );
-    Ok(())
 }
 
 /// Parses a join token from the command line.

@@ -23,6 +23,7 @@ use crate::{
 use nix::unistd::Uid;
 use plan::{Plan, unusable};
 use sempre_api::{Client, application::Account, apply_policy_changes};
+use sempre_engine::server_settings::SettingChange;
 use sempre_member::config::OWN_USER;
 use sempre_model::{Engine, Policy};
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
@@ -71,7 +72,8 @@ pub fn run(global: &GlobalOptions, mut how: SetupArgs) -> Result<(), Fail> {
     if !plan.is_member {
         check_machine(&how, &plan, uses_unit)?;
     }
-    let steps = steps(global, &how, &plan, uses_unit && !runs);
+    let changes = changed_settings(&how, &plan)?;
+    let steps = steps(global, &how, &plan, &changes, uses_unit && !runs);
     let text: String = steps.iter().map(|step| format!("  - {step}\n")).collect();
     if how.dry_run {
         match global.json {
@@ -230,8 +232,32 @@ fn check_machine(how: &SetupArgs, plan: &Plan, uses_unit: bool) -> Result<(), Fa
     }
 }
 
+/// The settings that the adoption of a server changes, one on each line.
+fn changed_settings(how: &SetupArgs, plan: &Plan) -> Result<Vec<String>, Fail> {
+    if plan.is_member || plan.adopted().is_none() {
+        return Ok(Vec::new());
+    }
+    if how.join.is_some() {
+        // A machine cannot read the cluster's parameters before it has joined.
+        let text = "changed: the server gets the cluster's parameters, which `sempre config show` lists on a member, and the settings that replication needs";
+        return Ok(vec![text.into()]);
+    }
+    let words = init_arguments(how, plan.engine);
+    let arguments: Vec<_> = words.iter().map(String::as_str).chain(["--dry-run"]).collect();
+    let found = subprocess::query(&plan.text, &arguments)?;
+    let changes: Vec<SettingChange> = serde_json::from_value(found["changes"].clone())
+        .map_err(|error| Fail::caused("the changes of the settings could not be read", error))?;
+    Ok(changes.iter().map(ToString::to_string).collect())
+}
+
 /// The steps in words.
-fn steps(global: &GlobalOptions, how: &SetupArgs, plan: &Plan, starts: bool) -> Vec<String> {
+fn steps(
+    global: &GlobalOptions,
+    how: &SetupArgs,
+    plan: &Plan,
+    changes: &[String],
+    starts: bool,
+) -> Vec<String> {
     let mut all = Vec::new();
     if !global.config.exists() {
         let lines =
@@ -249,7 +275,8 @@ fn steps(global: &GlobalOptions, how: &SetupArgs, plan: &Plan, starts: bool) -> 
         });
         if let Some(found) = plan.adopted() {
             let notes = member::describe(&found.server.inherited, plan.config.ports.read_write);
-            let notes: String = notes.iter().map(|note| format!("\n        {note}")).collect();
+            let notes: String =
+                notes.iter().chain(changes).map(|note| format!("\n        {note}")).collect();
             all.push(format!(
                 "adopt the server in {}, which restarts it{notes}",
                 found.server.data_dir.display()

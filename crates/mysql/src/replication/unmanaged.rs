@@ -3,7 +3,11 @@
 use crate::{
     Error, Flavour, Instance, Options, PreparedCopy, Result, Session, gtid, quoted,
     repair::clone::MUST_MATCH,
-    server::{accounts::definition, adopt::FORGET_SEMISYNC},
+    server::{
+        accounts::definition,
+        adopt::FORGET_SEMISYNC,
+        settings::{SECURE_FILES, adoption::KEPT, default_value},
+    },
     shared, version,
 };
 use std::collections::BTreeMap;
@@ -87,9 +91,13 @@ impl Session {
         }))
     }
 
-    /// The settings that an administrator made, and those that the data depend on. Paths are omitted.
+    /// The settings that an administrator made, those that the data depend on, and those for which
+    /// sempre has another default. Paths are omitted, unless a member starts without them.
     async fn settings(&mut self) -> Result<BTreeMap<String, String>> {
-        let needed: Vec<_> = MUST_MATCH.into_iter().chain([NAME_CASE]).map(quoted).collect();
+        let flavour = self.flavour;
+        let kept = KEPT.into_iter().filter(|name| default_value(flavour, name).is_some());
+        let needed: Vec<_> =
+            MUST_MATCH.into_iter().chain([NAME_CASE]).chain(kept).map(quoted).collect();
         let select = match self.flavour {
             Flavour::Mariadb => {
                 "GLOBAL_VALUE FROM information_schema.SYSTEM_VARIABLES \
@@ -105,7 +113,10 @@ impl Session {
         let statement = format!("SELECT {name}, {select} OR {name} IN ({})", needed.join(", "));
         let rows = self.query(&statement).await?.rows.into_iter();
         let pairs = rows.filter_map(|row| Some((row.first()?.clone()?, row.get(1)?.clone()?)));
-        let options: Options = pairs.filter(|(_, value)| !value.starts_with('/')).collect();
+        let mut options: Options = pairs.collect();
+        options.retain(|name, value| {
+            !value.starts_with('/') || flavour == Flavour::Mysql && name == SECURE_FILES
+        });
         Ok(shared(&options).0)
     }
 

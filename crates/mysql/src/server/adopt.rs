@@ -4,7 +4,7 @@
 //! so a new binary log starts at the same GTID.
 
 use crate::{
-    Error, Flavour, History, Instance, Options, Result,
+    Error, Flavour, History, Instance, Options, Result, Session,
     group::group_replication::{end_old_group, with_received},
     server::{
         disk::{is_in_use, read_or_empty},
@@ -199,13 +199,20 @@ impl Instance {
     }
 }
 
-impl Old {
+impl Session {
     /// Whether an account may log in over TCP by a host name. That includes `localhost`.
-    pub async fn has_named_hosts(&mut self) -> Result<bool> {
+    pub(crate) async fn has_named_hosts(&mut self) -> Result<bool> {
         let query = "SELECT 1 FROM mysql.user WHERE Host REGEXP '[a-z]' AND Host NOT LIKE '%:%' \
             AND User NOT REGEXP '^(mysql|mariadb)[.]|^sempre' \
             AND authentication_string NOT IN ('', 'invalid')";
-        Ok(!self.server.session.query(query).await?.rows.is_empty())
+        Ok(!self.query(query).await?.rows.is_empty())
+    }
+}
+
+impl Old {
+    /// Whether an account needs name resolution.
+    pub async fn has_named_hosts(&mut self) -> Result<bool> {
+        self.server.session.has_named_hosts().await
     }
 
     /// Adopts the server: creates the agent's account, removes the old replication setup, and shuts

@@ -5,7 +5,7 @@ use crate::{
     server::{
         options::{PLUGINS, is_data_path},
         schedule::SCHEDULER,
-        settings::{MANAGED, default_value},
+        settings::{MANAGED, default_value, lacks_directory},
     },
 };
 use std::collections::BTreeMap;
@@ -141,6 +141,13 @@ impl Session {
     pub async fn set_parameters(&mut self, all: &BTreeMap<String, String>) -> Result<Outcome> {
         let mut outcome = Outcome::default();
         for (name, value) in all.iter().filter(|(name, _)| is_set_directly(name)) {
+            if lacks_directory(self.flavour, name, value) {
+                let why = format!(
+                    "the directory {value} does not exist, so the server reads and writes no files for clients; create it, and restart the member"
+                );
+                outcome.refused.push((name.clone(), why));
+                continue;
+            }
             let variable = if name == "default_time_zone" { "time_zone" } else { name };
             match self.query(&format!("SET GLOBAL {variable} = {}", literal(value))).await {
                 Ok(_) => {
@@ -229,11 +236,12 @@ impl Session {
 }
 
 /// Whether the value that the server shows equals the requested value.
-pub(crate) fn is_same(now: &str, asked: &str) -> bool {
+pub fn is_same(now: &str, asked: &str) -> bool {
     let switch = |text: &str| match text.to_ascii_lowercase().as_str() {
         "on" | "true" | "yes" | "1" => "1".to_owned(),
         "off" | "false" | "no" | "0" => "0".to_owned(),
-        other => literal(other),
+        // The server shows a directory with a trailing slash.
+        other => literal(other.trim_end_matches('/')),
     };
     switch(now) == switch(asked)
 }
@@ -254,6 +262,7 @@ mod tests {
             assert_eq!(literal(value), expected);
         }
         assert!(is_same("1", "ON") && is_same("67108864", "64M") && !is_same("0", "ON"));
+        assert!(is_same("/var/lib/mysql-files/", "/var/lib/mysql-files"));
     }
 
     #[test]

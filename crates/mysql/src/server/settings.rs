@@ -1,6 +1,7 @@
 //! Generates the server's option file before each start. Changes to a running server are made with
 //! statements.
 
+pub(crate) mod adoption;
 #[cfg(test)]
 mod reference;
 
@@ -10,7 +11,11 @@ use crate::{
     server::{options::PLUGINS, schedule::SCHEDULER},
 };
 use sempre_model::Generation;
-use std::{collections::BTreeMap, fmt::Write as _, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    fmt::Write as _,
+    path::{Path, PathBuf},
+};
 
 /// An `init_connect` value that is invalid SQL, so it disconnects every client without CONNECTION
 /// ADMIN.
@@ -93,7 +98,11 @@ pub(crate) const MANAGED: [&str; 46] = [
     "tmpdir",
 ];
 
-/// Defaults that the cluster's parameters can override.
+/// The directory for imports and exports of files.
+pub(crate) const SECURE_FILES: &str = "secure_file_priv";
+
+/// Defaults that the cluster's parameters can override. Existing clusters run with these values,
+/// so they do not change; see [`adoption`] for those of a new cluster.
 pub(crate) const DEFAULTS: [(&str, &str); 3] = [
     // Without name resolution, a DNS outage cannot block logins.
     ("skip_name_resolve", "1"),
@@ -127,7 +136,7 @@ pub(crate) const MYSQL_DEFAULTS: [(&str, &str); 5] = [
     ("binlog_transaction_compression_level_zstd", "1"),
     // It costs about 100 MB and slows every start.
     ("performance_schema", "0"),
-    ("secure_file_priv", "NULL"),
+    (SECURE_FILES, "NULL"),
 ];
 
 /// The agent's default for a parameter, if it differs from the server's.
@@ -142,6 +151,14 @@ pub(crate) fn default_value(flavour: Flavour, name: &str) -> Option<&'static str
         .chain([&PURGE_WITHOUT_REPLICAS])
         .find(|(known, _)| *known == name)
         .map(|(_, value)| *value)
+}
+
+/// Whether a parameter names a directory that this machine lacks. MySQL would not start with it.
+pub(crate) fn lacks_directory(flavour: Flavour, name: &str, value: &str) -> bool {
+    flavour == Flavour::Mysql
+        && name == SECURE_FILES
+        && value.starts_with('/')
+        && !Path::new(value).is_dir()
 }
 
 /// The required settings specific to MariaDB.
@@ -310,6 +327,7 @@ pub(crate) fn render<N: std::fmt::Display>(
         if name == "skip_name_resolve" && (value == "0" || value.eq_ignore_ascii_case("off")) {
             continue;
         }
+        let value = if lacks_directory(flavour, name, value) { "NULL" } else { value.as_str() };
         let value = value.replace('\\', "\\\\").replace('"', "\\\"");
         let _ = writeln!(text, "loose_{name} = \"{value}\"");
     }

@@ -1,13 +1,13 @@
 //! Reads the effective configuration of a server that is adopted, and plans its import.
 
-use super::{options::Options, rules};
+use super::{kept_defaults, options::Options, rules};
 use crate::{
     Error, Instance, Result, command,
     parameters::{
         BadParameter, ConfigFile, FEEDBACK, Stored, canonical, has_secret, parse_boolean,
         parse_integer, stored,
     },
-    server::settings::{DEFAULTS, least_senders},
+    server::settings::least_senders,
 };
 use std::{
     collections::BTreeMap,
@@ -95,11 +95,13 @@ impl Import {
         files: ServerFiles,
         values: &BTreeMap<String, String>,
         hba: &str,
+        major: u32,
     ) -> Self {
         let (parameters, notes, private, ident, outside_includes) = Default::default();
         let hba = rules::parse(hba);
         let mut import = Self { files, parameters, hba, notes, private, ident, outside_includes };
         import.add(values, false);
+        import.parameters.extend(kept_defaults(major, values));
         let secrets =
             import.private.keys().map(|name| format!("not imported: {name} (it may be a secret)"));
         import.notes.extend(secrets);
@@ -168,11 +170,7 @@ impl Import {
                 }
             }
         }
-        let is_new = |name: &str| !values.contains_key(name);
-        let defaults = DEFAULTS.iter().filter(|(name, _)| is_new(name));
-        let defaults: Vec<_> = defaults.map(|(name, value)| format!("{name}={value}")).collect();
-        self.notes.push(format!("changed to the defaults of sempre: {}", defaults.join(", ")));
-        if is_logical && is_new("hot_standby_feedback") {
+        if is_logical && !values.contains_key("hot_standby_feedback") {
             self.notes.push(format!("changed: {FEEDBACK}"));
         }
     }

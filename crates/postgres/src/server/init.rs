@@ -24,6 +24,10 @@ min_wal_size = 80MB
 max_wal_size = 1GB
 ";
 
+/// Restores PostgreSQL's own default, on which programs that parse the log rely. The default of
+/// sempre is that of existing clusters.
+const LOG_PREFIX: &str = "log_line_prefix = '%m [%p] '\n";
+
 impl Instance {
     /// Tries options of `initdb` in a temporary directory.
     pub async fn check_initdb(&self, options: &[String]) -> Result<()> {
@@ -104,7 +108,7 @@ impl Instance {
         files::write_atomically(&work.join("pg_hba.conf"), hba::DEFAULT_CLIENT_LINES)?;
         let config = work.join("postgresql.conf");
         let text = std::fs::read_to_string(&config).map_err(Error::io("read", &config))?;
-        let text = CONFIG_HEAD.to_owned() + &without_comments(&text) + WAL_SIZES;
+        let text = CONFIG_HEAD.to_owned() + &without_comments(&text) + WAL_SIZES + LOG_PREFIX;
         files::write_atomically(&config, &text)?;
         files::sync_dir(work)
     }

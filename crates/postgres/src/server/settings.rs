@@ -134,7 +134,8 @@ pub(crate) fn quote(value: &str) -> String {
 }
 
 /// The defaults of sempre. The member's own `postgresql.conf` and the cluster's parameters override
-/// them.
+/// them. Existing clusters run with these values, so they do not change; an adopted server keeps its
+/// own with [`crate::adopt::kept_defaults`].
 ///
 /// The timeouts detect a dead connection quickly. Each side sends a message at least once per
 /// second, or replies to a request after half the timeout.

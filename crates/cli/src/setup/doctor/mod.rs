@@ -3,6 +3,7 @@
 mod cluster;
 mod host;
 mod package;
+mod settings;
 
 use crate::{
     connect::{self, GlobalOptions},
@@ -23,6 +24,8 @@ enum Level {
     Ok,
     /// The check could not be made.
     Skipped,
+    /// The member works, and could work better.
+    Advice,
     /// The member works, but the condition deserves a look.
     Warning,
     /// The exit code is 1.
@@ -111,6 +114,7 @@ impl Report {
             let (label, style) = match level {
                 Level::Ok => ("ok", Style::new().green()),
                 Level::Skipped => ("skipped", Style::new().dim()),
+                Level::Advice => ("advice", Style::new().cyan()),
                 Level::Warning => ("warning", Style::new().yellow()),
                 Level::Problem => ("problem", Style::new().red().bold()),
             };
@@ -183,6 +187,9 @@ pub fn run(
         host::services(&config, engine, &mut report).await;
         if let Some(status) = &view.status {
             cluster::judge(&config, status, identity.is_some(), &mut report);
+            if identity.is_some() {
+                settings::check(&config, engine, &mut report).await;
+            }
         }
         Ok(())
     })?;

@@ -11,6 +11,7 @@ mod cut_off;
 mod doctor;
 mod failover;
 pub mod group;
+mod kept_settings;
 mod long_apply;
 mod mysql;
 pub mod old;

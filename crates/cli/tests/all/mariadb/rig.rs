@@ -66,7 +66,12 @@ pub fn cluster_with(make: &EngineSetup, topology: &str, members: Vec<Spec>) -> C
         false => Spec { more: make.config.clone(), ..member },
     };
     let mut cluster = Cluster::configure(members.into_iter().map(place).collect());
-    cluster.ok_at(names[0], &["init", "--engine", make.name, "--topology", topology]);
+    let mut init = vec!["init", "--engine", make.name, "--topology", topology];
+    if make.name == "mysql" {
+        // The schema takes about 100 MB in each server, and slows every start.
+        init.extend(["--set", "parameters.performance_schema=OFF"]);
+    }
+    cluster.ok_at(names[0], &init);
     cluster.run(names[0]);
     cluster.primary_is(names[0]);
     administer(

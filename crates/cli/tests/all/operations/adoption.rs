@@ -74,8 +74,11 @@ fn members_that_join_an_adopted_debian_server_have_its_configuration() {
     cluster.fails("m1", &init, "removed_library");
     fs::remove_file(broken).unwrap();
 
+    let change = "changed: wal_log_hints from off to on: pg_rewind";
+    let listed = cluster.ok_at("m1", &[&init[..], &["--dry-run"]].concat());
+    assert!(listed.contains(change) && !listed.contains("cannot have this setting"), "{listed}");
     let (code, _, printed) = cluster.at("m1", &init);
-    assert_eq!(code, 0, "{printed}");
+    assert!(code == 0 && printed.contains(change), "{printed}");
     for text in ["work_mem", "not imported: synchronous_commit", "kept: the listen address"] {
         assert!(printed.contains(text), "{text}: {printed}");
     }
@@ -98,6 +101,8 @@ fn members_that_join_an_adopted_debian_server_have_its_configuration() {
         ] {
             until_shown(&cluster, member, name, value);
         }
+        let kept = "select current_setting('log_line_prefix') || '|'";
+        assert_eq!(cluster.sql(member, kept), "%m [%p] |");
         let server = cluster.member(member).direct();
         let refusal = query(&server.replace("postgres@", "app@"), "select 1").unwrap_err();
         assert!(refusal.contains("no pg_hba.conf entry"), "{refusal}");
