@@ -41,7 +41,7 @@ have_postgresql() {
         exit 1
     fi
     local version
-    for version in 18 17 16 15 14; do
+    for version in 19 18 17 16 15 14; do
         [ -x "/usr/lib/postgresql/$version/bin/postgres" ] && return
         [ -x "/usr/pgsql-$version/bin/postgres" ] && return
     done

@@ -54,6 +54,13 @@ impl RecoveryPlan {
         installation: &Installation,
         target: &Path,
     ) -> Result<Self> {
+        // Recovery must find the records that create tablespaces or drop databases.
+        if !installation.is_tested() {
+            return Err(Error::Unreachable(format!(
+                "this release of sempre does not know the WAL records of PostgreSQL {}: restore with a release that supports that version",
+                installation.major
+            )));
+        }
         let (backups, coverage, history) = known(repository, moment).await?;
         let mut goal = moment.goal.clone();
         let has_gap = coverage.newest_gap(&backups, &history).is_some();

@@ -32,6 +32,9 @@ impl Tail {
                 break;
             };
             let mut pages = WalPages::of_segment(name.start(segment_bytes), fetched.content);
+            if pages.has_unknown_format() {
+                break;
+            }
             if let Some(next) = &next {
                 pages.append(next);
             }

@@ -136,7 +136,7 @@ impl Auditor {
                     instance.installation.major
                 ),
                 "`allow_untested_version` is set",
-                "test a failover and a restore, and upgrade sempre when it supports this version",
+                "install a release of sempre that supports this version; only such a release can restore the backups",
             ));
         }
         if !facts.standby {
@@ -162,6 +162,7 @@ impl Auditor {
         let unreported = std::mem::take(&mut *server.between_jobs.unreported());
         audit.repairs = unreported.repairs;
         self.drift.update(me, overrides, unreported.overrides, Instant::now(), &mut audit);
+        audit.rewrite |= instance.set_decoding(facts.decodes)?;
         audit.findings.software = files.software.clone();
         self.files = Some(files);
 

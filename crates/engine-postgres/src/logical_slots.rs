@@ -37,6 +37,8 @@ use tokio::time::{Instant, sleep};
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The first major version that synchronizes slots itself.
 pub(crate) const SERVER_COPIES_FROM: u32 = 17;
+/// The first major version that has logical slots at `wal_level = replica`.
+const ANY_LEVEL_FROM: u32 = 19;
 /// The first major version in which users can create logical slots on standbys.
 pub(crate) const SLOTS_ON_STANDBYS_FROM: u32 = 16;
 /// The most WAL by which a copy is advanced in one statement. The statement decodes that WAL, and
@@ -111,7 +113,9 @@ impl SlotSynchronizer {
             self.disconnect();
             return Ok(());
         };
-        if !is_logical(record) && self.server.slot_notes().slots.is_empty() {
+        let may_have_slots =
+            is_logical(record) || self.server.instance.installation.major >= ANY_LEVEL_FROM;
+        if !may_have_slots && self.server.slot_notes().slots.is_empty() {
             self.disconnect();
             return Ok(());
         }

@@ -10,7 +10,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 pub enum Error {
     /// No installation was found.
     #[error(
-        "no PostgreSQL found (looked in {}): install PostgreSQL 14 to 18, or set its bin directory in SEMPRE_PG_BIN or in the configuration",
+        "no PostgreSQL found (looked in {}): install PostgreSQL 14 to 19, or set its bin directory in SEMPRE_PG_BIN or in the configuration",
         .looked.iter().map(|p| p.display().to_string()).collect::<Vec<_>>().join(", ")
     )]
     NoInstallation {
@@ -26,7 +26,7 @@ pub enum Error {
         why: String,
     },
     /// The major version is not supported.
-    #[error("PostgreSQL {found} in {} is not supported: sempre works with PostgreSQL 14 to 18", .bin_dir.display())]
+    #[error("PostgreSQL {found} in {} is not supported: sempre works with PostgreSQL 14 to 19", .bin_dir.display())]
     UnsupportedVersion {
         /// The version as the server prints it.
         found: String,

@@ -1,4 +1,4 @@
-//! Controls one PostgreSQL installation, data directory and server, for versions 14 to 18.
+//! Controls one PostgreSQL installation, data directory and server, for versions 14 to 19.
 //!
 //! The crate has three parts:
 //! - Files: finding an [`Installation`]; initializing, inspecting, cloning and rewinding the data

@@ -55,7 +55,7 @@ const RECOVERY: &str = "restores are done by `sempre restore --target DIR`";
 const HBA: &str = "client lines of pg_hba.conf are set with `sempre config edit`";
 
 /// Parameters a user cannot set, with the reason.
-const MANAGED: [(&str, &str); 33] = [
+const MANAGED: [(&str, &str); 34] = [
     ("config_file", MEMBER),
     ("data_directory", MEMBER),
     ("hba_file", HBA),
@@ -72,6 +72,7 @@ const MANAGED: [(&str, &str); 33] = [
     ("sync_replication_slots", "it is on where wal_level is logical"),
     ("synchronized_standby_slots", POLICY),
     ("hot_standby", "standbys must accept monitoring queries"),
+    ("ssl_sni", "pg_hosts.conf would replace the certificates that members and routers rely on"),
     ("wal_log_hints", REWIND),
     ("full_page_writes", REWIND),
     ("fsync", LOSS),
@@ -95,8 +96,9 @@ const MANAGED: [(&str, &str); 33] = [
 ];
 
 /// The managed parameters that have the same value on every member.
-const ENFORCED: [(&str, &str); 10] = [
+const ENFORCED: [(&str, &str); 11] = [
     ("hot_standby", "on"),
+    ("ssl_sni", "off"),
     ("wal_log_hints", "on"),
     ("full_page_writes", "on"),
     ("fsync", "on"),

@@ -14,4 +14,5 @@ pub(crate) mod summaries;
 pub(crate) mod timeline;
 pub(crate) mod tls;
 pub(crate) mod wal;
+pub(crate) mod wal_end;
 pub(crate) mod wal_sample;

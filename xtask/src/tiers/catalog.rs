@@ -17,9 +17,10 @@ const WHOLE_PROGRAM: &str = "sempre::all";
 
 /// The further versions with which each engine's scenarios run. The default MariaDB is the oldest
 /// supported one, and the default MySQL is the newest.
-const VERSIONS: [(&str, &str, &Need); 6] = [
+const VERSIONS: [(&str, &str, &Need); 7] = [
     ("postgresql", "14", &needs::POSTGRESQL_14),
     ("postgresql", "18", &needs::POSTGRESQL_18),
+    ("postgresql", "19", &needs::POSTGRESQL_19),
     ("mariadb", "newest", &needs::MARIADB_NEWEST),
     ("mysql", "8.4", &needs::MYSQL_8_4),
     ("mongodb", "7.0", &needs::MONGODB_7_0),

@@ -79,6 +79,8 @@ const POSTGRESQL_16: Need = need("PostgreSQL 16", POSTGRES_VERSION, "scripts/pos
     .selects("SEMPRE_PG_BIN", "/var/tmp/sempre-postgresql-16/bin");
 pub const POSTGRESQL_18: Need = need("PostgreSQL 18", POSTGRES_VERSION, "scripts/postgresql.sh 18")
     .selects("SEMPRE_PG_BIN", "/var/tmp/sempre-postgresql-18/bin");
+pub const POSTGRESQL_19: Need = need("PostgreSQL 19", POSTGRES_VERSION, "scripts/postgresql.sh 19")
+    .selects("SEMPRE_PG_BIN", "/var/tmp/sempre-postgresql-19/bin");
 pub const MARIADB_NEWEST: Need = need("the newest MariaDB", MARIADB_VERSION, "scripts/mariadb.sh")
     .selects("SEMPRE_MARIADB_BIN", "/var/tmp/sempre-mariadb-newest/usr/sbin");
 pub const MYSQL_8_4: Need = need("MySQL 8.4", MYSQL_VERSION, "scripts/mysql.sh 8.4")
@@ -133,6 +135,11 @@ const OF_TESTS: &[Need] = &[
         "newer PostgreSQL versions",
         "ls /var/tmp/sempre-postgresql-17/bin/initdb /var/tmp/sempre-postgresql-18/bin/initdb",
         "scripts/postgresql.sh 17 && scripts/postgresql.sh 18",
+    ),
+    need(
+        "the newest PostgreSQL",
+        "/var/tmp/sempre-postgresql-19/bin/pg_upgrade --version",
+        "scripts/postgresql.sh 19",
     ),
     need(
         "an older MySQL",

@@ -108,6 +108,8 @@ impl<'a> Scan<'a> {
             let operation = match operation {
                 // INSERT ... ON CONFLICT took back its own row.
                 DELETE if flags & 0x08 != 0 => return None,
+                // REPACK (CONCURRENTLY) repeated a deletion in its copy of the table.
+                DELETE if self.major >= 19 && flags & 0x20 != 0 => return None,
                 // An UPDATE moved the row to another partition.
                 DELETE if flags & 0x10 != 0 => Operation::Update,
                 DELETE => Operation::Delete,

@@ -6,7 +6,7 @@ use sempre_model::{Lsn, Timeline};
 use sempre_postgres::{History, WalSummary};
 
 /// The major versions whose summary format is supported.
-const VERSIONS: std::ops::RangeInclusive<u32> = 17..=18;
+const VERSIONS: std::ops::RangeInclusive<u32> = 17..=19;
 /// After this many consecutive backups that relied on summaries, one backup reads all blocks. So a
 /// change that summaries miss, such as an edited file or a bug, does not persist forever.
 const IN_A_ROW_MAX: u32 = 13;

@@ -162,7 +162,9 @@ async fn on_primary(
         list(slots.iter().filter(|slot| has(slot)).map(|slot| slot.name.clone()))
     };
     let can_fail_over = record.data_members().any(|m| m.name != *me && m.can_lead());
-    let undeclared = names(&|slot| can_fail_over && !is_declared(slot)).map(|names| Condition::PhysicalSlotUndeclared.of(me).warning(
+    // PostgreSQL 19 creates this slot itself on each primary that needs it.
+    let is_lost = |slot: &Slot| !is_declared(slot) && slot.name != "pg_conflict_detection";
+    let undeclared = names(&|slot| can_fail_over && is_lost(slot)).map(|names| Condition::PhysicalSlotUndeclared.of(me).warning(
         format!("the physical slot {names} on {me} will not survive a failover"),
         "the policy key physical_slots does not name it, so the standbys have no copy",
         "add it with `sempre config set physical_slots=NAME,...`, or run pg_drop_replication_slot()",

@@ -122,7 +122,7 @@ impl Instance {
             return Some(FEEDBACK.to_owned());
         }
         let own_level = || Some(canonical("wal_level", self.own_parameters().get("wal_level")?));
-        let logical_slots = self.installed_logical_slots().unwrap_or_default();
+        let logical_slots = self.slots_that_need_level_logical();
         if new_level
             && !logical_slots.is_empty()
             && value("wal_level").or_else(own_level).as_deref() != Some("logical")

@@ -1,10 +1,10 @@
 //! Finds commits and tablespace creations in archived WAL. Pure.
 //!
 //! The repository authenticates its contents, so checksums are not verified here. The layout of these
-//! records is the same from PostgreSQL 14 to 18.
+//! records is the same from PostgreSQL 14 to 19.
 
 use crate::replication::wal::{
-    FIRST_IS_CONTINUATION, LONG_HEADER, RECORD_CRC_AT, RECORD_HEADER, SHORT_HEADER,
+    FIRST_IS_CONTINUATION, LONG_HEADER, RECORD_CRC_AT, RECORD_HEADER, SHORT_HEADER, overwrite_flag,
 };
 use sempre_model::ids::Lsn;
 use std::{os::unix::ffi::OsStrExt, path::PathBuf};
@@ -56,6 +56,12 @@ impl WalPages {
         let valid = stated.filter(|n| n.is_power_of_two() && (1024..=65_536).contains(n));
         let page_bytes = valid.unwrap_or(DEFAULT_PAGE_BYTES);
         Self { start: start.0, segment_bytes: bytes.len() as u64, bytes, page_bytes }
+    }
+
+    /// Whether the first page has the magic number of a format that sempre does not know.
+    pub fn has_unknown_format(&self) -> bool {
+        let magic = self.field(self.start).map_or(0, u16::from_le_bytes);
+        magic != 0 && overwrite_flag(magic).is_none()
     }
 
     /// Adds the last page of the previous segment.

@@ -35,7 +35,7 @@ impl ReplayWait {
     pub(crate) fn of_event(event: &str) -> Option<Self> {
         match event.split_once(':')? {
             (_, "RecoveryPause") => Some(Self::Pause),
-            ("Lock" | "BufferPin", _) => Some(Self::Conflict),
+            ("Lock" | "BufferPin", _) | ("Buffer", "BufferCleanup") => Some(Self::Conflict),
             (_, name) if name.starts_with("RecoveryConflict") => Some(Self::Conflict),
             (_, "RecoveryApplyDelay") => Some(Self::Delay),
             (_, "RestoreCommand") => Some(Self::RestoreCommand),
@@ -130,5 +130,18 @@ impl Instance {
         files::write_atomically(&file, &next)?;
         self.signal_reload();
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wait_for_a_buffer_pin_is_a_conflict_under_both_names() {
+        for event in ["BufferPin:BufferPin", "Buffer:BufferCleanup"] {
+            assert_eq!(ReplayWait::of_event(event), Some(ReplayWait::Conflict), "{event}");
+        }
+        assert_eq!(ReplayWait::of_event("Buffer:BufferExclusive"), None);
     }
 }

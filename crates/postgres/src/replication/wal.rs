@@ -2,11 +2,15 @@
 //!
 //! The end is the position that a promotion would reach: the end of the last complete record with a
 //! valid checksum and back link. Files are chosen as in PostgreSQL's recovery, where the newest
-//! timeline's file of a segment wins. Page and record headers are the same in PostgreSQL 14 to 18.
+//! timeline's file of a segment wins. Page and record headers have the same layout in PostgreSQL 14
+//! to 19. With any other format, `pg_waldump` must confirm the result.
 
 use crate::{
     ControlData, DataDir, Error, Instance, Result,
-    replication::timeline::{History, read_history},
+    replication::{
+        timeline::{History, read_history},
+        wal_end,
+    },
 };
 use sempre_model::ids::{Lsn, Timeline};
 use std::{
@@ -18,11 +22,9 @@ use std::{
 /// The size of a page header. The first page of a segment has the long header.
 pub(crate) const SHORT_HEADER: u64 = 24;
 pub(crate) const LONG_HEADER: u64 = 40;
-/// Page flags: the page continues a record, has the long header, or overwrites the rest of an
-/// incomplete record.
+/// Page flags: the page continues a record, or has the long header.
 pub(crate) const FIRST_IS_CONTINUATION: u16 = 1;
 const LONG: u16 = 2;
-const FIRST_IS_OVERWRITE: u16 = 8;
 /// The size of a record header; `RECORD_CRC_AT` is the offset of its checksum.
 pub(crate) const RECORD_HEADER: usize = 24;
 pub(crate) const RECORD_CRC_AT: usize = 20;
@@ -31,6 +33,16 @@ const RECORD_MAX: u64 = 1 << 30;
 /// The resource manager and type of the record that switches to a new segment.
 const RMGR_XLOG: u8 = 0;
 const XLOG_SWITCH: u8 = 0x40;
+
+/// The flag of a page that overwrites the rest of an incomplete record. `None` if the page's magic
+/// number is not that of PostgreSQL 14 to 19.
+pub(crate) fn overwrite_flag(magic: u16) -> Option<u16> {
+    match magic {
+        0xD10D | 0xD110 | 0xD113 | 0xD116 | 0xD118 => Some(8),
+        0xD122 => Some(4),
+        _ => None,
+    }
+}
 
 /// The file name of a WAL segment.
 pub(crate) fn segment_name(timeline: Timeline, segment: u64, segment_bytes: u64) -> String {
@@ -83,7 +95,7 @@ impl WalReader {
     }
 
     /// Scans from the record at `start`. Returns the timeline and the end of the last record.
-    pub(crate) fn end_from(mut self, start: Lsn) -> (Timeline, Lsn) {
+    pub(crate) fn end_from(&mut self, start: Lsn) -> (Timeline, Lsn) {
         let mut at = start.0;
         let mut end = (self.timeline_of(at.saturating_sub(1)), start);
         let mut previous = None;
@@ -98,6 +110,16 @@ impl WalReader {
                 Next::End => return end,
             }
         }
+    }
+
+    /// The consecutive files from the one that contains `at`.
+    fn files_from(&mut self, at: Lsn) -> Vec<PathBuf> {
+        let bytes = self.segment_bytes;
+        let file = |number| {
+            let timeline = self.segment(number)?.1;
+            Some(self.dir.join(segment_name(timeline, number, bytes)))
+        };
+        (at.0 / bytes..).map_while(file).collect()
     }
 
     /// The timeline of a position, given the existing files.
@@ -196,7 +218,7 @@ impl WalReader {
             }
             page_start += self.block_bytes;
             let Some(page) = self.load(page_start) else { return Next::End };
-            if page.flags & FIRST_IS_OVERWRITE != 0 {
+            if self.magic.and_then(overwrite_flag).is_some_and(|flag| page.flags & flag != 0) {
                 return Next::Abandoned { page: page_start };
             }
             if page.flags & FIRST_IS_CONTINUATION == 0 || page.remaining != length - taken {
@@ -288,11 +310,23 @@ impl Instance {
         standby: bool,
         from: Option<Lsn>,
     ) -> Result<(Timeline, Lsn)> {
-        let dir = self.wal_dir();
+        let (dir, installation) = (self.wal_dir(), self.installation.clone());
         let at = from.unwrap_or(control.checkpoint_lsn);
         let task = tokio::task::spawn_blocking(move || {
             let history = followed_history(&dir, &control, standby, at)?;
-            Ok::<_, Error>(WalReader::new(&dir, &control, &history).end_from(at))
+            let mut reader = WalReader::new(&dir, &control, &history);
+            let (timeline, end) = reader.end_from(at);
+            let is_unknown = reader.magic.is_some_and(|magic| overwrite_flag(magic).is_none());
+            if is_unknown || !installation.is_tested() {
+                // The choice of the timeline depends on the page headers.
+                let checkpoint = control.checkpoint_lsn.0;
+                if reader.load(checkpoint - checkpoint % control.wal_block_bytes).is_none() {
+                    return Err(wal_end::unknown_format("its latest checkpoint cannot be read"));
+                }
+                let segments = reader.files_from(end);
+                wal_end::confirm(&installation, &segments, control.wal_segment_bytes, end)?;
+            }
+            Ok::<_, Error>((timeline, end))
         });
         let (timeline, end) = task.await.map_err(|e| Error::format("the write-ahead log", e))??;
         if from.is_none() && end == at {
@@ -379,6 +413,45 @@ mod tests {
         record
     }
 
+    #[test]
+    fn scan_continues_after_an_overwritten_record_with_the_flag_of_each_version() {
+        const BLOCK: usize = 2048;
+        let (begin, first) = (2 * BLOCK as u64, record(0, &[1; 8]));
+        let (start, second_page) = (LONG_HEADER as usize, BLOCK + SHORT_HEADER as usize);
+        let before = (start + first.len()) as u64;
+        let after = (second_page + first.len()) as u64;
+        // Up to version 18, flag 4 has another meaning.
+        for (magic, flag, end) in [
+            (0xD10D_u16, 8_u16, after),
+            (0xD118, 8, after),
+            (0xD118, 4, before),
+            (0xD122, 4, after),
+            (0xD1FF, 4, before),
+            (0xD1FF, 8, before),
+        ] {
+            let mut segment = vec![0; 2 * BLOCK];
+            let mut put = |at: usize, bytes: &[u8]| {
+                segment[at..at + bytes.len()].copy_from_slice(bytes);
+            };
+            for (page, flags) in [(0, LONG), (BLOCK, flag)] {
+                put(page, &[magic.to_le_bytes(), flags.to_le_bytes()].concat());
+                put(page + 8, &(begin + page as u64).to_le_bytes());
+            }
+            put(start, &first);
+            put(start + first.len(), &record(begin + LONG_HEADER, &[2; BLOCK])[..100]);
+            put(second_page, &record(begin + LONG_HEADER, &[3; 8]));
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::write(dir.path().join(segment_name(Timeline(1), 1, begin)), segment).unwrap();
+            let control = ControlData {
+                wal_segment_bytes: begin,
+                wal_block_bytes: BLOCK as u64,
+                ..old_control()
+            };
+            let mut reader = WalReader::new(dir.path(), &control, &History::first());
+            assert_eq!(reader.end_from(Lsn(begin)).1, Lsn(begin + end), "{magic:X} with {flag}");
+        }
+    }
+
     proptest! {
         #[test]
         fn wal_ends_at_the_last_valid_record_despite_trailing_garbage(
@@ -414,7 +487,7 @@ mod tests {
                 wal_block_bytes: BLOCK as u64,
                 ..old_control()
             };
-            let reader = WalReader::new(dir.path(), &control, &History::first());
+            let mut reader = WalReader::new(dir.path(), &control, &History::first());
             let want = (Timeline(1), Lsn(end));
             prop_assert_eq!(reader.end_from(Lsn(begin)), want);
         }

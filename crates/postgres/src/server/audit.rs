@@ -14,6 +14,7 @@ const AUDIT: &str = "\
 SELECT json_build_object(
  'standby', pg_is_in_recovery(),
  'streaming', EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming'),
+ 'decodes', coalesce(current_setting('effective_wal_level', true) = 'logical', false),
  'failover_slots', ARRAY(SELECT slot_name FROM pg_get_replication_slots() s
    WHERE (to_jsonb(s)->>CASE WHEN pg_is_in_recovery() THEN 'synced' ELSE 'failover' END)::boolean
    AND NOT temporary AND to_jsonb(s)->>'invalidation_reason' IS NULL ORDER BY 1),
@@ -123,6 +124,9 @@ pub struct Facts {
     pub standby: bool,
     /// A walreceiver is connected.
     pub streaming: bool,
+    /// `effective_wal_level` is `logical`. It exists from version 19 on, and a standby has the
+    /// primary's value.
+    pub decodes: bool,
     /// The valid logical slots with the option `failover`, or on a standby their usable copies.
     pub failover_slots: Vec<String>,
     /// Identifies the oldest commit that waits for a synchronous standby. One statement can commit

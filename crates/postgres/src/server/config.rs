@@ -74,7 +74,8 @@ impl Instance {
             ident: self.ident_file()?,
             floors,
             slots: self.slot_count(),
-            has_logical_slots: self.installed_logical_slots().is_ok_and(|slots| !slots.is_empty()),
+            has_logical_slots: !self.slots_that_need_level_logical().is_empty(),
+            decodes: self.decoding_marker().exists(),
             running_with,
         };
         let config = settings.render(self, &local);
@@ -86,6 +87,28 @@ impl Instance {
         let config = write_unsynced(&self.config_file(), &config)?;
         let removed = self.clean_auto_conf(settings)?;
         Ok(Changed { config, hba, passwords, removed })
+    }
+
+    /// The logical slots with which the server does not start at `wal_level = replica`.
+    pub(crate) fn slots_that_need_level_logical(&self) -> Vec<String> {
+        match self.installation.major {
+            ..19 => self.installed_logical_slots().unwrap_or_default(),
+            _ => Vec::new(),
+        }
+    }
+
+    fn decoding_marker(&self) -> PathBuf {
+        self.layout.config_dir.join("logical-decoding")
+    }
+
+    /// Stores whether `effective_wal_level` is `logical`. Returns whether that has changed, in which
+    /// case the configuration must be written again.
+    pub fn set_decoding(&self, decodes: bool) -> Result<bool> {
+        match (self.decoding_marker().exists(), decodes) {
+            (false, true) => crate::files::write_atomically(&self.decoding_marker(), "on\n"),
+            (true, false) => crate::files::remove_file(&self.decoding_marker()),
+            _ => Ok(false),
+        }
     }
 
     /// The member's own `postgresql.conf`.

@@ -140,7 +140,7 @@ impl FromStr for ControlData {
             redo_lsn: lsn("Latest checkpoint's REDO location")?,
             min_recovery_lsn: lsn("Minimum recovery ending location")?,
             min_recovery_timeline: timeline("Min recovery ending loc's timeline")?,
-            data_checksums: number("Data page checksum version")? != 0,
+            data_checksums: number("Data page checksum version")? == 1,
             page_bytes: sizes("Database block size", 1 << 16)?,
             segment_pages: number("Blocks per segment of large relation")?,
             wal_log_hints: field("wal_log_hints setting")? == "on",

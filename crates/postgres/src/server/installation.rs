@@ -7,7 +7,7 @@ use std::{
 };
 
 /// The tested major versions.
-pub const VERSIONS: RangeInclusive<u32> = 14..=18;
+pub const VERSIONS: RangeInclusive<u32> = 14..=19;
 
 /// The environment variable that overrides the binary directory.
 const BIN_VARIABLE: &str = "SEMPRE_PG_BIN";

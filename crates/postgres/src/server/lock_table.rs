@@ -28,7 +28,9 @@ impl Instance {
         });
         let control = self.control_data().ok();
         let locks = control.and_then(|c| c.floors.get("max_locks_per_transaction").copied());
-        let workers = WORKERS_MIN + files / locks.unwrap_or(64).max(1);
+        // From version 19 on, the same value gives half as many locks.
+        let locks = locks.unwrap_or(64) / if major >= 19 { 2 } else { 1 };
+        let workers = WORKERS_MIN + files / locks.max(1);
         let name = if major >= 18 { "autovacuum_worker_slots" } else { "autovacuum_max_workers" };
         (name, workers.min(WORKERS_MAX))
     }

@@ -200,8 +200,10 @@ pub(crate) struct Local {
     pub floors: BTreeMap<&'static str, u64>,
     /// The number of its replication slots.
     pub slots: u64,
-    /// Whether one of them is a logical slot.
+    /// Whether one of them is a logical slot that needs `wal_level = logical`.
     pub has_logical_slots: bool,
+    /// Whether its `effective_wal_level` is `logical`.
+    pub decodes: bool,
     /// Whether its crash recovery should sync whole file systems.
     pub uses_syncfs: bool,
     /// The current configuration file, if the server is running.
@@ -229,6 +231,9 @@ impl Settings {
         };
         for (name, value) in BUILT_IN {
             line(name, value);
+        }
+        if instance.installation.major >= 19 {
+            line("max_locks_per_transaction", "128");
         }
         // An earlier release wrote this line, and the same applies to its removal.
         line("logging_collector", "off");
@@ -314,9 +319,11 @@ impl Settings {
         // From 17 on, the server keeps logical slots made with `failover` on standbys too.
         // Some minor releases shut down when that is enabled before `wal_level` is in effect.
         let major = instance.installation.major;
-        let sync_slots =
-            self.is_logical() && runs_logical && major >= 17 && self.replay_delay_ms == 0;
-        let database = sync_slots.then_some(crate::server::roles::DATABASE);
+        let decodes = major >= 19 && local.decodes;
+        let is_ready = decodes || self.is_logical() && runs_logical && major >= 17;
+        let sync_slots = is_ready && self.replay_delay_ms == 0;
+        // From 19 on, decoding begins and ends at any time, which must not cause a reconnection.
+        let database = (sync_slots || major >= 19).then_some(crate::server::roles::DATABASE);
         let name = self.names.application_name(&instance.me);
         let has_timeout = self.wanted(sender_timeout::PARAMETER, local).is_some();
         let options = if has_timeout { "" } else { sender_timeout::OPTION };
@@ -357,7 +364,7 @@ impl Settings {
             lines.push((crate::APPLY_DELAY, format!("{}ms", self.replay_delay_ms)));
             // Feedback would hold back vacuum on the primary by the whole delay.
             lines.push(("hot_standby_feedback", "off".into()));
-        } else if self.is_logical() {
+        } else if decodes || self.is_logical() {
             lines.push(("hot_standby_feedback", "on".into()));
         }
         if sync_slots {
@@ -368,6 +375,9 @@ impl Settings {
         } else if major >= 17 {
             lines.push(("sync_replication_slots", "off".into()));
             lines.push(("synchronized_standby_slots", String::new()));
+        }
+        if major >= 19 {
+            lines.push(("ssl_sni", "off".into()));
         }
         if major < 16 {
             lines.push(("promote_trigger_file", String::new()));
@@ -454,6 +464,19 @@ mod tests {
             assert_eq!(text.contains("sync_replication_slots = 'on'"), synchronizes, "{text}");
             assert_eq!(text.contains("wal_level = 'logical'"), settings.is_logical(), "{text}");
             file = Some(text);
+        }
+    }
+
+    #[test]
+    fn version_19_synchronizes_slots_at_wal_level_replica_while_it_decodes() {
+        for (major, decodes, expected) in [(19, true, true), (19, false, false), (18, true, false)]
+        {
+            let local = Local { decodes, ..Local::default() };
+            let text = Settings::standby(None).render(&instance(major), &local);
+            assert_eq!(text.contains("sync_replication_slots = 'on'"), expected, "{text}");
+            assert_eq!(text.contains("hot_standby_feedback = 'on'"), expected, "{text}");
+            assert_eq!(text.contains("max_locks_per_transaction = '128'"), major == 19, "{text}");
+            assert!(text.contains("wal_level = 'replica'"), "{text}");
         }
     }
 

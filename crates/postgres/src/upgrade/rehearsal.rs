@@ -15,7 +15,8 @@ use std::{
 /// is dumped with its table. Dependencies mostly follow the order of the OIDs.
 const CONTENTS: &str = "SELECT json_build_object(\
     'part_size', least(4000, current_setting('max_locks_per_transaction')::int \
-      * current_setting('max_connections')::int / 2), \
+      * current_setting('max_connections')::int \
+      / CASE WHEN current_setting('server_version_num')::int >= 190000 THEN 4 ELSE 2 END), \
     'large_objects', (SELECT count(*) FROM pg_largeobject_metadata), \
     'relations', ARRAY(SELECT json_build_array(nspname, relname) \
       FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \

@@ -93,7 +93,7 @@ fn changes_outside_the_wal_forbid_summaries() {
     ] {
         assert!(said.clone().unwrap_err().contains(word), "{said:?}");
     }
-    for version_num in [160_002, 190_000] {
+    for version_num in [160_002, 200_000] {
         let parent = Backup { version_num, ..parent(1, 10, 20) };
         let here = NewBackup { version_num, start: Lsn(50), data_checksums: true, history: &first };
         assert!(Backups { parent: &parent, here: &here }.ranges().is_err());

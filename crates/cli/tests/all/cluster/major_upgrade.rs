@@ -25,6 +25,7 @@ use std::{
 /// The installations of `scripts/postgresql.sh`.
 const V17: &str = "/var/tmp/sempre-postgresql-17/bin";
 const V18: &str = "/var/tmp/sempre-postgresql-18/bin";
+const V19: &str = "/var/tmp/sempre-postgresql-19/bin";
 const MEMBERS: [&str; 3] = ["m1", "m2", "m3"];
 
 /// One session that never reconnects. It writes with a prepared statement and checks a setting.
@@ -188,6 +189,33 @@ fn lost_member_aborts_before_the_commit_and_is_replaced_after_it() {
     assert_eq!(cluster.last_change()["timeline"], cluster.last_change()["generation"]);
     cluster.run("m1");
     session.finish(&cluster, "18");
+}
+
+#[test]
+#[ignore = "needs newer PostgreSQL versions and the newest PostgreSQL: upgrades from 18 to 19"]
+fn upgrade_to_19_keeps_rows_and_a_slot_at_wal_level_replica_survives_a_switchover() {
+    let cluster = start(Some(V18));
+    let session = Session::start(&cluster);
+    cluster.until_healthy();
+    upgrade(&cluster, V19);
+    session.goes_on();
+    cluster.until_healthy();
+    assert_eq!(sql(&cluster, "show max_locks_per_transaction"), "128");
+    assert_eq!(sql(&cluster, "show wal_level"), "replica");
+
+    let create = "select 1 from pg_create_logical_replication_slot('feed', 'test_decoding', failover => true)";
+    sql(&cluster, create);
+    let consume = "select count(*) from pg_logical_slot_get_changes('feed', null, null)";
+    until("the standby has a copy of the slot", || {
+        sql(&cluster, "select pg_log_standby_snapshot()::text");
+        sql(&cluster, consume);
+        let copies = "select count(*) from pg_replication_slots where synced and not temporary";
+        (query(&cluster.member("m2").direct(), copies).ok()? == "1").then_some(())
+    });
+    cluster.ok(&["switchover", "--to", "m2"]);
+    session.goes_on();
+    assert_ne!(sql(&cluster, consume), "0");
+    session.finish(&cluster, "19");
 }
 
 /// Prints the pause. It asserts that the data is not copied, on which the pause depends.

@@ -5,12 +5,23 @@ use super::{ControlData, FLOORS, STATES};
 use sempre_model::ids::{Lsn, Timeline};
 use std::{collections::BTreeMap, fs, path::Path};
 
-/// The known format versions with their checksum offsets: PostgreSQL 13 to 16, 17, and 18. The
-/// fields that are read here do not differ. On a platform with other alignment rules, the checksum
-/// does not match.
-const FORMATS: [(u32, usize); 3] = [(1300, 288), (1700, 288), (1800, 292)];
-/// The offset of the parameters in [`FLOORS`].
+/// The known format versions with their checksum offsets: PostgreSQL 13 to 16, 17, 18, and 19. On a
+/// platform with other alignment rules, the checksum does not match.
+const FORMATS: [(u32, usize); 4] = [(1300, 288), (1700, 288), (1800, 292), (1905, 308)];
+/// The offset of the parameters in [`FLOORS`] up to PostgreSQL 18.
 const FLOORS_AT: usize = 180;
+
+/// The offset in this format of the field that is at `at` up to PostgreSQL 18. Version 19 has a
+/// longer checkpoint, and new fields before the WAL page size and before the checksum version.
+fn offset(format: u32, at: usize) -> usize {
+    match at {
+        _ if format < 1905 => at,
+        ..136 => at,
+        136..224 => at + 8,
+        224..252 => at + 12,
+        _ => at + 16,
+    }
+}
 
 /// Returns `None` for an unknown format or a damaged file; `pg_controldata` can then explain it.
 pub(super) fn read(data_dir: &Path) -> Option<ControlData> {
@@ -41,9 +52,10 @@ fn decode(file: &[u8]) -> Option<ControlData> {
         return None;
     }
     let (state, _) = STATES.into_iter().nth(number(16)? as usize)?;
+    let moved = |at: usize| offset(format, at);
     let mut floors = BTreeMap::new();
     for (index, (_, name)) in FLOORS.into_iter().enumerate() {
-        floors.insert(name, u64::from(number(FLOORS_AT + 4 * index)?));
+        floors.insert(name, u64::from(number(moved(FLOORS_AT + 4 * index))?));
     }
     Some(ControlData {
         system_identifier: long(0)?,
@@ -51,14 +63,14 @@ fn decode(file: &[u8]) -> Option<ControlData> {
         timeline: Timeline(number(48)?),
         checkpoint_lsn: Lsn(long(32)?),
         redo_lsn: Lsn(long(40)?),
-        min_recovery_lsn: Lsn(long(136)?),
-        min_recovery_timeline: Timeline(number(144)?),
-        data_checksums: number(252)? != 0,
-        page_bytes: size(216, 1 << 16)?,
-        segment_pages: u64::from(number(220)?),
-        wal_log_hints: *file.get(176)? != 0,
-        wal_segment_bytes: size(228, 1 << 30)?,
-        wal_block_bytes: size(224, 1 << 16)?,
+        min_recovery_lsn: Lsn(long(moved(136))?),
+        min_recovery_timeline: Timeline(number(moved(144))?),
+        data_checksums: number(moved(252))? == 1,
+        page_bytes: size(moved(216), 1 << 16)?,
+        segment_pages: u64::from(number(moved(220))?),
+        wal_log_hints: *file.get(moved(176))? != 0,
+        wal_segment_bytes: size(moved(228), 1 << 30)?,
+        wal_block_bytes: size(moved(224), 1 << 16)?,
         floors,
     })
 }
@@ -72,7 +84,9 @@ mod tests {
     /// A standby's control file, with only the fields that are read.
     fn sample(format: u32, end: usize) -> Vec<u8> {
         let mut file = vec![0u8; 8192];
-        let mut put = |at: usize, value: &[u8]| file[at..at + value.len()].copy_from_slice(value);
+        let mut put = |at: usize, value: &[u8]| {
+            file[offset(format, at)..][..value.len()].copy_from_slice(value);
+        };
         for (at, value) in [(0, 7u64), (32, 0x300_0060), (40, 0x300_0028), (136, 0x400_0000)] {
             put(at, &value.to_le_bytes());
         }
@@ -117,6 +131,14 @@ mod tests {
             assert_eq!(decode(&file[..end]), None);
         }
         assert_eq!(decode(&sample(1201, 288)), None);
+    }
+
+    /// The expected values are those of `offsetof` with the headers of version 19.
+    #[test]
+    fn offsets_of_version_19_match_its_headers() {
+        let found =
+            [48, 136, 144, 176, 180, 196, 216, 220, 224, 228, 252].map(|at| offset(1905, at));
+        assert_eq!(found, [48, 144, 152, 184, 188, 204, 224, 228, 236, 240, 268]);
     }
 
     proptest! {
