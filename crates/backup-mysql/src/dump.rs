@@ -199,7 +199,8 @@ impl Dump {
         match header.kind {
             event::FORMAT => {
                 let normalized = event::normalize_format(&mut event);
-                self.has_checksums = normalized.ok_or_else(|| malformed("invalid format event"))?;
+                self.has_checksums =
+                    normalized.ok_or_else(|| malformed("its format is invalid or unknown"))?;
                 self.format = event;
             }
             kind if event::HEARTBEATS.contains(&kind) => {

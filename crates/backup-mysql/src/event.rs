@@ -177,9 +177,14 @@ pub(crate) fn xid(event: &[u8]) -> Option<u64> {
 }
 
 /// Removes from a format description event what depends on the connection, and what would tell a
-/// reader that the server has restarted. Returns whether the following events have checksums.
+/// reader that the server has restarted. Returns whether the following events have checksums,
+/// or `None` if the format is unknown.
 pub(crate) fn normalize_format(event: &mut [u8]) -> Option<bool> {
     let (content, checksum) = event.split_last_chunk_mut::<CHECKSUM_BYTES>()?;
+    let header_bytes = usize::from(*content.get(CREATED_AT + 4)?);
+    if !content[HEADER_BYTES..].starts_with(&[4, 0]) || header_bytes != HEADER_BYTES {
+        return None;
+    }
     content.get_mut(CREATED_AT..CREATED_AT + 4)?.fill(0);
     // The offset of the next event, and the flags.
     content[13..HEADER_BYTES].fill(0);
@@ -238,6 +243,15 @@ mod tests {
             assert_eq!((begin.sequence, begin.length), (sequence, Some(length)));
             assert_eq!(begin.unix_us, Some(unix_us));
             assert!((0..event.len()).all(|end| Begin::parse(&event[..end]).is_none()));
+        }
+    }
+
+    #[test]
+    fn format_event_of_another_version_or_header_length_is_refused() {
+        for (version, header, expected) in [(4, 19, Some(false)), (5, 19, None), (4, 23, None)] {
+            let mut format = vec![0; 120];
+            (format[HEADER_BYTES], format[CREATED_AT + 4]) = (version, header);
+            assert_eq!(normalize_format(&mut format), expected);
         }
     }
 

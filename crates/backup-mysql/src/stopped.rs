@@ -5,7 +5,7 @@ use crate::{
     state::{Gtid, State},
 };
 use sempre_backup_jobs::{Error, Result};
-use sempre_mysql::{Flavour, History, Instance};
+use sempre_mysql::{Flavour, History, Instance, check_event_type};
 use std::{
     fs::File,
     io::{self, BufReader, ErrorKind, Read},
@@ -71,6 +71,7 @@ fn read_log(file: File, visit: &mut impl FnMut(Option<Gtid>)) -> io::Result<()> 
         log.read_exact(&mut head)?;
         let header = Header::parse(&head);
         let Some(rest) = header.length.checked_sub(HEADER_BYTES) else { return Ok(()) };
+        check_event_type(&head)?;
         match header.kind {
             START_ENCRYPTION => return encrypted(),
             event::MARIADB_GTID | event::MYSQL_GTID | ANONYMOUS_GTID | event::TAGGED_GTID
@@ -79,7 +80,12 @@ fn read_log(file: File, visit: &mut impl FnMut(Option<Gtid>)) -> io::Result<()> 
                 let mut event = head.to_vec();
                 event.resize(header.length, 0);
                 log.read_exact(&mut event[HEADER_BYTES..])?;
-                visit(Begin::parse(&event).map(|begin| begin.gtid));
+                let begin = Begin::parse(&event);
+                let is_intact = || event::crc32(0, &event) == event::CRC_OF_INTACT_EVENT;
+                if begin.is_none() && header.kind != ANONYMOUS_GTID && is_intact() {
+                    return Err(io::Error::other("a GTID event has an unknown format"));
+                }
+                visit(begin.map(|begin| begin.gtid));
             }
             _ => log.seek_relative(rest as i64)?,
         }

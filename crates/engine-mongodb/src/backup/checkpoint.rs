@@ -190,7 +190,10 @@ impl Checkpoint {
             (number, offset) = (number + 1, 0);
         }
         let path = data.join(name(number));
-        let end = File::open(&path).and_then(|file| end_of_records(file, offset));
+        let end = File::open(&path).and_then(|mut file| {
+            check_journal_format(&mut file)?;
+            end_of_records(file, offset)
+        });
         files.push((name(number), end.with_context(|| format!("cannot read {}", path.display()))?));
         files.retain(|(_, bytes)| *bytes > 0);
         Ok(files)
@@ -207,6 +210,20 @@ fn journal_position(turtle: &str) -> Option<(u32, u64)> {
     let (position, _) = turtle.split_once("checkpoint_lsn=(")?.1.split_once(')')?;
     let (number, offset) = position.split_once(',')?;
     Some((number.parse().ok()?, offset.parse().ok()?))
+}
+
+/// Refuses a journal file whose first record describes an unknown format. An unwritten file passes.
+fn check_journal_format(file: impl Read) -> io::Result<()> {
+    let mut head = Vec::new();
+    file.take(22).read_to_end(&mut head)?;
+    match head.get(16..) {
+        // WiredTiger's magic number, and the versions up to 5.
+        Some([0x64, 0x10, 0x10, 0, 1..=5, 0]) => Ok(()),
+        _ if head.iter().all(|byte| *byte == 0) => Ok(()),
+        _ => Err(io::Error::other(
+            "the journal has an unknown format; install a release of sempre that supports this version of MongoDB",
+        )),
+    }
 }
 
 /// The end of the records that follow `offset` without a hole. A record begins with its length,
@@ -243,6 +260,16 @@ pub fn storage_settings(mut running: Settings) -> Settings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn journal_of_an_unknown_version_is_refused() {
+        for (version, is_known) in [(5, true), (6, false)] {
+            let mut file = [0_u8; 128];
+            file[16..21].copy_from_slice(&[0x64, 0x10, 0x10, 0, version]);
+            assert_eq!(check_journal_format(&file[..]).is_ok(), is_known);
+        }
+        check_journal_format(&[0_u8; 128][..]).unwrap();
+    }
 
     #[test]
     fn journal_ends_at_the_first_hole() {

@@ -7,6 +7,8 @@ pub(crate) const MAGIC: [u8; 4] = *b"\xfebin";
 /// The length of the event header, which holds the type, the originating server id, the length and
 /// the flags.
 pub(crate) const HEAD: usize = 19;
+/// The version of the log format, with which the body of a format event begins.
+const VERSION: [u8; 2] = [4, 0];
 const KIND_AT: usize = 4;
 const SERVER_AT: usize = 5;
 const LENGTH_AT: usize = 9;
@@ -31,6 +33,24 @@ const OF_LOGS: [u8; 5] = [3, 4, 161, 163, ENCRYPTION];
 const IGNORABLE: u8 = 0x80;
 /// The flag of a single-statement transaction, which has no closing event.
 const STANDALONE: u8 = 1;
+
+/// Refuses an event type that neither MySQL 9.7 nor MariaDB 12 writes, unless the event's header
+/// says that readers may ignore it. Such an event could begin or end a transaction.
+pub fn check_event_type(head: &[u8; HEAD]) -> io::Result<()> {
+    match head[KIND_AT] {
+        // Zero is what a crash can leave.
+        0..=42 | 160..=172 => Ok(()),
+        _ if head[FLAGS_AT] & IGNORABLE != 0 => Ok(()),
+        kind => Err(unknown(&format!("an event of type {kind}"))),
+    }
+}
+
+fn unknown(what: &str) -> io::Error {
+    let text = format!(
+        "the log has {what}, which sempre does not know; install a release of sempre that supports this server"
+    );
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}
 
 /// The content of a GTID event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +106,12 @@ impl<R: Read + Seek> Events<R> {
         let mut log = BufReader::new(log);
         let length = log.seek(SeekFrom::End(0))?;
         log.rewind()?;
-        Ok(Self { log, length, position: 0, next: MAGIC.len() as u64 })
+        let mut events = Self { log, length, position: 0, next: MAGIC.len() as u64 };
+        // A crash can leave a new log empty or filled with zeros.
+        if length >= events.next && ![MAGIC, [0; 4]].contains(&events.bytes::<4>()?) {
+            return Err(io::Error::other("the log is encrypted or has an unknown format"));
+        }
+        Ok(events)
     }
 
     /// Returns `None` at the end of the log, which may be a partly written event.
@@ -103,12 +128,18 @@ impl<R: Read + Seek> Events<R> {
         if length < HEAD || end > self.length {
             return Ok(None);
         }
+        check_event_type(&head)?;
         let has_body = length >= HEAD + BODY_BYTES;
         let kind = match head[KIND_AT] {
             ENCRYPTION if head[FLAGS_AT] & IGNORABLE == 0 => {
                 return Err(io::Error::other("the log is encrypted"));
             }
-            FORMAT => Kind::Format,
+            FORMAT => {
+                if has_body && ![VERSION, [0; 2]].contains(&self.bytes::<2>()?) {
+                    return Err(unknown("a new format version"));
+                }
+                Kind::Format
+            }
             INCIDENT => Kind::Incident,
             TRANSACTION if has_body => Kind::Begins(self.transaction()?),
             STATEMENT if has_body => self.statement(end)?,
@@ -189,5 +220,30 @@ pub(crate) mod samples {
 
     pub(crate) fn log(events: &[Vec<u8>]) -> Vec<u8> {
         [&MAGIC[..], &events.concat()[..]].concat()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        samples::{event, log},
+        *,
+    };
+
+    fn first(log: Vec<u8>) -> io::Result<Option<Kind>> {
+        Ok(Events::new(io::Cursor::new(log))?.read()?.map(|event| event.kind))
+    }
+
+    #[test]
+    fn unknown_formats_and_event_types_are_refused() {
+        let format = |version: u8| log(&[event(FORMAT, &[&[version][..], &[0; 60][..]].concat())]);
+        assert_eq!(first(format(4)).unwrap(), Some(Kind::Format));
+        assert!(first(format(5)).is_err());
+        assert!(first([&b"\xfdbin"[..], &[7; 60][..]].concat()).is_err());
+        assert_eq!(first(vec![0; 60]).unwrap(), None);
+        let mut new = event(99, &[0; 8]);
+        assert!(first(log(&[new.clone()])).is_err());
+        new[FLAGS_AT] = IGNORABLE;
+        assert_eq!(first(log(&[new])).unwrap(), Some(Kind::Part));
     }
 }

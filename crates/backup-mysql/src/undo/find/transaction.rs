@@ -85,6 +85,7 @@ impl Transaction {
         while !input.fill_buf()?.is_empty() {
             let mut header = [0; HEADER_BYTES];
             input.read_exact(&mut header)?;
+            sempre_mysql::check_event_type(&header)?;
             if header[4] == FORMAT {
                 // It ends with the checksum algorithm and a checksum, also if that is off.
                 Input::pass(&mut input, body_length(&header, 1 + CHECKSUM_BYTES)?)?;
@@ -244,6 +245,11 @@ mod tests {
     fn rows_are_counted_unless_a_type_is_unknown() {
         assert_eq!(changes(&delete(1)).unwrap(), [Change { rows: Some(2), remark: None }]);
         assert_eq!(changes(&delete(99)).unwrap(), [Change { rows: None, remark: Some(UNCOUNTED) }]);
+    }
+
+    #[test]
+    fn unknown_event_type_is_an_error() {
+        assert!(changes(&event(99, &[0; 8])).is_err());
     }
 
     #[test]
