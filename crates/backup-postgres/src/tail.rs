@@ -1,6 +1,6 @@
 //! The last record and the last commit before a position in the archive.
 
-use crate::{Result, extend::timeline_of, segment};
+use crate::{Error, Result, extend::timeline_of, segment};
 use sempre_backup::{Repository, SegmentName};
 use sempre_model::Lsn;
 use sempre_postgres::{History, WalPages};
@@ -33,7 +33,9 @@ impl Tail {
             };
             let mut pages = WalPages::of_segment(name.start(segment_bytes), fetched.content);
             if pages.has_unknown_format() {
-                break;
+                return Err(Error::Unreachable(
+                    "the archived WAL has an unknown format: install a release of sempre that supports this version of PostgreSQL".into(),
+                ));
             }
             if let Some(next) = &next {
                 pages.append(next);

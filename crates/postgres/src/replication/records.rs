@@ -61,7 +61,7 @@ impl WalPages {
     /// Whether the first page has the magic number of a format that sempre does not know.
     pub fn has_unknown_format(&self) -> bool {
         let magic = self.field(self.start).map_or(0, u16::from_le_bytes);
-        magic != 0 && overwrite_flag(magic).is_none()
+        self.continued(self.start).is_some() && magic != 0 && overwrite_flag(magic).is_none()
     }
 
     /// Adds the last page of the previous segment.

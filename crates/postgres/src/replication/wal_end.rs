@@ -35,7 +35,7 @@ pub(crate) fn confirm(
     }
     // The program reads one timeline, so all files get the names of the first.
     let dir =
-        tempfile::tempdir().map_err(Error::io("create a directory in", &std::env::temp_dir()))?;
+        tempfile::tempdir().map_err(Error::io("create a directory in", std::env::temp_dir()))?;
     for (file, number) in segments.into_iter().zip(end.0 / segment_bytes..) {
         let link = dir.path().join(segment_name(Timeline(1), number, segment_bytes));
         let linked = std::path::absolute(file).and_then(|file| symlink(file, &link));

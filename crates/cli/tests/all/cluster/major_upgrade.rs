@@ -212,7 +212,7 @@ fn upgrade_to_19_keeps_rows_and_a_slot_at_wal_level_replica_survives_a_switchove
         let copies = "select count(*) from pg_replication_slots where synced and not temporary";
         (query(&cluster.member("m2").direct(), copies).ok()? == "1").then_some(())
     });
-    cluster.ok(&["switchover", "--to", "m2"]);
+    cluster.ok(&["switchover", "--to", "m2", "--yes"]);
     session.goes_on();
     assert_ne!(sql(&cluster, consume), "0");
     session.finish(&cluster, "19");

@@ -29,7 +29,9 @@ pub(super) fn is_harmless(logs: &[PathBuf], own: &History, kept: &History) -> io
     let is_mysql = own.set().count() > 0;
     let mut missing = own.set().count().saturating_sub(kept.set().count());
     for log in logs.iter().rev() {
-        let (mut events, mut is_errant) = (Events::new(File::open(log)?)?, false);
+        // A log that is encrypted or has an unknown format proves nothing.
+        let Ok(mut events) = Events::new(File::open(log)?) else { return Ok(false) };
+        let mut is_errant = false;
         while let Some(event) = events.read()? {
             match (event.kind, event.code) {
                 (Kind::Begins(_), _) => is_errant = event.server >= STANDBY_IDS,
