@@ -11,7 +11,7 @@ mod self_check;
 mod watch;
 
 pub use admission::Admission;
-pub use refusal::Refusal;
+pub use refusal::{Refusal, refuse_left, was_removed};
 pub use self_check::SelfCheck;
 pub use watch::watch_other_machines;
 

@@ -3,6 +3,8 @@
 pub mod recover;
 pub mod standby_site;
 
+pub use crate::identity::{refuse_left, was_removed};
+
 use crate::peer::{JoinAnswer, JoinRequest, certificate::certificate_addresses};
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;

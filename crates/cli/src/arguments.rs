@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod copies;
 pub mod files;
 mod images;
+mod leave;
 mod plan;
 #[cfg(test)]
 mod reference;
@@ -23,6 +24,7 @@ mod webhook;
 pub use backup::BackupTask;
 pub use files::FilesTask;
 pub use images::{ImageArgs, ImagesTask};
+pub use leave::LeaveArgs;
 pub use plan::{CopyArgs, PlanFile, PlanTask};
 pub use repository::{BucketOptions, CredentialOptions, Location};
 pub use restore::{FromBackup, RestoreArgs, TargetArgs};
@@ -281,6 +283,14 @@ pub enum Task {
         #[arg(long, short)]
         follow: bool,
     },
+    /// Give this member's database back to the service of its package
+    Leave(LeaveArgs),
+    /// Stop a member that leaves, and detach its database (started by `leave`)
+    #[command(hide = true)]
+    DetachDatabase,
+    /// Block the packaged service that the member replaces (started by systemd and the package)
+    #[command(hide = true)]
+    BlockService,
     /// Re-form the cluster from this member alone after a permanent loss of quorum
     ///
     /// Reports what may be lost, then asks for confirmation. The daemon of this member must be

@@ -1,8 +1,8 @@
 //! `sempre`: the member daemon and the operator's commands.
 //!
 //! A module imports only those of lower layers. From the bottom, they are: `terminal`; `engines`
-//! and `arguments`; `logs`, `subprocess`, `privileges` and `connect`; and the commands in `manual`,
-//! `member`, `route`, `cluster`, `backup`, `setup`, `plan` and `demo`.
+//! and `arguments`; `logs`, `subprocess`, `privileges`, `connect` and `service`; and the commands in
+//! `manual`, `member`, `route`, `cluster`, `backup`, `setup`, `leave`, `plan` and `demo`.
 
 mod arguments;
 mod backup;
@@ -10,12 +10,14 @@ mod cluster;
 mod connect;
 mod demo;
 mod engines;
+mod leave;
 mod logs;
 mod manual;
 mod member;
 mod plan;
 mod privileges;
 mod route;
+mod service;
 mod setup;
 mod subprocess;
 mod terminal;
@@ -110,6 +112,9 @@ fn dispatch(arguments: arguments::Arguments) -> Result<(), Fail> {
             _ => Err(Fail::new("the guard failed", "its error is printed above", "")),
         },
         Task::Import { from } => import::run(&global, &from),
+        Task::Leave(how) => leave::run(&global, &how),
+        Task::DetachDatabase => leave::database::run(&global),
+        Task::BlockService => service::run(&global),
         Task::Recover { yes } => recover::run(&global, yes),
         Task::Backup { task: arguments::BackupTask::Verify { backup, repository, location } } => {
             maintenance::verify(&global, backup.as_deref(), repository, &location)

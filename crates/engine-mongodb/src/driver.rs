@@ -131,6 +131,10 @@ impl Driver for MongoDriver {
         &crate::backup::MongoBackup
     }
 
+    fn departure(&self) -> Option<&dyn sempre_engine::departure::Departure> {
+        Some(self)
+    }
+
     fn applications(&self) -> &dyn sempre_engine::applications::Applications {
         self
     }

@@ -15,6 +15,7 @@ mod compare;
 mod cursor;
 mod data_dir;
 mod demo;
+mod departure;
 mod driver;
 mod in_place;
 mod installation;

@@ -196,6 +196,10 @@ impl Driver for MysqlDriver {
         &sempre_backup_mysql::MysqlBackup
     }
 
+    fn departure(&self) -> Option<&dyn sempre_engine::departure::Departure> {
+        Some(self)
+    }
+
     fn applications(&self) -> &dyn sempre_engine::applications::Applications {
         self
     }

@@ -11,6 +11,7 @@ mod clone;
 mod compare;
 mod configuration;
 mod demo;
+mod departure;
 mod driver;
 mod group;
 mod incarnations;

@@ -138,6 +138,10 @@ impl Driver for PostgresDriver {
         &sempre_backup_postgres::PostgresBackup
     }
 
+    fn departure(&self) -> Option<&dyn sempre_engine::departure::Departure> {
+        Some(self)
+    }
+
     fn applications(&self) -> &dyn sempre_engine::applications::Applications {
         self
     }

@@ -9,6 +9,7 @@ mod catch_up;
 mod compare;
 mod configuration;
 mod demo;
+mod departure;
 mod driver;
 mod instance;
 mod logical_slots;

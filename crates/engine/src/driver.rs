@@ -211,6 +211,11 @@ pub trait Driver: Send + Sync {
     /// The steps of a first use.
     fn applications(&self) -> &dyn crate::applications::Applications;
 
+    /// The steps of `sempre leave`. `None` if a member's data cannot become a stand-alone server.
+    fn departure(&self) -> Option<&dyn crate::departure::Departure> {
+        None
+    }
+
     /// The programs that come with the database.
     fn tools(&self) -> &dyn Tools;
 

@@ -13,6 +13,7 @@ pub mod applications;
 pub mod compare;
 mod context;
 pub mod demo;
+pub mod departure;
 pub mod disk;
 mod driver;
 mod failure;

@@ -9,6 +9,8 @@
 //! | `run/` | the private sockets of the database and the guard |
 //! | `members.json` | the addresses of all members, used when the cluster state is damaged |
 //! | `refused.json` | why the cluster refused this machine, if it did |
+//! | `left` | exists once `sempre leave` has begun to stop the member |
+//! | `repository-NAME.json` | the location and the key of a repository, after `sempre leave` |
 //! | `incarnations.json` | the incarnations whose passwords a MariaDB or MySQL server has |
 //! | `rest.token` | the token that authorizes local commands at the REST API |
 //! | `rest.token.next` | the new token, in the first phase of a rotation |
@@ -190,6 +192,20 @@ impl MemberDir {
     /// Writes the member's identity.
     pub fn set_identity(&self, identity: &MemberIdentity) -> Result<(), DirError> {
         write_json(&self.root.join("member.json"), identity)
+    }
+
+    /// Whether `sempre leave` has taken the database from this member.
+    pub fn has_left(&self) -> bool {
+        self.root.join("left").exists()
+    }
+
+    /// Writes or removes the marker of `sempre leave`.
+    pub fn set_left(&self, has_left: bool) -> Result<(), DirError> {
+        let path = self.root.join("left");
+        if has_left {
+            return write_file(&path, b"`sempre leave` has stopped this member.\n");
+        }
+        fs::remove_file(&path).map_err(|source| DirError::Io { operation: "remove", path, source })
     }
 
     /// The last known members, which the agent contacts when its cluster state is damaged.

@@ -13,6 +13,7 @@ pub(crate) mod health;
 pub(crate) mod init;
 pub(crate) mod installation;
 pub(crate) mod instance;
+pub(crate) mod leave;
 pub(crate) mod observe;
 pub(crate) mod options;
 pub(crate) mod orphans;

@@ -31,9 +31,9 @@ const STOP_LIMIT: Duration = Duration::from_secs(300);
 /// The interval at which a stopping server is checked.
 const STOP_POLL: Duration = Duration::from_millis(20);
 /// The suffix of the copy that is kept of each file that adoption changes.
-const ORIGINAL: &str = ".before-sempre";
+pub(crate) const ORIGINAL: &str = ".before-sempre";
 /// Keeps the server's and the database's settings from failing the statements of adoption.
-const SESSION_SETTINGS: &str =
+pub(crate) const SESSION_SETTINGS: &str =
     "SET default_transaction_read_only = off;\nSET statement_timeout = 0;\n";
 
 impl Instance {

@@ -16,6 +16,7 @@ pub mod adopt;
 mod command;
 mod error;
 mod files;
+pub mod leave;
 pub mod parameters;
 pub mod patroni;
 mod repair;

@@ -21,6 +21,6 @@ pub use access::{RepositoryAccess, open};
 pub use listing::listing;
 pub use requests::BackupRequestHandler;
 pub(crate) use requests::{CHECK_PATHS, check_paths, seed_request};
-pub use spec_socket::local_server_spec;
 pub(crate) use spec_socket::serve_spec;
+pub use spec_socket::{local_agent_pid, local_server_spec};
 pub use supervisor::BackupSupervisor;

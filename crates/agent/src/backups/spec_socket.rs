@@ -59,6 +59,11 @@ fn describe(server: &dyn Instance, snapshot: &AgentSnapshot) -> Result<ServerSpe
     server.backup_spec(state, remote, true).ok_or("this member cannot describe its server".into())
 }
 
+/// The process ID of the agent of a member directory, if one listens.
+pub async fn local_agent_pid(dir: &MemberDir) -> Option<i32> {
+    UnixStream::connect(path(dir)).await.ok()?.peer_cred().ok()?.pid()
+}
+
 /// Asks the agent of a member directory for its server and the current primary. The error says why
 /// there is no answer.
 pub async fn local_server_spec(dir: &MemberDir) -> Result<ServerSpec, String> {

@@ -38,12 +38,33 @@ fn path(dir: &MemberDir) -> PathBuf {
     dir.root().join("refused.json")
 }
 
+/// Whether the agent has stopped its database because the cluster has removed this member.
+pub fn was_removed(dir: &MemberDir) -> bool {
+    let me = dir.identity().ok().flatten();
+    me.is_some_and(|me| matches!(Refusal::stored(dir, &me), Ok(Some(Refusal::Removed))))
+}
+
+/// Fails if `sempre leave` has taken the database from this member.
+pub fn refuse_left(dir: &MemberDir) -> Result<(), sempre_api::ActionError> {
+    if !dir.has_left() {
+        return Ok(());
+    }
+    let why = "`sempre leave` has taken its database";
+    let next = "If that command was interrupted, repeat it. To use sempre again, move the config file away, and run `sempre setup --dir DIR` with a new directory.";
+    let what = format!("the member in {} has left", dir.root().display());
+    Err(codes::MEMBER_REMOVED.error(what, why).next(next))
+}
+
 impl Refusal {
-    /// Fails if the cluster has refused this machine before.
-    pub fn check(dir: &MemberDir, me: &MemberIdentity) -> Result<()> {
+    fn stored(dir: &MemberDir, me: &MemberIdentity) -> Result<Option<Self>> {
         let note = read_json::<Note>(&path(dir))?;
         let note = note.filter(|note| note.node == me.node && note.cluster_id == me.cluster_id);
-        note.map_or(Ok(()), |note| Err(note.refusal.error(dir, me)))
+        Ok(note.map(|note| note.refusal))
+    }
+
+    /// Fails if the cluster has refused this machine before.
+    pub fn check(dir: &MemberDir, me: &MemberIdentity) -> Result<()> {
+        Self::stored(dir, me)?.map_or(Ok(()), |refusal| Err(refusal.error(dir, me)))
     }
 
     /// Writes the note, and returns the error with which the agent exits. The database must have

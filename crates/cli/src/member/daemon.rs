@@ -7,6 +7,7 @@ use crate::{
     terminal::fail::Fail,
 };
 use sempre_agent::daemon::{self, Stop};
+use sempre_member::MemberDir;
 use std::{
     io::{self, IsTerminal, Read},
     path,
@@ -27,6 +28,8 @@ pub fn run(global: &GlobalOptions, how: &RunArgs) -> Result<(), Fail> {
     let config = global.read_config()?;
     // A reload reads the file after the working directory has changed.
     let file = path::absolute(&global.config).unwrap_or_else(|_| global.config.clone());
+    // Root would create the data directory again, which may have moved.
+    sempre_agent::setup::refuse_left(&MemberDir::new(&config))?;
     privileges::raise_priority();
     let _device_helper = crate::member::device_helper::start(&config, &file)?;
     let address_helper = privileges::become_agent(&config)?;
@@ -43,7 +46,7 @@ pub fn run(global: &GlobalOptions, how: &RunArgs) -> Result<(), Fail> {
                 stop_in.send_replace(Some(Stop::Cluster));
             });
         }
-        tokio::spawn(stop_on_signals(stop_in, how.stop_database));
+        tokio::spawn(stop_on_signals(stop_in, how.stop_database, MemberDir::new(&config)));
         let reload = Arc::new(Notify::new());
         tokio::spawn(reload_on_signals(reload.clone()));
         daemon::run(engines::driver, config, file, stop, reload, address_helper)
@@ -53,8 +56,9 @@ pub fn run(global: &GlobalOptions, how: &RunArgs) -> Result<(), Fail> {
 }
 
 /// SIGTERM and SIGINT end the daemon.
-async fn stop_on_signals(stop: watch::Sender<Option<Stop>>, stop_database: bool) {
+async fn stop_on_signals(stop: watch::Sender<Option<Stop>>, stop_database: bool, dir: MemberDir) {
     signalled().await;
+    let stop_database = stop_database || dir.has_left();
     // In a container, every process ends with process 1.
     let how = if stop_database || std::process::id() == 1 { Stop::Member } else { reason().await };
     stop.send_modify(|stop| *stop = stop.or(Some(how)));

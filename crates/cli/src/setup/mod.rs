@@ -13,6 +13,7 @@ use crate::{
     engines,
     member::{self, random_password},
     privileges,
+    service::{self, UNIT_CONFIG},
     subprocess::{self, option, system},
     terminal::{
         self,
@@ -27,9 +28,6 @@ use sempre_engine::server_settings::SettingChange;
 use sempre_member::config::OWN_USER;
 use sempre_model::{Engine, Policy};
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
-
-/// The config file that the packaged unit names.
-const UNIT_CONFIG: &str = "/etc/sempre/sempre.toml";
 
 /// `sempre inspect-server`. It runs the server's programs, so it gives up root first.
 pub fn inspect_server(global: &GlobalOptions, engine: Engine) -> Result<(), Fail> {
@@ -65,6 +63,7 @@ pub fn run(global: &GlobalOptions, mut how: SetupArgs) -> Result<(), Fail> {
         *path = std::path::absolute(&path).unwrap_or(path.clone());
     }
     let plan = Plan::new(global, &mut how)?;
+    sempre_agent::setup::refuse_left(&sempre_member::MemberDir::new(&plan.config))?;
     let account = check_options(&how, &plan)?;
     let rest = connect::rest(&plan.config.member(0));
     let runs = plan.is_member
@@ -91,7 +90,7 @@ pub fn run(global: &GlobalOptions, mut how: SetupArgs) -> Result<(), Fail> {
         return Ok(());
     }
     if !runs {
-        start(&plan)?;
+        start(global, &plan)?;
     }
     connect::block_on(finish::run(global, &how, &plan, account))
 }
@@ -293,9 +292,7 @@ fn steps(
             format!("stop the server in {}, and keep its files", it.server.data_dir.display())
         }));
         let units = plan.adopted().into_iter().chain(plan.displaced()).flat_map(|it| &it.unit);
-        all.extend(
-            units.map(|unit| format!("mask {unit}.service, so that nothing starts it again")),
-        );
+        all.extend(units.map(|unit| format!("block {unit}.service until `sempre leave`")));
         all.push("enable and start sempre.service".into());
     }
     let condition = if how.allow_is_proposed { ", if the user is new" } else { "" };
@@ -383,14 +380,14 @@ fn init_arguments(how: &SetupArgs, engine: Engine) -> Vec<String> {
 }
 
 /// Replaces the package's service by sempre's. The agent itself stops an adopted server, after it has
-/// read the server's settings. The mask also keeps an upgrade of the package from starting a server.
-fn start(plan: &Plan) -> Result<(), Fail> {
+/// read the server's settings. The block also keeps an upgrade of the package from starting a server.
+fn start(global: &GlobalOptions, plan: &Plan) -> Result<(), Fail> {
     if let Some(unit) = plan.displaced().and_then(|it| it.unit.as_deref()) {
         system("systemctl", &["stop", unit])?;
     }
+    service::run(global)?;
     for unit in plan.adopted().into_iter().chain(plan.displaced()).flat_map(|it| it.unit.as_deref())
     {
-        system("systemctl", &["mask", unit])?;
         // On Debian, one further unit starts all servers.
         if let Some((all, _)) = unit.split_once('@').filter(|_| plan.servers.len() == 1) {
             system("systemctl", &["disable", all])?;
