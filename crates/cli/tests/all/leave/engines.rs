@@ -1,0 +1,94 @@
+//! Members of MariaDB, MySQL and MongoDB leave.
+
+use super::{Standalone, leave, listed};
+use crate::{
+    common::{
+        cluster::{Cluster, Spec, data},
+        until, words,
+    },
+    mariadb::{
+        old::{Old, place},
+        operations::wait_for_value,
+        rig::{EngineSetup, MARIADB, administer, mysql},
+    },
+    mongodb::rig as mongodb,
+};
+
+fn adopted_server_returns(make: &EngineSetup) {
+    let mut cluster = Cluster::configure(Vec::new());
+    let home = place(&mut cluster, make, "a");
+    cluster.place(Spec { more: make.config.clone(), ..data("b") });
+    let (mut old, file) = (Old::make(&home, make), home.join("my.cnf"));
+    let (address, port) = (cluster.member("a").address.clone(), cluster.member("a").port);
+    let options = format!(
+        "[mysqld]\nport = {port}\nbind-address = {address}\nsocket = {0}/socket\ntmpdir = {0}\n\
+         log_bin = old-bin\nserver-id = 7\nmax_connections = 77\nloose_secure_file_priv = {0}\n",
+        home.display()
+    );
+    std::fs::write(&file, options).unwrap();
+    old.start(&file);
+    old.run("CREATE DATABASE t; CREATE TABLE t.w (id INT PRIMARY KEY); INSERT INTO t.w VALUES (1)")
+        .unwrap();
+    cluster.ok_at("a", &["init", "--engine", make.name]);
+    cluster.run("a");
+    cluster.primary_is("a");
+    assert!(old.has_ended());
+    cluster.join("b");
+    cluster.until_protected_by(1);
+    cluster.ok(&words("config set parameters.net_retry_count=7"));
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (2)");
+    wait_for_value(&cluster, "b", "SELECT SUM(id) FROM t.w", "3");
+
+    let copy = leave(&cluster, "b");
+    assert_eq!(listed(&copy, "read_only"), Some("1"), "{copy}");
+    administer(&cluster, "a", "INSERT INTO t.w VALUES (3)");
+    let report = leave(&cluster, "a");
+    assert_eq!(listed(&report, "net_retry_count"), Some("7"), "{report}");
+    assert_eq!(listed(&report, "max_connections"), None, "{report}");
+
+    old.start(&file);
+    let state = "INSERT INTO t.w VALUES (4); SELECT SUM(id), @@global.max_connections, \
+        @@global.net_retry_count, @@global.server_id FROM t.w; \
+        SELECT User FROM mysql.user WHERE User LIKE 'sempre%'";
+    assert_eq!(old.run(state).unwrap(), "10\t77\t7\t7\n");
+}
+
+#[test]
+fn adopted_mariadb_server_returns_to_its_option_file() {
+    adopted_server_returns(&MARIADB);
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn adopted_mysql_server_returns_to_its_option_file() {
+    adopted_server_returns(&mysql());
+}
+
+#[test]
+#[ignore = "needs MongoDB"]
+fn last_mongodb_member_becomes_a_standalone_server_with_its_last_writes() {
+    let mut cluster = Cluster::configure(vec![data("m1")]);
+    mongodb::init(&mut cluster);
+    cluster.until_primary();
+    let create = "admin.command('createUser', 'owner', pwd='x', roles=['root'])['ok']";
+    mongodb::until_on(&cluster, "m1", "app.rows.count_documents({})", 0);
+    mongodb::on(&cluster, "m1", create);
+    cluster.ok(&words("config set parameters.setParameter.cursorTimeoutMillis=123456"));
+    mongodb::on(&cluster, "m1", "app.rows.insert_one({}).acknowledged");
+
+    let report = leave(&cluster, "m1");
+    let _server = Standalone::start(&report, &["--nounixsocket"]);
+    let host = mongodb::host(&cluster, "m1");
+    let uri = format!("mongodb://owner:x@{host}/?directConnection=true");
+    let value =
+        |expression: &str| until("the server runs", || mongodb::eval(&uri, expression).ok());
+    assert_eq!(value("app.rows.count_documents({})"), 1);
+    assert_eq!(value("app.rows.insert_one({}).acknowledged"), true);
+    assert_eq!(
+        value("admin.command('getParameter', cursorTimeoutMillis=1)['cursorTimeoutMillis']"),
+        123_456
+    );
+    assert_eq!(value("len(admin.command('usersInfo', 'sempre')['users'])"), 0);
+    let anonymous = format!("mongodb://{host}/?directConnection=true");
+    assert!(mongodb::eval(&anonymous, "app.rows.count_documents({})").is_err());
+}
