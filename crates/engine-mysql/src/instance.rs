@@ -129,7 +129,13 @@ impl Instance for MysqlServer {
         if candidate.only_resets(current) {
             return Ok(true);
         }
-        let changed = candidate.changed_parameters(current);
+        let mut changed = candidate.changed_parameters(current);
+        // The server does not start with the collation of another character set.
+        if changed.contains_key("character_set_server")
+            && let Some((name, value)) = candidate.parameters.get_key_value("collation_server")
+        {
+            changed.insert(name.clone(), value.clone());
+        }
         match self.instance.unreadable(&changed).await.map_err(unchecked)? {
             Some(why) => Err(bad_parameter(UNCHANGED, why)),
             None => Ok(true),

@@ -25,6 +25,12 @@ fn adopted_mariadb_keeps_its_built_in_defaults() {
         wait_for_value(&cluster, member, query, before.trim_end());
     }
     Report::at(&cluster, "b", &[]).has("settings", "advice", "parameters.tcp_keepalive_time=10");
+
+    let utf8 =
+        ["parameters.character_set_server=utf8mb4", "parameters.collation_server=utf8mb4_bin"];
+    cluster.ok(&[&["config", "set"], &utf8[..]].concat());
+    let ascii = ["config", "set", "parameters.character_set_server=ascii"];
+    cluster.fails("a", &ascii, "utf8mb4_bin");
 }
 
 #[test]
