@@ -85,7 +85,7 @@ pub async fn plan(cluster: &NewCluster<'_>) -> Result<SettingsPlan> {
         // Each server of an existing set keeps its own file, which parameters would override.
         kept: if set_name.is_none() { shared(&own) } else { Parameters::new() },
         changes: changes((&old, &new), cluster.chosen, |a, b| a == b),
-        warning: None,
+        warnings: Vec::new(),
     })
 }
 

@@ -85,12 +85,25 @@ pub async fn plan(flavour: Flavour, cluster: &NewCluster<'_>) -> Result<Settings
     for name in settings.varying {
         settings.new.insert(name.into(), VARIES.into());
     }
+    let mut warnings = Vec::new();
+    if options.is_empty() {
+        let text = "no option of the server is known; if it has an option file, name it with `config_file`";
+        warnings.push(text.to_owned());
+    }
+    if settings.leaves_log {
+        warnings.push(new_log_warning(&settings.readers));
+    }
     Ok(SettingsPlan {
         changes: changes((&settings.old, &settings.new), chosen, is_same),
         kept: settings.kept,
-        warning: options.is_empty().then(|| {
-            "no option of the server is known; if it has an option file, name it with `config_file`"
-                .to_owned()
-        }),
+        warnings,
     })
+}
+
+fn new_log_warning(readers: &[String]) -> String {
+    let text = "a new binary log begins at the same GTID; a reader that is behind, or that resumes by file name, gets error 1236, so let all readers catch up first";
+    match readers.is_empty() {
+        true => text.to_owned(),
+        false => format!("{text}; connected now: {}", readers.join(", ")),
+    }
 }

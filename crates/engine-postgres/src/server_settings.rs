@@ -72,7 +72,7 @@ pub async fn plan(cluster: &NewCluster<'_>) -> Result<SettingsPlan> {
         old.entry(name.clone()).or_insert_with(|| UNKNOWN.into());
     }
     new.insert("synchronous_standby_names".into(), VARIES.into());
-    Ok(SettingsPlan { kept, changes: changes((&old, &new), chosen, is_same), warning: None })
+    Ok(SettingsPlan { kept, changes: changes((&old, &new), chosen, is_same), warnings: Vec::new() })
 }
 
 fn is_same(a: &str, b: &str) -> bool {

@@ -38,8 +38,8 @@ pub struct SettingsPlan {
     pub kept: Parameters,
     /// The settings of an existing server that change.
     pub changes: Vec<SettingChange>,
-    /// Why the list of changes may be incomplete.
-    pub warning: Option<String>,
+    /// Effects of the changes on other programs, and why their list may be incomplete.
+    pub warnings: Vec<String>,
 }
 
 /// A setting whose value an adoption changes.

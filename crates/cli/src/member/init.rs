@@ -16,7 +16,7 @@ use sempre_engine::{
     OptionalDriver,
     applications::InitOptions,
     member_settings::Parameters,
-    server_settings::{NewCluster, SettingsPlan},
+    server_settings::{NewCluster, SettingChange, SettingsPlan},
 };
 use sempre_member::{Config, Inherited, MemberDir};
 use sempre_model::{Engine, Topology, command::Change};
@@ -88,8 +88,8 @@ pub fn run(
     eprintln!("created cluster `{cluster}` with {} as its first member", config.name);
     eprint!("{}", adoption_notes(&config, &found));
     // `sempre setup` has listed the changes before it asked.
-    for change in &found.settings.changes {
-        advise(&format!("  {change}"));
+    for line in describe_changes(&found.settings.changes, &found.settings.warnings) {
+        advise(&format!("  {line}"));
     }
     if let Some(advice) = driver.required()?.login_advice(&config) {
         eprintln!("{advice}");
@@ -98,6 +98,12 @@ pub fn run(
         "next: `sempre run` here (or `systemctl start sempre`), then `sempre token` for each further member",
     );
     Ok(())
+}
+
+/// One line for each setting that an adoption changes, and for each warning about them.
+pub fn describe_changes(changes: &[SettingChange], warnings: &[String]) -> Vec<String> {
+    let warnings = warnings.iter().map(|text| format!("warning: {text}"));
+    changes.iter().map(ToString::to_string).chain(warnings).collect()
 }
 
 /// The change that sets these parameters, if there are any.
@@ -133,7 +139,6 @@ async fn preview(
         }
         None => SettingsPlan::default(),
     };
-    notes.extend(settings.warning.iter().map(|text| format!("warning: {text}")));
     let mut parameters = settings.kept.clone();
     parameters.extend(chosen);
     Ok(Preview { notes, inherited, parameters, settings })
@@ -177,11 +182,12 @@ fn print_dry_run(
     for (name, value) in &mut parameters {
         *value = masked_parameter(name, value).to_owned();
     }
-    let changes = &found.settings.changes;
+    let SettingsPlan { changes, warnings, .. } = &found.settings;
     if global.json {
-        output::print_json(
-            &serde_json::json!({"parameters": parameters, "changes": changes, "notes": found.notes}),
-        );
+        output::print_json(&serde_json::json!({
+            "parameters": parameters, "changes": changes,
+            "warnings": warnings, "notes": found.notes,
+        }));
         return Ok(());
     }
     let mut text = format!(
@@ -192,7 +198,7 @@ fn print_dry_run(
         parameters.iter().map(|(name, value)| format!("  parameter: {name} = {value:?}\n")),
     );
     text += &adoption_notes(config, &found);
-    text.extend(changes.iter().map(|change| format!("  {change}\n")));
+    text.extend(describe_changes(changes, warnings).iter().map(|line| format!("  {line}\n")));
     output::print(&text);
     Ok(())
 }

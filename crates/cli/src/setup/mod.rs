@@ -244,9 +244,10 @@ fn changed_settings(how: &SetupArgs, plan: &Plan) -> Result<Vec<String>, Fail> {
     let words = init_arguments(how, plan.engine);
     let arguments: Vec<_> = words.iter().map(String::as_str).chain(["--dry-run"]).collect();
     let found = subprocess::query(&plan.text, &arguments)?;
-    let changes: Vec<SettingChange> = serde_json::from_value(found["changes"].clone())
+    let lists = serde_json::json!([found["changes"], found["warnings"]]);
+    let (changes, warnings): (Vec<SettingChange>, Vec<String>) = serde_json::from_value(lists)
         .map_err(|error| Fail::caused("the changes of the settings could not be read", error))?;
-    Ok(changes.iter().map(ToString::to_string).collect())
+    Ok(member::init::describe_changes(&changes, &warnings))
 }
 
 /// The steps in words.

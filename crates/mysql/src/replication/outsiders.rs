@@ -252,6 +252,12 @@ impl Session {
         Ok(self.query(DUMPS).await?.texts::<3>().filter_map(dump).collect())
     }
 
+    /// The connections that read the binary log, as `USER@HOST`.
+    pub(crate) async fn log_readers(&mut self) -> Result<Vec<String>> {
+        let names: BTreeSet<String> = self.dumps().await?.iter().map(Dump::name).collect();
+        Ok(names.into_iter().collect())
+    }
+
     async fn kill_dump(&mut self, dump: &Dump) {
         self.kill(&[vec![Some(dump.id.to_string())]]).await;
     }

@@ -76,6 +76,8 @@ fn adopt(make: &EngineSetup, options: &str, query: &str) -> (Cluster, String) {
     let change = "changed: sync_binlog from 7 to 1: acknowledged commits";
     let listed = cluster.ok_at("a", &["init", "--engine", make.name, "--dry-run"]);
     assert!(listed.contains(change) && !listed.contains("cannot have this setting"), "{listed}");
+    // MySQL's default name of the binary log is that of a member.
+    assert_eq!(listed.contains("error 1236"), options.contains("log_bin"), "{listed}");
     assert!(!cluster.member("a").dir.exists(), "the dry run created the member directory");
     let (code, _, printed) = cluster.at("a", &["init", "--engine", make.name]);
     assert!(code == 0 && printed.contains(change), "{printed}");

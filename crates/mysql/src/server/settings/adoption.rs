@@ -9,7 +9,7 @@ use crate::{
     },
 };
 use sempre_model::Generation;
-use std::{fs, process::Stdio};
+use std::{fs, path::Path, process::Stdio};
 
 /// The defaults of sempre that replication does not need. An adopted server keeps its own values.
 pub(crate) const KEPT: [&str; 11] = [
@@ -78,6 +78,9 @@ const VARYING: [&str; 16] = [
     "wsrep_sst_receive_address",
 ];
 
+/// Settings whose defaults the server chooses when it starts.
+const CHOSEN_AT_START: [&str; 4] = ["pid_file", "ssl_ca", "ssl_cert", "ssl_key"];
+
 /// The settings of a server that is about to be adopted.
 #[derive(Debug)]
 pub struct AdoptedSettings {
@@ -89,6 +92,10 @@ pub struct AdoptedSettings {
     pub new: Options,
     /// The names in `new` whose values are not known before the cluster runs.
     pub varying: Vec<&'static str>,
+    /// Whether it has a binary log that the member does not continue.
+    pub leaves_log: bool,
+    /// The connections that read its binary log, as `USER@HOST`.
+    pub readers: Vec<String>,
 }
 
 impl Instance {
@@ -120,15 +127,21 @@ impl Instance {
         let (flavour, built_in) = (self.flavour(), self.built_in_values().await?);
         let mut old = built_in.clone();
         old.extend(options.clone());
-        let mut has_named_hosts = false;
+        let (mut has_named_hosts, mut readers) = (false, Vec::new());
         if let Ok(mut session) = self.connect_running(options).await {
             // The account may lack the privilege. The adoption checks the accounts again.
             has_named_hosts = session.has_named_hosts().await.unwrap_or(false);
             if session.query("SELECT @@global.log_bin").await?.value() == "1" && !has_log(&old) {
                 old.insert("log_bin".into(), "ON".into());
             }
+            for name in CHOSEN_AT_START.into_iter().filter(|name| !options.contains_key(*name)) {
+                let found = session.query(&format!("SELECT @@global.{name}")).await?;
+                old.insert(name.into(), found.value().to_owned());
+            }
+            readers = session.log_readers().await?;
             session.close().await;
         }
+        let leaves_log = has_other_log(&old, &self.layout.data_dir);
         // A server without any option is a restored one, or has none that are known.
         let mut kept = match options.is_empty() {
             true => self.new_server_parameters(chosen).await?,
@@ -161,7 +174,7 @@ impl Instance {
             new.entry(PROXY_NETWORKS.into()).or_default();
         }
         let varying = VARYING.into_iter().filter(|name| new.contains_key(*name)).collect();
-        Ok(AdoptedSettings { kept, old, new, varying })
+        Ok(AdoptedSettings { kept, old, new, varying, leaves_log, readers })
     }
 
     /// The option file of the first primary. The values in [`VARYING`] are placeholders.
@@ -256,6 +269,13 @@ fn has_log(values: &Options) -> bool {
     values.get("log_bin").is_some_and(|name| !name.is_empty() && !is_same(name, "OFF"))
 }
 
+/// Whether the server has a binary log other than a member's, which is `binlog` in the data directory.
+fn has_other_log(values: &Options, data_dir: &Path) -> bool {
+    let is_other =
+        |name: &String| data_dir.join(name).with_extension("") != data_dir.join("binlog");
+    has_log(values) && values.get("log_bin").is_some_and(is_other)
+}
+
 /// The value of `secure_file_priv` as the server shows it, unless its directory does not exist.
 fn usable(value: &str) -> Option<String> {
     match value.starts_with('/') {
@@ -328,6 +348,15 @@ mod tests {
         ] {
             assert_eq!(kept(Flavour::Mariadb, table, options), expected);
         }
+    }
+
+    #[test]
+    fn only_a_binary_log_with_another_name_or_directory_is_left() {
+        let is_left = |options: &str| has_other_log(&parse(options), Path::new("/d"));
+        let left = ["--log-bin", "--log-bin=old-bin", "--log-bin=/logs/binlog"];
+        assert_eq!(left.map(is_left), [true; 3]);
+        let others = ["", "--skip-log-bin", "--log-bin=binlog", "--log-bin=/d/binlog.log"];
+        assert_eq!(others.map(is_left), [false; 4]);
     }
 
     #[test]
