@@ -60,6 +60,17 @@ pub const MARIADB_ADVICE: [Advice; 4] = [
 
 /// See [`sempre_engine::Driver::plan_settings`].
 pub async fn plan(flavour: Flavour, cluster: &NewCluster<'_>) -> Result<SettingsPlan> {
+    let mut plan = plan_for_server(flavour, cluster).await?;
+    // The server would not start with the default collation and the member's own character set.
+    let is_character_set =
+        |name: &String| name.replace('-', "_").eq_ignore_ascii_case("character_set_server");
+    if cluster.config.parameters.keys().any(is_character_set) {
+        plan.kept.remove("collation_server");
+    }
+    Ok(plan)
+}
+
+async fn plan_for_server(flavour: Flavour, cluster: &NewCluster<'_>) -> Result<SettingsPlan> {
     let (config, chosen) = (cluster.config, cluster.chosen);
     let installation = Installation::find(flavour, config.mariadb.bin_dir.as_deref());
     let data_file = MemberDir::new(config).data().join("ibdata1");
