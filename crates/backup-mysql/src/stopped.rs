@@ -8,7 +8,7 @@ use sempre_backup_jobs::{Error, Result};
 use sempre_mysql::{Flavour, History, Instance, check_event_type};
 use std::{
     fs::File,
-    io::{self, BufReader, ErrorKind, Read},
+    io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom},
     path::PathBuf,
 };
 
@@ -59,7 +59,7 @@ fn read(logs: &[PathBuf], mut visit: impl FnMut(Option<Gtid>)) -> Result<()> {
 }
 
 /// Reads up to the end of the file, or up to the bytes that a crash has left unwritten.
-fn read_log(file: File, visit: &mut impl FnMut(Option<Gtid>)) -> io::Result<()> {
+fn read_log(file: impl Read + Seek, visit: &mut impl FnMut(Option<Gtid>)) -> io::Result<()> {
     let encrypted = || Err(io::Error::other("it is encrypted"));
     let mut log = BufReader::with_capacity(256 << 10, file);
     let (mut magic, mut head) = ([0; MAGIC.len()], [0; HEADER_BYTES]);
@@ -71,7 +71,11 @@ fn read_log(file: File, visit: &mut impl FnMut(Option<Gtid>)) -> io::Result<()> 
         log.read_exact(&mut head)?;
         let header = Header::parse(&head);
         let Some(rest) = header.length.checked_sub(HEADER_BYTES) else { return Ok(()) };
-        check_event_type(&head)?;
+        if let Err(unknown) = check_event_type(&head) {
+            // A crash can leave arbitrary bytes, whose length hardly ever fits the file.
+            let end = log.stream_position()? + rest as u64;
+            return if end > log.seek(SeekFrom::End(0))? { Ok(()) } else { Err(unknown) };
+        }
         match header.kind {
             START_ENCRYPTION => return encrypted(),
             event::MARIADB_GTID | event::MYSQL_GTID | ANONYMOUS_GTID | event::TAGGED_GTID
@@ -88,6 +92,22 @@ fn read_log(file: File, visit: &mut impl FnMut(Option<Gtid>)) -> io::Result<()> 
                 visit(begin.map(|begin| begin.gtid));
             }
             _ => log.seek_relative(rest as i64)?,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_event_is_refused_but_a_torn_end_is_not() {
+        let read = |end: &[u8]| read_log(io::Cursor::new([MAGIC, end].concat()), &mut |_| {});
+        let mut event = [0; 30];
+        (event[4], event[9]) = (99, 30);
+        assert_eq!(read(&event).unwrap_err().kind(), ErrorKind::InvalidData);
+        for torn in [&event[..29], &[0; 60][..], &[99; 60][..]] {
+            read(torn).unwrap();
         }
     }
 }
