@@ -4,7 +4,7 @@ use crate::{
     Server, installation::Installation, private::Private, settings::Settings, start::WORKING_FILE,
 };
 use anyhow::{Result, bail};
-use sempre_fs_util::run_blocking;
+use sempre_fs_util::{free_bytes, run_blocking};
 use sempre_guard::kill_orphans;
 use sempre_member::member_dir::read_json;
 use std::{collections::BTreeMap, time::Duration};
@@ -12,6 +12,9 @@ use tokio::time::timeout;
 
 /// The timeout of a trial start.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(25);
+/// A trial server allocates 200 MB for its journal, and the member's server ends if the disk is
+/// full. With less free space than this, a restart is checked without a trial.
+const TRIAL_FREE_BYTES: u64 = 1 << 30;
 
 /// The result of a trial start.
 pub enum Trial {
@@ -50,6 +53,10 @@ impl Server {
     pub async fn check_next_start(&self) -> Result<()> {
         run_blocking(|| Installation::in_dir(self.installation.program.parent()))?;
         let own = self.own_settings().await?;
+        if free_bytes(&self.file("")).is_ok_and(|free| free < TRIAL_FREE_BYTES) {
+            tracing::warn!("the disk is nearly full, so the restart is allowed without a trial");
+            return Ok(());
+        }
         let working: Option<BTreeMap<String, String>> =
             read_json(&self.file(WORKING_FILE)).ok().flatten();
         let mut candidates = vec![self.parameters(&self.record())];

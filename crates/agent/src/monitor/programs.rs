@@ -33,12 +33,21 @@ pub const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// dpkg's journal. It is empty unless dpkg runs or was interrupted.
 const DPKG_JOURNAL: &str = "/var/lib/dpkg/updates";
 
-/// Whether the running server would start again, or why not.
+/// The operating system's messages for resources that the running server may have used up.
+const SHORTAGES: [&str; 3] =
+    ["No space left on device", "Disk quota exceeded", "Too many open files"];
+
+/// Whether the running server would start again, or why not. A check that lacks time or resources
+/// passes, because it says nothing about the server, and the restart may be the remedy.
 pub async fn check_restart(instance: &dyn Instance) -> Result<(), String> {
-    match timeout(CHECK_TIMEOUT, instance.check_restart()).await {
-        Ok(checked) => checked.map_err(|error| format!("{error:#}")),
-        Err(_) => Err(format!("its check did not end within {} s", CHECK_TIMEOUT.as_secs())),
-    }
+    let checked = timeout(CHECK_TIMEOUT, instance.check_restart()).await;
+    let why = match checked.map(|checked| checked.map_err(|error| format!("{error:#}"))) {
+        Ok(Err(why)) if SHORTAGES.iter().any(|text| why.contains(text)) => why,
+        Ok(checked) => return checked,
+        Err(elapsed) => elapsed.to_string(),
+    };
+    tracing::warn!(%why, "the restart is allowed although its check did not complete");
+    Ok(())
 }
 
 /// The file that has replaced a running program.

@@ -65,12 +65,13 @@ impl Instance {
         let program = self.flavour().server();
         // AppArmor can forbid the directory. The real option file is written again at each start.
         let file = self.layout.config_dir.join("check.cnf");
-        if !file.exists() {
-            fs::write(&file, "").map_err(Error::io("write", &file))?;
-        }
+        let defaults = match file.exists() || fs::write(&file, "").is_ok() {
+            true => format!("--defaults-file={}", file.display()),
+            // The disk may be full.
+            false => "--no-defaults".to_owned(),
+        };
         let mut read = self.installation.command(program)?;
-        read.arg(format!("--defaults-file={}", file.display())).arg("--version");
-        read.stdin(Stdio::null());
+        read.arg(defaults).arg("--version").stdin(Stdio::null());
         crate::server::instance::finish(program, read).await?;
 
         let installed = sempre_fs_util::run_blocking(|| self.installation.release_now())?;
