@@ -132,7 +132,7 @@ impl Auditor {
         if !instance.installation.is_tested() {
             audit.findings.warnings.push(Condition::UntestedVersion.of(me).warning(
                 format!(
-                    "{me} runs PostgreSQL {}, with which sempre was not tested",
+                    "{me} runs PostgreSQL {}, with which sempre was not tested, and whose backups it cannot restore",
                     instance.installation.major
                 ),
                 "`allow_untested_version` is set",

@@ -141,7 +141,8 @@ pub struct Postgres {
     /// The `pg_hba.conf` of an adopted server, if the file is outside the data directory.
     pub hba_file: Option<PathBuf>,
     /// A major version that this member may run although it is newer than those that sempre was
-    /// tested with. `sempre status` then has a warning.
+    /// tested with. `sempre status` then has a warning, and this release cannot restore the
+    /// backups.
     pub allow_untested_version: Option<u32>,
 }
 

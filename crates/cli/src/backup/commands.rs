@@ -56,6 +56,7 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
                     let message = format!("repository {name} was created in {store}");
                     let request = BackupRequest::Init { name, store, members };
                     ask(global, &client, &request, &message).await?;
+                    requests::warn_if_unrestorable(&client).await;
                     output::advise(
                         "next: `sempre backup run` takes the first backup; `sempre backup key` prints the key, which you should store off-site",
                     );
@@ -73,6 +74,7 @@ pub async fn run(global: &GlobalOptions, task: BackupTask) -> Result<(), Fail> {
             let message = format!("repository {name} in {store} is attached");
             let request = BackupRequest::Attach { name, store, key, members, take_over };
             ask(global, &client, &request, &message).await?;
+            requests::warn_if_unrestorable(&client).await;
             eprintln!("next: `sempre backup run`");
             Ok(())
         }

@@ -11,7 +11,10 @@ use sempre_api::{
     codes,
     units::{show_bytes, show_ms},
 };
-use sempre_model::backup::{BackupResult, SourceId};
+use sempre_model::{
+    Condition,
+    backup::{BackupResult, SourceId},
+};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use std::time::Duration;
@@ -52,6 +55,16 @@ pub async fn ask(
     let response: Warnings = send(global, client, request, |_| message.to_owned()).await?;
     response.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     Ok(())
+}
+
+/// Warns if this release cannot restore the backups of the cluster's database.
+pub async fn warn_if_unrestorable(client: &Client) {
+    let Ok(status) = client.status().await else { return };
+    if status.oddities.iter().any(|warning| warning.is(Condition::UntestedVersion)) {
+        eprintln!(
+            "warning: this release of sempre cannot restore backups of an untested version of PostgreSQL; also take backups with another tool, such as pg_basebackup"
+        );
+    }
 }
 
 /// The cluster's policy, or the keys of it that `T` has.
@@ -128,6 +141,9 @@ pub async fn follow(
     global.print(&made, &text);
     notes.iter().for_each(|note| eprintln!("note: {note}"));
     print_findings(&made);
+    if source.is_database() {
+        warn_if_unrestorable(client).await;
+    }
     Ok(())
 }
 
