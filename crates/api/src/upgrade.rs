@@ -51,6 +51,9 @@ pub enum UpgradeState {
         /// The delayed standbys. They replay everything first, and their delay begins again.
         #[serde(default)]
         delayed: Vec<String>,
+        /// The settings that have another effect in the new version.
+        #[serde(default)]
+        warnings: Vec<String>,
     },
     /// The members are converting their data.
     Converting {

@@ -116,7 +116,9 @@ impl PostgresServer {
         upgrade.discard().await?;
         let session = self.session().await?;
         let (facts, is_primary) = (upgrade.facts(&session).await?, session.is_primary().await?);
-        let mut checked = Checked { major, release: upgrade.release().await?, rehearsal_ms: None };
+        let warning = self.instance.lock_table_warning(major, &self.record().parameters);
+        let (release, warnings) = (upgrade.release().await?, Vec::from_iter(warning));
+        let mut checked = Checked { major, release, rehearsal_ms: None, warnings };
         if request.prepare {
             if is_primary {
                 upgrade.prepare(&facts).await?;

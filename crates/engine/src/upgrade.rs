@@ -48,4 +48,7 @@ pub struct Checked {
     pub release: String,
     /// The duration of the primary's rehearsal, ms.
     pub rehearsal_ms: Option<u64>,
+    /// The settings that have another effect in the new version.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }

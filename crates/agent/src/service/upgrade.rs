@@ -53,7 +53,7 @@ impl Service {
             .map_err(|error| error.next("Run the command at the primary site."))?;
         match request {
             UpgradeRequest::Check { bin_dir, id } => {
-                let Checked { release, rehearsal_ms, .. } =
+                let Checked { release, rehearsal_ms, warnings, .. } =
                     match self.check_members(&bin_dir, false, id).await? {
                         Ok(checked) => checked,
                         Err(progress) => return Ok(UpgradeState::Checking { progress }),
@@ -69,7 +69,7 @@ impl Service {
                 let record = self.record();
                 let delayed = record.data_members_of_all_sites().filter(|m| m.tags.is_delayed());
                 let delayed = delayed.map(|member| member.name.to_string()).collect();
-                Ok(UpgradeState::Checked { release, rehearsal_ms, delayed })
+                Ok(UpgradeState::Checked { release, rehearsal_ms, delayed, warnings })
             }
             UpgradeRequest::Begin { bin_dir, id } => {
                 let expect = self.record().generation;
@@ -202,7 +202,8 @@ async fn check_remote(
     }
 }
 
-/// The first member's answer, or else the progress. Fails if a member cannot upgrade.
+/// The first member's answer with the warnings of all, or else the progress. Fails if a member
+/// cannot upgrade.
 fn combine(
     bin_dir: &str,
     states: Vec<(MemberId, CheckState)>,
@@ -215,8 +216,10 @@ fn combine(
             CheckState::Running(step) => steps.push(format!("{name}: {step}")),
             CheckState::Ended(Err(why)) => return Err(format!("{name}: {why}")),
             CheckState::Ended(Ok(checked)) => {
-                let release = checked.release.clone();
+                let (release, mut warnings) = (checked.release.clone(), checked.warnings.clone());
                 let (other, known) = first.get_or_insert((name.clone(), checked));
+                warnings.retain(|warning| !known.warnings.contains(warning));
+                known.warnings.extend(warnings);
                 if known.release != release {
                     let known = &known.release;
                     return Err(format!(

@@ -31,9 +31,10 @@ pub async fn run(global: &GlobalOptions, how: UpgradeArgs) -> Result<(), Fail> {
     let check = |id| UpgradeRequest::Check { bin_dir: bin_dir.clone(), id };
     let checked = poll(&client, &progress, check).await?;
     drop(progress);
-    let UpgradeState::Checked { release, rehearsal_ms, delayed } = checked else {
+    let UpgradeState::Checked { release, rehearsal_ms, delayed, warnings } = checked else {
         return Err(unexpected());
     };
+    warnings.iter().for_each(|warning| eprintln!("warning: {}", clean(warning)));
     for name in delayed.iter().map(|name| clean(name)) {
         eprintln!(
             "warning: the delayed standby {name} replays everything for the upgrade, and its delay then begins again"

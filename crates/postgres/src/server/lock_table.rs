@@ -4,8 +4,8 @@
 //! that parameter or of `max_connections` would be written to the WAL, and would stop the replay of
 //! standbys with a lower one. The number of autovacuum workers counts too, and is not written.
 
-use crate::Instance;
-use std::{fs, path::Path};
+use crate::{Instance, parameters::ConfigFile};
+use std::{collections::BTreeMap, fs, path::Path};
 
 /// The default number of workers.
 const WORKERS_MIN: u64 = 3;
@@ -19,6 +19,28 @@ fn count(dir: &Path, depth: u8) -> u64 {
 }
 
 impl Instance {
+    /// The warning for an upgrade to version `major` after which a `max_locks_per_transaction` that
+    /// the user has set gives fewer locks. `parameters` are those of the cluster.
+    pub fn lock_table_warning(
+        &self,
+        major: u32,
+        parameters: &BTreeMap<String, String>,
+    ) -> Option<String> {
+        const NAME: &str = "max_locks_per_transaction";
+        if self.installation.major >= 19 || major < 19 {
+            return None;
+        }
+        let mut altered = ConfigFile::read([self.auto_conf().as_path()]).unwrap_or_default().values;
+        let of_cluster = parameters.iter().rfind(|(name, _)| name.eq_ignore_ascii_case(NAME));
+        let value = altered
+            .remove(NAME)
+            .or_else(|| of_cluster.map(|(_, value)| value.clone()))
+            .or_else(|| self.own_parameters().remove(NAME))?;
+        Some(format!(
+            "{NAME} is set to {value}, which holds half as many locks in PostgreSQL {major}; double it before the upgrade, unless you have done so"
+        ))
+    }
+
     /// The parameter and its value that give a server of version `major` one more lock for each
     /// relation file of this data directory.
     pub fn lock_table_setting(&self, major: u32) -> (&'static str, u64) {

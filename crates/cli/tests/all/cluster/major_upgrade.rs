@@ -197,6 +197,10 @@ fn upgrade_to_19_keeps_rows_and_a_slot_at_wal_level_replica_survives_a_switchove
     let cluster = start(Some(V18));
     let session = Session::start(&cluster);
     cluster.until_healthy();
+    let alter = |action: &str| cluster.sql("m2", &format!("alter system {action}"));
+    alter("set max_locks_per_transaction = 64");
+    cluster.exits("m3", &["upgrade", "--check", "--bin-dir", V19], 0, "half as many locks");
+    alter("reset max_locks_per_transaction");
     upgrade(&cluster, V19);
     session.goes_on();
     cluster.until_healthy();
