@@ -207,8 +207,12 @@ async fn timeline_keys(s3: &S3, timeline: Timeline, from: u64) -> Result<Keys> {
 
 pub(super) async fn timelines_under(s3: &S3, root: &str) -> Result<BTreeSet<Timeline>> {
     let prefixes = s3.prefixes(root).await?;
-    let timeline = |prefix: &String| Some(names::parse_key(prefix.trim_end_matches('/'), root)?.0);
-    Ok(prefixes.iter().filter_map(timeline).collect())
+    Ok(prefixes.iter().filter_map(|prefix| timeline_of(prefix, root)).collect())
+}
+
+/// The timeline of a prefix or a key below `root`.
+pub(super) fn timeline_of(prefix: &str, root: &str) -> Option<Timeline> {
+    Some(names::parse_key(prefix.trim_end_matches('/'), root)?.0)
 }
 
 impl WalList {

@@ -4,13 +4,24 @@
 //! for the retention period. A listing returns no marker, but the store reads each one that it
 //! passes. So this listing takes the timelines from their histories, and begins to look for partial
 //! segments after the complete ones.
+//!
+//! Besides those of complete segments, it omits only partial segments before the requested one:
+//!
+//! - Those before a complete segment of the same timeline. They cannot be its end.
+//! - Those of a timeline without complete segments that lie far before all complete segments of a
+//!   newer one. Retention has removed that timeline, or it has no backup and a gap follows it. A
+//!   primary that resumes it stores a marker first, and the timeline is then listed in full.
 
 use super::{
-    list::{Keys, WalList, timelines_under},
-    names::{self, WAL},
+    list::{Keys, WalList, timeline_of, timelines_under},
+    names::{self, OPEN_WAL, WAL},
     search::{LAST_SEGMENTS, Segments},
 };
-use crate::{Listed, Result, S3, task::concurrently};
+use crate::{
+    Listed, Result, S3,
+    store::{Depth, PAGE_KEYS},
+    task::concurrently,
+};
 use sempre_model::Timeline;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,10 +37,13 @@ const LONG_SCAN: Duration = Duration::from_secs(1800);
 /// The keys from segment `from` on, and the last ones of every timeline.
 pub(super) async fn keys(s3: &S3, histories: &WalList, from: u64) -> Result<Keys> {
     let with_segments = timelines_under(s3, WAL).await?;
-    let s3 = &s3.with_scan_time(if from == u64::MAX { Duration::ZERO } else { LONG_SCAN });
     // An archiver stores the history of a timeline before its WAL. The first timeline has none.
     let mut timelines = BTreeSet::from([Timeline(1)]);
-    timelines.extend(histories.histories.iter().chain(&with_segments).copied());
+    let resumed = histories.resumed.map(|(_, timeline)| timeline);
+    timelines.extend(histories.histories.iter().chain(&with_segments).copied().chain(resumed));
+    // The newest history may have been lost. An archiver stores those of ancestors again.
+    let newest = timelines.last().copied().unwrap_or(Timeline(1));
+    timelines.extend(partial_timelines_after(s3, newest).await?);
     // Retention leaves only markers of an old timeline. They end where the oldest remaining one begins.
     let (oldest, trimmed) = match with_segments.first() {
         Some(&oldest) => {
@@ -39,30 +53,42 @@ pub(super) async fn keys(s3: &S3, histories: &WalList, from: u64) -> Result<Keys
         }
         None => (Timeline(0), 0),
     };
-    let resumed = histories.resumed.map(|(_, timeline)| timeline);
     let listings = timelines.into_iter().map(|timeline| {
         let is_replaced = timeline < oldest && Some(timeline) != resumed;
-        timeline_keys(s3, timeline, from, is_replaced.then_some(trimmed))
+        let copied = histories.copied.get(&timeline).map_or(u64::MAX, |(next, _)| *next);
+        timeline_keys(s3, timeline, from, is_replaced.then_some(trimmed), copied)
     });
     Ok(Keys::join(concurrently(listings).await?))
 }
 
-/// `trimmed` is the first segment to list of a timeline that has no complete ones.
+/// The timelines after `known` that have partial segments.
+async fn partial_timelines_after(s3: &S3, known: Timeline) -> Result<Vec<Timeline>> {
+    let after = format!("{}~", names::directory(OPEN_WAL, known));
+    let page = s3.page(OPEN_WAL, Some(after.as_str()), PAGE_KEYS, Depth::Prefixes).await?;
+    Ok(page.entries.iter().filter_map(|listed| timeline_of(&listed.key, OPEN_WAL)).collect())
+}
+
+/// `trimmed` is the first segment to list of a timeline that has no complete ones. From segment
+/// `copied` on, readers of a copy ignore the complete segments and need the partial ones.
 async fn timeline_keys(
     s3: &S3,
     timeline: Timeline,
     from: u64,
     trimmed: Option<u64>,
+    copied: u64,
 ) -> Result<Keys> {
     let segments = Segments::complete(s3, timeline);
     let (first, first_partial) = match trimmed {
         Some(first) => (first, first),
         None => {
             let first = segments.start(from).await?;
-            complete_run(&segments.list(first).await?, from).unwrap_or((first, first))
+            let mut complete = segments.list(first).await?;
+            complete.retain(|listed| number_of(listed).is_some_and(|number| number < copied));
+            complete_run(&complete, from).unwrap_or((first, first))
         }
     };
-    let partial = Segments::partial(s3, timeline).list(first_partial).await?;
+    let patient = s3.with_scan_time(if from == u64::MAX { Duration::ZERO } else { LONG_SCAN });
+    let partial = Segments::partial(&patient, timeline).list(first_partial).await?;
     // A segment may have been completed meanwhile.
     let complete = segments.list(first).await?;
     let listed_from = BTreeMap::from_iter((first > 0).then_some((timeline, first)));

@@ -18,7 +18,7 @@ fn passes_markers(uri: &str) -> bool {
     let value = |name: &str| uri.split(['?', '&']).find_map(|it| it.strip_prefix(name));
     let after = value("start-after=").unwrap_or_default();
     match value("prefix=here/open-wal/") {
-        Some("") => true,
+        Some("") => after < "here/open-wal/00000002",
         Some("00000001/") => after < "here/open-wal/00000001/0000000000000017",
         Some("00000002/") => after < "here/open-wal/00000002/0000000000000031",
         _ => false,
@@ -34,10 +34,11 @@ async fn fence_avoids_delete_markers_and_a_full_listing_outlasts_them() -> Resul
     let complete = dir.path().join("bucket/here/wal/00000002");
     fs::create_dir_all(&complete)?;
     (40..50).try_for_each(|number| fs::write(complete.join(format!("{number:016X}")), "x"))?;
+    // The history of timeline 3 is lost.
+    repository.put_history(Timeline(2), "made up").await?;
     let open = [2, 3].map(|timeline| SegmentName { timeline: Timeline(timeline), number: 50 });
     let mut writers = Vec::new();
     for SegmentName { timeline, number } in open {
-        repository.put_history(timeline, "made up").await?;
         let mut writer =
             WalWriter::new(repository.clone(), timeline, Lsn(number * SEGMENT), SEGMENT)?;
         writer.write(writer.end(), &[7; 100]).await?;
@@ -62,6 +63,11 @@ async fn fence_avoids_delete_markers_and_a_full_listing_outlasts_them() -> Resul
         let list = repository.list_wal_from(from).await?;
         assert_eq!((&list.whole, &list.open), (&expected.whole, &expected.open), "from {from}");
     }
+
+    // A copy has stored the complete segment, but has not advanced its marker yet.
+    fs::write(complete.join(format!("{:016X}", 50)), "x")?;
+    fs::write(dir.path().join("bucket/here/history/copied.2.50.1"), "x")?;
+    assert_eq!(repository.list_wal_ends().await?.open, expected.open);
     Ok(())
 }
 
