@@ -30,12 +30,18 @@ impl JoinRequest {
         (unexpired.count() < TOKENS_MAX).then_some(Change::IssueToken(receipt))
     }
 
-    /// The member that this same request has added, unless it was changed or replaced since.
-    pub(crate) fn added_member<'a>(&self, state: &'a ClusterState) -> Option<&'a Member> {
+    /// The member that this same request has added, unless it was changed or replaced since. An
+    /// expired receipt stays in the state until the next token is issued, and does not count.
+    pub(crate) fn added_member<'a>(
+        &self,
+        state: &'a ClusterState,
+        now_unix_ms: u64,
+    ) -> Option<&'a Member> {
         let known = state.member(&self.member.name)?;
         let hash = self.receipt_hash(known.node);
         let is_same = *known == Member { node: known.node, ..self.member.clone() };
-        (is_same && state.tokens.iter().any(|it| it.hash == hash)).then_some(known)
+        let is_receipt = |it: &JoinToken| it.hash == hash && it.expires_unix_ms > now_unix_ms;
+        (is_same && state.tokens.iter().any(is_receipt)).then_some(known)
     }
 
     fn receipt_hash(&self, node: NodeId) -> String {

@@ -261,7 +261,8 @@ impl PeerHandler {
             // An earlier copy of this request may have succeeded, even after the first read.
             Err(error @ ProposeError::Rejected(_)) => {
                 let now = consensus.read_barrier().await.map_err(refused)?;
-                let node = join.added_member(&now).ok_or_else(|| refused(error))?.node;
+                let added = join.added_member(&now, clock::now_unix_ms());
+                let node = added.ok_or_else(|| refused(error))?.node;
                 (now, node)
             }
             Err(error) => return Err(refused(error)),
