@@ -131,8 +131,8 @@ impl MysqlJob {
         cause: Cause,
         saved: String,
     ) -> Result<Outcome> {
-        // A member that must keep its data takes no turn from the others.
         self.refuse_other_series(upstream).await?;
+        // A member that must keep its data takes no turn from the others.
         let before = self.own_history().await;
         // A marked fault has a known cause.
         let is_explained = is_disk_full(&saved) || self.server.instance.fault().is_some();
