@@ -37,11 +37,4 @@ if [ ! -d "$where/mariadb" ]; then
         -o Dir::Cache::pkgcache= mariadb-server mariadb-backup </dev/null >&2
     mv "$where/mariadb.new" "$where/mariadb"
 fi
-# A test installs the PostgreSQL server again, as an upgrade of its package does.
-if [ ! -d "$where/postgresql-server" ]; then
-    mkdir -p "$where/postgresql-server.new"
-    (cd "$where/postgresql-server.new" &&
-        apt-get download --quiet=2 "postgresql-$(ls "$where/etc/postgresql")" </dev/null >&2)
-    mv "$where/postgresql-server.new" "$where/postgresql-server"
-fi
 echo "$where"

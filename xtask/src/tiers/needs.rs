@@ -122,7 +122,7 @@ const OF_TESTS: &[Need] = &[
     need("QEMU", "test -f /var/tmp/sempre-qemu/vmlinuz", "scripts/qemu.sh"),
     need(
         "a container",
-        r#"cd "$SEMPRE_CONTAINER" && test -d postgresql-upgrade -a -d postgresql-server"#,
+        r#"test -d "$SEMPRE_CONTAINER/postgresql-upgrade""#,
         "scripts/setup.sh --full && scripts/container.sh",
     ),
     need("a MariaDB 11.4 client", r#""$SEMPRE_MARIADB" --version"#, "scripts/mariadb.sh"),

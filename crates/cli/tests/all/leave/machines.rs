@@ -42,7 +42,7 @@ const POSTGRESQL: Package = Package {
         alter user app set statement_timeout = '20s'",
     insert: "psql \"host=$host port=$port user=app password=x dbname=postgres connect_timeout=5\" -c \"insert into d.w values ($id)\"",
     setup_options: "--allow 10.0.0.0/24",
-    reinstall: "dpkg -i /postgresql-server/*.deb",
+    reinstall: "DEBIAN_FRONTEND=noninteractive dpkg -i --force-confold /postgresql-upgrade/*.deb",
     settings: "select lower(name) || '=' || setting from pg_settings",
     leftovers: "select count(*) from (select rolname from pg_roles union all
         select slot_name from pg_replication_slots) all_names where rolname ~ 'sempre'",
