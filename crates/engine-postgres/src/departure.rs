@@ -142,7 +142,7 @@ impl Departure for PostgresDriver {
         }
         let step = match request.is_copy {
             true => {
-                notes.push("the copy is read-only until `SELECT pg_promote()`. Before that, give it another `archive_command`, and set `max_logical_replication_workers = 0` if it has subscriptions. Afterwards, run `DROP OWNED BY` and `DROP ROLE` for the roles sempre and sempre_replication".to_owned());
+                notes.push("the copy is read-only until `SELECT pg_promote()`. It neither archives nor runs subscriptions. After a promotion, run `DROP OWNED BY` and `DROP ROLE` for the roles sempre and sempre_replication".to_owned());
                 "drop the replication slots of sempre, and keep the server in recovery"
             }
             false => {

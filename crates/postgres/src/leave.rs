@@ -27,6 +27,10 @@ const OTHER_SERVERS: [&str; 4] = [
     "primary_conninfo",
     "primary_slot_name",
 ];
+/// The parameters with which a copy would follow the cluster's archive, delete from it, or promote
+/// itself.
+const OF_RECOVERY: [&str; 4] =
+    ["archive_cleanup_command", "promote_trigger_file", "recovery_end_command", "restore_command"];
 /// The database OID in a slot's `state` file, after a header of 16 bytes and the name. It is zero
 /// for a physical slot.
 const SLOT_DATABASE: Range<usize> = 80..84;
@@ -98,10 +102,13 @@ impl Instance {
         }
         if slots.iter().any(|slot| slot.is_logical) {
             after.insert("wal_level".into(), "logical".into());
-        } else if !slots.is_empty() && after.get("wal_level").is_some_and(|it| it == "minimal") {
+        } else if (is_copy || !slots.is_empty())
+            && after.get("wal_level").is_some_and(|it| it == "minimal")
+        {
             after.insert("wal_level".into(), "replica".into());
         }
         if is_copy {
+            isolate(&mut after);
             floors.extend(self.control_data()?.floors);
             if after.get("hot_standby").is_some_and(|it| parse_boolean(it) == Some(false)) {
                 after.insert("hot_standby".into(), "on".into());
@@ -159,6 +166,16 @@ impl Instance {
         }
         Ok(slots)
     }
+}
+
+/// Keeps a copy away from what the cluster still uses. After a promotion, it would put a newer
+/// timeline into the cluster's archive, and take the changes of the cluster's subscriptions.
+fn isolate(values: &mut Values) {
+    for name in OF_RECOVERY {
+        values.entry(name.into()).and_modify(String::clear);
+    }
+    values.entry("archive_mode".into()).and_modify(|it| *it = "off".into());
+    values.insert("max_logical_replication_workers".into(), "0".into());
 }
 
 /// The statement that drops both roles. Their objects go to the bootstrap superuser, whose OID is 10.

@@ -11,6 +11,7 @@ fn standby_leaves_as_a_read_only_copy_and_the_last_member_with_its_settings_and_
     let mut cluster = Cluster::formed(vec![data("m1"), data("m2")], &[]);
     cluster.join("m2");
     cluster.until_protected_by(1);
+    cluster.ok(&words("config set parameters.archive_cleanup_command=true"));
     cluster.ok(&words("config set parameters.work_mem=9MB"));
     cluster.until_sql("m2", "show work_mem", "9MB");
     cluster.sql("m1", "insert into w values (1)");
@@ -19,6 +20,8 @@ fn standby_leaves_as_a_read_only_copy_and_the_last_member_with_its_settings_and_
     cluster.exits("m2", &["leave"], 2, "--yes");
 
     let copy = leave(&cluster, "m2");
+    assert_eq!(listed(&copy, "archive_cleanup_command"), Some(""), "{copy}");
+    assert_eq!(listed(&copy, "max_logical_replication_workers"), Some("0"), "{copy}");
     cluster.sql("m1", "insert into w values (2)");
     cluster.add_repository();
     cluster.ok(&words("backup run"));
