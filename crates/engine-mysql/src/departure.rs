@@ -38,10 +38,13 @@ fn has_binary_log(flavour: Flavour, options: &Options) -> bool {
     is_on && !options.contains_key("disable_log_bin")
 }
 
-/// The options that the server needs in addition to `base`.
-fn additions(flavour: Flavour, request: &Request<'_>, base: &Options) -> Options {
+/// The options that the server needs in addition to `base`. `all` has the cluster's parameters.
+fn additions(flavour: Flavour, request: &Request<'_>, base: &Options, mut all: Options) -> Options {
     let config = request.config;
-    let mut all = request.parameters.clone();
+    // An adoption sets this option when it turns the binary log on.
+    if !has_binary_log(flavour, base) {
+        all.remove("log_bin_trust_function_creators");
+    }
     // MySQL ignores the value of this option, so only its absence turns it off.
     all.retain(|name, value| {
         name != "skip_name_resolve" || !is_off(value) || base.contains_key(name)
@@ -126,7 +129,8 @@ impl Departure for MysqlDriver {
             Some(file) => instance.old_options(file).await?,
             None => Options::new(),
         };
-        let added = additions(self.0, request, &before);
+        let parameters = instance.standalone_parameters(request.parameters, &before).await?;
+        let added = additions(self.0, request, &before, parameters);
         let by_member = existing.is_none();
         let file = existing.unwrap_or_else(|| MemberDir::new(config).root().join("my.cnf"));
         let present = fs::read_to_string(&file).unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use crate::{
     ADMIN_ROLE, Error, Instance, REPLICATION_ROLE, Result, Settings,
-    adopt::{ORIGINAL, SESSION_SETTINGS, rules},
+    adopt::{ORIGINAL, SESSION_SETTINGS, kept_defaults, rules},
     files,
     parameters::{ConfigFile, is_managed, parse_boolean, parse_integer},
     server::settings::quote,
@@ -77,7 +77,7 @@ impl Instance {
     pub fn standalone(
         &self,
         config_file: &Path,
-        wanted: Values,
+        mut wanted: Values,
         is_copy: bool,
     ) -> Result<Standalone> {
         let base = read_parameters(config_file)?;
@@ -86,6 +86,9 @@ impl Instance {
         let mut after = base.clone();
         after.extend(self.own_parameters().into_iter().filter(|(name, _)| !is_managed(name)));
         after.extend(original.clone().into_iter().filter(|(name, _)| RESTORED.contains(&&**name)));
+        // An adoption stores these defaults only to override those of sempre.
+        let defaults = kept_defaults(self.installation.major, &after);
+        wanted.retain(|name, value| defaults.get(name) != Some(&*value));
         // A member always encrypts, so its parameters may name a certificate without `ssl`.
         if wanted.contains_key("ssl_cert_file") {
             after.insert("ssl".into(), "on".into());

@@ -44,7 +44,9 @@ fn adopted_server_returns(make: &EngineSetup) {
     administer(&cluster, "a", "INSERT INTO t.w VALUES (3)");
     let report = leave(&cluster, "a");
     assert_eq!(listed(&report, "net_retry_count"), Some("7"), "{report}");
-    assert_eq!(listed(&report, "max_connections"), None, "{report}");
+    for name in ["max_connections", "character_set_server", "binlog_expire_logs_seconds"] {
+        assert_eq!(listed(&report, name), None, "{report}");
+    }
 
     old.start(&file);
     let state = "INSERT INTO t.w VALUES (4); SELECT SUM(id), @@global.max_connections, \

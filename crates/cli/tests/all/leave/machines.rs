@@ -201,6 +201,7 @@ fn visit(package: &Package, last: usize) {
     assert_eq!(package.query(survivor, package.leftovers), "0");
     let now = package.lines(survivor, package.settings);
     assert!(now.contains(package.change));
+    assert!(!report["settings"].to_string().contains("keepalive"), "{report}");
     let is_listed = |line: &&String| {
         let name = line.split('=').next();
         report["settings"].as_array().unwrap().iter().any(|it| it["name"].as_str() == name)

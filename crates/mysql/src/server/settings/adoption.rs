@@ -26,6 +26,9 @@ pub(crate) const KEPT: [&str; 11] = [
     "tcp_keepalive_time",
 ];
 
+const CHARACTER_SET: &str = "character_set_server";
+const COLLATION: &str = "collation_server";
+
 /// MySQL's own defaults, where other programs can tell them from those of sempre.
 pub const MYSQL_OWN_DEFAULTS: [(&str, &str); 3] = [
     ("binlog_expire_logs_seconds", "2592000"),
@@ -108,7 +111,7 @@ impl Instance {
                 kept.extend(
                     MYSQL_OWN_DEFAULTS.map(|(name, value)| (name.to_owned(), value.to_owned())),
                 );
-                let built_in = self.built_in_values().await?;
+                let built_in = self.built_in_values(None).await?;
                 let directory = built_in.get(SECURE_FILES).and_then(|it| usable(it));
                 kept.extend(directory.map(|it| (SECURE_FILES.to_owned(), it)));
             }
@@ -124,7 +127,7 @@ impl Instance {
         chosen: &Options,
         is_group: bool,
     ) -> Result<AdoptedSettings> {
-        let (flavour, built_in) = (self.flavour(), self.built_in_values().await?);
+        let (flavour, built_in) = (self.flavour(), self.built_in_values(None).await?);
         let mut old = built_in.clone();
         old.extend(options.clone());
         let (mut has_named_hosts, mut readers) = (false, Vec::new());
@@ -206,8 +209,32 @@ impl Instance {
         }
     }
 
-    /// The values that the server program has without any option. It opens no data.
-    async fn built_in_values(&self) -> Result<Options> {
+    /// The cluster's parameters for a stand-alone server that also has the options in `base`. Those
+    /// that only override a default of sempre are left out.
+    pub async fn standalone_parameters(
+        &self,
+        cluster: &Options,
+        base: &Options,
+    ) -> Result<Options> {
+        let mut all = cluster.clone();
+        // The server does not start with a collation of another character set.
+        match (cluster.get(CHARACTER_SET), cluster.contains_key(COLLATION)) {
+            (Some(set), false) if base.contains_key(COLLATION) => {
+                let collation = self.built_in_values(Some(set.as_str())).await?.remove(COLLATION);
+                all.extend(collation.map(|it| (COLLATION.to_owned(), it)));
+            }
+            (None, true) => {
+                let set = default_value(self.flavour(), CHARACTER_SET);
+                all.extend(set.map(|it| (CHARACTER_SET.to_owned(), it.to_owned())));
+            }
+            _ => {}
+        }
+        drop_built_in(&mut all, base, &self.built_in_values(None).await?);
+        Ok(all)
+    }
+
+    /// The values that the server program has with no option but this character set. It opens no data.
+    async fn built_in_values(&self, character_set: Option<&str>) -> Result<Options> {
         let program = self.flavour().server();
         let mut why = String::new();
         // MySQL may refuse to run without the directory that it was built for.
@@ -216,6 +243,7 @@ impl Instance {
             help.arg("--no-defaults")
                 .arg(format!("--datadir={}", self.layout.config_dir.display()))
                 .args(option)
+                .args(character_set.map(|it| format!("--character-set-server={it}")))
                 .args(["--verbose", "--help"])
                 .stdin(Stdio::null())
                 .kill_on_drop(true);
@@ -306,6 +334,22 @@ fn kept_values(flavour: Flavour, values: &Options, options: &Options) -> Options
     kept
 }
 
+/// Removes the kept values that a server with the options in `base` has anyway.
+fn drop_built_in(parameters: &mut Options, base: &Options, built_in: &Options) {
+    parameters.retain(|name, value| {
+        let name = name.as_str();
+        let is_set = base.contains_key(name)
+            || ALIASES.iter().any(|(alias, of)| *of == name && base.contains_key(*alias));
+        let is_kept = match name {
+            COLLATION => !base.contains_key(CHARACTER_SET),
+            // `NULL` also stands in for a built-in directory that is missing.
+            SECURE_FILES => value.as_str() != "NULL",
+            _ => KEPT.contains(&name),
+        };
+        is_set || !is_kept || !built_in.get(name).is_some_and(|it| is_same(it, value.as_str()))
+    });
+}
+
 /// The agent's `character_set_server` would replace the default collation of MariaDB 11.6 and later.
 fn keep_collation(kept: &mut Options, release: (u32, u32), parameters: &Options) {
     let names = ["character_set_server", "collation_server"];
@@ -357,6 +401,18 @@ mod tests {
         assert_eq!(left.map(is_left), [true; 3]);
         let others = ["", "--skip-log-bin", "--log-bin=binlog", "--log-bin=/d/binlog.log"];
         assert_eq!(others.map(is_left), [false; 4]);
+    }
+
+    #[test]
+    fn standalone_server_needs_a_kept_value_only_against_another_option() {
+        let built_in = parse("--character-set-server=latin1\n--binlog-expire-logs-seconds=0");
+        for (base, count) in
+            [("", 0), ("--character-set-server=utf8mb4", 1), ("--expire-logs-days=10", 1)]
+        {
+            let mut parameters = built_in.clone();
+            drop_built_in(&mut parameters, &parse(base), &built_in);
+            assert_eq!(parameters.len(), count, "{base}");
+        }
     }
 
     #[test]
