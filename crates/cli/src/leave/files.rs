@@ -4,13 +4,13 @@ use super::unfinished;
 use crate::{privileges, subprocess::system, terminal::fail::Fail};
 use nix::unistd::Uid;
 use sempre_engine::departure::Edit;
-use sempre_fs_util::{if_found, rename_new, write_durably};
+use sempre_fs_util::{if_found, is_vacant, rename_new, write_durably};
 use sempre_member::Config;
 use std::{
     fs::{self, File, Permissions},
     io,
     os::unix::fs::{MetadataExt, PermissionsExt, lchown},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 /// The extension of a file or a directory that was replaced.
@@ -59,6 +59,15 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
+/// The targets of the links in a data directory and its subdirectories, such as those of tablespaces
+/// and of a separate WAL directory.
+pub fn links(data: &Path) -> Vec<PathBuf> {
+    let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
+    let dirs = entries(data.to_owned()).filter(|it| it.file_type().is_ok_and(|it| it.is_dir()));
+    let all = entries(data.to_owned()).chain(dirs.flat_map(|it| entries(it.path())));
+    all.filter_map(|it| fs::read_link(it.path()).ok()).collect()
+}
+
 /// Whether one data directory can take the place of another by renaming. Both must belong to the same
 /// user, because that user may have chosen the target.
 pub fn can_move(from: &Path, to: &Path) -> bool {
@@ -69,7 +78,13 @@ pub fn can_move(from: &Path, to: &Path) -> bool {
             && dir.parent().is_some_and(|parent| fs::metadata(parent).is_ok_and(is_alike))
     };
     let is_nested = from.starts_with(to) || to.starts_with(from);
-    is_movable(from) && is_movable(to) && !is_nested && !to.with_added_extension(KEPT).exists()
+    let breaks =
+        |link: &PathBuf| link.is_relative() || link.starts_with(from) || link.starts_with(to);
+    is_movable(from)
+        && is_movable(to)
+        && !is_nested
+        && !to.with_added_extension(KEPT).exists()
+        && !links(from).iter().any(breaks)
 }
 
 fn set_aside(dir: &Path) -> io::Result<()> {
@@ -86,7 +101,8 @@ fn set_aside(dir: &Path) -> io::Result<()> {
 
 /// Moves the data to their new directory, whose old contents are kept.
 pub fn move_data(from: &Path, to: &Path) -> io::Result<()> {
-    if from == to || !from.try_exists()? {
+    // After the move, another command may have created an empty directory in the old place.
+    if from == to || is_vacant(from)? {
         return Ok(());
     }
     let explain = |error: io::Error| {
@@ -128,5 +144,25 @@ mod tests {
         fs::rename(&to, &kept).unwrap();
         (0..2).for_each(|_| move_data(&from, &to).unwrap());
         assert!(to.join("new").exists() && kept.join("old").exists() && !from.exists());
+        fs::create_dir(&from).unwrap();
+        fs::remove_dir_all(&kept).unwrap();
+        move_data(&from, &to).unwrap();
+        assert!(to.join("new").exists());
+    }
+
+    #[test]
+    fn data_stay_if_a_move_would_break_a_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let [from, to, other] = ["a", "b", "c"].map(|name| dir.path().join(name));
+        let link = from.join("pg_tblspc/1");
+        fs::create_dir_all(from.join("pg_tblspc")).unwrap();
+        fs::create_dir(&to).unwrap();
+        for (target, moves) in
+            [(other, true), (from.join("t"), false), (to.join("t"), false), ("../t".into(), false)]
+        {
+            std::os::unix::fs::symlink(&target, &link).unwrap();
+            assert_eq!(can_move(&from, &to), moves, "{}", target.display());
+            fs::remove_file(&link).unwrap();
+        }
     }
 }

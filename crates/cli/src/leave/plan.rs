@@ -94,6 +94,7 @@ impl Plan {
             false => None,
         };
         let packaged = package.as_ref().map(|it| it.data_dir.clone());
+        let links = files::links(&data);
         let data_dir = packaged.filter(|to| files::can_move(&data, to)).unwrap_or(data);
         let inherited = Inherited::read(config).map_err(|it| failed(it.into()))?;
         let request = Request {
@@ -111,8 +112,8 @@ impl Plan {
             "the ports {} and {} close; clients of this machine must use port {}",
             ports.read_write, ports.read_only, ports.database
         ));
-        if data_dir.starts_with(dir.root()) {
-            notes.push(format!("do not remove {}: the data stay in it", dir.root().display()));
+        if links.iter().chain([&data_dir]).any(|it| it.starts_with(dir.root())) {
+            notes.push(format!("do not remove {}: data stay in it", dir.root().display()));
         }
         if !config.repository.is_empty() {
             notes.push("this machine stops serving its repositories; their files stay".into());
