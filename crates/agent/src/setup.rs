@@ -286,6 +286,7 @@ async fn call_with_token(
 }
 
 fn refuse_existing_member(dir: &MemberDir) -> Result<()> {
+    refuse_left(dir)?;
     let Some(member_identity) = dir.identity()? else { return Ok(()) };
     let what = format!("{} already holds member {}", dir.root().display(), member_identity.name);
     let why = format!("the member belongs to cluster {}", member_identity.cluster_id);

@@ -132,11 +132,9 @@ impl Instance {
     /// Removes the roles and the slots of sempre from the stopped server. A copy stays in recovery,
     /// so it keeps the roles: a promotion would write WAL that conflicts with the cluster's.
     pub async fn detach(&self, parameters: &Values, is_copy: bool) -> Result<()> {
-        if is_copy {
-            self.signal_role(true)?;
-        } else if self.is_standby_prepared() {
-            return Err(self.cannot("give back", "it is a standby"));
-        } else {
+        // After a crash, the agent may have started the only member as a standby.
+        self.signal_role(is_copy)?;
+        if !is_copy {
             self.write_config(&Settings { parameters: parameters.clone(), ..Settings::primary() })
                 .await?;
             self.single_user(&format!("{SESSION_SETTINGS}{};\n", drop_roles())).await?;

@@ -20,7 +20,7 @@ use sempre_consensus::OpenError;
 use sempre_guard::GuardClient;
 use sempre_member::{Config, MemberDir, member_dir::write_json};
 use sempre_model::{ClusterState, backup::StoreAt};
-use std::{path::PathBuf, time::Duration};
+use std::{fs::File, path::PathBuf, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// How long the agent or the guard may take to stop. A shutdown first writes all dirty buffers.
@@ -41,13 +41,19 @@ pub fn run(global: &GlobalOptions) -> Result<(), Fail> {
     }
     privileges::become_member(&config)?;
     dir.set_left(true).map_err(unfinished)?;
+    // This process outlives a `sempre leave` that is killed, so an earlier one may still run.
+    let lock = File::open(dir.root()).map_err(unfinished)?;
+    lock.lock().map_err(unfinished)?;
     connect::block_on(async {
         // With the marker, the agent shuts its database down while the archivers still run.
         let stop_agent = || async { terminate(local_agent_pid(&dir).await) };
         let state = stopped_state(&dir, stop_agent).await?;
-        if !plan.is_copy && (state.members.len() > 1 || state.pair().is_some()) {
+        let is_alone = state.members.len() == 1 && state.pair().is_none();
+        let serves =
+            state.primary.as_ref() == Some(&config.name) && state.backups.in_place.is_none();
+        if !(plan.is_copy || is_alone && serves) {
             dir.set_left(false).map_err(unfinished)?;
-            let why = "another member or site has joined just now, and the agent was stopped";
+            let why = "a member or a site has joined, or a restore has begun just now; the agent was stopped";
             return Err(refused(why, "Start the agent again."));
         }
         stop_guard(&dir).await?;

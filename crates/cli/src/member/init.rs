@@ -46,6 +46,7 @@ pub fn run(
     dry_run: bool,
 ) -> Result<(), Fail> {
     let config = global.read_config_for(Some(engine))?;
+    setup::refuse_left(&MemberDir::new(&config))?;
     let (driver, (policy, change)) = (engines::driver(engine), settings(engine, set)?);
     if options.is_some()
         && MemberDir::new(&config).data().join(engine.capabilities().data_file).exists()

@@ -1,6 +1,7 @@
 //! `sempre leave`, which gives a member's database back.
 
 mod engines;
+mod interruption;
 mod machines;
 mod smoke;
 
