@@ -4,7 +4,7 @@ use super::unfinished;
 use crate::{privileges, subprocess::system, terminal::fail::Fail};
 use nix::unistd::Uid;
 use sempre_engine::departure::Edit;
-use sempre_fs_util::{if_found, is_vacant, rename_new, write_durably};
+use sempre_fs_util::{if_found, rename_new, write_durably};
 use sempre_member::Config;
 use std::{
     fs::{self, File, Permissions},
@@ -102,7 +102,7 @@ fn set_aside(dir: &Path) -> io::Result<()> {
 /// Moves the data to their new directory, whose old contents are kept.
 pub fn move_data(from: &Path, to: &Path) -> io::Result<()> {
     // After the move, another command may have created an empty directory in the old place.
-    if from == to || is_vacant(from)? {
+    if from == to || if_found(fs::read_dir(from))?.is_none_or(|mut it| it.next().is_none()) {
         return Ok(());
     }
     let explain = |error: io::Error| {

@@ -82,7 +82,9 @@ impl Plan {
         let Membership { is_copy, parameters, hba, repositories, mut notes } =
             Membership::read(global, config).await?;
         let data = dir.data();
-        if !data.join(engine.capabilities().data_file).exists() {
+        // An interrupted clone has marked its directory as incomplete.
+        let is_vacant = sempre_fs_util::is_vacant(&data).unwrap_or(true);
+        if is_vacant || !data.join(engine.capabilities().data_file).exists() {
             let next = format!("Run `sempre remove {name}`, and disable sempre.service.");
             return Err(refused(format!("{} has no database", data.display()), next));
         }
