@@ -1,5 +1,7 @@
 //! An in-process S3 server on a directory, with fault injection.
 
+mod listing;
+
 use anyhow::{Error, Result};
 use hyper::{Request, Response, StatusCode, body::Incoming, service::service_fn};
 use hyper_util::{
@@ -132,9 +134,8 @@ impl Server {
     async fn start_with(root: &Path, tls: bool) -> Result<Self> {
         fs::create_dir_all(root.join("bucket"))?;
         let files = FileSystem::new(root).map_err(|e| anyhow::anyhow!("{e:?}"))?;
-        let mut builder = S3ServiceBuilder::new(files);
-        builder.set_auth(SimpleAuth::from_single("me", "TOPSECRET"));
-        let service = builder.build();
+        let service =
+            Services { objects: service(files), listings: service(listing::Listing(root.into())) };
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let scheme = if tls { "https" } else { "http" };
         let endpoint = format!("{scheme}://{}", listener.local_addr()?);
@@ -195,10 +196,22 @@ pub fn certificate() -> Result<(TlsAcceptor, String)> {
     Ok((TlsAcceptor::from(Arc::new(config)), made.cert.pem()))
 }
 
+#[derive(Clone)]
+struct Services {
+    objects: S3Service,
+    listings: S3Service,
+}
+
+fn service(backend: impl s3s::S3) -> S3Service {
+    let mut builder = S3ServiceBuilder::new(backend);
+    builder.set_auth(SimpleAuth::from_single("me", "TOPSECRET"));
+    builder.build()
+}
+
 async fn accept(
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
-    service: S3Service,
+    service: Services,
     state: Arc<State>,
 ) {
     while let Ok((socket, _)) = listener.accept().await {
@@ -224,7 +237,7 @@ async fn accept(
 
 async fn answer(
     request: Request<Incoming>,
-    service: &S3Service,
+    services: &Services,
     state: &State,
 ) -> Result<Response<Body>, HttpError> {
     state.requests.fetch_add(1, Ordering::SeqCst);
@@ -305,6 +318,7 @@ async fn answer(
         _ => {}
     }
     let is_new = request.headers().contains_key("if-none-match");
+    let service = if logged.kind == "LIST" { &services.listings } else { &services.objects };
 
     let done = {
         let _one = if is_new { Some(state.puts.lock().await) } else { None };
