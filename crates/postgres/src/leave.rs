@@ -134,6 +134,8 @@ impl Instance {
     pub async fn detach(&self, parameters: &Values, is_copy: bool) -> Result<()> {
         // After a crash, the agent may have started the only member as a standby.
         self.signal_role(is_copy)?;
+        // No server runs, but another process may have the ID of a crashed one.
+        files::remove_file(&self.layout.data_dir.join("postmaster.pid"))?;
         if !is_copy {
             self.write_config(&Settings { parameters: parameters.clone(), ..Settings::primary() })
                 .await?;

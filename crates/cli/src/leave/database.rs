@@ -49,9 +49,7 @@ pub fn run(global: &GlobalOptions) -> Result<(), Fail> {
         let stop_agent = || async { terminate(local_agent_pid(&dir).await) };
         let state = stopped_state(&dir, stop_agent).await?;
         let is_alone = state.members.len() == 1 && state.pair().is_none();
-        let serves =
-            state.primary.as_ref() == Some(&config.name) && state.backups.in_place.is_none();
-        if !(plan.is_copy || is_alone && serves) {
+        if !(plan.is_copy || is_alone && state.backups.in_place.is_none()) {
             dir.set_left(false).map_err(unfinished)?;
             let why = "a member or a site has joined, or a restore has begun just now; the agent was stopped";
             return Err(refused(why, "Start the agent again."));
