@@ -54,8 +54,8 @@ fn switchover_is_reported_by_mail_and_to_discord_and_teams() {
     cluster.ok(&["webhook", "add", "mail", &format!("{url}&tls=required")]);
     cluster.refused(&["webhook", "test", "mail"], "STARTTLS");
     assert!(!mail.lock().unwrap().contains("AUTH"), "the password was sent unencrypted");
-    cluster
-        .refused(&["webhook", "add", "mail", &url.replace("made%40up", "old")], "wrong password");
+    let wrong = url.replace("made%40up", "old");
+    cluster.exits("m1", &["webhook", "add", "mail", &wrong], 2, "wrong password");
     cluster.ok(&["webhook", "add", "mail", &format!("{url},gone@example.org")]);
     cluster.refused(&["webhook", "test", "mail"], "except for recipient 3");
     assert_eq!(std::mem::take(&mut *mail.lock().unwrap()).matches("Subject:").count(), 2);
