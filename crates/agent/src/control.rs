@@ -197,6 +197,7 @@ impl ControlLoop {
                 self.state.changed = true;
                 self.state.programs = found.map(|it| *it);
             }
+            Event::Retire(node) => self.state.retire(node, now),
             Event::HookFailures(warnings) => self.notices.hook_warnings = warnings,
             Event::Served(warnings) => self.notices.served_warnings = warnings,
             Event::Sessions(found) => self.notices.sessions = *found,

@@ -11,6 +11,7 @@ mod operations;
 mod peer_calls;
 mod plan_reports;
 mod reload;
+mod removal;
 mod restart;
 mod rotation;
 mod sessions;
@@ -208,48 +209,6 @@ impl Service {
             )],
         };
         self.commit(change, format!("failover to {to} started")).await
-    }
-
-    async fn remove(&self, name: MemberId, force: bool) -> Result<Done, ActionError> {
-        let what = format!("{name} was not removed");
-        let snapshot = self.snapshot.borrow().clone();
-        known(&snapshot.record, &name, &what)?;
-        // A forced removal fences and replaces the primary as after a failure: its lease is not
-        // renewed.
-        if snapshot.record.primary.as_ref() == Some(&name) && !force {
-            let why = format!("{name} is the primary");
-            return Err(codes::IS_PRIMARY.error(what, why));
-        }
-        let left: Vec<_> = snapshot.record.members.keys().filter(|m| **m != name).collect();
-        let limit = snapshot.record.policy.detect_ms;
-        let alive = left
-            .iter()
-            .filter(|m| snapshot.heard.get(**m).is_some_and(|h| clock::now_ms() - h.at < limit))
-            .count();
-        if !force && alive < left.len() / 2 + 1 {
-            let why = format!("only {alive} of the {} remaining members are reachable", left.len());
-            return Err(codes::BREAKS_MAJORITY.error(what, why));
-        }
-        // Raft needs both of two voters to drop one, and the calls of a removed member are refused.
-        let voters = &snapshot.standing.voters;
-        let votes = snapshot.record.member(&name).is_some_and(|m| voters.contains(&m.node));
-        if !force && votes && voters.len() == 2 {
-            let why = "the cluster has two voters, and the remaining one would have no majority";
-            let next = match snapshot.record.tie_breaker.place {
-                Some(_) => {
-                    "Stop that member first. The other then becomes the only voter, and can remove it."
-                }
-                None => {
-                    "Join another member or a witness first. To keep a single member, stop both, and run `sempre recover` on the primary."
-                }
-            };
-            return Err(codes::BREAKS_MAJORITY.error(what, why).next(next));
-        }
-        let change = Change::RemoveMember { name: name.clone(), force };
-        let effects = sempre_decide::removal::effects(&snapshot.record, &name).into_iter();
-        let message =
-            effects.fold(format!("{name} removed"), |all, one| all + "\nwarning: " + &one);
-        self.commit(change, message).await
     }
 
     /// Schedules a restart. Its conditions are checked when it is due.

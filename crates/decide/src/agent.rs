@@ -33,7 +33,7 @@ pub use outcome::STEP_DONE;
 pub use process::Crash;
 pub use reports::{BackupView, Findings, Report, WarmUpStatus};
 pub use tie_breaker::TieState;
-pub use voters::VoterChange;
+pub use voters::{RETIREMENT_MS, VoterChange};
 
 use crate::{
     LastHeartbeat, Millis, Reasons,
@@ -166,6 +166,8 @@ pub struct State {
     restarted_for: Option<u64>,
     /// The last restart began without a request.
     restarts_unasked: bool,
+    /// The node that gives up its vote before its removal, and until when.
+    pub retiring: Option<(NodeId, Millis)>,
     /// The last findings about the installed programs.
     pub programs: Option<sempre_model::software::Programs>,
     pending_restart: Vec<String>,
@@ -283,6 +285,7 @@ impl State {
             settings_differ: false,
             restarted_for: None,
             restarts_unasked: false,
+            retiring: None,
             programs: None,
             pending_restart: Vec::new(),
             hba_error: None,

@@ -140,6 +140,11 @@ impl Handler for PeerHandler {
             (ANNOUNCE, Caller::Member(name)) => self.announce(name, read(&body)?).await,
             (CHECK, _) => write(&self.service()?.check_here(&read(&body)?).await),
             (super::restart::CHECK_RESTART, _) => write(&self.service()?.check_own_restart().await),
+            (super::removal::RETIRE, Caller::Member(_)) => {
+                let service = self.service()?;
+                service.retire(service.host.node).await;
+                write(&())
+            }
             (super::audit::AUDIT_ADD, _) => {
                 self.service()?.audit.merge(read(&body)?);
                 write(&())

@@ -5,6 +5,9 @@ use crate::{Millis, tie_breaker::pairing};
 use sempre_model::NodeId;
 use std::collections::BTreeSet;
 
+/// The time for which a member that is about to be removed is kept out of the voters, ms.
+pub const RETIREMENT_MS: u64 = 20_000;
+
 /// A membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoterChange {
@@ -26,13 +29,28 @@ pub enum VoterChange {
 }
 
 impl State {
+    /// Keeps `node` out of the voters for [`RETIREMENT_MS`].
+    pub fn retire(&mut self, node: NodeId, now: Millis) {
+        self.retiring = Some((node, now + RETIREMENT_MS));
+    }
+
     /// The next change, if one is needed and safe.
     pub fn next_voter_change(&self, now: Millis) -> Option<VoterChange> {
         let standing = &self.standing;
         if standing.changing {
             return Some(VoterChange::Complete);
         }
-        let wanted: BTreeSet<NodeId> = self.record.members.values().map(|m| m.node).collect();
+        let mut wanted: BTreeSet<NodeId> = self.record.members.values().map(|m| m.node).collect();
+        // The other voter must stay a member, and a primary needs its vote.
+        let retiring = self.retiring.filter(|(node, until)| {
+            let is_primary =
+                |it: &sempre_model::Member| self.record.primary.as_ref() == Some(&it.name);
+            now < *until
+                && standing.voters.iter().any(|it| it != node && wanted.contains(it))
+                && !self.record.member_of_node(*node).is_some_and(is_primary)
+        });
+        let retiring = retiring.map(|(node, _)| node);
+        wanted.retain(|node| Some(*node) != retiring);
         if let Some(node) = standing.learners.difference(&wanted).next() {
             return Some(VoterChange::Forget(*node));
         }
@@ -50,7 +68,9 @@ impl State {
             .difference(&standing.voters)
             .filter(|node| !standing.learners.contains(node) || may_vote(**node))
             .min_by_key(|node| standing.learners.contains(node) && !is_heard(**node));
-        let drop = standing.voters.difference(&wanted).find(|n| **n != self.node());
+        // A leader that was removed exits, and the next one drops it.
+        let may_drop = |node: &&NodeId| **node != self.node() || Some(**node) == retiring;
+        let drop = standing.voters.difference(&wanted).find(may_drop);
 
         if add.is_none() && drop.is_none() {
             return None;

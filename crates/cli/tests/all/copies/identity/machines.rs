@@ -96,9 +96,23 @@ fn copies_of_an_only_member_and_of_a_witness_are_refused() {
 }
 
 #[test]
-fn removal_of_one_of_two_voters_is_refused() {
-    let cluster = Cluster::start(vec![data("a"), data("b")], &[]);
-    assert!(cluster.refused(&["remove", "b", "--yes"], "SEMPRE-0029").contains("two voters"));
+fn either_of_two_voters_is_removed_and_the_other_keeps_its_majority() {
+    // The first member leads Raft, so the second round removes the leader.
+    for (removed, remains) in [("b", "a"), ("a", "b")] {
+        let mut cluster = Cluster::start(vec![data("a"), data("b")], &[]);
+        if remains == "b" {
+            cluster.ok(&["switchover", "--to", "b", "--yes"]);
+            cluster.until_healthy();
+        }
+        cluster.exits(removed, &["remove", removed, "--yes"], 3, "on the other member");
+        cluster.ok_at(remains, &["remove", removed, "--yes"]);
+        cluster.sql(remains, "insert into w values (1)");
+        cluster.stop(remains);
+        cluster.run(remains);
+        cluster.ok_at(remains, &["config", "set", "parameters.work_mem=9MB"]);
+        cluster.until_sql(remains, "show work_mem", "9MB");
+        assert_eq!(cluster.status_at(remains).unwrap()["raft"]["voters"], 1);
+    }
 }
 
 fn member_moves_and_its_old_machine_is_refused(database: &Database) {

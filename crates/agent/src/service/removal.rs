@@ -1,0 +1,98 @@
+//! `sempre remove`.
+//!
+//! Raft needs both of two voters to drop one, and a removed member stops. So one of two voters gives
+//! up its vote first. If the removal then fails, it becomes a voter again.
+
+use super::{Service, checks::known};
+use crate::event::Event;
+use bytes::Bytes;
+use sempre_api::{ActionError, action::Done, codes};
+use sempre_decide::agent::RETIREMENT_MS;
+use sempre_member::clock;
+use sempre_model::{MemberId, NodeId, Topology, command::Change};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The peer call that tells a member to give up its vote.
+pub const RETIRE: &str = "removal/retire";
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The wait for the change of the voters. The rest of the retirement is left for the removal.
+const CHANGE_TIMEOUT: Duration = Duration::from_millis(RETIREMENT_MS / 2);
+const KEEP_ONE: &str = "Join another member or a witness first. To keep a single member, stop both, and run `sempre recover` on the primary.";
+
+impl Service {
+    pub(super) async fn remove(&self, name: MemberId, force: bool) -> Result<Done, ActionError> {
+        let what = format!("{name} was not removed");
+        let snapshot = self.snapshot.borrow().clone();
+        let node = known(&snapshot.record, &name, &what)?.node;
+        // A forced removal fences and replaces the primary as after a failure: its lease is not
+        // renewed.
+        if snapshot.record.primary.as_ref() == Some(&name) && !force {
+            let why = format!("{name} is the primary");
+            return Err(codes::IS_PRIMARY.error(what, why));
+        }
+        let left: Vec<_> = snapshot.record.members.keys().filter(|m| **m != name).collect();
+        let limit = snapshot.record.policy.detect_ms;
+        let alive = left
+            .iter()
+            .filter(|m| snapshot.heard.get(**m).is_some_and(|h| clock::now_ms() - h.at < limit))
+            .count();
+        if !force && alive < left.len() / 2 + 1 {
+            let why = format!("only {alive} of the {} remaining members are reachable", left.len());
+            return Err(codes::BREAKS_MAJORITY.error(what, why));
+        }
+        let voters = &snapshot.standing.voters;
+        if !force && voters.contains(&node) && voters.len() == 2 {
+            self.take_vote(&name, node).await.map_err(|(why, next)| {
+                let why = format!("the cluster has two voters, and {why}");
+                codes::BREAKS_MAJORITY.error(what, why).next(next)
+            })?;
+        }
+        let change = Change::RemoveMember { name: name.clone(), force };
+        let effects = sempre_decide::removal::effects(&snapshot.record, &name).into_iter();
+        let message =
+            effects.fold(format!("{name} removed"), |all, one| all + "\nwarning: " + &one);
+        self.commit(change, message).await
+    }
+
+    /// Makes this member the only voter. The error has the reason and the remedy.
+    async fn take_vote(&self, name: &MemberId, node: NodeId) -> Result<(), (String, &'static str)> {
+        let state = self.record();
+        let no_majority = |next| Err(("the remaining one would have no majority".into(), next));
+        if state.tie_breaker.is_active() {
+            return no_majority(
+                "Run `sempre tie-breaker remove` first. Or stop that member: the other then becomes the only voter, and can remove it.",
+            );
+        }
+        match state.topology() {
+            Topology::Standbys if state.members.len() == 2 => {}
+            // These servers have a majority of their own.
+            Topology::Group | Topology::ReplicaSet | Topology::Ndb => return no_majority(KEEP_ONE),
+            Topology::Standbys => return no_majority("Repeat the command when all members vote."),
+        }
+        if node == self.host.node {
+            let why = "only the one that remains can remove the other".into();
+            return Err((why, "Run the command on the other member."));
+        }
+        // Either member may be the Raft leader, so both must know.
+        if let Err(error) = self.host.peers.call(name, RETIRE, Bytes::new(), CALL_TIMEOUT).await {
+            return Err((format!("{name} did not give up its vote: {error}"), KEEP_ONE));
+        }
+        self.retire(node).await;
+        let (me, mut status) = (self.host.node, self.consensus.standing());
+        let is_alone = status
+            .wait_for(|it| it.leader == Some(me) && !it.changing && it.voters.iter().eq([&me]));
+        match timeout(CHANGE_TIMEOUT, is_alone).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err((
+                format!("{name} has not given up its vote in time"),
+                "Read `sempre status`, and repeat the command.",
+            )),
+        }
+    }
+
+    /// Has the control loop keep `node` out of the voters for a while.
+    pub(super) async fn retire(&self, node: NodeId) {
+        let _ = self.events.send(Event::Retire(node)).await;
+    }
+}
