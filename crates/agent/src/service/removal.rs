@@ -7,6 +7,7 @@ use super::{Service, checks::known};
 use crate::event::Event;
 use bytes::Bytes;
 use sempre_api::{ActionError, action::Done, codes};
+use sempre_consensus::RaftStatus;
 use sempre_decide::agent::RETIREMENT_MS;
 use sempre_member::clock;
 use sempre_model::{MemberId, NodeId, Topology, command::Change};
@@ -19,6 +20,10 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The wait for the change of the voters. The rest of the retirement is left for the removal.
 const CHANGE_TIMEOUT: Duration = Duration::from_millis(RETIREMENT_MS / 2);
 const KEEP_ONE: &str = "Join another member or a witness first. To keep a single member, stop both, and run `sempre recover` on the primary.";
+const AGAIN: &str = "Read `sempre status`, and repeat the command.";
+
+/// The reason and the remedy.
+type Refusal = (String, &'static str);
 
 impl Service {
     pub(super) async fn remove(&self, name: MemberId, force: bool) -> Result<Done, ActionError> {
@@ -41,12 +46,9 @@ impl Service {
             let why = format!("only {alive} of the {} remaining members are reachable", left.len());
             return Err(codes::BREAKS_MAJORITY.error(what, why));
         }
-        let voters = &snapshot.standing.voters;
-        if !force && voters.contains(&node) && voters.len() == 2 {
-            self.take_vote(&name, node).await.map_err(|(why, next)| {
-                let why = format!("the cluster has two voters, and {why}");
-                codes::BREAKS_MAJORITY.error(what, why).next(next)
-            })?;
+        if !force {
+            let kept = self.keep_majority(&name, node).await;
+            kept.map_err(|(why, next)| codes::BREAKS_MAJORITY.error(what, why).next(next))?;
         }
         let change = Change::RemoveMember { name: name.clone(), force };
         let effects = sempre_decide::removal::effects(&snapshot.record, &name).into_iter();
@@ -55,8 +57,34 @@ impl Service {
         self.commit(change, message).await
     }
 
-    /// Makes this member the only voter. The error has the reason and the remedy.
-    async fn take_vote(&self, name: &MemberId, node: NodeId) -> Result<(), (String, &'static str)> {
+    /// Makes sure that the remaining members are a majority of the voters. A member that was removed
+    /// just before is still a voter, until the Raft leader has dropped it.
+    async fn keep_majority(&self, name: &MemberId, node: NodeId) -> Result<(), Refusal> {
+        let state = self.consensus.record().borrow().clone();
+        let is_member = |voter: &NodeId| state.member_of_node(*voter).is_some();
+        let has_majority = |it: &RaftStatus| {
+            let staying = it.voters.iter().filter(|voter| **voter != node && is_member(voter));
+            !it.changing && 2 * staying.count() > it.voters.len()
+        };
+        let is_pair = |it: &RaftStatus| {
+            !it.changing && it.voters.len() == 2 && it.voters.iter().all(is_member)
+        };
+        let mut status = self.consensus.standing();
+        let settled =
+            timeout(CHANGE_TIMEOUT, status.wait_for(|it| has_majority(it) || is_pair(it)));
+        let needs_vote = settled.await.ok().and_then(Result::ok).map(|it| !has_majority(&it));
+        match needs_vote {
+            Some(false) => Ok(()),
+            Some(true) => self
+                .take_vote(name, node)
+                .await
+                .map_err(|(why, next)| (format!("the cluster has two voters, and {why}"), next)),
+            None => Err(("the remaining members would be no majority of the voters".into(), AGAIN)),
+        }
+    }
+
+    /// Makes this member the only voter.
+    async fn take_vote(&self, name: &MemberId, node: NodeId) -> Result<(), Refusal> {
         let state = self.record();
         let no_majority = |next| Err(("the remaining one would have no majority".into(), next));
         if state.tie_breaker.is_active() {
@@ -84,10 +112,7 @@ impl Service {
             .wait_for(|it| it.leader == Some(me) && !it.changing && it.voters.iter().eq([&me]));
         match timeout(CHANGE_TIMEOUT, is_alone).await {
             Ok(Ok(_)) => Ok(()),
-            _ => Err((
-                format!("{name} has not given up its vote in time"),
-                "Read `sempre status`, and repeat the command.",
-            )),
+            _ => Err((format!("{name} has not given up its vote in time"), AGAIN)),
         }
     }
 

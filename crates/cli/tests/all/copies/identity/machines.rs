@@ -115,6 +115,16 @@ fn either_of_two_voters_is_removed_and_the_other_keeps_its_majority() {
     }
 }
 
+#[test]
+fn two_removals_in_a_row_leave_a_majority() {
+    let cluster = Cluster::start(vec![data("a"), data("b"), data("c")], &[]);
+    for name in ["c", "b"] {
+        cluster.ok_at("a", &["remove", name, "--yes"]);
+    }
+    cluster.ok_at("a", &["config", "set", "parameters.work_mem=9MB"]);
+    cluster.sql("a", "insert into w values (1)");
+}
+
 fn member_moves_and_its_old_machine_is_refused(database: &Database) {
     let mut cluster = database.cluster(&["a", "b", "c"]);
     let writer = database.writer(&cluster, "a", 0);
