@@ -109,6 +109,7 @@ fn either_of_two_voters_is_removed_and_the_other_keeps_its_majority() {
         cluster.sql(remains, "insert into w values (1)");
         cluster.stop(remains);
         cluster.run(remains);
+        cluster.primary_is(remains);
         cluster.ok_at(remains, &["config", "set", "parameters.work_mem=9MB"]);
         cluster.until_sql(remains, "show work_mem", "9MB");
         assert_eq!(cluster.status_at(remains).unwrap()["raft"]["voters"], 1);
