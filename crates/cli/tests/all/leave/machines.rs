@@ -206,8 +206,13 @@ fn visit(package: &Package, last: usize) {
         let name = line.split('=').next();
         report["settings"].as_array().unwrap().iter().any(|it| it["name"].as_str() == name)
     };
-    let unlisted: Vec<_> =
-        now.symmetric_difference(&settings).filter(|it| !is_listed(it)).collect();
+    // The minor upgrade changes the version, and can add settings.
+    let is_comparable = |line: &&String| {
+        let name = line.split_inclusive('=').next().unwrap();
+        !name.starts_with("server_version") && settings.iter().any(|it| it.starts_with(name))
+    };
+    let differences = now.symmetric_difference(&settings).filter(is_comparable);
+    let unlisted: Vec<_> = differences.filter(|it| !is_listed(it)).collect();
     assert!(unlisted.is_empty(), "{unlisted:?} differ, and the report is {report}");
 }
 
