@@ -241,6 +241,8 @@ fn standby_site_of_another_mariadb_version_is_refused() {
 fn mariadb_standby_site_catches_up_from_a_shared_repository() {
     let (east, mut west) = two_sites(&MARIADB, &["a1"], &["b1"]);
     east.share_repository(&west);
+    // The archive has no transaction from before its start.
+    east.until_flushed(1);
     west.kill_site();
     administer(&east, "a1", "INSERT INTO t.w VALUES (1)");
     east.ok(&["backup", "run"]);
