@@ -118,6 +118,10 @@ pub trait Consensus: Send + Sync {
     /// Removes a learner. Leader only.
     async fn remove_learner(&self, node: NodeId) -> Result<(), MembershipError>;
 
+    /// Sends no heartbeats until another node leads, or for at most `within`, so that another voter
+    /// is elected. The call must not be cancelled.
+    async fn resign(&self, within: Duration);
+
     /// The end of this node's log, if it can be read.
     async fn log_tail(&self) -> Option<LogTail>;
 

@@ -254,6 +254,14 @@ impl Consensus for RaftConsensus {
         change("a majority to remove the learner", changing).await
     }
 
+    async fn resign(&self, within: Duration) {
+        let (raft, mut status) = (self.running.current().await.raft, self.standing());
+        raft.runtime_config().heartbeat(false);
+        let is_replaced = status.wait_for(|it| it.leader.is_some_and(|node| node != self.node));
+        let _ = timeout_at(Instant::now() + within, is_replaced).await;
+        raft.runtime_config().heartbeat(true);
+    }
+
     async fn log_tail(&self) -> Option<LogTail> {
         self.running.log_tail().await
     }

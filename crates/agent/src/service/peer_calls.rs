@@ -141,8 +141,7 @@ impl Handler for PeerHandler {
             (CHECK, _) => write(&self.service()?.check_here(&read(&body)?).await),
             (super::restart::CHECK_RESTART, _) => write(&self.service()?.check_own_restart().await),
             (super::removal::RETIRE, Caller::Member(_)) => {
-                let service = self.service()?;
-                service.retire(service.host.node).await;
+                self.service()?.resign();
                 write(&())
             }
             (super::audit::AUDIT_ADD, _) => {

@@ -14,7 +14,7 @@ use sempre_model::{MemberId, NodeId, Topology, command::Change};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The peer call that tells a member to give up its vote.
+/// The peer call that tells a member to leave the Raft leadership to the caller.
 pub const RETIRE: &str = "removal/retire";
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The wait for the change of the voters. The rest of the retirement is left for the removal.
@@ -102,11 +102,10 @@ impl Service {
             let why = "only the one that remains can remove the other".into();
             return Err((why, "Run the command on the other member."));
         }
-        // Either member may be the Raft leader, so both must know.
         if let Err(error) = self.host.peers.call(name, RETIRE, Bytes::new(), CALL_TIMEOUT).await {
             return Err((format!("{name} did not give up its vote: {error}"), KEEP_ONE));
         }
-        self.retire(node).await;
+        let _ = self.events.send(Event::Retire(node)).await;
         let (me, mut status) = (self.host.node, self.consensus.standing());
         let is_alone = status
             .wait_for(|it| it.leader == Some(me) && !it.changing && it.voters.iter().eq([&me]));
@@ -116,8 +115,9 @@ impl Service {
         }
     }
 
-    /// Has the control loop keep `node` out of the voters for a while.
-    pub(super) async fn retire(&self, node: NodeId) {
-        let _ = self.events.send(Event::Retire(node)).await;
+    /// Lets the other voter become the Raft leader, because a leader never drops itself.
+    pub(super) fn resign(&self) {
+        let consensus = self.consensus.clone();
+        tokio::spawn(async move { consensus.resign(CHANGE_TIMEOUT).await });
     }
 }

@@ -68,9 +68,9 @@ impl State {
             .difference(&standing.voters)
             .filter(|node| !standing.learners.contains(node) || may_vote(**node))
             .min_by_key(|node| standing.learners.contains(node) && !is_heard(**node));
-        // A leader that was removed exits, and the next one drops it.
-        let may_drop = |node: &&NodeId| **node != self.node() || Some(**node) == retiring;
-        let drop = standing.voters.difference(&wanted).find(may_drop);
+        // A leader never drops itself. If that entry reached no other log, it could not stand for
+        // election, and would refuse its vote to the shorter logs.
+        let drop = standing.voters.difference(&wanted).find(|n| **n != self.node());
 
         if add.is_none() && drop.is_none() {
             return None;
