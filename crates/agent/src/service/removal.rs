@@ -10,7 +10,7 @@ use sempre_api::{ActionError, action::Done, codes};
 use sempre_consensus::RaftStatus;
 use sempre_decide::agent::RETIREMENT_MS;
 use sempre_member::clock;
-use sempre_model::{MemberId, NodeId, Topology, command::Change};
+use sempre_model::{MemberId, NodeId, Phase, Topology, command::Change};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -97,6 +97,10 @@ impl Service {
             // These servers have a majority of their own.
             Topology::Group | Topology::ReplicaSet | Topology::Ndb => return no_majority(KEEP_ONE),
             Topology::Standbys => return no_majority("Repeat the command when all members vote."),
+        }
+        // The member may be the next primary, and would not receive the entry that says so.
+        if state.phase != Phase::Serving && !state.is_standby_site() {
+            return Err(("no primary serves".into(), AGAIN));
         }
         if node == self.host.node {
             let why = "only the one that remains can remove the other".into();
