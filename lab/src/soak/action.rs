@@ -142,7 +142,7 @@ impl Round {
             Action::Reinit => format!("reinit --wait --yes {standby}"),
             Action::ReinitFromBackup => format!("reinit --wait --yes {standby} --from-backup"),
             Action::RemoveAndJoin => {
-                // One of two voters can be removed only after it has stopped.
+                // With a tie-breaker, one of two voters is removed only after it has stopped.
                 if cluster.base().topology.hosts().len() == 2 {
                     cluster.base().topology.power_off(expendable)?;
                 }

@@ -398,7 +398,7 @@ fn retained_log(snapshot: &Snapshot, member: &MemberStatus, found: &mut Vec<Warn
             format!("if the primary purges them, {name} needs a repository or a new clone"),
         ),
     };
-    // One of two voters cannot be removed.
+    // The removal of one of two voters can be refused, and leaves no standby.
     let may_remove = snapshot.raft.voters.len() > 2
         && snapshot.has_quorum()
         && (snapshot.is_silent(name) || another_replicates(snapshot, name));
