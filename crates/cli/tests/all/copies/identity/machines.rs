@@ -106,6 +106,7 @@ fn either_of_two_voters_is_removed_and_the_other_keeps_its_majority() {
         }
         cluster.exits(removed, &["remove", removed, "--yes"], 3, "on the other member");
         cluster.ok_at(remains, &["remove", removed, "--yes"]);
+        until_refused(&mut cluster, removed, REMOVED);
         cluster.sql(remains, "insert into w values (1)");
         cluster.stop(remains);
         cluster.run(remains);
