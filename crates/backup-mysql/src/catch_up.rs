@@ -44,7 +44,7 @@ impl CatchUp {
         let session = Session::connect(&self.socket, ADMIN, &self.password).await;
         let mut session = session.map_err(Error::engine)?;
         session.set_up().await.map_err(Error::engine)?;
-        let dir = RelayDir { path: data_dir, private: None };
+        let dir = RelayDir { path: data_dir, is_private: false };
         let own = State::parse(&self.own)?;
         let applied = replay::apply(&mut session, dir, replay, &own, None).await;
         let _ = fs::remove_file(data_dir.join(UNAPPLIED));

@@ -38,9 +38,8 @@ const IDLE_POLLS: u32 = 1_000;
 /// Where a server keeps its relay logs.
 pub(crate) struct RelayDir<'a> {
     pub path: &'a Path,
-    /// The same, relative to the data directory, if the server is private. A standby uses its default
-    /// channel, so that an interruption leaves no second one.
-    pub private: Option<&'a str>,
+    /// A standby uses its default channel, so that an interruption leaves no second one.
+    pub is_private: bool,
 }
 
 /// Applies the transactions of `replay` that `backup` lacks. With `unreplayed`, the server is private:
@@ -53,8 +52,8 @@ pub(crate) async fn apply(
     mut unreplayed: Option<&mut Unreplayed>,
 ) -> Result<()> {
     let flavour = session.flavour();
-    let channel = work.private.filter(|_| flavour == Flavour::Mysql);
-    let on = if channel.is_some() { " FOR CHANNEL 'restore'" } else { "" };
+    let has_channel = work.is_private && flavour == Flavour::Mysql;
+    let on = if has_channel { " FOR CHANNEL 'restore'" } else { "" };
     if flavour == Flavour::Mariadb {
         let start = quoted(&backup.position());
         query(session, &format!("SET GLOBAL gtid_slave_pos = {start}")).await?;
@@ -62,34 +61,9 @@ pub(crate) async fn apply(
     let path = work.path.join(UNAPPLIED);
     loop {
         let definitions = unreplayed.as_mut().map(|it| &mut it.definitions);
-        let written = RelayLog::write(&path, &mut replay, backup, channel.is_some(), definitions);
+        let written = RelayLog::write(&path, &mut replay, backup, has_channel, definitions);
         let Some(end) = written.await? else { return Ok(()) };
-        // MySQL reads an existing index when it creates a channel. Otherwise the file takes the
-        // place of one that the server has created and closed.
-        let name = match channel {
-            None => {
-                let source = match flavour {
-                    Flavour::Mariadb => "MASTER TO MASTER_HOST = 'none', MASTER_USE_GTID = no",
-                    Flavour::Mysql => {
-                        "REPLICATION SOURCE TO SOURCE_HOST = 'none', SOURCE_AUTO_POSITION = 0"
-                    }
-                };
-                query(session, &format!("CHANGE {source}")).await?;
-                query(session, "FLUSH LOCAL RELAY LOGS").await?;
-                let index = work.path.join("relay.index");
-                let index = fs::read_to_string(&index).map_err(Error::io("read", &index))?;
-                let first = index.lines().next().unwrap_or_default();
-                // In its data directory, MariaDB finds only a name without a directory.
-                let is_bare = work.private.is_none() && flavour == Flavour::Mariadb;
-                if is_bare { first.trim_start_matches("./") } else { first }.to_owned()
-            }
-            Some(dir) => {
-                let name = format!("./{dir}/relay-restore.000001");
-                let index = work.path.join("relay-restore.index");
-                fs::write(&index, format!("{name}\n")).map_err(Error::io("write", &index))?;
-                name
-            }
-        };
+        let name = closed_relay_log(session, on, &work).await?;
         let file = work.path.join(name.rsplit('/').next().unwrap_or_default());
         fs::rename(&path, &file).map_err(Error::io("write", &file))?;
         let from = format!("RELAY_LOG_FILE = {}, RELAY_LOG_POS = 4", quoted(&name));
@@ -129,6 +103,31 @@ pub(crate) async fn apply(
         let end = ["STOP SLAVE", "RESET SLAVE ALL"].map(|statement| flavour.translate(statement));
         session.run(end).await.map_err(Error::engine)?;
     }
+}
+
+/// Makes the server create and close a relay log, which the caller replaces. Returns its name.
+///
+/// MySQL examines the logs that exist when it creates a channel, and truncates them at the first
+/// repeated XID. XIDs repeat after a restart or a failover.
+async fn closed_relay_log(
+    session: &mut Session,
+    channel: &str,
+    work: &RelayDir<'_>,
+) -> Result<String> {
+    let flavour = session.flavour();
+    let source = match flavour {
+        Flavour::Mariadb => "MASTER TO MASTER_HOST = 'none', MASTER_USE_GTID = no",
+        Flavour::Mysql => "REPLICATION SOURCE TO SOURCE_HOST = 'none', SOURCE_AUTO_POSITION = 0",
+    };
+    query(session, &format!("CHANGE {source}{channel}")).await?;
+    query(session, &format!("FLUSH LOCAL RELAY LOGS{channel}")).await?;
+    let index = if channel.is_empty() { "relay.index" } else { "relay-restore.index" };
+    let index = work.path.join(index);
+    let index = fs::read_to_string(&index).map_err(Error::io("read", &index))?;
+    let first = index.lines().next().unwrap_or_default();
+    // In its data directory, MariaDB finds only a name without a directory.
+    let is_bare = !work.is_private && flavour == Flavour::Mariadb;
+    Ok(if is_bare { first.trim_start_matches("./") } else { first }.to_owned())
 }
 
 /// Makes the stopped applier continue after a statement of the relay log `file`.
@@ -179,7 +178,7 @@ async fn wait_for(
                 || query(session, "SELECT @@global.gtid_owned").await?.value().is_empty());
         idle = if is_idle { idle + 1 } else { 0 };
         if get("Slave_SQL_Running") != "Yes" || idle > IDLE_POLLS {
-            let logged = work.private.and_then(|_| worker_error(&work.path.join(LOG)));
+            let logged = work.is_private.then(|| worker_error(&work.path.join(LOG))).flatten();
             return Ok(Some(format!(
                 "the transaction after {now} could not be applied: {}",
                 Some(without_password(logged.as_deref().unwrap_or(get("Last_SQL_Error"))))

@@ -130,7 +130,7 @@ impl<'a> Restore<'a> {
         uncopied.tolerate(&mut server.session).await?;
         self.plan.notes.extend(uncopied.note(self.installation.flavour));
         let backup = State::parse(&self.description.state)?;
-        let dir = replay::RelayDir { path: &server.work.path, private: Some(&server.work.name) };
+        let dir = replay::RelayDir { path: &server.work.path, is_private: true };
         let mut unreplayed = Unreplayed::new(&server.work.path.join(LOG), &backup);
         let (session, log) = (&mut server.session, self.plan.replay());
         let replayed = async {

@@ -20,6 +20,22 @@ fn mysql_backup_restores_to_a_time_and_to_a_gtid() {
     restores_to_each_target(&rig);
 }
 
+/// MySQL takes a repeated XID in a relay log for the damage of a crash.
+#[test]
+#[ignore = "needs MySQL"]
+fn mysql_restore_replays_repeated_xids() {
+    let make = mysql();
+    let rig = Rig::start(&make, "standbys", vec![data("a")]);
+    rig.json(&["backup", "run"]);
+    for row in 1..=3 {
+        rig.sql(&format!(
+            "XA START 'x'; INSERT INTO t.w VALUES ({row}); XA END 'x'; XA PREPARE 'x'; XA COMMIT 'x'"
+        ));
+    }
+    rig.commit("INSERT INTO t.w VALUES (4)");
+    assert_eq!(rig.restore(&[]).1.sql("SELECT SUM(id) FROM t.w"), "10\n");
+}
+
 #[test]
 fn galera_backup_restores_to_a_time_and_to_a_gtid() {
     restores_to_each_target(&group(&OF_MARIADB));
