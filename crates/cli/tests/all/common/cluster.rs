@@ -533,6 +533,10 @@ impl Drop for Cluster {
             let _ = agent.wait();
         }
         kill_below(self.folder.path());
+        if std::thread::panicking() && std::env::var_os("SEMPRE_TEST_KEEP").is_some() {
+            self.folder.disable_cleanup(true);
+            eprintln!("kept {}", self.folder.path().display());
+        }
     }
 }
 

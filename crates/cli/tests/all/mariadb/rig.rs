@@ -248,10 +248,14 @@ async fn write(
             }
             failed => {
                 session = None;
-                seen.errors.push(match failed {
+                let error = match failed {
                     Ok(Err(error)) => error.to_string(),
                     _ => "no answer".into(),
-                });
+                };
+                if seen.errors.last() != Some(&error) {
+                    eprintln!("row {row}: {error}");
+                }
+                seen.errors.push(error);
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
