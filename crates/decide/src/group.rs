@@ -42,6 +42,17 @@ fn part<'a>(view: &LeaderView, database: &'a Database) -> Option<&'a GroupView> 
     (database.process == ProcessState::Running && group.ready && belongs).then_some(group)
 }
 
+/// Whether the group keeps its majority if this member's database shuts down. The group then stops
+/// counting that database, but still counts those that it has not expelled yet.
+pub fn keeps_majority_without(view: &LeaderView, name: &MemberId) -> bool {
+    let group_of = |member: &MemberId| part(view, view.database(member)?);
+    let Some(own) = group_of(name) else { return true };
+    let others = view.record.data_members().filter(|m| m.name != *name);
+    let sizes = Vec::from_iter(others.filter_map(|m| Some(group_of(&m.name)?.size)));
+    let size = sizes.iter().copied().fold(own.size, u32::max);
+    2 * sizes.len() > size.saturating_sub(1) as usize
+}
+
 /// The members that can accept writes now. Those that have applied all transactions come first,
 /// then the order is by zone and priority.
 fn able<'a>(view: &LeaderView<'a>) -> Vec<&'a MemberId> {

@@ -8,7 +8,7 @@ use crate::event::Event;
 use bytes::Bytes;
 use sempre_api::{ActionError, action::Done, codes};
 use sempre_consensus::RaftStatus;
-use sempre_decide::agent::RETIREMENT_MS;
+use sempre_decide::{agent::RETIREMENT_MS, group};
 use sempre_member::clock;
 use sempre_model::{MemberId, NodeId, Phase, Topology, command::Change};
 use std::time::Duration;
@@ -45,6 +45,10 @@ impl Service {
         if !force && alive < left.len() / 2 + 1 {
             let why = format!("only {alive} of the {} remaining members are reachable", left.len());
             return Err(codes::BREAKS_MAJORITY.error(what, why));
+        }
+        if !force && !snapshot.with_view(|view| group::keeps_majority_without(view, &name)) {
+            let why = "the remaining databases that are ready would be no majority of the group";
+            return Err(codes::BREAKS_MAJORITY.error(what, why.to_owned()).next(AGAIN));
         }
         if !force {
             let kept = self.keep_majority(&name, node).await;
@@ -93,10 +97,13 @@ impl Service {
             );
         }
         match state.topology() {
-            Topology::Standbys if state.members.len() == 2 => {}
+            // A group stops counting a database that shuts down.
+            Topology::Standbys | Topology::Group if state.members.len() == 2 => {}
             // These servers have a majority of their own.
-            Topology::Group | Topology::ReplicaSet | Topology::Ndb => return no_majority(KEEP_ONE),
-            Topology::Standbys => return no_majority("Repeat the command when all members vote."),
+            Topology::ReplicaSet | Topology::Ndb => return no_majority(KEEP_ONE),
+            Topology::Standbys | Topology::Group => {
+                return no_majority("Repeat the command when all members vote.");
+            }
         }
         // The member may be the next primary, and would not receive the entry that says so.
         if state.phase != Phase::Serving && !state.is_standby_site() {

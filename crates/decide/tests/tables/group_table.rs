@@ -487,3 +487,19 @@ fn reinit_waits_until_another_member_has_the_data() {
     all.record.primary = Some(name("m1"));
     assert_eq!(step(&all, &own, &|local| local.admitted = true), None);
 }
+
+#[test]
+fn member_is_removed_only_if_the_ready_databases_remain_a_majority() {
+    let may_go = |all: &Cluster3, m: &str| {
+        sempre_decide::group::keeps_majority_without(&all.view(), &name(m))
+    };
+    let mut all = serving();
+    assert!(may_go(&all, "m2"));
+    all.database("m1").process = ProcessState::Crashed;
+    assert!(!may_go(&all, "m2"), "the group still counts m1");
+    assert!(may_go(&all, "m1"));
+    stop(&mut all, "m1");
+    assert!(may_go(&all, "m2"), "m0 is a group of one");
+    stop(&mut all, "m0");
+    assert!(!may_go(&all, "m2"), "no other database runs");
+}
