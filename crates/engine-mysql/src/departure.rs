@@ -16,8 +16,9 @@ use std::{
 
 /// The name of the new option file. The server reads a directory in alphabetical order.
 const FILE: &str = "zz-from-sempre.cnf";
-/// The options with which a server would wait for a replica, or refuse writes.
-const SWITCHED_OFF: [&str; 4] = [
+/// The options with which a server would join a group, wait for a replica, or refuse writes.
+const SWITCHED_OFF: [&str; 5] = [
+    "wsrep_on",
     "rpl_semi_sync_master_enabled",
     "rpl_semi_sync_source_enabled",
     "read_only",
@@ -73,6 +74,10 @@ fn additions(flavour: Flavour, request: &Request<'_>, base: &Options, mut all: O
     }
     for name in SWITCHED_OFF.into_iter().filter(|it| base.get(*it).is_some_and(|it| !is_off(it))) {
         set(name, "0");
+    }
+    // This option is on by default.
+    if base.keys().any(|name| name.starts_with("group_replication_")) {
+        set("group_replication_start_on_boot", "0");
     }
     if request.is_copy {
         set("read_only", "1");

@@ -1,6 +1,6 @@
 //! The steps of `sempre leave` that ask or change the cluster.
 
-use super::{plan::unsupported, refused};
+use super::refused;
 use crate::{
     cluster::wait::{self, Limit, Poll, Wait},
     connect::{self, GlobalOptions},
@@ -10,14 +10,13 @@ use sempre_agent::setup::was_removed;
 use sempre_api::{Action, Status, access::secrets::MASK, status::ClusterPhase};
 use sempre_engine::member_settings::Parameters;
 use sempre_member::{Config, MemberDir};
-use sempre_model::{MemberId, Topology};
+use sempre_model::MemberId;
 use std::{collections::BTreeMap, time::Duration};
 
 /// How long the archivers may take to catch up, or a removed member to stop.
 const WAIT_LIMIT: Duration = Duration::from_secs(120);
 /// The position of the primary in a status is at most this old.
 const POSITION_AGE: Duration = Duration::from_secs(1);
-const GROUP: &str = "a member of a replication group";
 
 /// What the cluster knows of a member that may leave.
 pub struct Membership {
@@ -74,10 +73,6 @@ impl Membership {
 
     async fn of_removed(dir: &MemberDir) -> Result<Self, Fail> {
         let state = super::database::stopped_state(dir, || async {}).await?;
-        match state.topology() {
-            Topology::Standbys | Topology::ReplicaSet => {}
-            Topology::Group | Topology::Ndb => return Err(unsupported(GROUP)),
-        }
         let (repositories, notes) = (Vec::new(), Vec::new());
         Ok(Self {
             is_copy: true,
@@ -91,10 +86,6 @@ impl Membership {
 
 /// Whether the cluster continues without the member. Fails if the member may not leave.
 fn is_copy(status: &Status, name: &MemberId) -> Result<bool, Fail> {
-    let mut databases = status.members.iter().filter_map(|it| it.database.as_ref());
-    if databases.any(|it| it.group.is_some()) {
-        return Err(unsupported(GROUP));
-    }
     let others = status.members.iter().filter(|it| it.name != *name).map(|it| it.name.as_str());
     let others = Vec::from_iter(others).join(", ");
     let is_primary = status.primary.as_ref() == Some(name);

@@ -46,7 +46,7 @@ pub struct Plan {
 }
 
 /// The error for a database whose servers depend on each other.
-pub fn unsupported(what: &str) -> Fail {
+fn unsupported(what: &str) -> Fail {
     let why = format!("{what} cannot become a stand-alone server in place");
     let next = "Dump the data through the read-write port, and load them into a new server. Then stop the members.";
     Fail::coded(codes::ENGINE_CANNOT, "nothing was done", why).next(next)

@@ -2,7 +2,9 @@
 
 use crate::{
     ACCOUNTS_WITH_UNDO, ADMIN, ARCHIVER, Error, Flavour, Instance, Options, RESTORE_ACCOUNT,
-    Recovery, Result, SOURCE_ACCOUNT, Session, Settings, member_of, quoted,
+    Recovery, Result, SOURCE_ACCOUNT, Session, Settings,
+    group::{group_replication::end_old_group, lineage},
+    member_of, quoted,
     server::private::PrivateServer,
 };
 use std::{collections::BTreeSet, fs};
@@ -10,6 +12,9 @@ use std::{collections::BTreeSet, fs};
 /// The file of `SET PERSIST`. A member does not read it, and its old values would override the
 /// cluster's parameters.
 const PERSISTED: &str = "mysqld-auto.cnf";
+/// Galera's position and its cache of writes. A group would trust them, although a stand-alone
+/// server does not update them.
+const OF_GALERA: [&str; 2] = ["grastate.dat", "galera.cache"];
 
 fn is_own_account(user: &str) -> bool {
     [ADMIN, ARCHIVER, RESTORE_ACCOUNT, SOURCE_ACCOUNT].contains(&user) || member_of(user).is_some()
@@ -37,7 +42,9 @@ impl Instance {
         let dir = &self.layout.data_dir;
         for entry in fs::read_dir(dir).map_err(Error::io("read", dir))?.flatten() {
             let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
-            let is_marker = ["sempre.cloned", "sempre.restored"].contains(&name.as_str())
+            let is_marker = ["sempre.cloned", "sempre.restored", lineage::FILE]
+                .contains(&name.as_str())
+                || OF_GALERA.contains(&name.as_str())
                 || name.starts_with("sempre") && name.ends_with(".json");
             if name == PERSISTED {
                 let kept = path.with_added_extension("before-sempre");
@@ -55,6 +62,7 @@ impl Session {
         let is_mysql = self.flavour == Flavour::Mysql;
         if is_mysql {
             self.run(["SET GLOBAL super_read_only = 0"]).await?;
+            end_old_group(self).await?;
         }
         // `FLUSH PRIVILEGES` loads the grant tables.
         self.run(["SET SESSION sql_log_bin = 0", "FLUSH PRIVILEGES", "RESET REPLICA ALL"]).await?;

@@ -14,7 +14,7 @@ use crate::{
     mongodb::rig as mongodb,
 };
 
-fn adopted_server_returns(make: &EngineSetup) {
+fn adopted_server_returns(make: &EngineSetup, topology: &str) {
     let mut cluster = Cluster::configure(Vec::new());
     let home = place(&mut cluster, make, "a");
     cluster.place(Spec { more: make.config.clone(), ..data("b") });
@@ -29,12 +29,24 @@ fn adopted_server_returns(make: &EngineSetup) {
     old.start(&file);
     old.run("CREATE DATABASE t; CREATE TABLE t.w (id INT PRIMARY KEY); INSERT INTO t.w VALUES (1)")
         .unwrap();
-    cluster.ok_at("a", &["init", "--engine", make.name]);
+    cluster.ok_at("a", &["init", "--engine", make.name, "--topology", topology]);
     cluster.run("a");
     cluster.primary_is("a");
     assert!(old.has_ended());
     cluster.join("b");
-    cluster.until_protected_by(1);
+    if topology == "group" {
+        cluster.until("both members vote and are in the group", |cluster| {
+            let status = cluster.status()?;
+            let is_joined = |it: &serde_json::Value| {
+                let group = &it["database"]["group"];
+                group["ready"] == true && group["size"] == 2
+            };
+            let are_joined = status["members"].as_array()?.iter().all(is_joined);
+            (are_joined && status["raft"]["voters"] == 2).then_some(())
+        });
+    } else {
+        cluster.until_protected_by(1);
+    }
     cluster.ok(&words("config set parameters.net_retry_count=7"));
     administer(&cluster, "a", "INSERT INTO t.w VALUES (2)");
     wait_for_value(&cluster, "b", "SELECT SUM(id) FROM t.w", "3");
@@ -57,13 +69,24 @@ fn adopted_server_returns(make: &EngineSetup) {
 
 #[test]
 fn adopted_mariadb_server_returns_to_its_option_file() {
-    adopted_server_returns(&MARIADB);
+    adopted_server_returns(&MARIADB, "standbys");
 }
 
 #[test]
 #[ignore = "needs MySQL"]
 fn adopted_mysql_server_returns_to_its_option_file() {
-    adopted_server_returns(&mysql());
+    adopted_server_returns(&mysql(), "standbys");
+}
+
+#[test]
+fn adopted_mariadb_server_returns_from_a_group() {
+    adopted_server_returns(&MARIADB, "group");
+}
+
+#[test]
+#[ignore = "needs MySQL"]
+fn adopted_mysql_server_returns_from_a_group() {
+    adopted_server_returns(&mysql(), "group");
 }
 
 #[test]
