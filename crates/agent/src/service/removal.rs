@@ -19,7 +19,7 @@ pub const RETIRE: &str = "removal/retire";
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The wait for the change of the voters. The rest of the retirement is left for the removal.
 const CHANGE_TIMEOUT: Duration = Duration::from_millis(RETIREMENT_MS / 2);
-const KEEP_ONE: &str = "Join another member or a witness first. To keep a single member, stop both, and run `sempre recover` on the primary.";
+const KEEP_ONE: &str = "Join another member or a witness first. To keep a single member, stop the other one and then the primary, and run `sempre recover` on the primary.";
 const AGAIN: &str = "Read `sempre status`, and repeat the command.";
 
 /// The reason and the remedy.

@@ -91,10 +91,25 @@ fn adopted_mysql_server_returns_from_a_group() {
 
 #[test]
 #[ignore = "needs MongoDB"]
-fn last_mongodb_member_becomes_a_standalone_server_with_its_last_writes() {
-    let mut cluster = Cluster::configure(vec![data("m1")]);
-    mongodb::init(&mut cluster);
-    cluster.until_primary();
+fn mongodb_set_shrinks_to_a_standalone_server_with_its_last_writes() {
+    let mut cluster = mongodb::start(vec![data("m1"), data("m2"), data("m3")]);
+    cluster.primary_is("m1");
+    leave(&cluster, "m3");
+    let size = "len(admin.command('replSetGetConfig')['config']['members'])";
+    mongodb::until_on(&cluster, "m1", size, 2);
+    cluster.exits("m2", &words("leave --yes"), 3, "`sempre recover` on the primary");
+    // As with `systemctl stop`, the servers keep running.
+    cluster.stop_agent("m2");
+    cluster.stop_agent("m1");
+    cluster.ok_at("m1", &words("recover --yes"));
+    cluster.run("m1");
+    cluster.primary_is("m1");
+    cluster.run("m2");
+    cluster.until("m2 learns of its removal", |cluster| {
+        cluster.member("m2").log().contains("SEMPRE-0110").then_some(())
+    });
+    assert_eq!(leave(&cluster, "m2")["is_copy"], true);
+
     let create = "admin.command('createUser', 'owner', pwd='x', roles=['root'])['ok']";
     mongodb::until_on(&cluster, "m1", "app.rows.count_documents({})", 0);
     mongodb::on(&cluster, "m1", create);
