@@ -1,6 +1,6 @@
 //! The steps of `sempre leave` that ask or change the cluster.
 
-use super::refused;
+use super::{LAST_COMMITS, refused};
 use crate::{
     cluster::wait::{self, Limit, Poll, Wait},
     connect::{self, GlobalOptions},
@@ -63,6 +63,7 @@ impl Membership {
             repositories = Vec::from_iter(own.chain(copies));
             if !repositories.is_empty() {
                 notes.push("nothing is backed up, archived or copied any more".into());
+                notes.push(format!("{LAST_COMMITS}; to prevent that, stop the applications first"));
             }
             if !status.virtual_ips.is_empty() {
                 notes.push("the virtual IPs are gone".into());

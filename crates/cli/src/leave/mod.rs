@@ -24,6 +24,9 @@ use serde_json::json;
 use std::{fs::File, path::Path};
 
 const AGAIN: &str = "Correct the cause, and repeat the command. It continues where it stopped.";
+/// The database accepts writes until it stops, and the archivers are not waited for again.
+const LAST_COMMITS: &str =
+    "commits made while the member stops stay in the database, but may be in no backup";
 
 fn refused(why: impl Into<String>, next: impl Into<String>) -> Fail {
     Fail::coded(codes::REFUSED, "nothing was done", why).next(next)
@@ -142,6 +145,9 @@ fn summary(config: &Config, plan: &Plan) -> String {
         text += &format!(
             "The backups in {place} cannot be read without {file}; store that file off-site.\nTo restore them: sempre restore --repository-file {file} --target DIR\n"
         );
+    }
+    if !plan.repositories.is_empty() {
+        text += &format!("Make a new backup: {LAST_COMMITS}.\n");
     }
     text
 }
