@@ -15,6 +15,9 @@ const PERSISTED: &str = "mysqld-auto.cnf";
 /// Galera's position and its cache of writes. A group would trust them, although a stand-alone
 /// server does not update them.
 const OF_GALERA: [&str; 2] = ["grastate.dat", "galera.cache"];
+/// This component of a group member cannot be loaded without the plugin of Group Replication.
+const FORGET_METER: &str = "DELETE FROM mysql.component \
+    WHERE component_urn = 'file://component_group_replication_flow_control_stats'";
 
 fn is_own_account(user: &str) -> bool {
     [ADMIN, ARCHIVER, RESTORE_ACCOUNT, SOURCE_ACCOUNT].contains(&user) || member_of(user).is_some()
@@ -60,12 +63,14 @@ impl Instance {
 impl Session {
     async fn remove_own_objects(&mut self) -> Result<()> {
         let is_mysql = self.flavour == Flavour::Mysql;
+        self.run(["SET SESSION sql_log_bin = 0"]).await?;
         if is_mysql {
-            self.run(["SET GLOBAL super_read_only = 0"]).await?;
+            self.run(["SET GLOBAL super_read_only = 0", FORGET_METER]).await?;
+            // `RESET REPLICA ALL` would discard transactions of the group that are not applied yet.
             end_old_group(self).await?;
         }
         // `FLUSH PRIVILEGES` loads the grant tables.
-        self.run(["SET SESSION sql_log_bin = 0", "FLUSH PRIVILEGES", "RESET REPLICA ALL"]).await?;
+        self.run(["FLUSH PRIVILEGES", "RESET REPLICA ALL"]).await?;
         // Without grant tables at its start, MariaDB does not list its events.
         let events = if is_mysql { "information_schema.EVENTS" } else { "mysql.event" };
         let tables = [
