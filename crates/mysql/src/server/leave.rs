@@ -12,9 +12,9 @@ use std::{collections::BTreeSet, fs};
 /// The file of `SET PERSIST`. A member does not read it, and its old values would override the
 /// cluster's parameters.
 const PERSISTED: &str = "mysqld-auto.cnf";
-/// Galera's position and its cache of writes. A group would trust them, although a stand-alone
+/// Galera's positions and its cache of writes. A group would trust them, although a stand-alone
 /// server does not update them.
-const OF_GALERA: [&str; 2] = ["grastate.dat", "galera.cache"];
+const OF_GALERA: [&str; 3] = ["grastate.dat", "galera-origin", "galera.cache"];
 /// This component of a group member cannot be loaded without the plugin of Group Replication.
 const FORGET_METER: &str = "DELETE FROM mysql.component \
     WHERE component_urn = 'file://component_group_replication_flow_control_stats'";
