@@ -149,6 +149,7 @@ pub async fn recover(config: &Config, preview: &RecoveryPreview) -> Result<Gener
     for name in before.members.keys().filter(|m| **m != member_identity.name) {
         propose(Change::RemoveMember { name: name.clone(), force: true }).await?;
     }
+    // Unlike `before`, this state includes the entries that were not known to be committed.
     let record = consensus.record().borrow().clone();
     if record.tie_breaker.place.is_some() {
         let (expect, pairing) = (record.tie_breaker.number, Pairing::Won(node));
@@ -167,17 +168,17 @@ pub async fn recover(config: &Config, preview: &RecoveryPreview) -> Result<Gener
     if let Some(hold) = record.hold {
         propose(Change::EndHold { version: hold.version, why: "`sempre recover`".into() }).await?;
     }
-    if before.paused {
+    if record.paused {
         propose(Change::SetPaused(false)).await?;
     }
-    let mut generation = before.generation;
-    if before.topology().elects_primary() && !before.replica_set.name.is_empty() {
+    let mut generation = record.generation;
+    if record.topology().elects_primary() && !record.replica_set.name.is_empty() {
         // The agent forces the configuration once its server runs.
         propose(Change::ReplicaSet(SetChange::Reform(member_identity.name.clone()))).await?;
-    } else if before.phase != Phase::Forming && !before.is_standby_site() {
+    } else if record.phase != Phase::Forming && !record.is_standby_site() {
         // A new generation promotes this member and fences every earlier primary.
-        let record = propose(Change::BeginFailover {
-            expect: before.generation,
+        let after = propose(Change::BeginFailover {
+            expect: record.generation,
             cause: Cause::Recover,
             target: Some(member_identity.name.clone()),
             allow_data_loss: true,
@@ -185,7 +186,7 @@ pub async fn recover(config: &Config, preview: &RecoveryPreview) -> Result<Gener
             evidence: vec![format!("re-formed by an operator from {}", member_identity.name)],
         })
         .await?;
-        generation = record.generation;
+        generation = after.generation;
     }
     consensus.shutdown().await;
     Ok(generation)
