@@ -8,7 +8,7 @@ use sempre_engine::{
     member_settings::Parameters,
 };
 use sempre_member::{Config, MemberDir};
-use sempre_mysql::{Flavour, Installation, Instance, Options};
+use sempre_mysql::{Flavour, Installation, Instance, Options, option_lines};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -91,11 +91,8 @@ fn additions(flavour: Flavour, request: &Request<'_>, base: &Options, mut all: O
 }
 
 fn render(options: &Options) -> String {
-    let line = |(name, value): (&String, &String)| {
-        // With `loose_`, an option of a plugin that is not loaded does not prevent the start.
-        format!("loose_{name} = \"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\""))
-    };
-    format!("{HEADING}[mysqld]\n{}", options.iter().map(line).collect::<String>())
+    let lines: String = options.iter().map(|(name, value)| option_lines(name, value)).collect();
+    format!("{HEADING}[mysqld]\n{lines}")
 }
 
 /// The directory that the last line of an option file includes. A file there overrides all other

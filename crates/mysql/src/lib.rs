@@ -62,7 +62,7 @@ pub use server::health::{Health, StandbyHealth};
 pub use server::installation::Installation;
 pub use server::instance::{Command, Instance, Layout, error_lines};
 pub use server::observe::{Watch, flushed, version};
-pub use server::options::{Options, filters, outside, shared};
+pub use server::options::{Options, filters, option_lines, outside, shared};
 pub use server::parameters::{Outcome, check_parameter, is_same};
 pub use server::process::Process;
 pub use server::resources::{

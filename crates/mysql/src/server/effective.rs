@@ -3,7 +3,7 @@
 use crate::{
     Flavour, History, Instance, Options, Result, Session,
     server::{
-        options::{PLUGINS, parse},
+        options::{add, parse},
         parameters::is_filter,
     },
 };
@@ -38,16 +38,15 @@ impl Instance {
         let process =
             self.unmanaged_pid()?.and_then(|pid| fs::read(format!("/proc/{pid}/cmdline")).ok());
         let arguments = String::from_utf8_lossy(&process.unwrap_or_default()).replace('\0', "\n");
-        let mut arguments = parse(&arguments);
+        let arguments = parse(&arguments);
         let file = file.or(arguments.get("defaults_file").map(PathBuf::from));
         let mut options = match file {
             Some(file) => self.old_options(&file).await?,
             None => Options::new(),
         };
-        if let (Some(first), Some(more)) = (options.get(PLUGINS), arguments.get_mut(PLUGINS)) {
-            *more = format!("{first};{more}");
+        for (name, value) in arguments {
+            add(&mut options, name, value);
         }
-        options.extend(arguments);
         let mut changed = self.persisted();
         let mut plugins = Vec::new();
         if let Ok(mut session) = self.connect_running(&options).await {

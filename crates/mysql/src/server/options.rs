@@ -31,6 +31,10 @@ const DATA_PATHS: [&str; 4] = [
 ];
 /// The option that adds plugins. It can be repeated.
 pub(crate) const PLUGINS: &str = "plugin_load_add";
+/// Options that take one value each time they are given. A parameter separates the values by commas.
+const LISTS: [&str; 2] = ["ignore_db_dirs", "performance_schema_instrument"];
+/// Options of the form `flag=value,...` that change only the flags that they name.
+const FLAG_SETS: [&str; 2] = ["optimizer_switch", "optimizer_trace"];
 /// Plugins that sempre loads itself, or not at all.
 const OWN_PLUGINS: [&str; 4] =
     ["semisync", "mysql_clone", "group_replication", "metadata_lock_info"];
@@ -74,7 +78,7 @@ pub(crate) fn parse(lines: &str) -> Options {
     let mut options = Options::new();
     for (name, value) in lines.lines().filter_map(option) {
         if name != PLUGINS && name != "plugin_load" {
-            options.insert(name, value);
+            add(&mut options, name, value);
             continue;
         }
         let all = options.entry(PLUGINS.into()).or_default();
@@ -85,6 +89,42 @@ pub(crate) fn parse(lines: &str) -> Options {
     }
     options.retain(|name, value| name != PLUGINS || !value.is_empty());
     options
+}
+
+/// Adds a later option. Most options replace their earlier value, but the server combines some.
+pub(crate) fn add(options: &mut Options, name: String, value: String) {
+    let earlier = options.get(&name).map_or("", String::as_str);
+    // An empty value clears a list, and `default` resets all flags.
+    let value = if earlier.is_empty() || value.is_empty() {
+        value
+    } else if name == PLUGINS {
+        format!("{earlier};{value}")
+    } else if LISTS.contains(&name.as_str()) {
+        format!("{earlier},{value}")
+    } else if FLAG_SETS.contains(&name.as_str()) && !has_flag(&value, "default") {
+        // The server rejects a value that names a flag twice.
+        let mut flags: Vec<&str> = earlier.split(',').collect();
+        flags.retain(|flag| !flag.is_empty() && !has_flag(&value, flag));
+        flags.push(&value);
+        flags.join(",")
+    } else {
+        value
+    };
+    options.insert(name, value);
+}
+
+/// Whether `flags` names the same flag as `flag`, with any value.
+fn has_flag(flags: &str, flag: &str) -> bool {
+    let name = |text: &str| text.split('=').next().unwrap_or(text).trim().to_ascii_lowercase();
+    flags.split(',').any(|it| name(it) == name(flag))
+}
+
+/// The lines of an option file that set a parameter. With `loose_`, an option that the server does
+/// not know does not prevent its start.
+pub fn option_lines(name: &str, value: &str) -> String {
+    let line = |value: &str| format!("loose_{name} = \"{value}\"\n");
+    let value = value.replace('\\', "\\\\").replace('"', "\\\"");
+    if LISTS.contains(&name) { value.split(',').map(line).collect() } else { line(&value) }
 }
 
 /// Converts `--name=value` to a cluster parameter.
@@ -157,6 +197,28 @@ mod tests {
         );
         assert_eq!(options.get(PLUGINS).unwrap(), "file_key_management;a.so");
         assert_eq!(parse("--plugin-load-add=mysql_clone.so\n"), Options::new());
+    }
+
+    #[test]
+    fn repeated_options_are_combined_as_the_server_does() {
+        let combined = |name: &str, values: &[&str]| {
+            let lines: Vec<_> = values.iter().map(|value| format!("--{name}={value}")).collect();
+            parse(&lines.join("\n"))[name].clone()
+        };
+        assert_eq!(combined("max_connections", &["1", "2"]), "2");
+        assert_eq!(combined("ignore_db_dirs", &["a", "", "b", "c"]), "b,c");
+        assert_eq!(
+            combined("optimizer_switch", &["a=on,b=on", "c=on", "A=off"]),
+            "b=on,c=on,A=off"
+        );
+        assert_eq!(combined("optimizer_switch", &["a=on", "default,b=on"]), "default,b=on");
+    }
+
+    #[test]
+    fn list_has_a_line_for_each_value() {
+        let expected = "loose_ignore_db_dirs = \"a\"\nloose_ignore_db_dirs = \"b\"\n";
+        assert_eq!(option_lines("ignore_db_dirs", "a,b"), expected);
+        assert_eq!(option_lines("init_slave", "a,\"b"), "loose_init_slave = \"a,\\\"b\"\n");
     }
 
     #[test]

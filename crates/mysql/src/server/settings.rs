@@ -8,7 +8,10 @@ mod reference;
 use crate::{
     Error, Flavour, Instance, Result, gtid,
     replication::gtid_set,
-    server::{options::PLUGINS, schedule::SCHEDULER},
+    server::{
+        options::{PLUGINS, option_lines},
+        schedule::SCHEDULER,
+    },
 };
 use sempre_model::Generation;
 use std::{
@@ -321,15 +324,13 @@ pub(crate) fn render<N: std::fmt::Display>(
     for (name, value) in defaults.iter().filter(|(name, _)| !parameters.contains_key(*name)) {
         let _ = writeln!(text, "{name} = {value}");
     }
-    // With `loose_`, a parameter unknown to this release does not prevent the start.
     for (name, value) in parameters {
         // MySQL ignores the value of this option, so only its absence turns it off.
         if name == "skip_name_resolve" && (value == "0" || value.eq_ignore_ascii_case("off")) {
             continue;
         }
         let value = if lacks_directory(flavour, name, value) { "NULL" } else { value.as_str() };
-        let value = value.replace('\\', "\\\\").replace('"', "\\\"");
-        let _ = writeln!(text, "loose_{name} = \"{value}\"");
+        text.push_str(&option_lines(name, value));
     }
     for (name, value) in required {
         let _ = writeln!(text, "{name} = {value}");
