@@ -60,7 +60,7 @@ pub(crate) async fn copy(source: &mut Source<'_>, writing: &mut Writing) -> Resu
     command
         .arg(format!("--defaults-file={}", server.option_file().display()))
         .args(["--backup", "--stream=mbstream", &format!("--user={ADMIN}")])
-        .arg(sempre_mysql::open_files_option())
+        .args(sempre_mysql::backup_options())
         .env("MYSQL_PWD", &server.admin_password)
         .arg(format!("--socket={}", server.socket().display()))
         .arg(format!("--target-dir={}", staging.display()))

@@ -66,8 +66,8 @@ pub use server::options::{Options, filters, option_lines, outside, shared};
 pub use server::parameters::{Outcome, check_parameter, is_same};
 pub use server::process::Process;
 pub use server::resources::{
-    data_bytes, open_files_limit, open_files_option, prepare_options, tablespace_count,
-    working_memory_bytes,
+    backup_options, data_bytes, open_files_limit, open_files_option, prepare_options,
+    tablespace_count, working_memory_bytes,
 };
 pub use server::restore_account::{RESTORE_ACCOUNT, RESTORE_ACCOUNT_CALL};
 pub use server::schedule::{EventPlan, SCHEDULER, scheduler_wanted};

@@ -51,7 +51,7 @@ impl Instance {
             .command("mariadb-backup")?
             .arg(format!("--defaults-file={}", self.config_file().display()))
             .args(["--backup", "--stream=mbstream", &format!("--user={ADMIN}")])
-            .arg(crate::open_files_option())
+            .args(crate::backup_options())
             .env("MYSQL_PWD", password)
             .arg(format!("--socket={}", self.socket().display()))
             .arg(format!("--target-dir={}", self.layout.run_dir.display()))

@@ -59,6 +59,12 @@ pub fn open_files_option() -> String {
     format!("--open-files-limit={}", open_files_limit())
 }
 
+/// The options for `mariadb-backup --backup`. The tool fails at a directory that it cannot open, and
+/// only root can open the `lost+found` of a data directory that is a mount point.
+pub fn backup_options() -> [String; 2] {
+    [open_files_option(), format!("--databases-exclude={}", sempre_fs_util::LOST_AND_FOUND)]
+}
+
 /// The limits for `mariadb-backup --prepare` on `dir`.
 pub fn prepare_options(dir: &Path) -> [String; 2] {
     [format!("--use-memory={}", working_memory_bytes(dir)), open_files_option()]

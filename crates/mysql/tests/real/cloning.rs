@@ -3,7 +3,22 @@
 use crate::servers::{ADMIN, Server, mysql, temp_dir, until, wait_for_staging};
 use sempre_fs_util::beside;
 use sempre_mysql::{Data, MarkerFile, Recovery, Watch};
-use std::fs;
+use std::{fs, os::unix::fs::DirBuilderExt};
+
+#[tokio::test]
+async fn clone_leaves_out_the_unreadable_lost_and_found_of_a_volume() {
+    let root = temp_dir();
+    let a = Server::first(root.path()).await;
+    a.write(1).await;
+    let unreadable = a.instance.layout.data_dir.join("lost+found");
+    fs::DirBuilder::new().mode(0o000).create(&unreadable).unwrap();
+    let mut b = Server::place(root.path(), "b", 2);
+    let copied = b.try_to_copy(&a).await;
+    fs::remove_dir(&unreadable).unwrap();
+    copied.unwrap();
+    b.start(None, Recovery::Keep).await;
+    assert_eq!(b.rows().await, ["1"]);
+}
 
 #[tokio::test]
 async fn clone_replicates_from_its_position() {
