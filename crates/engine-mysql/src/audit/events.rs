@@ -5,7 +5,7 @@ use anyhow::Result;
 use sempre_engine::short_list;
 use sempre_model::{Condition, Warning};
 use sempre_mysql::{EventPlan, Session, scheduler_wanted};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::{task::JoinHandle, time::Instant};
 
 /// The pause after events could not be restored or recorded.
@@ -16,6 +16,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 pub(crate) struct EventAuditor {
     task: Option<JoinHandle<Result<()>>>,
     failure: Option<(Instant, String)>,
+    upgraded_at: Option<SystemTime>,
 }
 
 impl EventAuditor {
@@ -27,6 +28,12 @@ impl EventAuditor {
     ) -> Result<()> {
         if let Some(task) = self.task.take_if(|task| task.is_finished()) {
             self.failure = task.await?.err().map(|error| (Instant::now(), format!("{error:#}")));
+        }
+        // `mariadb-upgrade` resets the scheduler to the value in the option file, which is off.
+        let upgraded_at = audited.server.instance.upgraded_at();
+        if self.task.is_none() && upgraded_at != self.upgraded_at {
+            self.upgraded_at = upgraded_at;
+            audited.server.scheduler.apply_again();
         }
         let is_settled = self.task.is_none() && audited.server.scheduler.is_applied();
         let plan = match audited.server.owns_events() {
@@ -68,7 +75,7 @@ impl EventAuditor {
             warnings.push(Condition::EventSchedulerDiffers.of(me).warning(
                 format!("`event_scheduler` was switched {here} on {me} only"),
                 format!("the next primary will {next} the scheduled events"),
-                "Set `event_scheduler` for all members with `sempre config edit`.",
+                format!("Run `sempre reload` on {me} to undo the change, or set `event_scheduler` for all members with `sempre config edit`."),
             ));
         }
         Ok(())

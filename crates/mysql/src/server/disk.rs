@@ -12,6 +12,7 @@ use std::{
     io::{ErrorKind, Read},
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 
 /// The marker file.
@@ -70,6 +71,12 @@ pub enum Data {
 }
 
 impl Instance {
+    /// When MariaDB's installer or `mariadb-upgrade` last finished on the data.
+    pub fn upgraded_at(&self) -> Option<SystemTime> {
+        let files = VERSIONS.iter().map(|name| self.layout.data_dir.join(name));
+        files.filter_map(|file| fs::metadata(file).ok()?.modified().ok()).max()
+    }
+
     /// Inspects the data directory.
     pub fn inspect(&self) -> Result<Data> {
         let found = self.inspect_files()?;

@@ -44,6 +44,9 @@ fn stays_controllable(make: &EngineSetup) {
     access::accounts_are_repaired(&cluster);
     settings::last_working_parameters_are_kept(&cluster);
     settings::events_follow_a_switchover(&cluster);
+    if make.name == "mariadb" {
+        settings::events_run_after_mariadb_upgrade(&cluster);
+    }
     access::exhausted_connections_cause_no_failover(&mut cluster, "b", "a");
 }
 

@@ -6,6 +6,7 @@ use crate::{
     mariadb::rig::{EngineSetup, administer},
 };
 use sempre_model::Condition;
+use std::process::Command;
 
 pub fn changed_settings_are_set_back_or_reported(cluster: &Cluster, make: &EngineSetup) {
     let persist = if make.name == "mysql" { "PERSIST" } else { "GLOBAL" };
@@ -117,4 +118,16 @@ pub fn events_follow_a_switchover(cluster: &Cluster) {
     assert_eq!(administer(cluster, "b", "SELECT DISTINCT event FROM t.ticks"), "runs\n");
     cluster.until_healthy();
     assert_eq!(administer(cluster, "a", "SELECT @@global.event_scheduler"), "OFF\n");
+}
+
+/// `b` is the primary of a MariaDB cluster, and runs events.
+pub fn events_run_after_mariadb_upgrade(cluster: &Cluster) {
+    let socket = cluster.member("b").dir.join("run/mariadb.sock");
+    let mut upgrade = Command::new("mariadb-upgrade");
+    upgrade.args(["--no-defaults", "--force", "--upgrade-system-tables", "--socket"]).arg(socket);
+    // The program logs in as `root` unless it is told otherwise.
+    let user = administer(cluster, "b", "SELECT SUBSTRING_INDEX(USER(), '@', 1)");
+    let output = upgrade.arg(format!("--user={}", user.trim_end())).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    wait_for_value(cluster, "b", "SELECT @@global.event_scheduler", "ON");
 }
