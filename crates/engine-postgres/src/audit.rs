@@ -6,7 +6,7 @@ mod physical_slots;
 mod replicas;
 mod warnings;
 
-use crate::PostgresServer;
+use crate::{PostgresServer, logical_slots::SERVER_COPIES_FROM};
 use anyhow::{Context, Result, bail};
 use drift::Drift;
 use physical_slots::PhysicalSlots;
@@ -147,6 +147,15 @@ impl Auditor {
                 .or(self.blocked_commit(&facts));
         }
         audit.findings.failover_slots = Some(facts.failover_slots.clone());
+        // An older server has no failover slots, so only the agent knows the state of its copies.
+        if instance.installation.major < SERVER_COPIES_FROM
+            && facts.standby
+            && record.primary.as_ref() != Some(me)
+            && record.data_members().any(|member| member.name == *me && member.can_sync())
+        {
+            let served = record.history.last().map(|entry| entry.generation);
+            audit.findings.warnings.extend(server.slot_notes().warning(me, served));
+        }
 
         let edited = instance.edited_file();
         let mut overrides = drift::overrides(&files.settings, &instance.config_file(), edited);

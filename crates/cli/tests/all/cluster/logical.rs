@@ -1,6 +1,9 @@
 //! A consumer of a logical slot continues without a gap after a failover and after switchovers.
 
-use crate::common::cluster::{Cluster, data, query};
+use crate::common::{
+    cluster::{Cluster, data, query},
+    has_no_warnings,
+};
 use serde_json::Value;
 use std::{collections::BTreeSet, fs};
 
@@ -59,9 +62,9 @@ fn what_is_not_whole_is_not_kept(cluster: &mut Cluster, primary: &str, away: &st
     });
     let make = "select pg_create_logical_replication_slot('late', 'pgoutput')";
     cluster.sql(primary, make);
-    let file = cluster.member("m1").dir.join("logical-slots.json");
-    cluster.until("the standby knows of it", |_| {
-        fs::read_to_string(&file).ok()?.contains("late").then_some(())
+    cluster.until("the status warns of the loss", |cluster| {
+        let warnings = cluster.status()?["oddities"].to_string();
+        warnings.contains("would be lost if m1 became the primary: late").then_some(())
     });
     cluster.switchover(&["--to", "m1"]);
     cluster.until_event("`late` was not preserved on m1");
@@ -99,7 +102,8 @@ mod smoke {
         let ready = |cluster: &Cluster, reader: &mut Reader, standbys: &[&str]| {
             cluster.until("the standbys have copies", |cluster| {
                 reader.step().ok()?;
-                standbys.iter().all(|name| has_copy(cluster, name, by_itself)).then_some(())
+                let have_copies = standbys.iter().all(|name| has_copy(cluster, name, by_itself));
+                (have_copies && has_no_warnings(&cluster.status()?)).then_some(())
             });
         };
         ready(&cluster, &mut reader, &["m2", "m3"]);
@@ -116,13 +120,13 @@ mod smoke {
 
         // The old primary returns and is promoted again. A further switchover finds its earlier slot.
         cluster.run("m1");
-        cluster.until_healthy();
         ready(&cluster, &mut reader, &["m1", third]);
+        cluster.until_healthy();
         cluster.switchover(&["--to", "m1"]);
         cluster.until("the reader goes on", |_| reader.step().ok());
         reader.has_all();
-        cluster.until_healthy();
         ready(&cluster, &mut reader, &[&second, third]);
+        cluster.until_healthy();
         cluster.switchover(&["--to", &second]);
         cluster.until("the reader goes on", |_| reader.step().ok());
         reader.has_all();

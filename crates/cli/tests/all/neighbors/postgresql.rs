@@ -52,6 +52,11 @@ fn postgresql_tools_work_after_adoption_switchover_and_crash() {
     let mut reader = start_reader(&cluster, &routed);
     cluster.join("b");
     cluster.join("w");
+    // The status warns until the consumer has advanced.
+    cluster.until("the slot would survive", |cluster| {
+        query(&routed, "insert into ticks default values").ok()?;
+        has_copy(cluster, "b", by_itself).then_some(())
+    });
     cluster.until_healthy();
     for (event, standby) in [(Event::Switchover, "b"), (Event::Crash, "a")] {
         // A copy of the slot becomes usable when its consumer advances.
