@@ -17,6 +17,8 @@ use std::{collections::BTreeMap, time::Duration};
 const WAIT_LIMIT: Duration = Duration::from_secs(120);
 /// The position of the primary in a status is at most this old.
 const POSITION_AGE: Duration = Duration::from_secs(1);
+/// Without a quorum, no member can be removed.
+const WITHOUT_QUORUM: &str = "The cluster has no quorum, so start the other members first. If they are lost for good, stop this agent, run `sempre recover`, start the agent, and repeat the command.";
 
 /// What the cluster knows of a member that may leave.
 pub struct Membership {
@@ -92,7 +94,12 @@ fn is_copy(status: &Status, name: &MemberId) -> Result<bool, Fail> {
     let is_primary = status.primary.as_ref() == Some(name);
     if is_primary && !others.is_empty() {
         let why = format!("{name} is the primary, and the cluster has other members: {others}");
-        let next = "Run `sempre leave` on each of them first, or `sempre remove MEMBER`. To keep the cluster, run `sempre switchover` first.";
+        let next = match status.quorum {
+            true => {
+                "Run `sempre leave` on each of them first, or `sempre remove MEMBER`. To keep the cluster, run `sempre switchover` first."
+            }
+            false => WITHOUT_QUORUM,
+        };
         return Err(refused(why, next));
     }
     if others.is_empty() && status.site.as_ref().is_some_and(|it| it.other.is_some()) {
@@ -109,7 +116,11 @@ fn is_copy(status: &Status, name: &MemberId) -> Result<bool, Fail> {
     };
     if !is_serving || status.in_place.is_some() {
         let why = "the cluster has no primary that serves, or is being restored";
-        return Err(refused(why, "Read `sempre status`, and repeat the command when it serves."));
+        let next = match status.quorum || others.is_empty() {
+            true => "Read `sempre status`, and repeat the command when it serves.",
+            false => WITHOUT_QUORUM,
+        };
+        return Err(refused(why, next));
     }
     Ok(!others.is_empty())
 }

@@ -17,10 +17,15 @@ use nix::{
 use sempre_agent::{backups::local_agent_pid, setup::was_removed};
 use sempre_backup_jobs::RepositoryLocation;
 use sempre_consensus::OpenError;
+use sempre_fs_util::if_found;
 use sempre_guard::GuardClient;
 use sempre_member::{Config, MemberDir, member_dir::write_json};
 use sempre_model::{ClusterState, backup::StoreAt};
-use std::{fs::File, path::PathBuf, time::Duration};
+use std::{
+    fs::{self, File},
+    path::PathBuf,
+    time::Duration,
+};
 use tokio::time::{Instant, sleep};
 
 /// How long the agent or the guard may take to stop. A shutdown first writes all dirty buffers.
@@ -55,6 +60,8 @@ pub fn run(global: &GlobalOptions) -> Result<(), Fail> {
             return Err(refused(why, "Start the agent again."));
         }
         stop_guard(&dir).await?;
+        // The agent's check of the disk leaves this file behind.
+        if_found(fs::remove_file(dir.data().join("sempre.probe"))).map_err(unfinished)?;
         if !plan.is_copy {
             save_keys(&config, &state)?;
         }
