@@ -94,7 +94,7 @@ fn is_copy(status: &Status, name: &MemberId) -> Result<bool, Fail> {
     let is_primary = status.primary.as_ref() == Some(name);
     if is_primary && !others.is_empty() {
         let why = format!("{name} is the primary, and the cluster has other members: {others}");
-        let next = match status.quorum {
+        let next = match status.raft.quorum {
             true => {
                 "Run `sempre leave` on each of them first, or `sempre remove MEMBER`. To keep the cluster, run `sempre switchover` first."
             }
@@ -116,7 +116,7 @@ fn is_copy(status: &Status, name: &MemberId) -> Result<bool, Fail> {
     };
     if !is_serving || status.in_place.is_some() {
         let why = "the cluster has no primary that serves, or is being restored";
-        let next = match status.quorum || others.is_empty() {
+        let next = match status.raft.quorum || others.is_empty() {
             true => "Read `sempre status`, and repeat the command when it serves.",
             false => WITHOUT_QUORUM,
         };
