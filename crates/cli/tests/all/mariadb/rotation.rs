@@ -5,7 +5,9 @@ use crate::{
         cluster::{Cluster, data},
         rotation::secrets,
     },
-    mariadb::rig::{EngineSetup, MARIADB, Writer, administer, cluster, has_rows, mysql},
+    mariadb::rig::{
+        EngineSetup, MARIADB, PAUSE, Writer, administer, cluster, has_rows, mysql, routed, trust,
+    },
 };
 use sempre_mysql::Session;
 
@@ -80,7 +82,9 @@ fn rotates_with_a_standby_site(make: &EngineSetup) {
     let east = cluster(make, &["a"]);
     let spec = |name| crate::common::cluster::Spec { more: make.config.clone(), ..data(name) };
     let west = east.standby_site(vec![spec("x"), spec("y")], &[]);
-    let writer = Writer::through(&east, "a", 0);
+    // No standby slows this primary down. A writer without pauses would outrun the other site, and
+    // would wait in the switchover until that has caught up.
+    let writer = Writer::paced(vec![routed(&east, "a")], trust(&east), 0, PAUSE);
     east.ok(&["rotate", "--yes"]);
     west.until_following();
     east.site(&["switchover", "--yes"]);
