@@ -45,6 +45,7 @@ pub fn contact(view: &LeaderView) -> Option<SiteContact> {
     Some(SiteContact {
         age_ms: best.age_ms + passed,
         writable_age_ms: all().filter_map(|(c, passed)| Some(c.writable_age_ms? + passed)).min(),
+        draining_age_ms: all().filter_map(|(c, passed)| Some(c.draining_age_ms? + passed)).min(),
         ..best.clone()
     })
 }

@@ -236,7 +236,7 @@ pub fn pair(snapshot: &mut Snapshot, is_standby: bool, age_ms: u64) {
         (report.leader, report.follows, report.secured) = (Some(id("r1")), generation, Some(lsn));
     }
     change_record(snapshot, |record| (record.sites.epoch, record.sites.pair) = (3, Some(pair)));
-    let contact = SiteContact { report, age_ms, writable_age_ms: None, lag_ms: 1_500 };
+    let contact = SiteContact { report, age_ms, lag_ms: 1_500, ..Default::default() };
     change_seen(snapshot, "m2", |seen| seen.site = Some(Box::new(contact)));
 }
 

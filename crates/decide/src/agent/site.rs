@@ -33,6 +33,7 @@ pub struct SiteMessage {
 pub struct SiteMessages {
     newest: BTreeMap<MemberId, (Millis, SiteMessage)>,
     writable_at: Option<Millis>,
+    draining_since: Option<Millis>,
     lag: ReplayDelay,
     lag_ms: u64,
     sent_at: Millis,
@@ -54,6 +55,7 @@ impl SiteMessages {
             report: message.report.clone(),
             age_ms,
             writable_age_ms: self.writable_at.map(|at| now.saturating_sub(at)),
+            draining_age_ms: self.draining_since.map(|at| now.saturating_sub(at)),
             lag_ms: self.lag_ms,
         })
     }
@@ -87,6 +89,8 @@ impl State {
         let before = urgent(&self.site);
         if message.report.writable {
             self.site.writable_at = Some(now);
+            let since = self.site.draining_since.unwrap_or(now);
+            self.site.draining_since = message.report.draining.then_some(since);
         }
         let (record, pair) = (&self.record, &message.report.pair);
         self.site.newest.retain(|name, (_, m)| record.is_remote(name) && m.report.pair == *pair);

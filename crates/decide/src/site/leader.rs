@@ -48,12 +48,13 @@ fn take_over(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     if !view.record.is_standby_site() || contact.report.epoch != expect + 1 {
         return None;
     }
+    let stall_ms = contact.draining_age_ms.or(contact.writable_age_ms).unwrap_or(0);
     let change = SiteChange::TakeOver {
         expect,
         planned: true,
         other_generation: contact.report.generation,
         takeover: Takeover { position: contact.report.released_at?, reported_by: None },
-        served_until_unix_ms: view.now_unix_ms.saturating_sub(contact.writable_age_ms.unwrap_or(0)),
+        served_until_unix_ms: view.now_unix_ms.saturating_sub(stall_ms),
     };
     Some(change.into())
 }

@@ -73,7 +73,7 @@ fn report() -> SiteReport {
 
 /// Only `m2` has received the report, so the deciding member knows it from a heartbeat.
 fn hear(site: &mut Cluster3, report: SiteReport, age_ms: u64, writable_age_ms: Option<u64>) {
-    let contact = SiteContact { report, age_ms, writable_age_ms, lag_ms: 0 };
+    let contact = SiteContact { report, age_ms, writable_age_ms, ..Default::default() };
     site.observation("m2").site = Some(Box::new(contact));
 }
 
@@ -260,4 +260,15 @@ fn member_follows_the_source_while_the_leader_waits_for_its_repair() {
     let mut local = local(&site, &database, DataDir::Present { was_primary: false });
     (local.running, local.promised, local.checked_for) = (true, G, G);
     assert_eq!(next(&local).unwrap().step, Step::Follow { upstream: Some(name("r0")) });
+}
+
+#[test]
+fn stall_of_a_site_switchover_includes_the_wait_for_the_log() {
+    let mut site = standby_site();
+    hear(&mut site, SiteReport { epoch: 2, released_at: Some(AT_END), ..report() }, 0, Some(200));
+    contact(&mut site).draining_age_ms = Some(9_000);
+    let proposal = leader::decide(&LeaderView { now_unix_ms: 50_000, ..site.view() }).proposal;
+    let Change::Site(change) = proposal.unwrap().change else { panic!("no change of the site") };
+    let SiteChange::TakeOver { served_until_unix_ms, .. } = *change else { panic!("{change:?}") };
+    assert!((40_000..=41_000).contains(&served_until_unix_ms), "{served_until_unix_ms}");
 }

@@ -81,6 +81,8 @@ pub struct SiteContact {
     pub age_ms: u64,
     /// The age of the newest report in which the other site was writable, ms.
     pub writable_age_ms: Option<u64>,
+    /// The age of the first report that clients wait for a switchover, ms.
+    pub draining_age_ms: Option<u64>,
     /// The age of the oldest log record that the standby site has not received, ms.
     pub lag_ms: u64,
 }
