@@ -148,10 +148,12 @@ impl Auditor {
         }
         audit.findings.failover_slots = Some(facts.failover_slots.clone());
         // An older server has no failover slots, so only the agent knows the state of its copies.
+        // A standby site gets no copies, and its notes date from its time as the primary site.
         if instance.installation.major < SERVER_COPIES_FROM
             && facts.standby
+            && !record.is_standby_site()
             && record.primary.as_ref() != Some(me)
-            && record.data_members().any(|member| member.name == *me && member.can_sync())
+            && record.data_members().any(|member| member.name == *me && member.can_lead())
         {
             let served = record.history.last().map(|entry| entry.generation);
             audit.findings.warnings.extend(server.slot_notes().warning(me, served));
