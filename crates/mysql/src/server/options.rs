@@ -3,8 +3,9 @@
 use crate::{Error, Flavour, Instance, Result, check_parameter, server::parameters::is_filter};
 use std::{collections::BTreeMap, path::Path, process::Stdio};
 
-/// Options for local paths and start-up, which do not apply to the whole cluster.
-const OF_ONE_SERVER: [&str; 16] = [
+/// Options for local paths and start-up, which do not apply to the whole cluster. `skip_networking`
+/// is read as `networking`.
+const OF_ONE_SERVER: [&str; 17] = [
     "basedir",
     "chroot",
     "console",
@@ -16,6 +17,7 @@ const OF_ONE_SERVER: [&str; 16] = [
     "init_file",
     "log_basename",
     "log_error",
+    "networking",
     "no_defaults",
     "plugin_dir",
     "tc_heuristic_recover",
@@ -178,7 +180,7 @@ mod tests {
     fn options_become_parameters() {
         let lines = "--user=mysql\n--skip-name-resolve\n--skip-external-locking\n--innodb-file-per-table\n\
                      --log_bin=/var/log/mysql/mysql-bin.log\n--loose-sql_mode=A,B\n--server-id=7\n\
-                     --binlog-ignore-db=shop\n";
+                     --binlog-ignore-db=shop\n--skip-networking\n";
         let options = parse(lines);
         let (shared, own) = shared(&options);
         let shared: Vec<_> = shared.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -186,7 +188,7 @@ mod tests {
             shared.join(" "),
             "external_locking=0 innodb_file_per_table=1 skip_name_resolve=1 sql_mode=A,B"
         );
-        assert_eq!(own, ["binlog_ignore_db", "log_bin", "server_id", "user"]);
+        assert_eq!(own, ["binlog_ignore_db", "log_bin", "networking", "server_id", "user"]);
         assert_eq!(filters(&options), ["binlog_ignore_db"]);
     }
 
