@@ -34,6 +34,11 @@ fn is_off(value: &str) -> bool {
     ["0", "off", "false"].contains(&value.to_ascii_lowercase().as_str())
 }
 
+/// The data directory of a packaged server with these options.
+fn data_dir(options: &Options) -> &Path {
+    Path::new(options.get("datadir").map_or("/var/lib/mysql", String::as_str))
+}
+
 fn has_binary_log(flavour: Flavour, options: &Options) -> bool {
     let is_on = options.get("log_bin").map_or(flavour == Flavour::Mysql, |it| !is_off(it));
     is_on && !options.contains_key("disable_log_bin")
@@ -112,11 +117,10 @@ impl Departure for MysqlDriver {
     ) -> Result<PackagedServer> {
         let instance = instance(self.0, config)?;
         let options = instance.old_options(&config_file).await?;
-        let data_dir = Path::new(options.get("datadir").map_or("/var/lib/mysql", String::as_str));
         Ok(PackagedServer {
             unit,
             config_file,
-            data_dir: data_dir.components().collect(),
+            data_dir: data_dir(&options).components().collect(),
             port: options.get("port").and_then(|port| port.parse().ok()).unwrap_or(3306),
             start_file: None,
             objection: None,
@@ -155,7 +159,9 @@ impl Departure for MysqlDriver {
             instance.installation.program(self.0.server())?.display().to_string(),
             format!("--defaults-file={}", file.display()),
         ];
-        let differences = differences(&before, &after);
+        let mut differences = differences(&before, &after);
+        // Without a package, the directory is written even if it stays the same.
+        differences.retain(|it| it.name != "datadir" || data_dir(&before) != request.data_dir);
         Ok(Handback {
             steps: vec![step.into()],
             edits: vec![edit],
