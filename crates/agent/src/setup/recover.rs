@@ -41,8 +41,9 @@ pub async fn preview(config: &Config) -> Result<RecoveryPreview> {
     ];
     let may_have_lost = of_tie_breaker.is_some();
     warnings.extend(of_tie_breaker);
-    if record.last_serving() != Some(&member_identity.name) {
-        let last = record.last_serving().map_or("no member".to_owned(), |m| m.to_string());
+    let primaries = [summary.record_with_log.last_serving(), record.last_serving()];
+    if let Some(last) = primaries.into_iter().find(|it| *it != Some(&member_identity.name)) {
+        let last = last.map_or("no member".to_owned(), |m| m.to_string());
         warnings.push(format!(
             "{last} was the last known primary: commits that it acknowledged and {} does not have are lost",
             member_identity.name
@@ -131,9 +132,9 @@ pub async fn recover(config: &Config, preview: &RecoveryPreview) -> Result<Gener
     if !preview.may_have_lost {
         claim_tie_breaker(&summary, member_identity.node).await?;
     }
+    let node = summary.record_with_log.next_node();
     let before = summary.record;
-    let node = before.next_node();
-    sempre_consensus::reform(&dir.record(), node)?;
+    let reformed = sempre_consensus::reform(&dir.record(), node)?;
     member_identity.node = node;
     dir.set_identity(&member_identity)?;
     let consensus =
@@ -146,7 +147,7 @@ pub async fn recover(config: &Config, preview: &RecoveryPreview) -> Result<Gener
         .context("this member is not in the cluster state")?;
     me.node = node;
     propose(Change::PutMember { member: Box::new(me), token_hash: None }).await?;
-    for name in before.members.keys().filter(|m| **m != member_identity.name) {
+    for name in reformed.members.keys().filter(|m| **m != member_identity.name) {
         propose(Change::RemoveMember { name: name.clone(), force: true }).await?;
     }
     // Unlike `before`, this state includes the entries that were not known to be committed.
