@@ -195,13 +195,14 @@ pub async fn new_store(at: &StoreAt, endpoint: Option<&PeerEndpoint>) -> Result<
 }
 
 /// Makes the checks that apply only before a repository or a copy is created. One that exists must
-/// stay usable, above all in a recovery.
-pub async fn expect_suitable(at: &StoreAt, is_copy: bool) -> Result<()> {
+/// stay usable, above all in a recovery. Returns the warnings.
+pub async fn expect_suitable(at: &StoreAt, is_copy: bool) -> Result<Vec<String>> {
     match at {
-        StoreAt::S3(bucket) => s3(bucket)?.expect_lifecycle_rule(is_copy).await,
+        StoreAt::S3(bucket) => Ok(Vec::from_iter(s3(bucket)?.lifecycle_warning(is_copy).await)),
         StoreAt::Sftp(at) if !is_copy => {
-            Sftp::new((**at).clone(), RetryPolicy::default()).expect_atomic_rename().await
+            Sftp::new((**at).clone(), RetryPolicy::default()).expect_atomic_rename().await?;
+            Ok(Vec::new())
         }
-        _ => Ok(()),
+        _ => Ok(Vec::new()),
     }
 }

@@ -26,6 +26,9 @@ pub struct RepositoryChanged {
     pub key_fingerprint: Option<String>,
     /// The state version.
     pub version: u64,
+    /// The settings of a new store that the operator should change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The response to `run` and `restore_in_place`. The response to `run` of a file set or an image has

@@ -76,7 +76,7 @@ async fn bucket_with_versioning_needs_a_lifecycle_rule() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let server = Server::start(dir.path()).await?;
     let store = S3::new(&server.config(), HASTE)?;
-    store.expect_lifecycle_rule(false).await?;
+    assert_eq!(store.lifecycle_warning(false).await, None);
 
     let versions = "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>";
     let markers =
@@ -98,9 +98,9 @@ async fn bucket_with_versioning_needs_a_lifecycle_rule() -> Result<()> {
         ([rule(own, versions), rule("<Prefix></Prefix>", markers)].concat(), false, None),
     ] {
         server.behave(Behaviour { lifecycle_rules: Some(rules.clone()), ..Behaviour::default() });
-        let refusal = store.expect_lifecycle_rule(is_copy).await.err().map(|it| it.to_string());
-        assert_eq!(refusal.is_some(), missing.is_some(), "{rules}: {refusal:?}");
-        assert!(refusal.unwrap_or_default().contains(missing.unwrap_or_default()), "{rules}");
+        let warning = store.lifecycle_warning(is_copy).await;
+        assert_eq!(warning.is_some(), missing.is_some(), "{rules}: {warning:?}");
+        assert!(warning.unwrap_or_default().contains(missing.unwrap_or_default()), "{rules}");
     }
     Ok(())
 }

@@ -143,9 +143,10 @@ impl BackupRequestHandler {
             (Ok(_), _) | (Err(Error::Refused(_)), StoreAt::Sftp(_)) => {}
             (Err(error), _) => return Err(failed(error)),
         }
-        if !exists {
-            expect_suitable(&store, true).await.map_err(failed)?;
-        }
+        let warnings = match exists {
+            true => Vec::new(),
+            false => expect_suitable(&store, true).await.map_err(failed)?,
+        };
         if let BackupChange::Copy { change: CopyChange::Put(_, copy), .. } = &mut change
             && store.is_unconditional()
         {
@@ -160,6 +161,6 @@ impl BackupRequestHandler {
         }
         source.open_copy(store, &key).await.map_err(failed)?;
         let (key_fingerprint, version) = (Some(key.fingerprint()), self.propose(change).await?);
-        respond(RepositoryChanged { repository: location.name, key_fingerprint, version })
+        respond(RepositoryChanged { repository: location.name, key_fingerprint, version, warnings })
     }
 }

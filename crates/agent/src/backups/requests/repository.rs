@@ -32,13 +32,14 @@ impl BackupRequestHandler {
         let made = async {
             let (at, endpoint) = self.access.store(record, location.store.clone());
             let store = new_store(&at, endpoint.as_ref()).await?;
-            expect_suitable(&at, false).await?;
-            Repository::create(store, &key, identity).await
+            let warnings = expect_suitable(&at, false).await?;
+            Repository::create(store, &key, identity).await.map(|_| warnings)
         };
-        made.await.map_err(|error| codes::REPOSITORY.error(what, error.to_string()))?;
+        let warnings =
+            made.await.map_err(|error| codes::REPOSITORY.error(what, error.to_string()))?;
         let version = self.propose(change).await?;
         let key_fingerprint = Some(key.fingerprint());
-        respond(RepositoryChanged { repository: location.name, key_fingerprint, version })
+        respond(RepositoryChanged { repository: location.name, key_fingerprint, version, warnings })
     }
 
     /// Adds an existing repository of this database.
@@ -89,7 +90,12 @@ impl BackupRequestHandler {
         }
         repository.end_copying().await.map_err(failed)?;
         let version = self.propose(change).await?;
-        respond(RepositoryChanged { repository: location.name, key_fingerprint: None, version })
+        respond(RepositoryChanged {
+            repository: location.name,
+            key_fingerprint: None,
+            version,
+            warnings: Vec::new(),
+        })
     }
 
     /// Replaces the credentials of a repository, once they have opened it and written to it.
@@ -136,7 +142,12 @@ impl BackupRequestHandler {
         let version = self
             .propose(put(name.into(), repository, backups.copies.get(name).map(|it| &*it.from)))
             .await?;
-        respond(RepositoryChanged { repository: name.into(), key_fingerprint: None, version })
+        respond(RepositoryChanged {
+            repository: name.into(),
+            key_fingerprint: None,
+            version,
+            warnings: Vec::new(),
+        })
     }
 
     async fn open_for_writing(

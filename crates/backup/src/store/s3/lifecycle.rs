@@ -1,8 +1,12 @@
 //! Checks that a bucket with versioning removes what was deleted.
 
 use super::{S3, lock::Setting};
-use crate::{Error, Result, names::PACKS, wal::OPEN_WAL};
+use crate::{Result, names::PACKS, wal::OPEN_WAL};
 use serde::Deserialize;
+use std::time::Duration;
+
+/// The time limit of the check, whose retries must not outlast the request that waits for it.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -61,23 +65,26 @@ impl Rule {
 }
 
 impl S3 {
-    /// Refuses a bucket that keeps old versions forever. Delete markers must be removed too, except in
-    /// a copy, which no failover reads. A bucket whose settings cannot be read is accepted.
-    pub async fn expect_lifecycle_rule(&self, is_copy: bool) -> Result<()> {
+    /// The warning about a bucket that keeps old versions forever. Delete markers must be removed too,
+    /// except in a copy, which no failover reads. A bucket that does not show its versioning has none.
+    pub async fn lifecycle_warning(&self, is_copy: bool) -> Option<String> {
+        let fault = tokio::time::timeout(CHECK_TIMEOUT, self.lifecycle_fault(is_copy)).await;
+        let fault = fault.ok()?.ok()??;
+        Some(format!(
+            "{} has versioning, but {fault}. It needs a rule for the prefix \"{}\" with NoncurrentVersionExpiration and ExpiredObjectDeleteMarker. In Backblaze B2, choose \"Keep only the last version of the file\"",
+            self.name, self.prefix
+        ))
+    }
+
+    async fn lifecycle_fault(&self, is_copy: bool) -> Result<Option<&'static str>> {
         match self.setting::<Versioning>("", "versioning").await? {
             Setting::Set(Versioning { status: Some(status) }) if status == "Enabled" => {}
-            _ => return Ok(()),
+            _ => return Ok(None),
         }
         let rules = match self.setting::<Lifecycle>("", "lifecycle").await? {
             Setting::Set(lifecycle) => lifecycle.rules,
             Setting::NotSet => Vec::new(),
-            Setting::Unknown => {
-                tracing::warn!(
-                    "{} keeps old versions, and its lifecycle rules could not be read; check that one removes old versions and delete markers",
-                    self.name
-                );
-                return Ok(());
-            }
+            Setting::Unknown => return Ok(Some("its lifecycle rules could not be read")),
         };
         let (packs, parts) =
             (format!("{}{PACKS}", self.prefix), format!("{}{OPEN_WAL}", self.prefix));
@@ -87,16 +94,14 @@ impl S3 {
         let removes_markers = rules
             .iter()
             .any(|it| it.applies_to(&parts) && it.expiration.expired_object_delete_marker);
-        let effect = if !removes_versions(&packs) || !removes_versions(&parts) {
-            "old versions, so pruning would free no space"
+        Ok(if !removes_versions(&packs) || !removes_versions(&parts) {
+            Some("no lifecycle rule removes its old versions, so pruning frees no space")
         } else if !is_copy && !removes_markers {
-            "delete markers, so listings would become slower every day"
+            Some(
+                "no lifecycle rule removes its delete markers, so listings become slower every day",
+            )
         } else {
-            return Ok(());
-        };
-        Err(Error::Refused(format!(
-            "{} has versioning, but no lifecycle rule removes its {effect}. Add a rule for the prefix \"{}\" with NoncurrentVersionExpiration and ExpiredObjectDeleteMarker, and try again. In Backblaze B2, choose \"Keep only the last version of the file\"",
-            self.name, self.prefix
-        )))
+            None
+        })
     }
 }

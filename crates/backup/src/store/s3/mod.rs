@@ -11,7 +11,7 @@
 //!   not as a failure.
 //!
 //! Limits: a bucket with versioning or Object Lock keeps deleted objects as old versions, so it
-//! needs a lifecycle rule that expires them ([`S3::expect_lifecycle_rule`]). Retention is set on the
+//! needs a lifecycle rule that expires them ([`S3::lifecycle_warning`]). Retention is set on the
 //! bucket (its *default retention*), not per object, because the library can set headers only for
 //! all requests of a client.
 

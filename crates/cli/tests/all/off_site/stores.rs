@@ -34,9 +34,10 @@ pub fn with_database() -> Machine {
 }
 
 /// Fills `main`, and restores the database, the files and the image from it and from a copy in `store`.
-fn check_copy(machine: &Machine, store: &str) {
-    machine.sh(&format!("sempre backup init off --copy-of main {store}
-        fill 20M; sempre backup run; sempre backup run --files set; sempre backup run --images disk; {COPY}"));
+/// Returns the output of `backup init`.
+fn check_copy(machine: &Machine, store: &str) -> String {
+    let output = machine.sh(&format!("sempre backup init off --copy-of main {store} 2>&1"));
+    machine.sh(&format!("fill 20M; sempre backup run; sempre backup run --files set; sempre backup run --images disk; {COPY}"));
     machine.cluster.sql("m1", "create table late as select 1");
     machine.cluster.until_wal_archived();
     machine.sh(&format!(
@@ -49,6 +50,7 @@ fn check_copy(machine: &Machine, store: &str) {
             sempre backup verify --repository $name
         done"
     ));
+    output
 }
 
 /// `store` has the options of a location, and ends with its parent directory.
@@ -132,14 +134,11 @@ fn bucket_without_conditional_writes_holds_only_a_copy() {
     ));
     machine.protect("--dir $PWD/a");
     // Backblaze B2 keeps every version by default.
-    let with_rules = |rules: &str| s3::Behaviour {
+    server.behave(s3::Behaviour {
         ignores_conditions: true,
-        lifecycle_rules: Some(rules.to_owned()),
+        lifecycle_rules: Some(String::new()),
         ..s3::Behaviour::default()
-    };
-    server.behave(with_rules(""));
-    machine.sh(&format!("refused 'lifecycle rule' backup init off --copy-of main {store}"));
-    let action = "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>";
-    server.behave(with_rules(&format!("<Rule><Status>Enabled</Status>{action}</Rule>")));
-    check_copy(&machine, &store);
+    });
+    let output = check_copy(&machine, &store);
+    assert!(output.contains("no lifecycle rule"), "{output}");
 }
