@@ -67,7 +67,6 @@ impl Mail {
     /// Refuses a new URL if its server rejects the greeting or the login. A server that does not
     /// answer passes, because it may be down only for the moment.
     pub async fn check(self) -> Result<(), String> {
-        server::check_greeting(&self.server)?;
         let site = self.site();
         let tried = tokio::task::spawn_blocking(move || {
             server::transport(&self.server, self.encrypts, CHECK_WITHIN)
@@ -195,12 +194,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn path_sets_the_greeting_and_must_be_a_full_name() {
+    async fn path_sets_the_greeting_and_only_the_server_can_reject_it() {
         let (address, server) = mock("127.0.0.1", "PLAIN");
         let error = mail(&format!("{address}/db1")).check().await.unwrap_err();
-        assert!(error.contains("fully qualified"), "{error}");
-        mail(&format!("{address}/db1.example.org")).check().await.unwrap();
-        assert_eq!(server.join().unwrap()[0], "EHLO db1.example.org");
+        assert!(error.contains("fully-qualified"), "{error}");
+        server.join().unwrap();
+        // This name is not valid either, but the server accepts it.
+        let (address, server) = mock("127.0.0.1", "PLAIN");
+        mail(&format!("{address}/db_1.example.org")).check().await.unwrap();
+        assert_eq!(server.join().unwrap()[0], "EHLO db_1.example.org");
     }
 
     #[tokio::test]

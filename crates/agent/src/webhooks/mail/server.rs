@@ -48,17 +48,6 @@ pub fn takes_no_password(error: &Error) -> bool {
     error.is_client() && error.to_string().contains("No compatible authentication mechanism")
 }
 
-/// Refuses a path that is not a valid greeting (RFC 5321, 4.1.4).
-pub fn check_greeting(url: &Url) -> Result<(), String> {
-    match configured_greeting(url) {
-        Some(ClientId::Domain(name)) if !is_full_name(&name) => Err(
-            "the path of the URL is the name with which a member greets the server; remove it, or write a fully qualified domain name or an IP address"
-                .into(),
-        ),
-        _ => Ok(()),
-    }
-}
-
 fn configured_greeting(url: &Url) -> Option<ClientId> {
     let name = Some(url.path().trim_matches('/')).filter(|name| !name.is_empty())?;
     let address = name.trim_matches(['[', ']']).trim_start_matches("IPv6:").parse::<IpAddr>();
