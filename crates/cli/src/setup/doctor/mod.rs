@@ -179,7 +179,7 @@ pub fn run(
         let major = view.status.as_ref().and_then(|status| status.major_version);
         if engine.has_database() {
             host::database(&config, engine, major, &mut report);
-            package::check(&config, engine, &mut report);
+            package::check(&config, engine, identity.is_some(), &mut report);
         }
         host::ports(&config, engine, view.agent_pid.is_some(), &mut report);
         host::disk(&config, &mut report);

@@ -15,7 +15,10 @@ const PROFILES: &str = "/etc/apparmor.d";
 const ENABLED: &str = "/sys/module/apparmor/parameters/enabled";
 
 /// Checks that the server can use the member's files, now and after an upgrade of its package.
-pub fn check(config: &Config, engine: Engine, report: &mut Report) {
+///
+/// A profile may allow more than the rules that this check understands, or may not be loaded. So a
+/// member gets only a warning: if its server cannot run, the status reports that as a problem.
+pub fn check(config: &Config, engine: Engine, is_member: bool, report: &mut Report) {
     let driver = engines::driver(engine).0.filter(|_| config.kind == MemberKind::Data);
     let Some(rules) = driver.and_then(|it| it.applications().package_rules(config)) else { return };
     let data_dir = config.data_dir().map(resolved);
@@ -32,7 +35,8 @@ pub fn check(config: &Config, engine: Engine, report: &mut Report) {
         && Path::new(PROFILES).join("tunables").is_dir();
     if has_apparmor {
         let needed = needed(&resolved(&config.dir), data_dir.as_deref());
-        apparmor(Path::new(PROFILES), &rules, needed, report);
+        let level = if is_member { Level::Warning } else { Level::Problem };
+        apparmor(Path::new(PROFILES), &rules, needed, level, report);
     }
 }
 
@@ -105,7 +109,14 @@ fn lines(file: &Path) -> Vec<String> {
     code.filter(|line| !line.is_empty()).map(str::to_owned).collect()
 }
 
-fn apparmor(profiles: &Path, package: &PackageRules, mut needed: Vec<Rule>, report: &mut Report) {
+/// `level` is that of missing rules in an installed profile.
+fn apparmor(
+    profiles: &Path,
+    package: &PackageRules,
+    mut needed: Vec<Rule>,
+    level: Level,
+    report: &mut Report,
+) {
     let file = |dir: &str| profiles.join(dir).join(package.profile);
     let (profile, local) = (profiles.join(package.profile), file("local"));
     let packaged = lines(&profile);
@@ -127,7 +138,12 @@ fn apparmor(profiles: &Path, package: &PackageRules, mut needed: Vec<Rule>, repo
     let (profile, add) = (profile.display(), format!("add {rules} to {}", local.display()));
     if header.is_some() {
         let what = format!("{profile} keeps the server from opening the member's files");
-        report.problem("apparmor", what, &format!("{add}, and run `apparmor_parser -r {profile}`"));
+        report.add(
+            level,
+            "apparmor",
+            what,
+            &format!("{add}, and run `apparmor_parser -r {profile}`"),
+        );
     } else {
         let what = format!(
             "a newer package installs {profile}, after which the server cannot open the member's files"
@@ -159,7 +175,7 @@ mod tests {
         }
         let needed = dirs.iter().flat_map(|dir| Rule::for_dir(Path::new(dir))).collect();
         let mut report = Report::default();
-        apparmor(root.path(), &PACKAGE, needed, &mut report);
+        apparmor(root.path(), &PACKAGE, needed, Level::Problem, &mut report);
         let found = report.0.remove(0);
         (found.level, found.fix.unwrap_or_default())
     }
