@@ -39,14 +39,12 @@ pub fn planned_stop_after_a_failure(make: &EngineSetup, command: &[&str]) {
 #[test]
 fn login_waits_while_the_primary_is_outside_its_group() {
     let cluster = cluster_of(&MARIADB, "group", &ALL);
-    let pause = "SET GLOBAL wsrep_reject_queries = ALL; SELECT SLEEP(1); SET GLOBAL wsrep_reject_queries = NONE";
-    let writer = std::thread::scope(|scope| {
-        scope.spawn(|| administer(&cluster, "a", &format!("SET wsrep_on = OFF; {pause}")));
-        cluster.until("the primary refuses statements", |cluster| {
-            try_to_administer(cluster, "a", "SELECT COUNT(*) FROM t.w").is_err().then_some(())
-        });
-        Writer::through(&cluster, "b", 0)
-    });
+    let refuse = "SET GLOBAL wsrep_reject_queries = ALL; SELECT COUNT(*) FROM t.w";
+    let error = try_to_administer(&cluster, "a", refuse).unwrap_err();
+    assert!(error.contains("ERROR 1047"), "{error}");
+    let writer = Writer::through(&cluster, "b", 0);
+    let accept = "SET wsrep_on = OFF; SELECT SLEEP(1); SET GLOBAL wsrep_reject_queries = NONE";
+    administer(&cluster, "a", accept);
     writer.goes_on(20);
     assert_eq!(writer.stop().errors, Vec::<String>::new());
 }
