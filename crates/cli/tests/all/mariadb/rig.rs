@@ -67,8 +67,9 @@ pub fn cluster_with(make: &EngineSetup, topology: &str, members: Vec<Spec>) -> C
     };
     let mut cluster = Cluster::configure(members.into_iter().map(place).collect());
     let mut init = vec!["init", "--engine", make.name, "--topology", topology];
-    if make.name == "mysql" {
-        // The schema takes about 100 MB in each server, and slows every start.
+    if make.name == "mysql" && cluster.members[0].spec.binary.is_none() {
+        // The schema takes about 100 MB in each server, and slows every start. Released binaries
+        // turn it off themselves.
         init.extend(["--set", "parameters.performance_schema=OFF"]);
     }
     cluster.ok_at(names[0], &init);
