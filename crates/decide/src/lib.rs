@@ -22,7 +22,7 @@
 //! * [`virtual_ip`]: the placement and the lease of virtual IPs;
 //! * [`repair`]: the queue for automatic clones and rewinds;
 //! * [`restart`]: the order and schedule of restarts;
-//! * [`archive`], [`drill`] and [`files`]: the schedules of backups and restore drills.
+//! * [`archive`], [`drill`] and [`schedule`]: the schedules of backups and restore drills.
 //!
 //! Times are [`Millis`] of the deciding member's monotonic clock.
 
