@@ -11,6 +11,7 @@ pub(crate) mod sender_timeout;
 pub(crate) mod slot_copy;
 pub(crate) mod slots;
 pub(crate) mod summaries;
+mod suspension;
 pub(crate) mod timeline;
 pub(crate) mod tls;
 pub(crate) mod wal;

@@ -3,9 +3,9 @@
 //! A standby is promoted, or connects to an upstream, only after it has replayed all WAL that it
 //! has. Anything that stops replay therefore also stops a failover.
 
-use crate::{Instance, Result, Session, files};
+use crate::{Result, Session};
 use sempre_model::ids::Lsn;
-use std::{fmt, fs};
+use std::fmt;
 
 /// The wait event of the startup process, as `type:name`.
 pub(crate) const STARTUP_WAIT: &str = "(SELECT wait_event_type || ':' || wait_event \
@@ -13,11 +13,6 @@ pub(crate) const STARTUP_WAIT: &str = "(SELECT wait_event_type || ':' || wait_ev
 
 /// The parameter that delays replay.
 pub const APPLY_DELAY: &str = "recovery_min_apply_delay";
-
-/// The last line of `postgresql.auto.conf` while the apply delay is suspended.
-const NO_DELAY: &str = "recovery_min_apply_delay = 0 # by sempre, until this standby streams\n";
-/// The same for `restore_command`.
-const NO_RESTORE: &str = "restore_command = '' # by sempre, until this standby streams\n";
 
 /// What replay waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,41 +101,6 @@ impl Session {
             crate::server::session::CLIENTS
         );
         self.row("cancel conflicting queries", &sql, &[&terminate]).await?.get(0)
-    }
-}
-
-impl Instance {
-    /// Overrides `recovery_min_apply_delay` with zero, or ends the override. Returns whether that
-    /// changed anything.
-    pub fn suspend_apply_delay(&self, suspend: bool) -> Result<bool> {
-        self.set_override(NO_DELAY, suspend)
-    }
-
-    /// The same for `restore_command`.
-    pub fn suspend_restore_command(&self, suspend: bool) -> Result<bool> {
-        self.set_override(NO_RESTORE, suspend)
-    }
-
-    fn set_override(&self, setting: &str, suspend: bool) -> Result<bool> {
-        let file = self.auto_conf();
-        let text = match fs::read(&file) {
-            Ok(text) => text,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-            Err(error) => return Err(crate::Error::io("read", &file)(error)),
-        };
-        let lines = || text.split_inclusive(|byte| *byte == b'\n');
-        if lines().any(|line| line == setting.as_bytes()) == suspend {
-            return Ok(false);
-        }
-        let mut next: Vec<u8> =
-            lines().filter(|line| *line != setting.as_bytes()).flatten().copied().collect();
-        if suspend {
-            next.extend(next.last().is_some_and(|byte| *byte != b'\n').then_some(b'\n'));
-            next.extend(setting.as_bytes());
-        }
-        files::write_atomically(&file, &next)?;
-        self.signal_reload();
-        Ok(true)
     }
 }
 

@@ -172,6 +172,22 @@ async fn managed_settings_take_effect_and_override_others() -> Result<()> {
 }
 
 #[tokio::test]
+async fn suspended_parameter_returns_after_alter_system_has_rewritten_its_file() -> Result<()> {
+    let root = temp_dir();
+    let mut server = Server::new(root.path(), "a").await;
+    let session = server.start(&server.primary_settings()).await?;
+    session.execute("ALTER SYSTEM SET restore_command = 'false'").await?;
+    assert!(server.instance.suspend_restore_command(true)?);
+    session.execute("ALTER SYSTEM SET work_mem = '5MB'").await?;
+    assert!(!server.instance.suspend_restore_command(true)?);
+    assert!(server.instance.suspend_restore_command(false)?);
+    let file = server.instance.layout.data_dir.join("postgresql.auto.conf");
+    let text = std::fs::read_to_string(file)?;
+    assert!(text.ends_with("restore_command = 'false'\nwork_mem = '5MB'\n"), "{text}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn trial_start_rejects_what_would_stop_the_server_or_its_sessions() -> Result<()> {
     let root = temp_dir();
     let mut server = Server::new(root.path(), "a").await;
