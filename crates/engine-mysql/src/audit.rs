@@ -4,6 +4,7 @@ mod addresses;
 mod copies;
 mod events;
 mod leftovers;
+mod local_changes;
 mod repairs;
 mod server_ids;
 mod site;
@@ -36,8 +37,7 @@ pub struct Auditor {
     leftovers: leftovers::LeftoverAuditor,
     locks: LockWatch,
     unblocker: Unblocker,
-    /// The time of the last comparison before sessions could make local changes, Unix ms.
-    compared_before_changes: Option<u64>,
+    local_changes: local_changes::LocalChanges,
 }
 
 /// The server as one audit sees it.
@@ -74,13 +74,12 @@ impl Auditor {
         let mut findings = self.check(server, &mut session).await?;
         self.session = Some(session);
         let (repairs, state) = (instance.shared.repairs.take(), server.record());
-        let compared = Some(state.comparisons.attempted_unix_ms);
-        if repairs.iter().any(|(rule, _)| *rule == LOCAL_CHANGES)
-            && state.data_members().count() > 1
-        {
-            self.compared_before_changes = compared;
+        let compared = state.comparisons.completed_unix_ms;
+        let has_others = state.data_members().count() > 1;
+        if has_others && repairs.iter().any(|(rule, _)| *rule == LOCAL_CHANGES) {
+            self.local_changes.occurred(compared);
         }
-        if self.compared_before_changes == compared {
+        if has_others && self.local_changes.are_uncompared(&instance.layout.config_dir, compared) {
             findings.warnings.push(warnings::local_changes(&instance.me));
         }
         let name =

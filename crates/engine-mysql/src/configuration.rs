@@ -159,6 +159,7 @@ impl MysqlJob {
             }
             state.choose(&server.parameters(&self.record))
         });
+        parameters.retain(|name, value| !sempre_mysql::keeps_ddl_local(name, value));
         if server.instance.flavour() == Flavour::Mariadb {
             // The audit adds the members that have host names.
             let members =

@@ -64,7 +64,7 @@ pub use server::instance::{Command, Instance, Layout, error_lines};
 pub use server::locks::{LockFindings, LockWatch};
 pub use server::observe::{Watch, flushed, version};
 pub use server::options::{Options, filters, option_lines, outside, shared};
-pub use server::parameters::{Outcome, check_parameter, is_same};
+pub use server::parameters::{Outcome, check_parameter, is_same, keeps_ddl_local};
 pub use server::process::Process;
 pub use server::resources::{
     backup_options, data_bytes, open_files_limit, open_files_option, prepare_options,

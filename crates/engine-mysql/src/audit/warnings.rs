@@ -41,7 +41,7 @@ pub(crate) fn rejecting_member(me: &MemberId, why: &str) -> Warning {
     )
 }
 
-/// The warning for a Galera member whose sessions did not replicate, until the next comparison.
+/// The warning for a Galera member whose sessions did not replicate, until a complete comparison.
 pub(crate) fn local_changes(me: &MemberId) -> Warning {
     Condition::ComparisonIncomplete.of(me).warning(
         format!("{me} may have changes that the other members lack"),

@@ -17,6 +17,9 @@ const UNKNOWN: u16 = 1193;
 /// MariaDB sets the parameter only while replication is stopped.
 const ONLY_WITHOUT_REPLICATION: u16 = 1198;
 
+/// Why a parameter for which [`keeps_ddl_local`] holds is refused.
+const LOCAL_DDL: &str = "`wsrep_osu_method` must stay TOI, because DDL would change only one member. Set it in a session instead";
+
 /// The prefixes of the parameters that control group membership and communication.
 const GROUP: [&str; 26] = [
     "group_replication_advertise",
@@ -63,6 +66,12 @@ pub(crate) fn is_filter(name: &str) -> bool {
     FILTERS.iter().any(|start| name.starts_with(start))
 }
 
+/// Whether a parameter keeps DDL from the other members of a Galera group. Releases up to 0.3.0
+/// accepted it, so a cluster can have stored it.
+pub fn keeps_ddl_local(name: &str, value: &str) -> bool {
+    name == "wsrep_osu_method" && !is_same(value, "TOI") && value != "0"
+}
+
 /// Checks that the cluster's configuration may set a parameter.
 pub fn check_parameter(name: &str, value: &str) -> std::result::Result<(), String> {
     let is_name = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"_.".contains(&b);
@@ -76,10 +85,8 @@ pub fn check_parameter(name: &str, value: &str) -> std::result::Result<(), Strin
             "`{name}` must stay off, because sempre reads a standby's relay logs after a crash. Encrypt the disk instead"
         ));
     }
-    if name == "wsrep_osu_method" && !is_same(value, "TOI") && value != "0" {
-        return Err(format!(
-            "`{name}` must stay TOI, because DDL would change only one member. Set it in a session instead"
-        ));
+    if keeps_ddl_local(name, value) {
+        return Err(LOCAL_DDL.into());
     }
     if name == PROVIDER_OPTIONS && !value.contains(['\n', '\r']) {
         return crate::group::galera::options::parse(value).map(drop);
@@ -151,6 +158,10 @@ impl Session {
     pub async fn set_parameters(&mut self, all: &BTreeMap<String, String>) -> Result<Outcome> {
         let mut outcome = Outcome::default();
         for (name, value) in all.iter().filter(|(name, _)| is_set_directly(name)) {
+            if keeps_ddl_local(name, value) {
+                outcome.refused.push((name.clone(), LOCAL_DDL.into()));
+                continue;
+            }
             if lacks_directory(self.flavour, name, value) {
                 let why = format!(
                     "the directory {value} does not exist, so the server reads and writes no files for clients; create it, and restart the member"

@@ -232,7 +232,7 @@ pub fn signal_database(cluster: &Cluster, member: &str, kind: Signal) {
 
 #[test]
 fn galera_replication_that_is_turned_off_is_turned_on_again() {
-    let cluster = cluster_of(&MARIADB, "group", &["a", "b"]);
+    let mut cluster = cluster_of(&MARIADB, "group", &["a", "b"]);
     let (runtime, trust) = (Runtime::new().unwrap(), trust(&cluster));
     for (row, name, value) in [(1, "wsrep_on", "OFF"), (2, "wsrep_osu_method", "RSU")] {
         let mut client = runtime.block_on(connect(&routed(&cluster, "b"), &trust)).unwrap();
@@ -251,6 +251,15 @@ fn galera_replication_that_is_turned_off_is_turned_on_again() {
             &format!("SELECT MAX(id) FROM t.w USE INDEX (i{row})"),
             &row.to_string(),
         );
+        if row == 2 {
+            cluster.stop_agent("a");
+            cluster.run("a");
+            cluster.until("the restarted agent repeats its warning", |cluster| {
+                let status = cluster.status_at("a").filter(|it| it["answered_by"] == "a")?;
+                let condition = Condition::ComparisonIncomplete;
+                crate::common::conditions::warning(&status, condition, "a may have").map(drop)
+            });
+        }
         cluster.ok(&["compare"]);
         cluster.until_healthy();
     }

@@ -2,12 +2,16 @@
 
 use crate::{
     common::cluster::{Cluster, data},
-    mariadb::rig::{self, EngineSetup, MARIADB, Writer},
+    mariadb::{
+        operations::wait_for_value,
+        rig::{self, EngineSetup, MARIADB, Writer},
+    },
     upgrade::released::{
-        CURRENT_LEVEL, POLICY, Release, V0_1_0, V0_2_0, V0_3_0, upgrade, wait_for_level,
-        wait_for_sync_set,
+        CURRENT_LEVEL, POLICY, Release, V0_1_0, V0_2_0, V0_3_0, replace_binary, upgrade,
+        wait_for_level, wait_for_sync_set,
     },
 };
+use sempre_model::Condition;
 
 #[test]
 #[ignore = "needs release 0.1.0"]
@@ -106,6 +110,23 @@ fn galera_upgrade_from_0_2_0_continues_the_log_archive() {
 #[ignore = "needs release 0.3.0"]
 fn galera_upgrade_from_0_3_0_continues_the_log_archive() {
     upgrade_galera_while_it_archives(V0_3_0);
+}
+
+#[test]
+#[ignore = "needs release 0.3.0"]
+fn stored_parameter_that_keeps_ddl_local_is_ignored_and_reported() {
+    let mut cluster = rig::cluster_with(&MARIADB, "group", V0_3_0.members([data("m1")]));
+    let method = "SELECT @@global.wsrep_osu_method";
+    cluster.ok(&["config", "set", "mariadb.wsrep_osu_method=RSU"]);
+    wait_for_value(&cluster, "m1", method, "RSU");
+    replace_binary(&mut cluster, "m1", None, |cluster| {
+        cluster.until_condition(Condition::ParameterRefused, "wsrep_osu_method")
+    });
+    wait_for_value(&cluster, "m1", method, "TOI");
+    let options = cluster.member("m1").dir.join("mariadb/sempre.cnf");
+    assert!(!std::fs::read_to_string(options).unwrap().contains("RSU"));
+    cluster.ok(&["config", "set", "mariadb.wsrep_osu_method="]);
+    cluster.until_condition_ends(Condition::ParameterRefused);
 }
 
 fn upgrade_galera_while_it_archives(release: Release) {
