@@ -21,6 +21,8 @@ use sempre_postgres::{
 };
 use std::{fs, path::Path, sync::Arc, time::Instant};
 
+const UNLOGGED_NOTE: &str = "unlogged tables are empty, because backups do not contain their rows";
+
 /// The parameters of a restore.
 #[derive(Clone, Debug)]
 pub struct Restore<'a> {
@@ -101,6 +103,11 @@ impl<'a> Restore<'a> {
         let history = session.history().await?;
         drop(session);
         server.stop().await?;
+        // Only an unlogged relation has an init fork.
+        let restored = sempre_fs_util::run_blocking(|| sempre_backup::list(self.target));
+        if restored.is_ok_and(|all| all.iter().any(|file| file.path.ends_with("_init"))) {
+            prepared.notes.push(UNLOGGED_NOTE.into());
+        }
         Ok(Recovered {
             backup,
             files,

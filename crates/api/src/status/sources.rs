@@ -154,7 +154,8 @@ fn of_drills(snapshot: &Snapshot, source: &SourceState, found: &mut Vec<Warning>
             true => format!("the last drill could not restore {subject}"),
             false => format!("the last drill {subject} failed"),
         };
-        let remedy = format!("fix the cause, then run {run}");
+        let remedy =
+            format!("fix the cause, then run {run}; if a check failed, repeat it with --check");
         found.push(Condition::DrillFailed.of(&key).warning(what, why.clone(), remedy));
     }
     // No drill is due before the first backup exists.

@@ -46,7 +46,7 @@ async fn copy_ignores_paths_commands_and_subscriptions_of_the_backup() -> Result
     );
     fs::write(data_dir.join("postgresql.auto.conf"), auto)?;
     rig.back_up(&server).await?;
-    let end = run(&session, "create table t as select 1").await?;
+    let end = run(&session, "create unlogged table u (); create table t as select 1").await?;
     archiver.until(end).await?;
     drop((session, archiver));
     server.stop();
@@ -58,7 +58,8 @@ async fn copy_ignores_paths_commands_and_subscriptions_of_the_backup() -> Result
     let target = rig.dir.path().join("long".repeat(30));
     let check = "sleep 1; psql -c 'select pg_switch_wal()' -c 'select from t'".to_owned();
     let proved = drill(&rig.latest(&server, &target), &[check], true).await?;
-    assert!(proved.recovered.notes.concat().contains("max_logical_replication_workers"));
+    let notes = proved.recovered.notes.concat();
+    assert!(notes.contains("max_logical_replication_workers") && notes.contains("unlogged"));
     assert_eq!(fs::read(data_dir.join("global/pg_control"))?, control);
     assert_eq!(fs::read_dir(&outside)?.count(), 0);
     assert_eq!(publisher.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
