@@ -87,6 +87,15 @@ fn is_missed(view: &LeaderView, member: &Member) -> bool {
     entries.all(|entry| entry.is_self || entry.silent_ms >= view.record.policy.detect_ms)
 }
 
+/// Whether a primary that has just started would reject its clients with `KeyNotFound`, which no
+/// driver retries. If no secondary answers in time, the primary still serves new clients.
+pub fn awaits_snapshot(view: &LeaderView, primary: &MemberId) -> bool {
+    let set = view.database(primary).and_then(|database| database.replica_set.as_ref());
+    set.is_some_and(|set| {
+        set.lacks_snapshot && set.primary_for_ms < view.record.policy.sync_timeout_ms
+    })
+}
+
 /// The winner of the latest election that this agent knows of.
 pub fn last_elected<'a>(view: &'a LeaderView) -> Option<(&'a MemberId, Generation)> {
     let record = view.record;

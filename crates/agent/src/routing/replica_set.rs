@@ -6,7 +6,7 @@ use sempre_decide::{
     replica_set::{self, Verdict},
 };
 use sempre_model::{
-    Member, MemberId, Phase,
+    Member, Phase,
     observation::{ProcessState, Role},
 };
 use sempre_route::{Standby, Table, Target};
@@ -26,7 +26,7 @@ pub fn fill(table: &mut Table, view: &LeaderView, target: impl Fn(&Member) -> Ta
             table.draining = true;
             table.why_no_primary = "a switchover is in progress".into();
         }
-        Verdict::Serving(primary, _) if awaits_snapshot(view, primary) => {
+        Verdict::Serving(primary, _) if replica_set::awaits_snapshot(view, primary) => {
             table.why_no_primary = format!("{primary} waits for its first majority commit");
         }
         Verdict::Serving(primary, _) => table.primary = record.member(primary).map(&target),
@@ -71,15 +71,6 @@ pub fn fill(table: &mut Table, view: &LeaderView, target: impl Fn(&Member) -> Ta
             Some(_) | None => {}
         }
     }
-}
-
-/// Whether a primary that has just started would reject its clients with `KeyNotFound`, which no
-/// driver retries. If no secondary answers in time, the primary still serves new clients.
-fn awaits_snapshot(view: &LeaderView, primary: &MemberId) -> bool {
-    let set = view.database(primary).and_then(|database| database.replica_set.as_ref());
-    set.is_some_and(|set| {
-        set.lacks_snapshot && set.primary_for_ms < view.record.policy.sync_timeout_ms
-    })
 }
 
 /// Whether other servers report, and none of them hears the server of this silent member.

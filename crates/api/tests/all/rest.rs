@@ -1,6 +1,7 @@
 //! Tests of the REST endpoints, authentication, the client and malformed requests.
 
 mod access;
+mod openapi;
 mod patroni;
 
 use crate::common::{
@@ -12,7 +13,7 @@ use sempre_api::{
 };
 use sempre_model::restart::{RestartConditions, ScheduledRestart, WantedRole};
 use serde_json::{Value, json};
-use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -549,54 +550,4 @@ fn server_requires_a_runtime() {
     let agent = FakeAgent::new(snapshot("m1"));
     let served = serve(vec!["127.0.0.1:0".parse().unwrap()], agent);
     assert!(matches!(served, Err(ApiError::NoRuntime)));
-}
-
-#[tokio::test]
-async fn openapi_document_matches_the_routes() {
-    let rig = rig("m1");
-    let document = rig.get("/v1/openapi.json").await;
-    let described: BTreeSet<(String, String)> = document["paths"]
-        .as_object()
-        .unwrap()
-        .iter()
-        .flat_map(|(path, methods)| {
-            methods.as_object().unwrap().keys().map(|method| (method.clone(), path.clone()))
-        })
-        .collect();
-    let served: BTreeSet<_> =
-        ROUTES.iter().map(|(method, path)| ((*method).to_owned(), (*path).to_owned())).collect();
-    assert_eq!(described, served);
-    let actions = "access applications undo switchover failover pause resume maintenance restart \
-                   reload webhooks reinit remove token rotate operations";
-    for name in actions.split(' ') {
-        assert!(served.contains(&("post".into(), format!("/v1/{name}"))), "{name}");
-    }
-    // Every reference resolves, and every operation has a summary and responses.
-    let text = document.to_string();
-    for reference in text.split("\"#/components/schemas/").skip(1) {
-        let name = reference.split('"').next().unwrap();
-        assert!(document["components"]["schemas"][name].is_object(), "{name}");
-    }
-    for (method, path) in served {
-        let operation = &document["paths"][&path][&method];
-        assert!(operation["summary"].is_string() && operation["responses"].is_object(), "{path}");
-    }
-    // The schema of the status has exactly its fields.
-    let fields =
-        |value: &Value| value.as_object().unwrap().keys().cloned().collect::<BTreeSet<_>>();
-    let status = rig.get("/v1/status").await;
-    let schemas = &document["components"]["schemas"];
-    // Only a paired cluster has the field `site`.
-    let mut present = fields(&status);
-    assert!(["site", "tie_breaker", "ndb"].into_iter().all(|it| present.insert(it.into())));
-    // An empty list is omitted.
-    for list in ["unreplicated", "operations", "copies", "protected", "machines"] {
-        assert!(present.insert(list.into()));
-    }
-    assert_eq!(fields(&schemas["Status"]["properties"]), present);
-    let mut present = fields(&status["members"][0]);
-    // This member has not reported on its pages.
-    assert!(present.insert("integrity".into()));
-    assert_eq!(fields(&schemas["Member"]["properties"]), present);
-    rig.server.shutdown().await;
 }

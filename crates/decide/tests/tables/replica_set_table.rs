@@ -550,3 +550,16 @@ fn only_recover_forces_a_configuration() {
     assert_eq!(all.record.replica_set.reform, None);
     assert_eq!(all.record.history.last().unwrap().cause, Cause::Recover);
 }
+
+#[test]
+fn primary_without_a_majority_snapshot_is_awaited_for_a_limited_time() {
+    let mut all = serving("m1");
+    let limit = all.record.policy.sync_timeout_ms;
+    for (lacks_snapshot, for_ms, expected) in
+        [(false, 0, false), (true, limit - 1, true), (true, limit, false)]
+    {
+        let primary = view(&mut all, "m0");
+        (primary.lacks_snapshot, primary.primary_for_ms) = (lacks_snapshot, for_ms);
+        assert_eq!(sempre_decide::replica_set::awaits_snapshot(&all.view(), &name("m0")), expected);
+    }
+}

@@ -227,7 +227,9 @@ fn truncated_file_is_found_by_the_comparison_that_follows_a_scheduled_scrub() {
     cluster.stop("c");
     cluster.ok(&["config", "set", "route_hold_timeout_ms=1000"]);
     let port = cluster.member("b").read_only();
-    cluster.until("no standby serves reads", |_| query(&port, READ).err());
+    cluster.until("no standby serves reads", |_| {
+        query(&port, READ).err().filter(|error| error.contains("no standby is available"))
+    });
     assert_ne!(cluster.sql("b", READ), "5000");
 }
 
