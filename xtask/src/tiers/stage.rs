@@ -101,7 +101,8 @@ fn lab(options: &str) -> Command {
         command = Command::new("sudo");
         command.args(["--non-interactive", kept]).arg(built.join("xtask"));
     }
-    command.args(options.split(' ')).arg("--binary").arg(built.join("sempre"));
+    let binary = std::env::var_os("SEMPRE_BINARY").map_or(built.join("sempre"), PathBuf::from);
+    command.args(options.split(' ')).arg("--binary").arg(binary);
     command
 }
 

@@ -167,7 +167,7 @@ fn hangup_with_closed_output_stops_the_demo_cleanly_unless_it_is_ignored() {
     use nix::sys::signal::Signal::{SIGHUP, SIGTERM};
     for (option, is_ignored) in [("--default-signal=HUP", false), ("--ignore-signal=HUP", true)] {
         let mut command = std::process::Command::new("env");
-        command.args([option, env!("CARGO_BIN_EXE_sempre")]).stderr(std::process::Stdio::piped());
+        command.args([option, crate::common::binary()]).stderr(std::process::Stdio::piped());
         let mut demo = Demo::by(&mut command, "", &["--members", "1"]);
         drop(demo.child.stderr.take());
         demo.signal(SIGHUP);

@@ -157,7 +157,7 @@ fn whole_backup_is_fetched_without_fuse() {
     shop.cluster.ok(&["backup", "run"]);
     let mut command = std::process::Command::new("unshare");
     command.args(["-m", "sh", "-c", "mount --bind /dev/null /dev/fuse && exec \"$@\"", "sh"]);
-    command.args([env!("CARGO_BIN_EXE_sempre"), "--config"]).arg(&shop.cluster.members[0].config);
+    command.args([crate::common::binary(), "--config"]).arg(&shop.cluster.members[0].config);
     command.args(shop.restore_arguments("shop", &["--table", "a", "--into", "b"]));
     let (code, out, err) = told(command.output().unwrap());
     assert!(code == 0 && out.contains("the whole backup was fetched"), "{out} {err}");

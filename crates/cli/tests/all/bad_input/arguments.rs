@@ -13,7 +13,7 @@ use std::{
 
 /// `script` gives the program a terminal.
 fn at_a_terminal(environment: &[(&str, &str)]) -> String {
-    let program = env!("CARGO_BIN_EXE_sempre");
+    let program = crate::common::binary();
     let line = format!("{program} --config /nonexistent status");
     let mut command = Command::new("script");
     command.args(["-qec", &line, "/dev/null"]).env_remove("NO_COLOR").env("TERM", "xterm");
@@ -51,7 +51,7 @@ fn closed_stdout_is_not_an_error() {
     // The reader closes the pipe after the first line.
     let shell = format!(
         "set -o pipefail; {} --config {config} events --follow | head -1",
-        env!("CARGO_BIN_EXE_sempre")
+        crate::common::binary()
     );
     let output = Command::new("bash").args(["-c", &shell]).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout).lines().count(), 1);

@@ -10,7 +10,7 @@ fn steps(words: &[&str]) {
         Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/all/bare_metal/steps.sh"));
     println!(
         "{}",
-        succeeds(script.args(words).env("SEMPRE", env!("CARGO_BIN_EXE_sempre")).current_dir(&dir))
+        succeeds(script.args(words).env("SEMPRE", crate::common::binary()).current_dir(&dir))
     );
 }
 

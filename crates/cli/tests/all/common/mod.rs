@@ -29,9 +29,15 @@ use std::{
     time::Duration,
 };
 
+/// The path of the binary under test.
+pub fn binary() -> &'static str {
+    static NAMED: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("SEMPRE_BINARY").ok());
+    NAMED.as_deref().unwrap_or(env!("CARGO_BIN_EXE_sempre"))
+}
+
 /// The binary under test.
 pub fn sempre() -> Command {
-    sempre_at(env!("CARGO_BIN_EXE_sempre").as_ref())
+    sempre_at(binary().as_ref())
 }
 
 /// This binary of sempre, unaffected by the caller's environment.

@@ -27,7 +27,7 @@ fn postgresql(page: &mut Page) {
     let cluster = Cluster::configure(vec![data("m1"), data("m2")]);
     let (m1, m2) = (cluster.member("m1"), cluster.member("m2"));
     let login = |member: &Member| member.direct() + "&password=secret";
-    let [first, second] = [(); 2].map(|()| machine::boot(&[env!("CARGO_BIN_EXE_sempre")]));
+    let [first, second] = [(); 2].map(|()| machine::boot(&[crate::common::binary()]));
     page.substitute("15", first.ok("ls /etc/postgresql"));
     first.ok(&format!(
         r#"cd /etc/postgresql/*/main; echo auto >start.conf

@@ -21,7 +21,7 @@ use std::{
 fn getting_started_runs() {
     let mut page = Page::open("getting-started.md");
     // The script is what `make demo` runs after the build.
-    let script = format!("'{ROOT}/scripts/demo.sh' '{}'", env!("CARGO_BIN_EXE_sempre"));
+    let script = format!("'{ROOT}/scripts/demo.sh' '{}'", crate::common::binary());
     page.substitute("make demo", script);
     page.substitute("$PWD/target/debug", binary_dir().display());
     one_site(&mut page);

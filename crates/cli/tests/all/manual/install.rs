@@ -40,7 +40,7 @@ fn install_guide_runs() {
 }
 
 fn make_packages(page: &mut Page, cluster: &Cluster) -> Vec<PathBuf> {
-    page.substitute("FILE", env!("CARGO_BIN_EXE_sempre"));
+    page.substitute("FILE", crate::common::binary());
     let make = page.inline("make package BINARY=FILE");
     terminal(&cluster.members[0].config, &format!("CARGO_TARGET_DIR=$PWD {make} -C '{ROOT}'"));
     let files = fs::read_dir(cluster.folder.path().join("package")).unwrap();

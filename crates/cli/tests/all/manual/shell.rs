@@ -17,7 +17,7 @@ fn environment(program: &str, config: &Path) -> Command {
 }
 
 pub fn binary_dir() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_sempre")).parent().unwrap()
+    Path::new(crate::common::binary()).parent().unwrap()
 }
 
 /// Runs commands that must succeed, answers one question with "y", and returns standard output.

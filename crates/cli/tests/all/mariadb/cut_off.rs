@@ -62,7 +62,7 @@ struct Outcomes {
 }
 
 async fn cut_off(engine: Engine) -> Result<()> {
-    let binary = PathBuf::from(env!("CARGO_BIN_EXE_sempre"));
+    let binary = PathBuf::from(crate::common::binary());
     let options = Options {
         engine,
         group: true,

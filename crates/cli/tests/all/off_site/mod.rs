@@ -101,8 +101,7 @@ impl Machine {
         bash.args(["-exc", &format!("{FUNCTIONS}{script}")])
             .current_dir(&self.dir)
             .stdin(Stdio::null());
-        bash.env("SEMPRE", env!("CARGO_BIN_EXE_sempre"))
-            .env("CONFIG", &self.cluster.members[0].config);
+        bash.env("SEMPRE", crate::common::binary()).env("CONFIG", &self.cluster.members[0].config);
         bash
     }
 

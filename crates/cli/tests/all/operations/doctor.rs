@@ -10,7 +10,7 @@ use std::{fs, process::Command};
 /// Runs the doctor of a member through another program.
 fn through(wrapper: &[&str], cluster: &Cluster, name: &str, arguments: &[&str]) -> Report {
     let mut command = Command::new(wrapper[0]);
-    command.args(&wrapper[1..]).args([env!("CARGO_BIN_EXE_sempre"), "--json", "--config"]);
+    command.args(&wrapper[1..]).args([crate::common::binary(), "--json", "--config"]);
     command.arg(&cluster.member(name).config).arg("doctor").args(arguments);
     Report::of(told(command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").output().unwrap()))
 }

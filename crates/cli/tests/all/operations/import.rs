@@ -44,7 +44,7 @@ impl Rig {
     }
 
     fn shell(&self, command: &str) -> String {
-        let own = Path::new(env!("CARGO_BIN_EXE_sempre")).parent().unwrap();
+        let own = Path::new(crate::common::binary()).parent().unwrap();
         let path =
             format!("{}:{}:{}", own.display(), peers().display(), std::env::var("PATH").unwrap());
         let output =

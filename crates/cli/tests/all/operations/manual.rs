@@ -48,7 +48,7 @@ mod smoke {
     fn completions_complete_commands_in_bash() {
         let script = r#"eval "$("$0" completions bash)"; COMP_WORDS=(sempre swi); COMP_CWORD=1
         _sempre sempre swi sempre; echo "${COMPREPLY[@]}""#;
-        let bash = Command::new("bash").args(["-c", script, env!("CARGO_BIN_EXE_sempre")]).output();
+        let bash = Command::new("bash").args(["-c", script, crate::common::binary()]).output();
         assert_eq!(told(bash.unwrap()).1, "switchover\n");
         for shell in ["zsh", "fish"] {
             assert!(run(&["completions", shell]).1.contains("switchover"));

@@ -10,7 +10,7 @@ use std::{fs, path::Path, process::Command};
 /// Packs the binary under test, and returns the paths of the .deb and the tarball.
 pub fn pack(dir: &Path, revision: &str) -> [String; 2] {
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/package.sh"));
-    script.arg(env!("CARGO_BIN_EXE_sempre")).arg(dir).env("SEMPRE_PACKAGE_REVISION", revision);
+    script.arg(crate::common::binary()).arg(dir).env("SEMPRE_PACKAGE_REVISION", revision);
     succeeds(&mut script).lines().map(str::to_owned).collect::<Vec<_>>().try_into().unwrap()
 }
 

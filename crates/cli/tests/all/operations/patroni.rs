@@ -101,7 +101,7 @@ fn unusable_token_file_is_named_as_the_cause(cluster: &Cluster) {
     let file = member.dir.join("rest.token");
     // The build directory may be closed to other users.
     let program = cluster.folder.path().join("sempre");
-    fs::copy(env!("CARGO_BIN_EXE_sempre"), &program).unwrap();
+    fs::copy(crate::common::binary(), &program).unwrap();
     let unprivileged = |arguments: &[&str]| {
         let mut command = Command::new(&program);
         if Uid::effective().is_root() {

@@ -84,7 +84,7 @@ fn rolling_restart_runs_replaced_binaries_when_no_standby_may_be_promoted() {
         put("postgres", script, 0o755);
     };
     put("started", String::new(), 0o666);
-    let sempre = env!("CARGO_BIN_EXE_sempre");
+    let sempre = crate::common::binary();
     put("sempre", format!("#!/bin/sh\nunset SEMPRE_PG_BIN\nexec {sempre:?} \"$@\"\n"), 0o755);
     install("old");
     for name in ["m1", "m2"] {

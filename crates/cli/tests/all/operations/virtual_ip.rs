@@ -35,7 +35,7 @@ impl Lab {
     }
 
     async fn with_members(members: usize) -> Result<Self> {
-        let (engine, binary) = (Engine::Postgresql, env!("CARGO_BIN_EXE_sempre").into());
+        let (engine, binary) = (Engine::Postgresql, crate::common::binary().into());
         let options = Options {
             engine,
             group: false,

@@ -124,7 +124,7 @@ impl Host {
 
     /// Starts a command of sempre in the background.
     fn spawn_sempre(&self, name: &str, words: &str) -> Process {
-        self.spawn(name, &format!("exec {} --config m1.toml {words}", env!("CARGO_BIN_EXE_sempre")))
+        self.spawn(name, &format!("exec {} --config m1.toml {words}", crate::common::binary()))
     }
 
     fn add(&self, name: &str, path: &str, more: &[&str]) {

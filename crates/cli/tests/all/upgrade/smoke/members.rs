@@ -221,7 +221,7 @@ async fn guard_keeps_the_fence_of_its_state_file() {
     ] {
         let unpacked = release.unpack(&[archive]);
         let directory = unpacked.path().join(path);
-        let program = env!("CARGO_BIN_EXE_sempre").into();
+        let program = crate::common::binary().into();
         let binary = SpawnBinary { program, ..SpawnBinary::this_program(&directory) };
         let guard = GuardClient::connect_or_spawn(&directory, binary).await.unwrap();
         let status = guard.quit(true, Duration::from_secs(30)).await.unwrap();
