@@ -9,7 +9,6 @@ use axum::{
     http::header,
     response::{Html, IntoResponse, Response},
 };
-use maud::Markup;
 use sempre_api::{codes, http::error_response, status::status};
 use sempre_model::access::Role;
 use serde::Deserialize;
@@ -24,7 +23,7 @@ impl Request {
     }
 
     /// Renders the part of a page that changes.
-    pub(crate) async fn render(&self, page: Page) -> (View, Markup) {
+    pub(crate) async fn render(&self, page: Page) -> (View, maud::Html) {
         let view = self.view();
         if !view.may_read {
             return (view, view::locked());

@@ -21,7 +21,7 @@ mod sites;
 mod sources;
 pub mod undo;
 
-use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
+use maud::{DOCTYPE, Html, ToHtml, html};
 use parts::{icon, names};
 use sempre_api::{
     Snapshot, Status,
@@ -59,7 +59,7 @@ impl View {
     }
 
     /// The content of a page that needs `role` and a private connection, if one is missing.
-    pub fn refusal(&self, page: Page, role: Role) -> Option<Markup> {
+    pub fn refusal(&self, page: Page, role: Role) -> Option<Html> {
         (!self.has(role) || !self.is_private).then(|| {
             html! {
                 div.heading { h1 { (page.title()) } }
@@ -72,10 +72,10 @@ impl View {
     }
 
     /// Masks the secrets that messages of the database quote.
-    pub fn without_secrets(&self, content: Markup) -> Markup {
+    pub fn without_secrets(&self, content: Html) -> Html {
         let all = secrets::quotable(&self.snapshot.record);
-        let escaped: Vec<_> = all.iter().map(|secret| secret.render().into_string()).collect();
-        PreEscaped(secrets::masked_text(&content.0, &escaped))
+        let escaped: Vec<_> = all.iter().map(|secret| secret.to_html().into_string()).collect();
+        Html::from_already_escaped(secrets::masked_text(&content.into_string(), &escaped))
     }
 
     fn is_silent(&self, member: &MemberStatus) -> bool {
@@ -168,7 +168,7 @@ impl Page {
 }
 
 /// The whole document around a [`frame`].
-pub fn document(view: &View, page: Page, frame: Markup) -> Markup {
+pub fn document(view: &View, page: Page, frame: Html) -> Html {
     let time = show_time_short(view.now());
     html! {
         (DOCTYPE)
@@ -199,7 +199,7 @@ pub fn document(view: &View, page: Page, frame: Markup) -> Markup {
 }
 
 /// Replaces the [`frame`] for a visitor who may read nothing.
-pub fn locked() -> Markup {
+pub fn locked() -> Html {
     html! {
         main #main tabindex="-1" {
             section #locked .card.blank {
@@ -212,7 +212,7 @@ pub fn locked() -> Markup {
 }
 
 /// The navigation, the banners and the content. Each event replaces this part.
-pub fn frame(view: &View, page: Page, content: Markup) -> Markup {
+pub fn frame(view: &View, page: Page, content: Html) -> Html {
     let me = &view.status.answered_by;
     html! {
         header.top { div.bar {
@@ -277,7 +277,7 @@ pub fn frame(view: &View, page: Page, content: Markup) -> Markup {
 }
 
 /// Links to the same page on the other members. They keep the current scheme.
-fn other_consoles(view: &View, page: Page) -> Markup {
+fn other_consoles(view: &View, page: Page) -> Html {
     let others = view.status.members.iter().filter(|m| m.name != view.status.answered_by);
     html! {
         @for (index, member) in others.enumerate() {

@@ -1,7 +1,7 @@
 //! The Audit page.
 
 use super::parts::table;
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use sempre_api::{
     audit::{AuditEntry, AuditLog, AuditResult},
     units::show_time_short,
@@ -11,13 +11,13 @@ use sempre_api::{
 const ROWS_MAX: usize = 100;
 
 /// Refusals have a list of their own, so that they cannot hide the changes.
-pub fn render(log: &AuditLog) -> Markup {
+pub fn render(log: &AuditLog) -> Html {
     let (refused, accepted): (Vec<_>, Vec<_>) =
         log.entries.iter().rev().partition(|entry| entry.result == AuditResult::Refused);
     let row = |entry: &&AuditEntry| {
         [
-            show_time_short(entry.at_unix_ms).render(),
-            entry.name.as_deref().unwrap_or("(anonymous)").render(),
+            show_time_short(entry.at_unix_ms).to_html(),
+            entry.name.as_deref().unwrap_or("(anonymous)").to_html(),
             html! { (entry.address) },
             html! { (entry.member) },
             html! { code { (entry.request) } },

@@ -5,7 +5,7 @@ use super::{
     parts::{ago, axis, capitalized, fact, failure, meter, percent, problem, prose, table},
 };
 use crate::listings::{ByRepository, Listed};
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use sempre_api::{
     backup::{ListedBackup, ListedSnapshot, Listing, RepositoryStatus, Window, gap_text},
     codes,
@@ -18,7 +18,7 @@ pub(super) const ROWS_MAX: usize = 50;
 /// A window that ends less than this before the present is shown as ending now.
 const CURRENT_MS: u64 = 5_000;
 
-pub fn render(view: &View, listings: &ByRepository) -> Markup {
+pub fn render(view: &View, listings: &ByRepository) -> Html {
     let repositories = &view.status.repositories;
     html! {
         div.heading { h1 { "Backups" } }
@@ -45,7 +45,7 @@ pub fn render(view: &View, listings: &ByRepository) -> Markup {
 }
 
 /// The failed backups in the event log, including those that a later backup has followed.
-fn failures(view: &View) -> Markup {
+fn failures(view: &View) -> Html {
     let mut all = view.snapshot.record.events.clone();
     all.retain(sempre_model::legacy::events::is_failed_backup);
     html! {
@@ -58,7 +58,7 @@ fn failures(view: &View) -> Markup {
     }
 }
 
-fn repository(view: &View, status: &RepositoryStatus, listed: Option<&Listed>) -> Markup {
+fn repository(view: &View, status: &RepositoryStatus, listed: Option<&Listed>) -> Html {
     let has_database = view.status.engine.has_database();
     let listing = listed.and_then(|listed| listed.result.as_ref().ok()?.as_ref());
     html! {
@@ -102,7 +102,7 @@ fn repository(view: &View, status: &RepositoryStatus, listed: Option<&Listed>) -
 }
 
 /// The backup in progress, and the failure of the last one.
-fn job(view: &View, status: &RepositoryStatus) -> Markup {
+fn job(view: &View, status: &RepositoryStatus) -> Html {
     html! {
         @if let Some(order) = &status.order {
             div.progress {
@@ -139,7 +139,7 @@ fn amount(view: &View, distance: u64) -> String {
     transactions.map_or_else(|| show_bytes(distance), |count| format!("{count} transactions"))
 }
 
-fn facts(view: &View, status: &RepositoryStatus, listing: Option<&Listing>) -> Markup {
+fn facts(view: &View, status: &RepositoryStatus, listing: Option<&Listing>) -> Html {
     let newest = status.newest_unix_ms;
     let archive = match status.rpo_ms {
         Some(ms) if ms < CURRENT_MS => html! { span.good { "Current" } },
@@ -181,7 +181,7 @@ pub(super) fn window_end(now: u64, rpo_ms: Option<u64>, window: &Window) -> u64 
     }
 }
 
-pub(super) fn windows(view: &View, status: &RepositoryStatus, listing: &Listing) -> Markup {
+pub(super) fn windows(view: &View, status: &RepositoryStatus, listing: &Listing) -> Html {
     let now = view.now();
     let end = |window| window_end(now, status.rpo_ms, window);
     html! {
@@ -231,12 +231,12 @@ pub(super) fn windows(view: &View, status: &RepositoryStatus, listing: &Listing)
     }
 }
 
-fn backups(listing: &Listing) -> Markup {
+fn backups(listing: &Listing) -> Html {
     let log = capitalized(listing.engine.capabilities().log_name);
     let row = |backup: &ListedBackup| {
         [
             html! { code { (backup.id) } },
-            show_time_short(backup.ended_unix_ms).render(),
+            show_time_short(backup.ended_unix_ms).to_html(),
             html! {
                 @if backup.parent.is_some() { "Incremental" } @else { "Full" }
                 @if backup.held { span.tag { "Held" } }
@@ -244,10 +244,10 @@ fn backups(listing: &Listing) -> Markup {
                 @if !backup.accepted { @for alarm in &backup.alarms { p.warn { (alarm) } } }
             },
             html! { (backup.member) },
-            show_bytes(backup.bytes).render(),
-            show_bytes(backup.new_bytes).render(),
-            show_bytes(backup.stored_bytes).render(),
-            show_ms(backup.took_ms).render(),
+            show_bytes(backup.bytes).to_html(),
+            show_bytes(backup.new_bytes).to_html(),
+            show_bytes(backup.stored_bytes).to_html(),
+            show_ms(backup.took_ms).to_html(),
         ]
     };
     let headings = ["Backup", "Ended", "Kind", "Member", "#Size", "#New", "#Stored", "#Duration"];
@@ -257,11 +257,11 @@ fn backups(listing: &Listing) -> Markup {
     }
 }
 
-fn files(view: &View, listing: &Listing) -> Markup {
+fn files(view: &View, listing: &Listing) -> Html {
     let row = |snapshot: &ListedSnapshot| {
         [
             html! { code { (snapshot.id.get(..8).unwrap_or(&snapshot.id)) } },
-            show_time_short(snapshot.at_unix_ms).render(),
+            show_time_short(snapshot.at_unix_ms).to_html(),
             html! {
                 (snapshot.files.as_deref().unwrap_or("(external)"))
                 @if let Some(set) = snapshot.files.as_ref().filter(|_| view.has(sempre_model::access::Role::Admin)) {
@@ -270,9 +270,9 @@ fn files(view: &View, listing: &Listing) -> Markup {
                 @if snapshot.held { span.tag { "Held" } }
                 @if !snapshot.accepted { @for alarm in &snapshot.alarms { p.warn { (alarm) } } }
             },
-            snapshot.member.render(),
-            show_bytes(snapshot.bytes).render(),
-            show_bytes(snapshot.stored_bytes).render(),
+            snapshot.member.to_html(),
+            show_bytes(snapshot.bytes).to_html(),
+            show_bytes(snapshot.stored_bytes).to_html(),
         ]
     };
     let headings = ["Snapshot", "Began", "File set", "Member", "#Size", "#Stored"];
@@ -282,7 +282,7 @@ fn files(view: &View, listing: &Listing) -> Markup {
     }
 }
 
-pub(super) fn older(count: usize) -> Markup {
+pub(super) fn older(count: usize) -> Html {
     html! {
         @if count > ROWS_MAX {
             p.empty { code { "sempre backup list" } " shows all " (count) "." }
@@ -290,7 +290,7 @@ pub(super) fn older(count: usize) -> Markup {
     }
 }
 
-fn drill(view: &View, status: &RepositoryStatus) -> Markup {
+fn drill(view: &View, status: &RepositoryStatus) -> Html {
     html! {
         @if let Some(running) = view.snapshot.record.backups.drills.get(&status.name) {
             p.note { "A drill is in progress on " (running.member) "." }

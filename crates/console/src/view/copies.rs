@@ -4,7 +4,7 @@ use super::{
     View, files,
     parts::{ago, class, events, icon, problem, table},
 };
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use sempre_api::{backup::copies::Protected, render::Tone, units::show_bytes};
 use sempre_model::{
     access::Role,
@@ -13,7 +13,7 @@ use sempre_model::{
 
 const RECENT_EVENTS: usize = 8;
 
-pub fn render(view: &View) -> Markup {
+pub fn render(view: &View) -> Html {
     let row = |it: &Protected| {
         let places = html! {
             @for copy in &it.copies {
@@ -25,7 +25,7 @@ pub fn render(view: &View) -> Markup {
                 }
             }
         };
-        [it.name.render(), it.copies.len().render(), places]
+        [it.name.to_html(), it.copies.len().to_html(), places]
     };
     html! {
         (machines(view))
@@ -44,17 +44,17 @@ pub fn render(view: &View) -> Markup {
 }
 
 /// The machines of a repository server.
-fn machines(view: &View) -> Markup {
+fn machines(view: &View) -> Html {
     let when =
         |at: Option<u64>| html! { @match at { Some(at) => (ago(view, at)), None => "never" } };
     let row = |it: &ServedMachine| {
         let warnings = sempre_api::machines::warnings(it, view.status.at_unix_ms);
         let warnings = html! { @for id in warnings { p.warn { (id) } } };
         [
-            it.name.render(),
+            it.name.to_html(),
             when(it.backup_unix_ms),
             when(it.report.drilled_unix_ms),
-            show_bytes(it.bytes).render(),
+            show_bytes(it.bytes).to_html(),
             warnings,
         ]
     };
@@ -68,7 +68,7 @@ fn machines(view: &View) -> Markup {
     }
 }
 
-pub fn machine(view: &View) -> Markup {
+pub fn machine(view: &View) -> Html {
     let status = &view.status;
     let (tone, headline) =
         match (status.oddities.is_empty(), status.protected.iter().all(|it| !it.copies.is_empty()))

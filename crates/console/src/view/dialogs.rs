@@ -2,10 +2,10 @@
 //! while the user reads it.
 
 use super::{View, parts};
-use maud::{Markup, html};
+use maud::{Html, html};
 use sempre_api::status::{MemberRole, MemberStatus};
 
-pub fn login(view: &View) -> Markup {
+pub fn login(view: &View) -> Html {
     html! {
         form method="dialog" data-post="/ui/login" {
             h2 #dialog-title { "Log in to " (view.status.cluster) }
@@ -28,7 +28,7 @@ pub fn login(view: &View) -> Markup {
 }
 
 /// Replaces the login form where the token would cross a network unencrypted.
-pub fn needs_https(host: Option<&str>) -> Markup {
+pub fn needs_https(host: Option<&str>) -> Html {
     html! {
         h2 #dialog-title { "Logging in needs HTTPS" }
         p {
@@ -48,7 +48,7 @@ pub fn needs_https(host: Option<&str>) -> Markup {
 }
 
 /// The confirmation of `action`, or `None` if the action or its subject does not exist.
-pub fn confirmation(view: &View, action: &str, subject: &str) -> Option<Markup> {
+pub fn confirmation(view: &View, action: &str, subject: &str) -> Option<Html> {
     let status = &view.status;
     let generation = hidden("generation", &status.generation.to_string());
     let (title, verb, content) = match action {
@@ -133,11 +133,11 @@ pub fn confirmation(view: &View, action: &str, subject: &str) -> Option<Markup> 
     })
 }
 
-pub(super) fn hidden(name: &str, value: &str) -> Markup {
+pub(super) fn hidden(name: &str, value: &str) -> Html {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
-fn switchover(view: &View) -> Markup {
+fn switchover(view: &View) -> Html {
     let can_lead = |member: &&MemberStatus| {
         let known = view.snapshot.record.member(&member.name);
         known.is_some_and(|known| known.can_lead()) && !view.is_primary(member)
@@ -171,7 +171,7 @@ fn switchover(view: &View) -> Markup {
     }
 }
 
-fn restart(view: &View, member: &MemberStatus) -> Markup {
+fn restart(view: &View, member: &MemberStatus) -> Html {
     html! {
         @if view.is_primary(member) {
             p.caution {

@@ -1,7 +1,7 @@
 //! A directory of a file snapshot.
 
 use super::parts::{failure, table};
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use sempre_api::{
     ActionError,
@@ -21,29 +21,26 @@ pub fn url(repository: &str, set: &str, snapshot: &str) -> String {
     format!("/ui/files/{}/list", [repository, set, snapshot].map(encode).join("/"))
 }
 
-fn link(verb: &str, path: &Path) -> Markup {
+fn link(verb: &str, path: &Path) -> Html {
     html! { a href={ (verb) "?" (encode(path)) } { (path.file_name().unwrap_or(path.as_os_str()).display()) } }
 }
 
-pub fn render(
-    request: &BrowseRequest,
-    entries: &Result<Vec<SnapshotEntry>, ActionError>,
-) -> Markup {
+pub fn render(request: &BrowseRequest, entries: &Result<Vec<SnapshotEntry>, ActionError>) -> Html {
     let row = |entry: &SnapshotEntry| {
         let path = Path::new(&entry.path);
         let (name, size) = match entry.kind {
             EntryKind::File => (link("download", path), show_bytes(entry.bytes)),
             EntryKind::Directory => (link("list", path), "Directory".into()),
             kind => (
-                path.file_name().unwrap_or_default().to_string_lossy().render(),
+                path.file_name().unwrap_or_default().to_string_lossy().to_html(),
                 format!("{kind:?}"),
             ),
         };
         [
             name,
-            show_time_short(entry.modified_unix_ms).render(),
-            format!("{:04o}", entry.mode).render(),
-            size.render(),
+            show_time_short(entry.modified_unix_ms).to_html(),
+            format!("{:04o}", entry.mode).to_html(),
+            size.to_html(),
         ]
     };
     let path = Path::new(&request.path);

@@ -1,7 +1,7 @@
 //! The Graphs page: the load of the last day, with the changes of primary.
 
 use super::{View, parts::percent};
-use maud::{Markup, html};
+use maud::{Html, html};
 use sempre_api::{
     render::cause_text,
     units::{show_distance, show_ms, show_time_short},
@@ -14,7 +14,7 @@ const WIDTH: f64 = 1000.0;
 const HEIGHT: f64 = 100.0;
 const DAY_MS: u64 = 86_400_000;
 
-pub fn render(view: &View, samples: &[Sample]) -> Markup {
+pub fn render(view: &View, samples: &[Sample]) -> Html {
     let topology = view.snapshot.record.topology();
     let lag = |value: f64| match topology.measures_lag_in_time() {
         true => show_ms(value as u64),
@@ -57,7 +57,7 @@ fn graph(
     smallest_scale: f64,
     value: fn(&Sample) -> Option<f64>,
     show: impl Fn(f64) -> String,
-) -> Markup {
+) -> Html {
     let [from, to] = [samples.first(), samples.last()].map(|it| it.map_or(0, |it| it.at_unix_ms));
     let changes = view.snapshot.record.history.iter();
     let changes = changes.filter(|it| it.cause != Cause::Bootstrap && it.at_unix_ms + DAY_MS >= to);

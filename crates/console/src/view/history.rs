@@ -4,7 +4,7 @@ use super::{
     View,
     parts::{self, ago, axis, capitalized, meter, percent, prose},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use sempre_api::{
     operations::OperationList,
     render::cause_text,
@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 /// The number of events that the page shows.
 const EVENTS_MAX: usize = 100;
 
-pub fn render(view: &View, replays: &Replays) -> Markup {
+pub fn render(view: &View, replays: &Replays) -> Html {
     let record = &view.snapshot.record;
     let longest = record.history.iter().filter_map(stall_ms).max().unwrap_or(0);
     html! {
@@ -58,7 +58,7 @@ pub fn render(view: &View, replays: &Replays) -> Markup {
     }
 }
 
-fn operations(list: &OperationList) -> Markup {
+fn operations(list: &OperationList) -> Html {
     let row = |operation: &Operation| {
         let class = (operation.state == State::Failed).then_some("bad");
         [
@@ -104,7 +104,7 @@ fn class(entry: &HistoryEntry) -> &'static str {
 }
 
 /// One lane for each member that has been primary, with its terms as bars.
-fn lanes(view: &View, from: u64) -> Markup {
+fn lanes(view: &View, from: u64) -> Html {
     let (history, now) = (&view.snapshot.record.history, view.now());
     let members: BTreeSet<_> = history.iter().map(|entry| &entry.primary).collect();
     let last_end = match &view.snapshot.record.phase {
@@ -141,7 +141,7 @@ fn lanes(view: &View, from: u64) -> Markup {
     }
 }
 
-fn change(view: &View, entry: &HistoryEntry, longest_ms: u64, replays: &Replays) -> Markup {
+fn change(view: &View, entry: &HistoryEntry, longest_ms: u64, replays: &Replays) -> Html {
     html! {
         li class=(class(entry)) {
             div.when {

@@ -5,7 +5,7 @@ use super::{
     parts::{self, ago, capitalized, class, fact, icon, prose, table},
     picture, sites,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use sempre_api::{
     render::{Tone, cause_text, member_details, member_tone, waits_for},
     status::{MemberRole, MemberStatus, PathState},
@@ -16,7 +16,7 @@ use sempre_model::{Phase, cluster_state::Cause};
 /// The number of events next to the picture.
 const RECENT_EVENTS: usize = 3;
 
-pub fn render(view: &View) -> Markup {
+pub fn render(view: &View) -> Html {
     let status = &view.status;
     let (tone, headline) = headline(view);
     html! {
@@ -105,7 +105,7 @@ fn headline(view: &View) -> (Tone, String) {
     (tone, text.into())
 }
 
-fn summary(view: &View) -> Markup {
+fn summary(view: &View) -> Html {
     let status = &view.status;
     html! {
         @if status.maintenance {
@@ -127,7 +127,7 @@ fn summary(view: &View) -> Markup {
     }
 }
 
-fn facts(view: &View) -> Markup {
+fn facts(view: &View) -> Html {
     let status = &view.status;
     let reachable = status.members.len() - view.silent().count();
     let raft = match &status.raft.leader {
@@ -157,7 +157,7 @@ fn facts(view: &View) -> Markup {
     }
 }
 
-fn members(view: &View) -> Markup {
+fn members(view: &View) -> Html {
     let row = |member: &MemberStatus| {
         [
             html! { strong { (member.name) } },
@@ -188,7 +188,7 @@ fn members(view: &View) -> Markup {
     table(headings, view.status.members.iter().map(row))
 }
 
-fn paths(member: &MemberStatus) -> Markup {
+fn paths(member: &MemberStatus) -> Html {
     html! {
         @for path in &member.paths {
             p {

@@ -1,7 +1,7 @@
 //! Small pieces of HTML and text that several pages use.
 
 use super::View;
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use sempre_api::{
     ActionError,
     render::Tone,
@@ -20,7 +20,7 @@ pub fn class(tone: Tone) -> &'static str {
 }
 
 /// The symbol of a severity. The shapes differ, so that colour is not the only cue.
-pub fn icon(tone: Tone) -> Markup {
+pub fn icon(tone: Tone) -> Html {
     let (outline, sign) = match tone {
         Tone::Good => ("M12 2.5a9.5 9.5 0 1 0 .01 0z", "M7.8 12.4l2.9 2.9 5.5-6"),
         Tone::Warn => ("M12 3l10 17.5H2z", "M12 10v4.2m0 3v.1"),
@@ -40,10 +40,10 @@ pub fn capitalized(text: &str) -> String {
 }
 
 /// A message whose `quoted` parts are shown as code.
-pub fn prose(text: &str) -> Markup {
+pub fn prose(text: &str) -> Html {
     // A log line can have a single backtick, which must not disappear.
     if text.matches('`').count() % 2 == 1 {
-        return text.render();
+        return text.to_html();
     }
     html! {
         @for (index, part) in text.split('`').enumerate() {
@@ -77,7 +77,7 @@ pub fn percent(value: u64, from: u64, to: u64) -> String {
 }
 
 /// A horizontal bar that is filled to `value` of `max`.
-pub fn meter(value: u64, max: u64) -> Markup {
+pub fn meter(value: u64, max: u64) -> Html {
     html! {
         svg.meter aria-hidden="true" {
             rect.track width="100%" height="100%" {}
@@ -87,20 +87,17 @@ pub fn meter(value: u64, max: u64) -> Markup {
 }
 
 /// The labels below a time axis that ends now.
-pub fn axis(from_unix_ms: u64) -> Markup {
+pub fn axis(from_unix_ms: u64) -> Html {
     html! { div.axis { span { (show_time_short(from_unix_ms)) } span { "now" } } }
 }
 
 /// A labelled figure with a remark, for a `dl.facts`.
-pub fn fact(label: &str, value: impl Render, remark: impl Render) -> Markup {
+pub fn fact(label: &str, value: impl ToHtml, remark: impl ToHtml) -> Html {
     html! { div { dt { (label) } dd.value { (value) } dd.remark { (remark) } } }
 }
 
 /// A table whose rows become blocks on a phone. A heading that starts with `#` has numbers.
-pub fn table<const N: usize>(
-    headings: [&str; N],
-    rows: impl Iterator<Item = [Markup; N]>,
-) -> Markup {
+pub fn table<const N: usize>(headings: [&str; N], rows: impl Iterator<Item = [Html; N]>) -> Html {
     let columns = headings.map(|text| match text.strip_prefix('#') {
         Some(label) => (label, Some("number")),
         None => (text, None),
@@ -124,12 +121,12 @@ pub fn table<const N: usize>(
 }
 
 /// A problem with its cause and the advice.
-pub fn problem(tone: Tone, what: &str, why: &str, advice: &str) -> Markup {
+pub fn problem(tone: Tone, what: &str, why: &str, advice: &str) -> Html {
     labelled(tone, what, &[("Why", why), ("Do", advice)])
 }
 
 /// A warning of the status. A consequence is indented under its cause.
-pub fn warning(it: &sempre_model::Warning) -> Markup {
+pub fn warning(it: &sempre_model::Warning) -> Html {
     let is_critical = it.severity == sempre_model::condition::Severity::Critical;
     let tone = if is_critical { Tone::Bad } else { Tone::Warn };
     let id = it.reference().to_string();
@@ -137,7 +134,7 @@ pub fn warning(it: &sempre_model::Warning) -> Markup {
     html! { @if it.caused_by.is_some() { div.consequence { (shown) } } @else { (shown) } }
 }
 
-fn labelled(tone: Tone, what: &str, lines: &[(&str, &str)]) -> Markup {
+fn labelled(tone: Tone, what: &str, lines: &[(&str, &str)]) -> Html {
     html! {
         div.problem {
             (icon(tone))
@@ -151,12 +148,12 @@ fn labelled(tone: Tone, what: &str, lines: &[(&str, &str)]) -> Markup {
     }
 }
 
-pub fn failure(error: &ActionError) -> Markup {
+pub fn failure(error: &ActionError) -> Html {
     problem(Tone::Bad, &format!("{} ({})", error.what, error.code), &error.why, &error.next)
 }
 
 /// The newest `count` events, newest first.
-pub fn events(all: &[Event], count: usize) -> Markup {
+pub fn events(all: &[Event], count: usize) -> Html {
     html! {
         ol.events {
             @for event in all.iter().rev().take(count) {

@@ -8,7 +8,7 @@ use super::{
     View,
     parts::{self, class},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use sempre_api::{
     render::member_tone,
     status::{MemberState, MemberStatus, PathState},
@@ -29,7 +29,7 @@ const LANE: i32 = 16;
 /// The distance between two networks.
 const RAIL: i32 = 36;
 
-pub fn render(view: &View) -> Markup {
+pub fn render(view: &View) -> Html {
     let has_row = view.status.members.len() <= ROW_MAX;
     html! {
         div.picture.has-row[has_row] {
@@ -117,7 +117,7 @@ impl<'a> Layout<'a> {
         self.far + PADDING + RAIL * (network as i32 + 1)
     }
 
-    fn draw(&self) -> Markup {
+    fn draw(&self) -> Html {
         let networks = self.members.iter().map(|(m, _)| m.paths.len()).max().unwrap_or(1).max(1);
         let margin = if self.is_row { PADDING } else { RAIL / 2 };
         let (width, height) = self.xy(self.length.max(0), self.rail(networks - 1) + margin);
@@ -142,7 +142,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    fn zone(&self, members: &[Placed]) -> Markup {
+    fn zone(&self, members: &[Placed]) -> Html {
         let ((member, first), (_, last)) = (members[0], members[members.len() - 1]);
         let start = first - PADDING - if self.is_row { 0 } else { LABEL };
         let (x, y) = self.xy(start, 0);
@@ -158,7 +158,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    fn network(&self, network: usize, networks: usize) -> Markup {
+    fn network(&self, network: usize, networks: usize) -> Html {
         let rail = self.rail(network);
         // The farther a network is, the earlier its connection leaves the card. No line then
         // crosses the label that follows a connection.
@@ -198,7 +198,7 @@ impl<'a> Layout<'a> {
     }
 
     /// The arrows from one member to its standbys.
-    fn replication(&self, lane: usize, (upstream, at): &Placed) -> Markup {
+    fn replication(&self, lane: usize, (upstream, at): &Placed) -> Html {
         let (near, lane) = (self.near, self.near - LANE * (lane as i32 + 2));
         // A cascading standby has an arrow in the middle of its card already.
         let from =
@@ -221,7 +221,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    fn card(&self, (member, at): &Placed) -> Markup {
+    fn card(&self, (member, at): &Placed) -> Html {
         let view = self.view;
         let lag = parts::lag(view, member).map(|lag| lag.replace("transaction", "txn"));
         html! {

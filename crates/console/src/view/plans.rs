@@ -4,13 +4,13 @@ use super::{
     View,
     parts::{ago, capitalized, fact, meter, prose, table},
 };
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use sempre_api::{
     plan::{PlanMode, PlanReport, PlanState, StepReport},
     units::{show_ms, show_time_short},
 };
 
-pub fn render(view: &View, reports: &[PlanReport]) -> Markup {
+pub fn render(view: &View, reports: &[PlanReport]) -> Html {
     html! {
         div.heading {
             h1 { "Recovery plans" }
@@ -37,14 +37,14 @@ fn class(state: PlanState) -> &'static str {
     }
 }
 
-fn card(view: &View, report: &PlanReport) -> Markup {
+fn card(view: &View, report: &PlanReport) -> Html {
     let longest = report.steps.iter().filter_map(|step| step.took_ms).max().unwrap_or(0);
     let row = |(index, step): (usize, &StepReport)| {
         [
             html! { (index + 1) ". " (step.name) p.note { (prose(&step.detail)) } },
             html! { span class=(class(step.state)) { (capitalized(step.state.name())) } },
             html! { @if let Some(ms) = step.took_ms { (show_ms(ms)) (meter(ms, longest)) } },
-            step.rpo_text().render(),
+            step.rpo_text().to_html(),
         ]
     };
     let (mode, subject) = match report.mode {

@@ -4,7 +4,7 @@ use super::{
     Page, View, other_consoles,
     parts::{ago, fact, problem, table},
 };
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use sempre_api::{
     ClientView, PoolView,
     application::ConnectionStrings,
@@ -16,7 +16,7 @@ use sempre_api::{
 const ROWS_MAX: usize = 200;
 
 /// `clients` is `None` without a login.
-pub fn render(view: &View, pools: &[PoolView], clients: Option<&[ClientView]>) -> Markup {
+pub fn render(view: &View, pools: &[PoolView], clients: Option<&[ClientView]>) -> Html {
     let strings = ConnectionStrings::of(&view.snapshot.record);
     let route = &view.snapshot.route;
     let ports = view.snapshot.own_member().map(|member| member.ports).unwrap_or_default();
@@ -35,8 +35,8 @@ pub fn render(view: &View, pools: &[PoolView], clients: Option<&[ClientView]>) -
         section #connect .card {
             h2 { "Connection strings" }
             (table(["Port", "URL"], [
-                ["Read-write".render(), html! { code { (strings.read_write) } }],
-                ["Read-only".render(), html! { code { (strings.read_only) } }],
+                ["Read-write".to_html(), html! { code { (strings.read_write) } }],
+                ["Read-only".to_html(), html! { code { (strings.read_only) } }],
             ].into_iter()))
             @for sessions in &view.status.blocked_sessions {
                 (problem(Tone::Warn, &sessions.summary(), "", &sessions.blocker.what_to_do))
@@ -81,11 +81,11 @@ pub fn render(view: &View, pools: &[PoolView], clients: Option<&[ClientView]>) -
     }
 }
 
-fn port(name: &str) -> Markup {
-    name.replace('_', "-").render()
+fn port(name: &str) -> Html {
+    name.replace('_', "-").to_html()
 }
 
-fn pool_table(pools: &[&PoolView]) -> Markup {
+fn pool_table(pools: &[&PoolView]) -> Html {
     let row = |pool: &&PoolView| {
         let value = |name: &str| {
             let found = pool
@@ -94,12 +94,12 @@ fn pool_table(pools: &[&PoolView]) -> Markup {
                 .find(|(known, _)| known.strip_prefix("pgbouncer_") == Some(name));
             found.map_or(0.0, |(_, value)| *value)
         };
-        let count = |name: &str| (value(name) as u64).render();
+        let count = |name: &str| (value(name) as u64).to_html();
         let waiting = value("pools_client_waiting_connections") as u64;
         let wait_ms = (value("pools_client_maxwait_seconds") * 1e3) as u64;
         [
             html! { strong { (pool.database.as_deref().unwrap_or_default()) } },
-            pool.user.as_deref().unwrap_or_default().render(),
+            pool.user.as_deref().unwrap_or_default().to_html(),
             port(pool.port),
             count("pools_client_active_connections"),
             html! {
@@ -124,19 +124,19 @@ fn pool_table(pools: &[&PoolView]) -> Markup {
     table(headings, pools.iter().take(ROWS_MAX).map(row))
 }
 
-fn client_table(view: &View, clients: &[ClientView]) -> Markup {
+fn client_table(view: &View, clients: &[ClientView]) -> Html {
     let row = |client: &ClientView| {
         [
-            client.address.map_or("local socket".into(), |address| address.to_string()).render(),
+            client.address.map_or("local socket".into(), |address| address.to_string()).to_html(),
             html! {
                 (client.user)
                 @if let Some(blocker) = &client.blocker { p.note { "Cannot migrate: " (blocker.why) } }
             },
-            client.database.render(),
+            client.database.to_html(),
             port(&client.port),
             html! { @if let Some(member) = &client.backend_member { (member) } },
             html! { @if let Some(id) = client.backend_id { (id) } },
-            ago(view, client.connected_unix_ms).render(),
+            ago(view, client.connected_unix_ms).to_html(),
         ]
     };
     let headings = ["Client", "User", "Database", "Port", "Server", "#Backend", "#Connected"];

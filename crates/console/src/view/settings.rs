@@ -5,12 +5,12 @@ use super::{
     View,
     parts::{names, problem, table},
 };
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use sempre_api::{access::secrets, policy_edit::policy_pairs, render::Tone};
 use sempre_model::Policy;
 use std::collections::BTreeSet;
 
-pub fn render(view: &View) -> Markup {
+pub fn render(view: &View) -> Html {
     let state = &view.snapshot.record;
     let servers = || view.status.members.iter().filter_map(|it| Some((&it.name, it.server()?)));
     let pending: BTreeSet<_> = servers().flat_map(|(_, server)| &server.pending_restart).collect();
@@ -22,14 +22,14 @@ pub fn render(view: &View) -> Markup {
         let overriding = servers().filter(|(_, server)| server.member_parameters.contains(name));
         [
             html! { code { (name) } },
-            value.unwrap_or("(default)").render(),
+            value.unwrap_or("(default)").to_html(),
             html! { span.warn { (names(waiting.map(|(member, _)| member))) } },
-            names(overriding.map(|(member, _)| member)).render(),
+            names(overriding.map(|(member, _)| member)).to_html(),
         ]
     });
     let keys = policy_pairs(&state.policy).into_iter().zip(policy_pairs(&Policy::default()));
     let keys = keys.filter(|(set, default)| set != default).map(|((key, value), (_, default))| {
-        [html! { code { (key) } }, value.render(), default.render()]
+        [html! { code { (key) } }, value.to_html(), default.to_html()]
     });
     html! {
         div.heading { h1 { "Settings" } p { code { "sempre config edit" } " changes them." } }

@@ -3,7 +3,7 @@
 //! This member's site is always the first card, so that only the arrow turns in a site switchover.
 
 use super::{View, parts};
-use maud::{Markup, html};
+use maud::{Html, html};
 use sempre_api::{
     render::Tone,
     site::{OtherSiteStatus, SiteRole, SiteStatus},
@@ -24,7 +24,7 @@ struct Card<'a> {
     position: Option<&'a str>,
 }
 
-pub fn render(view: &View) -> Markup {
+pub fn render(view: &View) -> Html {
     let site = view.status.site.as_ref();
     let Some((site, other)) = site.and_then(|site| Some((site, site.other.as_ref()?))) else {
         return html! {};
@@ -111,7 +111,7 @@ fn remote<'a>(site: &SiteStatus, other: &'a OtherSiteStatus) -> Card<'a> {
     }
 }
 
-fn card(card: &Card) -> Markup {
+fn card(card: &Card) -> Html {
     let (tone, state) = &card.state;
     html! {
         div.site.primary[card.is_primary].silent[card.is_silent] data-site=(card.name) {

@@ -4,7 +4,7 @@ use super::{
     View,
     parts::{ago, meter, problem},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use sempre_api::{
     backup::{RepositoryStatus, SourceStatus},
     render::Tone,
@@ -13,7 +13,7 @@ use sempre_api::{
 use sempre_model::{MemberId, backup::SourceId};
 
 /// The file sets of a repository.
-pub fn files(view: &View, repository: &RepositoryStatus) -> Markup {
+pub fn files(view: &View, repository: &RepositoryStatus) -> Html {
     let sources = repository.sources().into_iter().filter(|it| matches!(it.id, SourceId::Files(_)));
     html! {
         @for (source, status) in sources.zip(&repository.files) {
@@ -25,7 +25,7 @@ pub fn files(view: &View, repository: &RepositoryStatus) -> Markup {
 }
 
 /// The images of a repository.
-pub fn images(view: &View, repository: &RepositoryStatus) -> Markup {
+pub fn images(view: &View, repository: &RepositoryStatus) -> Html {
     let sources = repository.sources().into_iter().filter(|it| matches!(it.id, SourceId::Image(_)));
     html! {
         @for (source, status) in sources.zip(&repository.images) {
@@ -36,7 +36,7 @@ pub fn images(view: &View, repository: &RepositoryStatus) -> Markup {
 }
 
 /// The last backup and the last drill of a source.
-fn state(view: &View, source: &SourceStatus, paths: &str, member: &MemberId) -> Markup {
+fn state(view: &View, source: &SourceStatus, paths: &str, member: &MemberId) -> Html {
     html! {
         p {
             code { (paths) } " on " (member)

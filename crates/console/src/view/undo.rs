@@ -7,7 +7,7 @@ use super::{
     parts::{failure, meter, prose, table},
 };
 use crate::listings::ByRepository;
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use sempre_api::{
     undo::{Mistake, Mistakes, UndoJob, UndoRequest, UndoState},
     units::{show_time, show_time_short},
@@ -29,7 +29,7 @@ fn subject(repository: &str, choice: Choice) -> String {
     serde_json::json!((repository, choice)).to_string()
 }
 
-pub fn render(view: &View, listings: &ByRepository, state: &UndoState) -> Markup {
+pub fn render(view: &View, listings: &ByRepository, state: &UndoState) -> Html {
     html! {
         div.heading {
             h1 { "Undo" }
@@ -68,7 +68,7 @@ pub fn render(view: &View, listings: &ByRepository, state: &UndoState) -> Markup
     }
 }
 
-fn job(view: &View, job: &UndoJob) -> Markup {
+fn job(view: &View, job: &UndoJob) -> Html {
     let title = match &job.request {
         UndoRequest::Restore { database, table, into, .. } => {
             format!("Restore of {} as {into}", table.as_ref().unwrap_or(database))
@@ -105,14 +105,14 @@ fn job(view: &View, job: &UndoJob) -> Markup {
     }
 }
 
-fn mistakes(all: &Mistakes) -> Markup {
+fn mistakes(all: &Mistakes) -> Html {
     let row = |it: &Mistake| {
         let of = subject(&all.repository, Choice::Before(it.clone()));
         [
-            show_time_short(it.unix_ms).render(),
-            it.operation.replace('_', " ").to_uppercase().render(),
-            it.database.render(),
-            it.table.as_deref().unwrap_or_default().render(),
+            show_time_short(it.unix_ms).to_html(),
+            it.operation.replace('_', " ").to_uppercase().to_html(),
+            it.database.to_html(),
+            it.table.as_deref().unwrap_or_default().to_html(),
             html! { @if let Some(rows) = it.rows { (rows) } },
             html! { button.small data-dialog="undo" data-of=(of) { "Restore…" } },
         ]
@@ -132,7 +132,7 @@ fn mistakes(all: &Mistakes) -> Markup {
     }
 }
 
-pub fn find_form(repository: &str) -> Markup {
+pub fn find_form(repository: &str) -> Html {
     html! {
         (hidden("repository", repository))
         p { "The search lists each DROP and TRUNCATE in the archived log." }
@@ -143,7 +143,7 @@ pub fn find_form(repository: &str) -> Markup {
     }
 }
 
-pub fn restore_form(subject: &str) -> Option<Markup> {
+pub fn restore_form(subject: &str) -> Option<Html> {
     let (repository, choice): (String, Choice) = serde_json::from_str(subject).ok()?;
     let (database, table) = match &choice {
         Choice::Before(mistake) => (Some(&mistake.database), mistake.table.as_ref()),
