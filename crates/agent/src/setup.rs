@@ -314,3 +314,11 @@ impl Transport for NoPeers {
         Err(TransportError::Unreachable { to, why: "there is only one member".into() })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn join_key_of_release_0_4_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<super::JoinKey>("c1b24fc4", "join-key");
+    }
+}

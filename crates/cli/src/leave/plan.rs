@@ -205,3 +205,11 @@ fn choose(servers: Vec<PackagedServer>) -> Result<Option<PackagedServer>, Fail> 
         (chosen, _) => Ok(chosen),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn plan_of_release_0_4_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<super::Plan>("c1b24fc4", "leave-plan");
+    }
+}

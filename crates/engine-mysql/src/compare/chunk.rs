@@ -249,3 +249,13 @@ impl Chunk {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn chunk_of_release_0_4_0_keeps_every_field() {
+        use sempre_test_support::released::{assert_round_trip, fixture, read_json};
+        let calls = read_json(&fixture("c1b24fc4", "state/compare-calls.json"));
+        assert_round_trip::<super::Chunk>(&calls[0]["request"]["Read"]["chunk"]);
+    }
+}

@@ -296,3 +296,25 @@ fn transaction(mut statements: Vec<String>) -> Vec<String> {
     statements.push("COMMIT".into());
     statements
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Key, Object};
+    use sempre_test_support::released::{fixture, read_json};
+
+    /// A name is the primary key of its row, and the SQL nodes compare their digests.
+    #[test]
+    fn catalog_rows_of_release_0_4_0_have_the_same_names_and_digests() {
+        let rows = read_json(&fixture("c1b24fc4", "state/ndb-catalog-rows.json"));
+        for row in rows.as_array().unwrap() {
+            let text = |column: &str| row[column].as_str().unwrap();
+            let key: Key = serde_json::from_str(text("name")).unwrap();
+            assert_eq!(serde_json::to_string(&key).unwrap(), text("name"));
+            let statements: Vec<String> = serde_json::from_str(text("statements")).unwrap();
+            assert_eq!(statements.is_empty(), key.2 == "dropped", "{key}");
+            if !statements.is_empty() {
+                assert_eq!(Object::new(statements, Vec::new()).digest, text("digest"), "{key}");
+            }
+        }
+    }
+}

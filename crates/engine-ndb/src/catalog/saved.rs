@@ -88,3 +88,11 @@ pub fn review_warning(member: &NdbMember) -> Option<Warning> {
         ),
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn file_of_release_0_4_0_keeps_every_field() {
+        sempre_test_support::released::assert_state_file::<super::Saved>("c1b24fc4", "ndb-catalog");
+    }
+}

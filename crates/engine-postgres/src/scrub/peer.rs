@@ -153,3 +153,13 @@ impl PostgresServer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn messages_of_release_0_4_0_keep_every_field() {
+        use sempre_test_support::released::assert_state_file;
+        assert_state_file::<Vec<super::Request>>("c1b24fc4", "page-requests");
+        assert_state_file::<Vec<super::Answer>>("c1b24fc4", "page-answers");
+    }
+}

@@ -95,4 +95,13 @@ mod tests {
             assert!(!group.has_left(Lsn(1_000), &group));
         }
     }
+
+    #[test]
+    fn renamed_group_of_release_0_4_0_keeps_its_name() {
+        use sempre_test_support::released::{assert_preserved, fixture, read_json};
+        let stored = read_json(&fixture("c1b24fc4", "state/galera-lineage.json"));
+        let lineage = Lineage::deserialize(&stored).unwrap();
+        assert_preserved(&lineage, &stored);
+        assert_eq!(lineage.galera_name("3215896031e3e903"), "3215896031e3e90-9cda9779af6ac726");
+    }
 }

@@ -51,6 +51,18 @@ fn exported_file_has_no_secret_and_changes_nothing() {
 }
 
 #[test]
+fn export_of_release_0_4_0_is_applied() {
+    let file = sempre_test_support::released::fixture("c1b24fc4", "config-export.toml");
+    let text = std::fs::read_to_string(file).unwrap();
+    let changes = plan_of(&ClusterConfig::default(), &text, Omitted::Keep).unwrap().changes;
+    for change in ["policy.scrub_schedule:", "parameters.work_mem: (default) -> 8MB", "192.0.2.0"] {
+        assert!(changes.iter().any(|it| it.contains(change)), "{change}: {changes:?}");
+    }
+    let webhooks = ConfigFile::parse(&text, Engine::Postgresql).unwrap().webhooks.unwrap();
+    assert_eq!(webhooks[0].name, "chat");
+}
+
+#[test]
 fn export_keeps_a_key_whose_default_depends_on_another() {
     for (client_tls, route_tls) in [(false, false), (false, true), (true, false), (true, true)] {
         let policy = Policy { client_tls, route_tls, ..Policy::default() };

@@ -26,6 +26,8 @@ pub const V0_2_0: Release =
     Release { commit: "f1aa77d5", level: 2, variable: "SEMPRE_RELEASE_0_2_0" };
 pub const V0_3_0: Release =
     Release { commit: "ce985631", level: 3, variable: "SEMPRE_RELEASE_0_3_0" };
+pub const V0_4_0: Release =
+    Release { commit: "c1b24fc4", level: 4, variable: "SEMPRE_RELEASE_0_4_0" };
 
 impl Release {
     pub fn binary(self) -> PathBuf {

@@ -1,6 +1,7 @@
 //! Data directories whose agent was killed while it replaced them.
 
-use crate::upgrade::released::V0_2_0;
+use crate::upgrade::released::{V0_2_0, V0_4_0};
+use sempre_fs_util::old_data;
 use sempre_mysql::{Flavour, MarkerFile};
 use sempre_postgres::{
     DataDir, Foreign, Installation, Instance, Layout,
@@ -10,7 +11,7 @@ use sempre_test_support::{
     identity::member,
     released::{assert_round_trip, read_json},
 };
-use std::{fs, path::Path};
+use std::{fs, os::unix::fs::symlink, path::Path};
 
 /// The server of a member directory. It is never started, so it needs no binaries.
 fn postgresql(root: &Path, major: u32) -> Instance {
@@ -60,6 +61,37 @@ fn markers_of_0_2_0_lead_to_the_tablespace_and_the_wal_disk() {
         instance.link_wal().unwrap();
         assert_eq!(fs::read_link(root.join("data/pg_wal")).unwrap(), root.join("wal"));
     }
+}
+
+#[test]
+fn old_data_of_0_4_0_are_found_and_released_with_their_tablespace() {
+    let unpacked = V0_4_0.unpack(&["interrupted"]);
+    let root = unpacked.path().join("reinit");
+    let list = root.join("m2/data.sempre-old/kept");
+    let text = fs::read_to_string(&list).unwrap();
+    fs::write(&list, text.replace("/srv/sempre", root.to_str().unwrap())).unwrap();
+
+    let data = root.join("m2/data");
+    let kept = ["m2/data.sempre-old/data", "disk/space.sempre-old"].map(|path| root.join(path));
+    assert_eq!(old_data::locations(&data), kept);
+    assert!(kept.iter().all(|path| path.exists()));
+    old_data::release(&data, || true).unwrap();
+    assert!(!kept.iter().any(|path| path.exists()));
+}
+
+#[test]
+fn permanent_tablespace_of_0_4_0_must_have_its_files() {
+    let unpacked = V0_4_0.unpack(&["left"]);
+    let root = unpacked.path().join("left");
+    let (links, space) = (root.join("data/pg_tblspc"), root.join("space"));
+    fs::create_dir_all(&links).unwrap();
+    fs::create_dir(&space).unwrap();
+    symlink(&space, links.join("16384")).unwrap();
+
+    let instance = postgresql(&root, 15);
+    instance.refuse_missing_tablespace().unwrap_err();
+    fs::create_dir(space.join("PG_15_202209061")).unwrap();
+    instance.refuse_missing_tablespace().unwrap();
 }
 
 #[tokio::test]

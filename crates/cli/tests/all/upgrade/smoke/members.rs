@@ -1,15 +1,19 @@
 //! Member directories, with the Raft store and the guard's state.
 
 use super::json_lines;
-use crate::upgrade::released::{Release, V0_1_0, V0_2_0, V0_3_0};
-use sempre_api::{audit::AuditEntry, usage::Sample};
+use crate::upgrade::released::{Release, V0_1_0, V0_2_0, V0_3_0, V0_4_0};
+use sempre_api::{audit::AuditEntry, replays, usage::Sample};
+use sempre_backup_jobs::RepositoryLocation;
+use sempre_decide::scrub::Tracker;
 use sempre_guard::{GuardClient, SpawnBinary};
 use sempre_member::{Config, Inherited, member_dir::MemberDir};
-use sempre_model::{ClusterState, Generation, rollback::Watermark};
+use sempre_model::{ClusterState, Generation, ndb::Series, rollback::Watermark};
 use sempre_mysql::MarkerFile;
 use sempre_net::{Identity, JoinToken, SiteToken};
 use sempre_postgres::parameters::LastGood;
-use sempre_test_support::released::{assert_preserved, assert_round_trip, read_json};
+use sempre_test_support::released::{
+    assert_preserved, assert_round_trip, assert_state_file, read_json,
+};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -18,7 +22,7 @@ use std::{
 use tempfile::TempDir;
 
 /// Each release, with the number of its member directories that have a `snapshot.json`.
-const RELEASES: [(Release, usize); 2] = [(V0_2_0, 14), (V0_3_0, 16)];
+const RELEASES: [(Release, usize); 3] = [(V0_2_0, 14), (V0_3_0, 16), (V0_4_0, 11)];
 
 /// Unpacks all member directories of a release. Returns those that have a `snapshot.json`.
 fn unpack_members((release, count): (Release, usize)) -> (TempDir, Vec<PathBuf>) {
@@ -61,18 +65,21 @@ fn member_directory_of_0_1_0_opens_with_every_field() {
 
 #[test]
 fn member_directories_open_with_every_field() {
-    for (unpacked, roots) in RELEASES.map(unpack_members) {
+    for (release, count) in RELEASES {
+        let (unpacked, roots) = unpack_members((release, count));
         for root in roots {
             let config = fs::read_to_string(root.join("sempre.toml")).unwrap();
             // A machine without a database has applied no settings.
-            let open =
-                if root.ends_with("machine") { open_with_every_field } else { open_data_member };
+            let is_machine = root.file_name().unwrap().to_string_lossy().starts_with("machine");
+            let open = if is_machine { open_with_every_field } else { open_data_member };
             assert!(open(&root, &config).has_tokens_of(&replay(&root)), "{root:?}");
         }
         let file =
             |member, name| read_json(&unpacked.path().join("members").join(member).join(name));
         assert_round_trip::<LastGood>(&file("postgresql", "postgres/last-good.json"));
-        for member in ["mariadb", "galera", "mysql", "group-replication"] {
+        // The fixtures of 0.4.0 have no MySQL cluster with standbys.
+        let mysql = (release.level < 4).then_some("mysql");
+        for member in ["mariadb", "galera", "group-replication"].into_iter().chain(mysql) {
             assert_round_trip::<MarkerFile>(&file(member, "data/sempre.json"));
         }
     }
@@ -97,8 +104,33 @@ fn files_that_0_3_0_added_to_the_member_directory_keep_every_field() {
 }
 
 #[test]
+fn files_that_0_4_0_added_to_the_member_directory_keep_every_field() {
+    let unpacked = V0_4_0.unpack(&["members", "more-members"]);
+    let path = |name: &str| unpacked.path().join("members").join(name);
+    for member in ["postgresql", "postgresql-standby", "mariadb", "galera", "ndb"] {
+        assert_round_trip::<Tracker>(&read_json(&path(member).join("scrub.json")));
+    }
+    for name in ["scrub-running", "scrub-damaged", "scrub-mariadb"] {
+        assert_state_file::<Tracker>(V0_4_0.commit, name);
+    }
+    let samples = json_lines(&path("postgresql-standby/replays.jsonl"));
+    samples.iter().for_each(assert_round_trip::<replays::Sample>);
+    let series = read_json(&path("ndb/data/ndb/sempre.series"));
+    assert_eq!(serde_json::from_value::<Series>(series).unwrap(), Series(907));
+}
+
+#[test]
+fn member_that_left_with_0_4_0_has_its_marker_and_the_key_of_its_repository() {
+    let unpacked = V0_4_0.unpack(&["left"]);
+    let dir = unpacked.path().join("left");
+    assert_round_trip::<RepositoryLocation>(&read_json(&dir.join("repository-main.json")));
+    let config = Config::parse(&fs::read_to_string(dir.join("sempre.toml")).unwrap()).unwrap();
+    assert!(MemberDir::new(&Config { dir, ..config }).has_left());
+}
+
+#[test]
 fn witness_opens_with_the_state_of_its_cluster() {
-    for release in [V0_2_0, V0_3_0] {
+    for release in [V0_2_0, V0_3_0, V0_4_0] {
         let unpacked = release.unpack(&["members"]);
         let root = unpacked.path().join("members/witness");
         let config = fs::read_to_string(root.join("sempre.toml")).unwrap();
@@ -218,6 +250,7 @@ async fn guard_keeps_the_fence_of_its_state_file() {
         (V0_1_0, "member", "member/run", 3),
         (V0_2_0, "members", "members/west/run", 105),
         (V0_3_0, "members", "members/postgresql/run", 4),
+        (V0_4_0, "members", "members/postgresql/run", 9),
     ] {
         let unpacked = release.unpack(&[archive]);
         let directory = unpacked.path().join(path);

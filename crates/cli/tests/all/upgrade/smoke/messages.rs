@@ -1,20 +1,21 @@
 //! Messages between members, between sites, and between an agent and its guard or a command.
 
-use crate::upgrade::released::{V0_1_0, V0_2_0, V0_3_0};
-use sempre_api::{Status, operations::OperationList};
+use crate::upgrade::released::{V0_1_0, V0_2_0, V0_3_0, V0_4_0};
+use sempre_api::{Status, operations::OperationList, replays::Replays};
 use sempre_decide::agent::heartbeat;
 use sempre_guard::{GuardStatus, Request};
 use sempre_model::{
+    backup::machines::MachineReport,
     claim::{Claim, Inquiry},
     site::{SiteDescription, SiteReport},
 };
-use sempre_test_support::released::assert_round_trip;
+use sempre_route::TableAnswer;
+use sempre_test_support::released::{assert_round_trip, assert_state_file};
 
 #[test]
 fn heartbeats_keep_every_field() {
-    for line in
-        [V0_1_0, V0_2_0, V0_3_0].iter().flat_map(|release| release.json_lines("heartbeats.jsonl"))
-    {
+    let releases = [V0_1_0, V0_2_0, V0_3_0, V0_4_0];
+    for line in releases.iter().flat_map(|release| release.json_lines("heartbeats.jsonl")) {
         match line.get("granted") {
             None => assert_round_trip::<heartbeat::Heartbeat>(&line),
             Some(_) => assert_round_trip::<heartbeat::Answer>(&line),
@@ -43,8 +44,17 @@ fn identity_claims_keep_every_field() {
 
 #[test]
 fn statuses_and_operation_lists_keep_every_field() {
-    V0_3_0.json_lines("statuses.jsonl").iter().for_each(assert_round_trip::<Status>);
-    V0_3_0.json_lines("operations.jsonl").iter().for_each(assert_round_trip::<OperationList>);
+    for release in [V0_3_0, V0_4_0] {
+        release.json_lines("statuses.jsonl").iter().for_each(assert_round_trip::<Status>);
+        release.json_lines("operations.jsonl").iter().for_each(assert_round_trip::<OperationList>);
+    }
+}
+
+#[test]
+fn routing_tables_replay_counts_and_machine_reports_keep_every_field() {
+    assert_state_file::<TableAnswer>(V0_4_0.commit, "routing-table");
+    assert_state_file::<Replays>(V0_4_0.commit, "replays");
+    assert_state_file::<MachineReport>(V0_4_0.commit, "machine-report");
 }
 
 #[test]

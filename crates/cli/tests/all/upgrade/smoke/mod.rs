@@ -1,6 +1,7 @@
 //! Stored formats and messages, as the released binaries wrote them. See `fixtures/README.md`.
 
 mod interrupted;
+mod machine;
 mod members;
 mod messages;
 mod plans;

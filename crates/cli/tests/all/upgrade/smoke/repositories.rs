@@ -2,7 +2,7 @@
 
 use crate::{
     common::{sempre, told},
-    upgrade::released::{V0_1_0, V0_2_0, V0_3_0},
+    upgrade::released::{V0_1_0, V0_2_0, V0_3_0, V0_4_0},
 };
 use sempre_backup::{DirStore, Repository, S3, Secret, SegmentName, Store};
 use sempre_backup_jobs::RepositoryLocation;
@@ -55,7 +55,7 @@ fn unpack_postgresql() -> [(TempDir, &'static str); 3] {
 }
 
 /// Runs a command on the repository, without a cluster.
-fn run(unpacked: &TempDir, arguments: &str) -> Value {
+pub(super) fn run(unpacked: &TempDir, arguments: &str) -> Value {
     let mut command = sempre();
     command.current_dir(unpacked).arg("--json").args(arguments.split(' '));
     let (code, out, err) =
@@ -131,7 +131,9 @@ async fn interrupted_instant_restores_resume() {
 fn repositories_list_what_their_release_listed() {
     let engines = ["postgresql", "mariadb", "mysql", "mongodb"];
     let both = engines.into_iter().flat_map(|name| [(V0_2_0, name), (V0_3_0, name)]);
-    for (release, name) in both.chain(["copy", "machine", "ndb"].map(|name| (V0_3_0, name))) {
+    let machines =
+        ["copy", "machine"].into_iter().flat_map(|name| [(V0_3_0, name), (V0_4_0, name)]);
+    for (release, name) in both.chain(machines).chain([(V0_3_0, "ndb")]) {
         println!("{}: {name}", release.commit);
         let unpacked = release.unpack(&[&format!("repository-{name}")]);
         let mut old = read_json(&unpacked.path().join("list.json"));
