@@ -36,16 +36,14 @@ async fn is_missing(holder: &Repository, newest: &NewestBackup) -> Result<bool> 
 }
 
 impl Expected {
-    /// Names each of these backups that the repository does not have.
+    /// Names each of these backups that the repository does not have, and each file snapshot that
+    /// only the repository's own list still has.
     pub async fn lost(
         &self,
         engine: OptionalEngine,
         repository: &Repository,
         place: &RepositoryLocation,
     ) -> Result<Vec<String>> {
-        if self.newest.is_empty() && self.copied.is_empty() {
-            return Ok(Vec::new());
-        }
         let (files, mut lost) = (FileBackups::beside(repository.clone(), place).await?, Vec::new());
         for (key, newest) in &self.newest {
             let source = SourceId::parse(key);

@@ -7,7 +7,6 @@ use sempre_backup_jobs::{
     expected::Expected,
     machine::{ForgottenBackups, Settings, Writer},
 };
-use sempre_model::backup::NewestBackup;
 use sempre_test_support::released::{assert_preserved, assert_round_trip, read_json};
 use serde_json::{Value, json};
 use std::{
@@ -25,7 +24,6 @@ use tempfile::TempDir;
 const ARCHIVES: [&str; 2] = ["repository-machine", "repository-copy"];
 /// The snapshots of the file set `uploads`, before and after a key rotation.
 const FIRST: &str = "cd40f91dd0c05b596c3c7939f8800aa0aab420762aa40b6a6427eb15848e1ef1";
-const SECOND: &str = "62e54ead86e9318f5833fd60df0615d30d97285b4d405d9e51848e505927bf5b";
 const FORGOTTEN_IMAGE: &str = "20270108T190131Z-49631828";
 
 /// The location of the unpacked repository.
@@ -122,9 +120,8 @@ async fn writer_of_0_4_0_refuses_another_machine_with_its_member_number() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_list_of_0_4_0_reveals_a_lost_snapshot() {
-    let newest = NewestBackup { id: SECOND.into(), at_unix_ms: 0 };
-    let newest = [("files:uploads".to_owned(), newest)].into();
-    let expected = Expected { newest, ..Expected::default() };
+    // Without a cluster, no backup is known to be the newest.
+    let expected = Expected::default();
     for archive in ARCHIVES {
         let unpacked = V0_4_0.unpack(&[archive]);
         fs::remove_file(unpacked.path().join("repository/files/snapshots").join(FIRST)).unwrap();
