@@ -252,8 +252,8 @@ async fn wait_for_clone(client: &Client, member: &MemberId, done: &Done) -> Resu
     })
 }
 
-fn not_started(member: &MemberId, notes: &[String]) -> Fail {
-    let why = notes.first().map_or("the member reported no reason", String::as_str);
+fn not_started(member: &MemberId, why: Option<&String>) -> Fail {
+    let why = why.map_or("the member reported no reason", String::as_str);
     let what = format!("the database of {member} was stopped and failed to start");
     Fail::coded(codes::DATABASE_DOES_NOT_START, what, why)
 }
@@ -273,7 +273,7 @@ pub async fn restart(client: &Client, member: MemberId) -> Result<Done, Fail> {
         let data_node =
             status.ndb.iter().flat_map(|it| it.missing()).find(|it| it.member == member);
         if let Some(why) = data_node.and_then(|it| it.failure.clone()) {
-            return Err(not_started(&member, &[why]));
+            return Err(not_started(&member, Some(&why)));
         }
         // The reported state may predate the restart, so compare the process ids.
         let is_new = before.is_none() || pid(seen) != before;
@@ -293,7 +293,14 @@ pub async fn restart(client: &Client, member: MemberId) -> Result<Done, Fail> {
                 let what = format!("{member} was not restarted");
                 Err(Fail::coded(codes::REFUSED, what, "it is a spare without data"))
             }
-            MemberState::DoesNotStart => Err(not_started(&member, &seen.notes)),
+            MemberState::DoesNotStart => {
+                let failure = status.oddities.iter().find(|it| {
+                    use Condition::{DatabaseDoesNotStart, DatabaseDown};
+                    matches!(it.condition(), Some(DatabaseDoesNotStart | DatabaseDown))
+                        && it.subject == member.as_str()
+                });
+                Err(not_started(&member, failure.map(|it| &it.why).or(seen.notes.first())))
+            }
             state => Ok((runs(state) && is_new && data_node.is_none()).then_some(())),
         }
     };
