@@ -17,12 +17,17 @@ use anyhow::Result;
 use sempre_engine::{Audit, Findings};
 use sempre_model::{ClusterState, Condition, Topology, Warning, cluster_state::Phase};
 use sempre_mysql::{Health, LOCAL_CHANGES, LockWatch, Session};
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 pub(crate) use addresses::member_hosts;
 
 /// A standby tries to connect once a second.
 const STANDBY_LOGIN: Duration = Duration::from_millis(1_100);
+/// Commits that wait for a standby are reported after this time. A lost standby is replaced sooner.
+const COMMITS_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The state that is kept between two audits.
 #[derive(Default)]
@@ -37,6 +42,8 @@ pub struct Auditor {
     leftovers: leftovers::LeftoverAuditor,
     locks: LockWatch,
     unblocker: Unblocker,
+    /// Each audit since then has found commits that waited, although a standby was connected.
+    commits_wait_since: Option<Instant>,
     local_changes: local_changes::LocalChanges,
 }
 
@@ -106,6 +113,12 @@ impl Auditor {
             findings.warnings.extend(audited.check_primary(session).await);
         } else if has_standbys {
             self.check_standby(&audited, session, &mut findings).await?;
+        }
+        let commits_wait = audited.health.commits_wait && audited.health.receivers > 0;
+        let since = self.commits_wait_since.unwrap_or_else(Instant::now);
+        self.commits_wait_since = commits_wait.then_some(since);
+        if commits_wait && since.elapsed() >= COMMITS_WAIT_MAX {
+            findings.warnings.push(warnings::waiting_commits(me, COMMITS_WAIT_MAX));
         }
         if let Err(error) = self.repairs.run(&audited, session).await {
             findings.warnings.extend(self.repairs.failure(me, &error));

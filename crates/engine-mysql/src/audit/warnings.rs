@@ -41,6 +41,17 @@ pub(crate) fn rejecting_member(me: &MemberId, why: &str) -> Warning {
     )
 }
 
+/// The warning for a primary whose commits no connected standby acknowledges.
+pub(crate) fn waiting_commits(me: &MemberId, limit: std::time::Duration) -> Warning {
+    Condition::StatementsBlocked.of_part(me, "commits").warning(
+        format!("commits on {me} have waited more than {} s", limit.as_secs()),
+        "they lack the acknowledgement of a synchronous standby",
+        format!(
+            "Restore the synchronous standbys. If they already stream, run `sempre restart {me}`."
+        ),
+    )
+}
+
 /// The warning for a Galera member whose sessions did not replicate, until a complete comparison.
 pub(crate) fn local_changes(me: &MemberId) -> Warning {
     Condition::ComparisonIncomplete.of(me).warning(

@@ -30,4 +30,5 @@ mod sites;
 mod stalled_clone;
 mod undo;
 mod waiting_commits;
+mod waiting_commits;
 mod zones;
