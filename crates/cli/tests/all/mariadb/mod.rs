@@ -30,5 +30,4 @@ mod sites;
 mod stalled_clone;
 mod undo;
 mod waiting_commits;
-mod waiting_commits;
 mod zones;
