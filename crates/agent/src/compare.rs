@@ -34,11 +34,15 @@ use sempre_api::{
 use sempre_consensus::Consensus;
 use sempre_engine::{AgentSnapshot, Host, Instance};
 use sempre_model::{
-    ClusterState, Generation, MemberId, Phase,
+    ClusterState, Condition, Generation, MemberId, Phase,
     command::Change,
     compare::{Compared, DataObject, Difference},
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::{
     sync::{Mutex, Notify, watch},
     time::timeout,
@@ -127,11 +131,15 @@ impl Comparer {
     /// Runs a comparison, stores its result, and sets the verdict.
     async fn run(&self, state: &ClusterState, options: &CompareOptions, report: &Report) {
         let walk = Walk::new(self, state, options, report);
+        let changed_before = with_local_changes(&self.snapshot);
         tokio::select! {
             () = walk.run() => {}
             () = primary_changes(self.snapshot.clone(), state.generation) => {
                 walk.give_up("a change of primary began".into());
             }
+        }
+        for member in with_local_changes(&self.snapshot).difference(&changed_before) {
+            walk.give_up(format!("{member} may have changed data that was already compared"));
         }
         let result = result(state, options, &report.borrow());
         tracing::info!(quick = options.quick, "{}", result.summary);
@@ -151,6 +159,16 @@ impl Comparer {
             };
         });
     }
+}
+
+/// The members that report changes that they did not replicate.
+fn with_local_changes(snapshots: &Snapshots) -> BTreeSet<MemberId> {
+    let snapshot = snapshots.borrow();
+    let members = snapshot.heard.iter().filter(|(_, heartbeat)| {
+        let mut warnings = heartbeat.observation.warnings.iter();
+        warnings.any(|it| it.condition() == Some(Condition::ComparisonIncomplete))
+    });
+    members.map(|(name, _)| name.clone()).collect()
 }
 
 /// Returns when the primary of `generation` is being replaced, or the agent stops.

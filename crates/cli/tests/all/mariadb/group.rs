@@ -1,7 +1,10 @@
 //! The group topology.
 
 use crate::{
-    common::cluster::{Cluster, signal},
+    common::{
+        cluster::{Cluster, signal},
+        told,
+    },
     mariadb::{
         operations::{LockHolder, count_events, wait_for_event, wait_for_value},
         rig::{
@@ -12,6 +15,7 @@ use crate::{
 };
 use nix::{sys::signal::Signal, unistd::Pid};
 use sempre_model::Condition;
+use std::process::Stdio;
 use tokio::runtime::Runtime;
 
 const ALL: [&str; 3] = ["a", "b", "c"];
@@ -263,6 +267,25 @@ fn galera_replication_that_is_turned_off_is_turned_on_again() {
         cluster.ok(&["compare"]);
         cluster.until_healthy();
     }
+}
+
+#[test]
+fn comparison_that_began_before_local_changes_does_not_end_their_warning() {
+    let cluster = cluster_of(&MARIADB, "group", &["a", "b"]);
+    let lock = LockHolder::start(&cluster, &MARIADB, "b", "LOCK TABLES t.w WRITE");
+    let mut command = cluster.member("a").command();
+    let running = command.arg("compare").stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+    let waiting = "SELECT COUNT(*) > 0 FROM information_schema.PROCESSLIST \
+                   WHERE STATE = 'Waiting for table metadata lock'";
+    wait_for_value(&cluster, "b", waiting, "1");
+    try_to_administer(&cluster, "a", "SET GLOBAL wsrep_osu_method = RSU").ok();
+    cluster.until_condition(Condition::ComparisonIncomplete, "a may have changes");
+    lock.release(&cluster, "b");
+    let (code, out, err) = told(running.unwrap().wait_with_output().unwrap());
+    assert!(code == 1 && err.contains("a may have changed data"), "{out}{err}");
+    cluster.until_condition(Condition::ComparisonIncomplete, "a may have changes");
+    cluster.ok(&["compare"]);
+    cluster.until_healthy();
 }
 
 #[test]
