@@ -95,7 +95,7 @@ pub enum BackupTask {
         /// Take the backup from this member
         #[arg(long, value_name = "MEMBER")]
         member: Option<MemberId>,
-        /// Take a full backup instead of an incremental one, which then depends on no older backup
+        /// Take a full backup, which depends on no older backup, instead of an incremental one
         #[arg(long)]
         full: bool,
         /// Back up this file set instead of the database (see `backup files list`)

@@ -157,7 +157,7 @@ keys! {
     strict: bool = false, Flag, level 1, Admin, DURABILITY,
         "Keep waiting for `sync_count` standbys when fewer are available. Writes then stop instead of continuing with fewer copies."
     sync_across_zones: bool = false, Flag, level 2, Admin, DURABILITY,
-        "Every commit waits for a standby outside the primary's [zone](../guides/zones.md), so that the loss of that zone loses no commit. While no such standby is available, commits wait in the primary's zone, or stop with `strict`."
+        "Every commit waits for a standby outside the primary's [zone](../guides/zones.md), so that the loss of that zone loses no commit. While no such standby is available, commits wait in the primary's zone, or stop with `strict`. Needs feature level 2."
     max_lag_bytes: u64 = 1 << 20, Bytes, level 1, Admin, DURABILITY,
         "With `durability=async`, the largest replication lag of a standby that an automatic failover promotes. Also the default lag limit of `/readiness`."
     heartbeat_ms: u64 = 150, Milliseconds, level 1, Admin, DETECTION,
@@ -189,11 +189,11 @@ keys! {
     on_crash: OnCrash = OnCrash::Auto, Choice(&["auto", "restart", "failover"]), level 1, Operator, FAILOVER,
         "The response when only the primary's database process crashes: `restart` it in place, `failover` to a standby, or choose whichever is estimated to be faster (`auto`)."
     preferred_zone: String = String::new(), Zone, level 2, Operator, ZONES,
-        "The [zone](../guides/zones.md) in which the primary should run. A failover prefers it after the zone of the failed primary."
+        "The [zone](../guides/zones.md) in which the primary should run. A failover prefers it after the zone of the failed primary. Needs feature level 2."
     preferred_member: String = String::new(), Name, level 2, Operator, ZONES,
-        "The member that should be the primary. It ranks before the other members of `preferred_zone`."
+        "The member that should be the primary. It ranks before the other members of `preferred_zone`. Needs feature level 2."
     failback_after_ms: u64 = 0, Milliseconds, level 2, Operator, ZONES,
-        "The primary returns to the preferred member or zone by a switchover once a member there has been healthy for this long. Each recent failback doubles the time. At least 1 second; 0 disables failback."
+        "The primary returns to the preferred member or zone by a switchover once a member there has been healthy for this long. Each recent failback doubles the time. At least 1 second; 0 disables failback. Needs feature level 2."
     drain_timeout_ms: u64 = 1_000, Milliseconds, level 1, Operator, SWITCHOVER,
         "How long sessions may finish their work while new transactions wait. With another value than the default, they are then closed, unless `switchover_wait_ms` is set too."
     switchover_wait_ms: u64 = 0, Milliseconds, level 4, Operator, SWITCHOVER,
@@ -321,9 +321,8 @@ mod tests {
                 _ => key.unit,
             };
             assert_eq!(key.unit, by_name, "{}", key.name);
-            if let Some((_, level)) = key.meaning.split_once("Needs feature level ") {
-                assert_eq!(level, format!("{}.", key.level), "{}", key.name);
-            }
+            let stated = key.meaning.split_once("Needs feature level ").map_or("1.", |it| it.1);
+            assert_eq!(stated, format!("{}.", key.level), "{}", key.name);
         }
     }
 }
