@@ -87,13 +87,20 @@ fn is_missed(view: &LeaderView, member: &Member) -> bool {
     entries.all(|entry| entry.is_self || entry.silent_ms >= view.record.policy.detect_ms)
 }
 
+/// How long a primary's first majority commit is awaited while a secondary can still acknowledge it,
+/// ms. After competing elections, the secondaries roll back first, which takes several seconds.
+pub const SNAPSHOT_WAIT_MS: u64 = 15_000;
+
 /// Whether a primary that has just started would reject its clients with `KeyNotFound`, which no
 /// driver retries. If no secondary answers in time, the primary still serves new clients.
 pub fn awaits_snapshot(view: &LeaderView, primary: &MemberId) -> bool {
+    use ServerState::{Recovering, RollingBack, Secondary};
     let set = view.database(primary).and_then(|database| database.replica_set.as_ref());
-    set.is_some_and(|set| {
-        set.lacks_snapshot && set.primary_for_ms < view.record.policy.sync_timeout_ms
-    })
+    let Some(set) = set.filter(|set| set.lacks_snapshot) else { return false };
+    let mut voters = set.members.iter().filter(|member| member.votes && !member.is_self);
+    let has_secondary = voters.any(|it| matches!(it.state, Secondary | RollingBack | Recovering));
+    set.primary_for_ms < view.record.policy.sync_timeout_ms
+        || (has_secondary && set.primary_for_ms < SNAPSHOT_WAIT_MS)
 }
 
 /// The winner of the latest election that this agent knows of.

@@ -553,13 +553,22 @@ fn only_recover_forces_a_configuration() {
 
 #[test]
 fn primary_without_a_majority_snapshot_is_awaited_for_a_limited_time() {
+    use ServerState::{Arbiter, Down, RollingBack, Secondary};
+    use sempre_decide::replica_set::{SNAPSHOT_WAIT_MS, awaits_snapshot};
     let mut all = serving("m1");
     let limit = all.record.policy.sync_timeout_ms;
-    for (lacks_snapshot, for_ms, expected) in
-        [(false, 0, false), (true, limit - 1, true), (true, limit, false)]
-    {
+    for (lacks_snapshot, others, for_ms, expected) in [
+        (false, Secondary, 0, false),
+        (true, Down, limit - 1, true),
+        (true, Down, limit, false),
+        (true, Arbiter, limit, false),
+        (true, Secondary, limit, true),
+        (true, RollingBack, SNAPSHOT_WAIT_MS - 1, true),
+        (true, RollingBack, SNAPSHOT_WAIT_MS, false),
+    ] {
         let primary = view(&mut all, "m0");
         (primary.lacks_snapshot, primary.primary_for_ms) = (lacks_snapshot, for_ms);
-        assert_eq!(sempre_decide::replica_set::awaits_snapshot(&all.view(), &name("m0")), expected);
+        primary.members.iter_mut().filter(|it| !it.is_self).for_each(|it| it.state = others);
+        assert_eq!(awaits_snapshot(&all.view(), &name("m0")), expected, "{others:?} {for_ms}");
     }
 }
