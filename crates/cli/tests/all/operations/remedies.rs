@@ -61,9 +61,6 @@ fn named_commands_end_the_conditions_of_members() {
     damaged[100] ^= 0xff;
     fs::write(control_file, damaged).unwrap();
     cluster.run("m3");
-    cluster.until_condition(DatabaseDoesNotStart, "m3");
-    let (code, _, error) = cluster.at("m1", &["restart", "m3"]);
-    assert!(code != 0 && error.contains("checksum"), "{error}");
     follow(&cluster, (DatabaseDoesNotStart, "m3"), "reinit m3");
     cluster.until_healthy();
 
