@@ -2,7 +2,6 @@
 
 use crate::{
     catalog,
-    config::sql_node_id,
     definitions::{list_grants, list_programs, local_tables, share_accounts, shared_tables},
     member::{NdbMember, SALVAGE_DIR},
     sql_node::{ndb_tables, rows},
@@ -23,7 +22,7 @@ use tokio::time::{Instant, timeout};
 pub const INVENTORY: &str = "ndb/inventory";
 const COMPARE_INTERVAL: Duration = Duration::from_secs(3);
 const COPY_TIMEOUT: Duration = Duration::from_secs(10);
-const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+pub const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The digest of each NDB table, account, view and stored program, by its name.
 type Inventory = BTreeMap<String, String>;
@@ -244,22 +243,19 @@ async fn follow_role(member: &NdbMember, session: &mut Session, audit: &mut Audi
         .parameters(&state)
         .get(SCHEDULER)
         .is_none_or(|it| ["on", "1", "true"].contains(&it.to_lowercase().as_str()));
-    let desired = if is_enabled && is_open && state.primary.as_ref() == Some(&member.config.name) {
-        "ON"
-    } else {
-        "OFF"
-    };
+    let runs_events = is_enabled && is_open && state.primary.as_ref() == Some(&member.config.name);
     let found =
         session.query("SELECT @@event_scheduler AS scheduler, @@read_only AS closed").await?;
-    if ![desired, "DISABLED"].contains(&found.get("scheduler")) {
-        match unmanaged_sql_node(member, session).await?.filter(|_| desired == "ON") {
-            None if desired == "ON" => catalog::start_scheduler(member, session).await?,
-            None => session.run(["SET GLOBAL event_scheduler = OFF"]).await?,
+    if !runs_events && found.get("scheduler") == "ON" {
+        session.set_scheduler(false).await?;
+    } else if runs_events && found.get("scheduler") == "OFF" {
+        match catalog::stop_other_schedulers(member, session).await? {
+            None => catalog::start_scheduler(member, session).await?,
             Some(other) => {
                 let me = &member.config.name;
                 audit.findings.warnings.push(Condition::NdbSchedulerOff.of(me).warning(
                     format!("the event scheduler of {me} stays off"),
-                    format!("the SQL node of {other} runs without a reachable agent, so events could run twice"),
+                    format!("the SQL node of {other} runs and its agent does not answer, so events could run twice"),
                     format!("start the agent of {other}, or stop its SQL node"),
                 ));
             }
@@ -267,14 +263,4 @@ async fn follow_role(member: &NdbMember, session: &mut Session, audit: &mut Audi
     }
     audit.rewrite = (found.get("closed") == "1") == is_open;
     Ok(())
-}
-
-/// A member whose SQL node is connected to the data nodes, and whose agent is unreachable.
-async fn unmanaged_sql_node(member: &NdbMember, session: &mut Session) -> Result<Option<MemberId>> {
-    let connected = rows(session, "SELECT node_id FROM ndbinfo.processes").await?;
-    let (state, reachable) = (member.record(), member.reachable_members());
-    let found = state.ndb.nodes().find(|(id, place)| {
-        connected.contains(&[sql_node_id(*id).to_string()]) && !reachable.contains(&place.member)
-    });
-    Ok(found.map(|(_, place)| place.member.clone()))
 }

@@ -65,6 +65,10 @@ impl NdbMember {
                     catalog::drop_leftover(self, &serde_json::from_slice::<String>(body)?).await?;
                     Vec::new()
                 }
+                catalog::STOP_EVENTS => {
+                    catalog::stop_events(self).await?;
+                    Vec::new()
+                }
                 INVENTORY => {
                     ensure!(is_prepared, "the SQL node is new");
                     serde_json::to_vec(&audit::inventory(self, &mut self.session().await?).await?)?
@@ -75,8 +79,15 @@ impl NdbMember {
             }
             .into())
         };
-        if [DEFINITIONS, INVENTORY, catalog::DROP_DATABASE, triggers::LIST, backup::PART]
-            .contains(&method)
+        if [
+            DEFINITIONS,
+            INVENTORY,
+            catalog::DROP_DATABASE,
+            catalog::STOP_EVENTS,
+            triggers::LIST,
+            backup::PART,
+        ]
+        .contains(&method)
         {
             Some(answer.await)
         } else {

@@ -8,10 +8,12 @@
 //! |---|---|
 //! | `decide` | the step for one object |
 //! | `local`, `store`, `saved` | the SQL node's objects, the NDB tables, and the node's files |
+//! | `events` | starts and stops the event scheduler |
 //! | `leftovers` | drops a database that only some SQL nodes have kept |
 //! | `round` | takes the steps for all objects |
 
 mod decide;
+mod events;
 mod leftovers;
 mod local;
 mod round;
@@ -20,13 +22,14 @@ mod store;
 
 use crate::{
     audit::sample,
-    definitions::{self, Definition, Definitions},
+    definitions::{Definition, Definitions},
     member::NdbMember,
     sql_node::rows,
     triggers,
 };
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use decide::Kind;
+pub use events::{STOP_EVENTS, start_scheduler, stop_events, stop_other_schedulers};
 pub use leftovers::DROP_DATABASE;
 use round::{Memory, Outcome};
 use saved::Saved;
@@ -190,44 +193,6 @@ pub async fn drop_leftover(member: &NdbMember, name: &str) -> Result<()> {
     if is_open_primary(member) && head.term != 0 && head.term == saved.term {
         leftovers::drop_database(&mut session, name, leftovers::Local::Absent).await?;
     }
-    Ok(())
-}
-
-/// Starts the event scheduler if this node is the owner. No other scheduler may be running.
-pub async fn start_scheduler(member: &NdbMember, session: &mut Session) -> Result<()> {
-    let _round = member.catalog.memory.lock().await;
-    let mut saved = Saved::read(member)?;
-    let head = if is_used(member) { store::head(session).await? } else { Default::default() };
-    if !is_primary(member) || head.version != 0 && (head.term == 0 || head.term != saved.term) {
-        return Ok(());
-    }
-    if saved.doubts_events {
-        expire_events(member, session).await?;
-        saved.doubts_events = false;
-        saved.write(member)?;
-    }
-    session.set_scheduler(true).await?;
-    Ok(())
-}
-
-/// Keeps the one-time events that are due from running, because the previous primary may have run them.
-async fn expire_events(member: &NdbMember, session: &mut Session) -> Result<()> {
-    let query = "SELECT EVENT_SCHEMA, EVENT_NAME FROM information_schema.EVENTS \
-        WHERE STATUS = 'ENABLED' AND CONVERT_TZ(EXECUTE_AT, TIME_ZONE, '+00:00') <= UTC_TIMESTAMP()";
-    let mut due = Vec::new();
-    for [schema, name] in rows(session, query).await? {
-        let statements = definitions::program(session, "EVENT", &schema, &name).await?;
-        due.push(Definition { name: format!("event {schema}.{name}"), statements });
-    }
-    if due.is_empty() {
-        return Ok(());
-    }
-    let why = "these events were due at a failover, and the new primary did not run them, because the old one may have";
-    saved::ask_for_review(member, why, &due)?;
-    // An event that is created after its second is dropped or disabled, as one that has run is.
-    session.run(["DO SLEEP(1)"]).await?;
-    let errors = definitions::create(session, &due).await?;
-    ensure!(errors.is_empty(), "{}", sample(&errors));
     Ok(())
 }
 

@@ -104,6 +104,10 @@ pub async fn run(
     if head.version == 0 && role != Role::Owner {
         return Ok(Outcome::default());
     }
+    if role != Role::Owner {
+        // A failed primary would run an event again that this round creates.
+        session.set_scheduler(false).await?;
+    }
     let (entries, scan) = (store::entries(session).await?, memory.reader.scan(session).await?);
     let known = BTreeMap::from_iter(saved.known.iter().cloned());
     let round = Round {

@@ -239,6 +239,9 @@ fn changes_that_a_failed_primary_did_not_publish_are_copied_late_or_reported() {
     administer(&cluster, "b", "DROP USER late");
     until_shows(&cluster, "b", "SELECT id FROM t.w", "110\n");
 
+    for member in ["a", "b"] {
+        administer(&cluster, member, "SET GLOBAL log_output = 'TABLE', GLOBAL general_log = ON");
+    }
     cluster.run("a");
     review(&cluster, "a", "account 'late'@'%'");
     cluster.until_condition_ends(Condition::NdbObjectsNotCopied);
@@ -249,6 +252,16 @@ fn changes_that_a_failed_primary_did_not_publish_are_copied_late_or_reported() {
     }
     until_shows(&cluster, "b", "SELECT @@event_scheduler", "ON\n");
     assert_eq!(administer(&cluster, "b", "SELECT id FROM t.w"), "110\n");
+    // An event runs twice only if it is due between these statements, so their order is checked.
+    let first = |member, pattern| -> Option<f64> {
+        let query = format!(
+            "SELECT UNIX_TIMESTAMP(MIN(event_time)) FROM mysql.general_log WHERE argument LIKE '{pattern}'"
+        );
+        administer(&cluster, member, &query).trim().parse().ok()
+    };
+    let stopped = first("a", "SET GLOBAL event_scheduler = OFF").unwrap();
+    assert!(stopped < first("b", "SET GLOBAL event_scheduler = ON").unwrap());
+    assert!(first("a", "CREATE %EVENT %once%").is_none_or(|created| stopped < created));
 }
 
 #[test]
