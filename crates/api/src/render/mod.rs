@@ -23,7 +23,7 @@ use crate::{
     units::{show_ms, show_time_short},
 };
 use paint::{Paint, wrap};
-use sempre_model::condition::Severity;
+use sempre_model::condition::{Condition, Severity};
 
 /// The minimum output width, in columns.
 pub const WIDTH_MIN: u16 = 40;
@@ -104,8 +104,13 @@ fn headline(status: &Status, paint: Paint, width: u16) -> Vec<String> {
         return vec![first];
     }
     let mut facts = vec![format!("generation {}", status.generation)];
-    if status.phase != ClusterPhase::Serving {
-        facts.push(status.phase.to_string());
+    match status.phase {
+        ClusterPhase::Serving => {}
+        _ if status.has(Condition::UpgradeRunning) => facts.push("upgrading".into()),
+        ClusterPhase::Promoting if !status.has(Condition::Promoting) => {
+            facts.push("starting".into())
+        }
+        phase => facts.push(phase.to_string()),
     }
     facts.push(match (&status.primary, &status.lease) {
         (Some(primary), Some(lease)) => format!(

@@ -43,7 +43,7 @@ use crate::{
 };
 use sempre_model::{
     Engine, FeatureLevel, Member, MemberId, Phase, SyncSet, backup::InPlace,
-    cluster_state::Switchover, policy::Durability,
+    cluster_state::Switchover, condition::Condition, policy::Durability,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::{
@@ -154,10 +154,16 @@ fn phase_schema() -> ObjectBuilder {
     ObjectBuilder::new()
         .schema_type(Type::String)
         .enum_values(Some(["forming", "serving", "handing over", "fencing", "promoting", "following"]))
-        .description(Some("The cluster's phase. `handing over` is the first step of a switchover, and `following` is the phase of a standby site."))
+        .description(Some("The cluster's phase. `handing over` is the first step of a switchover. In `promoting`, the chosen primary starts to serve; \
+             it can be the former one. `following` is the phase of a standby site."))
 }
 
 impl Status {
+    /// Whether a warning has this condition.
+    pub fn has(&self, condition: Condition) -> bool {
+        self.oddities.iter().any(|warning| warning.is(condition))
+    }
+
     /// Whether the members have a primary to replicate from, at this site or at the other.
     pub fn has_writable_source(&self) -> bool {
         let other = self.site.as_ref().and_then(|site| site.other.as_ref());

@@ -143,6 +143,11 @@ fn cluster(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
             evidence.join("; "),
             since(snapshot, *began_unix_ms, vacancy_advice(snapshot, status)),
         )),
+        Phase::Promoting { from, evidence, began_unix_ms, .. } if *from == record.primary => found.push(Condition::PrimaryNotServing.warning(
+            "writes are unavailable: the primary is starting again",
+            evidence.join("; "),
+            since(snapshot, *began_unix_ms, "wait; if this persists, check the warnings about each member"),
+        )),
         Phase::Promoting { evidence, began_unix_ms, .. } => found.push(Condition::Promoting.warning(
             "writes are unavailable: the new primary is being promoted",
             evidence.join("; "),
@@ -280,28 +285,33 @@ fn has_no_copy(snapshot: &Snapshot) -> bool {
 
 /// The warning for a change of primary that is part of a major upgrade, which promotes no standby.
 ///
-/// An upgrade that was aborted, or whose primary does not serve in the time for which clients are
-/// held, is an ordinary outage.
+/// Only the cluster state decides whether it is such a change. An unreachable member and a lost
+/// quorum have their own warnings. An upgrade that was aborted, or whose primary does not serve in
+/// the time for which clients are held, is an ordinary outage.
 fn upgrade(snapshot: &Snapshot) -> Option<Warning> {
     let record = &snapshot.record;
-    let upgrade = record.upgrades.last.as_ref().filter(|it| !snapshot.is_silent(&it.primary))?;
+    let upgrade = record.upgrades.last.as_ref()?;
+    let primary = &upgrade.primary;
     let is_own = record.generation == upgrade.generation && upgrade.failure.is_none();
     let (began_unix_ms, is_part) = match &record.phase {
         Phase::HandingOver { began_unix_ms, .. } => (began_unix_ms, upgrade.ended.is_none()),
         Phase::Fencing { began_unix_ms, .. } => (began_unix_ms, is_own),
-        Phase::Promoting { began_unix_ms, .. } => (began_unix_ms, is_own),
+        Phase::Promoting { began_unix_ms, .. } => {
+            (began_unix_ms, is_own && record.primary.as_ref() == Some(primary))
+        }
         _ => return None,
     };
     let took_ms = snapshot.now_unix_ms.saturating_sub(*began_unix_ms);
     let is_stuck = upgrade.ended.is_some() && took_ms > record.policy.route_hold_timeout_ms;
     let step = if upgrade.ended.is_some() { "start the new version" } else { "convert their data" };
-    (is_part && !is_stuck && snapshot.has_quorum()).then(|| {
+    let unless = if snapshot.is_silent(primary) { " unless it remains unreachable" } else { "" };
+    (is_part && !is_stuck).then(|| {
         Condition::UpgradeRunning.warning(
             format!(
                 "writes are unavailable: the upgrade to version {} is in progress",
                 upgrade.major
             ),
-            format!("the members {step}, and {} stays the primary", upgrade.primary),
+            format!("the members {step}, and {primary} stays the primary{unless}"),
             since(snapshot, *began_unix_ms, "wait; `sempre operations` shows its progress"),
         )
     })

@@ -262,13 +262,27 @@ fn major_upgrade_announces_no_promotion() {
         evidence: Vec::new(),
     };
     let commit = Change::Upgrade(UpgradeChange::Commit { version });
-    for (change, outage) in [(commit, Condition::NoPrimary), (promote, Condition::Promoting)] {
+    for (change, outage) in
+        [(commit, Condition::NoPrimary), (promote, Condition::PrimaryNotServing)]
+    {
         apply(&mut snapshot, change);
+        let mut cut_off = Snapshot { me: id("m2"), raft_leader: None, ..snapshot.clone() };
+        cut_off.seen.clear();
+        assert!(has(&cut_off, Condition::NoQuorum) && has(&cut_off, Condition::MemberSilent));
+        assert!(has(&cut_off, Condition::UpgradeRunning) && !has(&cut_off, outage));
+        for snapshot in [&snapshot, &cut_off] {
+            let text = render_status(&status(snapshot), false, 200);
+            assert!(text.contains("upgrading") && !text.contains("promot"), "{text}");
+        }
         assert!(has(&snapshot, Condition::UpgradeRunning) && !has(&snapshot, outage));
         let mut stuck = snapshot.clone();
         stuck.now_unix_ms = NOW + stuck.record.policy.route_hold_timeout_ms + 1;
         assert!(has(&stuck, outage) && !has(&stuck, Condition::UpgradeRunning));
+        assert!(!has(&stuck, Condition::Promoting));
     }
+    // A standby that replaces the primary after the commit is promoted.
+    change_record(&mut snapshot, |state| state.primary = Some(id("m2")));
+    assert!(has(&snapshot, Condition::Promoting) && !has(&snapshot, Condition::UpgradeRunning));
 }
 
 #[test]

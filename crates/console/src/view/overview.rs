@@ -11,7 +11,7 @@ use sempre_api::{
     status::{MemberRole, MemberStatus, PathState},
     units::{show_ms, show_time_short},
 };
-use sempre_model::{Phase, cluster_state::Cause};
+use sempre_model::{Phase, cluster_state::Cause, condition::Condition};
 
 /// The number of events next to the picture.
 const RECENT_EVENTS: usize = 3;
@@ -78,6 +78,10 @@ fn headline(view: &View) -> (Tone, String) {
     let (tone, text) = match &view.snapshot.record.phase {
         _ if view.is_cut_off() && !sees_writes => (Tone::Bad, "The cluster's state is unknown"),
         Phase::Forming => (Tone::Warn, "The cluster has no primary yet"),
+        _ if status.has(Condition::UpgradeRunning) => (Tone::Warn, "Upgrading: writes are held"),
+        Phase::Promoting { .. } if !status.has(Condition::Promoting) => {
+            (Tone::Bad, "The primary is starting again: writes are unavailable")
+        }
         Phase::HandingOver { to, .. } => {
             return (Tone::Warn, format!("Switching over from {primary} to {to}"));
         }

@@ -85,8 +85,8 @@ conditions! {
         Promoting = "promoting", Critical, Wait;
         /// The primary has no confirmed lease. It renews the lease, or a failover follows.
         NoLease = "no_lease", Critical, Wait;
-        /// The database of the primary is down, and no failover has begun. In a replica set, the
-        /// primary is unreachable, has stepped down, or hears no majority.
+        /// The database of the primary is down or starts again, and no other member replaces it. In
+        /// a replica set, the primary is unreachable, has stepped down, or hears no majority.
         PrimaryNotServing = "primary_not_serving", Critical, Wait;
         /// The primary runs, but no standby replicates from it. The usual cause is a firewall that
         /// closes its database port.

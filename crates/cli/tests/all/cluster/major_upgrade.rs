@@ -27,6 +27,9 @@ const V17: &str = "/var/tmp/sempre-postgresql-17/bin";
 const V18: &str = "/var/tmp/sempre-postgresql-18/bin";
 const V19: &str = "/var/tmp/sempre-postgresql-19/bin";
 const MEMBERS: [&str; 3] = ["m1", "m2", "m3"];
+/// A script for [`wrapped`] that creates the file `linked`, and then waits for the file `go`.
+const AWAIT_GO: &str =
+    "touch linked; home=$PWD; cd \"$OLDPWD\"; until [ -e \"$home/go\" ]; do sleep 0.1; done";
 
 /// One session that never reconnects. It writes with a prepared statement and checks a setting.
 struct Session(Arc<(AtomicBool, AtomicI64)>, JoinHandle<Duration>);
@@ -116,9 +119,7 @@ fn wrapped(cluster: &Cluster, name: &str, after: &str) -> String {
 
 /// Starts an upgrade that waits for the file `go` after the old data directory has been disabled.
 fn suspended(cluster: &Cluster, name: &str) -> (Child, PathBuf) {
-    let script =
-        "touch linked; home=$PWD; cd \"$OLDPWD\"; until [ -e \"$home/go\" ]; do sleep 0.1; done";
-    let dir = wrapped(cluster, name, script);
+    let dir = wrapped(cluster, name, AWAIT_GO);
     let mut command = sempre();
     command.arg("--config").arg(&cluster.member("m3").config).stdout(Stdio::null());
     let mut child = command.args(["upgrade", "--yes", "--bin-dir", &dir]).spawn().unwrap();
@@ -378,7 +379,7 @@ mod smoke {
     use super::*;
 
     #[test]
-    #[ignore = "needs PostgreSQL 16 or earlier and newer PostgreSQL versions: upgrades to 17"]
+    #[ignore = "needs PostgreSQL 16 or earlier and newer PostgreSQL versions: upgrades to 18"]
     fn upgrade_keeps_sessions_rows_standbys_and_backups() {
         let mut cluster = start(None);
         let repository = cluster.shared_dir("repository");
@@ -396,13 +397,17 @@ mod smoke {
         let before = sql(&cluster, "select pg_current_wal_lsn()");
         let seen = cluster.events().len();
 
-        let mut shown = BTreeSet::new();
+        // The upgrade does not end before the status has shown it.
+        let (dir, mut shown) = (wrapped(&cluster, "gated", AWAIT_GO), BTreeSet::new());
         std::thread::scope(|scope| {
-            let command = scope.spawn(|| upgrade(&cluster, V17));
+            let command = scope.spawn(|| upgrade(&cluster, &dir));
             while !command.is_finished() {
                 let status = cluster.status().unwrap_or_default();
                 let warnings = status["oddities"].as_array().into_iter().flatten();
                 shown.extend(warnings.map(|it| it["id"].as_str().unwrap().to_owned()));
+                if shown.contains("upgrade_running") {
+                    fs::write(Path::new(&dir).join("go"), "").unwrap();
+                }
                 std::thread::sleep(Duration::from_millis(50));
             }
         });
@@ -429,7 +434,7 @@ mod smoke {
         assert!(fs::read_to_string(target.join("PG_VERSION")).unwrap().trim() < "17");
         let target = cluster.folder.path().join("latest");
         cluster.ok(&["restore", "--target", target.to_str().unwrap()]);
-        assert_eq!(fs::read_to_string(target.join("PG_VERSION")).unwrap().trim(), "17");
+        assert_eq!(fs::read_to_string(target.join("PG_VERSION")).unwrap().trim(), "18");
         assert_eq!(cluster.operation("upgrade")["state"], "succeeded");
 
         // A restarted member finds the new binaries, and can become the primary.
@@ -439,6 +444,6 @@ mod smoke {
         cluster.until("m2 runs", |c| c.try_sql("m2", "select 1").ok());
         cluster.until_healthy();
         cluster.switchover(&["--to", "m2"]);
-        session.finish(&cluster, "17");
+        session.finish(&cluster, "18");
     }
 }
