@@ -10,8 +10,7 @@ use sempre_member::{
 use sempre_model::Engine;
 use serde::{Deserialize, Serialize};
 use std::{
-    fs::{self, File},
-    io,
+    fs, io,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
@@ -102,7 +101,7 @@ pub fn salvage(dir: &MemberDir) -> Result<Option<String>> {
         // The data directory may be on another file system.
         fs::copy(file, &to).with_context(|| format!("cannot copy {}", file.display()))?;
         for path in [&to, parent, &target, &dir.salvage()] {
-            File::open(path)?.sync_all()?;
+            sempre_fs_util::sync(path)?;
         }
         fs::remove_file(file)?;
     }

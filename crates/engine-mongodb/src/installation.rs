@@ -45,8 +45,9 @@ impl Installation {
                 .context("there is no `mongod` in PATH")?,
         };
         let program = std::path::absolute(program)?;
-        let output = Command::new(&program).arg("--version").stdin(Stdio::null()).output();
-        let output = output.with_context(|| format!("cannot run {}", program.display()))?;
+        let run = || Command::new(&program).arg("--version").stdin(Stdio::null()).output();
+        let output = sempre_fs_util::run_blocking(run)
+            .with_context(|| format!("cannot run {}", program.display()))?;
         let Some(version) = parse_version(&String::from_utf8_lossy(&output.stdout)) else {
             let error = String::from_utf8_lossy(&output.stderr);
             bail!("{} printed no version ({}): {}", program.display(), output.status, error.trim());

@@ -122,8 +122,9 @@ impl Programs {
 
 /// The version of the NDB program at a path.
 pub fn version_of(path: &Path) -> Result<u32> {
-    let output = std::process::Command::new(path).args(["--no-defaults", "--version"]).output();
-    let output = output.with_context(|| format!("could not run {}", path.display()))?;
+    let run = || std::process::Command::new(path).args(["--no-defaults", "--version"]).output();
+    let output = sempre_fs_util::run_blocking(run)
+        .with_context(|| format!("could not run {}", path.display()))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let version = text
         .split([' ', ',', '\n'])

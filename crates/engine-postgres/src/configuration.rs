@@ -65,7 +65,7 @@ pub async fn check_restart(server: &PostgresServer) -> Result<()> {
     let instance: &Instance = &server.instance;
     let record = server.record();
     let running = &instance.installation;
-    let installed = sempre_fs_util::run_blocking(|| Installation::at(&running.bin_dir))?;
+    let installed = Installation::at(&running.bin_dir)?;
     ensure!(
         installed.major == running.major,
         "{} now has PostgreSQL {}, but the data directory has version {}",

@@ -197,7 +197,9 @@ impl PostgresJob {
                 }
                 return self.update(|applied| applied.conversion = Some(own));
             }
-            UpgradeStep::Install if is_ready => server.upgrade_files().install(),
+            UpgradeStep::Install if is_ready => {
+                sempre_fs_util::run_blocking(|| server.upgrade_files().install())
+            }
             // A restarted agent acted on an outdated cluster state. It had installed the data before.
             UpgradeStep::Install => Ok(()),
             UpgradeStep::Undo if server.is_running() => Ok(()),

@@ -81,9 +81,9 @@ pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs blocking work that may take minutes, such as removing a database. The other tasks of this
-/// thread move to another thread, because one of them may be renewing leases. The work stays in the
-/// calling task, so that an aborted task leaves no work running alongside its successor.
+/// Runs work that waits for a disk or for another program. The other tasks of this thread move to
+/// another thread, because they send heartbeats and renew leases. The work stays in the calling
+/// task, so that an aborted task leaves no work running alongside its successor.
 pub fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => block_in_place(work),
@@ -217,7 +217,7 @@ fn refill(dir: &Path, fill: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         remove_entry(&dir.join(name))?;
     }
     fill()?;
-    syncfs(File::open(dir)?)?;
+    sync_file_system(dir)?;
     fs::remove_file(&part)?;
     sync(dir)
 }
@@ -251,8 +251,14 @@ pub fn is_staging(name: &OsStr) -> bool {
     name.as_encoded_bytes().starts_with(PREFIX.as_bytes())
 }
 
-fn sync(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
+/// Flushes a file or a directory. A slow disk delays only the calling task.
+pub fn sync(path: &Path) -> io::Result<()> {
+    run_blocking(|| File::open(path)?.sync_all())
+}
+
+/// Like [`sync`], for the whole file system. That covers files which other processes wrote.
+pub fn sync_file_system(path: &Path) -> io::Result<()> {
+    run_blocking(|| Ok(syncfs(File::open(path)?)?))
 }
 
 #[cfg(test)]

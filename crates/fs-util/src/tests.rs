@@ -230,3 +230,21 @@ fn old_data_are_not_kept_without_room() {
     remove(&dir).unwrap();
     assert!(!dir.exists() && !beside(&dir, "old").exists());
 }
+
+/// A named pipe stands in for a slow disk: it cannot be opened until another task opens it too.
+#[test]
+fn flush_does_not_block_the_other_tasks_of_its_thread() {
+    let root = tempfile::tempdir().unwrap();
+    let pipe = root.path().join("pipe");
+    rustix::fs::mkfifoat(CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
+    let (sender, flushed) = std::sync::mpsc::channel();
+    runtime.spawn(async move {
+        let same = pipe.clone();
+        tokio::spawn(async move { File::options().write(true).open(same).unwrap() });
+        sender.send(sync(&pipe).unwrap_err().kind()).unwrap();
+    });
+    let result = flushed.recv_timeout(Duration::from_secs(60));
+    runtime.shutdown_background();
+    assert_eq!(result, Ok(ErrorKind::InvalidInput));
+}

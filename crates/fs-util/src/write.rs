@@ -1,5 +1,6 @@
 //! Atomic replacement of a file.
 
+use crate::run_blocking;
 use rustix::fs::{CWD, Mode, OFlags, RenameFlags, open};
 use std::{
     fs::{self, File},
@@ -18,10 +19,11 @@ pub const TEMPORARY_EXTENSION: &str = "sempre-tmp";
 /// Creates or replaces a file. After a crash or an error, it has the old or the new content.
 ///
 /// The file is always a new one: it belongs to this process and has `mode`, less the umask. A
-/// symbolic link at `path` is replaced, not followed. Writes to one path must not overlap.
+/// symbolic link at `path` is replaced, not followed. Writes to one path must not overlap. A slow
+/// disk delays only the calling task.
 pub fn write_durably(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let _old = OldFile::hold(path);
-    write(path, content, mode, File::sync_all)?;
+    run_blocking(|| write(path, content, mode, File::sync_all))?;
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     crate::sync(parent.unwrap_or(Path::new(".")))
 }
@@ -30,7 +32,7 @@ pub fn write_durably(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 /// stale or empty.
 pub fn write_unsynced(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let _old = OldFile::hold(path);
-    write(path, content, mode, |_| Ok(()))
+    run_blocking(|| write(path, content, mode, |_| Ok(())))
 }
 
 /// Keeps a file that is being replaced, and lets another thread free it.

@@ -293,8 +293,7 @@ pub fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<(), DirError> 
 
 /// Replaces a file atomically and durably. A disk that hangs blocks only the calling task.
 pub fn write_file(path: &Path, bytes: &[u8]) -> Result<(), DirError> {
-    let write = || sempre_fs_util::write_durably(path, bytes, 0o600);
-    sempre_fs_util::run_blocking(write).map_err(|source| DirError::Io {
+    sempre_fs_util::write_durably(path, bytes, 0o600).map_err(|source| DirError::Io {
         operation: "write",
         path: path.to_owned(),
         source,

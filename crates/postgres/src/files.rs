@@ -3,7 +3,7 @@
 use crate::{Error, Result};
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
+    fs,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{Path, PathBuf},
@@ -19,7 +19,7 @@ pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 
 /// Makes the creations, renames and removals in a directory durable.
 pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
-    File::open(dir).and_then(|d| d.sync_all()).map_err(Error::io("sync", dir))
+    sempre_fs_util::sync(dir).map_err(Error::io("sync", dir))
 }
 
 /// Syncs the directory that contains `path`.

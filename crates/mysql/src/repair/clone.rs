@@ -49,7 +49,7 @@ impl Instance {
         session.run(["RESET REPLICA ALL"]).await?;
         // The removal is synced, because later relay logs may hold acknowledged commits.
         std::fs::remove_file(&marker)
-            .and_then(|()| std::fs::File::open(data)?.sync_all())
+            .and_then(|()| sempre_fs_util::sync(data))
             .map_err(Error::io("remove", &marker))
     }
 

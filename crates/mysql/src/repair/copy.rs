@@ -140,8 +140,7 @@ pub(crate) fn remove(dir: &Path) -> Result<()> {
 
 /// Syncs the whole file system, which covers files that other processes wrote.
 fn sync_all_below(dir: &Path) -> Result<()> {
-    let file = fs::File::open(dir).map_err(Error::io("open", dir))?;
-    nix::unistd::syncfs(file).map_err(|e| Error::io("sync", dir)(e.into()))
+    sempre_fs_util::sync_file_system(dir).map_err(Error::io("sync", dir))
 }
 
 impl Source {

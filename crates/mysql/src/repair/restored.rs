@@ -44,9 +44,9 @@ impl Instance {
         let path = dir.join(OUTSIDE_GROUP);
         match fs::remove_file(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed
-                .and_then(|()| fs::File::open(dir)?.sync_all())
-                .map_err(Error::io("remove", &path)),
+            removed => {
+                removed.and_then(|()| sempre_fs_util::sync(dir)).map_err(Error::io("remove", &path))
+            }
         }
     }
 }

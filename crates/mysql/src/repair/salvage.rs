@@ -110,9 +110,9 @@ fn keep(export: &Path, name: &str) -> io::Result<PathBuf> {
     for line in BufReader::new(&file).split(b'\n') {
         hash.write(&line?);
     }
-    file.sync_all()?;
+    sempre_fs_util::sync(export)?;
     let path = export.with_file_name(format!("{name}-{:016x}.sql", hash.finish()));
     fs::rename(export, &path)?;
-    File::open(path.with_file_name("."))?.sync_all()?;
+    sempre_fs_util::sync(&path.with_file_name("."))?;
     Ok(path)
 }

@@ -94,9 +94,7 @@ impl Instance {
         sync.arg("-f").arg(&partial);
         finish("sync", sync).await?;
         fs::rename(&partial, &saved).map_err(Error::io("rename", &partial))?;
-        fs::File::open(salvage)
-            .and_then(|dir| dir.sync_all())
-            .map_err(Error::io("sync", salvage))?;
+        sempre_fs_util::sync(salvage).map_err(Error::io("sync", salvage))?;
         Ok(saved)
     }
 

@@ -147,10 +147,10 @@ fn requirements(flavour: Flavour) -> &'static Requirements {
 
 /// Parses "mariadbd  Ver 10.11.19-MariaDB ..." or "mysqld  Ver 9.7.4 for Linux ...".
 fn release_of(flavour: Flavour, program: &Path) -> Result<(u32, u32)> {
-    let output = std::process::Command::new(program)
-        .args(["--no-defaults", "--version"])
-        .output()
-        .map_err(Error::io("run", program))?;
+    let mut command = std::process::Command::new(program);
+    command.args(["--no-defaults", "--version"]);
+    let output =
+        sempre_fs_util::run_blocking(|| command.output()).map_err(Error::io("run", program))?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let version = text.split("Ver ").nth(1).unwrap_or_default();
     match release_in(version) {

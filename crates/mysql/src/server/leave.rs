@@ -56,7 +56,7 @@ impl Instance {
                 fs::remove_file(&path).map_err(Error::io("remove", &path))?;
             }
         }
-        fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(Error::io("sync", dir))
+        sempre_fs_util::sync(dir).map_err(Error::io("sync", dir))
     }
 }
 

@@ -38,8 +38,8 @@ impl Instance {
         let (path, offset) = (dir.join(last), fork.0 % bytes);
         let file = fs::File::options().write(true).open(&path).map_err(Error::io("open", &path))?;
         let zeros = vec![0; (bytes - offset) as usize];
-        let written = file.write_all_at(&zeros, offset).and_then(|()| file.sync_all());
-        written.map_err(Error::io("write", &path))?;
+        let write = || file.write_all_at(&zeros, offset).and_then(|()| file.sync_all());
+        sempre_fs_util::run_blocking(write).map_err(Error::io("write", &path))?;
         Ok(true)
     }
 }

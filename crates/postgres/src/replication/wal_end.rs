@@ -44,7 +44,8 @@ pub(crate) fn confirm(
     let program = installation.program("pg_waldump");
     let mut dump = command::command(&program);
     dump.args(["--timeline=1", "--limit=1", "--start", &end.to_string(), "--path"]).arg(dir.path());
-    let output = dump.as_std_mut().output().map_err(Error::io("run", &program))?;
+    let output = sempre_fs_util::run_blocking(|| dump.as_std_mut().output())
+        .map_err(Error::io("run", &program))?;
     let errors = String::from_utf8_lossy(&output.stderr);
     if output.stdout.is_empty() && NO_RECORD.iter().any(|text| errors.contains(*text)) {
         return Ok(());

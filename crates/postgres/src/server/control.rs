@@ -163,7 +163,8 @@ impl Instance {
         }
         let program = self.installation.program("pg_controldata");
         let mut command = command::command(&program);
-        let output = command.as_std_mut().arg("-D").arg(data_dir).output();
+        let output =
+            sempre_fs_util::run_blocking(|| command.as_std_mut().arg("-D").arg(data_dir).output());
         let output = output.map_err(Error::io("run", &program))?;
         if !output.status.success() {
             let text = String::from_utf8_lossy(&output.stderr).into_owned();

@@ -78,10 +78,9 @@ impl Installation {
             return Err(bad(format!("it has no `{missing}`")));
         }
         let program = bin_dir.join("postgres");
-        let output = std::process::Command::new(&program)
-            .arg("--version")
-            .env("LC_ALL", "C")
-            .output()
+        let mut command = std::process::Command::new(&program);
+        command.arg("--version").env("LC_ALL", "C");
+        let output = sempre_fs_util::run_blocking(|| command.output())
             .map_err(Error::io("run", &program))?;
         let text = String::from_utf8_lossy(&output.stdout);
         let version = parse_version(&text).ok_or_else(|| {

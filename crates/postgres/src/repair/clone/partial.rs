@@ -9,7 +9,7 @@ use crate::{
     },
 };
 use sempre_fs_util::{bytes_below, run_blocking};
-use std::{collections::BTreeSet, fs::File, os::unix::fs::symlink, path::PathBuf};
+use std::{collections::BTreeSet, os::unix::fs::symlink, path::PathBuf};
 
 /// A clone that has received less begins again.
 const RESUME_BYTES_MIN: u64 = 64 << 20;
@@ -118,7 +118,7 @@ impl Instance {
         let value = completed?;
         let dirs = clone.tablespaces.iter().chain(&clone.wal).chain([&clone.dir]);
         for dir in dirs.filter(|dir| dir.exists()) {
-            let synced = run_blocking(|| Ok(rustix::fs::syncfs(File::open(dir)?)?));
+            let synced = sempre_fs_util::sync_file_system(dir);
             synced.map_err(Error::io("sync", dir))?;
         }
         self.install_clone().map(|()| value)
