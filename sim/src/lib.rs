@@ -6,7 +6,7 @@
 //!
 //! | module | simulates | how it is harsher than reality |
 //! |---|---|---|
-//! | [`raft`] | openraft, which [`record`] tests separately | no PreVote and no leader stickiness, so leaders change more often |
+//! | [`raft`] | openraft, which `record` tests separately | no PreVote and no leader stickiness, so leaders change more often |
 //! | [`agent`], [`observe`], [`deciding`], [`steps`] | the control loop's timers and I/O, the database watcher and the executor | crashes and pauses between any two stages of a step |
 //! | [`world::Guard`] | the guard | can be paused or killed on its own |
 //! | [`database`], [`engine`] | PostgreSQL | a reload reaches each walsender at a different time; power failures lose unflushed data; two members can choose the same timeline; some runs have errant transactions, as on MariaDB |
@@ -33,7 +33,7 @@
 //! * A starting agent tells its database in a group whether to accept writes, because an earlier
 //!   incarnation may have done only half of that.
 //!
-//! Limits: a Raft node whose disk fails is only slow here, while in [`record`] it stops. A killed
+//! Limits: a Raft node whose disk fails is only slow here, while in `record` it stops. A killed
 //! database always ends within the lease margin. The agent sees the current status of a paused
 //! guard, and learns of no rejected proposal.
 
@@ -58,6 +58,7 @@ mod operations;
 pub mod oracle;
 pub mod outsiders;
 pub mod raft;
+#[cfg(feature = "raft")]
 pub mod record;
 pub mod replica_set;
 pub mod rng;

@@ -2,9 +2,11 @@
 
 use clap::Parser;
 use sempre_decide::{group, leader, member};
+#[cfg(feature = "raft")]
+use sempre_sim::record;
 use sempre_sim::{
-    Bug, Outcome, Scenario, record, replica_set, run_operations, run_scenario, run_sites,
-    run_these, run_tie_breaker, sites, stats::Stats, tie_breaker,
+    Bug, Outcome, Scenario, replica_set, run_operations, run_scenario, run_sites, run_these,
+    run_tie_breaker, sites, stats::Stats, tie_breaker,
 };
 use std::{process::ExitCode, time::Instant};
 
@@ -73,11 +75,16 @@ impl Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    if args.raft && !cfg!(feature = "raft") {
+        eprintln!("this build has no Raft simulator; run `cargo xtask sim --raft`");
+        return ExitCode::FAILURE;
+    }
     if let Some(seed) = args.seed {
         let seen = match args.raft {
+            #[cfg(feature = "raft")]
             true => Seen::from(record::run(seed, None, args.trace)),
-            false if args.replica_sets => Seen::from(replica_set::run(seed, args.trace)),
-            false => Seen::from(run_scenario(args.scenario(seed), args.trace)),
+            _ if args.replica_sets => Seen::from(replica_set::run(seed, args.trace)),
+            _ => Seen::from(run_scenario(args.scenario(seed), args.trace)),
         };
         println!("seed {seed}: trace {:016x}", seen.hash);
         if seen.violation.is_some() {
@@ -105,6 +112,7 @@ impl From<Outcome> for Seen {
     }
 }
 
+#[cfg(feature = "raft")]
 impl From<record::Outcome> for Seen {
     fn from(outcome: record::Outcome) -> Self {
         let record::Outcome { seed, hash, violation, newest, stats } = outcome;
@@ -135,22 +143,23 @@ fn many(args: &Args) -> ExitCode {
         args.keep_going || failed.is_empty()
     };
     match args.raft {
+        #[cfg(feature = "raft")]
         true => record::run_many(args.from, args.seeds, threads, None, |o| done(o.into())),
-        false if args.replica_sets => {
+        _ if args.replica_sets => {
             replica_set::run_many(args.from, args.seeds, threads, |o| done(o.into()));
         }
-        false if args.operations => {
+        _ if args.operations => {
             run_operations(args.from..args.from + args.seeds, threads, |o| done(o.into()));
         }
-        false if args.has_tie_breaker() => {
+        _ if args.has_tie_breaker() => {
             run_tie_breaker(args.from..args.from + args.seeds, threads, args.bug, |o| {
                 done(o.into())
             });
         }
-        false if args.has_sites() => {
+        _ if args.has_sites() => {
             run_sites(args.from..args.from + args.seeds, threads, args.bug, |o| done(o.into()));
         }
-        false => {
+        _ => {
             let seeds = (args.from..).filter(|seed| !args.groups || Scenario::has_group(*seed));
             run_these(seeds.take(args.seeds as usize), threads, args.bug, |o| done(o.into()));
         }
@@ -190,23 +199,24 @@ fn show_short(seen: &Seen) {
 fn show_failure(args: &Args, seen: &Seen, lines: bool) {
     let seed = seen.seed;
     match args.raft {
+        #[cfg(feature = "raft")]
         true => println!("{:?}", record::Shape::new(seed, None)),
-        false if args.replica_sets => println!("{:?}", replica_set::Scenario::new(seed)),
-        false => println!("{:?}", args.scenario(seed)),
+        _ if args.replica_sets => println!("{:?}", replica_set::Scenario::new(seed)),
+        _ => println!("{:?}", args.scenario(seed)),
     }
     if lines {
         seen.newest.iter().for_each(|line| println!("  {line}"));
     }
     show_short(seen);
     let kind = match args.raft {
-        true => " --raft",
-        false if args.replica_sets => " --replica-sets",
-        false if args.has_sites() => " --sites",
-        false if args.operations => " --operations",
-        false if args.has_tie_breaker() => " --tie-breaker",
-        false => "",
+        true => " --raft --",
+        false if args.replica_sets => " -- --replica-sets",
+        false if args.has_sites() => " -- --sites",
+        false if args.operations => " -- --operations",
+        false if args.has_tie_breaker() => " -- --tie-breaker",
+        false => " --",
     };
-    println!("replay: cd sim && cargo run --release --{kind} --seed {seed} --trace");
+    println!("replay: cargo xtask sim --seed {seed}{kind} --trace");
 }
 
 /// The rules that no seed reached. With `groups`, the rules for standbys are ignored.

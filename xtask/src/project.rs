@@ -25,15 +25,7 @@ pub fn target_dir() -> PathBuf {
 pub fn cargo() -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root());
-    // The simulation is a separate workspace, but shares the target directory.
     command.env("CARGO_TARGET_DIR", target_dir());
-    command
-}
-
-/// Cargo in the simulation's directory, the only place where it reads the simulation's settings.
-pub fn sim_cargo() -> Command {
-    let mut command = cargo();
-    command.current_dir(root().join("sim"));
     command
 }
 

@@ -1,4 +1,4 @@
-//! `cargo xtask sim`: runs the simulation, which is a workspace of its own.
+//! `cargo xtask sim`: runs the simulation.
 
 use crate::project;
 use anyhow::{Context, Result};
@@ -20,21 +20,26 @@ pub struct Arguments {
     more: Vec<String>,
 }
 
-/// The command that runs the simulation.
-pub fn command(seeds: u64, seed: Option<u64>, raft: bool, more: &[String]) -> Command {
-    let mut command = project::sim_cargo();
-    command.args(["run", "--quiet", "--release", "--", "--seeds", &seeds.to_string()]);
-    if raft {
-        command.arg("--raft");
-    }
-    if let Some(seed) = seed {
-        command.args(["--seed", &seed.to_string()]);
-    }
-    command.args(more);
+/// A cargo command for the Raft simulator, and the arguments of the program that it runs. Cargo
+/// reads the simulator's compiler flags only in its directory.
+pub fn raft_cargo(subcommand: &str, arguments: &str) -> Command {
+    let mut command = project::cargo();
+    command.current_dir(project::root().join("sim")).args(subcommand.split_whitespace());
+    command
+        .args(["--profile", "raft", "--features", "raft", "--"])
+        .args(arguments.split_whitespace());
     command
 }
 
 pub fn main(arguments: &Arguments) -> Result<bool> {
-    let mut command = command(arguments.seeds, arguments.seed, arguments.raft, &arguments.more);
-    Ok(command.status().context("could not start cargo")?.success())
+    let mut command = project::cargo();
+    command.args(["run", "--quiet", "--package", "sempre-sim", "--"]);
+    if arguments.raft {
+        command = raft_cargo("run --quiet", "--raft");
+    }
+    command.args(["--seeds", &arguments.seeds.to_string()]);
+    if let Some(seed) = arguments.seed {
+        command.args(["--seed", &seed.to_string()]);
+    }
+    Ok(command.args(&arguments.more).status().context("could not start cargo")?.success())
 }

@@ -6,10 +6,11 @@ mod clock;
 mod full {
     mod bugs;
     mod coverage;
+    #[cfg(feature = "raft")]
+    mod record;
 }
 mod operations;
 mod outsiders;
-mod record;
 mod replay;
 mod replica_set;
 mod sites;

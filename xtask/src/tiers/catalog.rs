@@ -4,7 +4,7 @@ use super::{
     ignored::Reasons,
     lints,
     needs::{self, Need},
-    nextest::{self, Workspace},
+    nextest,
     unit::{Tier, Unit, Work},
 };
 use crate::{fuzz, lab, project, sim};
@@ -84,18 +84,17 @@ pub fn list(tier: Tier, first_seed: u64) -> Result<Vec<Unit>> {
     if tier == Tier::Lint {
         return Ok(lints::all());
     }
-    let tests_of_main = tests(Workspace::Main)?;
-    let versions = versions(&tests_of_main)?;
-    let simulator = simulator_tests(tier)?;
+    let tests = tests()?;
+    let versions = versions(&tests)?;
     let lab = faults()?.into_iter().chain(short_runs()).collect();
-    let all = [tests_of_main, versions, lab, lints::all(), simulator, seeds(first_seed), fuzz()?];
+    let all = [tests, versions, lab, lints::all(), seeds(first_seed), fuzz()?];
     Ok(all.into_iter().flatten().collect())
 }
 
-fn tests(workspace: Workspace) -> Result<Vec<Unit>> {
+fn tests() -> Result<Vec<Unit>> {
     let postgres_major = needs::postgres_major();
     let mut units = Vec::new();
-    for program in nextest::list(workspace)? {
+    for program in nextest::list()? {
         let (binary, reasons) = (program.binary_id, Reasons::read(&program.cwd)?);
         for (test, case) in program.testcases {
             let needs = match case.ignored {
@@ -107,26 +106,13 @@ fn tests(workspace: Workspace) -> Result<Vec<Unit>> {
             let server = needs.iter().copied().find(|need| need.selects.is_some());
             let stage = match server {
                 Some(server) => server_stage(server),
-                None if workspace == Workspace::Simulator => "tests of the simulator".into(),
                 None if binary == WHOLE_PROGRAM => "tests of the whole program".into(),
                 None => "tests of single crates".into(),
             };
             let (name, is_quick) = classify(&program.package_name, &binary, &test);
-            let work = Work::Test { workspace, binary: binary.clone(), test, server };
+            let work = Work::Test { binary: binary.clone(), test, server };
             units.push(Unit { name, tier: Tier::quick_if(is_quick), needs, stage, work });
         }
-    }
-    Ok(units)
-}
-
-/// The quick tests of the simulator are one unit, which builds them while other tests wait for
-/// their servers.
-fn simulator_tests(tier: Tier) -> Result<Vec<Unit>> {
-    let command =
-        || Workspace::Simulator.cargo("test --release --test simulation -- --skip full::");
-    let mut units = vec![Unit::command("sim::tests", command).tier(Tier::Quick)];
-    if tier == Tier::Full {
-        units.extend(tests(Workspace::Simulator)?.into_iter().filter(|unit| unit.tier == tier));
     }
     Ok(units)
 }
@@ -154,15 +140,15 @@ fn versions(tests: &[Unit]) -> Result<Vec<Unit>> {
         let (prefix, before) = (format!("scenario::{engine}_"), units.len());
         for unit in tests {
             if let Some(rest) = unit.name.strip_prefix(&prefix)
-                && let Work::Test { workspace, binary, test, .. } = &unit.work
+                && let Work::Test { binary, test, .. } = &unit.work
             {
-                let (workspace, binary, test) = (*workspace, binary.clone(), test.clone());
+                let (binary, test) = (binary.clone(), test.clone());
                 units.push(Unit {
                     name: format!("versions::{engine}::{version}::{rest}"),
                     tier: Tier::Full,
                     needs: [&unit.needs[..], &[server]].concat(),
                     stage: server_stage(server),
-                    work: Work::Test { workspace, binary, test, server: Some(server) },
+                    work: Work::Test { binary, test, server: Some(server) },
                 });
             }
         }
@@ -266,14 +252,22 @@ fn words(text: &str) -> Vec<String> {
 }
 
 fn seeds(first: u64) -> Vec<Unit> {
-    let batch = |name: &str, option: &str, from: u64, count: u64| {
-        let options = words(&format!("{option} --from {from}"));
-        Unit::command(&format!("sim::{name}"), move || sim::command(count, None, false, &options))
+    let batch = |name: &str, option: &'static str, from: u64, count: u64| {
+        let options = format!("{option} --from {from} --seeds {count}");
+        Unit::command(&format!("sim::{name}"), move || {
+            if option == "--raft" {
+                return sim::raft_cargo("run --quiet", &options);
+            }
+            let mut command = Command::new(project::target_dir().join("debug/sempre-sim"));
+            command.args(words(&options));
+            command
+        })
     };
     let mut units = vec![
         batch("fixed_seeds::clusters", "", 0, 100).tier(Tier::Quick),
         batch("fixed_seeds::operations", "--operations", 0, 60).tier(Tier::Quick),
-        batch("fixed_seeds::raft", "--raft", 0, 10).tier(Tier::Quick),
+        batch("fixed_seeds::raft", "--raft", 0, 10),
+        Unit::command("sim::raft", || sim::raft_cargo("test --test simulation", "record::")),
     ];
     for number in 0..BATCHES {
         for (name, option, count) in SIMULATIONS {

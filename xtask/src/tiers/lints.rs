@@ -2,9 +2,10 @@
 
 use super::{
     needs::{self, CARGO_DENY, DRIVERS, FRAMEWORKS, LINTERS, MDBOOK, SHELLCHECK},
-    nextest::Workspace::{self, Main, Simulator},
+    nextest,
     unit::{Tier::Lint, Unit},
 };
+use crate::sim;
 
 const SHELL: &str = "shellcheck .ci/run scripts/*.sh packaging/qemu-export.sh \
     packaging/debian/post* packaging/debian/prerm crates/bare-metal/src/*.sh \
@@ -26,10 +27,10 @@ const JAVASCRIPT: &str = r#"
         scripts/*.cjs crates/cli/tests/all/*/*.cjs crates/console/assets/console.js"#;
 const FUZZ: &str = "--manifest-path crates/wire/fuzz/Cargo.toml";
 
-fn cargo(name: &str, workspace: Workspace, words: &str) -> Unit {
+fn cargo(name: &str, words: &str) -> Unit {
     let words = words.to_owned();
     Unit::command(&format!("lints::{name}"), move || {
-        let mut command = workspace.cargo(&words);
+        let mut command = nextest::cargo(&words);
         command.env("RUSTDOCFLAGS", "-D warnings");
         command
     })
@@ -44,25 +45,23 @@ pub fn all() -> Vec<Unit> {
     let doc = "doc --keep-going --no-deps --lib --examples";
     let binaries = "--bin sempre --bin sempre-fetch-wal --bin xtask";
     vec![
-        cargo("format::workspace", Main, "fmt --all --check").tier(Lint),
-        cargo("format::simulator", Simulator, "fmt --check").tier(Lint),
-        cargo("format::fuzz", Main, &format!("fmt --check {FUZZ}")).tier(Lint),
+        cargo("format::workspace", "fmt --all --check").tier(Lint),
+        cargo("format::fuzz", &format!("fmt --check {FUZZ}")).tier(Lint),
         script("shell", SHELL).needs(&[&SHELLCHECK]).tier(Lint),
         script("python", PYTHON).needs(&[&LINTERS, &DRIVERS]).tier(Lint),
         script("framework_types", FRAMEWORK_TYPES).needs(&[&LINTERS, &FRAMEWORKS]),
         script("javascript", JAVASCRIPT).needs(&[&LINTERS]).tier(Lint),
         script("manual", "scripts/docs.sh").needs(&[&MDBOOK]).tier(Lint),
-        cargo("dependencies", Main, "deny --offline check bans licenses sources")
+        cargo("dependencies", "deny --offline check bans licenses sources")
             .needs(&[&CARGO_DENY])
             .tier(Lint),
-        cargo("clippy::workspace", Main, "clippy --workspace --all-targets -- -D warnings")
-            .tier(Lint),
-        // With `--release`, the macros of the simulator's build are reused.
-        cargo("clippy::simulator", Simulator, "clippy --release --all-targets -- -D warnings")
-            .tier(Lint),
-        cargo("fuzz_targets", Main, &format!("check --no-default-features {FUZZ}")).tier(Lint),
-        cargo("rustdoc::workspace", Main, &format!("{doc} --workspace {binaries}")),
-        cargo("rustdoc::simulator", Simulator, &format!("{doc} --release")),
-        cargo("rustdoc::examples", Main, "test --workspace --doc --no-fail-fast"),
+        cargo("clippy::workspace", "clippy --workspace --all-targets -- -D warnings").tier(Lint),
+        Unit::command("lints::clippy::raft_simulator", || {
+            sim::raft_cargo("clippy --all-targets", "-D warnings")
+        })
+        .tier(Lint),
+        cargo("fuzz_targets", &format!("check --no-default-features {FUZZ}")).tier(Lint),
+        cargo("rustdoc::workspace", &format!("{doc} --workspace {binaries}")),
+        cargo("rustdoc::examples", "test --workspace --doc --no-fail-fast"),
     ]
 }

@@ -1,13 +1,13 @@
 //! Runs units, and appends each result to the journal as soon as it is known.
 //!
-//! Stages with real servers spend much of their time waiting. Stages that only compute run
-//! concurrently with them, at the lowest priority.
+//! Stages with real servers spend much of their time waiting. The commands of the full tier that
+//! only compute run concurrently with them, at the lowest priority. The quick tier has no such stage,
+//! because any other load on the machine would starve it.
 
 use super::{
     journal::Journal,
-    needs,
-    nextest::{self, Workspace},
-    unit::{Unit, Work},
+    needs, nextest,
+    unit::{Tier, Unit, Work},
 };
 use crate::project;
 use anyhow::{Context, Result, anyhow, ensure};
@@ -24,9 +24,9 @@ use std::{
 
 /// Runs the units, and returns the duration of each stage in seconds.
 pub fn run_all(units: &[&Unit], journal: &Journal) -> Result<Vec<(String, f64)>> {
-    let (computing, serving): (Vec<&Unit>, Vec<&Unit>) = units.iter().partition(|unit| {
-        matches!(unit.work, Work::Command(_) | Work::Test { workspace: Workspace::Simulator, .. })
-    });
+    let (computing, serving): (Vec<&Unit>, Vec<&Unit>) = units
+        .iter()
+        .partition(|unit| matches!(unit.work, Work::Command(_)) && unit.tier != Tier::Quick);
     let (templates, mut remover) = templates_directory()?;
     let (computed, served) = thread::scope(|scope| {
         let computed = scope.spawn(|| {
@@ -75,8 +75,8 @@ fn run_stage(units: &[&Unit], journal: &Journal, templates: &Path) -> Result<()>
         match &unit.work {
             Work::Command(command) => run_command(&unit.name, command(), journal)?,
             Work::Lab(options) => run_command(&unit.name, lab(options), journal)?,
-            Work::Test { workspace, binary, test, server } => {
-                let command = batch.get_or_insert_with(|| nextest::run(*workspace, *server));
+            Work::Test { binary, test, server } => {
+                let command = batch.get_or_insert_with(|| nextest::run(*server));
                 command.arg("-E").arg(format!("binary_id(={binary}) & test(={test})"));
                 expected.insert(format!("{binary} {test}"), unit.name.as_str());
             }

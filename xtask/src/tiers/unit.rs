@@ -1,9 +1,6 @@
 //! The units of a tier, and their selection by tier, area and shard.
 
-use super::{
-    needs::{COMPILED, Need},
-    nextest::Workspace,
-};
+use super::needs::{COMPILED, Need};
 use anyhow::{Result, bail, ensure};
 use std::{collections::BTreeSet, process::Command, str::FromStr};
 
@@ -42,7 +39,7 @@ impl Tier {
 
 pub enum Work {
     /// A test of nextest. `server` replaces the default installation of a database.
-    Test { workspace: Workspace, binary: String, test: String, server: Option<&'static Need> },
+    Test { binary: String, test: String, server: Option<&'static Need> },
     /// A fault of `cargo xtask` with these options.
     Fault { options: String, fault: &'static str },
     /// A task of `cargo xtask` that uses the lab, with its options. It must succeed.
