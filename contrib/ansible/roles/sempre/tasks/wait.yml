@@ -4,11 +4,9 @@
     sempre_unready: >-
       {{ sempre_status.members | rejectattr('state', 'in', ['running', 'streaming', 'delayed', 'voting'])
          | map(attribute='name') | list }}
-    # Release 0.3.0 reports a warning without an ID, so the texts are compared too.
     sempre_new_warnings: >-
       {{ sempre_status.oddities | rejectattr('severity', 'eq', 'info')
-         | rejectattr('id', 'in', sempre_before.oddities | map(attribute='id', default='') | list)
-         | rejectattr('what', 'in', sempre_before.oddities | map(attribute='what') | list) | list }}
+         | rejectattr('id', 'in', sempre_before.oddities | map(attribute='id') | list) | list }}
   block:
     - name: Wait until every member works and no warning is new
       ansible.builtin.command: sempre --json status
