@@ -8,7 +8,7 @@ use super::{
 use crate::sim;
 
 const SHELL: &str = "shellcheck .ci/run scripts/*.sh packaging/qemu-export.sh \
-    packaging/debian/post* packaging/debian/prerm crates/bare-metal/src/*.sh \
+    packaging/debian/* crates/bare-metal/src/*.sh \
     crates/bare-metal/src/rear.conf crates/cli/tests/all/bare_metal/*.sh \
     contrib/ansible/tests/ssh contrib/ansible/tests/steps.sh";
 /// mypy checks only programs, not tests. It reads PyMongo's types from the drivers' environment.
