@@ -238,7 +238,7 @@ fn flush_does_not_block_the_other_tasks_of_its_thread() {
     let pipe = root.path().join("pipe");
     rustix::fs::mkfifoat(CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
-    let (sender, flushed) = std::sync::mpsc::channel();
+    let (sender, flushed) = std::sync::mpsc::sync_channel(1);
     runtime.spawn(async move {
         let same = pipe.clone();
         tokio::spawn(async move { File::options().write(true).open(same).unwrap() });
