@@ -241,7 +241,7 @@ pub enum Task {
         /// member. The name can be omitted if there is only one repository
         #[arg(long, value_name = "REPOSITORY", num_args = 0..=1, default_missing_value = "")]
         from_backup: Option<String>,
-        /// Wait until the member runs again. This is the default without `--yes`
+        /// Has no effect. The command always waits until the member runs again
         #[arg(long)]
         wait: bool,
         /// Do not ask for confirmation

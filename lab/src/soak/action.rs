@@ -173,8 +173,8 @@ impl Round {
             Action::Switchover => format!("switchover --yes --to {standby}"),
             Action::Restart => format!("restart {}", pick(vec![primary, standby], *random)),
             Action::RollingRestart => "restart --rolling".into(),
-            Action::Reinit => format!("reinit --wait --yes {standby}"),
-            Action::ReinitFromBackup => format!("reinit --wait --yes {standby} --from-backup"),
+            Action::Reinit => format!("reinit --yes {standby}"),
+            Action::ReinitFromBackup => format!("reinit --yes {standby} --from-backup"),
             Action::RemoveAndJoin => {
                 // With a tie-breaker, one of two voters is removed only after it has stopped.
                 if cluster.base().topology.hosts().len() == 2 {

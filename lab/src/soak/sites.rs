@@ -23,7 +23,7 @@ const AT_PRIMARY_SITE: [&str; 8] = [
 ];
 /// The commands at the standby site.
 const AT_STANDBY_SITE: [&str; 4] =
-    ["site switchover --yes", "restart --rolling", "restart HOST", "reinit --wait --yes HOST"];
+    ["site switchover --yes", "restart --rolling", "restart HOST", "reinit --yes HOST"];
 /// One round in so many is a fault.
 const FAULT_EVERY: u64 = 4;
 

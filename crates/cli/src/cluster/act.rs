@@ -80,22 +80,14 @@ pub async fn run(global: &GlobalOptions, task: Task) -> Result<(), Fail> {
         }
         Task::Webhook { task } => simple(global, &client, Action::Webhook(webhook(task)?)).await,
         Task::Reload => simple(global, &client, Action::Reload).await,
-        Task::Reinit { member, from_backup, wait, yes } => {
+        Task::Reinit { member, from_backup, yes, .. } => {
             warn_if_different(&client, &member).await;
             let question = format!("Discard the data of {member} and clone it again?");
             terminal::confirm(yes, &question)?;
             let action = Action::Reinit { member: member.clone(), from_backup };
-            let mut done = client.act(&action).await?;
-            // Scripts for 0.1.0 and 0.2.0 rely on an immediate return.
-            let waits = wait || !yes;
-            if waits {
-                wait_for_clone(&client, &member, &done).await?;
-                done.message = format!("{member} was cloned again");
-            }
-            say(global, &done);
-            if !waits {
-                eprintln!("next: `sempre status --watch` shows the progress");
-            }
+            let done = client.act(&action).await?;
+            wait_for_clone(&client, &member, &done).await?;
+            say(global, &Done { message: format!("{member} was cloned again"), ..done });
             Ok(())
         }
         Task::Remove { member, force, yes } => {

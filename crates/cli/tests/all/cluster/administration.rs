@@ -184,7 +184,7 @@ mod smoke {
         let before = inode(&cluster).unwrap();
         cluster.refused(&["reinit", "m1", "--yes"], "SEMPRE-0028");
         cluster.refused(&["reinit", "m9", "--yes"], "SEMPRE-0020");
-        let done = cluster.ok(&["reinit", "m3", "--wait", "--yes"]);
+        let done = cluster.ok(&["reinit", "m3", "--yes"]);
         assert_eq!(done, "m3 was cloned again\n");
         assert!(cluster.postmaster("m3").is_some());
         cluster.until("m3 was reinitialized", |cluster| {

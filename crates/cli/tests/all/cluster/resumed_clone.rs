@@ -1,6 +1,7 @@
 //! A clone that a change of primary interrupts.
 
 use crate::common::{
+    Background,
     cluster::{Cluster, data, signal},
     processes_below,
 };
@@ -19,7 +20,8 @@ fn resumed_after(change: impl FnOnce(&mut Cluster)) -> String {
     };
     let expected = cluster.until("m2 has the table", |cluster| content(cluster, "m2"));
 
-    cluster.ok(&["reinit", "m3", "--yes"]);
+    let reinit = cluster.member("m2").command().args(["reinit", "m3", "--yes"]).spawn();
+    let mut reinit = Background(reinit.unwrap());
     let staging = sempre_fs_util::beside(&cluster.data_dir("m3"), "clone");
     let began = Instant::now();
     while sempre_fs_util::bytes_below(&staging.join("base")) < 80 << 20 {
@@ -30,6 +32,7 @@ fn resumed_after(change: impl FnOnce(&mut Cluster)) -> String {
     for line in processes_below(&staging).iter().filter(|line| line.contains("pg_basebackup")) {
         signal(Pid::from_raw(line.split(' ').next().unwrap().parse().unwrap()), Signal::SIGSTOP);
     }
+    assert_eq!(reinit.0.try_wait().unwrap(), None, "the command waits for the clone");
     change(&mut cluster);
 
     let line = cluster.until("m3 completes its clone", |cluster| {
@@ -38,6 +41,7 @@ fn resumed_after(change: impl FnOnce(&mut Cluster)) -> String {
     });
     assert_eq!(cluster.until("m3 runs", |cluster| content(cluster, "m3")), expected);
     assert!(!staging.exists());
+    assert!(reinit.0.wait().unwrap().success());
     line
 }
 

@@ -1,7 +1,7 @@
 //! Clones that stall.
 
 use crate::{
-    common::{cluster::signal, conditions::warning, processes_below},
+    common::{Background, cluster::signal, conditions::warning, processes_below},
     mariadb::{
         operations::{patient, wait_for_value},
         rig::{MARIADB, administer, cluster_of},
@@ -27,7 +27,8 @@ fn stalled_clone_does_not_block_the_donors_clients_and_continues() {
     wait_for_value(&cluster, "b", "SELECT COUNT(*) FROM t.old", "400000");
     let log = cluster.member("a").dir.join("log/mariadb-backup.log");
     fs::remove_file(&log).unwrap();
-    cluster.ok(&["reinit", "b", "--yes"]);
+    let reinit = cluster.member("a").command().args(["reinit", "b", "--yes"]).spawn();
+    let _reinit = Background(reinit.unwrap());
     let unpacker = cluster.until("b unpacks its clone", |cluster| {
         let all = processes_below(&cluster.member("b").dir);
         let line = all.iter().find(|line| line.contains("mbstream"))?;
@@ -54,7 +55,8 @@ fn stalled_clone_does_not_block_the_donors_clients_and_continues() {
 fn long_state_transfer_of_galera_is_no_disk_failure() {
     let cluster = cluster_of(&MARIADB, "group", &["a", "b", "c"]);
     cluster.until_healthy();
-    cluster.ok(&["reinit", "c", "--yes"]);
+    let reinit = cluster.member("a").command().args(["reinit", "c", "--yes"]).spawn();
+    let _reinit = Background(reinit.unwrap());
     let scripts = cluster.until("c waits for its state transfer", |cluster| {
         let all = processes_below(&cluster.member("c").dir);
         let scripts = all.iter().filter(|line| line.contains("wsrep_sst_mariabackup"));

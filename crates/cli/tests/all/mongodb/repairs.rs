@@ -1,7 +1,10 @@
 //! Members whose data is rolled back, too old, or gone.
 
 use crate::{
-    common::cluster::{Cluster, data},
+    common::{
+        Background,
+        cluster::{Cluster, data},
+    },
     mongodb::rig::{self, on, standbys, until_on},
 };
 use sempre_model::Condition;
@@ -99,7 +102,8 @@ fn emptied_member_waits_for_a_primary(cluster: &mut Cluster) {
 
     let standby = standbys(cluster).remove(1);
     let data = cluster.data_dir(&standby);
-    cluster.ok(&["reinit", &standby, "--yes"]);
+    let reinit = cluster.member("m1").command().args(["reinit", &standby, "--yes"]).spawn();
+    let _reinit = Background(reinit.unwrap());
     cluster.until("the old data are set aside", |_| {
         sempre_fs_util::old_data::locations(&data)
             .first()?

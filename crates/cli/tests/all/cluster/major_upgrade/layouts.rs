@@ -1,7 +1,7 @@
 //! Upgrades of servers with volumes, tablespaces, special standbys and logical replication.
 
 use super::*;
-use crate::common::cluster::Spec;
+use crate::common::{Background, cluster::Spec};
 use std::process::Command;
 
 /// A file system of its own.
@@ -176,7 +176,8 @@ fn mounted_wal_directory_loses_lost_and_found_and_is_not_stopped_for_a_clone() {
     cluster.run("m2");
     let started = || cluster.try_sql("m2", "select pg_postmaster_start_time()").ok();
     let before = until("it runs", started);
-    cluster.ok(&["reinit", "m2", "--yes"]);
+    let reinit = cluster.member("m1").command().args(["reinit", "m2", "--yes"]).spawn();
+    let _reinit = Background(reinit.unwrap());
     cluster.until_warning("mount point");
     assert_eq!((started(), wal.join("lost+found").exists()), (Some(before), false));
     cluster.stop("m2");
