@@ -33,11 +33,15 @@ pub fn apply_policy_changes(
         // Deserialize after each change, so that an error names its key.
         from_map(map.clone()).map_err(|reason| bad(name, value, reason))?;
     }
-    let policy = from_map(map).map_err(|reason| {
+    let mut changed = from_map(map).map_err(|reason| {
         PolicyError::Contradiction(format!("the policy cannot be read: {reason}"))
     })?;
-    policy.validate()?;
-    Ok(policy)
+    // The map does not tell whether this key has been set.
+    if u64::from(changed.switchover_wait_ms) == u64::from(policy.switchover_wait_ms) {
+        changed.switchover_wait_ms = policy.switchover_wait_ms;
+    }
+    changed.validate()?;
+    Ok(changed)
 }
 
 /// All keys with their values as text, in the order of [`KEYS`].
@@ -171,6 +175,15 @@ mod tests {
             ("election_max_ms", "4s"),
         ];
         assert!(change(&together).is_ok());
+    }
+
+    #[test]
+    fn change_of_another_key_keeps_the_stored_form_of_the_switchover_wait() {
+        for switchover_wait_ms in [Default::default(), 0.into(), 60_000.into()] {
+            let old = Policy { switchover_wait_ms, ..Policy::default() };
+            let new = apply_policy_changes(&old, &[("drain_timeout_ms".into(), "3s".into())]);
+            assert_eq!(new, Ok(Policy { drain_timeout_ms: 3_000, ..old }));
+        }
     }
 
     #[test]

@@ -22,6 +22,26 @@ pub const DOUBLINGS_MAX: u32 = 2;
 /// The advice in a refusal.
 pub const REFUSAL_ADVICE: &str = "end these sessions, raise switchover_wait_ms, or use --force";
 
+/// The value of `switchover_wait_ms`, or `None` if the key has never been set.
+///
+/// A value that was set is stored even if it equals the default. 0.4.0 stores such a value, and in
+/// the first command of a Raft log it determines the feature level.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "u64", into = "u64")]
+pub struct SwitchoverWait(Option<u64>);
+
+impl From<u64> for SwitchoverWait {
+    fn from(ms: u64) -> Self {
+        Self(Some(ms))
+    }
+}
+
+impl From<SwitchoverWait> for u64 {
+    fn from(wait: SwitchoverWait) -> Self {
+        wait.0.unwrap_or(WAIT_MS)
+    }
+}
+
 /// How a switchover treats the work that it would interrupt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -183,14 +203,8 @@ pub fn name_sessions(all: &[String]) -> String {
 }
 
 impl Policy {
-    fn has_default_drain_timeout(&self) -> bool {
-        self.drain_timeout_ms == Self::default().drain_timeout_ms
-    }
-
-    /// A `drain_timeout_ms` that was set is the time after which sessions are closed, as in 0.3.0.
     fn wait_ms(&self, patience: Patience) -> u64 {
-        let is_automatic = self.switchover_wait_ms == 0 && self.has_default_drain_timeout();
-        let wait_ms = if is_automatic { WAIT_MS } else { self.switchover_wait_ms };
+        let wait_ms = u64::from(self.switchover_wait_ms);
         match patience {
             Patience::Wait => wait_ms,
             Patience::Brief => wait_ms.min(BRIEF_WAIT_MS),
@@ -253,7 +267,7 @@ impl ClusterState {
             Kind::Failback => self.failback.attempts.saturating_sub(1),
             _ => it.attempt().postponed,
         });
-        let grows = self.policy.has_default_drain_timeout();
+        let grows = self.policy.drain_timeout_ms == Policy::default().drain_timeout_ms;
         self.policy.drain_timeout_ms << if grows { postponed.min(DOUBLINGS_MAX) } else { 0 }
     }
 

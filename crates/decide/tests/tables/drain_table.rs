@@ -49,16 +49,20 @@ fn failure(all: &Cluster3) -> String {
 
 #[test]
 fn switchover_waits_for_open_work_as_long_as_its_request_allows() {
-    for (patience, drain_timeout_ms, is_blocked, is_overdue, expected) in [
-        (Patience::Wait, 1_000, false, false, begins(true)),
-        (Patience::Wait, 1_000, true, false, None),
-        (Patience::Wait, 3_000, true, false, begins(false)),
-        (Patience::Brief, 1_000, true, false, None),
-        (Patience::Brief, 1_000, true, true, begins(false)),
-        (Patience::Force, 1_000, true, false, begins(false)),
+    let default = sempre_model::Policy::default;
+    let long_pause = sempre_model::Policy { drain_timeout_ms: 3_000, ..default() };
+    let no_wait = sempre_model::Policy { switchover_wait_ms: 0.into(), ..default() };
+    for (patience, policy, is_blocked, is_overdue, expected) in [
+        (Patience::Wait, default(), false, false, begins(true)),
+        (Patience::Wait, default(), true, false, None),
+        (Patience::Wait, long_pause, true, false, None),
+        (Patience::Wait, no_wait, true, false, begins(false)),
+        (Patience::Brief, default(), true, false, None),
+        (Patience::Brief, default(), true, true, begins(false)),
+        (Patience::Force, default(), true, false, begins(false)),
     ] {
         let mut all = requested(patience);
-        all.record.policy.drain_timeout_ms = drain_timeout_ms;
+        all.record.policy = policy;
         assert_eq!(after_report(&mut all, is_blocked, is_overdue), expected, "{patience:?}");
     }
 }

@@ -4,7 +4,7 @@
 //! therefore stored only while it differs from its default, and that default must never change.
 
 use super::{Durability, OldWal, OnCrash};
-use crate::{FeatureLevel, access::Role, virtual_ip::VirtualIps};
+use crate::{FeatureLevel, access::Role, drain::SwitchoverWait, virtual_ip::VirtualIps};
 use serde::{Deserialize, Serialize, Serializer, ser::SerializeStruct};
 
 /// The type of a key's value.
@@ -195,9 +195,9 @@ keys! {
     failback_after_ms: u64 = 0, Milliseconds, level 2, Operator, ZONES,
         "The primary returns to the preferred member or zone by a switchover once a member there has been healthy for this long. Each recent failback doubles the time. At least 1 second; 0 disables failback. Needs feature level 2."
     drain_timeout_ms: u64 = 1_000, Milliseconds, level 1, Operator, SWITCHOVER,
-        "How long sessions may finish their work while new transactions wait. With another value than the default, they are then closed, unless `switchover_wait_ms` is set too."
-    switchover_wait_ms: u64 = 0, Milliseconds, level 4, Operator, SWITCHOVER,
-        "How long a switchover or a step of a rolling restart [waits](../guides/operations.md#long-transactions) for long transactions and for sessions that cannot migrate, before it is refused. 0 means 1 minute, or no wait if `drain_timeout_ms` was changed. Needs feature level 4."
+        "How long sessions may finish their work while new transactions wait."
+    switchover_wait_ms: SwitchoverWait = SwitchoverWait::default(), Milliseconds, level 4, Operator, SWITCHOVER,
+        "How long a switchover or a step of a rolling restart [waits](../guides/operations.md#long-transactions) for long transactions and for sessions that cannot migrate, before it is refused. With 0, it does not wait, and closes them after `drain_timeout_ms`. Needs feature level 4."
     switchover_warm_up_ms: u64 = 15_000, Milliseconds, level 1, Operator, SWITCHOVER,
         "How long a switchover may wait while routers open connections to the target in advance. 0 disables the warm-up."
     switchover_max_lag_bytes: u64 = 16 << 20, Bytes, level 1, Operator, SWITCHOVER,
@@ -309,6 +309,20 @@ mod tests {
         policy.scrub_interval_ms = 0;
         assert_eq!(policy.feature_level(), FeatureLevel(4));
         assert_eq!(serde_json::from_str::<Policy>(&stored(&policy)).unwrap(), policy);
+    }
+
+    #[test]
+    fn switchover_wait_is_stored_as_it_was_read() {
+        for (stored, wait_ms, level) in [(None, 60_000, 1), (Some(60_000), 60_000, 4), (Some(0), 0, 4)] {
+            let mut form = serde_json::to_value(Policy::default()).unwrap();
+            if let Some(stored) = stored {
+                form["switchover_wait_ms"] = stored.into();
+            }
+            let policy = Policy::deserialize(&form).unwrap();
+            assert_eq!(u64::from(policy.switchover_wait_ms), wait_ms);
+            assert_eq!(policy.feature_level(), FeatureLevel(level));
+            assert_eq!(serde_json::to_value(policy).unwrap(), form);
+        }
     }
 
     #[test]

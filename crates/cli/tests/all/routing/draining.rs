@@ -14,7 +14,7 @@ async fn begins(address: &str, row: i32) -> Client {
 
 #[test]
 fn drain_waits_for_short_transactions_and_aborts_long_ones() {
-    let cluster = Cluster::start(vec![data("m1"), data("m2")], &["drain_timeout_ms=3s"]);
+    let cluster = Cluster::start(vec![data("m1"), data("m2")], &["drain_timeout_ms=3s", "switchover_wait_ms=0"]);
     let address = cluster.member("m1").read_write();
     query(&address, "create table t (a int)").unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
@@ -72,7 +72,6 @@ fn switchover_waits_for_a_long_transaction_and_refuses_to_end_a_session_unless_f
 fn clients_resume_when_a_transaction_outlasts_the_pause() {
     let cluster = Cluster::start(vec![data("m1"), data("m2")], &["drain_timeout_ms=5s"]);
     cluster.until_status("switchovers wait", |it| it["feature_level"] == FeatureLevel::SUPPORTED.0);
-    cluster.ok(&["config", "set", "switchover_wait_ms=60s"]);
     let address = cluster.member("m2").read_write();
     query(&address, "create table t (a int)").unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
