@@ -52,7 +52,8 @@ use async_trait::async_trait;
 use checks::{check_clone, check_reinit, check_restart, check_switchover, known, would_lose};
 use sempre_api::{
     Action, ActionError, AgentView, Backend, BackupRequest, PoolView, RaftView, Seen, Snapshot,
-    action::Done, codes,
+    action::{Details, Done},
+    codes,
 };
 use sempre_consensus::Consensus;
 use sempre_decide::{detect, leader, operations::reinit_request};
@@ -271,9 +272,7 @@ impl Service {
         Ok(Done {
             message: format!("single-use join token, valid for {ttl_seconds} s"),
             version: record.version,
-            data: serde_json::json!({
-                "token": token.to_string(), "expires_unix_ms": expires_unix_ms
-            }),
+            data: Some(Details::JoinToken { token: token.to_string(), expires_unix_ms }),
             ..Done::default()
         })
     }

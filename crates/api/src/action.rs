@@ -1,5 +1,9 @@
 //! Operator actions and their encoding as HTTP requests.
 
+mod details;
+
+pub use details::{Details, ListedWebhook};
+
 use crate::{
     codes::{self, ActionError},
     webhook::WebhookRequest,
@@ -129,14 +133,23 @@ pub struct Done {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// Machine-readable details. For a join token, an object with `token` and `expires_unix_ms`.
-    #[serde(default, skip_serializing_if = "Value::is_null")]
-    pub data: Value,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Value)]
+    pub data: Option<Details>,
 }
 
 impl Done {
     /// A result that has only a message.
     pub fn said(message: impl Into<String>) -> Self {
         Self { message: message.into(), ..Self::default() }
+    }
+
+    /// The token that the action has issued.
+    pub fn token(&self) -> Option<&str> {
+        match self.data.as_ref()? {
+            Details::AccessToken { token, .. } | Details::JoinToken { token, .. } => Some(token),
+            _ => None,
+        }
     }
 }
 

@@ -247,20 +247,14 @@ impl Client {
     /// The next member is tried only if nothing was sent to the previous one, so that no action
     /// runs twice.
     pub async fn act(&self, action: &Action) -> Result<Done, ClientError> {
+        self.act_as(action).await
+    }
+
+    /// Like [`Client::act`]. The response to a change of the configuration is the new configuration,
+    /// of which [`Done`] has only the message.
+    pub async fn act_as<T: DeserializeOwned>(&self, action: &Action) -> Result<T, ClientError> {
         let (method, path, body) = action.to_request();
-        let method = method.parse().unwrap_or(Method::POST);
-        let response = self.send(method, path, &body, ACT_TIME).await?;
-        if path == "/v1/config" {
-            // The response is the new configuration.
-            let config: Value = read(&response)?;
-            return Ok(Done {
-                message: "the configuration was changed".into(),
-                version: config["record_version"].as_u64().unwrap_or(0),
-                data: config,
-                ..Done::default()
-            });
-        }
-        read(&response)
+        read(&self.send(method.parse().unwrap_or(Method::POST), path, &body, ACT_TIME).await?)
     }
 
     /// Sends a backup request.

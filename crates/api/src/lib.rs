@@ -48,7 +48,7 @@ pub mod upgrade;
 pub mod usage;
 pub mod webhook;
 
-pub use action::{Action, Done};
+pub use action::{Action, Details, Done};
 pub use backend::Backend;
 pub use backup::BackupRequest;
 pub use client::{Client, ClientError};

@@ -2,7 +2,7 @@
 
 use super::Service;
 use sempre_api::{
-    ActionError, Done,
+    ActionError, Details, Done,
     access::{AccessRequest, CLUSTER_TOKEN, hash},
     codes,
 };
@@ -44,9 +44,8 @@ impl Service {
         let expires_unix_ms = ttl_ms.map(|ms| created_unix_ms + ms);
         let token =
             Some(AccessToken { role, hash: hash(&secret), created_unix_ms, expires_unix_ms });
-        let data = serde_json::json!({
-            "name": name, "role": role, "token": secret, "expires_unix_ms": expires_unix_ms,
-        });
+        let data =
+            Some(Details::AccessToken { name: name.clone(), role, token: secret, expires_unix_ms });
         let message = format!("{name} has the role {role}; the token cannot be shown again");
         Ok(Done { data, ..self.commit(Change::SetAccess { name, token }, message).await? })
     }

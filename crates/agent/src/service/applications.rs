@@ -4,7 +4,7 @@ use super::Service;
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use sempre_api::{
-    ActionError, Backend, Done,
+    ActionError, Backend, Details, Done,
     application::{ApplicationRequest, crash_obstacle},
     codes,
     status::status,
@@ -60,7 +60,7 @@ impl Service {
                 );
                 let created = instance()?.create_account(&account).await?;
                 let result = if created { "was created" } else { "exists, and keeps its password" };
-                let data = serde_json::json!({ "created": created });
+                let data = Some(Details::Account { created });
                 Ok(Done { data, ..Done::said(format!("user {} {result}", account.user)) })
             }
             ApplicationRequest::EndDrill {} => {

@@ -2,7 +2,7 @@
 
 use super::Service;
 use sempre_api::{
-    ActionError, Backend, Done, codes,
+    ActionError, Backend, Details, Done, codes,
     operations::{OperationRequest, own_start},
     protection::{Protection, ProtectionWatch},
     status::status,
@@ -65,7 +65,7 @@ impl Service {
         Ok(Done {
             version: record.version,
             operation: id,
-            data: serde_json::json!({ "id": id }),
+            data: Some(Details::RollingRestart { id }),
             ..Done::said("the rolling restart was recorded")
         })
     }

@@ -3,7 +3,7 @@
 use super::Service;
 use crate::peer::certificate::certificate_addresses;
 use anyhow::{Context, Result, ensure};
-use sempre_api::{ActionError, Done, codes, rotation::RotateBody};
+use sempre_api::{ActionError, Details, Done, codes, rotation::RotateBody};
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
 use sempre_model::{
@@ -167,7 +167,7 @@ impl Service {
 fn rotation_done(record: &ClusterState, message: &str) -> Done {
     let began = record.rotations.current.as_ref().map(|rotation| rotation.began_unix_ms);
     let exposed = record.rotations.current.as_ref().is_some_and(|rotation| rotation.exposed);
-    let data = serde_json::json!({ "began_unix_ms": began, "exposed": exposed });
+    let data = Some(Details::Rotation { began_unix_ms: began, exposed });
     let operation = record.operations.running().find(|it| it.kind == Kind::Rotation);
     Done {
         version: record.version,

@@ -2,12 +2,13 @@
 
 use super::Service;
 use crate::webhooks::http;
-use sempre_api::{ActionError, Backend, Done, codes, webhook::WebhookRequest};
+use sempre_api::{
+    ActionError, Backend, Details, Done, action::ListedWebhook, codes, webhook::WebhookRequest,
+};
 use sempre_model::{
     command::Change,
     webhook::{Subject, Url, Webhook, WebhookChange, Webhooks},
 };
-use serde_json::json;
 
 /// The maximum length of a webhook's name.
 const NAME_MAX: usize = 40;
@@ -30,7 +31,7 @@ impl Service {
                     true => http::site(&url).unwrap_or_default(),
                     false => checked_site(&name, &url).await?,
                 };
-                let data = json!({"is_current": is_current, "site": site});
+                let data = Some(Details::WebhookCheck { is_current, site });
                 Ok(Done { data, ..Done::said("the URL can be used") })
             }
             WebhookRequest::Remove { name } => {
@@ -86,11 +87,16 @@ fn list(webhooks: &Webhooks) -> Done {
         let pending = webhooks.pending(webhook).len();
         let error = webhook.error.as_ref().map(|why| format!("; {why}")).unwrap_or_default();
         lines.push(format!("{name}: {site}, {pending} pending{error}"));
-        data.push(json!({"name": name, "site": site, "pending": pending, "error": webhook.error}));
+        data.push(ListedWebhook {
+            name: name.clone(),
+            site,
+            pending,
+            error: webhook.error.clone(),
+        });
     }
     let message = match lines.is_empty() {
         true => "the cluster has no webhooks".to_owned(),
         false => lines.join("\n"),
     };
-    Done { data: data.into(), ..Done::said(message) }
+    Done { data: Some(Details::Webhooks(data)), ..Done::said(message) }
 }

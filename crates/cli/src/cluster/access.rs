@@ -26,7 +26,7 @@ pub async fn run(global: &GlobalOptions, task: AccessTask) -> Result<(), Fail> {
             if global.json {
                 output::print_json(&done.data);
             } else {
-                output::print(&format!("{}\n", done.data["token"].as_str().unwrap_or_default()));
+                output::print(&format!("{}\n", done.token().unwrap_or_default()));
                 eprintln!("{}", done.message);
             }
         }

@@ -152,7 +152,7 @@ async fn token(global: &GlobalOptions, client: &Client, ttl: &str) -> Result<(),
             )
         })?;
     let done = client.act(&Action::IssueToken { ttl_seconds }).await?;
-    match done.data["token"].as_str() {
+    match done.token() {
         _ if global.json => output::print_json(&done.data),
         Some(token) => output::print(&format!("{token}\n")),
         None => {

@@ -22,7 +22,7 @@ use sempre_api::{
     Action, Client, apply_policy_changes, policy_edit::patroni::weakened_guarantees, render,
 };
 use sempre_model::{ClusterState, Engine, Policy};
-use serde::Deserialize;
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, io::Write, process::Command, time::Duration};
 
@@ -48,6 +48,22 @@ impl ClusterConfig {
     }
 }
 
+/// The part of `/v1/config` that configures the database servers.
+#[derive(Deserialize)]
+pub struct ServerSettings {
+    /// The database parameters.
+    pub parameters: BTreeMap<String, String>,
+    /// The client rules of `pg_hba.conf`.
+    pub hba: Vec<String>,
+}
+
+impl ServerSettings {
+    /// Asks a member.
+    pub async fn of(client: &Client) -> Result<Self, Fail> {
+        parse(&client.config().await?)
+    }
+}
+
 /// Runs the command.
 pub async fn run(global: &GlobalOptions, task: ConfigTask) -> Result<(), Fail> {
     let client = global.client()?;
@@ -68,7 +84,11 @@ pub async fn run(global: &GlobalOptions, task: ConfigTask) -> Result<(), Fail> {
 
 /// Parses the response of `/v1/config`.
 pub fn read(document: &Value) -> Result<ClusterConfig, Fail> {
-    serde_json::from_value(document.clone()).map_err(|error| {
+    parse(document)
+}
+
+fn parse<T: DeserializeOwned>(document: &Value) -> Result<T, Fail> {
+    T::deserialize(document).map_err(|error| {
         Fail::coded(
             sempre_api::codes::BAD_ANSWER,
             "cannot parse the cluster configuration",
@@ -136,7 +156,7 @@ async fn apply(
     let is_unchanged = actions.is_empty();
     let mut document = match is_unchanged {
         true => client.config().await?,
-        false => client.act(&Action::Together(actions)).await?.data,
+        false => client.act_as(&Action::Together(actions)).await?,
     };
     if global.json {
         if !ignored.is_empty() {

@@ -9,7 +9,7 @@ use crate::{
     terminal::{self, fail::Fail},
 };
 use sempre_api::{
-    Action, Client, Status,
+    Action, Client, Details, Status,
     application::{Account, ApplicationRequest, DRILL, crash_obstacle},
     codes,
     replays::ReplayCounts,
@@ -127,7 +127,7 @@ pub async fn run(global: &GlobalOptions, how: &FailoverArgs) -> Result<(), Fail>
         networks: Vec::new(),
     };
     let create = Action::Application(ApplicationRequest::Create(account.clone()));
-    if client.act(&create).await?.data["created"] != true {
+    if client.act(&create).await?.data != Some(Details::Account { created: true }) {
         let next = "If no other drill is running, run `sempre drill failover --clean-up`.";
         return Err(refused(&format!("the user {DRILL} exists")).next(next));
     }

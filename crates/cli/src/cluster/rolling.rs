@@ -7,6 +7,7 @@ mod plan;
 mod registration;
 
 use crate::{
+    backup::requests,
     cluster::{
         act, change,
         wait::{Poll, Wait},
@@ -178,8 +179,11 @@ async fn has_replayed(client: &Client, status: &Status, standby: &MemberId) -> R
 /// Waits until the cluster has the primary and the redundancy of `expected`. A member that has
 /// just failed still looks healthy, so each must confirm its state with a newer heartbeat.
 async fn settle(client: &Client, expected: &Status, limit: Duration) -> Result<Status, Fail> {
-    let config = client.config().await?;
-    let max_lag_bytes = config["policy"]["switchover_max_lag_bytes"].as_u64().unwrap_or(u64::MAX);
+    #[derive(serde::Deserialize)]
+    struct LagLimit {
+        switchover_max_lag_bytes: u64,
+    }
+    let max_lag_bytes = requests::policy::<LagLimit>(client).await?.switchover_max_lag_bytes;
     let mut reported = BTreeSet::new();
     let mut obstacle = "a member sends no heartbeats".to_owned();
     let refused = |why| {

@@ -7,7 +7,7 @@ use crate::{
     terminal::{self, Progress, fail::Fail},
 };
 use sempre_api::{
-    Action, codes,
+    Action, Details, codes,
     rotation::{RotateBody, RotationStatus},
     units,
 };
@@ -87,10 +87,12 @@ async fn request_and_wait(
 ) -> Result<(RotationStatus, BTreeSet<Secret>), Fail> {
     let client = global.client()?;
     let done = client.act(&Action::Rotate(request)).await?;
-    let began = done.data["began_unix_ms"].as_u64();
+    let (began, mut is_exposed) = match done.data {
+        Some(Details::Rotation { began_unix_ms, exposed }) => (began_unix_ms, exposed),
+        _ => (None, false),
+    };
     let progress = Progress::start("rotating");
     let mut shown = String::from("no member has answered");
-    let mut is_exposed = done.data["exposed"] == true;
     let poll = async || {
         // The client is created each time, because the CA file changes.
         let status = global.client()?.get::<RotationStatus>("/v1/rotation", READ_TIMEOUT).await;

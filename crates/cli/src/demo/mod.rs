@@ -204,8 +204,8 @@ fn client(member: &DemoMember) -> Result<Client, Fail> {
 
 async fn join(first: &DemoMember, member: &DemoMember) -> Result<(), Fail> {
     let done = client(first)?.act(&Action::IssueToken { ttl_seconds: 600 }).await?;
-    let token = done.data["token"]
-        .as_str()
+    let token = done
+        .token()
         .unwrap_or_default()
         .parse()
         .map_err(|error: sempre_net::BadToken| Fail::caused("no token was issued", error))?;

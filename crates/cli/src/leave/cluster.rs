@@ -2,7 +2,10 @@
 
 use super::{LAST_COMMITS, refused};
 use crate::{
-    cluster::wait::{self, Limit, Poll, Wait},
+    cluster::{
+        config::ServerSettings,
+        wait::{self, Limit, Poll, Wait},
+    },
     connect::{self, GlobalOptions},
     terminal::{Progress, fail::Fail},
 };
@@ -49,13 +52,7 @@ impl Membership {
             refused(format!("the agent of {name} does not answer"), next)
         })?;
         let is_copy = is_copy(&status, name)?;
-        let document = client.config().await?;
-        let unreadable = |error| Fail::caused("cannot parse the cluster configuration", error);
-        let parameters: Option<Parameters> =
-            serde_json::from_value(document["parameters"].clone()).map_err(unreadable)?;
-        let hba: Option<Vec<String>> =
-            serde_json::from_value(document["hba"].clone()).map_err(unreadable)?;
-        let (parameters, hba) = (parameters.unwrap_or_default(), hba.unwrap_or_default());
+        let ServerSettings { parameters, hba } = ServerSettings::of(&client).await?;
         if parameters.values().chain(&hba).any(|text| text.contains(MASK)) {
             let why = "this token may not read the secrets in the configuration";
             return Err(refused(why, "Run the command as root, without SEMPRE_ACCESS_TOKEN."));

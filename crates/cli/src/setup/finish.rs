@@ -12,7 +12,7 @@ use crate::{
     terminal::{Progress, fail::Fail, output},
 };
 use sempre_api::{
-    Action, Client, Status,
+    Action, Client, Details, Status,
     action::TOKEN_TTL_SECONDS,
     application::{Account, ApplicationRequest, ConnectionStrings},
     policy_edit::policy_pairs,
@@ -71,7 +71,7 @@ pub async fn run(
     let mut tokens = Vec::new();
     for _ in (status.members.len()..how.members.into()).filter(|_| how.join.is_none()) {
         let done = client.act(&Action::IssueToken { ttl_seconds: TOKEN_TTL_SECONDS }).await?;
-        tokens.extend(done.data["token"].as_str().map(str::to_owned));
+        tokens.extend(done.token().map(str::to_owned));
     }
     let mut url =
         client.get::<ConnectionStrings>("/v1/applications", READ_TIMEOUT).await?.read_write;
@@ -81,7 +81,7 @@ pub async fn run(
             client.act(&Action::Application(ApplicationRequest::Create(account.clone()))).await?;
         eprintln!("{}", done.message);
         let Account { user, database, password, networks } = account;
-        let is_new = done.data["created"] == true;
+        let is_new = done.data == Some(Details::Account { created: true });
         if is_new
             && how.allow_is_proposed
             && let Err(error) = allow(global, &client, how, plan, true).await
@@ -215,9 +215,9 @@ async fn check_certificate_files(client: &Client, plan: &Plan) -> Result<(), Fai
     if plan.config.kind == sempre_model::MemberKind::Witness {
         return Ok(());
     }
-    let config = client.config().await?;
+    let parameters = config::ServerSettings::of(client).await?.parameters;
     for name in ["ssl_cert_file", "ssl_key_file", "ssl_ca_file"] {
-        let file = std::path::Path::new(config["parameters"][name].as_str().unwrap_or_default());
+        let file = std::path::Path::new(parameters.get(name).map_or("", String::as_str));
         let is_cloned = file.is_relative() || file.starts_with(MemberDir::new(&plan.config).data());
         if !is_cloned && file.try_exists().is_ok_and(|exists| !exists) {
             let why = format!(

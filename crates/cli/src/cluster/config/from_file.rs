@@ -10,7 +10,9 @@ use crate::{
     connect::GlobalOptions,
     terminal::{self, fail::Fail},
 };
-use sempre_api::{Action, Client, access::secrets::MASK, render::clean, webhook::WebhookRequest};
+use sempre_api::{
+    Action, Client, Details, access::secrets::MASK, render::clean, webhook::WebhookRequest,
+};
 use sempre_model::webhook::Url;
 use serde_json::json;
 use std::{io::Read, path::Path};
@@ -62,8 +64,7 @@ pub async fn apply(
     }
     terminal::confirm(yes, "Apply these changes?")?;
     if !actions.is_empty() {
-        let done = client.act(&Action::Together(actions)).await?;
-        done.data["message"].as_str().into_iter().for_each(|it| eprintln!("{}", clean(it)));
+        eprintln!("{}", clean(&client.act(&Action::Together(actions)).await?.message));
     }
     for request in requests {
         client.act(&Action::Webhook(request)).await.map_err(|error| {
@@ -89,9 +90,10 @@ fn read_file(path: &Path) -> Result<String, Fail> {
 }
 
 async fn webhook_names(client: &Client) -> Result<Vec<String>, Fail> {
-    let listed = client.act(&Action::Webhook(WebhookRequest::List)).await?.data;
-    let names = listed.as_array().into_iter().flatten().filter_map(|it| it["name"].as_str());
-    Ok(names.map(Into::into).collect())
+    Ok(match client.act(&Action::Webhook(WebhookRequest::List)).await?.data {
+        Some(Details::Webhooks(all)) => all.into_iter().map(|it| it.name).collect(),
+        _ => Vec::new(),
+    })
 }
 
 /// The requests that make the webhooks equal to `wanted`. No member discloses a URL, so the member
@@ -116,9 +118,8 @@ async fn plan_webhooks(
         let (name, url) = (name.clone(), Url(value.trim().to_owned()));
         let check = Action::Webhook(WebhookRequest::Check { name: name.clone(), url: url.clone() });
         let found = client.act(&check).await.map_err(|error| at_line(*line, error))?.data;
-        if found["is_current"] != true {
+        if let Some(Details::WebhookCheck { is_current: false, site }) = found {
             let verb = if stored.contains(&name) { "replace the URL" } else { "add" };
-            let site = found["site"].as_str().unwrap_or_default();
             changes.push(format!("webhooks.{name}: {verb} ({site})"));
             requests.push(WebhookRequest::Add { name, url });
         }

@@ -21,7 +21,7 @@ impl<'a> Registration<'a> {
         let mut id = None;
         if status.feature_level >= FeatureLevel::OPERATIONS {
             let request = Action::Operation(OperationRequest::BeginRollingRestart { force });
-            id = client.act(&request).await?.data["id"].as_u64();
+            id = client.act(&request).await?.operation;
         }
         Ok(Self { client, id })
     }

@@ -1,25 +1,31 @@
 //! A site switchover of a replica set, which is a switchover to a member in the other zone.
 
-use crate::{cluster::change, terminal::fail::Fail};
+use crate::{backup::requests, cluster::change, terminal::fail::Fail};
 use sempre_api::{
     Action, Client, codes,
     render::clean,
     site::{SiteRole, SiteStatus},
 };
 
+/// The policy keys that return the primary to its place.
+#[derive(serde::Deserialize)]
+struct Failback {
+    preferred_member: String,
+    preferred_zone: String,
+    failback_after_ms: u64,
+}
+
 /// Moves the primary to the standby site `zone`.
 pub async fn switch(client: &Client, sites: &SiteStatus, zone: &str) -> Result<(), Fail> {
     let refused = |why: &str| Fail::coded(codes::REFUSED, "no site switchover was started", why);
-    let (before, config) = (client.status().await?, client.config().await?);
+    let (before, policy) = (client.status().await?, requests::policy::<Failback>(client).await?);
     if !before.has_serving_primary() {
         return Err(refused("no primary is serving")
             .next("If its site is gone, run `sempre site failover`."));
     }
-    let policy = &config["policy"];
-    let member = before.members.iter().find(|it| policy["preferred_member"] == it.name.as_str());
-    let preferred =
-        member.map(|it| it.zone.as_deref()).unwrap_or(policy["preferred_zone"].as_str());
-    let returns = policy["failback_after_ms"].as_u64() > Some(0);
+    let member = before.members.iter().find(|it| policy.preferred_member == it.name.as_str());
+    let preferred = member.map_or(Some(policy.preferred_zone.as_str()), |it| it.zone.as_deref());
+    let returns = policy.failback_after_ms > 0;
     if returns && preferred.is_some_and(|preferred| !preferred.is_empty() && preferred != zone) {
         let next = "Change preferred_zone or preferred_member first.";
         return Err(refused("a failback would undo it").next(next));

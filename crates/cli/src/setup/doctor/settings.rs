@@ -1,7 +1,7 @@
 //! The check of the server's settings: defaults of sempre that can harm other programs, and tuning.
 
 use super::{Level, Report};
-use crate::{connect, engines};
+use crate::{cluster::config::ServerSettings, connect, engines};
 use sempre_engine::member_settings::{self, Parameters};
 use sempre_member::Config;
 use sempre_model::Engine;
@@ -35,6 +35,5 @@ pub async fn check(config: &Config, engine: Engine, report: &mut Report) {
 }
 
 async fn cluster_parameters(config: &Config) -> Option<Parameters> {
-    let document = connect::client_of(config).ok()?.config().await.ok()?;
-    serde_json::from_value(document["parameters"].clone()).ok()
+    Some(ServerSettings::of(&connect::client_of(config).ok()?).await.ok()?.parameters)
 }
