@@ -303,7 +303,7 @@ impl Archiver {
         }
         let mut known = None;
         while let Some(log) = Log::open_from(&self.repository, None, u64::MAX).await? {
-            let end = log.last_where(Lsn(u64::MAX), &|_| true).await?.map(|point| point.offset);
+            let end = log.last_where(Lsn::MAX, &|_| true).await?.map(|point| point.offset);
             let has_stopped = std::mem::replace(&mut known, end) == end;
             if has_stopped || log.history.generation != self.generation {
                 break;
@@ -321,7 +321,7 @@ async fn last_common(
     source: &mut dyn LogSource,
 ) -> Result<(Option<Point>, Option<Commit>)> {
     let mut lost = None;
-    let mut backward = log.backward(Lsn(u64::MAX));
+    let mut backward = log.backward(Lsn::MAX);
     while let Some(mut points) = backward.next().await? {
         let (mut present, mut absent) = (0, points.len());
         while present < absent {

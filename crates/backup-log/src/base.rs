@@ -185,7 +185,7 @@ async fn locate(repository: &Repository, copied: &Copied) -> Result<(Point, Poin
     loop {
         let log = Log::open_from(repository, None, from).await?;
         let log = log.ok_or_else(|| refused("the archived log is gone".into()))?;
-        let start = log.last_where(Lsn(u64::MAX), &|at| contains(state, &at.commit.state)).await?;
+        let start = log.last_where(Lsn::MAX, &|at| contains(state, &at.commit.state)).await?;
         let start = start.ok_or_else(|| refused("the archived log begins later".into()))?;
         let segment_bytes = log.history.segment_bytes;
         from = log.number_at(start.offset);

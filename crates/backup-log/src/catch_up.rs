@@ -19,7 +19,7 @@ impl Missing {
     /// The timeline and the position of the last archived transaction.
     pub async fn archive_end(repository: &Repository) -> Result<(Timeline, Lsn)> {
         let Some(log) = Log::open(repository, None).await? else { return Ok(Default::default()) };
-        let end = log.last_where(Lsn(u64::MAX), &|_: &Point| true).await?;
+        let end = log.last_where(Lsn::MAX, &|_: &Point| true).await?;
         Ok(end.map(|end| (end.timeline, end.commit.lsn)).unwrap_or_default())
     }
 
@@ -35,7 +35,7 @@ impl Missing {
         let log = Log::open(repository, None).await?.ok_or_else(|| lacks("log"))?;
         let is_upstream =
             |point: &Point| upstream.is_none_or(|all| contains(all, &point.commit.state));
-        let end = log.last_where(Lsn(u64::MAX), &is_upstream).await?;
+        let end = log.last_where(Lsn::MAX, &is_upstream).await?;
         let end = end.filter(|end| !contains(own, &end.commit.state));
         let end = end.ok_or_else(|| lacks("transaction that this member lacks"))?;
         if upstream.is_none() && !contains(&end.commit.state, own) {

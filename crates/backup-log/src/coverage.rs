@@ -119,7 +119,7 @@ impl LogCoverage for Coverage {
         let Some(log) = &self.log else { return Ok((Generation(0), None)) };
         let generation = log.history.generation;
         let timeline = Timeline(u32::try_from(generation).unwrap_or(u32::MAX));
-        let last = log.last_where(Lsn(u64::MAX), &|_| true).await?;
+        let last = log.last_where(Lsn::MAX, &|_| true).await?;
         Ok((
             Generation(generation),
             last.map(|last| LogPosition { timeline, lsn: last.commit.lsn }),

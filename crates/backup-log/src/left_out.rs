@@ -16,7 +16,7 @@ impl Log {
         backups: &[Backup],
         after: Lsn,
     ) -> Result<Option<ArchivedCommits>> {
-        let last = self.last_where(Lsn(u64::MAX), &|_: &Point| true).await?;
+        let last = self.last_where(Lsn::MAX, &|_: &Point| true).await?;
         let last = last.filter(|last| last.commit.lsn > after);
         Ok(last.map(|last| self.commits(backups, after, &last)))
     }
@@ -34,7 +34,7 @@ impl Log {
             let other = Self { history, ..self.clone() };
             let span = self.history.spans.iter().find(|span| span.timeline == timeline);
             let fork = span.and_then(|span| span.end).unwrap_or(other.history.last().begin);
-            let last = other.last_where(Lsn(u64::MAX), &|_: &Point| true).await?;
+            let last = other.last_where(Lsn::MAX, &|_: &Point| true).await?;
             let Some(last) = last.filter(|last| last.offset > fork) else { continue };
             let common = other.last_where(fork, &|_: &Point| true).await?;
             let after = common.map_or(Lsn(0), |common| common.commit.lsn);

@@ -284,7 +284,7 @@ async fn find(log: &Log, gtid: &str) -> Result<Lsn> {
     // The start of a span repeats the transaction before it.
     let is_start = |point: &Point| log.history.spans.iter().any(|span| span.begin == point.offset);
     let is_wanted = |point: &Point| point.commit.id == id && !is_start(point);
-    match log.last_where(Lsn(u64::MAX), &is_wanted).await? {
+    match log.last_where(Lsn::MAX, &is_wanted).await? {
         Some(point) => Ok(point.offset),
         None => Err(Error::Refused(format!(
             "the archived log of timeline {} has no transaction `{gtid}`. Name one GTID, as `sempre backup find` prints it",

@@ -63,7 +63,7 @@ impl Archive<'_> {
         let segment_bytes = connection.wal_segment_bytes().await?;
         connection.ensure_slot(slot).await?;
         let backups = self.repository.backups().await?;
-        let listed_from = backups.last().map_or(Lsn(u64::MAX), |newest| newest.start);
+        let listed_from = backups.last().map_or(Lsn::MAX, |newest| newest.start);
         let mut coverage = Coverage::since(&self.repository, segment_bytes, listed_from).await?;
         // Another archiver may have stored more in the meantime.
         let server = connection.identify().await?;

@@ -40,7 +40,7 @@ impl Coverage {
         let list = repository.list_wal_ends().await?;
         let timeline = list.whole.keys().next_back().copied().unwrap_or(Timeline(1));
         let known = repository.segment_bytes(&list, timeline).await?;
-        Self::since(repository, known.unwrap_or(SEGMENT_BYTES), Lsn(u64::MAX)).await
+        Self::since(repository, known.unwrap_or(SEGMENT_BYTES), Lsn::MAX).await
     }
 
     /// Reads the coverage from a position on, and that of the end of each timeline.

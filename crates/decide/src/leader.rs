@@ -196,28 +196,28 @@ fn promoted<'a>(view: &'a LeaderView) -> Option<(&'a MemberId, &'a Database, &'a
 
 fn confirm_serving(view: &LeaderView, why_not: &mut Reasons) -> Option<Change> {
     let (primary, database, sync) = promoted(view)?;
-    let in_force = database.sync_since_lsn != Lsn(u64::MAX) && !outdated(view, primary);
+    let in_force = database.sync_since_lsn.is_some() && !outdated(view, primary);
     if database.sync.as_ref() != Some(sync) || !in_force {
         why_not.push(format!("{primary} does not enforce its initial sync set yet"));
         return None;
     }
-    if database.recovered_lsn == Lsn(u64::MAX) {
+    let Some(lsn) = database.recovered_lsn else {
         why_not.push(format!("{primary} has not reported the end of its recovery yet"));
         return None;
-    }
+    };
     let flushed = recovered_at(view, primary, database, sync);
     if flushed < sync.k {
         why_not.push(format!(
             "{flushed} of {} standbys have flushed {}, the end of {primary}'s recovery",
             sync.k,
-            view.record.engine().position_text(database.recovered_lsn)
+            view.record.engine().position_text(lsn)
         ));
         return None;
     }
     Some(Change::ConfirmServing {
         generation: view.record.generation,
         timeline: database.timeline,
-        lsn: database.recovered_lsn,
+        lsn,
     })
 }
 
@@ -240,11 +240,8 @@ fn recovered_at(
             fenced.iter().any(|f| f.member == *m && f.contains(own.timeline, own.lsn))
         })
     };
-    let has_flushed = |m: &&MemberId| {
-        by_fence(m)
-            || database.downstreams.get(*m).is_some_and(|d| d.flush_lsn >= database.recovered_lsn)
-    };
-    sync.members.iter().filter(has_flushed).count()
+    let lsn = database.recovered_lsn;
+    sync.members.iter().filter(|m| by_fence(m) || has_flushed(database, m, lsn)).count()
 }
 
 /// Whether the member's newest observation predates the current cluster state. The set that it
@@ -254,11 +251,13 @@ fn outdated(view: &LeaderView, member: &MemberId) -> bool {
 }
 
 /// The number of members of `sync` that have flushed `lsn`, according to the primary.
-pub(crate) fn flushed(database: &Database, sync: &SyncSet, lsn: Lsn) -> usize {
-    sync.members
-        .iter()
-        .filter(|m| database.downstreams.get(*m).is_some_and(|d| d.flush_lsn >= lsn))
-        .count()
+pub(crate) fn flushed(database: &Database, sync: &SyncSet, lsn: Option<Lsn>) -> usize {
+    sync.members.iter().filter(|standby| has_flushed(database, standby, lsn)).count()
+}
+
+/// No standby has flushed a position that is not known yet.
+fn has_flushed(database: &Database, standby: &MemberId, lsn: Option<Lsn>) -> bool {
+    database.downstreams.get(standby).zip(lsn).is_some_and(|(it, lsn)| it.flush_lsn >= lsn)
 }
 
 /// Removes a standby that failed before it confirmed the new primary. If k must not fall

@@ -396,11 +396,11 @@ impl PostgresJob {
             // No WAL is retained for a repository that the primary site does not archive to.
             let repositories = self.record.backups.repositories.keys();
             for archiver in repositories.filter_map(|name| archiver_of(name).ok()) {
-                positions.entry(archiver).or_insert(Lsn(u64::MAX));
+                positions.entry(archiver).or_insert(Lsn::MAX);
             }
         }
         if let Some((source, _)) = self.record.unmanaged_source() {
-            positions.insert(source.name.clone(), Lsn(u64::MAX));
+            positions.insert(source.name.clone(), Lsn::MAX);
         }
         if !positions.is_empty() {
             session.advance_slots(&positions, &names).await?;

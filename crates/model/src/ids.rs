@@ -155,9 +155,35 @@ impl fmt::Display for Timeline {
 pub struct Lsn(pub u64);
 
 impl Lsn {
+    /// The upper bound of a range that has no end.
+    pub const MAX: Self = Self(u64::MAX);
+
     /// Bytes from `earlier` to this position; 0 when this one is not ahead.
     pub fn bytes_since(self, earlier: Lsn) -> u64 {
         self.0.saturating_sub(earlier.0)
+    }
+}
+
+/// The form of an optional position in a heartbeat, in which [`Lsn::MAX`] stands for `None`.
+pub(crate) mod optional_lsn {
+    use super::Lsn;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub fn serialize<S: Serializer>(lsn: &Option<Lsn>, to: S) -> Result<S::Ok, S::Error> {
+        lsn.unwrap_or(Lsn::MAX).serialize(to)
+    }
+
+    pub fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Option<Lsn>, D::Error> {
+        Ok(Some(Lsn::deserialize(from)?).filter(|lsn| *lsn != Lsn::MAX))
+    }
+
+    #[test]
+    fn unknown_position_is_sent_as_the_maximum() {
+        use crate::observation::Database;
+        let database = Database { sync_since_lsn: Some(Lsn(0)), ..Database::default() };
+        let sent = serde_json::to_value(&database).unwrap();
+        assert_eq!([&sent["sync_since_lsn"], &sent["recovered_lsn"]], [0, u64::MAX]);
+        assert_eq!(Database::deserialize(sent).unwrap(), database);
     }
 }
 

@@ -127,14 +127,17 @@ pub struct Database {
     pub downstreams: BTreeMap<MemberId, Downstream>,
     /// Primary: the sync set that it enforces.
     pub sync: Option<SyncSet>,
-    /// Primary: the flush position, sampled after `sync` took effect.
-    pub sync_since_lsn: Lsn,
+    /// Primary: the flush position, sampled after `sync` took effect. `None` until then.
+    #[serde(with = "crate::ids::optional_lsn")]
+    pub sync_since_lsn: Option<Lsn>,
     /// Primary: the generation for which it was started or promoted.
     pub generation: Generation,
     /// Primary: it accepts client connections.
     pub admitted: bool,
     /// Primary: the position that k of the sync set must flush before clients are accepted.
-    pub recovered_lsn: Lsn,
+    /// `None` until the end of its recovery is known.
+    #[serde(with = "crate::ids::optional_lsn")]
+    pub recovered_lsn: Option<Lsn>,
     /// Primary: it was promoted for its generation and has not restarted since.
     #[serde(default)]
     pub promoted: bool,

@@ -3,7 +3,7 @@
 use super::{State, group, ndb, replica_set};
 use crate::{Millis, member::DataDir};
 use sempre_model::{
-    Lsn, Topology,
+    Topology,
     observation::{Database, ProcessState, Role},
 };
 
@@ -54,10 +54,10 @@ impl State {
         if database.role == Role::Primary {
             self.add_standby_positions(database);
             database.sync = Some(self.applied.sync.clone());
-            database.sync_since_lsn = self.applied.sync_since.unwrap_or(Lsn(u64::MAX));
+            database.sync_since_lsn = self.applied.sync_since;
             database.promoted = self.applied.promoted;
             database.awaits_standbys = now < self.answers_since + crate::leader::FIRST_STREAM_MS;
-            database.recovered_lsn = self.applied.recovered.unwrap_or(Lsn(u64::MAX));
+            database.recovered_lsn = self.applied.recovered;
             // The primary accepts clients only while it has a lease.
             let ends = running.is_some_and(|postmaster| postmaster.stopping.is_some());
             database.admitted = self.applied.admitted && self.serves_until(now).is_some() && !ends;

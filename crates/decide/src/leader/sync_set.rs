@@ -9,7 +9,7 @@ use crate::{
     sync::{future_commits_safe, hull, past_commits_safe},
 };
 use sempre_model::{
-    Lsn, MemberId, SyncSet,
+    MemberId, SyncSet,
     cluster_state::Phase,
     command::Change,
     observation::{Database, Role},
@@ -71,8 +71,8 @@ pub(super) fn keep_sync_set(view: &LeaderView, why_not: &mut Reasons) -> Option<
         }
         why_not.push(match database.sync_since_lsn {
             // The primary reports no position until the set is in effect.
-            Lsn(u64::MAX) => format!("waiting for {primary} to enforce {}", show(&target)),
-            lsn => format!(
+            None => format!("waiting for {primary} to enforce {}", show(&target)),
+            Some(lsn) => format!(
                 "sync set {}: {flushed} of {} have flushed {}",
                 show(&target),
                 target.k,

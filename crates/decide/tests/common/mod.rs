@@ -285,10 +285,10 @@ pub fn primary(m: &str, generation: Generation, standbys: &[&str]) -> Observatio
         lsn: END,
         downstreams: standbys.iter().map(|s| (name(s), streaming())).collect(),
         sync: Some(set(1, &["m1", "m2"])),
-        sync_since_lsn: Lsn(2_000),
+        sync_since_lsn: Some(Lsn(2_000)),
         generation,
         admitted: true,
-        recovered_lsn: Lsn(1_000),
+        recovered_lsn: Some(Lsn(1_000)),
         ..Database::default()
     });
     o

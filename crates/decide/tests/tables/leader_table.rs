@@ -210,7 +210,7 @@ fn restarted_leader_keeps_standbys_until_heartbeats_can_arrive() {
 #[test]
 fn initial_sync_set_is_confirmed_only_when_every_walsender_knows_it() {
     let mut all = Cluster3::promoting("m2");
-    all.database("m1").sync_since_lsn = Lsn(u64::MAX);
+    all.database("m1").sync_since_lsn = None;
     assert_eq!(proposed(&all), None);
 }
 
@@ -235,7 +235,7 @@ fn primary_without_a_sync_set_serves_only_after_it_reports_the_end_of_its_recove
     let confirms =
         |all: &Cluster3| proposed(all).is_some_and(|(rule, _)| rule == "confirm-serving");
     assert!(confirms(&all));
-    all.database("m1").recovered_lsn = Lsn(u64::MAX);
+    all.database("m1").recovered_lsn = None;
     assert!(!confirms(&all));
 }
 

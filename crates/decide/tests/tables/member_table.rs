@@ -302,7 +302,7 @@ fn nothing_is_served_without_the_lease() {
 fn clients_are_accepted_only_after_recovery_is_replicated() {
     let mut situation = serving("m0");
     situation.admitted = false;
-    situation.all.database("m0").recovered_lsn = END;
+    situation.all.database("m0").recovered_lsn = Some(END);
     assert_eq!(situation.next(), Some(("be-primary", Step::Admit(true))));
     situation.all.database("m0").downstreams.clear();
     assert_eq!(situation.next(), None);

@@ -86,7 +86,7 @@ impl MysqlJob {
         };
         let own = fenced.iter().find(|fenced| fenced.member == self.server.instance.me);
         // The first group has no other copy that could have diverged.
-        let (mut from, mut propose) = (own.map_or(Lsn(u64::MAX), |own| own.lsn), Vec::new());
+        let (mut from, mut propose) = (own.map_or(Lsn::MAX, |own| own.lsn), Vec::new());
         if own.is_some_and(|own| own.apply_failed) {
             let (position, event) = self.discard_unapplied().await?;
             from = position;

@@ -66,7 +66,7 @@ impl History {
     /// The end of a timeline of this history. The current timeline ends at the maximum position.
     pub fn end_of(&self, timeline: Timeline) -> Option<Lsn> {
         if timeline == self.timeline {
-            return Some(Lsn(u64::MAX));
+            return Some(Lsn::MAX);
         }
         self.ancestors.iter().find(|(t, _)| *t == timeline).map(|(_, end)| *end)
     }
@@ -91,7 +91,7 @@ impl History {
 pub fn divergence(own: &History, own_end: Lsn, theirs: &History) -> Divergence {
     let mut fork = Lsn(0);
     let mut shared = true;
-    let (mine, others) = (own.spans(own_end), theirs.spans(Lsn(u64::MAX)));
+    let (mine, others) = (own.spans(own_end), theirs.spans(Lsn::MAX));
     for (index, (timeline, end)) in mine.iter().enumerate() {
         match others.get(index) {
             Some((other, other_end)) if other == timeline => {

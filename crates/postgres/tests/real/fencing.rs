@@ -78,7 +78,7 @@ async fn a_clone_streams_and_a_fence_stops_it_exactly() -> Result<()> {
     let kept = on_b.slots().await?[0].restart_lsn;
     on_a.execute("INSERT INTO t SELECT generate_series(1, 1000)").await?;
     caught_up(&on_a, &on_b).await?;
-    let positions = BTreeMap::from([(member("a"), Lsn(u64::MAX))]);
+    let positions = BTreeMap::from([(member("a"), Lsn::MAX)]);
     assert_eq!(on_b.advance_slots(&positions, &Default::default()).await?, 1);
     assert!(on_b.slots().await?[0].restart_lsn > kept);
 
