@@ -4,6 +4,9 @@
 //! therefore carries all its inputs and states its preconditions.
 
 mod apply;
+mod members;
+mod primary;
+mod switchover;
 
 use crate::{
     FeatureLevel,
