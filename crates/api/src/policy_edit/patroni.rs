@@ -133,7 +133,8 @@ pub fn weakened_guarantees(old: &Policy, new: &Policy) -> Vec<String> {
         }
     }
     if u64::from(old.switchover_wait_ms) > 0 && u64::from(new.switchover_wait_ms) == 0 {
-        warnings.push("switchover_wait_ms is 0: planned changes interrupt long transactions".into());
+        warnings
+            .push("switchover_wait_ms is 0: planned changes interrupt long transactions".into());
     }
     if new.lease_ttl_ms > old.lease_ttl_ms {
         warnings.push(format!(

@@ -313,7 +313,9 @@ mod tests {
 
     #[test]
     fn switchover_wait_is_stored_as_it_was_read() {
-        for (stored, wait_ms, level) in [(None, 60_000, 1), (Some(60_000), 60_000, 4), (Some(0), 0, 4)] {
+        for (stored, wait_ms, level) in
+            [(None, 60_000, 1), (Some(60_000), 60_000, 4), (Some(0), 0, 4)]
+        {
             let mut form = serde_json::to_value(Policy::default()).unwrap();
             if let Some(stored) = stored {
                 form["switchover_wait_ms"] = stored.into();

@@ -42,7 +42,8 @@ async fn put_of_a_patroni_configuration_names_ignored_keys_and_keeps_durability(
 
     let config = rig.get("/v1/config").await;
     let switchover_wait_ms = 60_000.into();
-    let policy = Policy { lease_ttl_ms: 30_000, strict: true, switchover_wait_ms, ..Policy::default() };
+    let policy =
+        Policy { lease_ttl_ms: 30_000, strict: true, switchover_wait_ms, ..Policy::default() };
     assert_eq!(serde_json::from_value::<Policy>(config["policy"].clone()).unwrap(), policy);
     let kept = json!({"datestyle": "German", "max_wal_senders": "40", "wal_level": "replica"});
     assert_eq!(config["parameters"], kept);

@@ -101,7 +101,8 @@ fn interrupted_seeding_from_repository_is_retried() {
     let streaming = cluster.postmaster("m2");
     let segments = files(&folder.join("wal"));
     let mut held = Some(Held::new(segments[segments.len() - 1].clone()));
-    let reinit = cluster.member("m1").command().args(["reinit", "m2", "--from-backup", "--yes"]).spawn();
+    let reinit =
+        cluster.member("m1").command().args(["reinit", "m2", "--from-backup", "--yes"]).spawn();
     let _reinit = Background(reinit.unwrap());
     let replaying = |cluster: &Cluster, not: Option<i32>| {
         let server = cluster.postmaster("m2").filter(|found| Some(*found) != not)?;

@@ -14,7 +14,10 @@ async fn begins(address: &str, row: i32) -> Client {
 
 #[test]
 fn drain_waits_for_short_transactions_and_aborts_long_ones() {
-    let cluster = Cluster::start(vec![data("m1"), data("m2")], &["drain_timeout_ms=3s", "switchover_wait_ms=0"]);
+    let cluster = Cluster::start(
+        vec![data("m1"), data("m2")],
+        &["drain_timeout_ms=3s", "switchover_wait_ms=0"],
+    );
     let address = cluster.member("m1").read_write();
     query(&address, "create table t (a int)").unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
