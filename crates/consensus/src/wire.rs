@@ -123,17 +123,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_of_release_0_3_0_keep_every_field() {
+    fn calls_of_release_0_4_0_keep_every_field() {
         sempre_test_support::released::assert_state_file::<Vec<Call<Append>>>(
-            "ce985631",
+            "d69220ca",
             "raft-appends",
         );
         sempre_test_support::released::assert_state_file::<Vec<Call<AskVote>>>(
-            "ce985631",
+            "d69220ca",
             "raft-votes",
         );
         sempre_test_support::released::assert_state_file::<Vec<Call<Propose>>>(
-            "ce985631",
+            "d69220ca",
             "raft-proposals",
         );
     }

@@ -176,9 +176,9 @@ mod tests {
     }
 
     #[test]
-    fn races_of_release_0_3_0_keep_every_field() {
+    fn races_of_release_0_4_0_keep_every_field() {
         sempre_test_support::released::assert_state_file::<Vec<Race>>(
-            "ce985631",
+            "d69220ca",
             "tie-breaker-races",
         );
     }

@@ -1,6 +1,6 @@
 //! Member directories, with the Raft store and the guard's state.
 
-use super::json_lines;
+use super::{V0_4_0_FINAL, json_lines};
 use crate::upgrade::released::{Release, V0_1_0, V0_2_0, V0_3_0, V0_4_0};
 use sempre_api::{audit::AuditEntry, replays, usage::Sample};
 use sempre_backup_jobs::RepositoryLocation;
@@ -242,6 +242,24 @@ fn access_token_of_0_3_0_has_the_hash_that_its_cluster_stored() {
     let state = replay(&unpacked.path().join("members/postgresql"));
     let hash = sempre_api::access::hash(V0_3_0.text("access-token").trim());
     assert_eq!(state.access["alice"].hash, hash);
+}
+
+#[test]
+fn tokens_of_0_4_0_have_the_hashes_that_their_cluster_stored() {
+    let unpacked = V0_4_0_FINAL.unpack(&["tokens"]);
+    let state = replay(&unpacked.path().join("tokens"));
+    let text = |name| fs::read_to_string(unpacked.path().join("tokens").join(name)).unwrap();
+
+    let join: JoinToken = text("join-token").parse().unwrap();
+    assert_eq!(join.hosts(), [("192.0.2.1".to_owned(), 5014)]);
+    assert!(state.tokens.iter().any(|issued| issued.hash == join.secret_hash()));
+
+    let site: SiteToken = text("site-token").parse().unwrap();
+    assert!(state.sites.tokens.iter().any(|issued| issued.hash == site.0.secret_hash()));
+    assert_eq!(site.to_string(), text("site-token").trim());
+    assert_eq!((site.0.hosts(), site.0.ca_fingerprint), (join.hosts(), join.ca_fingerprint));
+
+    assert_eq!(state.access["alice"].hash, sempre_api::access::hash(text("access-token").trim()));
 }
 
 #[tokio::test]
