@@ -148,3 +148,27 @@ impl Store for Port {
         Err(refused())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde::de::DeserializeOwned;
+    use serde_json::Value;
+
+    /// The guest runs the program of its snapshot, so a message must keep its exact form.
+    fn assert_unchanged<T: Serialize + DeserializeOwned>(name: &str) {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cli/tests/all/upgrade/fixtures");
+        let file = dir.join(format!("d69220ca/state/drill-{name}.json"));
+        let stored: Value = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+        let parsed = Vec::<T>::deserialize(&stored).unwrap();
+        assert_eq!(serde_json::to_value(parsed).unwrap(), stored);
+    }
+
+    #[test]
+    fn messages_for_a_guest_of_release_0_4_0_are_unchanged() {
+        assert_unchanged::<Request>("requests");
+        assert_unchanged::<Header>("headers");
+        assert_unchanged::<Task>("tasks");
+        assert_unchanged::<Listed>("listing");
+    }
+}

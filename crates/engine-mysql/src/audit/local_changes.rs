@@ -61,4 +61,13 @@ mod tests {
         assert!(!restarted.are_uncompared(dir.path(), 6));
         assert!(!restarted.are_uncompared(dir.path(), 5));
     }
+
+    #[test]
+    fn changes_of_release_0_4_0_stay_uncompared_until_a_later_comparison() {
+        let (dir, compared) = (tempfile::tempdir().unwrap(), 1_799_552_966_315);
+        let stored = sempre_test_support::released::fixture("d69220ca", "state/local-changes");
+        fs::copy(stored, dir.path().join("local-changes")).unwrap();
+        assert!(LocalChanges::default().are_uncompared(dir.path(), compared));
+        assert!(!LocalChanges::default().are_uncompared(dir.path(), compared + 1));
+    }
 }

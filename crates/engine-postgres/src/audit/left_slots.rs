@@ -10,18 +10,18 @@ use anyhow::Result;
 use sempre_member::member_dir::{read_json, write_json};
 use sempre_model::{ClusterState, Condition, Lsn, Warning};
 use sempre_postgres::Session;
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::Path};
 
 /// The file in the member directory that lists the slots.
 const FILE: &str = "primary-slots.json";
 
-fn read(server: &PostgresServer) -> Result<BTreeSet<String>> {
-    Ok(read_json(&server.dir.root().join(FILE))?.unwrap_or_default())
+fn read(member_dir: &Path) -> Result<BTreeSet<String>> {
+    Ok(read_json(&member_dir.join(FILE))?.unwrap_or_default())
 }
 
 /// Stores the names of the physical slots that this member has, or had, as the primary.
 pub(super) fn remember(server: &PostgresServer, names: &BTreeSet<String>) -> Result<()> {
-    if read(server)? != *names {
+    if read(server.dir.root())? != *names {
         write_json(&server.dir.root().join(FILE), names)?;
     }
     Ok(())
@@ -35,7 +35,7 @@ pub(super) async fn physical(
     maintained: &[&str],
     has_own_warning: bool,
 ) -> Result<Option<Warning>> {
-    let (me, former) = (&server.instance.me, read(server)?);
+    let (me, former) = (&server.instance.me, read(server.dir.root())?);
     if former.is_empty() {
         return Ok(None);
     }
@@ -99,4 +99,14 @@ pub(super) async fn synchronized(
             format!("run `sempre reinit {me}`"),
         )
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn file_of_release_0_4_0_names_its_slots() {
+        let names =
+            super::read(&sempre_test_support::released::fixture("d69220ca", "state")).unwrap();
+        assert_eq!(Vec::from_iter(names), ["barman", "receiver"]);
+    }
 }

@@ -91,4 +91,15 @@ mod tests {
         assert_eq!(with(&replaced, true), with(own, true));
         assert_eq!(with(&replaced, false).unwrap(), own);
     }
+
+    #[test]
+    fn override_of_release_0_4_0_is_recognized_and_ends_with_or_without_its_comment() {
+        let file = sempre_test_support::released::fixture("d69220ca", "state/suspended.auto.conf");
+        let stored = fs::read_to_string(file).unwrap();
+        let (own, _) = stored.split_once("recovery_min_apply_delay = '0'").unwrap();
+        for text in [&stored, &stored.replace(COMMENT, "\n")] {
+            assert_eq!(with(text, true), None);
+            assert_eq!(with(text, false).unwrap(), own);
+        }
+    }
 }

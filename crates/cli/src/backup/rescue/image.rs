@@ -128,3 +128,26 @@ pub(super) fn repository(key: &str) -> anyhow::Result<RepositoryLocation> {
     }
     Ok(RepositoryLocation::new(name, store, BackupKey(secret.to_text())))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sempre_test_support::released::{assert_preserved, fixture};
+
+    #[test]
+    fn trailer_of_release_0_4_0_names_the_repository_and_its_disk() {
+        let dir = fixture("d69220ca", "rescue-image");
+        let secret =
+            Secret::from_text(fs::read_to_string(dir.join("key")).unwrap().trim()).unwrap();
+        let sealed = image::trailer(&dir.join("web1.iso")).unwrap();
+        let opened = secret.unseal(PURPOSE, &sealed).unwrap();
+        let trailer: Trailer = serde_json::from_slice(&opened).unwrap();
+        assert_preserved(&trailer, &serde_json::from_slice(&opened).unwrap());
+        assert_eq!((&*trailer.name, &*trailer.set), ("main", "system"));
+        assert_eq!(trailer.store, StoreAt::Folder("/mnt/backup/web1".into()));
+        assert_eq!(
+            trailer.volume,
+            Some(("33333333-3333-4333-8333-333333333333".into(), "web1".into()))
+        );
+    }
+}

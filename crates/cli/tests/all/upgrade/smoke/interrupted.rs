@@ -1,5 +1,6 @@
 //! Data directories whose agent was killed while it replaced them.
 
+use super::V0_4_0_FINAL;
 use crate::upgrade::released::{V0_2_0, V0_4_0};
 use sempre_fs_util::old_data;
 use sempre_mysql::{Flavour, MarkerFile};
@@ -11,7 +12,12 @@ use sempre_test_support::{
     identity::member,
     released::{assert_round_trip, read_json},
 };
-use std::{fs, os::unix::fs::symlink, path::Path};
+use std::{
+    fs,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+};
+use tempfile::TempDir;
 
 /// The server of a member directory. It is never started, so it needs no binaries.
 fn postgresql(root: &Path, major: u32) -> Instance {
@@ -77,6 +83,42 @@ fn old_data_of_0_4_0_are_found_and_released_with_their_tablespace() {
     assert!(kept.iter().all(|path| path.exists()));
     old_data::release(&data, || true).unwrap();
     assert!(!kept.iter().any(|path| path.exists()));
+}
+
+/// Unpacks a member whose agent was killed while its old data had this list.
+fn unpack_old_data(list: &str) -> (TempDir, PathBuf) {
+    let unpacked = V0_4_0_FINAL.unpack(&["interrupted"]);
+    let root = unpacked.path().join(list);
+    let file = root.join("m2/data.sempre-old").join(list);
+    let text = fs::read_to_string(&file).unwrap();
+    fs::write(&file, text.replace("/srv/sempre", root.to_str().unwrap())).unwrap();
+    (unpacked, root)
+}
+
+#[test]
+fn interrupted_move_of_old_data_of_0_4_0_is_completed() {
+    let (_unpacked, root) = unpack_old_data("moving");
+    let (data, entry) = (root.join("m2/data"), "archive_status");
+    let kept = ["m2/data.sempre-old/data", "disk/wal.sempre-old"].map(|path| root.join(path));
+    // An earlier kill would have left this entry in its place.
+    fs::rename(kept[1].join(entry), root.join("disk/wal").join(entry)).unwrap();
+
+    old_data::move_aside(&data).unwrap();
+    assert_eq!(old_data::locations(&data), kept);
+    assert!(kept[0].join("PG_VERSION").exists() && kept[1].join(entry).exists());
+    assert!(!root.join("disk/wal").join(entry).exists());
+}
+
+#[test]
+fn interrupted_removal_of_old_data_of_0_4_0_is_completed() {
+    let (_unpacked, root) = unpack_old_data("removing");
+    let data = root.join("m2/data");
+    let remains = ["m2/data.sempre-old", "disk/wal.sempre-old"].map(|path| root.join(path));
+    assert!(remains.iter().all(|path| path.exists()) && old_data::locations(&data).is_empty());
+
+    old_data::release(&data, || false).unwrap();
+    assert!(!remains.iter().any(|path| path.exists()));
+    assert!(root.join("disk/wal/archive_status").exists());
 }
 
 #[test]

@@ -27,7 +27,7 @@ const FIRST: &str = "cd40f91dd0c05b596c3c7939f8800aa0aab420762aa40b6a6427eb15848
 const FORGOTTEN_IMAGE: &str = "20270108T190131Z-49631828";
 
 /// The location of the unpacked repository.
-fn location(unpacked: &TempDir) -> RepositoryLocation {
+pub(super) fn location(unpacked: &TempDir) -> RepositoryLocation {
     let mut location = read_json(&unpacked.path().join("location.json"));
     location["store"]["folder"] = json!(unpacked.path().join("repository"));
     serde_json::from_value(location).unwrap()

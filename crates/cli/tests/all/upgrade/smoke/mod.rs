@@ -7,6 +7,7 @@ mod messages;
 mod plans;
 mod repositories;
 mod served;
+mod system;
 
 use super::released::{Release, V0_4_0};
 use sempre_test_support::released::fixture;
