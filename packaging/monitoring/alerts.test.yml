@@ -199,7 +199,7 @@ tests:
   - name: SempreWarnings fires
     interval: 1m
     input_series:
-      - {series: 'sempre_oddities{scope="shop",name="db1"}', values: '2x20'}
+      - {series: 'sempre_condition{scope="shop",name="db1",id="receive_lag",subject="db2",severity="warning"}', values: '1x20'}
     alert_rule_test:
       - alertname: SempreWarnings
         eval_time: 10m
@@ -209,7 +209,7 @@ tests:
   - name: SempreWarnings stays quiet
     interval: 1m
     input_series:
-      - {series: 'sempre_oddities{scope="shop",name="db1"}', values: '0 3 0x18'}
+      - {series: 'sempre_condition{scope="shop",name="db1",id="receive_lag",subject="db2",severity="warning"}', values: '_ 1 stale'}
     alert_rule_test:
       - {alertname: SempreWarnings, eval_time: 1m}
       - {alertname: SempreWarnings, eval_time: 10m}

@@ -63,9 +63,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.scope }} has {{ $labels.id }} of {{ $labels.subject }}. Run `sempre status`.'
-      # Warnings of the severity info raise no alert. A member with 0.3.0 or older only counts them all.
+      # Warnings of the severity info raise no alert.
       - alert: SempreWarnings
-        expr: max by (scope) (sempre_condition{severity!="info"} or (sempre_oddities unless on (scope, name) sempre_condition)) > 0
+        expr: max by (scope) (sempre_condition{severity!="info"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

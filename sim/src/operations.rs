@@ -4,7 +4,7 @@ mod requests;
 mod upgrade;
 
 use sempre_model::{
-    ClusterState, FeatureLevel, Phase,
+    ClusterState, Phase,
     operation::{Kind, Operation, State},
 };
 
@@ -14,9 +14,6 @@ pub const INVARIANT: &str = "one-outcome";
 /// Checks that each request has one entry, that an outcome never changes, and that a success had its
 /// effect.
 pub fn check(before: &ClusterState, after: &ClusterState) -> Result<(), String> {
-    if after.feature_level < FeatureLevel::OPERATIONS {
-        return Ok(());
-    }
     for old in &before.operations.log {
         let new = after.operations.log.iter().find(|new| new.id == old.id);
         let is_sound = match (old.state, new) {

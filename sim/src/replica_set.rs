@@ -142,7 +142,7 @@ impl World {
         };
         let mut record = ClusterState {
             cluster: Some(cluster),
-            feature_level: sempre_model::FeatureLevel::OPERATIONS,
+            feature_level: sempre_model::FeatureLevel::SUPPORTED,
             members: members.iter().map(|member| (member.name.clone(), member.clone())).collect(),
             ..ClusterState::default()
         };

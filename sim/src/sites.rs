@@ -120,7 +120,7 @@ pub(crate) fn first_logs(scenario: &Scenario) -> Vec<Vec<Entry>> {
             policy: Box::new(scenario.policy.clone()),
             member: members.next().expect("a site has a member"),
         }];
-        let level = FeatureLevel::OPERATIONS;
+        let level = FeatureLevel::SUPPORTED;
         if scenario.policy.feature_level() < level {
             changes.push(Change::RaiseFeatureLevel { level, expect_version: 1 });
         }

@@ -23,7 +23,7 @@ use crate::{
 use liveness_log::LivenessLog;
 use membership::MembershipReconciler;
 use sempre_consensus::Consensus;
-use sempre_decide::{Millis, leader, member};
+use sempre_decide::{Millis, leader, member, upgrade};
 use sempre_engine::{AgentSnapshot, Hint, Host, Instance, Job};
 use sempre_member::{MemberIdentity, clock};
 use sempre_model::{MemberId, command::Change};
@@ -428,6 +428,15 @@ impl ControlLoop {
 
     /// Runs the Raft leader's rules and membership changes.
     fn lead(&mut self, now: Millis) {
+        // Every member proposes it, because a Raft leader of 0.4.0 would wait for a member that is lost.
+        if let Some(change) = self.state.record.raise_to_oldest_level() {
+            let is_due = self.state.standing.leader.is_some()
+                && self.state.rejected.allows(upgrade::RULE, now);
+            if is_due && !self.work.proposing {
+                self.propose(upgrade::RULE, change);
+            }
+            return;
+        }
         if !self.state.leads() || self.state.record.cluster.is_none() {
             self.state.why_not = Default::default();
             return;

@@ -45,7 +45,7 @@ use sempre_net::{Identity, PeerServer, Peers};
 use sempre_route::{Listen, Mode, Router, Table, Threads};
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex, OnceLock, RwLock},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 use stop::Preparation;
@@ -98,7 +98,7 @@ pub async fn run(
     };
 
     send_claims(&identity, member_identity.node, Default::default);
-    let transport = Arc::new(PeerTransport { peers: peers.clone(), nodes: RwLock::default() });
+    let transport = Arc::new(PeerTransport::new(peers.clone()));
     let consensus =
         store::open_store(&config, &dir, &mut member_identity, &peers, &transport).await?;
     let record = consensus.record().borrow().clone();
@@ -112,7 +112,12 @@ pub async fn run(
         let is_only_voter = raft.borrow().voters.iter().eq([&node]);
         (latest.borrow().clone(), is_only_voter)
     });
-    let admission = Arc::new(Admission::new(config.name.clone(), peers.clone(), consensus.clone()));
+    let admission = Arc::new(Admission::new(
+        config.name.clone(),
+        peers.clone(),
+        transport.levels.clone(),
+        consensus.clone(),
+    ));
     let handler = Arc::new(PeerHandler {
         admission: admission.clone(),
         driver,

@@ -1,7 +1,8 @@
 //! The names and bodies of the calls between members. They are part of the peer protocol, which
-//! members of older releases speak too.
+//! members of 0.4.0 speak too.
 
 pub mod certificate;
+pub mod level;
 mod receipt;
 pub mod transport;
 
@@ -12,12 +13,14 @@ use serde::{Deserialize, Serialize};
 
 /// Prefix of the consensus calls.
 pub const RAFT: &str = "raft/";
+/// Asks for the highest feature level that a member supports. It is answered while the agent starts.
+pub const FEATURE_LEVEL: &str = "feature-level";
 /// Asks whether a member holds the lease of a generation and accepts clients.
 pub const VERIFY: &str = "verify";
 /// A member's request for a new certificate.
 pub const RENEW: &str = "renew";
 /// Requests a new Raft node ID for a member that lost its cluster state. The body is the caller's
-/// [`Member`] as configured. Release 0.1.0 sends no body, and ignores one.
+/// [`Member`] as configured.
 pub const REENTER: &str = "reenter";
 /// Asks a member to propose the caller's [`Member`], because the caller knows no Raft leader.
 pub const ANNOUNCE: &str = "announce";
@@ -28,6 +31,8 @@ pub const WAITING: &str = "postgres/waiting";
 /// Asks whether a replay may keep a value of a sequence.
 pub const RESERVED: &str = "postgres/reserved";
 
+/// Asks for a member's own counts of replayed transactions since a time.
+pub const REPLAYS: &str = "replays";
 /// Asks for the engine and the version of the cluster that issued a site token.
 pub const SITE_DESCRIBE: &str = "site/describe";
 /// Redeems a site token.

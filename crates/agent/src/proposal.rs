@@ -5,7 +5,7 @@ use sempre_consensus::{Consensus, ProposeError};
 use sempre_decide::LeaderView;
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
-use sempre_model::{ClusterState, FeatureLevel, MemberId, Observation, command::Change};
+use sempre_model::{ClusterState, MemberId, Observation, command::Change};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time};
 
@@ -26,11 +26,6 @@ pub(crate) async fn propose(
     change: Change,
 ) -> Result<Arc<ClusterState>, ActionError> {
     await_majority(snapshots).await?;
-    let known = snapshots.borrow().record.clone();
-    if known.feature_level < FeatureLevel::OPERATIONS {
-        // Below that level, the cluster state must accept what older members accept.
-        known.check_conflicts(&change, FeatureLevel::SUPPORTED)?;
-    }
     let record = consensus.propose(clock::stamp(change)).await.map_err(proposal_error)?;
     wait_until(snapshots, VISIBLE_TIMEOUT, |view| view.record.version >= record.version).await;
     Ok(record)

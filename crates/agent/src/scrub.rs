@@ -19,7 +19,7 @@ use sempre_member::{
     member_dir::{read_json, write_json},
 };
 use sempre_model::{MemberId, command::Change, integrity::Integrity};
-use sempre_net::{CallError, RpcError};
+use sempre_net::RpcError;
 use std::{
     fs,
     os::unix::fs::MetadataExt,
@@ -91,9 +91,6 @@ impl Scrubs {
         let body = serde_json::to_vec(&request).map_err(|error| error.to_string())?;
         match self.host.peers.call(member, START, body.into(), CALL_TIMEOUT).await {
             Ok(answer) => serde_json::from_slice(&answer).map_err(|error| error.to_string()),
-            Err(CallError::Answered { error: RpcError::UnknownMethod(_), .. }) => {
-                Err(format!("{member} runs a release of sempre that has no scrub"))
-            }
             Err(error) => Err(error.to_string()),
         }
     }

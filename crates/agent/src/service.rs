@@ -185,8 +185,8 @@ impl Service {
             return Err(codes::ALREADY_PRIMARY.error(what, format!("{to} is the primary")));
         }
         let request = Switchover {
-            accepts_replay_delay: record.feature_level >= sempre_model::FeatureLevel::REPLAY_WAIT,
-            patience: record.usable_patience(Patience::Force),
+            accepts_replay_delay: true,
+            patience: Patience::Force,
             ..Switchover::now(Some(to.clone()))
         };
         let orderly = record.phase == Phase::Serving
@@ -353,7 +353,6 @@ impl Backend for Service {
         match action {
             Action::Switchover { to, at_unix_ms, patience } => {
                 let is_forced = patience == Patience::Force;
-                let patience = self.record().usable_patience(patience);
                 let request = Switchover { patience, ..Switchover::new(to, at_unix_ms) };
                 self.switchover(request, is_forced).await
             }
@@ -479,7 +478,6 @@ impl Backend for Service {
         &self,
         request: sempre_api::compare::CompareRequest,
     ) -> Result<sempre_api::compare::CompareReport, ActionError> {
-        self.check_feature_level(sempre_model::FeatureLevel::VERIFIED_COPIES)?;
         self.driver.required()?;
         if self.record().topology().shares_data() {
             let why = "all SQL nodes read the same data nodes; `sempre status` warns of objects that only one of them has";

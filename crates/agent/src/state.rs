@@ -8,10 +8,7 @@ pub use sempre_decide::agent::{BackupView, Report, State, WarmUpStatus, heartbea
 
 use sempre_decide::Millis;
 use sempre_engine::AgentSnapshot;
-use sempre_model::{
-    Condition, FeatureLevel, Observation, Warning,
-    storage::{NEARLY_FULL_DIVISOR, Space},
-};
+use sempre_model::{Condition, Observation, Warning};
 
 /// The result of a check of the sessions, the sockets and the database's certificate.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -64,22 +61,8 @@ impl Notices {
             .cloned()
             .chain(failing)
             .chain(state.crash_loop_warning(now))
-            .chain(nearly_full_for_older_members(state))
             .collect()
     }
-}
-
-/// Releases up to 0.3.0 do not read [`Observation::file_systems`], and show only this warning.
-fn nearly_full_for_older_members(state: &State) -> Option<Warning> {
-    if state.record.feature_level > FeatureLevel(3) {
-        return None;
-    }
-    let disk = state.file_systems.iter().find(|it| it.space.is_some_and(Space::is_nearly_full))?;
-    Some(Condition::DiskNearlyFull.of(&state.me).warning(
-        format!("the disk of {} is nearly full", state.me),
-        format!("less than {} % of it is free", 100 / NEARLY_FULL_DIVISOR),
-        format!("free space on the file system of {}", disk.path),
-    ))
 }
 
 /// A copy of the state for other tasks.
@@ -97,26 +80,5 @@ pub fn snapshot(state: &State, now: Millis) -> AgentSnapshot {
         since_before_start: state.since_before_start,
         started: state.started,
         data_changes: state.data_changes,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use sempre_model::{ClusterState, storage::FileSystem};
-
-    #[test]
-    fn heartbeat_warns_of_a_nearly_full_disk_while_an_older_member_may_read_it() {
-        for (level, free_mib, is_sent) in [(3, 100, true), (3, 5_000, false), (4, 100, false)] {
-            let record = ClusterState { feature_level: FeatureLevel(level), ..Default::default() };
-            let mut state = example::state(record, &["m1"], &["a"]);
-            let space = Some(Space {
-                free_bytes: free_mib << 20,
-                size_bytes: 10 << 30,
-                lacks_inodes: false,
-            });
-            state.file_systems = vec![FileSystem { space, ..FileSystem::default() }];
-            assert_eq!(nearly_full_for_older_members(&state).is_some(), is_sent);
-        }
     }
 }

@@ -126,7 +126,7 @@ pub struct Done {
     /// The version of the cluster state that contains the change, or 0 if the state did not change.
     #[serde(default)]
     pub version: u64,
-    /// The ID of the long operation that the request has begun. It is absent below feature level 3.
+    /// The ID of the long operation that the request has begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<u64>,
     /// What the change puts at risk. The message repeats them.
@@ -332,7 +332,6 @@ impl Action {
         match self {
             Action::Switchover { to, at_unix_ms, patience } => {
                 let mut body = json!({"to": to, "at_unix_ms": at_unix_ms});
-                // Older members reject the key.
                 if *patience == Patience::Force {
                     body["force"] = true.into();
                 }

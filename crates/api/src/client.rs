@@ -182,7 +182,7 @@ impl Client {
         Ok(self.get::<History>("/v1/history", READ_TIME).await?.history)
     }
 
-    /// `/v1/replays`. A member of release 0.3.0 or earlier does not have it.
+    /// `/v1/replays`.
     pub async fn replays(
         &self,
         since_unix_ms: u64,

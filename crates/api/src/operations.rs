@@ -10,7 +10,7 @@ use crate::{
     units::{show_ms, show_time_short},
 };
 use sempre_model::{
-    FeatureLevel, MemberId, Observation,
+    MemberId, Observation,
     observation::ProcessState,
     operation::{Kind, Operation, State},
 };
@@ -20,7 +20,7 @@ use utoipa::ToSchema;
 /// The running and the recently ended operations.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct OperationList {
-    /// Whether the cluster records operations, which it does from feature level 3.
+    /// Always true.
     pub recorded: bool,
     /// The version of the cluster state that the list is based on.
     pub version: u64,
@@ -67,7 +67,7 @@ impl OperationList {
     pub fn of(snapshot: &Snapshot) -> Self {
         let record = &snapshot.record;
         Self {
-            recorded: record.feature_level >= FeatureLevel::OPERATIONS,
+            recorded: true,
             version: record.version,
             at_unix_ms: snapshot.now_unix_ms,
             operations: record.operations.log.iter().map(|it| explained(snapshot, it)).collect(),

@@ -92,7 +92,7 @@ pub struct Replays {
     pub changes: BTreeMap<Generation, ReplayCounts>,
     /// The transactions at other times, such as those of a lost standby.
     pub other: ReplayCounts,
-    /// The members whose counts are missing, because they did not answer or run an older release.
+    /// The members whose counts are missing, because they did not answer.
     pub missing_members: Vec<MemberId>,
 }
 

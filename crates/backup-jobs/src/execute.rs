@@ -122,9 +122,7 @@ async fn fence(engine: &dyn BackupEngine, task: &FenceTask) -> Result<Lsn> {
     let repository = task.location.open().await?;
     repository.expect_owner().await?;
     repository.fence(task.below).await?;
-    if task.seal {
-        repository.seal_partials().await?;
-    }
+    repository.seal_partials().await?;
     engine.archived_end(&repository, task.timeline).await
 }
 

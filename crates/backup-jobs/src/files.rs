@@ -124,12 +124,7 @@ pub(crate) async fn back_up(task: &FilesTask, progress: Arc<Progress>) -> Result
     expect_no_overlap(task)?;
     let mut backups = FileBackups::open(location).await?;
     task.writer.begin(&backups.repository).await?;
-    let missing =
-        SnapshotList::missing(&backups, task.newest.as_ref().filter(|_| task.lists_snapshots))
-            .await?;
-    if task.needs_single_key {
-        backups.files.key_copies = 1;
-    }
+    let missing = SnapshotList::missing(&backups, task.newest.as_ref()).await?;
     if task.verifies_first {
         backups.files.damaged.extend(backups.files.check(progress.clone()).await?.known.objects);
     }
@@ -161,9 +156,7 @@ pub(crate) async fn back_up(task: &FilesTask, progress: Arc<Progress>) -> Result
     backups.snapshots.readable.push(snapshot);
     let (source, view) = (SourceId::Files(set.name.clone()), backups.of_set(Some(&set.name)));
     let prune = async |mass_deletion| {
-        if task.lists_snapshots {
-            SnapshotList::refresh(&backups, &missing).await?;
-        }
+        SnapshotList::refresh(&backups, &missing).await?;
         let plan = SourcePlan::new(&source, view.clone(), &task.retention).await?;
         let mut pruned = plan.execute(mass_deletion).await?;
         backups.collect(false, &mut pruned).await.map(|()| pruned)

@@ -99,8 +99,6 @@ pub struct FenceTask {
     pub below: u64,
     /// The timeline of the last primary that served.
     pub timeline: Timeline,
-    /// Whether to seal the partial segments as well.
-    pub seal: bool,
 }
 
 /// The parameters of [`Task::BaseBackup`].
@@ -116,9 +114,6 @@ pub struct BaseBackupTask {
     pub full: bool,
     /// The number of threads that copy files.
     pub threads: usize,
-    /// Whether large files are stored in parts.
-    #[serde(default)]
-    pub splits_files: bool,
     /// The stored data may be damaged.
     #[serde(default)]
     pub verifies_first: bool,
@@ -170,10 +165,6 @@ pub struct FilesTask {
     pub request: sempre_model::backup::PendingBackup,
     /// The stored data may be damaged.
     pub verifies_first: bool,
-    /// A member may run an earlier release, whose key rotation would remove only one key file.
-    pub needs_single_key: bool,
-    /// No member runs an earlier release, whose retention would not update the list of snapshots.
-    pub lists_snapshots: bool,
     /// The ID of the newest snapshot that the cluster knows.
     pub newest: Option<String>,
     /// This member as the writer of the repository.

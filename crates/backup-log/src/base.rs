@@ -116,7 +116,7 @@ impl BaseBackup {
         }
         let options = Options {
             threads: task.threads,
-            splits_files: task.splits_files,
+            splits_files: true,
             max_bytes_per_s: task.max_bytes_per_s,
             trust_stamps: writer.parent().is_some_and(|parent| parent.member == member),
             ..Options::default()

@@ -77,7 +77,7 @@ async fn copy(
     let parent = writer.parent().cloned();
     let options = Options {
         threads: task.threads,
-        splits_files: task.splits_files,
+        splits_files: true,
         max_bytes_per_s: task.max_bytes_per_s,
         trust_stamps: parent.as_ref().is_some_and(|p| p.member == instance.me),
         ..Options::default()

@@ -75,9 +75,9 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// A member that has joined a cluster, and whose directory has the first feature level.
+    /// A member that has joined a cluster, and whose directory has the oldest feature level.
     pub fn new(name: MemberId, node: NodeId, incarnation: u64) -> Self {
-        Self { name, node, incarnation, prepared: FeatureLevel::FIRST, is_first: false }
+        Self { name, node, incarnation, prepared: FeatureLevel::OLDEST, is_first: false }
     }
 }
 

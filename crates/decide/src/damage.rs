@@ -8,7 +8,7 @@ use crate::{
     ndb, operations, promote, readiness, rollback, unreplicated, zones,
 };
 use sempre_model::{
-    ClusterState, FeatureLevel, Lsn, Member, MemberId, Phase, Topology,
+    ClusterState, Lsn, Member, MemberId, Phase, Topology,
     cluster_state::{Cause, EVENTS_MAX, Switchover},
     command::Change,
     observation::{DiskState, ProcessState},
@@ -235,8 +235,6 @@ fn cluster_obstacle(view: &LeaderView, damaged: &MemberId) -> Option<String> {
         "the cluster is paused"
     } else if !record.is_settled() || record.hold.is_some() || !view.hears_majority() {
         "the cluster has no serving primary"
-    } else if record.feature_level < FeatureLevel::OPERATIONS {
-        "a member runs an older release"
     } else if !record.reinits.is_empty() || record.members.keys().any(is_repaired) {
         "a member is being repaired"
     } else {

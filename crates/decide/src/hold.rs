@@ -4,7 +4,7 @@
 
 use crate::{LeaderView, Reasons};
 use sempre_model::{
-    FeatureLevel, MemberId, Phase, Topology,
+    MemberId, Phase, Topology,
     command::Change,
     hold::Hold,
     observation::{Database, Stopping},
@@ -74,7 +74,7 @@ pub fn can_begin(view: &LeaderView) -> bool {
 
 /// The cluster allows a hold for an agent restart.
 fn restart_may_hold(view: &LeaderView) -> bool {
-    view.record.feature_level >= FeatureLevel::LEASE_HOLD && view.record.policy.agent_restart_ms > 0
+    view.record.policy.agent_restart_ms > 0
 }
 
 /// Decides what this member does about the hold. `renewed`: it has a normal lease to return to.

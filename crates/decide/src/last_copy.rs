@@ -4,7 +4,7 @@
 
 use crate::LeaderView;
 use sempre_model::{
-    ClusterState, FeatureLevel, MemberId, Observation,
+    ClusterState, MemberId, Observation,
     command::Change,
     integrity::Integrity,
     observation::{Database, ProcessState, Role},
@@ -154,11 +154,7 @@ pub(crate) fn pending_reinit<'a>(
 /// those data may belong to another history.
 pub fn withdrawal(record: &ClusterState, member: &MemberId, why: &str) -> Option<Change> {
     let id = pending_reinit(record, member).filter(|it| !it.mandatory)?.id;
-    let end = match record.can_fail_reinit() {
-        true => OperationChange::End { id, failure: Some(why.to_owned()) },
-        false if record.feature_level >= FeatureLevel::OPERATIONS => OperationChange::Cancel(id),
-        false => return None,
-    };
+    let end = OperationChange::End { id, failure: Some(why.to_owned()) };
     let text = format!("the reinit of {member} failed: {why}");
     Some(Change::Together(vec![
         Change::Operation(end),
@@ -209,7 +205,7 @@ pub fn removal(view: &LeaderView, member: &MemberId) -> Removal {
     }
 }
 
-/// Whether a scrub would tell more than the member's report. An older release has none.
+/// Whether a scrub would tell more than the member's report.
 fn needs_scrub(seen: &Observation) -> bool {
     seen.integrity.as_deref().is_some_and(|integrity| {
         let age_ms = integrity.completed.map(|it| seen.at_unix_ms.abs_diff(it.ended_unix_ms));

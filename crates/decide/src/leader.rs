@@ -78,7 +78,7 @@ const COMMON_RULES: [(&str, Rule); 8] = [
     ("fail-restart", crate::operations::fail_restart_of_spare),
     ("refuse-restart", crate::drain::refuse_restart),
     ("end-expired-hold", hold::end_expired),
-    ("raise-feature-level", upgrade::raise_level),
+    (upgrade::RULE, upgrade::raise_level),
     ("abort-upgrade", major_upgrade::abort),
     ("leave-unready-primary", readiness::leave_unready_primary),
     ("fail-back", zones::fail_back),
@@ -449,11 +449,9 @@ pub(crate) fn begin_hand_over(view: &LeaderView, why_not: &mut Reasons) -> Optio
     // The API has compared the target of an immediate request, and a stopping primary has no
     // alternative.
     let is_unchecked = wish.at_unix_ms.is_some() && wish.to.is_none();
-    // Replay can fall behind during the checkpoint. Below the level, a failover's request looks like
-    // any other.
+    // Replay can fall behind during the checkpoint.
     let waits_for_replay = wish.at_unix_ms.is_some()
-        || view.record.feature_level >= sempre_model::FeatureLevel::REPLAY_WAIT
-            && !wish.accepts_replay_delay
+        || !wish.accepts_replay_delay
             && view.observation(primary).is_some_and(|o| o.stopping.is_none());
     let chosen = target(view, primary, wish).and_then(|to| {
         let objection = crate::compare::switchover_objection(view.record, &to);
@@ -461,7 +459,7 @@ pub(crate) fn begin_hand_over(view: &LeaderView, why_not: &mut Reasons) -> Optio
         let unready = || wish.at_unix_ms.and_then(|_| readiness::switchover_objection(view, &to));
         let hides_data = || {
             let is_forced = wish.patience == sempre_model::drain::Patience::Force;
-            wish.at_unix_ms.filter(|_| !is_forced && unreplicated::is_checked_when_due(view))?;
+            wish.at_unix_ms.filter(|_| !is_forced)?;
             unreplicated::switchover_objection(view, &unreplicated::of_primary(view))
         };
         let objection = objection.filter(|_| is_unchecked).or_else(late).or_else(unready);

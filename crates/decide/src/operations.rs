@@ -2,7 +2,7 @@
 
 use crate::{LeaderView, Reasons};
 use sempre_model::{
-    FeatureLevel, MemberId,
+    MemberId,
     backup::BackupChange,
     command::Change,
     observation::ProcessState,
@@ -42,7 +42,7 @@ pub fn reinit_request(view: &LeaderView, member: MemberId) -> Change {
     let may_be_abandoned = view.observation(&member).is_none_or(|seen| {
         seen.history.iter().flat_map(|history| &history.watermark).any(|mark| mark.is_abandoned)
     });
-    match may_be_abandoned && view.record.feature_level >= FeatureLevel::OPERATIONS {
+    match may_be_abandoned {
         true => Change::Operation(OperationChange::RequireReinit(member)),
         false => Change::RequestReinit(member),
     }

@@ -15,7 +15,7 @@ use crate::{
 pub(crate) use evidence::reports;
 use evidence::{Seen, position_of, watermarks};
 use sempre_model::{
-    ClusterState, FeatureLevel, Generation, Lsn, MemberId, Phase, Timeline, Topology,
+    ClusterState, Generation, Lsn, MemberId, Phase, Timeline, Topology,
     cluster_state::{Cause, Fenced},
     codes,
     command::Change,
@@ -352,8 +352,7 @@ fn highest_used(view: &LeaderView) -> Generation {
 /// The last generation to skip, if a repository has some that the members have forgotten. It would
 /// refuse the archiver of an earlier one.
 pub(crate) fn last_forgotten(view: &LeaderView) -> Option<Generation> {
-    let may_skip = view.record.feature_level >= FeatureLevel::VERIFIED_COPIES;
-    evidence::later_generation(view).filter(|_| may_skip).map(|_| highest_used(view))
+    evidence::later_generation(view).map(|_| highest_used(view))
 }
 
 /// The command that begins a new history with the data of `member`. `None` if no data went

@@ -63,8 +63,10 @@ pub fn partner<'a>(view: &LeaderView<'a>) -> Result<Option<(&'a str, SiteReport)
     let Some(name) = pair.map(|pair| pair.other.name.as_str()) else { return Ok(None) };
     let other = current_report(view).filter(|report| report.hears_majority);
     let other = other.ok_or_else(|| format!("the site {name} is unreachable or has no quorum"))?;
-    if other.feature_level < Some(FeatureLevel::PAIRED_OPERATIONS) {
-        return Err(format!("a member of the site {name} runs an older sempre"));
+    if other.feature_level < Some(FeatureLevel::OLDEST) {
+        return Err(format!(
+            "a member of the site {name} runs a release before 0.4.0; upgrade it first"
+        ));
     }
     Ok(Some((name, other)))
 }

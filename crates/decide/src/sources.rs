@@ -2,7 +2,7 @@
 
 use crate::schedule::{Schedule, plausible};
 use sempre_model::{
-    ClusterState, FeatureLevel, MemberId, Phase,
+    ClusterState, MemberId, Phase,
     backup::{BackupEnded, SourceId, SourceState},
 };
 use std::collections::BTreeSet;
@@ -37,7 +37,7 @@ pub fn drills_due(state: &ClusterState, now_unix_ms: u64) -> Vec<SourceId> {
         source.drill.as_ref().is_some_and(|drill| !is_lost(drill.at_unix_ms))
     };
     let due_at = |source: &SourceState| {
-        let schedule = Schedule::of_drills(&state.policy).filter(|_| has_drills(state, source))?;
+        let schedule = Schedule::of_drills(&state.policy)?;
         // A drill needs a backup.
         source.newest_unix_ms?;
         let last = source.drilled_unix_ms.map(|at| plausible(at, now_unix_ms));
@@ -47,12 +47,6 @@ pub fn drills_due(state: &ClusterState, now_unix_ms: u64) -> Vec<SourceId> {
         })
     };
     due(state, now_unix_ms, |it| it.id.name(), is_running, due_at)
-}
-
-/// Whether the feature level allows drills of a source.
-pub fn has_drills(state: &ClusterState, source: &SourceState) -> bool {
-    !matches!(source.id, SourceId::Files(_))
-        || state.feature_level >= FeatureLevel::BACKUP_SAFEGUARDS
 }
 
 /// For each queue in which nothing `is_running`, the source that has been due longest. The images of a

@@ -2,7 +2,7 @@
 
 use crate::{LeaderView, leader::alive, ndb, site};
 use sempre_model::{
-    FeatureLevel, MemberId,
+    MemberId,
     unreplicated::{self, Unreplicated, missing_on},
 };
 
@@ -39,10 +39,4 @@ pub(crate) fn restart_objection(view: &LeaderView, member: &MemberId) -> Option<
         && alive(view, member)
         && others.any(|it| alive(view, &it.name));
     unreplicated::switchover_objection(&of_primary(view)).filter(|_| moves_clients)
-}
-
-/// Whether a scheduled switchover is checked when it is due, instead of when it is requested. Below
-/// this level, the request does not store that it is forced.
-pub fn is_checked_when_due(view: &LeaderView) -> bool {
-    view.record.feature_level >= FeatureLevel::DRAIN
 }

@@ -7,6 +7,9 @@
 use crate::{LeaderView, Reasons};
 use sempre_model::{FeatureLevel, MemberId, command::Change, feature::Features};
 
+/// The name of the rule that raises the level.
+pub const RULE: &str = "raise-feature-level";
+
 /// The lowest level of all members. An unreachable member may have been downgraded.
 fn lowest(view: &LeaderView, level: fn(Features) -> FeatureLevel) -> FeatureLevel {
     let of = |name| view.observation(name).map(|o| level(o.features)).unwrap_or_default();

@@ -17,9 +17,7 @@ use sempre_decide::{
 };
 use sempre_engine::{Job, Outcome, Program};
 use sempre_guard::StopMode;
-use sempre_model::{
-    FeatureLevel, Generation, Lsn, Member, MemberId, Phase, Timeline, cluster_state::Fenced,
-};
+use sempre_model::{Generation, Lsn, Member, MemberId, Phase, Timeline, cluster_state::Fenced};
 use sempre_mysql::{Flavour, GroupSettings, Peer, Prepared, Session};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -154,14 +152,6 @@ impl MysqlJob {
             }
             (DataDir::Present { .. }, Flavour::Mysql) => {
                 let Prepared { received, failure, .. } = self.settle_group_replication().await?;
-                // A Raft leader of an earlier release would take the position for an applied one.
-                if let Some(why) = &failure
-                    && self.record.feature_level < FeatureLevel::UNAPPLIED_POSITION
-                {
-                    bail!(
-                        "a transaction cannot be applied: {why}; upgrade sempre on all members, so that another one can bootstrap the group"
-                    );
-                }
                 // Two members may each have transactions that the other lacks. The log shows
                 // afterwards which were kept.
                 tracing::info!(%received, ?failure, "read this member's position for forming a group");

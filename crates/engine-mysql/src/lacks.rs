@@ -99,7 +99,7 @@ impl MysqlServer {
         Ok(self.ask(member, CLONE_OBSTACLE, Vec::new()).await?.flatten())
     }
 
-    /// Returns `None` for an unmanaged server, and for a release without the method.
+    /// Returns `None` for an unmanaged server, and for another site whose release lacks the method.
     pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         member: &MemberId,
@@ -111,7 +111,6 @@ impl MysqlServer {
             return Ok(None);
         }
         match self.peers.call(member, method, body.into(), CALL_TIMEOUT).await {
-            Err(CallError::Answered { error: RpcError::UnknownMethod(_), .. }) => Ok(None),
             // A member refuses the other site every method that it does not know.
             Err(CallError::Answered { error: RpcError::Refused(_), .. })
                 if record.is_remote(member) =>

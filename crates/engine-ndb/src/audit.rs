@@ -2,7 +2,7 @@
 
 use crate::{
     catalog,
-    definitions::{list_grants, list_programs, local_tables, share_accounts, shared_tables},
+    definitions::{list_grants, list_programs, local_tables, shared_tables},
     member::{NdbMember, SALVAGE_DIR},
     sql_node::{ndb_tables, rows},
 };
@@ -21,7 +21,6 @@ use tokio::time::{Instant, timeout};
 /// The peer call that returns a member's [`Inventory`].
 pub const INVENTORY: &str = "ndb/inventory";
 const COMPARE_INTERVAL: Duration = Duration::from_secs(3);
-const COPY_TIMEOUT: Duration = Duration::from_secs(10);
 pub const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The digest of each NDB table, account, view and stored program, by its name.
@@ -48,10 +47,9 @@ const NOT_COPIED: [&str; 11] = [
      WHERE EVENT_SCHEMA IN ('mysql', 'sys')",
 ];
 
-pub async fn inventory(member: &NdbMember, session: &mut Session) -> Result<Inventory> {
-    // Release 0.3.0 does not list them.
+pub async fn inventory(session: &mut Session) -> Result<Inventory> {
     let mut not_copied = Vec::new();
-    for query in NOT_COPIED.iter().filter(|_| catalog::is_used(member)) {
+    for query in NOT_COPIED {
         not_copied.extend(rows::<1>(session, query).await?);
     }
     let tables = ndb_tables(session)
@@ -102,10 +100,7 @@ impl SqlAuditor {
 
     /// A difference counts when it is seen twice, because a statement reaches the nodes in turn.
     async fn compare(&mut self, session: &mut Session) -> Result<()> {
-        if !catalog::is_used(&self.member) {
-            let _ = timeout(COPY_TIMEOUT, crate::triggers::copy(&self.member)).await;
-        }
-        let (member, own) = (&self.member, inventory(&self.member, session).await?);
+        let (member, own) = (&self.member, inventory(session).await?);
         self.local_tables = local_tables(session).await?;
         self.shared_tables = shared_tables(session).await?;
         let hides = self.local_tables.iter().any(|it| self.shared_tables.contains_key(it));
@@ -165,17 +160,9 @@ impl SqlAuditor {
     fn warnings(&self) -> Vec<Warning> {
         let me = &self.member.config.name;
         let mut found = Vec::from_iter(self.member.growth_warning.borrow().clone());
-        found.extend(crate::triggers::warning(&self.member));
         found.extend(catalog::warnings(&self.member));
         found.extend(self.table_warnings());
-        let advice = match catalog::is_used(&self.member) {
-            true => {
-                "repeat the change of an account, a table, a view or a stored program on the primary; change any other object, and those in `mysql` and `sys`, on each SQL node"
-            }
-            false => {
-                "upgrade all members, so that sempre copies the primary's objects; until then, run the same statements on each SQL node"
-            }
-        };
+        let advice = "repeat the change of an account, a table, a view or a stored program on the primary; change any other object, and those in `mysql` and `sys`, on each SQL node";
         for (other, (_, names)) in self.lacking.iter().filter(|(_, (_, names))| !names.is_empty()) {
             found.push(Condition::NdbObjectsDiffer.of_part(other, me).warning(
                 format!(
@@ -213,18 +200,6 @@ impl Auditor for SqlAuditor {
         if member.report().is_some_and(|it| it.can_write) {
             let mut session = member.session().await?;
             session.wait_briefly().await?;
-            if !catalog::is_used(&member)
-                && let Err(error) = share_accounts(&mut session).await
-            {
-                let what = format!("only the SQL node of {} has some accounts", member.config.name);
-                audit.findings.warnings.push(
-                    Condition::NdbAccountsNotShared.of(&member.config.name).warning(
-                        what,
-                        format!("{error:#}"),
-                        "remove the cause; the agent keeps trying to share them",
-                    ),
-                );
-            }
             follow_role(&member, &mut session, &mut audit).await?;
             if Instant::now() >= self.compare_at {
                 self.compare(&mut session).await?;

@@ -4,7 +4,7 @@ use crate::{
     probe::LOCK_WAIT_TIMEOUT,
     sql_node::{SYSTEM_SCHEMAS, identifier, qualified, rows, utf8},
 };
-use anyhow::{Context, Result};
+use anyhow::Result;
 use sempre_mysql::{Error, Session, quoted};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -142,49 +142,6 @@ pub async fn unshare_accounts(session: &mut Session) -> Result<()> {
     statements.push(format!("GRANT NDB_STORED_USER ON *.* TO {role}"));
     statements.push(format!("DROP USER IF EXISTS {role}"));
     Ok(session.run(statements).await?)
-}
-
-/// Has NDB distribute the accounts that only this SQL node has, below feature level 4.
-pub async fn share_accounts(session: &mut Session) -> Result<()> {
-    let new = accounts(session, &format!("NOT {IS_STORED}")).await?;
-    if new.is_empty() {
-        return Ok(());
-    }
-    let names = new.join(", ");
-    session.run([format!("GRANT NDB_STORED_USER ON *.* TO {names}")]).await.context(names)?;
-    repeat_role_grants(session, &new).await
-}
-
-/// The other SQL nodes have refused the statements that named these roles before they were shared.
-async fn repeat_role_grants(session: &mut Session, roles: &[String]) -> Result<()> {
-    let mut holders = BTreeSet::new();
-    for [role, role_host, user, host] in
-        rows(session, "SELECT FROM_USER, FROM_HOST, TO_USER, TO_HOST FROM mysql.role_edges").await?
-    {
-        holders.extend(roles.contains(&account(&role, &role_host)).then_some((user, host)));
-    }
-    for (user, host) in holders {
-        let (name, user, host) = (account(&user, &host), quoted(&user), quoted(&host));
-        let granted = format!(
-            "SELECT FROM_USER, FROM_HOST, WITH_ADMIN_OPTION FROM mysql.role_edges WHERE TO_USER = {user} AND TO_HOST = {host}"
-        );
-        for [role, host, is_admin] in rows(session, &granted).await? {
-            let option = if is_admin == "Y" { " WITH ADMIN OPTION" } else { "" };
-            session.run([format!("GRANT {} TO {name}{option}", account(&role, &host))]).await?;
-        }
-        let defaults = format!(
-            "SELECT DEFAULT_ROLE_USER, DEFAULT_ROLE_HOST FROM mysql.default_roles WHERE USER = {user} AND HOST = {host}"
-        );
-        let defaults = Vec::from_iter(
-            rows(session, &defaults).await?.iter().map(|[role, host]| account(role, host)),
-        );
-        if !defaults.is_empty() {
-            session
-                .run([format!("ALTER USER {name} DEFAULT ROLE {}", defaults.join(", "))])
-                .await?;
-        }
-    }
-    Ok(())
 }
 
 /// The statements that create a view or a stored program. The first two drop it.

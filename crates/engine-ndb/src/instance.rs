@@ -3,13 +3,13 @@
 use crate::{
     audit::{self, INVENTORY, SqlAuditor},
     backup, catalog, config,
-    definitions::{self, DEFINITIONS, Definitions},
+    definitions::{DEFINITIONS, Definitions},
     driver::{bad_parameter, check_with_programs},
     growth,
     job::NdbJob,
     locks::LockAuditor,
     member::NdbMember,
-    probe, supervisor, triggers,
+    probe, supervisor,
 };
 use anyhow::{Result, bail, ensure};
 use async_trait::async_trait;
@@ -58,9 +58,6 @@ impl NdbMember {
                     serde_json::to_vec(&Definitions::read(&mut self.session().await?).await?)?
                 }
                 DEFINITIONS => b"null".to_vec(),
-                triggers::LIST => {
-                    serde_json::to_vec(&triggers::list(&mut self.session().await?).await?)?
-                }
                 catalog::DROP_DATABASE => {
                     catalog::drop_leftover(self, &serde_json::from_slice::<String>(body)?).await?;
                     Vec::new()
@@ -71,7 +68,7 @@ impl NdbMember {
                 }
                 INVENTORY => {
                     ensure!(is_prepared, "the SQL node is new");
-                    serde_json::to_vec(&audit::inventory(self, &mut self.session().await?).await?)?
+                    serde_json::to_vec(&audit::inventory(&mut self.session().await?).await?)?
                 }
                 _ => sempre_fs_util::run_blocking(|| {
                     backup::serve_part(&self.node_dir(), serde_json::from_slice(body)?)
@@ -79,15 +76,8 @@ impl NdbMember {
             }
             .into())
         };
-        if [
-            DEFINITIONS,
-            INVENTORY,
-            catalog::DROP_DATABASE,
-            catalog::STOP_EVENTS,
-            triggers::LIST,
-            backup::PART,
-        ]
-        .contains(&method)
+        if [DEFINITIONS, INVENTORY, catalog::DROP_DATABASE, catalog::STOP_EVENTS, backup::PART]
+            .contains(&method)
         {
             Some(answer.await)
         } else {
@@ -332,10 +322,7 @@ impl Instance for NdbMember {
 
     async fn create_account(&self, account: &Account) -> Result<bool> {
         let is_new = sempre_engine_mysql::create_account(self.session().await?, account).await?;
-        match catalog::is_used(self) {
-            true => catalog::catch_up(self).await?,
-            false => definitions::share_accounts(&mut self.session().await?).await?,
-        }
+        catalog::catch_up(self).await?;
         Ok(is_new)
     }
 
@@ -371,7 +358,7 @@ impl Instance for NdbMember {
         body: &[u8],
     ) -> Option<Result<Bytes, RpcError>> {
         let answer = match method {
-            triggers::COPY => catalog::catch_up(self).await.map(|()| Bytes::new()),
+            catalog::CATCH_UP => catalog::catch_up(self).await.map(|()| Bytes::new()),
             _ => self.answer(method, body).await?,
         };
         Some(answer.map_err(|error| RpcError::Failed(format!("{error:#}"))))

@@ -5,7 +5,7 @@ use crate::{
     config::sql_node_id,
     definitions::{self, DEFINITIONS, Definitions},
     member::{NdbMember, RESTORE_DIR, SALVAGE_DIR},
-    probe, programs, sql_node, triggers,
+    probe, programs, sql_node,
 };
 use anyhow::{Result, bail, ensure};
 use sempre_decide::{
@@ -74,7 +74,7 @@ impl NdbJob<'_> {
 
     /// Whether a parameter may name a time zone. A new SQL node gets the zones only while it runs.
     fn needs_time_zones(&self) -> bool {
-        catalog::is_used(self.member) && self.parameters().contains_key("default_time_zone")
+        self.parameters().contains_key("default_time_zone")
     }
 
     fn started_file(&self) -> PathBuf {
@@ -97,11 +97,6 @@ impl NdbJob<'_> {
             &Started { parameters, data_nodes: self.context.record.ndb.data_nodes.len() },
         )?;
         let sempre_mysql::Command { program, mut args } = member.sql.start_command()?;
-        if !catalog::is_used(member) {
-            let script = member.sql.layout.config_dir.join("reset-accounts.sql");
-            fs::write(&script, sql_node::reset_privileges())?;
-            args.push(format!("--init-file={}", script.display()));
-        }
         args.extend(lacks_zones.then(|| "--default-time-zone=SYSTEM".into()));
         args.extend(sql_node::REQUIRED.map(String::from));
         args.extend(programs::connection(&member.manager()?, &member.tls_dir(), sql_node_id(id)));
@@ -123,7 +118,7 @@ impl NdbJob<'_> {
         if !member.prepared_file().exists() {
             let mut session = member.session().await?;
             if self.context.record.phase != Phase::Forming {
-                if !catalog::is_used(member) || !catalog::synchronize(member, false).await? {
+                if !catalog::synchronize(member, false).await? {
                     let Definitions { programs, accounts, .. } = self.copy_definitions().await?;
                     failures = definitions::create(&mut session, &programs).await?;
                     // NDB grants the shared privileges at each start, and skips objects that do not exist.
@@ -149,9 +144,7 @@ impl NdbJob<'_> {
             }
             if self.context.record.phase == Phase::Forming {
                 probe::create_table(&mut session).await?;
-                if catalog::is_used(member) {
-                    catalog::synchronize(member, true).await?;
-                }
+                catalog::synchronize(member, true).await?;
                 member.wait_for_checkpoint().await;
             }
             if self.needs_time_zones() {
@@ -218,24 +211,18 @@ impl NdbJob<'_> {
                 .await;
         }
         session.wait_briefly().await?;
-        let has_catalog = catalog::is_used(self.member);
-        if has_catalog {
-            set_access(&mut session, false).await?;
-            catalog::hand_over(self.member, &mut session).await?;
-        } else {
-            definitions::share_accounts(&mut session).await?;
-        }
+        set_access(&mut session, false).await?;
+        catalog::hand_over(self.member, &mut session).await?;
         // A target that is closed applies the catalog when it opens.
         if let Phase::HandingOver { to, .. } = &self.context.record.phase
-            && (!has_catalog || self.context.record.policy.write_anywhere)
+            && self.context.record.policy.write_anywhere
         {
             // If that fails, the status warns of the difference.
-            let _ =
-                timeout(triggers::HAND_OVER_TIMEOUT, self.member.call_raw(to, triggers::COPY, &()))
-                    .await;
-        }
-        if !has_catalog {
-            set_access(&mut session, false).await?;
+            let _ = timeout(
+                catalog::HAND_OVER_TIMEOUT,
+                self.member.call_raw(to, catalog::CATCH_UP, &()),
+            )
+            .await;
         }
         self.context.update(|applied| applied.admitted = false)
     }

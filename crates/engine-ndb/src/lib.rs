@@ -14,7 +14,7 @@
 //! | `system_file` | reads the newest checkpoint of the data node's files |
 //! | `probe` | tests whether the SQL node can write, and reads its view of the data nodes |
 //! | `catalog` | copies the objects that NDB does not distribute |
-//! | `audit`, `definitions`, `triggers` | compares those objects, and copies them below feature level 4 |
+//! | `audit`, `definitions` | reads and compares those objects |
 //! | `local_tables` | the tables of other engines, which prevent a switchover |
 //! | `locks` | reports the locks of clients that block writes |
 //! | `growth` | creates the second node group |
@@ -39,6 +39,5 @@ mod sizing;
 mod sql_node;
 mod supervisor;
 mod system_file;
-mod triggers;
 
 pub use driver::NDB;

@@ -64,8 +64,6 @@ pub struct NdbMember {
     /// Why a new node group makes no progress.
     pub growth_warning: watch::Sender<Option<Warning>>,
     pub catalog: Catalog,
-    /// Held while missing triggers are created.
-    pub trigger_creation: Mutex<()>,
     node_guard: OnceCell<GuardClient>,
 }
 
@@ -128,7 +126,6 @@ impl NdbMember {
             refused_parameters: Default::default(),
             growth_warning: Default::default(),
             catalog: Default::default(),
-            trigger_creation: Default::default(),
             node_guard: Default::default(),
         })
     }

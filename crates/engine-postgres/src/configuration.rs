@@ -12,14 +12,11 @@ use sempre_engine::{
     validate::{UNCHANGED, unchecked},
 };
 use sempre_member::Config;
-use sempre_model::{ClusterState, FeatureLevel};
+use sempre_model::ClusterState;
 use sempre_postgres::{
     DataDir, Encryption, Installation, Instance, adopt::Import, parameters::Configuration,
 };
 use std::collections::BTreeSet;
-
-/// A member of the first release cannot write its configuration while the cluster has one of these.
-const NEWER_PARAMETERS: [&str; 2] = ["log_destination", "logging_collector"];
 
 /// Checks a candidate with a trial start.
 pub async fn check_change(
@@ -28,12 +25,6 @@ pub async fn check_change(
     candidate: &Candidate,
 ) -> Result<(), ActionError> {
     let changed = candidate.changed_parameters(current);
-    if current.feature_level < FeatureLevel::MEMBER_SETTINGS
-        && let Some(name) = NEWER_PARAMETERS.iter().find(|name| changed.contains_key(**name))
-    {
-        let why = format!("`{name}` can be set only when every member has been upgraded");
-        return Err(codes::BAD_PARAMETER.error(UNCHANGED, why));
-    }
     let (parameters, hba) = (candidate.parameters.clone(), candidate.hba.clone());
     let next = &ClusterState { parameters, hba, ..current.clone() };
     let own_certificate = current.member(&instance.me).is_some_and(|me| me.own_certificate);

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub const CHECK: &str = "upgrade/check";
 
 /// The method that runs [`CHECK`] in the background. It takes a [`CheckPoll`] and returns a
-/// [`CheckState`]. Release 0.2.0 does not have it.
+/// [`CheckState`].
 pub const POLL_CHECK: &str = "upgrade/poll-check";
 
 /// Starts a check or asks for its state. It may be repeated.

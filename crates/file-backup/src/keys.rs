@@ -16,6 +16,9 @@ use sempre_backup::{Error as StoreError, Secret, unless_damaged, unless_exists};
 use serde_json::json;
 use tokio::runtime::Handle;
 
+/// The number of key files for each key, so that one damaged file does not lock the repository.
+const KEY_COPIES: usize = 2;
+
 /// An irreducible polynomial for the chunker of `restic`. sempre has another chunker.
 const POLYNOMIAL: &str = "3da3358b4dc173";
 /// This file makes the lock directory exist. Otherwise `restic` creates the directory, and if it
@@ -128,11 +131,7 @@ impl<'a> Keys<'a> {
         if self.config.is_none() && list(FileType::Pack)?.is_empty() {
             // A rotation in progress may already have passed the file repository.
             let master = MasterKey::random();
-            self.add_copies(
-                &master,
-                files.next_key.as_ref().unwrap_or(&files.key),
-                files.key_copies,
-            )?;
+            self.add_copies(&master, files.next_key.as_ref().unwrap_or(&files.key), KEY_COPIES)?;
             self.add_config(&master)?;
             self = Self::read(files, self.runtime)?;
         }
@@ -153,7 +152,7 @@ impl<'a> Keys<'a> {
         }
         // A rotation replaces the key files itself.
         if files.next_key.is_none() {
-            self.add_copies(&master, &files.key, files.key_copies.saturating_sub(copies.len()))?;
+            self.add_copies(&master, &files.key, KEY_COPIES.saturating_sub(copies.len()))?;
             self.remove(&[&self.damaged[..], &unused].concat())?;
         }
         Ok(master)
@@ -190,7 +189,7 @@ impl<'a> Keys<'a> {
             Err(_) if self.has_other_master(&Cipher::new(master))? => {
                 return refuse("has no usable key file");
             }
-            Err(_) => self.add_copies(master, &self.files.key, self.files.key_copies)?,
+            Err(_) => self.add_copies(master, &self.files.key, KEY_COPIES)?,
         }
         if self.config.is_none() {
             self.add_config(master)?;

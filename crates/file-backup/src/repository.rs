@@ -30,15 +30,13 @@ pub struct Files {
     pub forgotten: BTreeSet<String>,
     /// The keys of the objects in which a verification has found damage.
     pub damaged: BTreeSet<String>,
-    /// The number of key files that a backup maintains.
-    pub key_copies: usize,
 }
 
 impl Files {
     /// Creates a handle for the file repository in `store`. Performs no I/O.
     pub fn new(store: Arc<dyn Store>, key: Secret) -> Self {
         let (cipher, forgotten, damaged) = Default::default();
-        Self { store, key, next_key: None, cipher, forgotten, damaged, key_copies: 2 }
+        Self { store, key, next_key: None, cipher, forgotten, damaged }
     }
 
     /// Adds the new key of a rotation in progress. Either key may open the repository.

@@ -9,7 +9,7 @@ mod table;
 pub use fold::{causes_of, fold};
 pub use table::Condition;
 
-use crate::{MemberId, legacy};
+use crate::MemberId;
 use serde::{Deserialize, Serialize};
 use std::fmt::{self, Display};
 use utoipa::ToSchema;
@@ -179,10 +179,7 @@ fn cluster() -> String {
 impl Warning {
     /// The condition. It is `None` for an ID of a newer release.
     pub fn condition(&self) -> Option<Condition> {
-        match Condition::parse(&self.id)? {
-            Condition::Unclassified => Some(legacy::warnings::condition(self)),
-            known => Some(known),
-        }
+        Condition::parse(&self.id)
     }
 
     /// Whether it reports this condition.
@@ -198,14 +195,6 @@ impl Warning {
     /// The subject without its part.
     pub fn owner(&self) -> &str {
         self.subject.split_once('/').map_or(&self.subject, |(owner, _)| owner)
-    }
-
-    /// A warning from a heartbeat of `member`, with an ID and a subject if its release sends none.
-    pub fn reported_by(&self, member: &MemberId) -> Self {
-        match self.id == Condition::Unclassified.id() {
-            true => legacy::warnings::classified(self, member),
-            false => self.clone(),
-        }
     }
 }
 
@@ -233,11 +222,10 @@ mod tests {
     }
 
     #[test]
-    fn warning_of_an_older_member_gets_that_member_as_its_subject() {
-        let sent = json!({"what": "a", "why": "b", "what_to_do": "c"});
-        let sent: Warning = serde_json::from_value(sent).unwrap();
-        let shown = sent.reported_by(&MemberId::new("m2").unwrap());
-        assert_eq!(shown, Condition::Unclassified.of("m2").warning("a", "b", "c"));
+    fn stored_warning_without_an_id_is_unclassified() {
+        let stored = json!({"what": "a", "why": "b", "what_to_do": "c"});
+        let stored: Warning = serde_json::from_value(stored).unwrap();
+        assert_eq!(stored, Condition::Unclassified.warning("a", "b", "c"));
     }
 
     #[test]
@@ -247,8 +235,7 @@ mod tests {
                 "id": "new", "subject": "m2/x", "severity": severity, "more": 1,
                 "what": "a", "why": "b", "what_to_do": "c",
             });
-            let sent: Warning = serde_json::from_value(sent).unwrap();
-            let shown = sent.reported_by(&MemberId::new("m2").unwrap());
+            let shown: Warning = serde_json::from_value(sent).unwrap();
             assert_eq!((&*shown.id, shown.owner(), shown.severity), ("new", "m2", read));
             assert_eq!(shown.condition(), None);
         }

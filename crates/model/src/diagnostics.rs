@@ -1,8 +1,8 @@
 //! The facts that a heartbeat's `busy`, `notes` and failing process state describe in words.
 
-use crate::{Observation, codes::Code, legacy, software::Programs};
+use crate::{Observation, codes::Code, software::Programs};
 use serde::{Deserialize, Deserializer, Serialize};
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{collections::BTreeMap, sync::LazyLock};
 
 /// The facts behind the texts of an [`Observation`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,22 +48,20 @@ fn known_code<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Code>
 impl Observation {
     /// The findings about its installed programs.
     pub fn programs(&self) -> Option<&Programs> {
-        self.diagnostics.as_ref()?.programs.as_ref()
+        self.diagnostics().programs.as_ref()
     }
 
-    /// The facts behind its texts, from a member of any release.
-    pub fn diagnostics(&self) -> Cow<'_, Diagnostics> {
-        match &self.diagnostics {
-            Some(sent) => Cow::Borrowed(&**sent),
-            None => Cow::Owned(legacy::heartbeat::diagnostics(self)),
-        }
+    /// The facts behind its texts.
+    pub fn diagnostics(&self) -> &Diagnostics {
+        static NONE: LazyLock<Diagnostics> = LazyLock::new(Diagnostics::default);
+        self.diagnostics.as_deref().unwrap_or(&NONE)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{MemberId, codes::PORT_IN_USE};
+    use crate::codes::PORT_IN_USE;
     use serde_json::json;
 
     #[test]
@@ -73,15 +71,5 @@ mod tests {
             serde_json::from_value::<Diagnostics>(sent).unwrap().failure_code
         };
         assert_eq!((code("SEMPRE-0050"), code("SEMPRE-9999")), (Some(PORT_IN_USE), None));
-    }
-
-    #[test]
-    fn texts_count_only_if_the_member_sends_no_diagnostics() {
-        let mut seen = Observation::empty(MemberId::new("a").unwrap(), 1);
-        seen.busy = Some("restarting".into());
-        assert!(seen.diagnostics().is_restarting);
-        seen.diagnostics = Some(Box::default());
-        let received: Observation = serde_json::from_value(json!(seen)).unwrap();
-        assert!(!received.diagnostics().is_restarting);
     }
 }

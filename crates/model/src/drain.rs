@@ -4,7 +4,7 @@
 //! nothing. If a transaction outlasts the pause, the switchover returns to its request.
 
 use crate::{
-    ClusterState, FeatureLevel, MemberId, Phase, Policy, Rejected, Topology,
+    ClusterState, MemberId, Phase, Policy, Rejected, Topology,
     operation::{Kind, Operation},
     refusal::stale,
 };
@@ -221,15 +221,10 @@ impl Operation {
 }
 
 impl ClusterState {
-    /// `wanted`, or the default if a member might not read it. No switchover waits at such a level.
-    pub fn usable_patience(&self, wanted: Patience) -> Patience {
-        if self.feature_level >= FeatureLevel::DRAIN { wanted } else { Patience::default() }
-    }
-
     /// The change on which the members must report.
     pub fn pending_drain(&self, now_unix_ms: u64) -> Option<PendingDrain> {
         let is_supported = matches!(self.topology(), Topology::Standbys | Topology::Group);
-        if self.feature_level < FeatureLevel::DRAIN || !is_supported || !self.is_settled() {
+        if !is_supported || !self.is_settled() {
             return None;
         }
         let mut running = self.operations.running();

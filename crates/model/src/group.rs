@@ -26,7 +26,7 @@ pub struct GroupView {
     /// The number of further databases that the group still counts for its majority.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub unreachable: u32,
-    /// The number of other databases that must receive a commit. Release 0.3.0 does not report it.
+    /// The number of other databases that must receive a commit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<u32>,
     /// Commits have waited for 5 s, and the database has completed none in that time.

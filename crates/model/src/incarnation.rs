@@ -26,8 +26,8 @@ impl Default for Incarnation {
     }
 }
 
-/// The names under which the members of one site replicate from each other. Archivers, members of
-/// the other site, and all members below feature level 3 use their plain names.
+/// The names under which the members of one site replicate from each other. Archivers and members
+/// of the other site use their plain names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaNames(pub BTreeMap<MemberId, u32>);
 
@@ -97,9 +97,6 @@ impl ClusterState {
 
     /// The names under which the members of this site replicate from each other.
     pub fn replica_names(&self) -> ReplicaNames {
-        if !self.has_incarnations() {
-            return ReplicaNames::default();
-        }
         // A sync set may still list a removed member. No replica has the number 0.
         let removed =
             self.incarnations.keys().filter(|name| self.member_of_any_site(name).is_none());
@@ -108,8 +105,8 @@ impl ClusterState {
         ReplicaNames(removed.map(|name| (name.clone(), 0)).chain(current).collect())
     }
 
-    /// Whether every member knows of incarnations.
-    pub fn has_incarnations(&self) -> bool {
+    /// False while the part of a Raft log from before the incarnations is replayed.
+    fn has_incarnations(&self) -> bool {
         self.feature_level >= FeatureLevel::VERIFIED_COPIES
     }
 

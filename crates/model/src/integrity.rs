@@ -1,7 +1,6 @@
 //! A member's integrity report: the known damage to its files, and the state of its scrub.
 //!
-//! The member stores these facts in its directory and sends them with each heartbeat. Releases up
-//! to 0.3.0 send none, so nothing is known of their files.
+//! The member stores these facts in its directory and sends them with each heartbeat.
 
 use crate::Observation;
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@
 //! upgrade for all members. Until then, any other change of primary aborts it.
 
 use crate::{
-    ClusterState, Command, FeatureLevel, Generation, MemberId, Phase, Timeline,
+    ClusterState, Command, Generation, MemberId, Phase, Timeline,
     command::{Change, Rejected},
     refusal::{refused, stale},
     site::UpgradePart,
@@ -110,8 +110,7 @@ impl ClusterState {
     pub fn upgrade_refusal(&self) -> Option<String> {
         let (expect, bin_dir) = (self.generation, PathBuf::new());
         let begin = Change::Upgrade(UpgradeChange::Begin { expect, bin_dir, major: 0 });
-        let tried = self.clone().apply(&Command { at_unix_ms: 0, change: begin.clone() });
-        let tried = tried.and_then(|()| self.check_conflicts(&begin, FeatureLevel::SUPPORTED));
+        let tried = self.clone().apply(&Command { at_unix_ms: 0, change: begin });
         tried.err().map(|refusal| refusal.to_string())
     }
 

@@ -311,7 +311,7 @@ pub struct Observation {
     pub database: Option<Database>,
     /// The worst state of the member's file systems.
     pub disk: DiskState,
-    /// The file systems to which the member writes. Releases up to 0.3.0 do not send them.
+    /// The file systems to which the member writes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub file_systems: Vec<crate::storage::FileSystem>,
     /// The known damage, and the state of the scrub.
@@ -323,11 +323,10 @@ pub struct Observation {
     /// Standby: its position, if it is fenced.
     pub fenced: Option<Fenced>,
     /// The received position of a fenced standby that has errant transactions. Such a standby is
-    /// never promoted. The field is separate from `fenced`, because an older leader would promote
-    /// it.
+    /// never promoted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fenced_astray: Option<Fenced>,
-    /// What the member knows of how far the log had come. Older releases do not send it.
+    /// What the member knows of how far the log had come.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<Box<crate::rollback::HistoryReport>>,
     /// The number of transactions that a fenced standby has in replication domains which its
@@ -384,7 +383,7 @@ pub struct Observation {
     pub busy: Option<String>,
     /// Problems of the database or the agent, for `sempre status`.
     pub notes: Vec<String>,
-    /// Releases up to 0.3.0 do not send it, so read it with [`Observation::diagnostics()`].
+    /// Read it with [`Observation::diagnostics()`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diagnostics: Option<Box<crate::diagnostics::Diagnostics>>,
     /// Problems that need an operator.

@@ -162,7 +162,7 @@ impl Operation {
 /// The final state of an operation, with its reason.
 type Outcome = (State, Option<String>);
 
-/// The operations of a cluster, from feature level 3.
+/// The operations of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operations {
     /// The running and the recently ended operations, oldest first.
@@ -260,7 +260,8 @@ impl ClusterState {
                 if operation.kind == Kind::Restart && failure.is_some() {
                     self.restarts.retain(|member, _| operation.member.as_ref() != Some(member));
                 }
-                let may_fail = self.can_fail_reinit() && !operation.mandatory;
+                let may_fail = self.feature_level >= crate::FeatureLevel::FAILED_REINIT
+                    && !operation.mandatory;
                 if operation.kind == Kind::Reinit && failure.is_some() && may_fail {
                     let is_its = |member: &MemberId| operation.member.as_ref() == Some(member);
                     self.reinits.retain(|member, _| !is_its(member));
@@ -278,11 +279,6 @@ impl ClusterState {
             OperationChange::Cancel(id) => return self.cancel_operation(at, *id),
         }
         Ok(None)
-    }
-
-    /// Whether a failure can end a reinitialization that is still pending. Release 0.3.0 rejects that.
-    pub fn can_fail_reinit(&self) -> bool {
-        self.feature_level >= crate::FeatureLevel::FAILED_REINIT
     }
 
     fn cancel_operation(&mut self, at: u64, id: u64) -> Result<Option<Change>, Rejected> {

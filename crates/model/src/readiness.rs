@@ -1,6 +1,4 @@
 //! A member's measurements of what a takeover needs.
-//!
-//! Releases up to 0.3.0 send none, so such a member reports no obstacle of its own.
 
 use crate::{ClusterState, Engine, Member, MemberId, Topology};
 use serde::{Deserialize, Serialize};

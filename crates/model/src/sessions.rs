@@ -61,7 +61,7 @@ pub struct SessionReport {
     /// The fingerprints of the administrator's certificate that the database presents, and of the
     /// one before it. Routers trust them.
     pub certificates: Vec<String>,
-    /// The work that a pending change would interrupt. Older releases do not report it.
+    /// The work that a pending change would interrupt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<crate::drain::DrainReport>,
 }

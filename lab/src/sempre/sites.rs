@@ -23,7 +23,6 @@ impl Cluster {
         hosts.iter().try_for_each(|host| self.prepare(host, false))?;
         let (east, west) = hosts.split_at(options.members);
         self.form_site(east, &["--engine", options.engine.name()], options).await?;
-        // A site token needs the feature level that a new cluster reaches after a moment.
         let token = self.token_when_ready(&east[0], &["site", "token"]).await?;
         self.form_site(west, &["--standby-of", &token], options).await?;
         let roles = sites::wait_paired(self).await?;

@@ -148,10 +148,17 @@ async fn begin(cluster: &Cluster) {
     }
     let Some((boot, first)) = cluster.running(1) else { return };
     let init = init(&cluster.lock().shape);
-    cluster.lock().oracle.gives_policy();
+    // Neither `Init` nor the raise of the feature level sets a parameter.
+    (0..2).for_each(|_| cluster.lock().oracle.gives_policy());
     let wrong = boot.spawn(async move {
         first.form().await.map_err(|error| error.to_string())?;
-        first.propose(init).await.map_err(|error| error.to_string())?;
+        let created = first.propose(init).await.map_err(|error| error.to_string())?;
+        if let Some(change) = created.raise_to_oldest_level() {
+            first
+                .propose(Command { at_unix_ms: 1, change })
+                .await
+                .map_err(|error| error.to_string())?;
+        }
         for node in 2..=size {
             first.add_learner(node).await.map_err(|error| error.to_string())?;
         }

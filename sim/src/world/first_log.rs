@@ -131,8 +131,8 @@ pub(super) fn first_log(scenario: &Scenario, names: &[MemberId]) -> Vec<Entry> {
         payloads
             .extend(first_backup(names).map(|change| command(Change::Backup(Box::new(change)))));
     }
-    if scenario.outsiders || scenario.operations {
-        let level = sempre_model::FeatureLevel::VERIFIED_COPIES;
+    let level = sempre_model::FeatureLevel::SUPPORTED;
+    if scenario.policy.feature_level() < level {
         // Every entry but the first is a command.
         let expect_version = payloads.len() as u64 - 1;
         payloads.push(command(Change::RaiseFeatureLevel { level, expect_version }));

@@ -4,7 +4,7 @@ use super::RepositoryAccess;
 use sempre_backup_jobs::{FenceTask, Task};
 use sempre_engine::AgentSnapshot;
 use sempre_model::{
-    ClusterState, FeatureLevel, Generation, Lsn, Phase, backup::archiver_of, cluster_state::Fenced,
+    ClusterState, Generation, Lsn, Phase, backup::archiver_of, cluster_state::Fenced,
 };
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -24,12 +24,10 @@ pub(super) fn task(
     }
     // The timeline of a primary that never served is ignored.
     let timeline = record.history.last()?.timeline;
-    let seal = record.feature_level >= FeatureLevel::S3_EXTENSIONS;
     Some(Task::Fence(FenceTask {
         location: access.location(record, name)?,
         below: record.generation.0,
         timeline,
-        seal,
     }))
 }
 

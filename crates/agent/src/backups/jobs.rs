@@ -7,7 +7,7 @@ use sempre_backup_jobs::{
 use sempre_decide::archive::archiver;
 use sempre_engine::AgentSnapshot;
 use sempre_model::{
-    FeatureLevel, Phase,
+    Phase,
     backup::{SourceId, archiver_of, copies::job_scope},
 };
 use std::collections::BTreeMap;
@@ -133,8 +133,8 @@ impl BackupSupervisor {
             intact_since: None,
             gap_after_backup: gap.and_then(|_| record.backups.newest_unix_ms.get(name).copied()),
             flush_interval_ms: if is_s3 { record.policy.archive_flush_interval_ms } else { 0 },
-            partials_are_sealed: is_s3 && record.feature_level >= FeatureLevel::S3_EXTENSIONS,
-            uploads: match is_s3 && record.feature_level >= FeatureLevel::LARGE_BACKUPS {
+            partials_are_sealed: is_s3,
+            uploads: match is_s3 {
                 true if record.policy.backup_threads == 0 => UPLOADS,
                 true => threads(&record.policy),
                 false => 1,
@@ -191,10 +191,8 @@ impl BackupSupervisor {
         let verifies_first = matches!(key, JobKey::Backup(id, _)
             if record.backups.source(id).is_some_and(|it| record.backups.may_be_damaged(&it)));
         if let Task::Files(files) = &mut task {
-            files.needs_single_key = record.feature_level < FeatureLevel::BACKUP_SAFEGUARDS;
             let key = SourceId::Files(files.set.name.clone()).key();
             files.newest = record.backups.newest.get(&key).map(|it| it.id.clone());
-            files.lists_snapshots = record.feature_level >= FeatureLevel::MACHINES;
             (files.threads, files.verifies_first) = (threads(&record.policy), verifies_first);
         }
         if let Task::Image(image) = &mut task {
@@ -203,7 +201,6 @@ impl BackupSupervisor {
         }
         if let Task::BaseBackup(backup) = &mut task {
             (backup.threads, backup.verifies_first) = (threads(&record.policy), verifies_first);
-            backup.splits_files = record.feature_level >= FeatureLevel::LARGE_BACKUPS;
             backup.full |= record.lacks_backup_after_rollback(&backup.location.name);
             let primary = record.primary.as_ref().filter(|primary| **primary != snapshot.me);
             let repository = record.backups.repositories.get(&backup.location.name);
@@ -214,9 +211,7 @@ impl BackupSupervisor {
                 backup.server = server;
             }
             backup.settings = ClusterSettings::of(record);
-            // A primary of the first release does not save its configuration.
-            backup.primary_saves_configuration =
-                has_access && record.feature_level > FeatureLevel::FIRST;
+            backup.primary_saves_configuration = has_access;
         }
         task
     }

@@ -21,7 +21,6 @@ use sempre_decide::{archive, drill, rollback::forked_repositories, sources};
 use sempre_engine::{AgentSnapshot, Host, Instance};
 use sempre_member::clock;
 use sempre_model::{
-    FeatureLevel,
     backup::{
         BackupChange, InPlaceChange, SourceId,
         copies::{CopyChange, RepositoryReport},
@@ -313,15 +312,7 @@ impl BackupSupervisor {
         }
     }
 
-    async fn handle_report(&mut self, key: JobKey, mut report: Report) {
-        // An earlier release would apply the result without this alarm.
-        if let Report::Message(WorkerMessage::Done(
-            JobResult::Backup(made) | JobResult::Image(made, _),
-        )) = &mut report
-            && self.host.record().feature_level < FeatureLevel::BACKUP_SAFEGUARDS
-        {
-            made.earlier_alarm = None;
-        }
+    async fn handle_report(&mut self, key: JobKey, report: Report) {
         match (key, report) {
             (JobKey::Archive(name), Report::Message(WorkerMessage::Archived(view))) => {
                 if let Some(running) = self.running.get_mut(&JobKey::Archive(name.clone())) {

@@ -11,7 +11,7 @@ use sempre_decide::{
 };
 use sempre_engine::Job;
 use sempre_member::{MemberDir, clock};
-use sempre_model::{FeatureLevel, observation::ProcessState, replica_set::ServerState};
+use sempre_model::{observation::ProcessState, replica_set::ServerState};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     fs,
@@ -56,7 +56,6 @@ fn is_ready(view: &LeaderView) -> bool {
     replicates
         && state.is_settled()
         && !state.topology().shares_data()
-        && state.feature_level >= FeatureLevel::VERIFIED_COPIES
         && view.observation(view.me).is_some_and(|own| own.busy.is_none())
 }
 

@@ -126,8 +126,7 @@ impl Preparation {
             return;
         }
 
-        let patience = snapshot.record.usable_patience(Patience::Brief);
-        let request = Switchover { patience, ..Switchover::now(None) };
+        let request = Switchover { patience: Patience::Brief, ..Switchover::now(None) };
         let refusal = |snapshot: &AgentSnapshot| {
             let barrier = snapshot.record.promotion_barrier().map(str::to_owned);
             barrier.or_else(|| {

@@ -6,7 +6,7 @@ use sempre_api::codes;
 use sempre_consensus::{Consensus, ConsensusConfig, OpenError, RaftConsensus, RaftStatus};
 use sempre_engine::peer_call::write;
 use sempre_member::{Config, MemberDir, MemberIdentity};
-use sempre_model::ClusterState;
+use sempre_model::{ClusterState, FeatureLevel};
 use sempre_net::Peers;
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio::{fs, sync::watch, time::sleep};
@@ -53,6 +53,11 @@ pub async fn open_store(
     peers: &Arc<Peers>,
     transport: &Arc<PeerTransport>,
 ) -> Result<Arc<dyn Consensus>> {
+    // An older binary must not open the log once it may have entries of this level.
+    if member_identity.format < FeatureLevel::OLDEST {
+        member_identity.format = FeatureLevel::OLDEST;
+        dir.set_identity(member_identity)?;
+    }
     let known = dir.members();
     let open =
         |node| RaftConsensus::open(ConsensusConfig::new(dir.record(), node), transport.clone());

@@ -4,7 +4,10 @@
 
 use super::{IDENTIFY, RUN, forgotten::UnknownCallers};
 use crate::{
-    peer::{ANNOUNCE, RAFT, REENTER},
+    peer::{
+        ANNOUNCE, RAFT, REENTER,
+        level::{self, LevelCheck},
+    },
     state::heartbeat::HEARTBEAT,
 };
 use bytes::Bytes;
@@ -43,6 +46,7 @@ struct Accepted {
 pub struct Admission {
     me: MemberId,
     peers: Arc<Peers>,
+    pub(super) levels: Arc<LevelCheck>,
     pub(super) consensus: Arc<dyn Consensus>,
     pub unknown: UnknownCallers,
     accepted: Mutex<BTreeMap<MemberId, Accepted>>,
@@ -55,10 +59,16 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Admission {
-    pub fn new(me: MemberId, peers: Arc<Peers>, consensus: Arc<dyn Consensus>) -> Self {
+    pub fn new(
+        me: MemberId,
+        peers: Arc<Peers>,
+        levels: Arc<LevelCheck>,
+        consensus: Arc<dyn Consensus>,
+    ) -> Self {
         Self {
             me,
             peers,
+            levels,
             consensus,
             unknown: UnknownCallers::default(),
             accepted: Mutex::default(),
@@ -75,15 +85,10 @@ impl Admission {
     ) -> Result<(), RpcError> {
         let record = self.record();
         let records_move = method.starts_with(RAFT) || method == ANNOUNCE;
+        let is_agent = records_move || [HEARTBEAT, REENTER].contains(&method);
         let Some(claim) = claim else {
-            // Backup workers send no claim. Nor do older agents, which no current member runs.
-            let is_agent = records_move || [HEARTBEAT, REENTER].contains(&method);
-            return match is_agent && record.has_incarnations() {
-                true => {
-                    Err(RpcError::Refused(format!("{name} runs a newer sempre than the caller")))
-                }
-                false => Ok(()),
-            };
+            // Backup workers send no claim. Nor do the agents of 0.1.0 and 0.2.0.
+            return if is_agent { Err(level::refusal(name)) } else { Ok(()) };
         };
         self.check_only_voter(&record, name, &claim, method)?;
         let verdict = match self.settled(&record, name, &claim) {
@@ -92,7 +97,15 @@ impl Admission {
                 Some(Accepted { run, permit_until: Some(_), .. }) => {
                     if run == claim.run && records_move { Verdict::Current } else { moving(name) }
                 }
-                _ => self.verify(&record, known, &claim).await,
+                _ => {
+                    let verdict = self.verify(&record, known, &claim).await;
+                    if verdict == Verdict::Current
+                        && (method.starts_with(RAFT) || method == HEARTBEAT)
+                    {
+                        self.levels.check(name, CALL_BACK_WITHIN).await?;
+                    }
+                    verdict
+                }
             },
         };
         match verdict {
@@ -225,17 +238,17 @@ impl Admission {
         }
     }
 
-    /// The run ID of the agent at the member's addresses. That of an older release is 0.
+    /// The run ID of the agent at the member's addresses.
     async fn call_back(&self, name: &MemberId) -> Option<u64> {
         if *name == self.me {
             return Some(*RUN);
         }
         // The control loop does the same, but it may not run yet.
         self.peers.set_members(self.consensus.record().borrow().members_of_all_sites());
-        match self.peers.call(name, IDENTIFY, Bytes::new(), CALL_BACK_WITHIN).await {
-            Ok(body) => serde_json::from_slice(&body).ok(),
-            Err(error) => matches!(error.answered(), Some(RpcError::UnknownMethod(_))).then_some(0),
-        }
+        serde_json::from_slice(
+            &self.peers.call(name, IDENTIFY, Bytes::new(), CALL_BACK_WITHIN).await.ok()?,
+        )
+        .ok()
     }
 
     fn permit_move(&self, snapshot: &AgentSnapshot, known: &Member, inquiry: &Inquiry) -> Verdict {

@@ -10,7 +10,7 @@ use sempre_model::{
     claim::{Claim, Inquiry, Verdict},
     tie_breaker::Pairing,
 };
-use sempre_net::{Identity, Peers, RpcError};
+use sempre_net::{Identity, Peers};
 use std::{sync::Arc, time::Duration};
 use tokio::{task::JoinSet, time::sleep};
 
@@ -150,11 +150,7 @@ impl SelfCheck {
         async move {
             let verdict = match peers.call(&name, INQUIRE, body, ANSWER_WITHIN).await {
                 Ok(body) => serde_json::from_slice(&body).unwrap_or(Verdict::Unknown),
-                Err(error) => match error.answered() {
-                    // An older release accepts every member by its name.
-                    Some(RpcError::UnknownMethod(_)) => Verdict::Current,
-                    _ => Verdict::Unknown,
-                },
+                Err(_) => Verdict::Unknown,
             };
             (name, verdict)
         }

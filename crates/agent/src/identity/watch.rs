@@ -22,7 +22,7 @@ pub async fn watch_other_machines(
     events: mpsc::Sender<Event>,
 ) {
     let mut shown: Vec<(Millis, Warning)> = Vec::new();
-    let mut seen = 0;
+    let (mut seen, mut reported) = (0, Vec::new());
     loop {
         tokio::time::sleep(INTERVAL).await;
         let mut found = admission.take_refusals();
@@ -31,7 +31,7 @@ pub async fn watch_other_machines(
 
         let snapshot = snapshot.borrow().clone();
         let (record, me) = (&snapshot.record, &snapshot.me);
-        let applies = record.has_incarnations() && record.topology().has_standbys();
+        let applies = record.topology().has_standbys();
         let replica = snapshot.with_view(replica_in_my_place).filter(|_| applies);
         seen = if replica.is_some() { seen % CHECKS + 1 } else { 0 };
         if let Some(address) = replica.filter(|_| seen == CHECKS) {
@@ -47,13 +47,20 @@ pub async fn watch_other_machines(
             changes.push(Change::RenewIncarnation { member: me.clone(), expect, why });
         }
 
-        let (now, before) = (clock::now_ms(), shown.clone());
+        let now = clock::now_ms();
         shown.retain(|(since, warning)| now < since + WARN_MS && !found.contains(warning));
         shown.extend(found.into_iter().map(|warning| (now, warning)));
-        let warnings = shown.iter().map(|(_, warning)| warning.clone()).collect();
-        if shown != before && events.send(Event::OtherMachines(warnings)).await.is_err() {
+        // The Raft leader calls every member. Without a leader, each member does.
+        let reports =
+            snapshot.standing.leader.is_none_or(|node| node == admission.consensus.node());
+        let mut warnings = if reports { admission.levels.warnings(record) } else { Vec::new() };
+        warnings.extend(shown.iter().map(|(_, warning)| warning.clone()));
+        if warnings != reported
+            && events.send(Event::OtherMachines(warnings.clone())).await.is_err()
+        {
             return;
         }
+        reported = warnings;
         for change in changes {
             if let Err(error) = admission.consensus.propose(clock::stamp(change)).await {
                 tracing::warn!(%error, "could not record a machine that uses a member's identity");

@@ -1,6 +1,6 @@
 //! The transport of consensus over the peer network.
 
-use super::RAFT;
+use super::{RAFT, level::LevelCheck};
 use async_trait::async_trait;
 use sempre_consensus::{CallKind, Transport, TransportError};
 use sempre_model::{ClusterState, MemberId, NodeId};
@@ -13,11 +13,16 @@ use std::{
 
 /// Sends Raft calls to other members over any working network path.
 pub struct PeerTransport {
-    pub peers: Arc<Peers>,
-    pub nodes: RwLock<BTreeMap<NodeId, MemberId>>,
+    peers: Arc<Peers>,
+    pub levels: Arc<LevelCheck>,
+    nodes: RwLock<BTreeMap<NodeId, MemberId>>,
 }
 
 impl PeerTransport {
+    pub fn new(peers: Arc<Peers>) -> Self {
+        Self { levels: LevelCheck::new(peers.clone()), peers, nodes: RwLock::default() }
+    }
+
     /// Updates the map from Raft node IDs to members. Called whenever the members change.
     pub fn set_nodes(&self, record: &ClusterState) {
         let nodes = record.members.values().map(|m| (m.node, m.name.clone())).collect();
@@ -41,6 +46,8 @@ impl Transport for PeerTransport {
                 why: "no member has this Raft node ID".into(),
             });
         };
+        let checked = self.levels.check(&name, timeout).await;
+        checked.map_err(|error| TransportError::Unreachable { to, why: error.to_string() })?;
         let called = self.peers.call(&name, &format!("{RAFT}{kind}"), body.into(), timeout).await;
         called.map(Into::into).map_err(|error| transport_error(to, &error))
     }

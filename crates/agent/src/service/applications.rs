@@ -10,7 +10,7 @@ use sempre_api::{
     status::status,
 };
 use sempre_engine::peer_call::{read, write};
-use sempre_model::{FeatureLevel, command::Change};
+use sempre_model::command::Change;
 use std::time::Duration;
 
 /// The peer call that passes an [`ApplicationRequest`] to the primary.
@@ -23,7 +23,6 @@ impl Service {
         &self,
         request: ApplicationRequest,
     ) -> Result<Done, ActionError> {
-        self.check_feature_level(FeatureLevel::TEAMS)?;
         let done = async {
             let primary = self.record().primary.clone().context("the cluster has no primary")?;
             let done = match primary == self.host.config.name {

@@ -92,8 +92,7 @@ impl Service {
         Ok(is_checked || candidate.only_resets(&current))
     }
 
-    /// Asks the other members in turn. Returns false if none could check. A member of feature level
-    /// 1 cannot.
+    /// Asks the other members in turn. Returns false if none could check.
     async fn check_elsewhere(&self, candidate: &Candidate) -> Result<bool, ActionError> {
         let body = Bytes::from(serde_json::to_vec(candidate).map_err(unchecked)?);
         let snapshot = self.snapshot.borrow().clone();

@@ -33,10 +33,8 @@ impl Service {
         });
         let why =
             format!("the command needs feature level {level}, and the cluster has level {current}");
-        let next = match names.is_empty() {
-            true => {
-                "Every member supports that level, so it will be raised shortly. Try again.".into()
-            }
+        let next = match names.is_empty() || level == FeatureLevel::OLDEST {
+            true => "The level is raised shortly if the cluster has a quorum. Try again.".into(),
             false => {
                 format!(
                     "Upgrade and start sempre on: {names}. The level is then raised automatically."
@@ -48,7 +46,6 @@ impl Service {
 
     pub(super) async fn begin_maintenance(&self) -> Result<Done, ActionError> {
         let what = "maintenance mode was not started";
-        self.check_feature_level(FeatureLevel::LEASE_HOLD)?;
         let snapshot = self.snapshot.borrow().clone();
         let is_guarded = snapshot.record.topology().lease_fences_primary();
         if let Some(primary) = snapshot.record.primary.as_ref().filter(|_| is_guarded)

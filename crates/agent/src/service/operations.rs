@@ -11,7 +11,7 @@ use sempre_decide::operations::{abandoned_backup, cancel_refusal};
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
 use sempre_model::{
-    ClusterState, FeatureLevel,
+    ClusterState,
     command::Change,
     drain::DrainChange,
     operation::{Kind, OperationChange, RENEW_WITHIN_MS, State},
@@ -41,7 +41,7 @@ impl Service {
                 return self.commit(change, format!("operation {id} cancelled")).await;
             }
             OperationRequest::BeginRollingRestart { force } => {
-                forces = force && self.record().feature_level >= FeatureLevel::DRAIN;
+                forces = force;
                 self.check_return_of_all().await?;
                 (None, OperationChange::BeginRollingRestart)
             }
@@ -109,7 +109,6 @@ impl Service {
             }
             let record = self.record();
             let is_own = record.primary.as_ref() == Some(&self.host.config.name)
-                && record.feature_level >= FeatureLevel::REDUCED_PROTECTION
                 && record
                     .operations
                     .log

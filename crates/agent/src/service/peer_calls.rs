@@ -7,9 +7,9 @@ use crate::{
     event::Event,
     identity::{Admission, IDENTIFY, INQUIRE, RUN},
     peer::{
-        ANNOUNCE, COMMITTED, JoinAnswer, JoinRequest, RAFT, REENTER, RENEW, ReenterAnswer,
-        RenewRequest, SITE_BACKUP_KEY, SITE_DESCRIBE, SITE_FORCED_SWITCHOVER, SITE_PAIR,
-        SITE_REMOVED, SITE_SWITCHOVER, UNREPLICATED, VERIFY, WAITING,
+        ANNOUNCE, COMMITTED, FEATURE_LEVEL, JoinAnswer, JoinRequest, RAFT, REENTER, RENEW,
+        ReenterAnswer, RenewRequest, SITE_BACKUP_KEY, SITE_DESCRIBE, SITE_FORCED_SWITCHOVER,
+        SITE_PAIR, SITE_REMOVED, SITE_SWITCHOVER, UNREPLICATED, VERIFY, WAITING,
         certificate::certificate_addresses,
     },
     state::{
@@ -29,7 +29,9 @@ use sempre_engine::{
     validate,
 };
 use sempre_member::clock;
-use sempre_model::{ClusterState, Generation, Member, MemberId, claim::Inquiry, command::Change};
+use sempre_model::{
+    ClusterState, FeatureLevel, Generation, Member, MemberId, claim::Inquiry, command::Change,
+};
 use sempre_net::{
     Authority, Caller, Handler, MEMBER_LIFETIME, METHOD_JOIN, Origin, RpcError, Streamed,
 };
@@ -71,6 +73,7 @@ impl Handler for PeerHandler {
     ) -> Result<Bytes, RpcError> {
         match (method, &from) {
             (IDENTIFY, _) => return write(&*RUN),
+            (FEATURE_LEVEL, _) => return write(&FeatureLevel::SUPPORTED),
             (INQUIRE, Caller::Member(name)) => {
                 let mut inquiry: Inquiry = read(&body)?;
                 inquiry.member.name = name.clone();
@@ -135,10 +138,7 @@ impl Handler for PeerHandler {
                 })?;
                 write(&sign(&record, member, &request)?)
             }
-            (REENTER, Caller::Member(name)) => {
-                let configured = (!body.is_empty()).then(|| read(&body)).transpose()?;
-                self.reenter(name, configured).await
-            }
+            (REENTER, Caller::Member(name)) => self.reenter(name, read(&body)?).await,
             (ANNOUNCE, Caller::Member(name)) => self.announce(name, read(&body)?).await,
             (CHECK, _) => write(&self.service()?.check_here(&read(&body)?).await),
             (super::restart::CHECK_RESTART, _) => write(&self.service()?.check_own_restart().await),
@@ -157,7 +157,7 @@ impl Handler for PeerHandler {
                 write(&self.service()?.application_here(read(&body)?).await)
             }
             (super::usage::USAGE, _) => write(&self.service()?.own_reading().await),
-            (super::replays::REPLAYS, _) => write(&self.service()?.own_replays(read(&body)?)),
+            (crate::peer::REPLAYS, _) => write(&self.service()?.own_replays(read(&body)?)),
             (super::tie_breaker::TEST_TIE_BREAKER, _) => {
                 write(&self.service()?.test_tie_breaker(read(&body)?).await)
             }
@@ -235,7 +235,7 @@ impl PeerHandler {
         let record = consensus.read_barrier().await.map_err(refused)?;
         let cluster =
             record.cluster.as_ref().ok_or_else(|| RpcError::Busy("not initialised".into()))?;
-        let feature_level = record.feature_level;
+        let feature_level = record.feature_level.max(FeatureLevel::OLDEST);
         if join.feature_level < feature_level {
             return Err(RpcError::Refused(format!(
                 "the cluster has feature level {feature_level}, and this sempre supports level {}; \
@@ -299,13 +299,11 @@ impl PeerHandler {
         })
     }
 
-    async fn reenter(&self, name: MemberId, configured: Option<Member>) -> Result<Bytes, RpcError> {
+    async fn reenter(&self, name: MemberId, configured: Member) -> Result<Bytes, RpcError> {
         let (record, mut member) = self.current_member(&name).await?;
         member.node = record.next_node();
         // The leader must reach the new node, which announces the rest when it has the state.
-        if let Some(configured) = configured {
-            (member.paths, member.ports) = (configured.paths, configured.ports);
-        }
+        (member.paths, member.ports) = (configured.paths, configured.ports);
         let node = member.node;
         self.put_member(member).await?;
         write(&ReenterAnswer { node })

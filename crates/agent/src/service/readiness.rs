@@ -157,7 +157,7 @@ impl Service {
         Some((member, closed))
     }
 
-    /// Has all reachable members try their ports now. Releases up to 0.3.0 do not know the call.
+    /// Has all reachable members try their ports now.
     pub(super) async fn probe_all_ports(&self) -> ProbedPorts {
         let snapshot = self.snapshot.borrow().clone();
         let mut calls = Vec::new();

@@ -87,15 +87,14 @@ impl Service {
         let running = snapshot()
             .with_view(|view| last_copy::report(view, &other)?.integrity.as_ref()?.running);
         let requested = match running {
-            Some(running) => Ok(Some(running.run)),
+            Some(running) => Ok(running.run),
             None if other == self.host.config.name => {
                 let started = self.scrubs.start(Start { is_unthrottled: true });
-                started.map(|it| Some(it.run)).map_err(Into::into)
+                started.map(|it| it.run).map_err(Into::into)
             }
             None => request_scrub(&self.host, &other, true).await,
         };
-        let requested = requested.map_err(|error| format!("{other} began no scrub: {error:#}"))?;
-        let Some(run) = requested else { return Ok(()) };
+        let run = requested.map_err(|error| format!("{other} began no scrub: {error:#}"))?;
         let deadline = Instant::now() + SCRUB_TIMEOUT;
         loop {
             let verdict = snapshot().with_view(|view| last_copy::verdict(view, &other, run));

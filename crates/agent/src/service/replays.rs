@@ -1,7 +1,7 @@
 //! Samples the counts of transaction replay in this member's routers, and sums them over all members.
 
 use super::Service;
-use crate::{journal::Journal, routing::view};
+use crate::{journal::Journal, peer::REPLAYS, routing::view};
 use futures_util::future::join_all;
 use sempre_api::{
     Backend,
@@ -15,8 +15,6 @@ use std::{
     time::Duration,
 };
 
-/// The peer call that returns a member's own [`Replays`] since a time.
-pub const REPLAYS: &str = "replays";
 /// The time between two samples, which limits the error of their times.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The wait for another member. The console waits this long before it updates a page.

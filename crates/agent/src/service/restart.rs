@@ -6,7 +6,6 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use sempre_api::{ActionError, codes};
 use sempre_model::MemberId;
-use sempre_net::{CallError, RpcError};
 use std::time::Duration;
 
 /// The peer call that checks whether a member's database would start again.
@@ -48,17 +47,14 @@ impl Service {
         join_all(checks).await.into_iter().collect()
     }
 
-    /// The result of another member's check. A member of an older release has none, and a silent
-    /// member carries out the request when it returns.
+    /// The result of another member's check. A silent member carries out the request when it returns.
     async fn ask_for_check(&self, member: &MemberId) -> anyhow::Result<Result<(), String>> {
         let is_silent = self.snapshot.borrow().with_view(|view| !view.fresh(member));
         if is_silent {
             return Ok(Ok(()));
         }
-        match self.host.peers.call(member, CHECK_RESTART, Bytes::new(), CALL_TIMEOUT).await {
-            Ok(answer) => Ok(serde_json::from_slice(&answer)?),
-            Err(CallError::Answered { error: RpcError::UnknownMethod(_), .. }) => Ok(Ok(())),
-            Err(error) => Err(error.into()),
-        }
+        let answer =
+            self.host.peers.call(member, CHECK_RESTART, Bytes::new(), CALL_TIMEOUT).await?;
+        Ok(serde_json::from_slice(&answer)?)
     }
 }

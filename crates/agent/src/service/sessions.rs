@@ -4,7 +4,7 @@ use crate::{event::Event, service::Service, state::SessionFindings};
 use sempre_api::Backend;
 use sempre_member::config::RouteStyle;
 use sempre_model::{
-    Condition, FeatureLevel, Warning,
+    Condition, Warning,
     observation::ProcessState,
     sessions::{BlockedSessions, MigrationBlocker, SessionReport},
 };
@@ -120,9 +120,6 @@ impl SessionMonitor {
         }
         let snapshot = Backend::snapshot(&*self.service);
         let state = &snapshot.record;
-        if state.feature_level < FeatureLevel::DATABASE_CERTIFICATES && state.members.len() > 1 {
-            return Err(passes("a member runs an older sempre", "upgrade every member"));
-        }
         let is_shared = state.parameters.contains_key("ssl_cert_file");
         let others = state
             .data_members()

@@ -109,8 +109,9 @@ impl Service {
         if let Some(why) = record.conflicting_operation(Kind::Pairing) {
             return Err(refusal(codes::REFUSED.error("no site was paired", why)));
         }
-        if request.feature_level < record.feature_level {
-            return Err(RpcError::Refused("the primary site runs a newer sempre".into()));
+        if request.feature_level < record.feature_level.max(FeatureLevel::OLDEST) {
+            let why = "the primary site runs a newer sempre; upgrade sempre on this machine";
+            return Err(RpcError::Refused(why.into()));
         }
         let cluster = record.cluster.clone().ok_or(RpcError::Busy("not initialized".into()))?;
         let snapshot = self.snapshot.borrow().clone();
@@ -158,7 +159,7 @@ impl Service {
             })
         };
         let to = Some(self.with_fresh_state(check).await?);
-        let patience = self.record().usable_patience(sempre_model::drain::Patience::of(force));
+        let patience = sempre_model::drain::Patience::of(force);
         let request =
             Change::RequestSwitchover(Switchover { patience, ..Switchover::now(to.clone()) });
         let error = match self.propose(request).await {
@@ -193,8 +194,7 @@ impl Service {
             unreachable(format!("the site {name} is unreachable or has no primary"))
         })?;
         let body = write(&epoch).map_err(|error| unreachable(error.to_string()))?;
-        let forces = force && snapshot.record.feature_level >= sempre_model::FeatureLevel::DRAIN;
-        let method = if forces { crate::peer::SITE_FORCED_SWITCHOVER } else { SITE_SWITCHOVER };
+        let method = if force { crate::peer::SITE_FORCED_SWITCHOVER } else { SITE_SWITCHOVER };
         let version: u64 = match self.host.peers.call(&primary, method, body, CALL_TIMEOUT).await {
             Ok(answer) => read(&answer).map_err(|error| unreachable(error.to_string()))?,
             Err(error) => {
@@ -281,7 +281,6 @@ impl Service {
 
     async fn remove_site(&self) -> Result<(), ActionError> {
         let what = "no site was removed";
-        self.check_feature_level(FeatureLevel::SITES)?;
         let is_silent = |view: &LeaderView| {
             let has_waited = view.now.saturating_sub(view.started) >= site::REACHABLE_MS;
             has_waited && site::contact(view).is_none_or(|c| c.age_ms >= site::REACHABLE_MS)

@@ -4,7 +4,7 @@ use super::Service;
 use crate::monitor::site_removal::proof;
 use sempre_api::{ActionError, codes};
 use sempre_backup::Error;
-use sempre_model::{FeatureLevel, site::SiteChange};
+use sempre_model::site::SiteChange;
 use std::time::Duration;
 use tokio::{task::JoinSet, time::timeout};
 
@@ -20,8 +20,7 @@ impl Service {
     pub(super) async fn remove_and_fence(&self) -> Result<(), ActionError> {
         let record = self.record();
         // A site that has lost a repository to the other one must not win it back.
-        let may_fence = record.feature_level >= FeatureLevel::VERIFIED_COPIES
-            && self.lost_repository(false).await.is_none();
+        let may_fence = self.lost_repository(false).await.is_none();
         let pair = record.pair().filter(|_| may_fence);
         let proof = pair.and_then(|pair| proof(&record, !pair.owns_odd));
         let change = proof.map_or(SiteChange::Remove, |proof| SiteChange::RemoveAndFence { proof });

@@ -12,7 +12,7 @@ use sempre_decide::{
     tie_breaker::{Request, pairing},
 };
 use sempre_model::{
-    FeatureLevel, MemberId, Phase,
+    MemberId, Phase,
     command::Change,
     tie_breaker::{Place, TieChange},
 };
@@ -75,7 +75,6 @@ impl Service {
         if let Some((why, next)) = state.tie_breaker_refusal(&repository) {
             return Err(codes::REFUSED.error(what, why).next(next));
         }
-        self.check_feature_level(FeatureLevel::TIE_BREAKER)?;
         let both_vote = self
             .wait_until(PAIRING_TIMEOUT, |view| view.voters.len() == 2 && view.hears_majority())
             .await;

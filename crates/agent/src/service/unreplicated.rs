@@ -48,8 +48,7 @@ impl Service {
         let snapshot = self.snapshot.borrow().clone();
         let objection =
             snapshot.with_view(|view| unreplicated::switchover_objection(view, &objects));
-        let is_checked_later =
-            request.at_unix_ms.is_some() && snapshot.with_view(unreplicated::is_checked_when_due);
+        let is_checked_later = request.at_unix_ms.is_some();
         if let Some(why) = objection.filter(|_| !is_forced && !is_checked_later) {
             let next =
                 "Follow the advice of `sempre status`. To switch over anyway, add `--force`.";

@@ -13,9 +13,9 @@ use sempre_decide::{
 use sempre_engine::{
     Host,
     peer_call::{read, write},
-    upgrade::{CHECK, CheckPoll, CheckRequest, CheckState, Checked, POLL_CHECK},
+    upgrade::{CheckPoll, CheckRequest, CheckState, Checked, POLL_CHECK},
 };
-use sempre_model::{FeatureLevel, MemberId, command::Change, major_upgrade::UpgradeChange};
+use sempre_model::{MemberId, command::Change, major_upgrade::UpgradeChange};
 use sempre_net::RpcError;
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
@@ -29,8 +29,6 @@ const WHAT: &str = "nothing was upgraded";
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a poll that a member did not answer.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// The longest wait for a check within one call. A REST request ends after 90 s.
-const OLD_CHECK_TIMEOUT: Duration = Duration::from_secs(85);
 /// The longest wait of one request for the members to become ready.
 const READY_WAIT: Duration = Duration::from_secs(1);
 
@@ -48,7 +46,6 @@ impl Service {
             let next = "Install the new version, and run `sempre restart --rolling`.";
             return Err(codes::ENGINE_CANNOT.error(WHAT, why).next(next));
         }
-        self.check_feature_level(FeatureLevel::MAJOR_UPGRADE)?;
         super::checks::check_primary_site(&self.record(), WHAT)
             .map_err(|error| error.next("Run the command at the primary site."))?;
         match request {
@@ -132,18 +129,13 @@ impl Service {
     /// The state of each member's check, the primary's first.
     async fn poll_members(&self, poll: CheckPoll) -> Vec<(MemberId, CheckState)> {
         let (record, mut calls) = (self.record(), JoinSet::new());
-        // Release 0.2.0 checks within one call, so the others have to do the same.
-        let is_mixed = record.feature_level < FeatureLevel::VERIFIED_COPIES;
         for member in record.data_members_of_all_sites() {
             let (name, poll) = (member.name.clone(), poll.clone());
             let (host, checks) = (self.host.clone(), self.upgrade_checks.clone());
             calls.spawn(async move {
-                let state = match (is_mixed, name == host.config.name, &poll.start) {
-                    (false, true, _) => Ok(checks.poll(poll).await),
-                    (false, false, _) => poll_remote(&host, &name, &poll).await,
-                    (true, _, None) => Ok(CheckState::Unknown),
-                    (true, true, Some(start)) => checks.check(start).await.map(CheckState::Ended),
-                    (true, false, Some(start)) => check_remote(&host, &name, start).await,
+                let state = match name == host.config.name {
+                    true => Ok(checks.poll(poll).await),
+                    false => poll_remote(&host, &name, &poll).await,
                 };
                 (name, state.unwrap_or_else(|error| CheckState::Ended(Err(error.to_string()))))
             });
@@ -187,18 +179,6 @@ async fn poll_remote(
             sleep(RETRY_PAUSE).await;
             Ok(CheckState::Unknown)
         }
-    }
-}
-
-/// Has another member check within one call.
-async fn check_remote(
-    host: &Host,
-    member: &MemberId,
-    request: &CheckRequest,
-) -> Result<CheckState, RpcError> {
-    match host.peers.call(member, CHECK, write(request)?, OLD_CHECK_TIMEOUT).await {
-        Ok(answer) => read(&answer).map(CheckState::Ended),
-        Err(error) => Ok(CheckState::Ended(Err(error.to_string()))),
     }
 }
 

@@ -76,7 +76,7 @@ impl UpgradeChecks {
     }
 
     /// Runs a check to its end.
-    pub async fn check(&self, request: &CheckRequest) -> Result<Result<Checked, String>, RpcError> {
+    async fn check(&self, request: &CheckRequest) -> Result<Result<Checked, String>, RpcError> {
         let body = write(request)?;
         let unknown = || RpcError::UnknownMethod(CHECK.into());
         let instance = self.instance.as_ref().ok_or_else(unknown)?;

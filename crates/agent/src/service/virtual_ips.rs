@@ -49,7 +49,6 @@ impl Service {
         let mut notes = Vec::new();
         let is_new = |net: &IpNet| record.policy.virtual_ips.get(net.addr()) != Some(*net);
         for net in next.virtual_ips.iter().filter(is_new) {
-            self.check_feature_level(next.feature_level())?;
             let (mut ports, mut unable) = (BTreeSet::new(), Vec::new());
             for (name, member) in &record.members {
                 match self.check_address_on(name, net).await {

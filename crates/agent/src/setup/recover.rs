@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use sempre_consensus::{Consensus, ConsensusConfig, RaftConsensus, StoreSummary};
 use sempre_member::{Config, MemberDir, MemberIdentity, clock};
 use sempre_model::{
-    ClusterState, Generation, MemberId, MemberKind, NodeId, Topology,
+    ClusterState, FeatureLevel, Generation, MemberId, MemberKind, NodeId, Topology,
     cluster_state::{Cause, Phase},
     command::Change,
     replica_set::SetChange,
@@ -136,11 +136,15 @@ pub async fn recover(config: &Config, preview: &RecoveryPreview) -> Result<Gener
     let before = summary.record;
     let reformed = sempre_consensus::reform(&dir.record(), node)?;
     member_identity.node = node;
+    member_identity.format = member_identity.format.max(FeatureLevel::OLDEST);
     dir.set_identity(&member_identity)?;
     let consensus =
         RaftConsensus::open(ConsensusConfig::new(dir.record(), node), Arc::new(NoPeers)).await?;
     wait_for_leader(&consensus).await?;
     let propose = async |change: Change| consensus.propose(clock::stamp(change)).await;
+    if let Some(raise) = consensus.read_barrier().await?.raise_to_oldest_level() {
+        propose(raise).await?;
+    }
     let mut me = before
         .member(&member_identity.name)
         .cloned()

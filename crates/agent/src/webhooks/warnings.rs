@@ -34,7 +34,7 @@ impl WarningFilter {
     ) -> Option<WebhookChange> {
         let keyed = |warning: Warning| (legacy::warnings::key(&warning.what), warning);
         let current = Vec::from_iter(current.into_iter().map(keyed));
-        // What an older leader has reported has only its key.
+        // A warning that a release before 0.4.0 has stored has only its key.
         let is_same = |stored: &String, (key, warning): &(String, Warning)| {
             stored == key || reported.conditions.get(stored).is_some_and(|it| it.names(warning))
         };
@@ -51,10 +51,7 @@ impl WarningFilter {
             .collect();
         let appeared: Vec<_> = (current.into_iter())
             .filter(|it| !reported.warnings.keys().any(|stored| is_same(stored, it)))
-            .filter(|(key, it)| {
-                let subject = if it.is(Condition::Unclassified) { key } else { &it.subject };
-                has_lasted(Difference::Appeared(it.id.clone(), subject.clone()))
-            })
+            .filter(|(_, it)| has_lasted(Difference::Appeared(it.id.clone(), it.subject.clone())))
             .collect();
         let is_due = !appeared.is_empty() || !cleared.is_empty();
         is_due.then_some(WebhookChange::Warnings { appeared, cleared })
@@ -127,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn upgrade_of_a_member_repeats_no_notification_and_loses_none() {
+    fn stored_warning_without_an_id_is_not_repeated() {
         let mut state = with_webhook();
         let old = ["m2 is 1 MB behind", "a disk"].map(|it| warning(Condition::Unclassified, it));
         assert_eq!(settle(&mut state, &old[..1]).len(), 1);
@@ -137,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn older_leader_finds_a_reported_warning_by_its_key() {
+    fn leader_of_0_4_0_finds_a_reported_warning_by_its_key() {
         let mut state = with_webhook();
         settle(&mut state, &[warning(Condition::ReceiveLag, "m2 is 2 GB behind")]);
         assert_eq!(Vec::from_iter(state.webhooks.warnings.keys()), ["m2 is behind"]);

@@ -1,6 +1,6 @@
 //! The responses to backup requests. Each `version` is that of the cluster state with the change.
 //!
-//! A command also reads the responses of agents of earlier releases, so a later field is optional.
+//! A command also reads the responses of agents of 0.4.0, so a later field is optional.
 //! The response to `key` and `rotate_key` is `RepositoryKey` in `sempre-backup-jobs`.
 
 use super::Listing;
@@ -41,7 +41,7 @@ pub struct JobStarted {
     pub member: MemberId,
     /// The state version, which identifies the job.
     pub version: u64,
-    /// The ID of its long operation, for the database from feature level 3.
+    /// The ID of its long operation, for the database.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operation: Option<u64>,
 }

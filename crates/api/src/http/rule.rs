@@ -4,10 +4,7 @@ use super::{
     Connection, Gateway, Permit, actions, auth,
     response::{self, Response},
 };
-use crate::{
-    ActionError,
-    access::{CLUSTER_TOKEN, secrets},
-};
+use crate::{ActionError, access::secrets};
 use axum::{
     Extension,
     body::{Body, to_bytes},
@@ -39,17 +36,10 @@ pub(super) async fn enforce(
     next: Next,
 ) -> Response {
     let (token, path) = (auth::token(request.headers()), request.uri().path());
-    let mut permit = match rule {
+    let permit = match rule {
         Rule::Public => Permit { gateway, connection, caller: Err(auth::Anonymous::NoToken) },
         _ => gateway.permit(&connection, token.as_deref()),
     };
-    if path == crate::clients::CLIENTS_PATH {
-        // `sempre clients` of release 0.2.0 sends the cluster's token without TLS.
-        let caller = auth::identify(&permit.backend.snapshot(), token.as_deref());
-        if caller.as_ref().is_ok_and(|caller| caller.name == CLUSTER_TOKEN) {
-            permit.caller = caller;
-        }
-    }
     if let Err(error) = check(&permit, rule, &format!("{} {path}", request.method())) {
         let is_text = rule != Rule::Read && !path.starts_with("/v1/") && path != "/config";
         return match is_text {

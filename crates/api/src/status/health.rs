@@ -45,16 +45,6 @@ pub(super) fn cluster(snapshot: &Snapshot, found: &mut Vec<Warning>) {
             advice,
         ));
     }
-    for (name, seen) in &snapshot.seen {
-        let supported = seen.observation.features.supported;
-        if supported < record.feature_level && record.members.contains_key(name) {
-            found.push(Condition::AgentTooOld.of(name).warning(
-                format!("{name} runs a version of sempre that is too old for this cluster"),
-                format!("it supports feature level {supported}, not {}", record.feature_level),
-                format!("upgrade sempre on {name}"),
-            ));
-        }
-    }
 }
 
 /// Warnings about the database of a reachable member.

@@ -6,7 +6,7 @@ use crate::{
     backup::{BEFORE_RESTORE, FilesStatus, ImageStatus},
     units::{show_ms, show_time_short},
 };
-use sempre_decide::{schedule::Schedule, sources::has_drills};
+use sempre_decide::schedule::Schedule;
 use sempre_model::backup::{BackupResult, machines::UNSCHEDULED_AGE_MAX_MS};
 use sempre_model::{
     Condition, Warning,
@@ -160,7 +160,7 @@ fn of_drills(snapshot: &Snapshot, source: &SourceState, found: &mut Vec<Warning>
     }
     // No drill is due before the first backup exists.
     let since = source.drilled_unix_ms.or(source.newest_unix_ms.map(|_| source.added_unix_ms));
-    if let Some(since) = since.filter(|_| has_drills(state, source))
+    if let Some(since) = since
         && let Some(when) = overdue(snapshot, Schedule::of_drills(&state.policy), since)
     {
         let age = show_ms(snapshot.now_unix_ms.saturating_sub(since));

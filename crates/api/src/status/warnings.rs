@@ -74,8 +74,8 @@ fn of_databases(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) 
 }
 
 fn of_machine(snapshot: &Snapshot, status: &Status, found: &mut Vec<Warning>) {
-    for (name, seen) in &snapshot.seen {
-        found.extend(seen.observation.warnings.iter().map(|it| it.reported_by(name)));
+    for seen in snapshot.seen.values() {
+        found.extend(seen.observation.warnings.iter().cloned());
     }
     if snapshot.record.paused {
         found.push(Condition::Paused.warning(

@@ -65,7 +65,7 @@ fn closed_port_of_the_primary_is_one_cause_and_no_member_is_replaced() {
     let error = "rejoin: cannot connect";
     change_database(&mut snapshot, "m3", |it| it.process = ProcessState::Failing(error.into()));
     change_seen(&mut snapshot, "m3", |it| {
-        it.notes.push(error.into());
+        it.diagnostics.get_or_insert_default().rejoin_error = Some(error.into());
         it.warnings.push(Condition::JobFailing.of_part("m3", "rejoin").warning("a", "b", "c"));
     });
     let expected = [
@@ -108,7 +108,8 @@ fn standby_that_cannot_rejoin_has_a_steady_warning_that_names_the_port_first() {
     let (busy, failed) = (Some("rejoining"), Some("rejoin: cannot connect"));
     for (busy, note) in [(busy, None), (None, failed), (busy, failed)] {
         change_seen(&mut snapshot, "m3", |it| {
-            (it.busy, it.notes) = (busy.map(String::from), Vec::from_iter(note.map(String::from)));
+            (it.busy, it.diagnostics.get_or_insert_default().rejoin_error) =
+                (busy.map(String::from), note.map(String::from));
         });
         assert_eq!(outline(&snapshot), ["not_replicating m3"]);
         let advice = status(&snapshot).oddities.remove(0).what_to_do;
@@ -123,7 +124,10 @@ fn stopped_primary_of_a_paused_cluster_is_critical() {
     stop(&mut snapshot, "m1");
     let expected = ["database_down m1", "  primary_not_serving cluster", "paused cluster"];
     assert_eq!(outline(&snapshot), expected);
-    change_seen(&mut snapshot, "m1", |it| it.busy = Some("restarting".into()));
+    change_seen(&mut snapshot, "m1", |it| {
+        (it.busy, it.diagnostics.get_or_insert_default().is_restarting) =
+            (Some("restarting".into()), true)
+    });
     assert_eq!(outline(&snapshot), ["paused cluster"]);
 }
 
@@ -152,7 +156,10 @@ fn stopped_archive_names_the_error_of_the_archiver() {
     let mut snapshot = crate::repositories::with_repository();
     change_seen(&mut snapshot, "m2", |it| {
         it.archives.clear();
-        it.notes.push("WAL is not being archived in repository main: Permission denied".into());
+        it.diagnostics
+            .get_or_insert_default()
+            .archiver_errors
+            .insert("main".into(), "Permission denied".into());
     });
     assert_eq!(outline(&snapshot), ["archive_stopped main"]);
     assert_eq!(status(&snapshot).oddities[0].why, "m2: Permission denied");
@@ -286,18 +293,15 @@ fn major_upgrade_announces_no_promotion() {
 }
 
 #[test]
-fn warnings_of_older_and_newer_members_are_shown() {
+fn warning_of_a_newer_member_is_shown() {
     let mut snapshot = snapshot("m1");
     let sent = json!([
-        {"what": "an old one", "why": "", "what_to_do": ""},
-        {"what": "another old one", "why": "", "what_to_do": ""},
         {"id": "new", "subject": "m2", "severity": "critical", "what": "a new one", "why": "", "what_to_do": ""},
     ]);
     change_seen(&mut snapshot, "m2", |it| it.warnings = serde_json::from_value(sent).unwrap());
-    assert_eq!(outline(&snapshot), ["new m2", "unclassified m2", "unclassified m2"]);
+    assert_eq!(outline(&snapshot), ["new m2"]);
     let text = render_status(&status(&snapshot), false, 100);
-    assert!(text.contains("! another old one") && text.contains("new of m2 (critical)"), "{text}");
+    assert!(text.contains("new of m2 (critical)"), "{text}");
     let page = metrics::render(&snapshot, &[]);
     assert!(page.contains(r#"id="new",subject="m2",severity="critical"} 1"#), "{page}");
-    assert!(page.contains(r#"id="unclassified",subject="m2",severity="warning"} 2"#), "{page}");
 }

@@ -6,7 +6,7 @@ use crate::{
 };
 use sempre_api::Snapshot;
 use sempre_model::{
-    Command, FeatureLevel,
+    Command,
     backup::{BackupChange, BackupKey, BackupResult, DiskImage, ImageChange},
     command::Change,
     webhook::{Subject, Url, WebhookChange},
@@ -35,7 +35,6 @@ fn with_image() -> Snapshot {
     let (repository, path, interval_ms) = ("main".into(), "/dev/vdb".into(), Some(HOUR));
     let disk = DiskImage { repository, member: id("m2"), path, bitmap: None, interval_ms };
     let add = image(ImageChange::Add(disk));
-    assert_eq!(add.feature_level(), FeatureLevel::IMAGES);
     assert!(apply(&mut snapshot, add));
     snapshot
 }

@@ -145,7 +145,6 @@ fn has_token(snapshot: &mut Snapshot, expires_unix_ms: u64) {
 fn apply(snapshot: &mut Snapshot, change: Change) {
     change_record(snapshot, |state| {
         state.check_barrier(&change).unwrap();
-        state.check_conflicts(&change, FeatureLevel::SUPPORTED).unwrap();
         state.apply(&Command { at_unix_ms: NOW, change }).unwrap();
     });
 }

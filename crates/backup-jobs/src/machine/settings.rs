@@ -142,7 +142,7 @@ impl Settings {
                     "the repository has backups of {id}, but not its settings; they continue only if it is added again"
                 ));
             } else if state.backups.source(&id).is_none() {
-                // It is refused if the source was, or below feature level 4.
+                // It is refused if the source was.
                 let _ = add(resume);
             }
         }

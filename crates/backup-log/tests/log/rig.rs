@@ -204,7 +204,6 @@ impl Rig {
             owner: "id/a".into(),
             full: false,
             threads: 1,
-            splits_files: true,
             verifies_first: false,
             max_bytes_per_s: None,
             refuse_wrong_pages: false,

@@ -106,7 +106,6 @@ impl Rig {
             owner: "a".into(),
             full: false,
             threads: 2,
-            splits_files: false,
             verifies_first: false,
             max_bytes_per_s: None,
             refuse_wrong_pages: self.refuse_wrong_pages,

@@ -108,7 +108,7 @@ impl WalWriter {
         })
     }
 
-    /// Stores up to this many segments at once on S3. More than one needs feature level 3.
+    /// Stores up to this many segments at once on S3.
     pub fn with_uploads(mut self, count: usize) -> Self {
         if self.repository.store.as_s3().is_some() {
             let fitting = (UPLOAD_BYTES_MAX / self.segment_bytes) as usize;

@@ -52,7 +52,7 @@ const SAVE_EVERY: Duration = Duration::from_secs(60);
 pub struct Options {
     /// The number of threads that copy.
     pub threads: usize,
-    /// Whether large files are stored in parts, which needs feature level 3.
+    /// Whether large files are stored in parts.
     pub splits_files: bool,
     /// zstd level.
     pub level: i32,

@@ -3,7 +3,7 @@
 use crate::{
     arguments::RestoreArgs,
     backup::{abandoned, location},
-    cluster::wait::{Before, Limit, Outcome, Request, SILENCE_TIMEOUT, Subject, Wait, too_long},
+    cluster::wait::{Limit, Outcome, Request, SILENCE_TIMEOUT, Wait, too_long},
     connect::GlobalOptions,
     terminal::{self, Progress, fail::Fail},
 };
@@ -65,12 +65,12 @@ pub async fn run(
         describe_target(&moment)
     );
     terminal::confirm(how.yes, &question)?;
-    let since = Before::read(&client, &before).await;
+    let since = client.events(u64::MAX, Duration::ZERO).await.map_or(0, |log| log.last);
     let (repository, member) = (how.repository.clone(), how.member.clone());
     let request = BackupRequest::RestoreInPlace { repository, member, moment };
     let JobStarted { repository, version, operation, .. } =
         client.backups(&request, REQUEST_TIMEOUT).await?;
-    let request = Request { id: operation, version, subject: Subject::Restore(since) };
+    let request = Request { id: operation, version };
     let (status, discarded) = wait(&client, &before, since, &request, &repository).await?;
     print_result(global, &client, &status, &repository, discarded).await
 }
@@ -79,8 +79,8 @@ pub async fn run(
 async fn wait(
     client: &Client,
     before: &Status,
-    since: Before,
-    request: &Request<'_>,
+    since: u64,
+    request: &Request,
     repository: &str,
 ) -> Result<(Status, Option<Timeline>), Fail> {
     let progress = Progress::start("restoring the cluster in place");
@@ -104,9 +104,10 @@ async fn wait(
             }
             if !order.needs_trial
                 && std::mem::take(&mut may_lack_trial)
-                && let Some(text) = since.event(client, is_skipped_trial).await
+                && let Ok(log) = client.events(since, Duration::ZERO).await
+                && let Some(event) = log.events.into_iter().rfind(is_skipped_trial)
             {
-                eprintln!("warning: {text}");
+                eprintln!("warning: {}", event.text);
             }
             let trial = order.needs_trial.then(|| "running a trial restore".to_owned());
             let busy = trial.or(member.and_then(|m| m.busy.clone()));
@@ -117,7 +118,7 @@ async fn wait(
             ));
             return Ok(None);
         }
-        match request.outcome(client, &status).await {
+        match request.outcome(client).await {
             None => Ok(None),
             Some(Outcome::Failed(why) | Outcome::Cancelled(why)) => {
                 Err(Fail::coded(codes::NOT_RESTORED, "the cluster was not restored", why))

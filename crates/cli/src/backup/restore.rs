@@ -205,11 +205,7 @@ pub async fn archived_until(
     let look = async || {
         let mut all = client.status().await.ok()?.repositories.into_iter();
         let known = all.find(|known| repository.is_none_or(|name| name == known.name))?;
-        // An agent of the first release reports only the lag.
-        let flushed = known.archive?.flushed.0;
-        let primary =
-            known.primary_position.map(|at| at.0).or(known.lag_bytes.map(|n| flushed + n));
-        Some((flushed, primary?, known.rpo_ms?))
+        Some((known.archive?.flushed.0, known.primary_position?.0, known.rpo_ms?))
     };
     let wait_ms = target.saturating_add(STATUS_DELAY_MS).saturating_sub(now_unix_ms());
     tokio::time::sleep(Duration::from_millis(wait_ms.min(2 * STATUS_DELAY_MS))).await;

@@ -5,10 +5,9 @@ use sempre_api::{Action, Client};
 use sempre_model::backup::SourceId;
 use std::collections::BTreeMap;
 
-/// The part of the policy that the command reads. Releases before 0.3.0 do not have the key.
+/// The part of the policy that the command reads.
 #[derive(serde::Deserialize)]
 struct RetentionPolicy {
-    #[serde(default)]
     backup_retention: String,
 }
 

@@ -5,7 +5,7 @@ use crate::{
     arguments::{Task, WebhookTask, parse_time},
     cluster::{
         archive, change,
-        wait::{Limit, Outcome, Request, Subject, Wait, too_long},
+        wait::{Limit, Outcome, Request, Wait, too_long},
     },
     connect::GlobalOptions,
     terminal::{self, Progress, fail::Fail, output},
@@ -92,7 +92,7 @@ pub async fn run(global: &GlobalOptions, task: Task) -> Result<(), Fail> {
         }
         Task::Remove { member, force, yes } => {
             warn_if_different(&client, &member).await;
-            // With `--yes`, the result has the same warnings. An older member knows none.
+            // With `--yes`, the result has the same warnings.
             if !yes && let Ok(effects) = client.removal_effects(&member).await {
                 effects.iter().for_each(|effect| eprintln!("warning: {effect}"));
             }
@@ -207,7 +207,7 @@ fn cancelled(kind: Kind, member: &MemberId, why: String) -> Fail {
 
 /// Waits until the member runs with the requested clone.
 async fn wait_for_clone(client: &Client, member: &MemberId, done: &Done) -> Result<(), Fail> {
-    let request = Request::new(done, Subject::Reinit(member));
+    let request = Request::new(done);
     let progress = Progress::start(format!("cloning {member}"));
     let mut last: Option<MemberStatus> = None;
     let check = async |status: Status| {
@@ -216,14 +216,14 @@ async fn wait_for_clone(client: &Client, member: &MemberId, done: &Done) -> Resu
             return Err(Fail::coded(codes::REFUSED, format!("{member} was not cloned"), why));
         };
         if !seen.reinit_requested {
-            match request.outcome(client, &status).await {
+            match request.outcome(client).await {
                 Some(Outcome::Cancelled(why)) => return Err(cancelled(Kind::Reinit, member, why)),
                 Some(Outcome::Failed(why)) => {
                     let what = format!("the reinitialization of {member} failed");
                     return Err(Fail::coded(codes::REFUSED, what, why));
                 }
                 // The member may also run with its old data.
-                None if done.operation.is_some() && runs(seen.state) => return Ok(None),
+                None if runs(seen.state) => return Ok(None),
                 Some(Outcome::Succeeded) | None => {}
             }
             if seen.busy.is_none() && runs(seen.state) {
@@ -258,7 +258,7 @@ pub async fn restart(client: &Client, member: MemberId) -> Result<Done, Fail> {
     let last_event = client.events(u64::MAX, Duration::ZERO).await?.last;
     let done = client.act(&Action::Restart { member: member.clone() }).await?;
     let progress = Progress::start(format!("restarting the database of {member}"));
-    let request = Request::new(&done, Subject::Restart(&member));
+    let request = Request::new(&done);
     let check = async |status: Status| {
         let seen = status.members.iter().find(|m| m.name == member);
         let Some(seen) = seen.filter(|seen| !seen.restart_requested) else { return Ok(None) };
@@ -269,7 +269,7 @@ pub async fn restart(client: &Client, member: MemberId) -> Result<Done, Fail> {
         }
         // The reported state may predate the restart, so compare the process ids.
         let is_new = before.is_none() || pid(seen) != before;
-        match request.outcome(client, &status).await {
+        match request.outcome(client).await {
             Some(Outcome::Cancelled(why)) => return Err(cancelled(Kind::Restart, &member, why)),
             Some(Outcome::Failed(why)) if !is_new && runs(seen.state) => {
                 return Err(Fail::coded(

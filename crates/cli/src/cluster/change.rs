@@ -1,12 +1,12 @@
 //! Requests a switchover or failover, waits for it, and reports the write stall.
 
 use crate::{
-    cluster::wait::{Before, Limit, Outcome, Request, Subject, Wait, too_long},
+    cluster::wait::{Limit, Outcome, Request, Wait, too_long},
     connect::GlobalOptions,
     terminal::{Progress, fail::Fail},
 };
 use sempre_api::{Action, Client, Status, codes, progress::Tracker, status::ClusterPhase, units};
-use sempre_model::{drain::Affected, legacy, operation::Operation, unreplicated::missing_on};
+use sempre_model::{drain::Affected, operation::Operation, unreplicated::missing_on};
 use serde_json::json;
 use std::{sync::Once, time::Duration};
 
@@ -84,16 +84,11 @@ pub async fn request(
     action: Action,
     title: &str,
 ) -> Result<Status, Fail> {
-    let subject = Subject::Switchover(Before::read(client, before).await);
     let done = client.act(&action).await?;
-    let request = Request::new(&done, subject);
-    let warnings = match done.warnings.is_empty() {
-        true => legacy::responses::warnings(&done.message),
-        false => done.warnings,
-    };
+    let request = Request::new(&done);
     // The member's list of unreplicated objects may be newer than the one that the caller has shown.
     let shown = missing_on("the new primary", &before.unreplicated);
-    for warning in warnings.iter().filter(|warning| shown.as_ref() != Some(*warning)) {
+    for warning in done.warnings.iter().filter(|warning| shown.as_ref() != Some(*warning)) {
         eprintln!("warning: {warning}");
     }
     let progress = Progress::start(title);
@@ -111,7 +106,7 @@ pub async fn request(
             && status.record_version > request.version;
         if unchanged
             && let Some(Outcome::Failed(why) | Outcome::Cancelled(why)) =
-                request.outcome(client, &status).await
+                request.outcome(client).await
         {
             return Err(Fail::coded(codes::REFUSED, format!("{title} was aborted"), why));
         }

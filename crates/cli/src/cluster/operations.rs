@@ -20,11 +20,6 @@ use sempre_model::operation::Operation;
 pub async fn run(global: &GlobalOptions, how: OperationsArgs) -> Result<(), Fail> {
     let client = global.client()?;
     let list = client.operations().await?;
-    if !list.recorded {
-        let why = "the cluster records them from feature level 3";
-        let next = "Upgrade sempre on all members. Until then, `sempre status` shows what runs.";
-        return Err(Fail::coded(codes::REFUSED, "the operations are not known", why).next(next));
-    }
     if let Some(id) = how.cancel {
         terminal::confirm(how.yes, &format!("Cancel the {}?", clean(&find(&list, id)?.title())))?;
         act::say(global, &client.act(&Action::Operation(OperationRequest::Cancel { id })).await?);

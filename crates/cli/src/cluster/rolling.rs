@@ -19,7 +19,7 @@ use plan::{Plan, Step};
 use registration::Registration;
 use sempre_api::{Action, Client, Status, codes};
 use sempre_model::{
-    FeatureLevel, MemberId,
+    MemberId,
     drain::{Affected, Patience},
 };
 use serde_json::json;
@@ -48,9 +48,8 @@ pub async fn run(
         return Err(refused(Fail::coded(codes::PAUSED, "the cluster is paused", why)));
     }
     let first = settle(client, &first, START_TIMEOUT).await.map_err(refused)?;
-    let force = force && first.feature_level >= FeatureLevel::DRAIN;
     let mut plan = Plan::new(&first, pending);
-    let registration = Registration::begin(client, &first, force).await.map_err(refused)?;
+    let registration = Registration::begin(client, force).await.map_err(refused)?;
     let last = registration
         .run(roll(client, &registration, &first, &mut plan, force))
         .await
@@ -83,10 +82,7 @@ pub async fn run(
 /// What all steps since the status `first` did to clients, if the members count that.
 async fn affected(client: &Client, first: &Status) -> Option<Affected> {
     let topology = first.engine.default_topology();
-    if first.feature_level < FeatureLevel::DRAIN
-        || topology.clients_find_primary()
-        || topology.shares_data()
-    {
+    if topology.clients_find_primary() || topology.shares_data() {
         return None;
     }
     let all = client.operations().await.ok()?.operations.into_iter();

@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-/// The time limit for a request to check. An agent of release 0.2.0 answers only at the end.
+/// The time limit for a request to check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(100);
 /// The time limit for a request to commit.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -84,19 +84,13 @@ async fn poll(
     progress: &Progress,
     request: impl Fn(Option<u64>) -> UpgradeRequest,
 ) -> Result<UpgradeState, Fail> {
-    let (mut id, mut shown) = (Some(RandomState::new().hash_one(0)), String::new());
+    let (id, mut shown) = (Some(RandomState::new().hash_one(0)), String::new());
     loop {
         match client.upgrade(&request(id), CHECK_TIMEOUT).await {
             Ok(UpgradeState::Checking { progress: now }) if now == shown => {}
             Ok(UpgradeState::Checking { progress: now }) => {
                 progress.step(clean(&now));
                 shown = now;
-            }
-            // An agent of release 0.2.0 does not know the ID.
-            Err(ClientError::Refused(error))
-                if error.code == codes::BAD_REQUEST && id.is_some() =>
-            {
-                id = None;
             }
             result => return Ok(result?),
         }

@@ -2,10 +2,9 @@
 //!
 //! A member that does not answer ends no wait by itself, because the operation continues without it.
 
-mod inferred;
 mod request;
 
-pub use request::{Before, Outcome, Request, Subject};
+pub use request::{Outcome, Request};
 
 use crate::terminal::{Progress, fail::Fail};
 use sempre_api::{Client, Status, codes, progress::Tracker};

@@ -14,7 +14,6 @@ use crate::{
 };
 use sempre_agent::setup::standby_site;
 use sempre_api::{Status, codes, site::SiteRequest, status::MemberState};
-use sempre_model::FeatureLevel;
 use sempre_net::SiteToken;
 
 /// The lifetime of the site token, which is used immediately.
@@ -46,8 +45,6 @@ pub async fn start(
 ) -> Result<(), Fail> {
     let (primary, first) = (&plan.members[0], &site.members[0]);
     progress.step(format!("creating the standby site {} ({})", site.name, first.config.name));
-    let allows_sites = |status: &Status| status.feature_level >= FeatureLevel::SITES;
-    wait((plan, primary), agents, "the feature level was not raised", allows_sites).await?;
     let request = SiteRequest::Token { ttl_seconds: TOKEN_TTL_SECONDS };
     let token = client(primary)?.site(&request, STEP_TIMEOUT).await?.token.unwrap_or_default();
     let token: SiteToken =

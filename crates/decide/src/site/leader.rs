@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{LeaderView, Reasons, leader::Rule, promote};
 use sempre_model::{
-    FeatureLevel, Member, Phase,
+    Member, Phase,
     command::Change,
     observation::{DiskState, ProcessState},
     operation::Kind,
@@ -33,10 +33,7 @@ fn yield_to_site(view: &LeaderView, _: &mut Reasons) -> Option<Change> {
     let other = contact(view)?.report;
     let is_later = other.epoch > view.record.sites.epoch && !view.record.pair()?.owns(other.epoch);
     let is_unmarked = view.record.is_standby_site() && !view.record.pair()?.removed;
-    if other.has_removed
-        && is_unmarked
-        && view.record.feature_level >= FeatureLevel::VERIFIED_COPIES
-    {
+    if other.has_removed && is_unmarked {
         return Some(SiteChange::MarkRemoved.into());
     }
     is_later.then(|| SiteChange::Yield { epoch: other.epoch, began: other.epoch_began }.into())

@@ -51,6 +51,7 @@ impl Cluster3 {
         let names = ["m0", "m1", "m2"];
         let mut record = ClusterState {
             version: 10,
+            feature_level: sempre_model::FeatureLevel::SUPPORTED,
             cluster: Some(cluster()),
             generation: G,
             primary: Some(name("m0")),

@@ -8,7 +8,7 @@ use sempre_decide::{
     leader,
 };
 use sempre_model::{
-    Command, FeatureLevel, Generation, GroupView, Phase, SyncSet, Topology,
+    Command, Generation, GroupView, Phase, SyncSet, Topology,
     cluster_state::EVENTS_MAX,
     command::Change,
     integrity::{CompletedScrub, Damage, Integrity, RunningScrub},
@@ -42,7 +42,6 @@ fn damage(cluster: &mut Cluster3, member: &str) {
 /// A cluster in which these members have lasting damage, and the others report none.
 fn damaged(members: &[&str]) -> Cluster3 {
     let mut cluster = Cluster3::serving("m1");
-    cluster.record.feature_level = FeatureLevel(4);
     for member in ["m0", "m1", "m2"] {
         integrity(&mut cluster, member);
     }
@@ -227,7 +226,7 @@ fn damaged_standby_keeps_its_data_while_a_clone_could_lose_something() {
                 integrity(it, member).lacks_checksums = true;
             }
         }),
-        ("older releases", |it| {
+        ("no reports", |it| {
             for member in ["m0", "m1"] {
                 it.observation(member).integrity = None;
             }
@@ -243,17 +242,14 @@ fn damaged_standby_keeps_its_data_while_a_clone_could_lose_something() {
 
 #[test]
 fn failed_clone_ends_its_request_and_is_not_repeated_immediately() {
-    for (level, state) in [(3, State::Cancelled), (4, State::Failed)] {
-        let mut cluster = damaged(&["m2"]);
-        cluster.record.feature_level = FeatureLevel(level);
-        let request = proposal(&cluster, CLONE).unwrap();
-        apply(&mut cluster, request);
-        let end = last_copy::withdrawal(&cluster.record, &name("m2"), "no source").unwrap();
-        apply(&mut cluster, end);
-        assert!(cluster.record.reinits.is_empty());
-        assert_eq!(cluster.record.operations.log.last().unwrap().state, state);
-        assert_waits(&cluster, CLONE, "its last clone ended");
-    }
+    let mut cluster = damaged(&["m2"]);
+    let request = proposal(&cluster, CLONE).unwrap();
+    apply(&mut cluster, request);
+    let end = last_copy::withdrawal(&cluster.record, &name("m2"), "no source").unwrap();
+    apply(&mut cluster, end);
+    assert!(cluster.record.reinits.is_empty());
+    assert_eq!(cluster.record.operations.log.last().unwrap().state, State::Failed);
+    assert_waits(&cluster, CLONE, "its last clone ended");
 }
 
 #[test]

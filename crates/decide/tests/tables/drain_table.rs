@@ -3,7 +3,7 @@
 use crate::common::{Cluster3, G, name};
 use sempre_decide::leader::decide;
 use sempre_model::{
-    Command, FeatureLevel, Phase,
+    Command, Phase,
     cluster_state::Switchover,
     command::Change,
     drain::{DrainChange, DrainReport, PAUSES_MAX, Patience, PauseTerms},
@@ -16,7 +16,6 @@ fn apply(all: &mut Cluster3, change: Change) {
 
 fn cluster(requests: Vec<Change>) -> Cluster3 {
     let mut all = Cluster3::serving("m1");
-    all.record.feature_level = FeatureLevel::DRAIN;
     requests.into_iter().for_each(|request| apply(&mut all, request));
     all.observation("m0").hand_over_ready = true;
     all

@@ -9,8 +9,7 @@ use sempre_model::{
 };
 
 fn record() -> ClusterState {
-    let feature_level = FeatureLevel::VERIFIED_COPIES;
-    ClusterState { feature_level, last_node: 3, ..Cluster3::serving("m0").record }
+    ClusterState { last_node: 3, ..Cluster3::serving("m0").record }
 }
 
 fn put(record: &mut ClusterState, member: Member) -> bool {

@@ -239,7 +239,6 @@ fn restore_that_ends_without_success_leaves_an_event() {
     let confirm = |stage| {
         let mut cluster = fencing(stage, Cause::MemberLost);
         let record = &mut cluster.record;
-        record.feature_level = sempre_model::FeatureLevel::SUPPORTED;
         let (generation, sync) = (record.generation, set(0, &[]));
         for change in [
             Change::Promote { generation, to: name("m1"), fenced: vec![], sync, evidence: vec![] },

@@ -11,7 +11,7 @@ use sempre_decide::{
     rollback,
 };
 use sempre_model::{
-    Command, Engine, FeatureLevel, Member, MemberKind, SyncSet, Timeline, Topology,
+    Command, Engine, Member, MemberKind, SyncSet, Timeline, Topology,
     command::Change,
     ndb::{Checkpoint, NdbChange, NdbReport, NodesView, Series, SeriesChange},
     observation::Stopping,
@@ -40,7 +40,6 @@ fn without_witness() -> Cluster3 {
     let mut all = Cluster3::serving("m2");
     let cluster = all.record.cluster.as_mut().unwrap();
     (cluster.engine, cluster.topology) = (Engine::Ndb, Topology::Ndb);
-    all.record.feature_level = FeatureLevel::NDB;
     (all.record.sync, all.record.sync_wanted) = (SyncSet::default(), SyncSet::default());
     all.record.members.remove(&name("m2"));
     all
@@ -477,12 +476,7 @@ fn local_table_holds_up_a_restart_and_a_scheduled_switchover_of_the_primary() {
     assert_eq!(refusal("m1"), None);
 
     all.observation("m0").hand_over_ready = true;
-    for (level, patience, rule) in [
-        (FeatureLevel::DRAIN, Patience::Wait, None),
-        (FeatureLevel::DRAIN, Patience::Force, Some("begin-hand-over")),
-        (FeatureLevel::NDB, Patience::Wait, Some("begin-hand-over")),
-    ] {
-        all.record.feature_level = level;
+    for (patience, rule) in [(Patience::Wait, None), (Patience::Force, Some("begin-hand-over"))] {
         all.record.switchover = Some(Switchover { patience, ..Switchover::new(None, Some(1)) });
         assert_eq!(decide(&all.view()).proposal.map(|it| it.rule), rule);
     }

@@ -58,8 +58,6 @@ fn primary_holds_its_lease_only_while_a_planned_stop_prevents_renewals() {
     let mut cluster = Cluster3::serving("m0");
     let next = |cluster: &Cluster3, guard| hold::next(&cluster.view(), guard, true);
     cluster.observation("m0").stopping = Some(Stopping::Agent);
-    assert_eq!(next(&cluster, Guard::Ready), None, "an older member could not read it");
-    cluster.record.feature_level = FeatureLevel::LEASE_HOLD;
     let begin = Some(Step::Begin { limit_ms: Some(65_000) });
     assert_eq!(next(&cluster, Guard::Ready), begin);
 
@@ -85,9 +83,10 @@ fn primary_holds_its_lease_only_while_a_planned_stop_prevents_renewals() {
 
 #[test]
 fn feature_level_rises_after_every_member_supports_it_and_is_marked() {
-    let (mut cluster, level) = (Cluster3::serving("m1"), FeatureLevel(2));
+    let (mut cluster, level) =
+        (Cluster3::serving("m1"), FeatureLevel(FeatureLevel::SUPPORTED.0 + 1));
     for member in MEMBERS {
-        assert_eq!(upgrade::level_to_prepare(&cluster.view()), FeatureLevel::FIRST);
+        assert_eq!(upgrade::level_to_prepare(&cluster.view()), FeatureLevel::SUPPORTED);
         assert_eq!(upgrade::members_below(&cluster.view(), level)[0], &name(member));
         cluster.observation(member).features.supported = level;
     }
@@ -181,10 +180,9 @@ fn messages_of_a_mysql_cluster_count_transactions() {
 
 #[test]
 fn reinitialization_of_a_member_with_an_abandoned_history_cannot_be_cancelled() {
-    use sempre_model::{Command, FeatureLevel, operation::OperationChange, rollback::Watermark};
+    use sempre_model::{Command, operation::OperationChange, rollback::Watermark};
     for is_abandoned in [false, true] {
         let mut cluster = Cluster3::serving("m0");
-        cluster.record.feature_level = FeatureLevel::OPERATIONS;
         cluster.observation("m1").history.get_or_insert_default().watermark =
             Some(Watermark { is_abandoned, ..Watermark::default() });
         let request = sempre_decide::operations::reinit_request(&cluster.view(), name("m1"));

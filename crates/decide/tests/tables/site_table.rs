@@ -9,7 +9,7 @@ use sempre_decide::{
     site::{REACHABLE_MS, takeover},
 };
 use sempre_model::{
-    ClusterState, Command, FeatureLevel, Generation, Lsn, Phase, SyncSet, Timeline,
+    ClusterState, Command, Generation, Lsn, Phase, SyncSet, Timeline,
     cluster_state::{JoinToken, Switchover},
     command::Change,
     observation::{Database, RepairClaim},
@@ -40,7 +40,6 @@ fn paired(owns_odd: bool) -> Cluster3 {
     let mut site = Cluster3::serving("m1");
     let members = [(name("r0"), member("r0", 1))].into();
     let other = OtherSite { name: "west".into(), members, version: 1 };
-    site.record.feature_level = FeatureLevel::SITES;
     site.record.sites.epoch = 1;
     site.record.sites.pair = Some(Pair { id: "p".into(), owns_odd, other, ..Pair::default() });
     site

@@ -87,20 +87,16 @@ fn scheduled_switchover_takes_a_standby_that_has_applied_the_log_or_waits() {
 #[test]
 fn immediate_switchover_waits_for_replay_unless_it_is_urgent() {
     let stop = Some(sempre_model::observation::Stopping::Member);
-    for (level, accepts_replay_delay, stopping, begins) in [
-        (3, false, None, false),
-        (3, true, None, true),
-        (3, false, stop, true),
-        (2, false, None, true),
-    ] {
+    for (accepts_replay_delay, stopping, begins) in
+        [(false, None, false), (true, None, true), (false, stop, true)]
+    {
         let mut all = Cluster3::serving("m1");
-        all.record.feature_level = sempre_model::FeatureLevel(level);
         all.record.switchover =
             Some(Switchover { accepts_replay_delay, ..Switchover::now(Some(name("m2"))) });
         (all.observation("m0").hand_over_ready, all.observation("m0").stopping) = (true, stopping);
         all.database("m2").replay.delay_ms = 9_000;
         let has_begun = proposed(&all).is_some_and(|(rule, _)| rule == "begin-hand-over");
-        assert_eq!(has_begun, begins, "{level} {accepts_replay_delay} {stopping:?}");
+        assert_eq!(has_begun, begins, "{accepts_replay_delay} {stopping:?}");
     }
 }
 
@@ -135,7 +131,6 @@ fn switchover_leaves_the_zone_for_a_standby_that_has_applied_the_log() {
 #[test]
 fn major_upgrade_needs_standbys_that_have_applied_the_log() {
     let mut all = Cluster3::serving("m1");
-    all.record.feature_level = sempre_model::FeatureLevel::MAJOR_UPGRADE;
     assert_eq!(sempre_decide::major_upgrade::check(&all.view()), Ok(name("m0")));
     all.database("m2").replay.delay_ms = 5_000;
     let why = sempre_decide::major_upgrade::check(&all.view()).unwrap_err();

@@ -3,9 +3,8 @@
 use crate::{MysqlJob, MysqlServer};
 use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
-use sempre_model::{FeatureLevel, Lsn, MemberId};
+use sempre_model::{Lsn, MemberId};
 use sempre_mysql::{Bootstrap, Lineage};
-use sempre_net::{CallError, RpcError};
 use std::time::Duration;
 
 /// Asks a member of the group for its [`Lineage`].
@@ -28,11 +27,7 @@ impl MysqlJob {
     pub(super) fn extend_lineage(&self, from: Lsn, renumbers: bool, renames: bool) -> Result<()> {
         let instance = &self.server.instance;
         let mut lineage = instance.lineage()?.unwrap_or_default();
-        // An earlier release joins without storing the lineage.
-        if self.record.feature_level >= FeatureLevel::VERIFIED_COPIES {
-            let renames = renames && self.record.feature_level >= FeatureLevel::GROUP_NAMES;
-            lineage.0.push(Bootstrap { id: rand::random(), from, renumbers, renames });
-        }
+        lineage.0.push(Bootstrap { id: rand::random(), from, renumbers, renames });
         Ok(instance.set_lineage(&lineage)?)
     }
 
@@ -42,9 +37,6 @@ impl MysqlJob {
         for member in members {
             match self.server.peers.call(member, LINEAGE, Bytes::new(), ANSWER_TIMEOUT).await {
                 Ok(answer) => return Ok(serde_json::from_slice(&answer)?),
-                Err(CallError::Answered { error: RpcError::UnknownMethod(_), .. }) => {
-                    return Ok(Lineage::default());
-                }
                 Err(error) => failure = error.into(),
             }
         }

@@ -5,7 +5,6 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use sempre_model::{MemberId, command::Change};
 use sempre_mysql::{GaleraPosition, Lineage, StateTransfer, gtid::position};
-use sempre_net::{CallError, RpcError};
 use std::time::Duration;
 
 /// Asks which [`StateTransfer`] a member would give a server at a [`GaleraPosition`].
@@ -28,17 +27,10 @@ impl MysqlServer {
         Ok(serde_json::to_vec(&transfer)?.into())
     }
 
-    /// Calls [`TRANSFER`]. Returns `None` for a release without the method.
-    async fn transfer_from(
-        &self,
-        donor: &MemberId,
-        own: &GaleraPosition,
-    ) -> Result<Option<StateTransfer>> {
+    /// Calls [`TRANSFER`].
+    async fn transfer_from(&self, donor: &MemberId, own: &GaleraPosition) -> Result<StateTransfer> {
         let body = serde_json::to_vec(own)?.into();
-        match self.peers.call(donor, TRANSFER, body, ANSWER_TIMEOUT).await {
-            Err(CallError::Answered { error: RpcError::UnknownMethod(_), .. }) => Ok(None),
-            answer => Ok(Some(serde_json::from_slice(&answer?)?)),
-        }
+        Ok(serde_json::from_slice(&self.peers.call(donor, TRANSFER, body, ANSWER_TIMEOUT).await?)?)
     }
 }
 
@@ -79,7 +71,7 @@ impl MysqlJob {
     }
 
     /// The best transfer that any member offers, because Galera prefers a donor that can send an
-    /// incremental one. `None` if the primary cannot tell.
+    /// incremental one. `None` if no member has answered.
     async fn best_transfer(&self, own: &GaleraPosition) -> Result<Option<StateTransfer>> {
         let me = &self.server.instance.me;
         let others = self.others_in_group()?;
@@ -89,8 +81,7 @@ impl MysqlJob {
         let mut best = None;
         for donor in donors {
             let offered = match self.server.transfer_from(donor, own).await {
-                Ok(None) => return Ok(best),
-                Ok(Some(offered)) => offered,
+                Ok(offered) => offered,
                 Err(error) if Some(donor) == primary => {
                     return Err(error).context("could not compare the position with the group's");
                 }

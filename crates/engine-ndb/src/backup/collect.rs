@@ -14,7 +14,6 @@ use crate::{
     member::{NdbMember, create_private_dir},
     probe::read_view,
     sql_node::{ndb_tables, qualified, rows, utf8},
-    triggers,
 };
 use anyhow::{Context, Result, bail, ensure};
 use sempre_backup::SourceContent;
@@ -262,19 +261,14 @@ async fn manager_is_lost(member: &NdbMember) -> anyhow::Error {
 /// Adds the objects of the catalog. Without one, it adds those of all SQL nodes, and where they differ,
 /// those of the primary count.
 async fn add_definitions(member: &NdbMember, manifest: &mut Manifest) -> Result<()> {
-    let mut unread =
-        BTreeSet::from_iter(member.record().ndb.nodes().map(|(_, it)| it.member.to_string()));
     let mut all: Option<Definitions> = None;
     for other in member.reachable_members() {
         match member.call::<Option<Definitions>>(&other, DEFINITIONS, &()).await {
-            Ok(found) => {
-                unread.remove(other.as_str());
-                match (&mut all, found) {
-                    (Some(all), Some(found)) => all.merge(found),
-                    (None, found) => all = found,
-                    (Some(_), None) => {}
-                }
-            }
+            Ok(found) => match (&mut all, found) {
+                (Some(all), Some(found)) => all.merge(found),
+                (None, found) => all = found,
+                (Some(_), None) => {}
+            },
             Err(error)
                 if other == member.config.name
                     || member.record().primary.as_ref() == Some(&other) =>
@@ -285,30 +279,20 @@ async fn add_definitions(member: &NdbMember, manifest: &mut Manifest) -> Result<
         }
     }
     manifest.definitions = all.context("could not read the accounts and views")?;
-    if catalog::is_used(member) {
-        let published = match member.record().primary.clone() {
-            Some(primary) if primary != member.config.name => {
-                member.call_raw(&primary, triggers::COPY, &()).await.map(drop)
-            }
-            _ => catalog::catch_up(member).await,
-        };
-        manifest.notes.extend(published.err().map(|error| {
-            format!(
-                "the backup may lack the newest changes of accounts and stored programs: {error:#}"
-            )
-        }));
-        catalog::add_to_backup(member, &mut manifest.definitions, &mut manifest.notes).await?;
-        unread.clear();
-    }
+    let published = match member.record().primary.clone() {
+        Some(primary) if primary != member.config.name => {
+            member.call_raw(&primary, catalog::CATCH_UP, &()).await.map(drop)
+        }
+        _ => catalog::catch_up(member).await,
+    };
+    manifest.notes.extend(published.err().map(|error| {
+        format!("the backup may lack the newest changes of accounts and stored programs: {error:#}")
+    }));
+    catalog::add_to_backup(member, &mut manifest.definitions, &mut manifest.notes).await?;
+
     if !manifest.definitions.inactive.is_empty() {
         let names = sample(manifest.definitions.inactive.iter().map(|it| &it.name));
         manifest.notes.push(format!("the primary lacked these objects, so a restore does not create them: {names}; {MANIFEST} has their statements"));
-    }
-    if !unread.is_empty() {
-        manifest.notes.push(format!(
-            "the backup lacks any view or stored program that only {} had",
-            sample(&unread)
-        ));
     }
     if !manifest.definitions.local_tables.is_empty() {
         manifest.notes.push(format!(

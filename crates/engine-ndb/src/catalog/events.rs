@@ -1,9 +1,9 @@
 //! Keeps two SQL nodes from running the same event.
 
 use super::{
-    connect, is_primary, is_used,
+    connect, is_primary,
     saved::{self, Saved},
-    store::{self, Head},
+    store,
 };
 use crate::{
     audit::{PEER_TIMEOUT, sample},
@@ -19,10 +19,6 @@ use tokio::time::timeout;
 
 /// The peer call that stops the event scheduler of a failed primary.
 pub const STOP_EVENTS: &str = "ndb/stop-events";
-
-async fn head(member: &NdbMember, session: &mut Session) -> Result<Head> {
-    if is_used(member) { store::head(session).await } else { Ok(Head::default()) }
-}
 
 /// Answers [`STOP_EVENTS`].
 pub async fn stop_events(member: &NdbMember) -> Result<()> {
@@ -42,7 +38,7 @@ pub async fn stop_other_schedulers(
 ) -> Result<Option<MemberId>> {
     let connected = rows(session, "SELECT node_id FROM ndbinfo.processes").await?;
     // A member loses its mark only after it has stopped its scheduler.
-    let unfinished = head(member, session).await?.unfinished;
+    let unfinished = store::head(session).await?.unfinished;
     let (state, reachable) = (member.record(), member.reachable_members());
     for (id, place) in state.ndb.nodes() {
         let other = &place.member;
@@ -63,7 +59,7 @@ pub async fn stop_other_schedulers(
 pub async fn start_scheduler(member: &NdbMember, session: &mut Session) -> Result<()> {
     let _round = member.catalog.memory.lock().await;
     let mut saved = Saved::read(member)?;
-    let head = head(member, session).await?;
+    let head = store::head(session).await?;
     if !is_primary(member) || head.version != 0 && (head.term == 0 || head.term != saved.term) {
         return Ok(());
     }

@@ -1,8 +1,7 @@
 //! The catalog: an NDB table with every object that NDB does not share between SQL nodes.
 //!
 //! The primary's agent is its owner, and publishes the changes of its SQL node. The other agents apply
-//! them. ADR 97 has the design and its limits. Below feature level 4 there is no catalog, and
-//! `triggers` and `definitions::share_accounts` work with the members of release 0.3.0.
+//! them. ADR 97 has the design and its limits.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -25,7 +24,6 @@ use crate::{
     definitions::{Definition, Definitions},
     member::NdbMember,
     sql_node::rows,
-    triggers,
 };
 use anyhow::Result;
 use decide::Kind;
@@ -34,7 +32,7 @@ pub use leftovers::DROP_DATABASE;
 use round::{Memory, Outcome};
 use saved::Saved;
 use sempre_engine::ClusterHandle;
-use sempre_model::{Condition, FeatureLevel, Phase, Warning};
+use sempre_model::{Condition, Phase, Warning};
 use sempre_mysql::{Error, Session};
 use std::time::Duration;
 use tokio::{
@@ -42,6 +40,10 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+/// The peer call that runs [`catch_up`].
+pub const CATCH_UP: &str = "ndb/copy-triggers";
+/// How long a switchover waits for that call.
+pub const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval at which the agent looks for signs of a change.
 const TICK: Duration = Duration::from_millis(200);
 /// Rounds continue for this long after a sign, because a statement is counted when it begins.
@@ -86,11 +88,6 @@ impl Catalog {
             *last = problem.map(|why| (since, why));
         });
     }
-}
-
-/// Whether every member knows the catalog.
-pub fn is_used(member: &NdbMember) -> bool {
-    member.record().feature_level >= FeatureLevel::NDB_CATALOG
 }
 
 fn is_primary(member: &NdbMember) -> bool {
@@ -138,9 +135,6 @@ pub async fn synchronize(member: &NdbMember, claims: bool) -> Result<bool> {
 
 /// Publishes and applies the changes so far.
 pub async fn catch_up(member: &NdbMember) -> Result<()> {
-    if !is_used(member) {
-        return triggers::copy(member).await;
-    }
     let mut session = connect(member).await?;
     let mut memory = member.catalog.memory.lock().await;
     let outcome = run_round(member, &mut session, &mut memory, is_open_primary(member)).await?;
@@ -149,9 +143,6 @@ pub async fn catch_up(member: &NdbMember) -> Result<()> {
 
 /// Applies the catalog before the SQL node accepts writes. The primary takes it over.
 pub async fn before_opening(member: &NdbMember) -> Result<()> {
-    if !is_used(member) {
-        return triggers::inherit(member).await;
-    }
     // A publication that fails can break the session, so nothing else uses it.
     let mut session = connect(member).await?;
     let mut memory = member.catalog.memory.lock().await;
@@ -303,10 +294,7 @@ pub async fn run(member: &NdbMember, cluster: &ClusterHandle) {
         Watcher { session: None, signs: Default::default(), changed_at: now, ran_at: now };
     loop {
         let (began, primary) = (Instant::now(), snapshot.borrow().record.primary.clone());
-        if is_used(member)
-            && member.server_pid().is_some()
-            && member.report().is_some_and(|it| it.is_prepared)
-        {
+        if member.server_pid().is_some() && member.report().is_some_and(|it| it.is_prepared) {
             let result = timeout(ROUND_TIMEOUT, watcher.tick(member)).await;
             if let Err(error) = result.unwrap_or_else(|late| Err(late.into())) {
                 member.catalog.note(Some(format!("{error:#}")));

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use sempre_engine::peer_call::{read, write};
 use sempre_fs_util::run_blocking;
 use sempre_model::{Lsn, MemberId, Timeline, integrity::Damage};
-use sempre_net::{CallError, RpcError};
+use sempre_net::RpcError;
 use sempre_postgres::ControlData;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -100,12 +100,7 @@ impl PostgresServer {
     ) -> Result<Answer> {
         let body = write(&Request { page: place.damage(), flush_to })?;
         let limit = CALL_LIMIT + flush_to.map_or(Duration::ZERO, |_| CHECKPOINT_LIMIT);
-        match self.peers.call(member, PAGE, body, limit).await {
-            Err(CallError::Answered { error: RpcError::UnknownMethod(_), .. }) => {
-                Ok(Answer::Unusable("it runs an older release of sempre".into()))
-            }
-            answer => Ok(read(&answer?)?),
-        }
+        Ok(read(&self.peers.call(member, PAGE, body, limit).await?)?)
     }
 
     /// Makes the primary and this server write their changed pages. Returns the position after the

@@ -10,7 +10,6 @@ use sempre_decide::{
 };
 use sempre_fs_util::locked;
 use sempre_model::MemberId;
-use sempre_net::{CallError, RpcError};
 use std::{collections::BTreeMap, fmt, time::Duration};
 use tokio::time::{Instant, sleep};
 
@@ -52,17 +51,11 @@ impl fmt::Display for KeepsData {
     }
 }
 
-/// Asks another member for a scrub, and returns its number. An older release has no scrub.
-pub async fn request_scrub(
-    host: &Host,
-    member: &MemberId,
-    is_unthrottled: bool,
-) -> Result<Option<u64>> {
+/// Asks another member for a scrub, and returns its number.
+pub async fn request_scrub(host: &Host, member: &MemberId, is_unthrottled: bool) -> Result<u64> {
     let body = peer_call::write(&scrub::Start { is_unthrottled })?;
-    match host.peers.call(member, scrub::START, body, CALL_TIMEOUT).await {
-        Err(CallError::Answered { error: RpcError::UnknownMethod(_), .. }) => Ok(None),
-        answer => Ok(Some(peer_call::read::<scrub::Started>(&answer?)?.run)),
-    }
+    let answer = host.peers.call(member, scrub::START, body, CALL_TIMEOUT).await?;
+    Ok(peer_call::read::<scrub::Started>(&answer)?.run)
 }
 
 /// Ends the request with the job's error if that gives the clone up, and the old data are still
@@ -212,11 +205,7 @@ impl JobContext {
             Some(known) => known,
             None => {
                 let requested = request_scrub(&self.host, source, true).await;
-                let requested = requested.inspect_err(|_| self.count_failure(source, 1))?;
-                let Some(run) = requested else {
-                    tracing::warn!(%source, "the source runs an older release, and is not verified");
-                    return Ok(());
-                };
+                let run = requested.inspect_err(|_| self.count_failure(source, 1))?;
                 RequestedScrub { run, progress: String::new(), progressed_at: Instant::now() }
             }
         };

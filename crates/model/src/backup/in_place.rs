@@ -9,7 +9,7 @@ use crate::{
     cluster_state::{Cause, ClusterState, HistoryEntry, Phase},
     command::{Change, Refusal, Rejected},
     ids::{Lsn, MemberId, Timeline},
-    legacy::events::{NO_TRIAL, NOT_RESTORED},
+    legacy::events::NO_TRIAL,
     refusal::{not_eligible, refused, refused_as, stale},
 };
 use serde::{Deserialize, Serialize};
@@ -108,7 +108,7 @@ impl InPlace {
 
     /// The event for a restore that ends without success.
     fn failure_text(&self, why: &str) -> String {
-        format!("{} {NOT_RESTORED}: {why}", self.member)
+        format!("{} is not restored in place: {why}", self.member)
     }
 }
 

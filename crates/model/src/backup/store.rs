@@ -22,14 +22,6 @@ pub enum StoreAt {
 }
 
 impl StoreAt {
-    pub(crate) fn needs_level_3(&self) -> bool {
-        match self {
-            Self::Folder(_) | Self::Member(_) => false,
-            Self::S3(bucket) => bucket.service.is_some(),
-            Self::Sftp(_) | Self::Server(_) => true,
-        }
-    }
-
     /// Whether the store is known to lack conditional writes.
     pub fn is_unconditional(&self) -> bool {
         matches!(self, Self::S3(bucket) if bucket.unconditional)

@@ -169,7 +169,8 @@ conditions! {
         /// A host name of the member resolves to a loopback address, which other machines cannot
         /// reach.
         LoopbackAddress = "loopback_address", Warning;
-        /// The member's release of sempre does not support the feature level of the cluster.
+        /// The member runs a release of sempre before 0.4.0. The other members refuse it until it is
+        /// upgraded.
         AgentTooOld = "agent_too_old", Warning;
         /// A second machine started with a copy of the member directory, and was refused.
         DuplicateMember = "duplicate_member", Warning;
@@ -580,10 +581,6 @@ conditions! {
         /// Tables, views, stored programs, grants, plugins, components or loadable functions differ
         /// between two SQL nodes.
         NdbObjectsDiffer = "ndb_objects_differ", Warning;
-        /// Some accounts exist on one SQL node only. This occurs below feature level 4.
-        NdbAccountsNotShared = "ndb_accounts_not_shared", Warning;
-        /// Triggers of a previous primary could not be created on the member, below feature level 4.
-        NdbTriggersMissing = "ndb_triggers_missing", Warning;
         /// The event scheduler stays off, because another SQL node runs without a reachable agent.
         NdbSchedulerOff = "ndb_scheduler_off", Warning;
         /// The member keeps its earlier files, from before it was cloned again.
@@ -622,8 +619,8 @@ conditions! {
         IndexBuildWaits = "index_build_waits", Warning;
     }
     "Other releases" {
-        /// A member with sempre 0.3.0 or older reports the warning without an ID. Its text
-        /// describes it.
+        /// A release before 0.4.0 has stored the warning without an ID, or a repository server does not
+        /// know its ID.
         Unclassified = "unclassified", Warning;
     }
 }

@@ -2,11 +2,6 @@
 
 use crate::codes::Code;
 
-/// The first code in a text such as `... (SEMPRE-0042)`.
-pub(super) fn named_in(text: &str) -> Option<Code> {
-    text.match_indices("SEMPRE-").find_map(|(at, _)| text.get(at..at + 11).and_then(Code::parse))
-}
-
 /// Splits `why (SEMPRE-0042)`, which is how every release sends a refusal to another member.
 pub fn split_refusal(text: &str) -> Option<(&str, Code)> {
     let (why, code) = text.strip_suffix(')')?.rsplit_once(" (")?;
@@ -21,8 +16,6 @@ mod tests {
     #[test]
     fn only_known_codes_are_found() {
         let text = "no SEMPRE-9999 (yet) but (SEMPRE-0051)";
-        assert_eq!(named_in(text), Some(FOREIGN_DATA));
-        assert_eq!(named_in("SEMPRE-é0051 SEMPRE-"), None);
         assert_eq!(split_refusal(text), Some(("no SEMPRE-9999 (yet) but", FOREIGN_DATA)));
         assert_eq!(split_refusal("it failed (twice)"), None);
     }

@@ -5,15 +5,8 @@
 use crate::cluster_state::Event;
 
 const RESTORE: &str = "restore-in-place";
-/// A part of the event for an in-place restore that ends without success.
-pub(crate) const NOT_RESTORED: &str = "is not restored in place";
 /// A part of the event for a trial restore that could not run.
 pub(crate) const NO_TRIAL: &str = "replaces its data without a trial restore";
-
-/// Whether the event reports that an in-place restore has ended without success.
-pub fn is_failed_restore(event: &Event) -> bool {
-    event.rule == RESTORE && event.text.contains(NOT_RESTORED)
-}
 
 /// Whether the event reports that the trial of an in-place restore could not run.
 pub fn is_skipped_trial(event: &Event) -> bool {

@@ -1,4 +1,4 @@
-//! Classifies the texts that older releases send or have stored.
+//! Classifies the texts that releases up to 0.4.0 have stored, and that 0.4.0 still sends.
 //!
 //! No other module reads one of sempre's own messages. A fact travels as a type, and a function
 //! here supplies it only where the sender or the stored format has none. The phrases are those of
@@ -6,7 +6,5 @@
 
 pub mod codes;
 pub mod events;
-pub(crate) mod heartbeat;
-pub mod responses;
 pub mod stored;
 pub mod warnings;

@@ -1,35 +1,10 @@
-//! Warnings of releases up to 0.3.0, which have no ID.
-
-use crate::{Condition, MemberId, Warning};
+//! The keys of the warnings in the cluster state, which are derived from their texts.
 
 /// The units that follow a measurement in a warning.
 const UNITS: &str = "ms s min h d B kB MB GB TB PB % transaction transactions";
 
-/// The condition of a warning without an ID, if code depends on that condition.
-pub(crate) fn condition(warning: &Warning) -> Condition {
-    let patterns = [
-        (&warning.what, "the members run different database ", Condition::DatabaseVersionsDiffer),
-        (&warning.what, "logical slots would be lost", Condition::LogicalSlotsNotReady),
-        (&warning.what, " lacks tables or rows that ", Condition::TablesDiffer),
-        (&warning.what_to_do, "tie-breaker set", Condition::TieBreakerMissing),
-    ];
-    let found = patterns.into_iter().find(|(text, pattern, _)| text.contains(*pattern));
-    found.map_or(Condition::Unclassified, |(.., condition)| condition)
-}
-
-/// A warning without an ID from a heartbeat of `member`, with its ID and its subject.
-pub(crate) fn classified(warning: &Warning, member: &MemberId) -> Warning {
-    let reference = match (condition(warning), warning.what.split_once(' ')) {
-        (Condition::TablesDiffer, Some((lacking, _))) => {
-            Condition::TablesDiffer.of_part(lacking, member)
-        }
-        (condition, _) => condition.of(member),
-    };
-    reference.warning(&warning.what, &warning.why, &warning.what_to_do)
-}
-
 /// The key under which the cluster state keeps a reported warning: its summary without
-/// measurements. An older Raft leader finds the warning by this key.
+/// measurements. A Raft leader of 0.4.0 finds the warning by this key.
 pub fn key(what: &str) -> String {
     // A Raft leader that started after a member was lost has never received its heartbeats.
     let unheard = what.strip_prefix("this member has received no heartbeat from ");
@@ -67,13 +42,5 @@ mod tests {
         ] {
             assert_eq!(key(one) == key(other), is_same, "{one}, {other}");
         }
-    }
-
-    #[test]
-    fn advice_to_reinitialize_has_that_member_as_its_subject() {
-        let sent =
-            Condition::Unclassified.warning("m2 lacks tables or rows that m1 has: t", "", "");
-        let shown = sent.reported_by(&MemberId::new("m1").unwrap());
-        assert_eq!(shown.reference(), Condition::TablesDiffer.of("m2/m1"));
     }
 }

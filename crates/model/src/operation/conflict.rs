@@ -137,7 +137,11 @@ impl ClusterState {
     }
 
     /// Refuses a change that requests an operation which another one forbids by the rules of `level`.
-    pub fn check_conflicts(&self, change: &Change, level: FeatureLevel) -> Result<(), Rejected> {
+    pub(crate) fn check_conflicts(
+        &self,
+        change: &Change,
+        level: FeatureLevel,
+    ) -> Result<(), Rejected> {
         let Some(kind) = self.requested_by(change) else { return Ok(()) };
         self.obstacle(kind, level).map_or(Ok(()), |why| {
             Err(refused(format!(

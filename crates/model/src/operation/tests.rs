@@ -187,7 +187,7 @@ fn rolling_restart_blocks_an_upgrade_until_it_expires() {
 #[test]
 fn check_of_an_upgrade_knows_the_refusal_of_a_paired_cluster() {
     assert_eq!(paired().upgrade_refusal(), None);
-    let older = ClusterState { feature_level: FeatureLevel::SITES, ..paired() };
+    let older = ClusterState { feature_level: FeatureLevel(2), ..paired() };
     assert!(older.upgrade_refusal().unwrap().contains("paired with the site west"));
 }
 

@@ -106,18 +106,6 @@ pub enum SiteChange {
     MarkRemoved,
 }
 
-impl SiteChange {
-    pub(crate) fn feature_level(&self) -> FeatureLevel {
-        match self {
-            Self::RemoveAndFence { .. } | Self::MarkRemoved => FeatureLevel::VERIFIED_COPIES,
-            Self::Describe(other) if other.rotation.is_some() || other.upgrade.is_some() => {
-                FeatureLevel::PAIRED_OPERATIONS
-            }
-            _ => FeatureLevel::SITES,
-        }
-    }
-}
-
 impl From<SiteChange> for Change {
     fn from(change: SiteChange) -> Self {
         Change::Site(Box::new(change))

@@ -5,7 +5,7 @@ use crate::backups::access::unusable;
 use sempre_api::{ActionError, codes};
 use sempre_backup::Repository;
 use sempre_backup_jobs::{files::FileBackups, machine::ForgottenBackups};
-use sempre_model::{ClusterState, FeatureLevel, backup::SourceId};
+use sempre_model::{ClusterState, backup::SourceId};
 
 impl BackupRequestHandler {
     /// Opens the backups among which `backup` is. Also returns the key of their alarms, unless their
@@ -86,10 +86,6 @@ fn file_set(
         (_, [set]) => *set,
         _ => return Err(refused("it matches several snapshots").next("Give the full ID.")),
     };
-    if state.feature_level < FeatureLevel::BACKUP_SAFEGUARDS {
-        let why = "a member of an earlier release would ignore the change";
-        return Err(refused(why).next("Upgrade all members first."));
-    }
     let key = set.and_then(|set| key_in(state, repository, SourceId::Files(set.to_owned())));
     Ok(Some((files.of_set(set), key)))
 }

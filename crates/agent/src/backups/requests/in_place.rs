@@ -6,7 +6,7 @@ use sempre_decide::archive::SILENT;
 use sempre_engine::AgentSnapshot;
 use sempre_member::clock;
 use sempre_model::{
-    ClusterState, FeatureLevel, MemberId,
+    ClusterState, MemberId,
     backup::{BackupChange, InPlaceChange, RecoveryTarget},
 };
 
@@ -41,9 +41,8 @@ impl BackupRequestHandler {
             })?,
         };
         let state = &snapshot.record;
-        let needs_trial = state.primary.as_ref() == Some(&member)
-            && !state.topology().restores_beside_data()
-            && state.feature_level >= FeatureLevel::BACKUP_SAFEGUARDS;
+        let needs_trial =
+            state.primary.as_ref() == Some(&member) && !state.topology().restores_beside_data();
         let request = InPlaceChange::Order {
             member: member.clone(),
             repository: name.clone(),

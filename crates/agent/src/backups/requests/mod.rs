@@ -267,8 +267,7 @@ codes::NOT_BACKED_UP.error("the backup was not started", why).next(next)
         opened: &Repository,
     ) -> Result<(), ActionError> {
         let source = state.backups.source(&sempre_model::backup::SourceId::parse(&scope));
-        let stored = source.filter(|_| state.feature_level >= sempre_model::FeatureLevel::MACHINES);
-        let Some(stored) = stored.map(|it| it.newest_unix_ms) else { return Ok(()) };
+        let Some(stored) = source.map(|it| it.newest_unix_ms) else { return Ok(()) };
         let newest = opened.backups().await.map_err(failed)?.pop().map(|it| it.ended_unix_ms);
         // The time of a restore stays, because it makes a backup of the new history due.
         match newest

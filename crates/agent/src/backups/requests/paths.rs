@@ -30,8 +30,7 @@ impl BackupRequestHandler {
         let body = json!([paths, is_image]).to_string().into();
         let answer = self.host.peers.call(member, CHECK_PATHS, body, CALL_TIMEOUT).await.ok();
         answer.and_then(|answer| serde_json::from_slice(&answer).ok()).unwrap_or_else(|| {
-            let why = "it does not answer, or runs an earlier release";
-            Ok(vec![format!("the paths were not checked on {member}: {why}")])
+            Ok(vec![format!("the paths were not checked on {member}: it does not answer")])
         })
     }
 }

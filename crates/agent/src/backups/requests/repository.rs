@@ -320,7 +320,6 @@ impl BackupRequestHandler {
             // Disks that are swapped are copies of one repository in one directory.
             let is_swapped = *at == known.store
                 && matches!(at, StoreAt::Folder(_) | StoreAt::Member(_))
-                && record.feature_level >= sempre_model::FeatureLevel::MACHINES
                 && record.backups.copies.get(*name).is_some_and(|it| Some(&*it.from) == copy_of);
             new == old && !is_swapped
                 || (copy_of.is_some() || record.backups.copies.contains_key(*name))

@@ -21,14 +21,6 @@ pub(super) fn warnings(
     found: &mut Vec<Warning>,
 ) {
     let name = &member.name;
-    // Releases up to 0.3.0 report only the data directory.
-    if let Some(failure) = member.disk.as_ref().filter(|_| seen.file_systems.is_empty()) {
-        found.push(Condition::DiskFailing.of(name).warning(
-            format!("the disk of {name} failed its health check: {failure}"),
-            "a test write and fsync in the data directory did not succeed",
-            remedy(snapshot, name, &seen.disk, &[Contents::Data]),
-        ));
-    }
     for it in &seen.file_systems {
         let disk = format!("the disk of {name} at {} ({})", it.path, it.contents_text());
         match status::member::disk(&it.state) {

@@ -75,12 +75,7 @@ pub(super) fn members(
             database_warnings(snapshot, status, member, database, found);
         }
     }
-    // A member that reports its file systems sends this warning only for older releases.
-    let is_repeated = |it: &Warning| {
-        it.id == Condition::DiskNearlyFull.id() && !seen.observation.file_systems.is_empty()
-    };
-    let reported = seen.observation.warnings.iter().map(|it| it.reported_by(name));
-    found.extend(reported.filter(|it| !is_repeated(it)));
+    found.extend(seen.observation.warnings.iter().cloned());
     let diagnostics = seen.observation.diagnostics();
     if let Some(error) = &diagnostics.hba_error {
         found.push(Condition::HbaNotApplied.of(name).warning(

@@ -4,7 +4,7 @@ use sempre_api::{
     Status,
     status::{ClusterPhase, DatabaseStatus, MemberRole, MemberState, MemberStatus},
 };
-use sempre_model::{FeatureLevel, Lsn, MemberId};
+use sempre_model::{Lsn, MemberId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -42,10 +42,9 @@ fn servers(status: &Status) -> impl Iterator<Item = &MemberStatus> {
     status.members.iter().filter(move |m| m.role != MemberRole::Witness && !is_idle(m))
 }
 
-/// The witnesses that run a server, if the cluster can restart those.
+/// The witnesses that run a server.
 fn arbiters(status: &Status) -> impl Iterator<Item = &MemberStatus> {
-    let can_restart = status.feature_level >= FeatureLevel::OPERATIONS;
-    status.members.iter().filter(move |member| can_restart && member.arbiter.is_some())
+    status.members.iter().filter(|member| member.arbiter.is_some())
 }
 
 fn standbys(status: &Status) -> impl Iterator<Item = (&MemberStatus, &DatabaseStatus)> {

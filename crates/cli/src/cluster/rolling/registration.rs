@@ -1,8 +1,8 @@
 //! Makes a rolling restart known to the cluster, so that no conflicting operation begins.
 
 use crate::terminal::fail::Fail;
-use sempre_api::{Action, Client, ClientError, Status, codes, operations::OperationRequest};
-use sempre_model::{FeatureLevel, operation::RENEW_WITHIN_MS};
+use sempre_api::{Action, Client, ClientError, codes, operations::OperationRequest};
+use sempre_model::operation::RENEW_WITHIN_MS;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -11,24 +11,27 @@ const RENEW_INTERVAL: Duration = Duration::from_millis(RENEW_WITHIN_MS / 6);
 /// A registered rolling restart.
 pub struct Registration<'a> {
     client: &'a Client,
-    /// `None` in a cluster that records no operations.
-    id: Option<u64>,
+    id: u64,
 }
 
 impl<'a> Registration<'a> {
     /// Registers the rolling restart. An earlier one stops before its next step.
-    pub async fn begin(client: &'a Client, status: &Status, force: bool) -> Result<Self, Fail> {
-        let mut id = None;
-        if status.feature_level >= FeatureLevel::OPERATIONS {
-            let request = Action::Operation(OperationRequest::BeginRollingRestart { force });
-            id = client.act(&request).await?.operation;
-        }
+    pub async fn begin(client: &'a Client, force: bool) -> Result<Self, Fail> {
+        let request = Action::Operation(OperationRequest::BeginRollingRestart { force });
+        let id = client.act(&request).await?.operation;
+        let id = id.ok_or_else(|| {
+            Fail::coded(
+                codes::BAD_ANSWER,
+                "it was not registered",
+                "the member returned no operation",
+            )
+        })?;
         Ok(Self { client, id })
     }
 
     /// Fails if the rolling restart has been cancelled, or has expired.
     pub async fn renew(&self) -> Result<(), Fail> {
-        let Some(id) = self.id else { return Ok(()) };
+        let id = self.id;
         match self
             .client
             .act(&Action::Operation(OperationRequest::RenewRollingRestart { id }))
@@ -54,12 +57,10 @@ impl<'a> Registration<'a> {
             result = work => result,
             ended = renewals => ended,
         };
-        if let Some(id) = self.id {
-            let failure = result.as_ref().err().map(Fail::summary);
-            let request = Action::Operation(OperationRequest::EndRollingRestart { id, failure });
-            if let (Err(error), Ok(_)) = (self.client.act(&request).await, &result) {
-                eprintln!("warning: the success of the rolling restart was not recorded: {error}");
-            }
+        let (id, failure) = (self.id, result.as_ref().err().map(Fail::summary));
+        let request = Action::Operation(OperationRequest::EndRollingRestart { id, failure });
+        if let (Err(error), Ok(_)) = (self.client.act(&request).await, &result) {
+            eprintln!("warning: the success of the rolling restart was not recorded: {error}");
         }
         result
     }

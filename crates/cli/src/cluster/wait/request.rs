@@ -1,43 +1,14 @@
 //! An accepted request for a long operation, and the outcome of that operation.
 
-use super::inferred;
-use sempre_api::{Client, Done, Status};
-use sempre_model::{
-    FeatureLevel, MemberId,
-    cluster_state::Event,
-    operation::{Operation, State},
-};
-use std::time::Duration;
+use sempre_api::{Client, Done};
+use sempre_model::operation::{Operation, State};
 
 /// An accepted request for a long operation.
-pub struct Request<'a> {
-    /// The ID of the operation, if the member has returned one.
+pub struct Request {
+    /// The ID of the operation. A failover has none, unless it has become a switchover.
     pub id: Option<u64>,
     /// The version of the cluster state that contains the request.
     pub version: u64,
-    /// It identifies an operation that has no ID.
-    pub subject: Subject<'a>,
-}
-
-/// What was requested.
-#[derive(Clone, Copy)]
-pub enum Subject<'a> {
-    /// A switchover, or a failover that may have become one.
-    Switchover(Before),
-    /// An in-place restore.
-    Restore(Before),
-    /// The restart of this member's database.
-    Restart(&'a MemberId),
-    /// The reinitialization of this member.
-    Reinit(&'a MemberId),
-}
-
-/// The cluster just before a request.
-#[derive(Clone, Copy)]
-pub struct Before {
-    pub(super) feature_level: FeatureLevel,
-    pub(super) version: u64,
-    last_event: u64,
 }
 
 /// How an operation has ended.
@@ -51,32 +22,16 @@ pub enum Outcome {
     Cancelled(String),
 }
 
-impl<'a> Request<'a> {
+impl Request {
     /// The request that a member has answered with `done`.
-    pub fn new(done: &Done, subject: Subject<'a>) -> Self {
-        Self { id: done.operation, version: done.version, subject }
+    pub fn new(done: &Done) -> Self {
+        Self { id: done.operation, version: done.version }
     }
 
-    /// The outcome of the operation, or `None` while it is not known. `status` contains the request.
-    pub async fn outcome(&self, client: &Client, status: &Status) -> Option<Outcome> {
-        match self.id {
-            Some(id) => Outcome::of(client.operations().await.ok()?.find(id)?),
-            None => inferred::outcome(client, self, status).await,
-        }
-    }
-}
-
-impl Before {
-    /// Notes the status and the end of the event log.
-    pub async fn read(client: &Client, status: &Status) -> Self {
-        let last_event = client.events(u64::MAX, Duration::ZERO).await.map_or(0, |log| log.last);
-        Self { feature_level: status.feature_level, version: status.record_version, last_event }
-    }
-
-    /// The text of the newest event since then that `is_wanted` accepts.
-    pub async fn event(&self, client: &Client, is_wanted: fn(&Event) -> bool) -> Option<String> {
-        let events = client.events(self.last_event, Duration::ZERO).await.ok()?.events;
-        events.into_iter().rfind(is_wanted).map(|event| event.text)
+    /// The outcome of the operation, or `None` while it is not known.
+    pub async fn outcome(&self, client: &Client) -> Option<Outcome> {
+        let id = self.id?;
+        Outcome::of(client.operations().await.ok()?.find(id)?)
     }
 }
 

@@ -21,7 +21,6 @@ fn killed_restores_resume_without_a_member() {
     fs::write(&disk, &content).unwrap();
     let line = |line: &str| cluster.ok(&Vec::from_iter(line.split(' ')));
     line(&format!("backup init main --dir {repository}"));
-    cluster.until_status("images are allowed", |status| status["feature_level"] != 1);
     line(&format!("backup files add uploads --member m1 --path {source}"));
     line(&format!("backup images add vm --member m1 --path {disk}"));
     for what in ["", " --files uploads", " --images vm"] {

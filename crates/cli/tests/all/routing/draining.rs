@@ -1,7 +1,6 @@
 //! The wait of a switchover for transactions, and for sessions that cannot migrate.
 
 use crate::common::cluster::{Cluster, data, query};
-use sempre_model::FeatureLevel;
 use tokio_postgres::{Client, NoTls, error::SqlState};
 
 async fn begins(address: &str, row: i32) -> Client {
@@ -45,7 +44,6 @@ fn drain_waits_for_short_transactions_and_aborts_long_ones() {
 #[test]
 fn switchover_waits_for_a_long_transaction_and_refuses_to_end_a_session_unless_forced() {
     let cluster = Cluster::start(vec![data("m1"), data("m2"), data("m3")], &[]);
-    cluster.until_status("switchovers wait", |it| it["feature_level"] == FeatureLevel::SUPPORTED.0);
     let address = cluster.member("m3").read_write();
     query(&address, "create table t (a int)").unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
@@ -74,7 +72,6 @@ fn switchover_waits_for_a_long_transaction_and_refuses_to_end_a_session_unless_f
 #[test]
 fn clients_resume_when_a_transaction_outlasts_the_pause() {
     let cluster = Cluster::start(vec![data("m1"), data("m2")], &["drain_timeout_ms=5s"]);
-    cluster.until_status("switchovers wait", |it| it["feature_level"] == FeatureLevel::SUPPORTED.0);
     let address = cluster.member("m2").read_write();
     query(&address, "create table t (a int)").unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
