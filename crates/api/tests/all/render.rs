@@ -8,6 +8,14 @@ use sempre_model::{
     observation::{DiskState, PathView, ProcessState, Role},
 };
 
+fn fill_disk(seen: &mut sempre_model::Observation) {
+    use sempre_model::storage::{Contents, FileSystem};
+    let (path, contents) = ("/db".into(), vec![Contents::Data]);
+    seen.disk = DiskState::Full;
+    seen.file_systems =
+        vec![FileSystem { path, contents, state: DiskState::Full, ..FileSystem::default() }];
+}
+
 #[test]
 fn status_of_a_healthy_cluster() {
     let shown = render::render_status(&status(&snapshot("m1")), false, 120);
@@ -54,7 +62,7 @@ fn warnings_show_cause_and_advice() {
     });
     change_database(&mut snapshot, "m2", |d| d.lsn = Lsn(0x3_0000_0000));
     change_seen(&mut snapshot, "m2", |seen| {
-        seen.disk = DiskState::Full;
+        fill_disk(seen);
         seen.notes = vec!["a note\x1b[31m".into()];
     });
     snapshot.paths.get_mut(&id("m2")).unwrap()[1] = PathView { age_ms: Some(9_000), rtt_us: None };
@@ -112,7 +120,7 @@ fn mariadb_and_mysql_show_transactions_instead_of_lsns() {
                 (d.lsn, d.replay_lsn) = (Lsn(received * 4096), Lsn(replayed * 4096));
             });
         }
-        change_seen(&mut snapshot, "m2", |seen| seen.disk = DiskState::Full);
+        change_seen(&mut snapshot, "m2", fill_disk);
         let shown = render::render_status(&status(&snapshot), false, 140)
             + &render::render_history(&snapshot.record.history, engine, false, 140)
             + &render::render_config(&snapshot.record, false, 140);
