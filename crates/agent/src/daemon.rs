@@ -4,6 +4,7 @@ mod allocator;
 mod announce;
 pub mod listen;
 mod notify;
+mod older_peers;
 mod rest_tls;
 mod stop;
 mod store;
@@ -79,7 +80,6 @@ pub async fn run(
         member_settings::check(driver, &config.tags, &config.parameters).map_err(|why| {
             codes::CONFIG_FILE.error(format!("{} cannot be used", file.display()), why)
         })?;
-    dir.create()?;
     let inherited = sempre_member::Inherited::read(&config)?;
     let identity = Identity::load(&dir.tls());
     let identity =
@@ -88,6 +88,8 @@ pub async fn run(
         })?);
     let my_paths = config.local_member(member_identity.node).paths;
     let peers = Arc::new(Peers::new(config.name.clone(), my_paths, identity.clone())?);
+    older_peers::refuse(&dir, &member_identity, &peers).await?;
+    dir.create()?;
     let (events_in, events) = mpsc::channel(EVENTS_MAX);
     let served = Server::new(config.name.as_str(), config.repository.clone(), &dir.served());
     let repositories = RepositoryAccess {

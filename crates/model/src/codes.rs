@@ -127,6 +127,8 @@ codes! {
         "If a majority of the other members is running, start this member and it repairs itself. Otherwise run `sempre recover`."
     57 CONFIG_FILE 400 "Invalid configuration"
         "Correct the config file setting or the command-line option that the message names."
+    58 OLDER_MEMBER 409 "A member runs a release before 0.4.0"
+        "Reinstall the previous release on this machine. Then upgrade every member to 0.4.0 first, or stop all agents once. See docs/guides/maintenance.md."
     60 UNREACHABLE 503 "No member is reachable"
         "Check that the agent is running on the members (`systemctl status sempre`) and that their addresses are correct."
     61 BAD_ANSWER 502 "Invalid response from a member"
