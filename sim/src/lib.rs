@@ -24,7 +24,7 @@
 //! them too. Some seed fails without each of them.
 //! * A member writes its grant limit, and so grants leases, only once it has a cluster state. A
 //!   replaced member has forgotten its promise.
-//! * `sync_since_lsn` is `u64::MAX` from the start of a sync set change until every process of the
+//! * `sync_since_lsn` is `None` from the start of a sync set change until every process of the
 //!   database is known to enforce it.
 //! * A new upstream counts as configured only after the reload.
 //! * A leader decides only when its whole log is applied, including its own first entry.
