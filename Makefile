@@ -22,7 +22,8 @@ demo: setup ## three real members on this machine; Ctrl-C ends it all
 test: ## the quick tier; ends with `N passed, N failed, N skipped`
 	@exec scripts/test.sh $(ARGS)
 
-lint: setup-test ## format, clippy, dependencies, scripts and the links of the manual
+lint: ## format, clippy, dependencies, scripts and the links of the manual
+	@scripts/setup.sh --lint
 	@cargo build --workspace --bin xtask --test tables
 	@exec "$${CARGO_TARGET_DIR:-target}/debug/xtask" test --lints $(ARGS)
 

@@ -6,6 +6,7 @@
 #   scripts/setup.sh --mariadb  and MariaDB with Galera
 #   scripts/setup.sh --ndb      and the tools with which scripts/ndb.sh builds MySQL NDB Cluster
 #   scripts/setup.sh --test     and what `make test` needs
+#   scripts/setup.sh --lint     and what `make lint` needs
 #   scripts/setup.sh --full     and the packages that `make test-full` and `cargo xtask conformance` need
 #
 # SEMPRE_PG_BIN=/path/bin names a PostgreSQL that is installed elsewhere.
@@ -14,14 +15,16 @@ set -euo pipefail
 for_mariadb=false
 for_ndb=false
 for_test=false
+for_lint=false
 for_full=false
 case "${1:-}" in
     "") ;;
     --mariadb) for_mariadb=true ;;
     --ndb) for_ndb=true ;;
     --test) for_mariadb=true for_test=true ;;
-    --full) for_mariadb=true for_test=true for_full=true ;;
-    *) echo "usage: $0 [--mariadb|--ndb|--test|--full]" >&2; exit 2 ;;
+    --lint) for_mariadb=true for_test=true for_lint=true ;;
+    --full) for_mariadb=true for_test=true for_lint=true for_full=true ;;
+    *) echo "usage: $0 [--mariadb|--ndb|--test|--lint|--full]" >&2; exit 2 ;;
 esac
 
 export PATH="$PATH:/usr/sbin:/sbin:$HOME/.cargo/bin"
@@ -67,6 +70,8 @@ if [ "$for_test" = true ]; then
     have fusermount3 || missing+=(fuse3)
     have restic || missing+=(restic)
     [ -d /usr/share/zoneinfo/Asia ] || missing+=(tzdata)
+fi
+if [ "$for_lint" = true ]; then
     have shellcheck || missing+=(shellcheck)
 fi
 if [ "$for_mariadb" = true ]; then
@@ -169,19 +174,21 @@ if [ "$for_test" = true ] && [ -c /dev/fuse ] && [ "$(stat -c %a /dev/fuse)" != 
     "${root[@]}" chmod 0666 /dev/fuse || say "/dev/fuse is for root only; restoring by other users fails"
 fi
 
+# The test runner names whatever is still missing, and decides whether that fails the run.
+fetch() { timeout --foreground 600 "$(dirname "$0")/$1" "${@:2}" >/dev/null || say "scripts/$* failed"; }
 if [ "$for_test" = true ]; then
     cargo_tool nextest 0.9.143
-    cargo_tool deny 0.20.2
-    # cargo-deny runs offline, and before 0.20 it reads the crates of all platforms.
+    # nextest and cargo-deny read the crates of all platforms, and cargo-deny runs offline.
     cargo fetch --quiet --locked --manifest-path "$(dirname "$0")/../Cargo.toml" >&2 ||
         say "the crates of other platforms could not be fetched; cargo-deny may fail"
-    # The test runner names whatever is still missing, and decides whether that fails the run.
-    fetch() { timeout --foreground 600 "$(dirname "$0")/$1" "${@:2}" >/dev/null || say "scripts/$* failed"; }
     [ -n "${SEMPRE_MYSQLD:-}" ] || fetch mysql.sh
     [ -n "${SEMPRE_MONGODB_BIN:-}" ] || fetch mongodb.sh
     fetch postgresql.sh 17
     fetch postgresql.sh 18
     fetch drivers.sh
+fi
+if [ "$for_lint" = true ]; then
+    cargo_tool deny 0.20.2
     fetch linters.sh
     fetch mdbook.sh
 fi
